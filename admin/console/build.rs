@@ -9,12 +9,14 @@ fn main() -> io::Result<()> {
     let mut files = Vec::new();
     collect(&root, &mut files)?;
     files.sort();
+
     let mut code = "[\n".to_owned();
     for file in files {
         let name = file.strip_prefix(&root).map_err(io::Error::other)?.with_extension("");
         let _ = writeln!(code, "({:?}, include_str!({file:?})),", name.display().to_string());
     }
     code.push(']');
+
     let out = env::var_os("OUT_DIR").ok_or(io::ErrorKind::NotFound)?;
     fs::write(Path::new(&out).join("docs.rs"), code)
 }

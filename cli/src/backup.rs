@@ -1,8 +1,10 @@
 //! Backups of the metadata: saves them in files, and restores directories from them.
 //!
 //! ```text
-//!   ferrozone admin om backup FILE  --> admin API of a node with OM --> the replica's rows --> FILE, whole or not at all
-//!   ferrozone cluster restore --config node.toml --om FILE --scm FILE --> fresh directories of one voter each
+//!   ferrozone admin om backup FILE  --> admin API of a node with OM --> the replica's rows
+//!       --> FILE, whole or not at all
+//!   ferrozone cluster restore --config node.toml --om FILE --scm FILE
+//!       --> fresh directories of one voter each
 //! ```
 //!
 //! Both groups are restored together. SCM's backup must be the newer one, because OM's rows name
@@ -20,22 +22,22 @@ use anyhow::Context;
 use clap::Args;
 use consensus::BackupInfo;
 use node::config::Config;
-use node::identity::Cluster;
-use node::{Unusable, offline};
+use node::identity::ClusterIdentity;
+use node::{SetupError, offline};
 
-use crate::fresh_file::FreshFile;
+use crate::atomic_file::AtomicFile;
 
 /// Saves a group's backup in `file`, which must not exist. Returns its length.
-pub(crate) async fn keep(api: &Client, group: Service, file: &Path) -> anyhow::Result<u64> {
+pub(crate) async fn save(api: &Client, group: Service, file: &Path) -> anyhow::Result<u64> {
     // The backup holds encrypted secrets and the names of all users and keys.
-    let mut kept = FreshFile::begin(file, 0o600)?;
+    let mut out = AtomicFile::begin(file, 0o600)?;
     let mut length = 0;
     api.download(GetBackup { group }, |piece| {
         length += piece.len() as u64;
-        kept.write(piece)
+        out.write(piece)
     })
     .await?;
-    kept.keep()?;
+    out.commit()?;
     Ok(length)
 }
 
@@ -59,22 +61,26 @@ pub(crate) struct RestoreArgs {
 
 /// Restores the directories of both groups.
 pub(crate) fn restore(args: &RestoreArgs) -> anyhow::Result<String> {
-    let mut config = Config::load(args.config.as_deref(), std::env::vars()).context(Unusable)?;
+    let mut config = Config::load(args.config.as_deref(), std::env::vars()).context(SetupError)?;
     if let Some(data_dir) = &args.data_dir {
         config.data_dir = data_dir.clone();
     }
+
     let file = config.cluster_file();
-    let cluster = Cluster::load(&file).with_context(|| {
+    let cluster = ClusterIdentity::load(&file).with_context(|| {
         format!("the backup's cluster key is needed: put cluster.json at {}", file.display())
     })?;
+
     // Restore SCM first, because OM's rows refer to its containers.
     let scm_config = offline::scm_config(&config, &cluster)?;
     let scm = scm::restore(&scm_config, &mut open(&args.scm)?);
     let scm = scm.with_context(|| format!("restore SCM from {}", args.scm.display()))?;
+
     let om_config = offline::om_config(&config, &cluster)?;
     let om = meta::restore(&om_config, &mut open(&args.om)?);
     let om = om.with_context(|| format!("restore OM from {}", args.om.display()))?;
-    Ok(tell(&om, &scm))
+
+    Ok(summary(&om, &scm))
 }
 
 fn open(file: &Path) -> anyhow::Result<BufReader<File>> {
@@ -82,7 +88,7 @@ fn open(file: &Path) -> anyhow::Result<BufReader<File>> {
     Ok(BufReader::new(opened))
 }
 
-fn tell(om: &BackupInfo, scm: &BackupInfo) -> String {
+fn summary(om: &BackupInfo, scm: &BackupInfo) -> String {
     let mut text = format!(
         "Restored OM up to command {} and SCM up to command {}. This node alone votes in both \
          groups: start it, then add others (ferrozone cluster add-node, ferrozone admin om \
@@ -90,6 +96,7 @@ fn tell(om: &BackupInfo, scm: &BackupInfo) -> String {
          or overwritten since may name blocks that are gone.\n",
         om.applied_index, scm.applied_index
     );
+
     if scm.taken_ms < om.taken_ms {
         text.push_str(
             "WARNING: SCM's backup is older than OM's: keys may lie in containers that SCM does \
@@ -119,8 +126,9 @@ mod tests {
             state_hash: 0,
             members: Vec::new(),
         };
-        assert!(tell(&info(5), &info(4)).contains("WARNING"));
-        let told = tell(&info(5), &info(6));
-        assert!(!told.contains("WARNING") && told.contains("up to command 7"), "{told}");
+
+        assert!(summary(&info(5), &info(4)).contains("WARNING"));
+        let text = summary(&info(5), &info(6));
+        assert!(!text.contains("WARNING") && text.contains("up to command 7"), "{text}");
     }
 }

@@ -38,13 +38,13 @@ use indicatif::{ProgressBar, ProgressStyle};
 use platform::watch;
 
 use self::cpu::ServerPid;
-use self::load::{CellRun, Progress};
-use self::plan::{Cell, Operation};
-use self::report::Report;
-use self::target::Target;
+use self::load::{CellProgress, CellRun};
+use self::plan::{BenchCell, BenchOperation};
+use self::report::BenchReport;
+use self::target::BenchTarget;
 
 /// Time between two updates of the progress bar.
-const TICK: Duration = Duration::from_millis(200);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Number of connections that make objects before a cell. This is enough for a server that batches
 /// syncs.
@@ -181,8 +181,9 @@ pub(crate) async fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
                 return Ok(ExitCode::from(2));
             }
         };
-    let mut report = Report::new(&args, &settings);
-    let target = Target::connect(settings, FILL_CONNECTIONS);
+
+    let mut report = BenchReport::new(&args, &settings);
+    let target = BenchTarget::connect(settings, FILL_CONNECTIONS);
     let created = match target.prepare().await {
         Ok(created) => created,
         Err(error) => {
@@ -200,19 +201,23 @@ pub(crate) async fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
         // stop.
         std::future::pending::<()>().await;
     });
+
     let outcome = measure(&args, &cells, &target, &stopped, &mut report).await;
     report.interrupted = *stopped.borrow();
 
     // After an interrupt, a second Ctrl-C stops the cleaning and leaves the objects.
     let cleaned = tokio::select! {
         cleaned = target.clean(created), if !args.keep => cleaned,
-        () = second_interrupt(report.interrupted), if !args.keep => Err(anyhow::anyhow!("cleaning was interrupted")),
+        () = second_interrupt(report.interrupted), if !args.keep => {
+            Err(anyhow::anyhow!("cleaning was interrupted"))
+        }
         else => Ok(()),
     };
     interrupt.abort();
     if let Err(error) = cleaned {
         report.cleanup_error = Some(format!("{error:#}"));
     }
+
     outcome?;
     report.print(args.json)?;
     Ok(if report.interrupted {
@@ -233,19 +238,22 @@ async fn second_interrupt(interrupted: bool) {
 /// Runs the cells one after the other, until the last one or an interrupt.
 async fn measure(
     args: &BenchArgs,
-    cells: &[Cell],
-    target: &Target,
+    cells: &[BenchCell],
+    target: &BenchTarget,
     stopped: &watch::Receiver<bool>,
-    report: &mut Report,
+    report: &mut BenchReport,
 ) -> anyhow::Result<()> {
     let threads = args.threads.unwrap_or_else(default_threads);
     // The size whose objects all exist, if any.
     let mut filled = None;
+
     for cell in cells {
         let content = target.content(cell.size);
+
+        // Create the objects first if the operation needs them.
         if cell.operation.needs_objects() && filled != Some(cell.size) {
-            let fill = Cell {
-                operation: Operation::Put,
+            let fill = BenchCell {
+                operation: BenchOperation::Put,
                 connections: FILL_CONNECTIONS.min(cell.objects as usize),
                 requests: Some(cell.objects),
                 duration: None,
@@ -256,6 +264,7 @@ async fn measure(
             if *stopped.borrow() {
                 return Ok(());
             }
+
             let failed = results.iter().map(|stats| stats.failures()).sum::<u64>();
             if failed > 0 {
                 report.add(cell, &results, None, true);
@@ -267,11 +276,13 @@ async fn measure(
             }
             filled = Some(cell.size);
         }
-        let before = cpu::Usage::read(&args.server_pid);
+
+        let before = cpu::CpuSample::read(&args.server_pid);
         let run = CellRun::new(cell.clone(), target, &content, threads, stopped.clone());
         let results = supervise(run, &cell.describe(), args.json).await?;
         let spent = before.until_now(&args.server_pid);
         report.add(cell, &results, Some(&spent), false);
+
         if cell.operation.removes_objects() {
             filled = None;
         }
@@ -283,11 +294,16 @@ async fn measure(
 }
 
 /// Runs one cell on its own threads and shows the progress.
-async fn supervise(run: CellRun, name: &str, quiet: bool) -> anyhow::Result<Vec<stats::Stats>> {
+async fn supervise(
+    run: CellRun,
+    name: &str,
+    quiet: bool,
+) -> anyhow::Result<Vec<stats::OperationStats>> {
     let progress = Arc::clone(&run.progress);
     let bar = bar(&run, name, quiet);
     let mut cell = tokio::task::spawn_blocking(move || run.execute());
-    let mut tick = tokio::time::interval(TICK);
+    let mut tick = tokio::time::interval(PROGRESS_INTERVAL);
+
     loop {
         tokio::select! {
             results = &mut cell => {
@@ -306,6 +322,7 @@ fn bar(run: &CellRun, name: &str, quiet: bool) -> ProgressBar {
         (Some(requests), None) => requests,
         (None, None) => 1,
     };
+
     let bar = if quiet { ProgressBar::hidden() } else { ProgressBar::new(length) };
     if let Ok(style) = ProgressStyle::with_template("{prefix:28} {bar:30} {percent:>3}%  {msg}") {
         bar.set_style(style);
@@ -314,12 +331,13 @@ fn bar(run: &CellRun, name: &str, quiet: bool) -> ProgressBar {
     bar
 }
 
-fn show(bar: &ProgressBar, progress: &Progress) {
+fn show(bar: &ProgressBar, progress: &CellProgress) {
     let (operations, bytes, failures, elapsed) = progress.read();
     bar.set_position(match progress.by_time {
         true => elapsed.as_millis() as u64,
         false => operations + failures,
     });
+
     let seconds = elapsed.as_secs_f64().max(0.001);
     let mut text = format!(
         "{:.0} ops/s  {:.1} MiB/s",

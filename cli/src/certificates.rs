@@ -21,17 +21,17 @@ use rcgen::{
 use wire::clock;
 
 /// How many years certificates are valid.
-const YEARS: i16 = 10;
+const VALIDITY_YEARS: i16 = 10;
 const KEY_FILE: &str = "ca.key";
 const CERTIFICATE_FILE: &str = "ca.pem";
 
 /// A certificate authority with its key.
-pub(crate) struct Authority {
+pub(crate) struct CertificateAuthority {
     certificate: String,
     issuer: Issuer<'static, KeyPair>,
 }
 
-impl Authority {
+impl CertificateAuthority {
     /// Generates the authority of a cluster.
     pub(crate) fn random(cluster: &str) -> anyhow::Result<Self> {
         let key = KeyPair::generate().context("draw the authority's key")?;
@@ -79,6 +79,7 @@ impl Authority {
         // Each node is both a server and a client, because nodes call one another.
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+
         let certificate =
             params.signed_by(&key, &self.issuer).context("sign the node's certificate")?;
         Ok((certificate.pem(), key.serialize_pem()))
@@ -94,17 +95,18 @@ fn authority_params(cluster: &str) -> anyhow::Result<CertificateParams> {
     Ok(params)
 }
 
-/// Makes a certificate valid for [`YEARS`], starting yesterday because clocks differ.
+/// Makes a certificate valid for [`VALIDITY_YEARS`], starting yesterday because clocks differ.
 fn set_validity(params: &mut CertificateParams) -> anyhow::Result<()> {
     const DAY_MS: u64 = 86_400_000;
     let yesterday =
         i64::try_from(clock::now_ms().saturating_sub(DAY_MS)).context("the clock is far off")?;
     let day = Timestamp::from_millisecond(yesterday).context("the clock is far off")?;
     let day = day.to_zoned(TimeZone::UTC).date();
+
     // Not every year has a 29th of February.
     let (month, of_month) = (day.month().unsigned_abs(), day.day().min(28).unsigned_abs());
     params.not_before = date_time_ymd(i32::from(day.year()), month, of_month);
-    params.not_after = date_time_ymd(i32::from(day.year() + YEARS), month, of_month);
+    params.not_after = date_time_ymd(i32::from(day.year() + VALIDITY_YEARS), month, of_month);
     Ok(())
 }
 

@@ -2,8 +2,10 @@
 //! certificates.
 //!
 //! ```text
-//!   OUT/ca/      ca.key, ca.pem, cluster.json, credentials.json, nodes.json: for `add-node`; belongs to no server
-//!   OUT/<node>/  node.toml, cluster.json, credentials.json, ca.pem, node.pem, node.key: copied to its host as a whole
+//!   OUT/ca/      ca.key, ca.pem, cluster.json, credentials.json, nodes.json
+//!                for `add-node`; belongs to no server
+//!   OUT/<node>/  node.toml, cluster.json, credentials.json, ca.pem, node.pem, node.key
+//!                copied to its host as a whole
 //! ```
 //!
 //! A host is written `host[:port][@rack]`. The port is that of the internal listener (default
@@ -33,13 +35,13 @@ use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
 use node::config::{Config, MetaNode, Replicas, Role};
 use node::files::{read_json, write_json};
-use node::identity::{Cluster, Credentials};
+use node::identity::{ClusterIdentity, Credentials};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 use wire::host::HostPort;
 
-use crate::certificates::{Authority, write_private};
-use crate::fresh_file::FreshDirectory;
+use crate::atomic_file::AtomicDirectory;
+use crate::certificates::{CertificateAuthority, write_private};
 
 /// Default port of the internal listener. S3 is then on 9000 and the operators' port on 9001, as
 /// without a cluster.
@@ -48,7 +50,7 @@ const INTERNAL_PORT: u16 = 9002;
 /// Maximum number of nodes with OM and SCM that a new node's file lists. That is as many as two
 /// groups may have, and fewer than a node may know (`client::failover`), so that lost nodes cannot
 /// crowd out running ones.
-const NAMED_MAX: usize = 9;
+const META_NODES_MAX: usize = 9;
 
 /// Arguments of `ferrozone cluster`.
 #[derive(Debug, Args)]
@@ -138,6 +140,7 @@ impl FromStr for HostSpec {
                 format!("{text:?} is no host; write HOST, HOST:PORT or HOST:PORT@RACK")
             })?,
         };
+
         // Two ports below are taken too, and ports under 1024 need privileges.
         if with_port.port() < 1026 {
             return Err(format!("{text:?}: the port must be 1026 or more"));
@@ -168,7 +171,7 @@ impl HostSpec {
 
 /// A node whose files are to be made.
 #[derive(Debug, Clone)]
-struct Plan {
+struct NodePlan {
     name: String,
     host: HostSpec,
     roles: Vec<Role>,
@@ -179,7 +182,7 @@ struct Plan {
 
 /// What `add-node` needs to know about the cluster.
 #[derive(Debug, Serialize, Deserialize)]
-struct Nodes {
+struct NodeRegistry {
     /// The lowest Raft id that was never given out.
     next_raft_id: u64,
     data_dir: PathBuf,
@@ -195,13 +198,13 @@ struct Nodes {
 
 /// Runs the command and prints what to do next.
 pub(crate) fn run(args: &ClusterArgs) -> anyhow::Result<()> {
-    let told = match &args.command {
+    let text = match &args.command {
         ClusterCommand::Init(args) => init(args)?,
         ClusterCommand::AddNode(args) => add_node(args)?,
         ClusterCommand::Restore(args) => crate::backup::restore(args)?,
         ClusterCommand::Salvage(args) => crate::salvage::run(args)?,
     };
-    print!("{told}");
+    print!("{text}");
     Ok(())
 }
 
@@ -210,6 +213,7 @@ fn init(args: &InitArgs) -> anyhow::Result<String> {
     if out.exists() {
         bail!("{} exists; a cluster is made once: name a fresh directory", out.display());
     }
+
     let plans = plan(args)?;
     let meta: Vec<MetaNode> = plans
         .iter()
@@ -222,6 +226,7 @@ fn init(args: &InitArgs) -> anyhow::Result<String> {
             incarnation: random_uuid(),
         })
         .collect();
+
     let all = args.hosts.iter().chain(&args.datanodes).chain(&args.gateways);
     let is_one_machine = all.clone().all(|host| host.loopback().is_some());
     if !is_one_machine && all.clone().any(|host| host.loopback().is_some()) {
@@ -230,7 +235,8 @@ fn init(args: &InitArgs) -> anyhow::Result<String> {
              reach the former"
         );
     }
-    let nodes = Nodes {
+
+    let nodes = NodeRegistry {
         next_raft_id: meta.len() as u64 + 1,
         data_dir: args.data_dir.clone(),
         tls: args.tls.unwrap_or(!is_one_machine),
@@ -243,29 +249,32 @@ fn init(args: &InitArgs) -> anyhow::Result<String> {
         meta,
         nodes: plans.iter().map(|plan| (plan.name.clone(), plan.host.address.clone())).collect(),
     };
-    let cluster = Cluster::random();
-    let credentials = Credentials::random();
-    let authority = Authority::random(&cluster.id.to_string())?;
 
-    let fresh = FreshDirectory::begin(out)?;
-    let ca = fresh.path().join("ca");
+    let cluster = ClusterIdentity::random();
+    let credentials = Credentials::random();
+    let authority = CertificateAuthority::random(&cluster.id.to_string())?;
+
+    let staging = AtomicDirectory::begin(out)?;
+    let ca = staging.path().join("ca");
     make_dir(&ca)?;
     authority.write(&ca)?;
     write_json(&ca.join("cluster.json"), &cluster)?;
     write_json(&ca.join("credentials.json"), &credentials)?;
     write_json(&ca.join("nodes.json"), &nodes)?;
     fs::write(ca.join("README"), CA_README).context("write README")?;
+
     for plan in &plans {
-        let dir = fresh.path().join(&plan.name);
+        let dir = staging.path().join(&plan.name);
         make_dir(&dir)?;
         write_node(&dir, plan, &nodes, &cluster, &credentials, &authority)?;
     }
-    fresh.keep()?;
-    Ok(tell_init(out, &plans, &nodes, &credentials))
+
+    staging.commit()?;
+    Ok(init_summary(out, &plans, &nodes, &credentials))
 }
 
 /// Returns the nodes to make, with the roles of each.
-fn plan(args: &InitArgs) -> anyhow::Result<Vec<Plan>> {
+fn plan(args: &InitArgs) -> anyhow::Result<Vec<NodePlan>> {
     let mut meta_roles = vec![Role::Om, Role::Scm];
     if args.datanodes.is_empty() {
         meta_roles.push(Role::Datanode);
@@ -274,6 +283,7 @@ fn plan(args: &InitArgs) -> anyhow::Result<Vec<Plan>> {
         meta_roles.push(Role::Gateway);
     }
     meta_roles.push(Role::Admin);
+
     let groups = [
         (&args.hosts, meta_roles),
         (&args.datanodes, vec![Role::Datanode, Role::Admin]),
@@ -283,19 +293,21 @@ fn plan(args: &InitArgs) -> anyhow::Result<Vec<Plan>> {
         .into_iter()
         .flat_map(|(hosts, roles)| hosts.iter().map(move |host| (host.clone(), roles.clone())))
         .collect();
-    let plans: Vec<Plan> = hosts
+
+    let plans: Vec<NodePlan> = hosts
         .iter()
         .map(|(host, roles)| {
             let of_host =
                 hosts.iter().filter(|(other, _)| other.address.host() == host.address.host());
             let name = default_name(&host.address, of_host.count() > 1);
-            Plan { name, host: host.clone(), roles: roles.clone(), joining: None }
+            NodePlan { name, host: host.clone(), roles: roles.clone(), joining: None }
         })
         .collect();
-    let mut taken: Vec<(String, HostPort)> = Vec::new();
+
+    let mut existing: Vec<(String, HostPort)> = Vec::new();
     for plan in &plans {
-        check_free(&taken, &plan.name, &plan.host.address)?;
-        taken.push((plan.name.clone(), plan.host.address.clone()));
+        check_free(&existing, &plan.name, &plan.host.address)?;
+        existing.push((plan.name.clone(), plan.host.address.clone()));
     }
     Ok(plans)
 }
@@ -308,12 +320,17 @@ fn default_name(address: &HostPort, with_port: bool) -> String {
 
 /// Refuses a name that is taken or cannot name a directory, and ports that another node on the host
 /// uses.
-fn check_free(taken: &[(String, HostPort)], name: &str, address: &HostPort) -> anyhow::Result<()> {
+fn check_free(
+    existing: &[(String, HostPort)],
+    name: &str,
+    address: &HostPort,
+) -> anyhow::Result<()> {
     let is_legal = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     if name.is_empty() || name.starts_with('.') || name == "ca" || !name.bytes().all(is_legal) {
         bail!("{name:?} is no name for a node: letters, digits, hyphens and dots; not \"ca\"");
     }
-    for (other_name, other) in taken {
+
+    for (other_name, other) in existing {
         if other_name == name || other == address {
             bail!(
                 "node {name} at {address} is named twice; give each node of a host a port: {}:9102",
@@ -333,18 +350,20 @@ fn check_free(taken: &[(String, HostPort)], name: &str, address: &HostPort) -> a
 fn add_node(args: &AddNodeArgs) -> anyhow::Result<String> {
     let ca = args.from.join("ca");
     let file = ca.join("nodes.json");
-    let mut nodes: Nodes = read_json(&file)?.with_context(|| {
+    let mut nodes: NodeRegistry = read_json(&file)?.with_context(|| {
         format!("{} does not exist: is it what `cluster init` made?", file.display())
     })?;
-    let cluster = Cluster::load(&ca.join("cluster.json"))?;
+    let cluster = ClusterIdentity::load(&ca.join("cluster.json"))?;
     let credentials: Credentials =
         read_json(&ca.join("credentials.json"))?.context("ca/credentials.json does not exist")?;
-    let authority = Authority::load(&ca, &cluster.id.to_string())?;
+    let authority = CertificateAuthority::load(&ca, &cluster.id.to_string())?;
+
     let name = args.name.clone().unwrap_or_else(|| {
         let address = &args.host.address;
         let shares_host = |other: &HostPort| other != address && other.host() == address.host();
         default_name(address, nodes.nodes.iter().any(|(_, other)| shares_host(other)))
     });
+
     // A wiped machine returns at its old address under a new name.
     let replaced = nodes.nodes.iter().position(|(_, address)| *address == args.host.address);
     let mut others = nodes.nodes.clone();
@@ -354,6 +373,8 @@ fn add_node(args: &AddNodeArgs) -> anyhow::Result<String> {
         bail!("there is a node {name} already; give the new one another name by --name");
     }
     check_free(&others, &name, &args.host.address)?;
+
+    // A node with OM or SCM needs a Raft id that was never used.
     let has_meta = args.roles.iter().any(|role| matches!(role, Role::Om | Role::Scm));
     let joining = has_meta.then(|| (args.raft_id.unwrap_or(nodes.next_raft_id), random_uuid()));
     if let Some((raft_id, _)) = joining {
@@ -365,20 +386,27 @@ fn add_node(args: &AddNodeArgs) -> anyhow::Result<String> {
         }
         nodes.next_raft_id = raft_id + 1;
     }
-    let plan =
-        Plan { name: name.clone(), host: args.host.clone(), roles: args.roles.clone(), joining };
+
+    let plan = NodePlan {
+        name: name.clone(),
+        host: args.host.clone(),
+        roles: args.roles.clone(),
+        joining,
+    };
     nodes.nodes = others;
     nodes.nodes.push((name, plan.host.address.clone()));
     forget_gone(&mut nodes.meta, &args.gone)?;
+
     let dir = args.from.join(&plan.name);
-    let fresh = FreshDirectory::begin(&dir)?;
+    let staging = AtomicDirectory::begin(&dir)?;
     // The file lists other nodes, so the node itself is added to the list only afterwards.
-    write_node(fresh.path(), &plan, &nodes, &cluster, &credentials, &authority)?;
-    name_meta_node(&mut nodes.meta, &plan);
+    write_node(staging.path(), &plan, &nodes, &cluster, &credentials, &authority)?;
+    add_meta_node(&mut nodes.meta, &plan);
+
     // Before the files get their final place, or a failure in between could give the id out twice.
     write_json(&file, &nodes)?;
-    fresh.keep()?;
-    Ok(tell_added(&args.from, &plan))
+    staging.commit()?;
+    Ok(add_node_summary(&args.from, &plan))
 }
 
 /// Removes the nodes that the operator called gone.
@@ -391,6 +419,7 @@ fn forget_gone(meta: &mut Vec<MetaNode>, gone: &[String]) -> anyhow::Result<()> 
                 known.join(", ")
             );
         };
+
         if meta.len() == 1 {
             bail!(
                 "--gone {name}: a new node would have nobody to ask; there is no other with OM \
@@ -404,34 +433,36 @@ fn forget_gone(meta: &mut Vec<MetaNode>, gone: &[String]) -> anyhow::Result<()> 
 
 /// Adds a node with OM or SCM to those that later files list. It replaces a node that had the same
 /// address.
-fn name_meta_node(meta: &mut Vec<MetaNode>, plan: &Plan) {
+fn add_meta_node(meta: &mut Vec<MetaNode>, plan: &NodePlan) {
     let Some((raft_id, incarnation)) = plan.joining else { return };
     let address = plan.host.address.clone();
     meta.retain(|entry| entry.address != address);
     meta.push(MetaNode { name: plan.name.clone(), raft_id, address, incarnation });
-    let surplus = meta.len().saturating_sub(NAMED_MAX);
+    let surplus = meta.len().saturating_sub(META_NODES_MAX);
     meta.drain(..surplus);
 }
 
 /// Makes a node's files in `dir`.
 fn write_node(
     dir: &Path,
-    plan: &Plan,
-    nodes: &Nodes,
-    cluster: &Cluster,
+    plan: &NodePlan,
+    nodes: &NodeRegistry,
+    cluster: &ClusterIdentity,
     credentials: &Credentials,
-    authority: &Authority,
+    authority: &CertificateAuthority,
 ) -> anyhow::Result<()> {
     let mut names = BTreeSet::from([plan.host.address.host().to_owned(), plan.name.clone()]);
     if plan.host.loopback().is_some() {
         names.extend(["localhost", "127.0.0.1", "::1"].map(str::to_owned));
     }
     let (certificate, key) = authority.sign(&plan.name, names.into_iter().collect())?;
+
     fs::write(dir.join("ca.pem"), authority.certificate()).context("write ca.pem")?;
     fs::write(dir.join("node.pem"), certificate).context("write node.pem")?;
     write_private(&dir.join("node.key"), &key)?;
     write_json(&dir.join("cluster.json"), cluster)?;
     write_json(&dir.join("credentials.json"), credentials)?;
+
     let file = dir.join("node.toml");
     fs::write(&file, node_toml(plan, nodes, cluster)).context("write node.toml")?;
     // Check that the program accepts what it has written.
@@ -440,10 +471,11 @@ fn write_node(
 }
 
 /// The node's configuration, for people to read and change.
-fn node_toml(plan: &Plan, nodes: &Nodes, cluster: &Cluster) -> String {
+fn node_toml(plan: &NodePlan, nodes: &NodeRegistry, cluster: &ClusterIdentity) -> String {
     let quote = |text: &str| toml::Value::String(text.to_owned()).to_string();
     let roles: Vec<String> = plan.roles.iter().map(|role| quote(role.name())).collect();
     let host = &plan.host;
+
     let mut text = format!(
         "# Node {name} of cluster {cluster}. All keys: docs/configuration.md. Relative paths lie \
          beside this file.\ndata_dir = {data_dir}\n\n[node]\nname = {quoted}\nroles = [{roles}]\n\
@@ -466,6 +498,7 @@ fn node_toml(plan: &Plan, nodes: &Nodes, cluster: &Cluster) -> String {
             host.address.port() - 1
         ),
     );
+
     if plan.roles.contains(&Role::Gateway) {
         text.push_str(&format!("\n[s3]\naddress = \"{}\"\n", host.listen(2)));
     }
@@ -479,6 +512,7 @@ fn node_toml(plan: &Plan, nodes: &Nodes, cluster: &Cluster) -> String {
              [om]\nreplication = \"{replication}\"\n"
         ));
     }
+
     if let Some((raft_id, incarnation)) = plan.joining {
         text.push_str(
             "\n# This replica waits to be added: `ferrozone admin add-node` or `replace-node`.\n",
@@ -490,6 +524,7 @@ fn node_toml(plan: &Plan, nodes: &Nodes, cluster: &Cluster) -> String {
             ));
         }
     }
+
     let is_first = nodes.meta.iter().any(|entry| entry.name == plan.name);
     text.push_str(if is_first {
         "\n# The first voters of OM's and SCM's groups. Later ones are known to Raft.\n"
@@ -521,7 +556,12 @@ nodes.json        nodes made so far, whom a new one asks, and the next raft id
 `ferrozone cluster add-node --from` the directory above reads it to make the files of one more node.
 ";
 
-fn tell_init(out: &Path, plans: &[Plan], nodes: &Nodes, credentials: &Credentials) -> String {
+fn init_summary(
+    out: &Path,
+    plans: &[NodePlan],
+    nodes: &NodeRegistry,
+    credentials: &Credentials,
+) -> String {
     let mut text = String::new();
     if nodes.meta.len().is_multiple_of(2) {
         text.push_str(&format!(
@@ -531,6 +571,7 @@ fn tell_init(out: &Path, plans: &[Plan], nodes: &Nodes, credentials: &Credential
             nodes.meta.len() - 1
         ));
     }
+
     text.push_str(&format!("Made {}:\n", out.display()));
     for plan in plans {
         let roles: Vec<&str> = plan.roles.iter().map(|role| role.name()).collect();
@@ -541,6 +582,7 @@ fn tell_init(out: &Path, plans: &[Plan], nodes: &Nodes, credentials: &Credential
             roles.join(", ")
         ));
     }
+
     let dir = out.display();
     text.push_str(&format!(
         "Root access key {}   Secret {}\n  (shown once; kept in {dir}/ca/credentials.json and \
@@ -552,7 +594,7 @@ fn tell_init(out: &Path, plans: &[Plan], nodes: &Nodes, credentials: &Credential
     text
 }
 
-fn tell_added(out: &Path, plan: &Plan) -> String {
+fn add_node_summary(out: &Path, plan: &NodePlan) -> String {
     let dir = out.join(&plan.name);
     let dir = dir.display();
     let mut text = format!(
@@ -560,6 +602,7 @@ fn tell_added(out: &Path, plan: &Plan) -> String {
         plan.host.address.host(),
         plan.name
     );
+
     if let Some((raft_id, _)) = plan.joining {
         text.push_str(&format!(
             "It has raft id {raft_id} and waits to be added: ferrozone admin add-node \
@@ -620,15 +663,20 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let out = dir.path().join("cluster");
         let line = "init --hosts m1@r1,m2,10.0.0.3 --datanodes d1@r2 --gateways g1 --out OUT";
-        let told = cluster(&out, line).unwrap();
-        assert!(told.contains("Root access key") && !told.contains("WARNING"), "{told}");
+        let text = cluster(&out, line).unwrap();
+        assert!(text.contains("Root access key") && !text.contains("WARNING"), "{text}");
+
         let [m1, m3, d1, g1] = ["m1", "10.0.0.3", "d1", "g1"].map(|node| load(&out, node));
         assert!(
             m1.meta == m3.meta && m1.meta == d1.meta && m1.meta == g1.meta && m1.meta.len() == 3
         );
-        let place = m3.place(Group::Scm).unwrap().unwrap();
-        assert_eq!((place.member.raft_id, place.member.address.as_str()), (3, "10.0.0.3:9002"));
-        assert_eq!(d1.place(Group::Om).unwrap(), None);
+
+        let membership = m3.membership(Group::Scm).unwrap().unwrap();
+        assert_eq!(
+            (membership.member.raft_id, membership.member.address.as_str()),
+            (3, "10.0.0.3:9002")
+        );
+        assert_eq!(d1.membership(Group::Om).unwrap(), None);
         assert_eq!((m1.node.rack.as_str(), d1.node.rack.as_str()), ("r1", "r2"));
         assert_eq!(m1.node.roles, [Role::Om, Role::Scm, Role::Admin]);
         assert_eq!(g1.node.roles, [Role::Gateway, Role::Admin]);
@@ -636,8 +684,10 @@ mod tests {
         assert_eq!(g1.admin.address.to_string(), "127.0.0.1:9001");
         assert!(m1.internal.tls);
         assert_eq!(d1.advertised().unwrap().unwrap().as_str(), "d1:9002");
-        let ids = [&m1, &d1].map(|config| Cluster::establish(config).unwrap().id);
+
+        let ids = [&m1, &d1].map(|config| ClusterIdentity::establish(config).unwrap().id);
         assert_eq!(ids[0], ids[1]);
+
         for secret in [
             "ca/ca.key",
             "ca/cluster.json",
@@ -655,8 +705,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let out = dir.path().join("cluster");
         let hosts = "127.0.0.1:9102,127.0.0.1:9202";
-        let told = cluster(&out, &format!("init --hosts {hosts} --out OUT")).unwrap();
-        assert!(told.contains("WARNING: 2 nodes"), "{told}");
+        let text = cluster(&out, &format!("init --hosts {hosts} --out OUT")).unwrap();
+        assert!(text.contains("WARNING: 2 nodes"), "{text}");
+
         let node = load(&out, "127.0.0.1-9202");
         let addresses = [node.s3.address, node.admin.address, node.internal.address];
         assert_eq!(addresses.map(|address| address.port()), [9200, 9201, 9202]);
@@ -670,11 +721,13 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let out = dir.path().join("cluster");
         cluster(&out, "init --hosts m1,m2,m3 --out OUT").unwrap();
-        let told = cluster(&out, "add-node --from OUT --host m4 --roles om,scm,admin").unwrap();
-        assert!(told.contains("raft id 4"), "{told}");
+
+        let text = cluster(&out, "add-node --from OUT --host m4 --roles om,scm,admin").unwrap();
+        assert!(text.contains("raft id 4"), "{text}");
         cluster(&out, "add-node --from OUT --host m2 --name m2b --roles om,scm").unwrap();
-        let place = |node: &str| load(&out, node).place(Group::Om).unwrap().unwrap();
-        let (m4, m2b) = (place("m4"), place("m2b"));
+
+        let membership = |node: &str| load(&out, node).membership(Group::Om).unwrap().unwrap();
+        let (m4, m2b) = (membership("m4"), membership("m2b"));
         assert_eq!((m4.member.raft_id, m2b.member.raft_id), (4, 5));
         assert!(
             m4.is_joining
@@ -685,8 +738,10 @@ mod tests {
             fs::read(out.join("m1/ca.pem")).unwrap(),
             fs::read(out.join("m4/ca.pem")).unwrap()
         );
+
         cluster(&out, "add-node --from OUT --host d9 --roles datanode").unwrap();
-        assert_eq!(load(&out, "d9").place(Group::Om).unwrap(), None);
+        assert_eq!(load(&out, "d9").membership(Group::Om).unwrap(), None);
+
         for (line, part) in [
             ("add-node --from OUT --host m1 --roles datanode", "node m1 already"),
             ("add-node --from OUT --host m1 --name m4 --roles datanode", "node m4 already"),
@@ -708,40 +763,46 @@ mod tests {
             config.check_cluster().unwrap();
             config.meta.iter().map(|entry| entry.address.as_str().to_owned()).collect()
         };
+
         for host in ["m4", "m5"] {
             cluster(&out, &format!("add-node --from OUT --host {host} --roles om,scm,admin"))
                 .unwrap();
         }
         // A node with OM joins the group, so its own file does not list it.
         assert_eq!(asked("m5"), ["m1:9002", "m2:9002", "m3:9002", "m4:9002"]);
+
         // A wiped machine returns under another name, so the old name is gone.
         cluster(&out, "add-node --from OUT --host m2 --name m2b --roles om,scm").unwrap();
-        assert!(load(&out, "m2b").place(Group::Om).unwrap().unwrap().is_joining);
+        assert!(load(&out, "m2b").membership(Group::Om).unwrap().unwrap().is_joining);
         cluster(&out, "add-node --from OUT --host d1 --roles datanode").unwrap();
         assert_eq!(asked("d1"), ["m1:9002", "m3:9002", "m4:9002", "m5:9002", "m2:9002"]);
-        let told = "add-node --from OUT --host g1 --roles gateway --gone m1,m3";
-        cluster(&out, told).unwrap();
+
+        let text = "add-node --from OUT --host g1 --roles gateway --gone m1,m3";
+        cluster(&out, text).unwrap();
         assert_eq!(asked("g1"), ["m4:9002", "m5:9002", "m2:9002"]);
         cluster(&out, "add-node --from OUT --host d2 --roles datanode").unwrap();
         assert_eq!(asked("d2"), asked("g1"), "what is gone stays gone");
+
         for (gone, part) in [("m1", "there are m4, m5, m2b"), ("m4,m5,m2b", "nobody to ask")] {
             let line = format!("add-node --from OUT --host d3 --roles datanode --gone {gone}");
             let error = cluster(&out, &line).unwrap_err().to_string();
             assert!(error.contains(part), "{error}");
             assert!(!out.join("d3").exists());
         }
+
         assert_eq!(
             asked("m1"),
             ["m1:9002", "m2:9002", "m3:9002"],
             "the first voters stay what they are"
         );
+
         for number in 10..30 {
             cluster(&out, &format!("add-node --from OUT --host n{number} --roles om,scm")).unwrap();
         }
         cluster(&out, "add-node --from OUT --host d4 --roles datanode").unwrap();
         assert_eq!(
             (asked("d4").len(), asked("d4").last().unwrap().as_str()),
-            (NAMED_MAX, "n29:9002")
+            (META_NODES_MAX, "n29:9002")
         );
     }
 
@@ -750,25 +811,28 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let out = dir.path().join("cluster");
         let nothing = |out: &Path| !out.exists() && fs::read_dir(dir.path()).unwrap().count() == 0;
+
         // The second node's name is too long for a directory. By then the files of the first node
         // have been made.
         let long = "h".repeat(253);
         let line = format!("init --hosts m1,{long},{long}:9102 --out OUT");
         let error = format!("{:#}", cluster(&out, &line).unwrap_err());
         assert!(error.contains("create directory") && nothing(&out), "{error}");
+
         cluster(&out, "init --hosts m1,m2,m3 --out OUT").unwrap();
         let node = "add-node --from OUT --host";
         let error = cluster(&out, &format!("{node} {long}:9102 --roles datanode --name {long}xyz"))
             .unwrap_err();
         assert!(format!("{error:#}").contains("create a directory"), "{error:#}");
         cluster(&out, &format!("{node} m4 --roles om,scm")).unwrap();
-        assert_eq!(load(&out, "m4").place(Group::Om).unwrap().unwrap().member.raft_id, 4);
+        assert_eq!(load(&out, "m4").membership(Group::Om).unwrap().unwrap().member.raft_id, 4);
     }
 
     #[test]
     fn impossible_clusters_are_refused() {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("there")).unwrap();
+
         for (line, part) in [
             ("init --hosts a,a --out OUT", "named twice"),
             ("init --hosts a,b --datanodes b --out OUT", "named twice"),
@@ -784,6 +848,7 @@ mod tests {
             assert!(error.contains(part), "{part:?} not in {error:?}");
             assert!(!out.exists(), "{line}");
         }
+
         let error = cluster(&dir.path().join("there"), "init --hosts a --out OUT").unwrap_err();
         assert!(error.to_string().contains("name a fresh directory"), "{error}");
     }

@@ -49,6 +49,7 @@ mod tests {
         ] {
             assert!(takes(words), "{words}");
         }
+
         assert!(!takes("ferrozone env d --data-dir d"));
         Arguments::command().debug_assert();
     }

@@ -45,6 +45,7 @@ pub(crate) fn run(args: &EnvArgs) -> anyhow::Result<()> {
             data_dir.display()
         );
     }
+
     print!("{}", settings(args.format, &credentials, &endpoints)?);
     Ok(())
 }
@@ -56,6 +57,7 @@ fn settings(
 ) -> anyhow::Result<String> {
     let Credentials { access_key, secret_key } = credentials;
     let Endpoints { s3, region, .. } = endpoints;
+
     Ok(match format {
         Format::Sh => format!(
             "export AWS_ENDPOINT_URL={}\nexport S3_ENDPOINT_URL={}\nexport AWS_ACCESS_KEY_ID={}\n\

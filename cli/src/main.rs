@@ -8,16 +8,16 @@
 //! which their help lists.
 
 mod admin;
+mod atomic_file;
 mod backup;
 mod bench;
 mod certificates;
 mod cluster_init;
+mod connection;
 mod data_dir;
 mod doctor;
 mod env;
-mod fresh_file;
 mod manual;
-mod reach;
 mod s3;
 mod salvage;
 mod server;
@@ -109,11 +109,13 @@ fn main() -> ExitCode {
         Command::Completions(args) => manual::completions(&args, Arguments::command()),
         Command::Man(args) => manual::man(&args, Arguments::command()),
     };
+
     outcome.unwrap_or_else(|error| {
         eprintln!("ferrozone: {error:#}");
-        match (error.downcast_ref::<node::Unusable>(), error.downcast_ref::<admin_api::Refusal>()) {
+        match (error.downcast_ref::<node::SetupError>(), error.downcast_ref::<admin_api::Refusal>())
+        {
             (Some(_), _) => ExitCode::from(EXIT_CONFIG),
-            (_, Some(refusal)) => ExitCode::from(reach::exit_code(refusal)),
+            (_, Some(refusal)) => ExitCode::from(connection::exit_code(refusal)),
             _ => ExitCode::FAILURE,
         }
     })

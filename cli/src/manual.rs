@@ -62,6 +62,7 @@ pub(crate) fn man(args: &ManArgs, mut program: Command) -> anyhow::Result<ExitCo
             .find_subcommand(name)
             .with_context(|| format!("there is no command {name:?}"))?;
     }
+
     match &args.dir {
         Some(dir) => write_pages(command, dir)?,
         None => write_out(&page(command)?)?,
@@ -85,6 +86,7 @@ fn name(command: &Command) -> &str {
 fn page(command: &Command) -> anyhow::Result<Vec<u8>> {
     let examples = command.get_after_help().map(ToString::to_string);
     let man = Man::new(command.clone().after_help("")).title(name(command));
+
     let mut page = Vec::new();
     man.render_title(&mut page)?;
     man.render_name_section(&mut page)?;
@@ -96,6 +98,7 @@ fn page(command: &Command) -> anyhow::Result<Vec<u8>> {
     if command.has_subcommands() {
         man.render_subcommands_section(&mut page)?;
     }
+
     if let Some(examples) = examples {
         // Its lines must stay as they are.
         let mut notes = Roff::new();

@@ -2,7 +2,8 @@
 //! start again.
 //!
 //! ```text
-//!   open OM and SCM like a start --> say what would be lost --> ask --> cut off the damaged log, keep its files
+//!   open OM and SCM like a start --> say what would be lost --> ask
+//!       --> cut off the damaged log, keep its files
 //! ```
 //!
 //! OM comes first, because SCM then adds the containers that OM knows. To finish an interrupted
@@ -17,8 +18,8 @@ use anyhow::{Context, bail};
 use clap::Args;
 use meta::StoppedOm;
 use node::config::Config;
-use node::identity::Cluster;
-use node::{Unusable, offline};
+use node::identity::ClusterIdentity;
+use node::{SetupError, offline};
 use scm::StoppedScm;
 
 use crate::data_dir::DataDirArgs;
@@ -41,16 +42,17 @@ pub(crate) struct SalvageArgs {
 
 /// Checks the logs, asks for confirmation, and cuts off what is damaged.
 pub(crate) fn run(args: &SalvageArgs) -> anyhow::Result<String> {
-    let mut config = Config::load(args.config.as_deref(), std::env::vars()).context(Unusable)?;
+    let mut config = Config::load(args.config.as_deref(), std::env::vars()).context(SetupError)?;
     if let Some(data_dir) = args.data_dir.given() {
         config.data_dir = data_dir.to_owned();
     }
-    let cluster = Cluster::load(&config.cluster_file()).context(Unusable)?;
+    let cluster = ClusterIdentity::load(&config.cluster_file()).context(SetupError)?;
     for dir in [config.om_dir(), config.scm_dir()] {
         if !dir.is_dir() {
             bail!("{} does not exist: is its disk mounted?", dir.display());
         }
     }
+
     let om_config = offline::om_config(&config, &cluster)?;
     let scm_config = offline::scm_config(&config, &cluster)?;
     let om = StoppedOm::open(&om_config).context("look at OM")?;
@@ -58,10 +60,12 @@ pub(crate) fn run(args: &SalvageArgs) -> anyhow::Result<String> {
     if om.damage().is_none() && scm.damage().is_none() {
         return Ok("There is nothing to salvage: the server can be started.\n".to_owned());
     }
-    print!("{}{}", tell_om(&om, &config.om_dir()), tell_scm(&scm, &config.scm_dir()));
+
+    print!("{}{}", om_damage_text(&om, &config.om_dir()), scm_damage_text(&scm, &config.scm_dir()));
     if !args.yes && !is_confirmed()? {
         bail!("nothing was given up. To go on, run the command again with --yes");
     }
+
     let leases = om.leases().context("read OM's leases")?;
     let containers = om.containers().context("read OM's blocks")?;
     let mut aside = Vec::new();
@@ -73,6 +77,7 @@ pub(crate) fn run(args: &SalvageArgs) -> anyhow::Result<String> {
         let names = scm.salvage(leases, containers).context("salvage SCM")?;
         aside.extend(names.iter().map(|name| config.scm_dir().join(name)));
     }
+
     let aside: String = aside.iter().map(|path| format!("  {}\n", path.display())).collect();
     Ok(format!(
         "Done: the server can be started. The damaged files are kept; delete them when nothing \
@@ -80,7 +85,7 @@ pub(crate) fn run(args: &SalvageArgs) -> anyhow::Result<String> {
     ))
 }
 
-fn tell_om(om: &StoppedOm, dir: &Path) -> String {
+fn om_damage_text(om: &StoppedOm, dir: &Path) -> String {
     let Some(damage) = om.damage() else { return String::new() };
     let (count, readable) = om.lost();
     let count = count.map_or("an unknown number of".to_owned(), |count| count.to_string());
@@ -91,6 +96,7 @@ fn tell_om(om: &StoppedOm, dir: &Path) -> String {
          deleted then may be back.\n",
         dir.display()
     );
+
     if !readable.is_empty() {
         text += "These lost changes can still be read. Repeat them if you need them:\n";
         readable.iter().take(LISTED_MAX).for_each(|line| text += &format!("  {line}\n"));
@@ -101,7 +107,7 @@ fn tell_om(om: &StoppedOm, dir: &Path) -> String {
     text + "Entries that cannot be read may be further changes.\n"
 }
 
-fn tell_scm(scm: &StoppedScm, dir: &Path) -> String {
+fn scm_damage_text(scm: &StoppedScm, dir: &Path) -> String {
     let Some(damage) = scm.damage() else { return String::new() };
     let count = scm.lost().map_or("an unknown number of".to_owned(), |count| count.to_string());
     format!(

@@ -16,8 +16,8 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use clap::Args;
 use node::config::{Config, Role};
-use node::identity::Origin;
-use node::{Certificates, Endpoints, Node, Unusable, systemd};
+use node::identity::CredentialsOrigin;
+use node::{Certificates, Endpoints, Node, SetupError, systemd};
 use platform::open_files;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use wire::names::BucketName;
@@ -52,15 +52,17 @@ pub(crate) struct ServerArgs {
 
 /// Runs the server until a signal stops it.
 pub(crate) fn run(args: ServerArgs) -> anyhow::Result<ExitCode> {
-    let config = configure(&args).context(Unusable)?;
+    let config = configure(&args).context(SetupError)?;
     start_logging(&config)?;
     raise_open_files();
+
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .max_blocking_threads(BLOCKING_THREADS_MAX)
         .thread_name("ferrozone")
         .build()
         .context("start the runtime")?;
+
     let outcome = runtime.block_on(serve(config));
     // Background work that is still running has nothing durable to finish.
     runtime.shutdown_timeout(Duration::from_secs(1));
@@ -81,6 +83,7 @@ fn configure(args: &ServerArgs) -> anyhow::Result<Config> {
     if args.console_addr.is_some() {
         config.console.address = args.console_addr;
     }
+
     config.buckets.extend(args.buckets.iter().filter(|name| !name.is_empty()).cloned());
     for name in &config.buckets {
         BucketName::new(name)?;
@@ -95,7 +98,8 @@ fn start_logging(config: &Config) -> anyhow::Result<()> {
     // filter for it that is given counts.
     let filter = tracing_subscriber::EnvFilter::try_new(format!("rustls=error,{filter}"))
         .with_context(|| format!("log filter {filter:?}"))
-        .context(Unusable)?;
+        .context(SetupError)?;
+
     tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr)
@@ -158,16 +162,17 @@ fn announce(config: &Config, node: &Node) {
     let file = config.credentials_file();
     let file = file.display();
     let keys = match origin {
-        Origin::Generated => format!(
+        CredentialsOrigin::Generated => format!(
             "Access key {}   Secret {}\n  (generated; shown once; kept readable by you alone in \
              {file})",
             root.access_key, root.secret_key
         ),
-        Origin::Kept => format!("Access key {}   Secret: in {file}", root.access_key),
-        Origin::Given => {
+        CredentialsOrigin::Kept => format!("Access key {}   Secret: in {file}", root.access_key),
+        CredentialsOrigin::Given => {
             format!("Access key {}   Secret: as given by the environment", root.access_key)
         }
     };
+
     let admin = &endpoints.admin;
     let roles: Vec<&str> = config.node.roles.iter().map(|role| role.name()).collect();
     let roles = if config.is_cluster() {
@@ -175,6 +180,7 @@ fn announce(config: &Config, node: &Node) {
     } else {
         "all roles in one process".to_owned()
     };
+
     let mut text = format!("ferrozone {}  {roles}, data {data_dir}\n", env!("CARGO_PKG_VERSION"));
     if let Some(console) = &endpoints.console {
         text +=
@@ -197,6 +203,7 @@ fn announce(config: &Config, node: &Node) {
              s3://demo/{here}\n  Other S3 clients: eval \"$(ferrozone env{here})\"\n"
         );
     }
+
     // The server goes on even if standard output is closed.
     let mut out = std::io::stdout().lock();
     if out.write_all(text.as_bytes()).and_then(|()| out.flush()).is_err() {

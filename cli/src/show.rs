@@ -20,6 +20,7 @@ pub(crate) fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>
     table.load_style(comfy_table::presets::NOTHING);
     table.set_content_arrangement(ContentArrangement::Disabled);
     table.set_header(header.iter().map(|name| name.trim_start_matches('>').to_uppercase()));
+
     let mut count = 0;
     for row in rows {
         // A control character in a name could otherwise break the table or the terminal.
@@ -29,6 +30,7 @@ pub(crate) fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>
     if count == 0 {
         return "none\n".to_owned();
     }
+
     for (index, name) in header.iter().enumerate() {
         if let Some(column) = table.column_mut(index) {
             column.set_padding((0, 2));
@@ -71,9 +73,9 @@ pub(crate) fn size(bytes: u64) -> String {
     ByteSize(bytes).display().iec().to_string()
 }
 
-/// Formats a limit, or `-` if there is none.
-pub(crate) fn bound(bound: Option<u64>, show: impl Fn(u64) -> String) -> String {
-    bound.map_or_else(|| "-".to_owned(), show)
+/// Formats a number, or `-` if there is none.
+pub(crate) fn or_dash(value: Option<u64>, show: impl Fn(u64) -> String) -> String {
+    value.map_or_else(|| "-".to_owned(), show)
 }
 
 /// Formats a duration in the largest unit that leaves two digits or fewer: `45 s`, `3 min`, `2 h`,
@@ -105,8 +107,8 @@ pub(crate) fn count(number: u64, noun: &str) -> String {
 
 /// Returns a bar that counts things whose number is not known in advance. It is hidden without a
 /// terminal.
-pub(crate) fn counter(things: &str) -> ProgressBar {
-    let style = format!("{{spinner}} {{human_pos}} {things}, {{elapsed}}");
+pub(crate) fn counter(unit: &str) -> ProgressBar {
+    let style = format!("{{spinner}} {{human_pos}} {unit}, {{elapsed}}");
     let style = ProgressStyle::with_template(&style).expect("the template is well-formed");
     ProgressBar::new_spinner().with_style(style)
 }

@@ -11,8 +11,8 @@ use admin_api::{Activity, ActivityPeriod, Client, GetActivity, GetStatus};
 use clap::Args;
 use wire::clock;
 
-use crate::admin::glance;
-use crate::reach::{EXIT_CODES, ReachArgs};
+use crate::admin::overview_text;
+use crate::connection::{ConnectionArgs, EXIT_CODES};
 use crate::s3::write_out;
 use crate::show::{fields, printable, size, time};
 
@@ -33,10 +33,15 @@ Ctrl-C ends it.";
 #[command(after_help = format!("{EXAMPLES}\n\n{EXIT_CODES}"))]
 pub(crate) struct TopArgs {
     /// Seconds between two looks.
-    #[arg(long, value_name = "SECONDS", default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    #[arg(
+        long,
+        value_name = "SECONDS",
+        default_value_t = 2,
+        value_parser = clap::value_parser!(u64).range(1..=3600)
+    )]
     every: u64,
     #[command(flatten)]
-    reach: ReachArgs,
+    reach: ConnectionArgs,
 }
 
 /// Shows the cluster until a signal ends it, or once if nobody is watching.
@@ -48,13 +53,14 @@ pub(crate) async fn run(args: TopArgs) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     if !std::io::stdout().is_terminal() {
-        write_out(look(&api).await?.as_bytes())?;
+        write_out(fetch_overview(&api).await?.as_bytes())?;
         return Ok(ExitCode::SUCCESS);
     }
+
     write_out(ENTER.as_bytes())?;
     let watch = async {
         loop {
-            let text = match look(&api).await {
+            let text = match fetch_overview(&api).await {
                 Ok(text) => text,
                 Err(error) => format!("No answer: {error:#}\n"),
             };
@@ -62,6 +68,7 @@ pub(crate) async fn run(args: TopArgs) -> anyhow::Result<ExitCode> {
             tokio::time::sleep(Duration::from_secs(args.every)).await;
         }
     };
+
     let outcome: anyhow::Result<()> = tokio::select! {
         outcome = watch => outcome,
         _ = tokio::signal::ctrl_c() => Ok(()),
@@ -70,10 +77,10 @@ pub(crate) async fn run(args: TopArgs) -> anyhow::Result<ExitCode> {
     outcome.map(|()| ExitCode::SUCCESS)
 }
 
-async fn look(api: &Client) -> anyhow::Result<String> {
+async fn fetch_overview(api: &Client) -> anyhow::Result<String> {
     let (status, activity) = tokio::join!(api.call(GetStatus {}), api.call(GetActivity::default()));
     let requests = activity.map(|activity| requests(&activity)).unwrap_or_default();
-    Ok(glance(&status?) + &requests)
+    Ok(overview_text(&status?) + &requests)
 }
 
 /// Describes the requests of the latest period and of the last hour.
@@ -98,6 +105,7 @@ fn requests(activity: &Activity) -> String {
             latency.unwrap_or_default()
         )
     };
+
     let mut lines = Vec::new();
     if let Some(latest) = activity.periods.last() {
         lines.push(("requests now", line(latest, activity.period_ms)));
@@ -134,6 +142,7 @@ mod tests {
             r#"{{"now_ms": 0, "since_ms": 0, "gateways": [], "silent": [],
             "period_ms": 10000, "total": {period}, "periods": [{period}, {period}]}}"#
         );
+
         let text = requests(&serde_json::from_str(&text).unwrap());
         assert_eq!(
             text,

@@ -54,6 +54,7 @@ fn lost_meta_node_is_replaced_by_two_commands() {
         let list = cluster.run(&first, "admin datanode list").out;
         (list.matches(" live ").count() == 3).then_some(())
     });
+
     std::fs::write(cluster.directory().join("file"), vec![1; 1 << 20]).unwrap();
     cluster.run(&first, "sh bucket create /s3v/photos").good();
     cluster.run(&first, "sh key put /s3v/photos/a file").good();
@@ -63,11 +64,13 @@ fn lost_meta_node_is_replaced_by_two_commands() {
 
     let error = cluster.run(&first, &format!("admin om remove-peer {lost}")).refused(3);
     assert!(error.contains("survive 0 failures, not 1"), "{error}");
+
     cluster.run(&first, &format!("admin om transfer-leader --to {second}")).good();
     wait_until("the second leads", || {
         let group = cluster.run(&first, "admin om members").good();
         group.lines().any(|line| line.contains(&second) && line.contains("leads")).then_some(())
     });
+
     // The file of a first voter, or of another cluster, does not describe a node that waits to be
     // added.
     let of_first = cluster.file(&second, "node.toml");
@@ -87,18 +90,22 @@ fn lost_meta_node_is_replaced_by_two_commands() {
     let code = wait_until("the refusal", || server.exit_code());
     assert_eq!(code, 78, "{}", server.read_log());
     cluster.kill(&lost);
+
     let add = format!(
         "cluster add-node --from cluster --host {lost} --name new --roles \
          om,scm,datanode,gateway,admin"
     );
     let words: Vec<&str> = add.split(' ').collect();
-    let told = Output::of(program().command().current_dir(cluster.directory()).args(words)).good();
-    assert!(told.contains("raft id 4") && told.contains("replace-node"), "{told}");
+    let output =
+        Output::of(program().command().current_dir(cluster.directory()).args(words)).good();
+    assert!(output.contains("raft id 4") && output.contains("replace-node"), "{output}");
+
     cluster.start("new").unwrap();
-    let told = cluster.run(&first, &format!("admin replace-node {lost} cluster/new/node.toml"));
-    let progress = told.err.clone();
-    told.good();
+    let output = cluster.run(&first, &format!("admin replace-node {lost} cluster/new/node.toml"));
+    let progress = output.err.clone();
+    output.good();
     assert!(progress.contains("om: new (raft id 4): votes"), "{progress}");
+
     let voter = |node: &str| (node.to_owned(), "voter".to_owned());
     for service in ["om", "scm"] {
         assert_eq!(
@@ -106,9 +113,11 @@ fn lost_meta_node_is_replaced_by_two_commands() {
             [voter(&first), voter(&second), voter("new")]
         );
     }
+
     // Repeated, the command finds that all is done.
     cluster.run(&first, &format!("admin replace-node {lost} cluster/new/node.toml")).good();
     cluster.wait_started("new").unwrap();
+
     wait_until("the wiped datanode is dead", || {
         cluster.run(&first, "admin datanode list").good().contains("DEAD").then_some(())
     });
@@ -122,10 +131,11 @@ fn lost_meta_node_is_replaced_by_two_commands() {
             std::fs::read_to_string(cluster.file("new", "data/contacts.json")).unwrap_or_default();
         text.contains(&second).then_some(())
     });
+
     cluster.kill(&first);
     wait_until("a leader without the first", || {
-        let said = cluster.run("new", "admin om members");
-        (said.code == 0 && said.out.contains("leads")).then_some(())
+        let output = cluster.run("new", "admin om members");
+        (output.code == 0 && output.out.contains("leads")).then_some(())
     });
 
     // The file of a fresh datanode names only the new node, which is enough to find the group.
@@ -138,6 +148,7 @@ fn lost_meta_node_is_replaced_by_two_commands() {
     Output::of(program().command().current_dir(cluster.directory()).args(words)).good();
     let config = std::fs::read_to_string(cluster.file(&fresh, "node.toml")).unwrap();
     assert!(config.contains("[[meta]]\nname = \"new\"") && !config.contains(&second), "{config}");
+
     cluster.start(&fresh).unwrap();
     cluster.wait_started(&fresh).unwrap();
     let list = cluster.run("new", "admin datanode list").good();
@@ -161,6 +172,7 @@ fn operators_port_speaks_https_by_the_clusters_certificates() {
         assert!(mode != 0o600 || found == 0o600, "{name} is {found:o}");
     }
     assert!(!cluster.file(&node, "ca.key").exists(), "the authority's key leaves its directory");
+
     edit(
         &cluster.file(&node, "node.toml"),
         "[admin]\n",
@@ -171,11 +183,13 @@ fn operators_port_speaks_https_by_the_clusters_certificates() {
         "[s3]\n",
         "[s3]\ncertificate = \"node.pem\"\nkey = \"node.key\"\n",
     );
+
     start_all(&mut cluster, &hosts);
     let url = format!("https://{node}:9001");
     let endpoints = std::fs::read_to_string(cluster.file(&node, "data/endpoints.json")).unwrap();
     assert!(endpoints.contains(&url), "{endpoints}");
     assert!(cluster.run(&node, "admin status").good().contains("1 voter"));
+
     // The address alone is enough, because the authority lies beside the cluster's file. Another
     // authority is refused.
     let by_address = |ca: Option<&Path>| {
@@ -199,9 +213,11 @@ fn operators_port_speaks_https_by_the_clusters_certificates() {
     cluster.run(&node, "sh key put /s3v/photos/a file").good();
     cluster.run(&node, "sh key get /s3v/photos/a copy").good();
     assert_eq!(std::fs::read(cluster.directory().join("copy")).unwrap(), vec![1; 1 << 20]);
+
     let line = format!("sh key info /s3v/photos/a --ca {}", stranger.display());
     let error = cluster.run(&node, &line).refused(1);
     assert!(error.contains("is checked by") && error.contains("--ca PEM"), "{error}");
+
     // `env` finds the credentials, which lie beside the configuration.
     let env = Output::of(program().command().arg("env").arg(cluster.file(&node, "data"))).good();
     assert!(
@@ -226,14 +242,16 @@ fn mistakes_in_a_configuration_are_refused_with_what_to_do() {
     {
         std::fs::copy(cluster.file(&node, name), copy.join(name)).unwrap();
     }
+
     let refused = |cluster: &mut Cluster, node: &str| {
         let server = cluster.start(node).unwrap();
         let code = wait_until("the refusal", || server.exit_code());
         assert_eq!(code, 78, "{}", server.read_log());
-        let said = server.read_log();
+        let output = server.read_log();
         cluster.kill(node);
-        said
+        output
     };
+
     edit(
         &copy.join("node.toml"),
         &format!("address = \"{node}:9001\""),
@@ -244,10 +262,10 @@ fn mistakes_in_a_configuration_are_refused_with_what_to_do() {
         &format!("address = \"{node}:9000\""),
         "address = \"127.0.0.1:0\"",
     );
-    let said = refused(&mut cluster, "copy");
+    let output = refused(&mut cluster, "copy");
     assert!(
-        said.contains("raft id 1 answers at") && said.contains("Stop one of the two"),
-        "{said}"
+        output.contains("raft id 1 answers at") && output.contains("Stop one of the two"),
+        "{output}"
     );
 
     // The key file is that of another cluster.
@@ -258,8 +276,9 @@ fn mistakes_in_a_configuration_are_refused_with_what_to_do() {
         cluster.file(&datanode, "cluster.json"),
     )
     .unwrap();
-    let said = refused(&mut cluster, &datanode);
-    assert!(said.contains("files of two clusters were mixed"), "{said}");
+    let output = refused(&mut cluster, &datanode);
+    assert!(output.contains("files of two clusters were mixed"), "{output}");
+
     // Without the id in the configuration, the mistake is found at the first contact.
     let config = cluster.file(&datanode, "node.toml");
     let before = std::fs::read_to_string(&config).unwrap();
@@ -267,24 +286,25 @@ fn mistakes_in_a_configuration_are_refused_with_what_to_do() {
     edit(&config, &id_line, "");
     let log = cluster.start(&datanode).unwrap().log.clone();
     wait_until("a refusal at the first contact", || {
-        let said = std::fs::read_to_string(&log).unwrap();
-        let is_refused = said.contains("does the configuration name nodes of two clusters?");
-        (is_refused && said.contains("disk formatted")).then_some(())
+        let output = std::fs::read_to_string(&log).unwrap();
+        let is_refused = output.contains("does the configuration name nodes of two clusters?");
+        (is_refused && output.contains("disk formatted")).then_some(())
     });
     cluster.kill(&datanode);
+
     std::fs::write(cluster.file(&datanode, "cluster.json"), own).unwrap();
     // By now its disk has been formatted for the other cluster, so it is refused.
     std::fs::write(&config, &before).unwrap();
-    let said = refused(&mut cluster, &datanode);
-    assert!(said.contains("belongs to cluster"), "{said}");
+    let output = refused(&mut cluster, &datanode);
+    assert!(output.contains("belongs to cluster"), "{output}");
     std::fs::remove_dir_all(cluster.file(&datanode, "data")).unwrap();
 
     // Nothing answers at the address of the peer. The log must name that address.
     edit(&config, &format!("address = \"{node}:9002\""), "address = \"127.0.0.1:1\"");
     let log = cluster.start(&datanode).unwrap().log.clone();
     let waits = wait_until("a node that waits", || {
-        let said = std::fs::read_to_string(&log).unwrap();
-        said.contains("127.0.0.1:1").then_some(said)
+        let output = std::fs::read_to_string(&log).unwrap();
+        output.contains("127.0.0.1:1").then_some(output)
     });
     assert!(!waits.contains("panicked"), "{waits}");
     cluster.kill(&datanode);
@@ -303,10 +323,11 @@ fn mistakes_in_a_configuration_are_refused_with_what_to_do() {
     assert!(copied.unwrap().success());
     edit(&twin_dir.join("node.toml"), &datanode, &twin);
     let _ = std::fs::remove_file(twin_dir.join("data/endpoints.json"));
+
     let log = cluster.start("twin").unwrap().log.clone();
     wait_until("the twin's refusal", || {
-        let said = std::fs::read_to_string(&log).unwrap();
-        said.contains("if disks were copied, wipe the copy").then_some(())
+        let output = std::fs::read_to_string(&log).unwrap();
+        output.contains("if disks were copied, wipe the copy").then_some(())
     });
     let list = cluster.run(&node, "admin datanode list").good();
     assert!(list.contains(&datanode) && list.contains(" live "), "{list}");
@@ -318,6 +339,7 @@ fn meta_node_from_a_copied_directory_is_refused_beside_the_first() {
     start_all(&mut cluster, &hosts);
     let [first, original] = [0, 1].map(|index| hosts[index].clone());
     cluster.run(&first, "sh bucket create /s3v/photos").good();
+
     // The copy has another name and address, like a machine restored from a backup.
     let twin = free_hosts(1).remove(0);
     let twin_dir = cluster.directory().join("cluster/twin");
@@ -329,10 +351,12 @@ fn meta_node_from_a_copied_directory_is_refused_beside_the_first() {
     assert!(copied.unwrap().success());
     edit(&twin_dir.join("node.toml"), &original, &twin);
     let _ = std::fs::remove_file(twin_dir.join("data/endpoints.json"));
+
     let server = cluster.start("twin").unwrap();
     assert_eq!(wait_until("its end", || server.exit_code()), 78);
-    let said = server.read_log();
-    assert!(said.contains("already runs") && said.contains(&original), "{said}");
+    let output = server.read_log();
+    assert!(output.contains("already runs") && output.contains(&original), "{output}");
+
     // The first node is unharmed and restarts at once.
     cluster.kill(&original);
     std::fs::remove_file(cluster.file(&original, "data/endpoints.json")).unwrap();

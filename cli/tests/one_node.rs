@@ -44,6 +44,7 @@ fn every_noun_answers_with_a_table_and_with_json() {
                   datanodes # of # live;";
     assert!(status.contains(glance), "{status}");
     assert_eq!(server.run("admin status --check").code, if is_disk_full { 10 } else { 0 });
+
     for (line, head) in [
         ("admin om show", "volumes #\nbuckets #\nkeys # # MiB\nreplication # datanode\n"),
         ("admin om members", "RAFT ID NODE ADDRESS ROLE HEALTH BEHIND\n# replica #"),
@@ -65,8 +66,8 @@ fn every_noun_answers_with_a_table_and_with_json() {
              containers\n",
         ),
         ("admin where s3://photos/a/b", "key s3://photos/a/b\nsize # MiB\netag"),
-        ("sh volume list", "VOLUME OWNER BUCKETS BOUND USED BOUND CREATED\ns3v"),
-        ("sh bucket list /s3v", "BUCKET OWNER KEYS BOUND USED BOUND CREATED LINK TO\nphotos"),
+        ("sh volume list", "VOLUME OWNER BUCKETS QUOTA USED QUOTA CREATED\ns3v"),
+        ("sh bucket list /s3v", "BUCKET OWNER KEYS QUOTA USED QUOTA CREATED LINK TO\nphotos"),
         ("sh key list /s3v/photos", "KEY SIZE MODIFIED\na/b # MiB"),
         ("sh key info /s3v/photos/a/b", "key /s3v/photos/a/b\nsize # MiB\n"),
     ] {
@@ -76,6 +77,7 @@ fn every_noun_answers_with_a_table_and_with_json() {
         let json = server.run(&format!("{line} --json")).json();
         assert!(json.is_object() || json.is_array(), "{line}");
     }
+
     assert_eq!(server.run("admin status --json").json()["om"]["keys"], 1);
     let located = server.run("admin where s3://photos/a/b --json").json();
     assert_eq!(located["blocks"][0]["replicas"][0]["node"], "node1");
@@ -86,16 +88,19 @@ fn every_noun_answers_with_a_table_and_with_json() {
     server.run("sh key get /s3v/photos/a/b copy").good();
     assert_eq!(std::fs::read(&unrelated).unwrap(), b"the user's");
     assert_eq!(std::fs::read(server.directory().join("copy")).unwrap(), vec![7; 3 << 20]);
+
     server.run("admin container close 1").good();
     wait_until("a sealed container", || {
         let shown = server.run("admin container show 1").good();
         (shown.contains("closed") && shown.contains("sealed")).then_some(())
     });
+
     server.run("admin om set-replication three --bucket photos").refused(3);
     server.run("admin om set-replication one --bucket photos").good();
     assert!(server.run("sh bucket info /s3v/photos").good().contains("1 datanode"));
     server.run("admin om set-replication default --bucket photos").good();
     server.run("admin om transfer-leader --to 1").good();
+
     server.run("sh key delete /s3v/photos/a/b").good();
     server.run("sh bucket delete /s3v/photos").good();
 }
@@ -105,6 +110,7 @@ fn namespace_has_owners_bounds_and_links() {
     let server = start_server();
     std::fs::write(server.directory().join("small"), "x").unwrap();
     std::fs::write(server.directory().join("large"), vec![0; 2 << 20]).unwrap();
+
     server.run("sh volume create /sales --user ann --space-quota 1GiB --namespace-quota 1").good();
     let volume = server.run("sh volume info sales").good();
     assert!(
@@ -122,6 +128,7 @@ fn namespace_has_owners_bounds_and_links() {
     assert!(error.contains("volume sales"), "{error}");
     let error = server.run("sh key put /sales/q1-2026/a small").refused(1);
     assert!(error.contains("ferrozone sh bucket link /sales/q1-2026 /s3v/NAME"), "{error}");
+
     let link = server.run("sh bucket link /sales/q1-2026 /s3v/first-quarter").good();
     assert!(link.contains("link to") && link.contains("/sales/q1-2026"), "{link}");
     server.run("sh key put /s3v/first-quarter/a small").good();
@@ -129,16 +136,18 @@ fn namespace_has_owners_bounds_and_links() {
         server.run("sh key put /s3v/first-quarter/b small").code != 0,
         "the bucket takes one key"
     );
+
     server.run("sh bucket setquota /sales/q1-2026 --namespace-quota 5").good();
     server.run("sh key put /s3v/first-quarter/b small").good();
     assert!(
         server.run("sh key put /s3v/first-quarter/c large").code != 0,
         "the bucket takes 1 MiB"
     );
+
     server.run("sh bucket clrquota /sales/q1-2026 --space-quota").good();
     server.run("sh key put /s3v/first-quarter/c large").good();
     let bucket = server.run("sh bucket info /sales/q1-2026").good();
-    assert!(bucket.contains("3 of 5\n") && bucket.contains("2.0 MiB, no bound\n"), "{bucket}");
+    assert!(bucket.contains("3 of 5\n") && bucket.contains("2.0 MiB, no quota\n"), "{bucket}");
     assert_eq!(server.run("sh key cat /s3v/first-quarter/a").good(), "x");
 
     server.run("sh volume delete /sales").refused(3);
@@ -161,6 +170,7 @@ fn what_would_lose_data_is_refused_and_says_what() {
     std::fs::write(server.directory().join("file"), "x").unwrap();
     server.run("sh bucket create /s3v/photos").good();
     server.run("sh key put /s3v/photos/only-here file").good();
+
     let error = server.run("admin datanode decommission node1").refused(3);
     assert!(error.contains("1 container (1)") && error.contains("0 other datanodes"), "{error}");
     let error = server.run("admin datanode forget node1").refused(3);
@@ -169,6 +179,7 @@ fn what_would_lose_data_is_refused_and_says_what() {
         error.contains("Nowhere else: 1 container (1), with 1 key:\n  photos/only-here"),
         "{error}"
     );
+
     for service in ["om", "scm"] {
         let error = server.run(&format!("admin {service} remove-peer 1")).refused(3);
         assert!(error.contains("last voter"), "{error}");
@@ -177,6 +188,7 @@ fn what_would_lose_data_is_refused_and_says_what() {
         let error = server.run(&format!("admin {service} remove-peer node9")).refused(1);
         assert!(error.contains("it has replica 1 (1)"), "{error}");
     }
+
     server.run("admin datanode show node9").refused(4);
     server.run("admin container show 99").refused(4);
     server.run("admin container keys 99").refused(4);
@@ -185,6 +197,7 @@ fn what_would_lose_data_is_refused_and_says_what() {
     server.run("admin container list --health sick").refused(1);
     server.run("admin container list --state odd").refused(1);
     server.run("admin sing").refused(2);
+
     assert_eq!(server.run("sh key cat /s3v/photos/only-here").good(), "x");
 }
 
@@ -196,6 +209,7 @@ fn a_missing_cluster_file_is_written_anew_for_the_data_that_is_there() {
         "there are no peers: {}",
         server.process.read_log()
     );
+
     std::fs::write(server.directory().join("file"), "kept").unwrap();
     server.run("sh bucket create /s3v/photos").good();
     server.run("sh key put /s3v/photos/a file").good();
@@ -204,6 +218,7 @@ fn a_missing_cluster_file_is_written_anew_for_the_data_that_is_there() {
         serde_json::from_str::<serde_json::Value>(&text).unwrap()["id"].clone()
     };
     let before = id(&server.directory().join("data"));
+
     let server =
         server.restart(|data| std::fs::remove_file(data.join("cluster.json")).unwrap()).unwrap();
     let data = server.directory().join("data");
@@ -221,6 +236,7 @@ fn a_missing_cluster_file_is_written_anew_for_the_data_that_is_there() {
     std::fs::write(other.path().join("cluster.json"), foreign).unwrap();
     let private = std::os::unix::fs::PermissionsExt::from_mode(0o600);
     std::fs::set_permissions(other.path().join("cluster.json"), private).unwrap();
+
     let error =
         Output::of(program().command().arg("server").arg(other.path()).args(address)).refused(78);
     assert!(error.contains("cluster.json away and start again"), "{error}");
@@ -239,18 +255,22 @@ fn who_is_not_let_in_or_finds_nobody_can_tell_by_the_exit_code() {
     std::fs::write(&other, forged).unwrap();
     let error = server.run(&format!("admin status --cluster-file {}", other.display())).refused(5);
     assert!(error.contains("is the cluster key the same?"), "{error}");
+
     std::fs::write(&other, identity.replace(&id, "11111111-1111-1111-1111-111111111111")).unwrap();
     let error =
         server.run(&format!("sh volume list --cluster-file {}", other.display())).refused(5);
     assert!(error.contains("another cluster"), "{error}");
+
     let nobody = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let error = server.run(&format!("admin status --admin http://{nobody}")).refused(6);
     assert!(error.contains("is the node up"), "{error}");
+
     // The kernel accepts connections for a stopped process, but nothing answers.
     let stopped = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = stopped.local_addr().unwrap();
     let error = server.run(&format!("admin status --admin http://{address}")).refused(6);
     assert!(error.contains(&format!("no answer from http://{address}")), "{error}");
+
     let error =
         Output::of(program().command().current_dir(server.directory()).args(["admin", "status"]))
             .refused(1);

@@ -30,9 +30,8 @@ pub struct GatewayConfig {
     /// `sigv2_presign`.
     pub sigv2_header: bool,
     /// Whether new buckets have neither ownership controls nor a block of public access, as on AWS
-    /// before April
-    /// 2023. Nothing is public until somebody shares it, but ACLs count. Older programs expect
-    ///       this.
+    /// before April 2023. Nothing is public until somebody shares it, but ACLs count. Older
+    /// programs expect this.
     pub new_buckets_open: bool,
     /// The storage classes whose objects have one replica. Those of others have as many as the
     /// bucket says.
@@ -64,7 +63,7 @@ pub struct GatewayConfig {
     /// Minimum speed of a request body in bytes per second, averaged over `body_rate_window`.
     pub body_rate_min: u64,
     /// The period over which the speed of a request body is measured. A client that reads nothing
-    /// of an answer for four times as long is disconnected.
+    /// of a response for four times as long is disconnected.
     pub body_rate_window: Duration,
     /// How long open requests may take to finish at shutdown. Most supervisors kill a process after
     /// 30 s, so this is less.
@@ -78,8 +77,8 @@ pub struct GatewayConfig {
     /// How often the access logs of buckets are written. Each time each logged bucket gets an
     /// object from each gateway, if it had requests. Fewer objects are cheaper to keep and to read.
     pub bucket_log_interval: Duration,
-    /// For tests only: adds the header `x-ferrozone-witness` to answers. It holds the OM Raft index
-    /// at which the request took effect, so that a checker can order what clients saw. Off by
+    /// For tests only: adds the header `x-ferrozone-witness` to responses. It holds the OM Raft
+    /// index at which the request took effect, so that a checker can order what clients saw. Off by
     /// default, because it tells strangers how busy the cluster is.
     pub witness: bool,
     /// Size of hyper's buffer for each connection in bytes. It also limits the request head. In

@@ -25,23 +25,23 @@ use wire::om::{Permission, UserName};
 use wire::status::{Failure, Status};
 
 use crate::access::gateway::Gateway;
-use crate::body::request_body::Source;
-use crate::bucket::config::logging::{open_target, present};
+use crate::body::request_body::BodySource;
+use crate::bucket::config::logging::{fetch_current, open_target};
 use crate::limits::budget::Budget;
 use crate::limits::payer::Payer;
-use crate::logs::bucket_log::{LARGE_BYTES, Lines, LogName};
+use crate::logs::bucket_log::{LARGE_BYTES, LogName, PendingLogLines};
 use crate::object::put::store_object;
-use crate::protocol::acl::{Draft, Named};
+use crate::protocol::acl::{UnresolvedAcl, UnresolvedGrantee};
 use crate::protocol::error::S3Error;
 
-/// Lines that cannot be delivered for so long are dropped.
+/// Maximum age of lines whose delivery keeps failing. Older ones are dropped.
 const AGE_MAX: Duration = Duration::from_secs(3600);
 
 /// Maximum number of logs that are delivered at once. Each owner has a share, because a user's
-/// uploads can wait long for memory that their others hold.
+/// uploads can wait long for memory that their other uploads hold.
 const DELIVERIES_MAX: usize = 32;
 
-/// How long lines wait at least after their delivery has failed.
+/// Minimum pause before a failed delivery is retried.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Delivers logs every few minutes, and large ones at once, until `stop` is cancelled. Then
@@ -144,27 +144,32 @@ async fn deliver_one(
     (name, owner): (LogName, String),
     is_last: bool,
 ) -> LogName {
-    let _place = loop {
-        // It gives up after a while.
-        if let Ok(place) = deliveries.slots.reserve(&Payer::user(&owner), 1, 1).await {
-            break place;
+    let _slot = loop {
+        // A reservation times out, so try again until it succeeds.
+        if let Ok(slot) = deliveries.slots.reserve(&Payer::user(&owner), 1, 1).await {
+            break slot;
         }
     };
+
     let Some(lines) = gateway.bucket_logs.take(name) else { return name };
     match write(gateway, name, &lines).await {
         Ok(()) => deliveries.state.lock().delivered += 1,
         Err(error) if !error.status.is_server_error() => {
-            tracing::info!(bucket = %lines.bucket, reason = %error, "an access log was not delivered");
-            lines.lose("refused");
+            tracing::info!(
+                bucket = %lines.bucket,
+                reason = %error,
+                "an access log was not delivered"
+            );
+            lines.count_as_lost("refused");
         }
         Err(error) if is_last || lines.since.elapsed() > AGE_MAX => {
             tracing::warn!(bucket = %lines.bucket, %error, "an access log was lost");
-            lines.lose("failed");
+            lines.count_as_lost("failed");
         }
         Err(error) => {
             tracing::debug!(bucket = %lines.bucket, %error, "an access log is delivered later");
             deliveries.state.lock().failure = Some(Failure::new(Status::Retry, error.to_string()));
-            gateway.bucket_logs.give_back(name, lines);
+            gateway.bucket_logs.requeue(name, lines);
             tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
@@ -175,23 +180,26 @@ async fn deliver_one(
 async fn write(
     gateway: &Arc<Gateway>,
     (id, day_ms): LogName,
-    lines: &Lines,
+    lines: &PendingLogLines,
 ) -> Result<(), S3Error> {
-    let source = gateway.present_bucket(&lines.bucket).await?;
+    let source = gateway.fetch_bucket_info(&lines.bucket).await?;
     if source.id != id {
         return Err(S3Error::no_such_bucket(source.name.as_str()));
     }
-    let Some(logging) = present(gateway, &source).await? else { return Ok(()) };
+    let Some(logging) = fetch_current(gateway, &source).await? else { return Ok(()) };
+
     let (now_ms, unique) = (wire::clock::now_ms(), wire::random::u64());
     let key = logging.key(&source, &gateway.config.region, day_ms, now_ms, unique)?;
     let (request, target) = open_target(gateway, &source, &logging, key).await?;
+
     let mut acl = None;
     if !logging.grants.is_empty() && target.rules.has_acls() {
-        let owner = Named::User(UserName::Id(source.owner.id.clone()), "ID");
+        let owner = UnresolvedGrantee::User(UserName::Id(source.owner.id.clone()), "ID");
         let grants = [(owner, Permission::FullControl)].into_iter().chain(logging.grants);
         // A user who was removed since must not stop the log.
-        acl = gateway.complete(Draft::Grants(grants.collect())).await.ok();
+        acl = gateway.resolve_acl(UnresolvedAcl::Grants(grants.collect())).await.ok();
     }
-    store_object(&request, Source::memory(lines.text.clone()), acl).await?;
+
+    store_object(&request, BodySource::memory(lines.text.clone()), acl).await?;
     Ok(())
 }

@@ -7,7 +7,7 @@ use parking_lot::RwLock;
 
 /// Requests answered, by operation and class of status.
 pub const REQUESTS: &str = "gateway_requests_total";
-/// Seconds from a request's head to the head of its answer, by operation.
+/// Seconds from a request's head to the head of its response, by operation.
 pub const REQUEST_SECONDS: &str = "gateway_request_seconds";
 /// Connections open now.
 pub const CONNECTIONS: &str = "gateway_connections";
@@ -56,14 +56,17 @@ impl RequestMetrics {
             4 => "4xx",
             _ => "5xx",
         };
+
         let seconds = elapsed_ns as f64 / 1e9;
         let count = |(requests, request_seconds): &(Counter, Histogram)| {
             requests.increment(1);
             request_seconds.record(seconds);
         };
+
         if let Some(known) = self.0.read().get(&(operation, class)) {
             return count(known);
         }
+
         let new = (
             counter!(REQUESTS, "operation" => operation, "status" => class),
             histogram!(REQUEST_SECONDS, "operation" => operation),

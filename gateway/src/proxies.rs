@@ -74,6 +74,7 @@ mod tests {
         let contains = |network: &str, address: &str| {
             TrustedProxies::parse(&[network]).unwrap().contains(address.parse().unwrap())
         };
+
         assert!(contains("10.0.0.7", "10.0.0.7") && !contains("10.0.0.7", "10.0.0.6"));
         assert!(contains("10.0.0.0/8", "10.9.8.7") && !contains("10.0.0.0/8", "11.0.0.0"));
         assert!(contains("0.0.0.0/0", "1.2.3.4") && contains("::/0", "2001:db8::1"));
@@ -81,6 +82,7 @@ mod tests {
         assert!(
             contains("2001:db8::/32", "2001:db8:1::9") && !contains("2001:db8::/32", "10.0.0.1")
         );
+
         for wrong in
             ["", "10.0.0", "10.0.0.0/33", "10.0.0.0/", "::/129", "proxy.example.org", "10.0.0.0/-1"]
         {
@@ -110,6 +112,7 @@ mod tests {
             for value in values {
                 headers.append("x-forwarded-for", value.parse().unwrap());
             }
+
             let expected = address.map(|address: &str| address.parse().unwrap());
             assert_eq!(proxies.client_address(&headers), expected, "{values:?}");
         }

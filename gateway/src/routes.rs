@@ -22,9 +22,9 @@ use std::sync::Arc;
 use auth::Action;
 use http::{HeaderMap, Method};
 
-use crate::access::operation::{Ask, Effect, Operation};
+use crate::access::operation::{Operation, RequestEffect, RequiredAction};
 use crate::access::request::RequestContext;
-use crate::body::request_body::Source;
+use crate::body::request_body::BodySource;
 use crate::bucket::config::cors::CORS;
 use crate::bucket::config::encryption::ENCRYPTION;
 use crate::bucket::config::tagging::TAGGING;
@@ -38,13 +38,13 @@ use crate::object::{copy, delete, get, list_parts, parts, post, put, settings, u
 use crate::protocol::arguments::Argument;
 use crate::protocol::error::S3Error;
 use crate::protocol::query::Query;
-use crate::protocol::response::Outcome;
-use crate::protocol::target::Target;
+use crate::protocol::response::HandlerResult;
+use crate::protocol::target::RequestTarget;
 use crate::sts;
 
 /// The kind of resource that a request names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum Scope {
+pub(crate) enum RouteScope {
     /// No bucket, as in `/`.
     Service,
     /// A bucket.
@@ -53,8 +53,8 @@ pub(crate) enum Scope {
     Object,
 }
 
-impl Scope {
-    pub(crate) fn of(target: &Target) -> Self {
+impl RouteScope {
+    pub(crate) fn of(target: &RequestTarget) -> Self {
         match (&target.bucket, &target.key) {
             (None, _) => Self::Service,
             (Some(_), None) => Self::Bucket,
@@ -65,7 +65,7 @@ impl Scope {
 
 /// A condition that chooses between operations with the same method and sub-resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum When {
+enum RouteCondition {
     Always,
     /// The request has this header.
     Header(&'static str),
@@ -75,37 +75,37 @@ enum When {
     Value(&'static str, &'static str),
 }
 
-impl When {
+impl RouteCondition {
     fn holds(self, query: &Query, headers: &HeaderMap) -> bool {
         match self {
             Self::Always => true,
             Self::Header(name) => headers.contains_key(name),
-            Self::Parameter(name) => query.get_set(name).is_some(),
+            Self::Parameter(name) => query.get_non_empty(name).is_some(),
             Self::Value(name, value) => query.get(name) == Some(value),
         }
     }
 }
 
-type Handler = for<'a> fn(
+type OperationHandler = for<'a> fn(
     &'a Arc<RequestContext>,
-    Source,
-) -> Pin<Box<dyn Future<Output = Outcome> + Send + 'a>>;
+    BodySource,
+) -> Pin<Box<dyn Future<Output = HandlerResult> + Send + 'a>>;
 
 /// A row of the table.
 pub(crate) struct Route {
     method: &'static str,
     /// The kind of resource that the request names.
-    pub(crate) scope: Scope,
+    pub(crate) scope: RouteScope,
     /// Empty for the plain operation.
     subresource: &'static str,
-    when: When,
+    when: RouteCondition,
     /// The operation's name, and what it asks the authorizer.
     pub(crate) operation: Operation,
     /// Whether the operation runs without verifying the signature. Its handler sees an anonymous
     /// caller.
     pub(crate) is_before_authentication: bool,
     /// The function that performs the operation.
-    pub(crate) handler: Handler,
+    pub(crate) handler: OperationHandler,
     /// Its name, for docs/s3-compatibility.md.
     #[cfg(test)]
     handler_name: &'static str,
@@ -114,19 +114,20 @@ pub(crate) struct Route {
 impl Route {
     /// Returns the operation's name in the access logs of buckets, such as `REST.GET.OBJECT`.
     pub(crate) fn log_name(&self) -> String {
-        if self.when == When::Header("x-amz-copy-source") {
+        if self.when == RouteCondition::Header("x-amz-copy-source") {
             let is_part = self.subresource == "uploadId";
             return if is_part { "REST.COPY.PART" } else { "REST.COPY.OBJECT" }.to_owned();
         }
+
         let resource = match (self.method, self.scope, self.subresource) {
             ("OPTIONS", ..) => "PREFLIGHT",
-            (_, Scope::Service, _) => "SERVICE",
-            (_, Scope::Bucket, "") => "BUCKET",
-            (_, Scope::Object, "") => "OBJECT",
-            (_, Scope::Object, "attributes") => "OBJECT_ATTRIBUTES",
-            (_, Scope::Object, "legal-hold") => "OBJECT_LOCK_LEGALHOLD",
-            (_, Scope::Object, "retention") => "OBJECT_LOCK_RETENTION",
-            (_, Scope::Object, "tagging") => "OBJECT_TAGGING",
+            (_, RouteScope::Service, _) => "SERVICE",
+            (_, RouteScope::Bucket, "") => "BUCKET",
+            (_, RouteScope::Object, "") => "OBJECT",
+            (_, RouteScope::Object, "attributes") => "OBJECT_ATTRIBUTES",
+            (_, RouteScope::Object, "legal-hold") => "OBJECT_LOCK_LEGALHOLD",
+            (_, RouteScope::Object, "retention") => "OBJECT_LOCK_RETENTION",
+            (_, RouteScope::Object, "tagging") => "OBJECT_TAGGING",
             (_, _, "delete") => "MULTI_OBJECT_DELETE",
             (_, _, "logging") => "LOGGING_STATUS",
             (_, _, "object-lock") => "OBJECT_LOCK_CONFIGURATION",
@@ -148,31 +149,31 @@ impl Route {
 
 macro_rules! when {
     () => {
-        When::Always
+        RouteCondition::Always
     };
     ($when:ident $name:literal) => {
-        When::$when($name)
+        RouteCondition::$when($name)
     };
     ($when:ident $name:literal $value:literal) => {
-        When::$when($name, $value)
+        RouteCondition::$when($name, $value)
     };
 }
 
-macro_rules! ask {
+macro_rules! required {
     ($action:ident) => {
-        Ask::of(Action::$action)
+        RequiredAction::of(Action::$action)
     };
     (($action:ident if $effect:ident)) => {
-        Ask::of(Action::$action).only_if(Effect::$effect)
+        RequiredAction::of(Action::$action).only_if(RequestEffect::$effect)
     };
     ((source $action:ident)) => {
-        Ask::of_source(Action::$action)
+        RequiredAction::of_source(Action::$action)
     };
     ((each_key $action:ident)) => {
-        Ask::of_each_key(Action::$action)
+        RequiredAction::of_each_key(Action::$action)
     };
     ((each_key $action:ident if $effect:ident)) => {
-        Ask::of_each_key(Action::$action).only_if(Effect::$effect)
+        RequiredAction::of_each_key(Action::$action).only_if(RequestEffect::$effect)
     };
 }
 
@@ -202,17 +203,17 @@ macro_rules! is_marked {
 macro_rules! routes {
     ($($scope:ident $subresource:literal {$(
         $method:ident $(when $when:ident $($word:literal)+)?
-        => $name:ident [$($ask:tt)*] $({$($listed:ident)+})?
+        => $name:ident [$($required:tt)*] $({$($listed:ident)+})?
         $($handler:ident)::+ $(($($argument:expr),+))? $(, $mark:ident)?;
     )*})*) => {
         &[$($(Route {
             method: stringify!($method),
-            scope: Scope::$scope,
+            scope: RouteScope::$scope,
             subresource: $subresource,
             when: when!($($when $($word)+)?),
             operation: Operation {
                 name: stringify!($name),
-                asks: &[$(ask!($ask)),*],
+                required_actions: &[$(required!($required)),*],
                 arguments: &[$($(Argument::$listed),+)?],
                 is_partial: is_marked!(partial $($mark)?),
             },
@@ -231,7 +232,7 @@ const ROUTES: &[Route] = routes! {
         GET => ListBuckets [ListAllMyBuckets] list_buckets::list_buckets;
         // Identity services, which AWS runs separately from S3. Some other servers answer them on
         // the same port.
-        POST => IdentityServices [] sts::answer, before_authentication;
+        POST => IdentityServices [] sts::handle, before_authentication;
     }
     Service "Action" {
         GET => IdentityServices [] not_built;
@@ -527,7 +528,7 @@ const ROUTES: &[Route] = routes! {
 const NO_CONFIGURATION: &str = "The specified configuration does not exist.";
 
 /// Refuses an operation that is not implemented, with its name.
-async fn not_built(context: &Arc<RequestContext>, _: Source) -> Outcome {
+async fn not_built(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
     Err(S3Error::not_implemented(context.operation.name))
 }
 
@@ -566,20 +567,21 @@ const PARAMETERS: &[&str] = &[
 /// Finds the row for a request. Fails if S3 has no such operation.
 pub(crate) fn find(
     method: &Method,
-    scope: Scope,
+    scope: RouteScope,
     query: &Query,
     headers: &HeaderMap,
 ) -> Result<&'static Route, S3Error> {
     // A browser asks about the URL that its request will have, whatever the sub-resource.
     let subresource =
         if method == Method::OPTIONS { "" } else { subresource(method, scope, query)? };
+
     let is_meant = |route: &&Route| route.scope == scope && route.subresource == subresource;
     let mut found = ROUTES.iter().filter(is_meant).filter(|route| route.method == method.as_str());
     found.find(|route| route.when.holds(query, headers)).ok_or_else(|| {
         let resource_type = match (subresource, scope) {
-            ("", Scope::Service) => "SERVICE",
-            ("", Scope::Bucket) => "BUCKET",
-            ("", Scope::Object) => "OBJECT",
+            ("", RouteScope::Service) => "SERVICE",
+            ("", RouteScope::Bucket) => "BUCKET",
+            ("", RouteScope::Object) => "OBJECT",
             (name, _) => name,
         };
         let mut methods: Vec<&str> =
@@ -591,7 +593,7 @@ pub(crate) fn find(
 }
 
 /// Returns the sub-resource in `query`, or an empty string.
-fn subresource(method: &Method, scope: Scope, query: &Query) -> Result<&'static str, S3Error> {
+fn subresource(method: &Method, scope: RouteScope, query: &Query) -> Result<&'static str, S3Error> {
     let mut found = "";
     for parameter in query.iter().filter(|parameter| !parameter.name.is_empty()) {
         let name = parameter.name.as_str();
@@ -602,6 +604,7 @@ fn subresource(method: &Method, scope: Scope, query: &Query) -> Result<&'static 
             }
             continue;
         }
+
         let Some(route) = known.find(|route| route.scope == scope) else {
             return Err(S3Error::not_implemented(&format!("the sub-resource {name:?}")));
         };
@@ -639,17 +642,18 @@ pub(crate) fn every_permission(
 ) -> Vec<(&'static str, String, Vec<&'static str>)> {
     let requests =
         every_route(bucket, key).into_iter().zip(ROUTES.iter().filter(|route| route.is_plain()));
-    let asks = |((method, uri, is_signed), route): ((&'static str, String, bool), &Route)| {
-        let asked = route
-            .operation
-            .asks
-            .iter()
-            .filter(|ask| ask.about == crate::access::operation::Role::Target);
-        let actions: Vec<_> =
-            asked.filter(|ask| **ask == Ask::of(ask.action)).map(|ask| ask.action.name()).collect();
-        (is_signed && !actions.is_empty()).then_some((method, uri, actions))
-    };
-    requests.filter_map(asks).collect()
+    let required_actions =
+        |((method, uri, is_signed), route): ((&'static str, String, bool), &Route)| {
+            let asked = route.operation.required_actions.iter().filter(|required| {
+                required.resource == crate::access::operation::ResourceRole::Target
+            });
+            let actions: Vec<_> = asked
+                .filter(|required| **required == RequiredAction::of(required.action))
+                .map(|required| required.action.name())
+                .collect();
+            (is_signed && !actions.is_empty()).then_some((method, uri, actions))
+        };
+    requests.filter_map(required_actions).collect()
 }
 
 /// Returns the operation, method and URI of every row, and the header that selects it.
@@ -659,7 +663,7 @@ pub(crate) fn every_row(
     key: &str,
 ) -> Vec<(&'static str, &'static str, String, Option<&'static str>)> {
     let row = |route: &Route| {
-        let header = if let When::Header(name) = route.when { Some(name) } else { None };
+        let header = if let RouteCondition::Header(name) = route.when { Some(name) } else { None };
         (route.operation.name, route.method, route.uri(bucket, key), header)
     };
     ROUTES.iter().map(row).collect()
@@ -669,9 +673,9 @@ pub(crate) fn every_row(
 impl Route {
     fn uri(&self, bucket: &str, key: &str) -> String {
         let path = match self.scope {
-            Scope::Service => "/".to_owned(),
-            Scope::Bucket => bucket.to_owned(),
-            Scope::Object => format!("{bucket}{key}"),
+            RouteScope::Service => "/".to_owned(),
+            RouteScope::Bucket => bucket.to_owned(),
+            RouteScope::Object => format!("{bucket}{key}"),
         };
         match self.query() {
             query if query.is_empty() => path,
@@ -680,7 +684,7 @@ impl Route {
     }
 
     fn is_plain(&self) -> bool {
-        !matches!(self.when, When::Header(_))
+        !matches!(self.when, RouteCondition::Header(_))
     }
 
     /// Returns a query that selects this row.
@@ -690,9 +694,9 @@ impl Route {
             other => other,
         };
         let condition = match self.when {
-            When::Always | When::Header(_) => String::new(),
-            When::Parameter(name) => format!("{name}=1"),
-            When::Value(name, value) => format!("{name}={value}"),
+            RouteCondition::Always | RouteCondition::Header(_) => String::new(),
+            RouteCondition::Parameter(name) => format!("{name}=1"),
+            RouteCondition::Value(name, value) => format!("{name}={value}"),
         };
         let pieces = [subresource, &condition];
         pieces.into_iter().filter(|piece| !piece.is_empty()).collect::<Vec<_>>().join("&")
@@ -731,14 +735,15 @@ mod tests {
     fn compatibility() -> String {
         let mut operations = BTreeMap::new();
         for route in ROUTES {
-            let answer = match route.handler_name.replace(' ', "").as_str() {
+            let support = match route.handler_name.replace(' ', "").as_str() {
                 "not_built" => "no",
                 "config::default" | "config::missing" => "says that nothing is set",
                 _ => "yes",
             };
-            operations.entry(route.operation.name).or_insert(answer);
+            operations.entry(route.operation.name).or_insert(support);
         }
-        let count = |wanted| operations.values().filter(|answer| **answer == wanted).count();
+
+        let count = |wanted| operations.values().filter(|support| **support == wanted).count();
         let mut page = format!(
             "# S3 operations\n\nOf {} operations, {} work, {} truthfully answer that nothing is \
              set, and {} are missing: they answer 501 NotImplemented and change nothing.\n\nA \
@@ -750,10 +755,11 @@ mod tests {
             count("says that nothing is set"),
             count("no"),
         );
-        for (name, answer) in &operations {
+
+        for (name, support) in &operations {
             let limit =
                 LIMITS.iter().find(|(limited, _)| limited == name).map_or("", |(_, limit)| limit);
-            writeln!(page, "| {name} | {answer} | {limit} |").unwrap();
+            writeln!(page, "| {name} | {support} | {limit} |").unwrap();
         }
         page
     }
@@ -766,9 +772,11 @@ mod tests {
                 |route: &Route| route.operation.name == *name && route.handler_name != "not_built";
             assert!(ROUTES.iter().any(is_built), "{name} is not built");
         }
+
         if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
             std::fs::write(&path, compatibility()).unwrap();
         }
+
         let page = std::fs::read_to_string(&path).unwrap();
         assert!(
             page == compatibility(),
@@ -779,7 +787,7 @@ mod tests {
 
     fn routed(
         method: &str,
-        scope: Scope,
+        scope: RouteScope,
         query: &str,
         headers: &[&'static str],
     ) -> Result<&'static str, &'static str> {
@@ -794,7 +802,7 @@ mod tests {
 
     #[test]
     fn plain_requests_find_their_operation() {
-        use Scope::{Bucket, Object, Service};
+        use RouteScope::{Bucket, Object, Service};
         for (method, scope, query, operation) in [
             ("GET", Service, "", "ListBuckets"),
             ("GET", Service, "x-id=ListBuckets", "ListBuckets"),
@@ -819,7 +827,7 @@ mod tests {
 
     #[test]
     fn what_s3_has_not_never_falls_through() {
-        use Scope::{Bucket, Object, Service};
+        use RouteScope::{Bucket, Object, Service};
         for (method, scope, query, code) in [
             ("PUT", Bucket, "new-feature", "NotImplemented"),
             ("DELETE", Bucket, "new-feature=", "NotImplemented"),
@@ -843,6 +851,7 @@ mod tests {
                 .header("authorization", "AWS a:b")
                 .header("date", "Thu, 01 Jan 1970 00:00:00 GMT");
             let (parts, ()) = request.body(()).unwrap().into_parts();
+
             match auth::parse(&parts, 0, &auth::SignatureSettings::default()) {
                 Ok(auth::UnverifiedSignature::V2(presented)) => {
                     assert!(
@@ -866,6 +875,7 @@ mod tests {
         let name = |operation: &str| {
             ROUTES.iter().find(|route| route.operation.name == operation).unwrap().log_name()
         };
+
         for (operation, expected) in [
             ("GetObject", "REST.GET.OBJECT"),
             ("CopyObject", "REST.COPY.OBJECT"),
@@ -890,7 +900,7 @@ mod tests {
     fn every_row_can_be_reached() {
         for route in ROUTES {
             let header = match route.when {
-                When::Header(name) => vec![name],
+                RouteCondition::Header(name) => vec![name],
                 _ => Vec::new(),
             };
             let found = routed(route.method, route.scope, &route.query(), &header);

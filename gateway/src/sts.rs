@@ -14,24 +14,24 @@ use std::sync::Arc;
 use auth::UserIdentity;
 use http::HeaderValue;
 
-use crate::access::authentication::{Signed, authenticate};
+use crate::access::authentication::{SignedContent, authenticate};
 use crate::access::request::RequestContext;
-use crate::body::request_body::{Source, read_whole};
+use crate::body::request_body::{BodySource, read_whole};
 use crate::protocol::checksum::sha256;
 use crate::protocol::error::S3Error;
 use crate::protocol::query::Query;
-use crate::protocol::response::{self, Outcome};
+use crate::protocol::response::{self, HandlerResult};
 use crate::protocol::xml::{STS_NAMESPACE, XmlWriter};
 
 /// Maximum size of a form in bytes. That of GetCallerIdentity has 43.
 const FORM_BYTES_MAX: usize = 16 << 10;
 
 /// Answers a request to an identity service.
-pub(crate) async fn answer(context: &Arc<RequestContext>, source: Source) -> Outcome {
+pub(crate) async fn handle(context: &Arc<RequestContext>, source: BodySource) -> HandlerResult {
     perform(context, source).await.map_err(S3Error::of_sts)
 }
 
-async fn perform(context: &Arc<RequestContext>, source: Source) -> Outcome {
+async fn perform(context: &Arc<RequestContext>, source: BodySource) -> HandlerResult {
     let body = read_whole(context, source, FORM_BYTES_MAX).await?;
     let user = authenticate_form(context, &body).await?;
     let form = std::str::from_utf8(&body).map_err(|_| S3Error::invalid_uri())?;
@@ -54,15 +54,17 @@ async fn authenticate_form(
     parts
         .headers
         .insert("x-amz-content-sha256", digest.expect("hexadecimal digits are a header value"));
-    let signed = Signed::ToSts(&parts, &context.target);
+
+    let signed = SignedContent::ToSts(&parts, &context.target);
     let caller =
         authenticate(&context.gateway, context.connection.sender, signed, context.received_ms)
             .await?;
     let signer = caller.identity().cloned().zip(caller.signature());
     let (user, signature) =
         signer.ok_or_else(|| S3Error::access_denied("The request is not signed."))?;
+
     context.connection.charge(&caller, context.parts.uri.path())?;
-    context.found(|log| log.form_user = Some((user.clone(), signature)));
+    context.update_log_fields(|log| log.form_user = Some((user.clone(), signature)));
     Ok(user)
 }
 

@@ -30,6 +30,7 @@ fn collect(directory: &Path, found: &mut Vec<(String, String)>) {
         if path.file_stem().unwrap() == "tests" {
             continue;
         }
+
         if path.is_dir() {
             collect(&path, found);
         } else {

@@ -19,8 +19,8 @@ pub(crate) const DELETE_GRACE_DEFAULT_MS: u64 = 60 * 60 * 1000;
 pub struct OmConfig {
     /// Where the log and the state are: a directory of the operating system, or a simulated disk.
     pub disk: Arc<dyn DiskIo>,
-    /// This replica's place in OM's group.
-    pub place: consensus::ReplicaConfig,
+    /// This replica's identity and peers in OM's Raft group.
+    pub replica: consensus::ReplicaConfig,
     /// The cluster. A directory that belongs to another cluster is refused.
     pub cluster_id: ClusterId,
     /// The cluster's key. It encrypts the stored secrets of access keys.
@@ -73,7 +73,7 @@ impl OmConfig {
         const HOUR_MS: u64 = 60 * 60 * 1000;
         Self {
             disk,
-            place: consensus::ReplicaConfig::default(),
+            replica: consensus::ReplicaConfig::default(),
             cluster_id,
             cluster_key,
             // Small, so that an idle OM uses little memory. The page cache of the machine holds the

@@ -23,6 +23,7 @@ pub fn tables() -> Vec<&'static str> {
 /// Returns a row as text. None if there is no such table, or if the row does not decode.
 pub fn row(table: &str, row_key: &[u8], value: &[u8]) -> Option<String> {
     let table = *TABLES.iter().find(|known| known.name() == table)?;
+
     match table {
         schema::META if row_key == schema::META_HANDOVER => {
             text::<schema::HandoverRow>(table, row_key, value)
@@ -45,7 +46,7 @@ pub fn row(table: &str, row_key: &[u8], value: &[u8]) -> Option<String> {
         schema::OWNER if value.is_empty() => Some(String::new()),
         schema::OWNER => text::<u64>(table, row_key, value),
         schema::USAGE => text::<schema::UsageRow>(table, row_key, value),
-        schema::KEY => shown(KeyRow::decode(row_key, value)),
+        schema::KEY => debug_text(KeyRow::decode(row_key, value)),
         schema::LAYOUT => text::<Vec<BlockEntry>>(table, row_key, value),
         schema::UPLOAD => text::<schema::UploadRow>(table, row_key, value),
         schema::UPLOAD_ORDER | schema::LOAN_SESSION => {
@@ -58,7 +59,7 @@ pub fn row(table: &str, row_key: &[u8], value: &[u8]) -> Option<String> {
         schema::SESSION_NONCE => text::<SessionId>(table, row_key, value),
         schema::BUCKET_ID => Some(value.escape_ascii().to_string()),
         schema::VOLUME_OWNER => value.is_empty().then(String::new),
-        schema::VERSION => shown(schema::VersionRow::decode(row_key, value)),
+        schema::VERSION => debug_text(schema::VersionRow::decode(row_key, value)),
         schema::NULL_VERSION => text::<VersionOrder>(table, row_key, value),
         schema::SHARED_WRITE => text::<u64>(table, row_key, value),
         schema::BUCKET_CONFIG => text::<schema::DocumentRow>(table, row_key, value),
@@ -94,9 +95,9 @@ fn text<T: DeserializeOwned + Debug>(
     row_key: &[u8],
     value: &[u8],
 ) -> Option<String> {
-    shown(decode::<T>(table, row_key, value))
+    debug_text(decode::<T>(table, row_key, value))
 }
 
-fn shown<T: Debug>(row: Result<T, StoreError>) -> Option<String> {
+fn debug_text<T: Debug>(row: Result<T, StoreError>) -> Option<String> {
     row.ok().map(|row| format!("{row:?}"))
 }

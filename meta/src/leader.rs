@@ -61,12 +61,12 @@ mod tests {
 
     /// Grants one lease, and remembers which leases OM named at each comparison.
     #[derive(Default)]
-    struct Scm {
+    struct OneLeaseScm {
         synced: Mutex<Vec<Vec<LeaseId>>>,
     }
 
     #[async_trait]
-    impl ScmService for Scm {
+    impl ScmService for OneLeaseScm {
         async fn handle(&self, request: ScmRequest) -> Result<ScmReply, Failure> {
             match request {
                 ScmRequest::SyncLeases(request) => {
@@ -122,7 +122,7 @@ mod tests {
     }
 
     /// Opens a group of one replica. The test decides when it leads.
-    async fn open(dir: &TempDir, scm: Arc<Scm>) -> (Arc<Om>, watch::Sender<Leadership>) {
+    async fn open(dir: &TempDir, scm: Arc<OneLeaseScm>) -> (Arc<Om>, watch::Sender<Leadership>) {
         let config = OmConfig {
             lease_interval_ms: 10,
             log_segment_bytes: 1 << 20,
@@ -132,6 +132,7 @@ mod tests {
                 [3; 32],
             )
         };
+
         let group_config = GroupConfig {
             log_segment_bytes: config.log_segment_bytes,
             ..GroupConfig::new("om", config.disk.clone(), config.cluster_id.0)
@@ -140,6 +141,7 @@ mod tests {
             platform::task::spawn_blocking(|| Group::open(group_config, OmState::default()));
         let group = opened.await.unwrap().unwrap();
         group.wait_leader().await.unwrap();
+
         let (sender, leadership) =
             watch::channel(Leadership { term: 1, is_leading: false, leader: Some(2) });
         (Om::start(config, scm, group, leadership), sender)
@@ -148,9 +150,10 @@ mod tests {
     #[tokio::test]
     async fn every_term_begins_anew_and_what_is_in_state_goes_on() {
         let dir = TempDir::new().unwrap();
-        let scm = Arc::new(Scm::default());
+        let scm = Arc::new(OneLeaseScm::default());
         let (om, leadership) = open(&dir, scm.clone()).await;
         let nonce = [9; 16];
+
         assert!(
             is_refused(&call(&om, OpenSession { nonce, gateway: None }).await),
             "it does not lead"
@@ -161,6 +164,7 @@ mod tests {
         leadership.send_replace(Leadership { term: 2, is_leading: true, leader: Some(1) });
         let session = call(&om, OpenSession { nonce, gateway: None }).await.unwrap();
         let context = |sequence| WriteContext { session, sequence, acknowledged: 1 };
+
         let name = wire::names::BucketName::new("bucket").unwrap();
         let create = CreateBucket {
             context: context(1),
@@ -171,6 +175,7 @@ mod tests {
             options: Default::default(),
         };
         let made = call(&om, create.clone()).await.unwrap();
+
         let take = TakeLoan {
             context: context(2),
             replication: Replication::One,
@@ -198,11 +203,13 @@ mod tests {
         assert!(!Arc::ptr_eq(&first, &om.memory_of(4)));
         // A late look at the earlier term changes nothing.
         assert!(Arc::ptr_eq(&om.memory_of(2), &om.memory_of(4)));
+
         // Repeated calls get the same answers as from the former leader. Its loan can be committed
         // under this one.
         assert_eq!(call(&om, create).await.unwrap(), made);
         assert_eq!(call(&om, take).await.unwrap().first, loan.first);
         assert_eq!(call(&om, OpenSession { nonce, gateway: None }).await.unwrap(), session);
+
         let bucket = bucket_ref(name.as_str(), made.id.0);
         let block = block_id(loan.container.0, loan.first.0);
         call(&om, commit_key(context(3), bucket, "key", vec![entry_of(block, 10)])).await.unwrap();
@@ -214,12 +221,13 @@ mod tests {
         // A deposed leader that has not noticed it keeps working with its own memory, beside the
         // workers of the next one.
         let dir = TempDir::new().unwrap();
-        let scm = Arc::new(Scm::default());
+        let scm = Arc::new(OneLeaseScm::default());
         let (om, leadership) = open(&dir, scm.clone()).await;
         leadership.send_replace(Leadership { term: 2, is_leading: true, leader: Some(1) });
         let deposed = om.memory_of(2);
         let others = workers::start(&om, deposed);
         leadership.send_replace(Leadership { term: 3, is_leading: true, leader: Some(1) });
+
         let session = call(&om, OpenSession { nonce: [1; 16], gateway: None }).await.unwrap();
         let take = TakeLoan {
             context: WriteContext { session, sequence: 1, acknowledged: 1 },
@@ -229,11 +237,13 @@ mod tests {
             avoid_datanodes: Vec::new(),
         };
         let loan = call(&om, take).await.unwrap();
+
         let before = scm.synced.lock().len();
         until("both have compared", || scm.synced.lock().len() > before + 4).await;
         // The lease was granted to both and logged twice, but there is only one.
         assert_eq!(scm.synced.lock().last().unwrap(), &[LeaseId(1)]);
         assert_eq!(om.status().unwrap().lease_ids_left, 65_536 - u64::from(loan.count));
+
         worker::stop(others).await;
         om.shutdown().await;
     }

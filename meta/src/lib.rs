@@ -5,14 +5,18 @@
 //! Every replica then applies the command. A read is answered from a linearizable view of the rows.
 //!
 //! ```text
-//!  calls/         the leader's handlers, by topic
-//!  state/         commands, rows, and what each command does to them
-//!  workers/       the leader's background work
+//!  calls/            the leader's handlers, by topic
+//!  state/            commands, rows, and what each command does to them
+//!  workers/          the leader's background work
 //!
-//!  server.rs      opens OM; proposals and views      leader.rs     follows the terms of leadership
-//!  leases.rs      the leader's memory                locations.rs  where containers are
-//!  lock_clock.rs  which time is believed             seal.rs       encrypted secrets, signing keys
-//!  inspect.rs     rows and commands as text          salvage.rs    a stopped OM with a damaged log
+//!  server.rs         opens OM; proposals and views
+//!  leader.rs         follows the terms of leadership
+//!  leader_memory.rs  what the leader keeps in memory
+//!  locations.rs      where containers are
+//!  lock_clock.rs     which time is believed
+//!  seal.rs           encrypted secrets, signing keys
+//!  inspect.rs        rows and commands as text
+//!  salvage.rs        a stopped OM with a damaged log
 //! ```
 //!
 //! Invariants:
@@ -30,7 +34,7 @@ mod config;
 mod error;
 pub mod inspect;
 mod leader;
-mod leases;
+mod leader_memory;
 mod locations;
 mod lock_clock;
 mod metrics;

@@ -4,7 +4,7 @@
 //! `old` are dropped. An entry that is used moves from `old` to `young`, so only unused entries are
 //! dropped. This needs no list of recent uses and no clock, and it behaves the same in every run.
 //!
-//! Not here: asking SCM (see `leases`).
+//! Not here: asking SCM (see `leader_memory`).
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -18,21 +18,21 @@ const GENERATION_ENTRIES_MAX: usize = 32_768;
 /// A cache of container locations. See the module.
 #[derive(Debug)]
 pub(crate) struct LocationCache {
-    life_ms: u64,
-    young: BTreeMap<ContainerId, Entry>,
-    old: BTreeMap<ContainerId, Entry>,
+    ttl_ms: u64,
+    young: BTreeMap<ContainerId, CachedLocation>,
+    old: BTreeMap<ContainerId, CachedLocation>,
 }
 
 #[derive(Debug, Clone)]
-struct Entry {
+struct CachedLocation {
     location: ContainerLocation,
     expires_ms: u64,
 }
 
 impl LocationCache {
-    /// Creates a cache whose entries are valid for `life_ms`.
-    pub(crate) fn new(life_ms: u64) -> Self {
-        Self { life_ms, young: BTreeMap::new(), old: BTreeMap::new() }
+    /// Creates a cache whose entries are valid for `ttl_ms`.
+    pub(crate) fn new(ttl_ms: u64) -> Self {
+        Self { ttl_ms, young: BTreeMap::new(), old: BTreeMap::new() }
     }
 
     /// Returns the location of a container, if it is known and still valid. `now_ms` is steady
@@ -51,8 +51,8 @@ impl LocationCache {
 
     /// Adds a location that SCM reported.
     pub(crate) fn insert(&mut self, location: ContainerLocation, now_ms: u64) {
-        let expires_ms = now_ms + self.life_ms;
-        self.put(location.container, Entry { location, expires_ms });
+        let expires_ms = now_ms + self.ttl_ms;
+        self.put(location.container, CachedLocation { location, expires_ms });
     }
 
     /// Forgets a container.
@@ -61,7 +61,7 @@ impl LocationCache {
         self.old.remove(&container);
     }
 
-    fn put(&mut self, container: ContainerId, entry: Entry) {
+    fn put(&mut self, container: ContainerId, entry: CachedLocation) {
         if self.young.len() >= GENERATION_ENTRIES_MAX {
             self.old = mem::take(&mut self.young);
         }

@@ -9,7 +9,8 @@
 //!
 //!   GOOD       the last time that was known to be right
 //!   AHEAD      how far the wall clock was ahead of it
-//!   REACHED    the good time at a key's commit plus the running time since, or 0 before the first commit
+//!   REACHED    the good time at a key's commit plus the running time since, or 0 before the
+//!              first commit
 //! ```
 //!
 //! This file carries the knowledge over a restart. It is written every minute, at an orderly end,
@@ -56,7 +57,7 @@ const BEHIND_MAX_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// How often the two clocks are compared. A jump is forgotten if the process is killed before it
 /// was seen.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the file is written while nothing happens, in milliseconds.
 const WRITE_INTERVAL_MS: u64 = 60_000;
 
@@ -69,7 +70,7 @@ const FILE_BYTES_MAX: usize = 64;
 
 /// What is known about the time at some moment, and what the file says.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct Reading {
+struct ClockReading {
     /// The time by which locks end.
     good_ms: UnixMs,
     /// How far the wall clock was ahead of it.
@@ -79,12 +80,13 @@ struct Reading {
     reached_ms: UnixMs,
 }
 
-impl Reading {
+impl ClockReading {
     /// Returns what the file says, or `None` if there is none, because the replica is new.
     fn load(disk: &dyn DiskIo) -> io::Result<Option<Self>> {
         if !disk.list()?.iter().any(|name| name == FILE) {
             return Ok(None);
         }
+
         let bytes = disk.open(FILE, OpenMode::Existing)?.read_at(0, FILE_BYTES_MAX)?;
         let text = String::from_utf8_lossy(&bytes);
         let numbers = text.strip_suffix('\n').unwrap_or_default().split(' ').map(str::parse);
@@ -117,12 +119,12 @@ impl Reading {
 
 /// Two clocks at a moment at which the wall clock was believed.
 #[derive(Debug, Clone, Copy)]
-struct Origin {
+struct ClockOrigin {
     wall_ms: UnixMs,
     steady_ns: u64,
 }
 
-impl Origin {
+impl ClockOrigin {
     fn at(wall_ms: UnixMs) -> Self {
         Self { wall_ms, steady_ns: clock::steady_ns() }
     }
@@ -134,19 +136,19 @@ impl Origin {
         (self.wall_ms.saturating_add(elapsed_ms), AHEAD_MAX_MS + elapsed_ms / DRIFT)
     }
 
-    fn read(self, now_ms: UnixMs, now_ns: u64) -> Reading {
+    fn read(self, now_ms: UnixMs, now_ns: u64) -> ClockReading {
         let (expected_ms, error_ms) = self.expect(now_ns);
         let ahead_ms = now_ms.saturating_sub(expected_ms);
         if ahead_ms > error_ms {
-            Reading { good_ms: expected_ms, ahead_ms, ..Reading::default() }
+            ClockReading { good_ms: expected_ms, ahead_ms, ..ClockReading::default() }
         } else {
-            Reading { good_ms: now_ms, ..Reading::default() }
+            ClockReading { good_ms: now_ms, ..ClockReading::default() }
         }
     }
 }
 
 /// Returns the time from which a replica counts after a start, if `before` is what the file says.
-fn first_ms(before: Option<Reading>, now_ms: UnixMs, has_peers: bool) -> UnixMs {
+fn first_ms(before: Option<ClockReading>, now_ms: UnixMs, has_peers: bool) -> UnixMs {
     let Some(before) = before else { return now_ms };
     let is_still_ahead =
         before.is_held() && now_ms >= before.good_ms.saturating_add(before.ahead_ms);
@@ -157,26 +159,28 @@ fn first_ms(before: Option<Reading>, now_ms: UnixMs, has_peers: bool) -> UnixMs 
 /// The clock of a replica.
 pub(crate) struct LockClock {
     disk: Arc<dyn DiskIo>,
-    origin: Mutex<Origin>,
-    /// From where [`Reading::reached_ms`] counts. Unlike `origin`, it does not go back at a start.
-    reached: Mutex<Option<Origin>>,
+    origin: Mutex<ClockOrigin>,
+    /// From where [`ClockReading::reached_ms`] counts. Unlike `origin`, it does not go back at a
+    /// start.
+    reached: Mutex<Option<ClockOrigin>>,
     /// What was last written to the file, or tried. Locked while it is being written.
-    written: Mutex<Reading>,
+    written: Mutex<ClockReading>,
 }
 
 impl LockClock {
     /// Reads the file in OM's directory.
     pub(crate) fn open(disk: Arc<dyn DiskIo>, has_peers: bool) -> Self {
-        let before = Reading::load(&*disk).unwrap_or_else(|error| {
+        let before = ClockReading::load(&*disk).unwrap_or_else(|error| {
             tracing::warn!(%error, file = FILE, "the file with the last known time cannot be read");
             // Locks hold until an operator confirms the time.
-            Some(Reading::default())
+            Some(ClockReading::default())
         });
-        let origin = Origin::at(first_ms(before, clock::now_ms(), has_peers));
+
+        let origin = ClockOrigin::at(first_ms(before, clock::now_ms(), has_peers));
         let reached = before
             .map(|before| before.reached_ms)
             .filter(|reached_ms| *reached_ms > 0)
-            .map(Origin::at);
+            .map(ClockOrigin::at);
         Self {
             disk,
             origin: Mutex::new(origin),
@@ -185,10 +189,10 @@ impl LockClock {
         }
     }
 
-    fn read(&self) -> Reading {
+    fn read(&self) -> ClockReading {
         let now_ns = clock::steady_ns();
         let reached_ms = self.reached.lock().map_or(0, |reached| reached.expect(now_ns).0);
-        Reading { reached_ms, ..self.origin.lock().read(clock::now_ms(), now_ns) }
+        ClockReading { reached_ms, ..self.origin.lock().read(clock::now_ms(), now_ns) }
     }
 
     /// Returns the stamp of a command that is proposed at `now_ns` on the steady clock.
@@ -206,7 +210,7 @@ impl LockClock {
         if commits_key {
             floors.time_ms = self.origin.lock().read(wall_ms, now_ns).good_ms;
             if reached_ms.saturating_sub(floors.time_ms) <= error_ms {
-                *reached = Some(Origin { wall_ms: floors.time_ms, steady_ns: now_ns });
+                *reached = Some(ClockOrigin { wall_ms: floors.time_ms, steady_ns: now_ns });
             }
         }
         drop(reached);
@@ -238,18 +242,19 @@ impl LockClock {
     pub(crate) fn confirm(&self) -> io::Result<UnixMs> {
         let mut written = self.written.lock();
         let now_ms = clock::now_ms();
-        *self.reached.lock() = Some(Origin::at(now_ms));
-        let confirmed = Reading { good_ms: now_ms, ahead_ms: 0, reached_ms: now_ms };
+
+        *self.reached.lock() = Some(ClockOrigin::at(now_ms));
+        let confirmed = ClockReading { good_ms: now_ms, ahead_ms: 0, reached_ms: now_ms };
         confirmed.save(&*self.disk)?;
         *written = confirmed;
-        *self.origin.lock() = Origin::at(now_ms);
+        *self.origin.lock() = ClockOrigin::at(now_ms);
         Ok(now_ms)
     }
 
     /// Whether the file is old. Never blocks.
     fn is_due(&self) -> bool {
         let now = self.read();
-        // Who is writing it now writes the present time.
+        // If the lock is held, another thread is already writing the present time.
         self.written.try_lock().is_some_and(|written| {
             now.is_held() != written.is_held()
                 || now.good_ms.abs_diff(written.good_ms) >= WRITE_INTERVAL_MS
@@ -262,7 +267,7 @@ impl LockClock {
         let mut written = self.written.lock();
         let now = self.read();
         if now.is_held() && !written.is_held() {
-            // This is every morning on a laptop. Status warns if something waits for the
+            // This happens every morning on a laptop. Status warns if something waits for the
             // confirmation.
             tracing::info!(
                 ahead_s = now.ahead_ms / 1000,
@@ -270,8 +275,13 @@ impl LockClock {
                  later until an operator confirms the time"
             );
         }
+
         if let Err(error) = now.save(&*self.disk) {
-            tracing::warn!(%error, file = FILE, "the file with the last known time cannot be written");
+            tracing::warn!(
+                %error,
+                file = FILE,
+                "the file with the last known time cannot be written"
+            );
         }
         // After an error the next try is a minute later.
         *written = now;
@@ -280,9 +290,9 @@ impl LockClock {
 
 /// Keeps the file of a [`LockClock`] current, from the start of OM to its shutdown.
 #[derive(Default)]
-pub(crate) struct Keeper(Mutex<Option<JoinHandle<()>>>);
+pub(crate) struct ClockFileKeeper(Mutex<Option<JoinHandle<()>>>);
 
-impl Keeper {
+impl ClockFileKeeper {
     pub(crate) fn start(&self, workers: &Workers, clock: &Arc<LockClock>) {
         *self.0.lock() = Some(workers.start(clock, ClockWriter));
     }
@@ -302,7 +312,7 @@ impl Worker for ClockWriter {
 
     fn spec(&self, _: &LockClock) -> Spec {
         let essential = Some("it protects object locks from a clock that jumps");
-        Spec { essential, rests_first: true, ..Spec::new("lock-clock", "writes", LOOK_INTERVAL) }
+        Spec { essential, rests_first: true, ..Spec::new("lock-clock", "writes", CHECK_INTERVAL) }
     }
 
     async fn turn(&mut self, clock: &Arc<LockClock>) -> Result<Progress, Failure> {
@@ -336,12 +346,12 @@ mod tests {
 
     /// A machine whose clocks the test sets.
     #[derive(Default)]
-    struct Machine {
+    struct FakeClocks {
         wall_ms: Cell<u64>,
         steady_ms: Cell<u64>,
     }
 
-    impl World for Machine {
+    impl World for FakeClocks {
         fn now_ms(&self) -> UnixMs {
             self.wall_ms.get()
         }
@@ -355,7 +365,7 @@ mod tests {
         fn step(&self, _: &'static str) {}
     }
 
-    impl Machine {
+    impl FakeClocks {
         fn install() -> Rc<Self> {
             let machine = Rc::new(Self::default());
             machine.wall_ms.set(1000 * DAY_MS);
@@ -380,7 +390,7 @@ mod tests {
     }
 
     /// Lets the clock write its file if that is due, as its keeper would.
-    fn look(clock: &LockClock) {
+    fn write_if_due(clock: &LockClock) {
         if clock.is_due() {
             clock.write();
         }
@@ -388,11 +398,12 @@ mod tests {
 
     #[test]
     fn only_a_jump_holds_locks() {
-        let origin = Origin { wall_ms: 1_000_000, steady_ns: 5_000_000 };
+        let origin = ClockOrigin { wall_ms: 1_000_000, steady_ns: 5_000_000 };
         let after = |wall_ms: u64, steady_ms: u64| {
             let reading = origin.read(1_000_000 + wall_ms, 5_000_000 + steady_ms * 1_000_000);
             reading.is_held().then_some(reading.good_ms)
         };
+
         assert_eq!(after(0, 0), None);
         assert_eq!(after(30_000, 0), None);
         assert_eq!(after(30_001, 0), Some(1_000_000));
@@ -409,12 +420,13 @@ mod tests {
     #[test]
     fn a_jump_outlives_restarts_until_it_is_confirmed_or_undone() {
         for has_peers in [false, true] {
-            let (dir, machine) = (TempDir::new().unwrap(), Machine::install());
+            let (dir, machine) = (TempDir::new().unwrap(), FakeClocks::install());
             let clock = open(&dir, has_peers);
-            look(&clock);
+            write_if_due(&clock);
+
             // Less than the downtime that a start believes.
             machine.jump(HOUR_MS / 2);
-            look(&clock);
+            write_if_due(&clock);
             let good_ms = machine.wall_ms.get() - HOUR_MS / 2;
             for _ in 0..3 {
                 machine.pass(SECOND_MS);
@@ -422,11 +434,13 @@ mod tests {
                 assert!(again.is_held());
                 assert_eq!(again.now_ms(), good_ms);
             }
+
             machine.wall_ms.set(machine.wall_ms.get() - HOUR_MS / 2);
             assert!(
                 !open(&dir, has_peers).is_held(),
                 "the clock was set right while the node was off"
             );
+
             machine.jump(HOUR_MS / 2);
             let again = open(&dir, has_peers);
             assert_eq!(again.confirm().unwrap(), machine.wall_ms.get());
@@ -443,35 +457,41 @@ mod tests {
             (7 * DAY_MS, false, true),
             (7 * DAY_MS, true, false),
         ] {
-            let (dir, machine) = (TempDir::new().unwrap(), Machine::install());
-            look(&open(&dir, has_peers));
+            let (dir, machine) = (TempDir::new().unwrap(), FakeClocks::install());
+            write_if_due(&open(&dir, has_peers));
             let good_ms = machine.wall_ms.get();
+
             machine.jump(off_ms);
             let clock = open(&dir, has_peers);
             assert_eq!(clock.is_held(), is_held, "{off_ms} {has_peers}");
             assert_eq!(clock.now_ms(), if is_held { good_ms } else { machine.wall_ms.get() });
+
             machine.pass(HOUR_MS);
-            look(&clock);
+            write_if_due(&clock);
             assert_eq!(open(&dir, has_peers).is_held(), is_held);
         }
     }
 
     #[test]
     fn the_file_is_written_every_minute_and_after_a_jump() {
-        let (dir, machine) = (TempDir::new().unwrap(), Machine::install());
+        let (dir, machine) = (TempDir::new().unwrap(), FakeClocks::install());
         let clock = open(&dir, false);
         let file = || std::fs::read_to_string(dir.path().join(FILE)).unwrap();
-        look(&clock);
+
+        write_if_due(&clock);
         let first = file();
+
         machine.pass(59 * SECOND_MS);
-        look(&clock);
+        write_if_due(&clock);
         assert_eq!(file(), first);
+
         machine.pass(SECOND_MS);
-        look(&clock);
+        write_if_due(&clock);
         let second = file();
         assert_eq!(second, format!("{} 0 0\n", machine.wall_ms.get()));
+
         machine.jump(DAY_MS);
-        look(&clock);
+        write_if_due(&clock);
         assert_eq!(file(), second.replace(" 0 ", &format!(" {DAY_MS} ")));
     }
 
@@ -482,31 +502,31 @@ mod tests {
 
     #[test]
     fn only_a_believed_time_at_a_commit_becomes_a_floor() {
-        let (dir, machine) = (TempDir::new().unwrap(), Machine::install());
+        let (dir, machine) = (TempDir::new().unwrap(), FakeClocks::install());
         let right_ms = machine.wall_ms.get();
 
         // The first start believes any time, but commits nothing.
         machine.jump(3650 * DAY_MS);
         let clock = open(&dir, false);
         assert_eq!(floors(&clock, false), (0, 0));
-        look(&clock);
+        write_if_due(&clock);
 
         for ahead_ms in [0, 3650 * DAY_MS, 0] {
             machine.wall_ms.set(right_ms + ahead_ms);
             let clock = open(&dir, false);
             assert_eq!(floors(&clock, true), (right_ms, 0));
-            look(&clock);
+            write_if_due(&clock);
         }
     }
 
     #[test]
     fn retentions_count_from_the_time_that_was_reached_while_the_clock_is_behind() {
         for behind_ms in [HOUR_MS, 7 * DAY_MS, 1000 * DAY_MS] {
-            let (dir, machine) = (TempDir::new().unwrap(), Machine::install());
+            let (dir, machine) = (TempDir::new().unwrap(), FakeClocks::install());
             let mut clock = open(&dir, false);
             floors(&clock, true);
             machine.pass(30 * DAY_MS);
-            look(&clock);
+            write_if_due(&clock);
 
             machine.wall_ms.set(machine.wall_ms.get() - behind_ms);
             for _ in 0..3 {
@@ -517,7 +537,7 @@ mod tests {
                 let floor_ms = if behind_ms > DAY_MS { right_ms } else { wall_ms };
                 assert_eq!(floors(&clock, true), (floor_ms, right_ms));
                 assert_eq!(clock.now_ms(), wall_ms);
-                look(&clock);
+                write_if_due(&clock);
             }
 
             let confirmed_ms = clock.confirm().unwrap();
@@ -531,7 +551,7 @@ mod tests {
         for bad in
             ["", "1", "5 0", "x 0\n", "5 0 0 0\n", "99999999999999999999999 0\n", "\u{0}\u{0}"]
         {
-            let (dir, _machine) = (TempDir::new().unwrap(), Machine::install());
+            let (dir, _machine) = (TempDir::new().unwrap(), FakeClocks::install());
             std::fs::write(dir.path().join(FILE), bad).unwrap();
             let clock = open(&dir, false);
             assert!(clock.is_held(), "{bad:?}");

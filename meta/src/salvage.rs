@@ -65,6 +65,7 @@ impl StoppedOm {
             )
         });
         let mut leases: BTreeMap<LeaseId, Lease> = of_rows.collect();
+
         for command in self.0.kept() {
             if let Some((_, Command::AddLease(AddLease { lease }))) = Command::decode(command) {
                 leases.insert(lease.id, lease);
@@ -82,6 +83,8 @@ impl StoppedOm {
         let view = self.0.view()?;
         let mut found = BTreeSet::new();
         let mut next = Some(0);
+
+        // Read one row of each container, then skip to the next container.
         while let Some(from) = next.take() {
             view.scan_readable(BLOCK, &u64::to_be_bytes(from), None, &mut |row_key, _| {
                 let container = row_key.first_chunk().map(|bytes| u64::from_be_bytes(*bytes));

@@ -157,6 +157,7 @@ mod tests {
             origin: Default::default(),
             access_version: 0,
         };
+
         assert_eq!(sealer.open("AK", &row).as_deref().map(String::as_str), Some("secret"));
         assert_eq!(sealer.open("OTHER", &row), None);
         assert_eq!(Sealer::new(&[2; 32]).open("AK", &row), None);
@@ -172,6 +173,7 @@ mod tests {
         let (first, second) = (version(1, 1), version(2, 2));
         let data_key = DataKey([7; 32]);
         let sealed = sealer.seal_data_key("a", &first, &data_key, [3; 24]).unwrap();
+
         assert_eq!(sealer.open_data_key("a", &first, &sealed), Some(data_key));
         assert_eq!(sealer.open_data_key("a", &second, &sealed), None);
         assert_eq!(sealer.open_data_key("b", &first, &sealed), None);

@@ -34,18 +34,20 @@ use wire::worker::WorkerStatus;
 use crate::config::{DELETE_GRACE_DEFAULT_MS, OmConfig};
 use crate::error::{self, OmError};
 use crate::leader;
-use crate::leases::LeaderMemory;
+use crate::leader_memory::LeaderMemory;
 use crate::lock_clock::{self, LockClock};
 use crate::metrics::Metrics;
 use crate::seal::Sealer;
 use crate::state::command::{Apply, Command};
 use crate::state::schema::WORK;
-use crate::state::{COUNTED_MAX, OmState, Output, Reply, RowsExt, Stop, bucket, deletion, lease};
+use crate::state::{
+    COUNTED_MAX, OmState, Output, Reply, RowsExt, StateError, bucket, deletion, lease,
+};
 
 /// The longest time for which a read token can open a block after the block was freed. Three clocks
 /// are involved: those of the leader that signed the token, of the datanode that checks it, and of
 /// the leader that computes the grace.
-const READ_LEAVE_MS: u64 = BLOCK_TOKEN_LIFE_MS + 3 * CLOCK_SKEW_MS;
+const DELETE_GRACE_SHORT_MS: u64 = BLOCK_TOKEN_LIFE_MS + 3 * CLOCK_SKEW_MS;
 
 /// The Ozone Manager of this process.
 pub struct Om {
@@ -53,16 +55,16 @@ pub struct Om {
     group: Group<OmState>,
     leadership: watch::Receiver<Leadership>,
     scm: Arc<dyn ScmService>,
-    /// Of the term that this replica leads, or led last.
+    /// The memory of the term that this replica leads, or led last.
     memory: RwLock<Arc<LeaderMemory>>,
     sealer: Sealer,
     metrics: Metrics,
     /// Number of requests of gateways and operators so far. Workers see from it whether others need
     /// the log.
     requests: AtomicU64,
-    follower: LeaderTask,
+    leader_task: LeaderTask,
     lock_clock: Arc<LockClock>,
-    clock_keeper: lock_clock::Keeper,
+    clock_keeper: lock_clock::ClockFileKeeper,
 }
 
 /// The status of OM, for operators.
@@ -83,13 +85,13 @@ pub struct OmStatus {
     /// Rows of queued work, counted up to 10,000.
     pub queued_work: usize,
     /// Why OM cannot get more leases.
-    pub awaited: Option<String>,
+    pub lease_error: Option<String>,
     /// Status of the background workers.
     pub workers: Vec<WorkerStatus>,
 }
 
 /// A command that is ready for the log.
-struct Proposal {
+struct EncodedCommand {
     bytes: Bytes,
     priority: Priority,
     started_ns: u64,
@@ -101,7 +103,7 @@ pub(crate) fn group_config(config: &OmConfig) -> GroupConfig {
         cache_bytes: config.cache_bytes,
         ..GroupConfig::new("om", config.disk.clone(), config.cluster_id.0)
     };
-    config.place.configure(&mut group_config);
+    config.replica.configure(&mut group_config);
     group_config
 }
 
@@ -139,15 +141,16 @@ impl Om {
             sealer: Sealer::new(&config.cluster_key),
             metrics: Metrics::new(),
             requests: AtomicU64::new(0),
-            follower: LeaderTask::default(),
+            leader_task: LeaderTask::default(),
             lock_clock,
-            clock_keeper: lock_clock::Keeper::default(),
+            clock_keeper: lock_clock::ClockFileKeeper::default(),
             group,
             config,
         });
+
         om.clock_keeper.start(&om.config.workers, &om.lock_clock);
         let weak = Arc::downgrade(&om);
-        om.follower.start(om.leadership.clone(), |terms| leader::follow(weak, terms));
+        om.leader_task.start(om.leadership.clone(), |terms| leader::follow(weak, terms));
         om
     }
 
@@ -168,7 +171,7 @@ impl Om {
     /// Stops the background work, hands leadership over, finishes running calls, and closes the log
     /// and the state.
     pub async fn shutdown(&self) {
-        self.follower.stop().await;
+        self.leader_task.stop().await;
         self.clock_keeper.stop(&self.lock_clock).await;
         self.group.shutdown().await;
     }
@@ -191,6 +194,7 @@ impl Om {
         let leases = lease::all(&view).map_err(fault)?;
         let (deletion_backlog_blocks, deletion_oldest_ms) =
             deletion::backlog(&view, COUNTED_MAX).map_err(fault)?;
+
         Ok(OmStatus {
             group: self.group.status(),
             buckets: bucket::count(&view, COUNTED_MAX).map_err(fault)?,
@@ -199,7 +203,7 @@ impl Om {
             deletion_backlog_blocks,
             deletion_oldest_ms,
             queued_work: view.count_rows(WORK).map_err(fault)? as usize,
-            awaited: memory.awaited(),
+            lease_error: memory.lease_error(),
             workers: self.config.workers.report().statuses(),
         })
     }
@@ -226,6 +230,7 @@ impl Om {
         if known.term() == term {
             return known;
         }
+
         let mut memory = self.memory.write();
         // A late call for an earlier term must not erase what was learnt in the later one.
         if memory.term() < term {
@@ -253,7 +258,7 @@ impl Om {
     pub(crate) fn delete_grace_ms(&self) -> u64 {
         let is_default = self.config.delete_grace_ms == DELETE_GRACE_DEFAULT_MS;
         if is_default && self.memory.read().is_space_short() {
-            READ_LEAVE_MS
+            DELETE_GRACE_SHORT_MS
         } else {
             self.config.delete_grace_ms
         }
@@ -269,9 +274,9 @@ impl Om {
         for row_key in row_keys {
             let error = StoreError::Corrupt { table: table.name(), row_key: row_key.clone() };
             self.stop_if_damaged(&error);
-            if memory.give_up(table.name(), row_key) {
+            if memory.mark_damaged(table.name(), row_key) {
                 tracing::error!(%error, "a worker passes over a damaged row");
-                self.metrics.damaged_rows.set(memory.given_up() as f64);
+                self.metrics.damaged_rows.set(memory.damaged_count() as f64);
             }
         }
     }
@@ -279,8 +284,8 @@ impl Om {
     /// Records a damaged row that a call has met, so that operators can see it.
     fn note_damaged(&self, table: &'static str, row_key: &[u8]) {
         let memory = self.memory.read().clone();
-        if memory.give_up(table, row_key) {
-            self.metrics.damaged_rows.set(memory.given_up() as f64);
+        if memory.mark_damaged(table, row_key) {
+            self.metrics.damaged_rows.set(memory.damaged_count() as f64);
         }
     }
 
@@ -303,10 +308,10 @@ impl Om {
         error::of_store(error)
     }
 
-    pub(crate) fn stop_error(&self, stop: Stop) -> CallError {
-        match stop {
-            Stop::Reject(rejection) => rejection.into(),
-            Stop::Fault(error) => self.store_error(&error),
+    pub(crate) fn state_error(&self, error: StateError) -> CallError {
+        match error {
+            StateError::Reject(rejection) => rejection.into(),
+            StateError::Fault(error) => self.store_error(&error),
         }
     }
 
@@ -359,14 +364,14 @@ impl Om {
         self.replicate(self.proposal(&command.into(), priority))
     }
 
-    fn proposal(&self, command: &Command, priority: Priority) -> Proposal {
+    fn proposal(&self, command: &Command, priority: Priority) -> EncodedCommand {
         let started_ns = clock::steady_ns();
         let stamp = self.lock_clock.stamp(started_ns, command.commits_key(), || self.has_peers());
-        Proposal { bytes: command.encode(stamp), priority, started_ns }
+        EncodedCommand { bytes: command.encode(stamp), priority, started_ns }
     }
 
-    async fn replicate<O: Output>(&self, proposal: Proposal) -> Result<O, CallError> {
-        let Proposal { bytes, priority, started_ns } = proposal;
+    async fn replicate<O: Output>(&self, proposal: EncodedCommand) -> Result<O, CallError> {
+        let EncodedCommand { bytes, priority, started_ns } = proposal;
         let reply = self.group.propose_with(bytes, priority).await;
         let reply = reply.map_err(|error| self.propose_error(error))?;
         self.metrics.command_seconds.record((clock::steady_ns() - started_ns) as f64 / 1e9);
@@ -394,29 +399,29 @@ impl Om {
     /// Reads a few rows of a linearizable view.
     pub(crate) async fn read<T>(
         &self,
-        read: impl FnOnce(&ReadView) -> Result<T, Stop>,
+        read: impl FnOnce(&ReadView) -> Result<T, StateError>,
     ) -> Result<T, CallError> {
-        read(&*self.view().await?).map_err(|stop| self.stop_error(stop))
+        read(&*self.view().await?).map_err(|error| self.state_error(error))
     }
 
     /// Runs a read on a blocking thread, unless it is short.
     pub(crate) async fn read_many<T: Send + 'static>(
         &self,
         is_short: bool,
-        read: impl FnOnce(&ReadView) -> Result<T, Stop> + Send + 'static,
+        read: impl FnOnce(&ReadView) -> Result<T, StateError> + Send + 'static,
     ) -> Result<T, CallError> {
         let view = match wire::planted::list_from_follower() {
             true => Arc::new(self.applied_view()?),
             false => self.view().await?,
         };
         if is_short {
-            return read(&view).map_err(|stop| self.stop_error(stop));
+            return read(&view).map_err(|error| self.state_error(error));
         }
 
         // The result's type is erased, because tokio generates much code for each type of task.
         let task = task::spawn_blocking(move || Ok(Box::new(read(&view)?) as Box<dyn Any + Send>));
         let outcome = task.await.map_err(|_| Failure::new(Status::Internal, "a read has died"))?;
-        let result = outcome.map_err(|stop| self.stop_error(stop))?;
+        let result = outcome.map_err(|error| self.state_error(error))?;
         Ok(*result.downcast().expect("the task boxed this type"))
     }
 }

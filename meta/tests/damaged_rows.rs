@@ -10,7 +10,7 @@ use std::sync::Arc;
 use client::service::CallError;
 use meta::OmConfig;
 use redb::ReadableTable;
-use support::{FakeScm, Rig, bucket_ref, config, entry, key, until};
+use support::{FakeScm, OmFixture, bucket_ref, config, entry, key, until};
 use tempfile::TempDir;
 use wire::block::Replication;
 use wire::checksum::Etag;
@@ -36,10 +36,11 @@ fn state_file(dir: &Path) -> Option<PathBuf> {
 }
 
 /// Flips a bit in the n-th row of a table.
-fn rot(dir: &TempDir, table: &str, at: usize) {
+fn corrupt_row(dir: &TempDir, table: &str, at: usize) {
     let db = redb::Database::open(state_file(dir.path()).unwrap()).unwrap();
     let mut txn = db.begin_write().unwrap();
     txn.set_quick_repair(true);
+
     {
         let definition = redb::TableDefinition::<&[u8], &[u8]>::new(table);
         let mut opened = txn.open_table(definition).unwrap();
@@ -50,28 +51,30 @@ fn rot(dir: &TempDir, table: &str, at: usize) {
         *stored.last_mut().unwrap() ^= 1;
         opened.insert(row_key.as_slice(), stored.as_slice()).unwrap();
     }
+
     txn.commit().unwrap();
 }
 
 /// Returns settings with which nothing is reclaimed before the rows are damaged.
-fn patient(dir: &TempDir) -> OmConfig {
+fn without_reclaim(dir: &TempDir) -> OmConfig {
     OmConfig { delete_grace_ms: 60 * 60 * 1000, work_interval_ms: 60 * 60 * 1000, ..config(dir) }
 }
 
 /// Writes a key with five blocks, which is enough for `layout` rows.
-async fn put_long(rig: &mut Rig, bucket: &BucketRef, name: &str) {
-    let loan = rig.loan(5).await;
-    let upload = rig.create_upload(bucket, name).await;
+async fn put_long(fixture: &mut OmFixture, bucket: &BucketRef, name: &str) {
+    let loan = fixture.loan(5).await;
+    let upload = fixture.create_upload(bucket, name).await;
     for part in 1..=5 {
-        rig.put_part(bucket, name, upload, part, entry(&loan, u64::from(part) - 1, PART)).await;
+        fixture.put_part(bucket, name, upload, part, entry(&loan, u64::from(part) - 1, PART)).await;
     }
+
     let named = |part: u32| CompletedPart {
         part,
         etag: Some(Etag::whole([part as u8; 16])),
         checksum: None,
     };
     let complete = CompleteUpload {
-        context: rig.context(),
+        context: fixture.context(),
         bucket: bucket.clone(),
         key: key(name),
         upload,
@@ -80,13 +83,14 @@ async fn put_long(rig: &mut Rig, bucket: &BucketRef, name: &str) {
         expected: None,
         expected_size: None,
     };
-    rig.call(complete).await.unwrap();
+    fixture.call(complete).await.unwrap();
 }
 
-async fn delete(rig: &mut Rig, bucket: &BucketRef, name: &str) {
-    let context = rig.context();
+async fn delete(fixture: &mut OmFixture, bucket: &BucketRef, name: &str) {
+    let context = fixture.context();
     let keys = vec![(key(name), WriteCondition::None)];
-    rig.call(DeleteKeys { context, bucket: bucket.clone(), keys, versions: Vec::new() })
+    fixture
+        .call(DeleteKeys { context, bucket: bucket.clone(), keys, versions: Vec::new() })
         .await
         .unwrap();
 }
@@ -95,77 +99,87 @@ async fn delete(rig: &mut Rig, bucket: &BucketRef, name: &str) {
 async fn damage_in_the_deletion_queue_keeps_one_block_not_all() {
     let dir = TempDir::new().unwrap();
     let scm = Arc::new(FakeScm::default());
-    let mut rig = Rig::open_with(patient(&dir), scm.clone()).await;
-    let bucket = rig.create_bucket("first").await;
-    let loan = rig.loan(8).await;
+    let mut fixture = OmFixture::open_with(without_reclaim(&dir), scm.clone()).await;
+    let bucket = fixture.create_bucket("first").await;
+    let loan = fixture.loan(8).await;
     for at in 0..7 {
-        rig.put(&bucket, "same", vec![entry(&loan, at, 10)]).await;
+        fixture.put(&bucket, "same", vec![entry(&loan, at, 10)]).await;
     }
-    rig.om.shutdown().await;
+    fixture.om.shutdown().await;
+
     // Damage the first row of the queue, and the row of the block that the second one names.
-    rot(&dir, "deleted", 0);
-    rot(&dir, "block", 1);
-    let rig = Rig::open_with(config(&dir), scm.clone()).await;
+    corrupt_row(&dir, "deleted", 0);
+    corrupt_row(&dir, "block", 1);
+
+    let fixture = OmFixture::open_with(config(&dir), scm.clone()).await;
     until("all others are handed over", || scm.state.lock().deleted.len() == 5).await;
-    until("none of them is left", || rig.om.status().unwrap().deletion_backlog_blocks == 0).await;
+    until("none of them is left", || fixture.om.status().unwrap().deletion_backlog_blocks == 0)
+        .await;
     assert!(!scm.state.lock().deleted.contains(&entry(&loan, 0, 10).block));
-    rig.om.shutdown().await;
+    fixture.om.shutdown().await;
+
     // After a restart the same rows are skipped again, and no block is handed over twice.
-    let mut rig = Rig::open_with(config(&dir), scm.clone()).await;
-    let again = rig.loan(1).await;
-    rig.put(&bucket, "same", vec![entry(&again, 0, 10)]).await;
+    let mut fixture = OmFixture::open_with(config(&dir), scm.clone()).await;
+    let again = fixture.loan(1).await;
+    fixture.put(&bucket, "same", vec![entry(&again, 0, 10)]).await;
     until("the next one is handed over", || scm.state.lock().deleted.len() == 6).await;
     assert_eq!(scm.state.lock().deleted[5], entry(&loan, 6, 10).block);
-    rig.om.shutdown().await;
+    fixture.om.shutdown().await;
 }
 
 #[tokio::test]
 async fn damage_in_queued_work_keeps_one_piece_not_all() {
     let dir = TempDir::new().unwrap();
     let scm = Arc::new(FakeScm::default());
-    let mut rig = Rig::open_with(patient(&dir), scm.clone()).await;
-    let bucket = rig.create_bucket("first").await;
+    let mut fixture = OmFixture::open_with(without_reclaim(&dir), scm.clone()).await;
+    let bucket = fixture.create_bucket("first").await;
     for name in ["one", "two", "three"] {
-        put_long(&mut rig, &bucket, name).await;
+        put_long(&mut fixture, &bucket, name).await;
     }
     for name in ["one", "two", "three"] {
-        delete(&mut rig, &bucket, name).await;
+        delete(&mut fixture, &bucket, name).await;
     }
-    rig.om.shutdown().await;
+    fixture.om.shutdown().await;
+
     // There are six pieces of work. The first cannot be read, and the fifth needs a damaged list of
     // blocks.
-    rot(&dir, "work", 0);
-    rot(&dir, "layout", 1);
-    let rig = Rig::open_with(config(&dir), scm.clone()).await;
+    corrupt_row(&dir, "work", 0);
+    corrupt_row(&dir, "layout", 1);
+
+    let fixture = OmFixture::open_with(config(&dir), scm.clone()).await;
     until("the blocks of two are freed and handed over", || scm.state.lock().deleted.len() == 10)
         .await;
-    until("two pieces are left", || rig.om.status().unwrap().queued_work == 1).await;
-    rig.om.shutdown().await;
+    until("two pieces are left", || fixture.om.status().unwrap().queued_work == 1).await;
+    fixture.om.shutdown().await;
 }
 
 #[tokio::test]
 async fn a_damaged_session_fails_alone() {
     let dir = TempDir::new().unwrap();
     let scm = Arc::new(FakeScm::default());
-    let mut rig = Rig::open_with(patient(&dir), scm.clone()).await;
-    let bucket = rig.create_bucket("first").await;
-    let loan = rig.loan(3).await;
-    rig.put(&bucket, "kept", vec![entry(&loan, 0, 10)]).await;
-    rig.om.shutdown().await;
-    rot(&dir, "session", 0);
+    let mut fixture = OmFixture::open_with(without_reclaim(&dir), scm.clone()).await;
+    let bucket = fixture.create_bucket("first").await;
+    let loan = fixture.loan(3).await;
+    fixture.put(&bucket, "kept", vec![entry(&loan, 0, 10)]).await;
+    fixture.om.shutdown().await;
+
+    corrupt_row(&dir, "session", 0);
     let short = OmConfig { session_silence_ms: 200, ..config(&dir) };
-    let mut other = Rig::open_with(short, scm.clone()).await;
-    assert_ne!(other.session, rig.session);
+    let mut other = OmFixture::open_with(short, scm.clone()).await;
+    assert_ne!(other.session, fixture.session);
+
     // The same nonce gives the same session. No other session's row is read for this.
     let nonce = [7; 16];
     let opened = other.call(OpenSession { nonce, gateway: None }).await.unwrap();
     assert_eq!(other.call(OpenSession { nonce, gateway: None }).await.unwrap(), opened);
+
     let info =
         other.call(GetBucket { name: bucket.name, authority: Default::default() }).await.unwrap();
     let bucket = bucket_ref(info);
     let loan = other.loan(1).await;
     other.put(&bucket, "new", vec![entry(&loan, 0, 10)]).await;
-    assert!(other.call(Rig::lookup(&bucket, "kept")).await.is_ok());
+    assert!(other.call(OmFixture::lookup(&bucket, "kept")).await.is_ok());
+
     other.call(EndSession { session: opened }).await.unwrap();
     let done = |om: &meta::Om| {
         let mut workers = om.status().unwrap().workers.into_iter();
@@ -177,9 +191,9 @@ async fn a_damaged_session_fails_alone() {
     other.om.shutdown().await;
 }
 
-async fn damaged_rows(rig: &Rig) -> DamagedRows {
+async fn damaged_rows(fixture: &OmFixture) -> DamagedRows {
     for _ in 0..2000 {
-        let found = rig.call(ListDamagedRows { max: 10 }).await.unwrap();
+        let found = fixture.call(ListDamagedRows { max: 10 }).await.unwrap();
         if found.count > 0 {
             return found;
         }
@@ -189,14 +203,14 @@ async fn damaged_rows(rig: &Rig) -> DamagedRows {
 }
 
 async fn delete_damaged(
-    rig: &Rig,
+    fixture: &OmFixture,
     bucket: &BucketRef,
     name: &str,
 ) -> Result<DamagedKeyDeleted, CallError> {
-    rig.call(DeleteDamagedKey { bucket: bucket.name.clone(), key: key(name) }).await
+    fixture.call(DeleteDamagedKey { bucket: bucket.name.clone(), key: key(name) }).await
 }
 
-async fn listed(rig: &Rig, bucket: &BucketRef) -> Result<usize, CallError> {
+async fn listed(fixture: &OmFixture, bucket: &BucketRef) -> Result<usize, CallError> {
     let list = ListKeys {
         bucket: bucket.clone(),
         prefix: String::new(),
@@ -204,59 +218,64 @@ async fn listed(rig: &Rig, bucket: &BucketRef) -> Result<usize, CallError> {
         after: String::new(),
         max: 10,
     };
-    rig.call(list).await.map(|page| page.items.len())
+    fixture.call(list).await.map(|page| page.items.len())
 }
 
 #[tokio::test]
 async fn a_key_with_a_damaged_row_is_found_and_goes_with_the_blocks_it_alone_had() {
     let dir = TempDir::new().unwrap();
     let scm = Arc::new(FakeScm::default());
-    let mut rig = Rig::open_with(patient(&dir), scm.clone()).await;
-    let bucket = rig.create_bucket("first").await;
-    let loan = rig.loan(4).await;
-    rig.put(&bucket, "hurt", vec![entry(&loan, 0, 10)]).await;
-    rig.put(&bucket, "well", vec![entry(&loan, 1, 20)]).await;
-    let upload = rig.create_upload(&bucket, "hurt").await;
-    rig.put_part(&bucket, "hurt", upload, 1, entry(&loan, 2, PART)).await;
-    rig.om.shutdown().await;
-    rot(&dir, "key", 0);
-    let mut rig = Rig::open_with(config(&dir), scm.clone()).await;
+    let mut fixture = OmFixture::open_with(without_reclaim(&dir), scm.clone()).await;
+    let bucket = fixture.create_bucket("first").await;
+    let loan = fixture.loan(4).await;
+    fixture.put(&bucket, "hurt", vec![entry(&loan, 0, 10)]).await;
+    fixture.put(&bucket, "well", vec![entry(&loan, 1, 20)]).await;
+    let upload = fixture.create_upload(&bucket, "hurt").await;
+    fixture.put_part(&bucket, "hurt", upload, 1, entry(&loan, 2, PART)).await;
+    fixture.om.shutdown().await;
+
+    corrupt_row(&dir, "key", 0);
+    let mut fixture = OmFixture::open_with(config(&dir), scm.clone()).await;
+
     // The inspection finds the row, although nobody has asked for the key.
-    let found = damaged_rows(&rig).await;
+    let found = damaged_rows(&fixture).await;
     let named =
         DamagedRow { table: "key".into(), bucket: Some("first".into()), key: Some("hurt".into()) };
     assert_eq!(found, DamagedRows { count: 1, rows: vec![named] });
-    assert!(matches!(listed(&rig, &bucket).await, Err(CallError::Rejected(Rejection::DamagedRow))));
+    assert!(matches!(
+        listed(&fixture, &bucket).await,
+        Err(CallError::Rejected(Rejection::DamagedRow))
+    ));
 
-    let refused = delete_damaged(&rig, &bucket, "well").await;
+    let refused = delete_damaged(&fixture, &bucket, "well").await;
     assert!(matches!(refused, Err(CallError::Rejected(Rejection::Invalid(_)))), "{refused:?}");
-    let deleted = delete_damaged(&rig, &bucket, "hurt").await.unwrap();
+    let deleted = delete_damaged(&fixture, &bucket, "hurt").await.unwrap();
     assert_eq!(deleted, DamagedKeyDeleted { freed_blocks: 1, kept_blocks: 0 });
-    let again = delete_damaged(&rig, &bucket, "hurt").await;
+    let again = delete_damaged(&fixture, &bucket, "hurt").await;
     assert!(matches!(again, Err(CallError::Rejected(Rejection::NoSuchKey))), "{again:?}");
-    assert_eq!(listed(&rig, &bucket).await.unwrap(), 1);
-    assert_eq!(rig.call(ListDamagedRows { max: 10 }).await.unwrap().count, 0);
-    let overview = rig.call(GetOmOverview {}).await.unwrap();
+    assert_eq!(listed(&fixture, &bucket).await.unwrap(), 1);
+    assert_eq!(fixture.call(ListDamagedRows { max: 10 }).await.unwrap().count, 0);
+    let overview = fixture.call(GetOmOverview {}).await.unwrap();
     assert_eq!((overview.keys, overview.bytes), (1, 20));
     until("its block is handed over", || !scm.state.lock().deleted.is_empty()).await;
     assert_eq!(scm.state.lock().deleted, [entry(&loan, 0, 10).block], "not the upload's");
 
-    let again = rig.loan(1).await;
-    rig.put(&bucket, "hurt", vec![entry(&again, 0, 30)]).await;
-    assert_eq!(listed(&rig, &bucket).await.unwrap(), 2);
-    rig.om.shutdown().await;
+    let again = fixture.loan(1).await;
+    fixture.put(&bucket, "hurt", vec![entry(&again, 0, 30)]).await;
+    assert_eq!(listed(&fixture, &bucket).await.unwrap(), 2);
+    fixture.om.shutdown().await;
 }
 
 #[tokio::test]
 async fn blocks_that_a_copy_needs_stay_when_a_damaged_key_goes() {
     let dir = TempDir::new().unwrap();
     let scm = Arc::new(FakeScm::default());
-    let mut rig = Rig::open_with(patient(&dir), scm.clone()).await;
-    let bucket = rig.create_bucket("first").await;
-    let loan = rig.loan(2).await;
-    let written = rig.put(&bucket, "hurt", vec![entry(&loan, 0, 10)]).await;
+    let mut fixture = OmFixture::open_with(without_reclaim(&dir), scm.clone()).await;
+    let bucket = fixture.create_bucket("first").await;
+    let loan = fixture.loan(2).await;
+    let written = fixture.put(&bucket, "hurt", vec![entry(&loan, 0, 10)]).await;
     let copy = CopyKey {
-        context: rig.context(),
+        context: fixture.context(),
         source_bucket: bucket.clone(),
         source_key: key("hurt"),
         source_version: written.version,
@@ -269,64 +288,77 @@ async fn blocks_that_a_copy_needs_stay_when_a_damaged_key_goes() {
         attributes: None,
         options: Default::default(),
     };
-    rig.call(copy).await.unwrap();
-    rig.put(&bucket, "rotten block", vec![entry(&loan, 1, 10)]).await;
-    rig.om.shutdown().await;
-    rot(&dir, "key", 1);
-    rot(&dir, "block", 1);
-    let mut rig = Rig::open_with(config(&dir), scm.clone()).await;
+    fixture.call(copy).await.unwrap();
+    fixture.put(&bucket, "rotten block", vec![entry(&loan, 1, 10)]).await;
+    fixture.om.shutdown().await;
+
+    corrupt_row(&dir, "key", 1);
+    corrupt_row(&dir, "block", 1);
+    let mut fixture = OmFixture::open_with(config(&dir), scm.clone()).await;
+
     let kept = DamagedKeyDeleted { freed_blocks: 0, kept_blocks: 1 };
-    assert_eq!(delete_damaged(&rig, &bucket, "hurt").await.unwrap(), kept);
+    assert_eq!(delete_damaged(&fixture, &bucket, "hurt").await.unwrap(), kept);
+
     // This key's row is intact, but the key cannot be deleted, because the row of its block is
     // damaged.
-    let (context, keys) = (rig.context(), vec![(key("rotten block"), WriteCondition::None)]);
-    let refused =
-        rig.call(DeleteKeys { context, bucket: bucket.clone(), keys, versions: Vec::new() }).await;
+    let (context, keys) = (fixture.context(), vec![(key("rotten block"), WriteCondition::None)]);
+    let refused = fixture
+        .call(DeleteKeys { context, bucket: bucket.clone(), keys, versions: Vec::new() })
+        .await;
     assert!(matches!(refused, Err(CallError::Rejected(Rejection::DamagedRow))), "{refused:?}");
-    assert_eq!(delete_damaged(&rig, &bucket, "rotten block").await.unwrap(), kept);
-    assert_eq!(listed(&rig, &bucket).await.unwrap(), 1);
-    assert!(rig.call(Rig::lookup(&bucket, "copy")).await.is_ok());
-    until("all work is done", || rig.om.status().unwrap().deletion_backlog_blocks == 0).await;
+    assert_eq!(delete_damaged(&fixture, &bucket, "rotten block").await.unwrap(), kept);
+
+    assert_eq!(listed(&fixture, &bucket).await.unwrap(), 1);
+    assert!(fixture.call(OmFixture::lookup(&bucket, "copy")).await.is_ok());
+    until("all work is done", || fixture.om.status().unwrap().deletion_backlog_blocks == 0).await;
     assert!(scm.state.lock().deleted.is_empty(), "the copy needs its block");
-    rig.om.shutdown().await;
+    fixture.om.shutdown().await;
 }
 
 #[tokio::test]
 async fn damaged_versions_go_and_the_others_stay() {
     let dir = TempDir::new().unwrap();
     let scm = Arc::new(FakeScm::default());
-    let mut rig = Rig::open_with(patient(&dir), scm.clone()).await;
-    let bucket = rig.create_bucket("first").await;
-    let loan = rig.loan(3).await;
-    rig.put(&bucket, "key", vec![entry(&loan, 0, 10)]).await;
-    let (context, id_key) = (rig.context(), VersionIdKey::random());
-    rig.call(SetBucketVersioning { context, bucket: bucket.clone(), is_enabled: true, id_key })
+    let mut fixture = OmFixture::open_with(without_reclaim(&dir), scm.clone()).await;
+    let bucket = fixture.create_bucket("first").await;
+    let loan = fixture.loan(3).await;
+    fixture.put(&bucket, "key", vec![entry(&loan, 0, 10)]).await;
+
+    let (context, id_key) = (fixture.context(), VersionIdKey::random());
+    fixture
+        .call(SetBucketVersioning { context, bucket: bucket.clone(), is_enabled: true, id_key })
         .await
         .unwrap();
     let info =
-        rig.call(GetBucket { name: bucket.name, authority: Default::default() }).await.unwrap();
+        fixture.call(GetBucket { name: bucket.name, authority: Default::default() }).await.unwrap();
     let bucket = bucket_ref(info);
     for at in 1..3 {
-        rig.put(&bucket, "key", vec![entry(&loan, at, 10)]).await;
+        fixture.put(&bucket, "key", vec![entry(&loan, at, 10)]).await;
     }
-    rig.om.shutdown().await;
+    fixture.om.shutdown().await;
+
     // The newest of the two older versions, and the place of the version `null`, which is the other
     // one.
-    rot(&dir, "version", 0);
-    rot(&dir, "null_version", 0);
-    let rig = Rig::open_with(config(&dir), scm.clone()).await;
-    let named = damaged_rows(&rig).await.rows[0].clone();
+    corrupt_row(&dir, "version", 0);
+    corrupt_row(&dir, "null_version", 0);
+    let fixture = OmFixture::open_with(config(&dir), scm.clone()).await;
+
+    let named = damaged_rows(&fixture).await.rows[0].clone();
     assert_eq!((named.bucket.as_deref(), named.key.as_deref()), (Some("first"), Some("key")));
-    let null = LookupKey { version: Some(VersionName::Null), ..Rig::lookup(&bucket, "key") };
+    let null = LookupKey { version: Some(VersionName::Null), ..OmFixture::lookup(&bucket, "key") };
     assert!(matches!(
-        rig.call(null.clone()).await,
+        fixture.call(null.clone()).await,
         Err(CallError::Rejected(Rejection::DamagedRow))
     ));
-    let deleted = delete_damaged(&rig, &bucket, "key").await.unwrap();
+
+    let deleted = delete_damaged(&fixture, &bucket, "key").await.unwrap();
     assert_eq!(deleted, DamagedKeyDeleted { freed_blocks: 1, kept_blocks: 0 });
-    assert_eq!(rig.call(ListDamagedRows { max: 10 }).await.unwrap().count, 0);
-    assert!(rig.call(null).await.is_ok() && rig.call(Rig::lookup(&bucket, "key")).await.is_ok());
+    assert_eq!(fixture.call(ListDamagedRows { max: 10 }).await.unwrap().count, 0);
+    assert!(
+        fixture.call(null).await.is_ok()
+            && fixture.call(OmFixture::lookup(&bucket, "key")).await.is_ok()
+    );
     until("its block is handed over", || !scm.state.lock().deleted.is_empty()).await;
     assert_eq!(scm.state.lock().deleted, [entry(&loan, 1, 10).block]);
-    rig.om.shutdown().await;
+    fixture.om.shutdown().await;
 }

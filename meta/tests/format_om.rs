@@ -25,6 +25,7 @@ fn fixtures(begin: &str) -> Vec<(String, String)> {
         .into_iter()
         .filter(of_kind)
         .map(|path| std::fs::read_to_string(path).expect("readable"));
+
     let lines: Vec<(String, String)> = texts
         .flat_map(|text| text.lines().map(str::to_owned).collect::<Vec<_>>())
         .map(|line| {
@@ -47,6 +48,7 @@ fn texts_are_updated_on_request() {
     if std::env::var_os("UPDATE_FORMATS").is_none() {
         return;
     }
+
     for path in files() {
         let is_row = path.to_string_lossy().contains("rows_");
         let text = std::fs::read_to_string(&path).expect("readable");
@@ -88,6 +90,7 @@ fn what_is_unknown_or_cut_is_refused_not_guessed() {
     assert_eq!(meta::inspect::command(&[]), None);
     assert_eq!(meta::inspect::command(&[255, 0x92, 0, 0x90]), None);
     assert_eq!(meta::inspect::row("no such table", &[], &[]), None);
+
     for (sample, _) in fixtures("commands_") {
         let whole = bytes(&sample);
         for end in 0..whole.len() {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use client::service::CallError;
 use futures_util::StreamExt;
 use serde_bytes::ByteBuf;
-use support::{Rig, bucket_ref, config, user};
+use support::{OmFixture, bucket_ref, config, user};
 use tempfile::TempDir;
 use wire::names::BucketName;
 use wire::om::{
@@ -20,7 +20,7 @@ use wire::om::{
 const KIND: ConfigKind = ConfigKind::from_static("policy");
 
 /// What a gateway may do, and remember.
-impl Rig {
+impl OmFixture {
     async fn bucket(&self) -> BucketRef {
         let get =
             GetBucket { name: BucketName::new("box").unwrap(), authority: Default::default() };
@@ -42,6 +42,7 @@ impl Rig {
             origin: KeyOrigin::Api,
         };
         self.call(put).await.unwrap();
+
         let get = GetSigningKey {
             access_key: "AK".into(),
             day: "20260101".into(),
@@ -55,51 +56,59 @@ impl Rig {
 #[tokio::test]
 async fn what_gateways_remember_from_after_the_backup_is_refused() {
     let dir = TempDir::new().unwrap();
-    let mut rig = Rig::open(&dir, Arc::default()).await;
-    rig.create_bucket("box").await;
-    rig.set_document("old").await;
-    rig.set_secret("old").await;
+    let mut fixture = OmFixture::open(&dir, Arc::default()).await;
+    fixture.create_bucket("box").await;
+    fixture.set_document("old").await;
+    fixture.set_secret("old").await;
+
     let mut backup = Vec::new();
-    let mut pieces = rig.om.backup();
+    let mut pieces = fixture.om.backup();
     while let Some(piece) = pieces.next().await {
         backup.extend_from_slice(&piece.unwrap());
     }
     drop(pieces);
-    // The same backup is restored twice. Each life makes as many changes as the one before.
+
+    // The same backup is restored twice. Each round makes as many changes as the one before.
     let mut known = Vec::new();
-    for life in 0..3 {
-        let secret = format!("secret {life}");
-        let bucket = rig.set_document(&format!("document {life}")).await;
-        let signing = rig.set_secret(&secret).await;
-        let session =
-            rig.call(OpenSession { nonce: wire::random::array(), gateway: None }).await.unwrap();
+    for round in 0..3 {
+        let secret = format!("secret {round}");
+        let bucket = fixture.set_document(&format!("document {round}")).await;
+        let signing = fixture.set_secret(&secret).await;
+        let session = fixture
+            .call(OpenSession { nonce: wire::random::array(), gateway: None })
+            .await
+            .unwrap();
+
         for (bucket, signing, session) in &known {
-            let look = GetBucketConfig { bucket: BucketRef::clone(bucket), kind: KIND };
-            let refusal = rig.call(look).await;
+            let get_request = GetBucketConfig { bucket: BucketRef::clone(bucket), kind: KIND };
+            let refusal = fixture.call(get_request).await;
             assert!(
                 matches!(refusal, Err(CallError::Rejected(Rejection::StaleBucket(_)))),
                 "{refusal:?}"
             );
+
             let SigningKey { access_version, .. } = *signing;
             let caller =
-                BucketRef { access_key: "AK".into(), access_version, ..rig.bucket().await };
-            let refusal = rig.call(Rig::lookup(&caller, "x")).await;
+                BucketRef { access_key: "AK".into(), access_version, ..fixture.bucket().await };
+            let refusal = fixture.call(OmFixture::lookup(&caller, "x")).await;
             assert!(
                 matches!(refusal, Err(CallError::Rejected(Rejection::StaleAccess { .. }))),
                 "{refusal:?}"
             );
-            let refusal = rig.call(RenewSession { session: *session, acknowledged: 0 }).await;
+
+            let refusal = fixture.call(RenewSession { session: *session, acknowledged: 0 }).await;
             assert!(
                 matches!(refusal, Err(CallError::Rejected(Rejection::SessionEnded))),
                 "{refusal:?}"
             );
         }
         known.push((bucket, signing, session));
-        rig.om.shutdown().await;
-        drop(rig);
+
+        fixture.om.shutdown().await;
+        drop(fixture);
         std::fs::remove_dir_all(dir.path().join("om")).unwrap();
         meta::restore(&config(&dir), &mut &backup[..]).unwrap();
-        rig = Rig::open(&dir, Arc::default()).await;
+        fixture = OmFixture::open(&dir, Arc::default()).await;
     }
-    rig.om.shutdown().await;
+    fixture.om.shutdown().await;
 }

@@ -18,7 +18,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use client::service::{CallError, ScmService};
-use support::{FakeScm, Rig, bucket_ref, entry, key, until, user};
+use support::{FakeScm, OmFixture, bucket_ref, entry, key, until, user};
 use tempfile::TempDir;
 use wire::block::Replication;
 use wire::ids::{BlockId, ContainerId, LocalId, SessionId};
@@ -50,6 +50,7 @@ fn unpack(dir: &Path) {
             file.as_ref().map(|file: &File| file.write_all_at(&bytes, offset)).unwrap().unwrap();
             continue;
         }
+
         let path = dir.join(at);
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         let created = File::create(path).unwrap();
@@ -60,18 +61,18 @@ fn unpack(dir: &Path) {
 
 /// Returns size and blocks of a version.
 async fn read(
-    rig: &Rig,
+    fixture: &OmFixture,
     bucket: &BucketRef,
     name: &str,
     version: Option<VersionName>,
 ) -> Result<(u64, Vec<BlockId>), CallError> {
-    let found = rig.call(LookupKey { version, ..Rig::lookup(bucket, name) }).await?;
+    let found = fixture.call(LookupKey { version, ..OmFixture::lookup(bucket, name) }).await?;
     let entries = found.layout.unwrap().entries;
     Ok((found.info.head.size, entries.into_iter().map(|entry| entry.block).collect()))
 }
 
 /// Returns key, version and whether it is the latest of each version in the bucket.
-async fn list(rig: &Rig, bucket: &BucketRef) -> Vec<(String, VersionName, bool)> {
+async fn list(fixture: &OmFixture, bucket: &BucketRef) -> Vec<(String, VersionName, bool)> {
     let request = ListVersions {
         bucket: bucket.clone(),
         prefix: String::new(),
@@ -80,7 +81,8 @@ async fn list(rig: &Rig, bucket: &BucketRef) -> Vec<(String, VersionName, bool)>
         version_after: None,
         max: 100,
     };
-    let items = rig.call(request).await.unwrap().items.into_iter();
+
+    let items = fixture.call(request).await.unwrap().items.into_iter();
     let shown = items.map(|item| match item {
         VersionItem::Object { key, head, is_latest } => (key.to_string(), head.name(), is_latest),
         VersionItem::Marker { key, marker, is_latest } => {
@@ -104,11 +106,13 @@ async fn keys_of_a_former_version_are_there_and_can_be_versioned() {
         avoid_datanodes: Vec::new(),
     };
     scm.handle(ScmRequest::GrantLease(grant)).await.unwrap();
-    let mut rig = Rig::open(&dir, scm.clone()).await;
+    let mut fixture = OmFixture::open(&dir, scm.clone()).await;
 
-    let look = GetBucket { name: BucketName::new("old").unwrap(), authority: Default::default() };
-    let info = rig.call(look.clone()).await.unwrap();
+    let get_request =
+        GetBucket { name: BucketName::new("old").unwrap(), authority: Default::default() };
+    let info = fixture.call(get_request.clone()).await.unwrap();
     assert_eq!((info.settings.versioning, info.settings.documents.len()), (None, 1));
+
     // The reply to the command that created the bucket is readable, too.
     let again = CreateBucket {
         context: WriteContext { session: SESSION, sequence: 1, acknowledged: 0 },
@@ -118,59 +122,63 @@ async fn keys_of_a_former_version_are_there_and_can_be_versioned() {
         authority: Default::default(),
         options: Default::default(),
     };
-    assert_eq!(rig.call(again).await.unwrap().id, info.id);
+    assert_eq!(fixture.call(again).await.unwrap().id, info.id);
+
     let document = GetBucketConfig {
         bucket: bucket_ref(info.clone()),
         kind: info.settings.documents[0].clone(),
     };
-    assert_eq!(rig.call(document).await.unwrap().unwrap(), "<Tagging/>");
+    assert_eq!(fixture.call(document).await.unwrap().unwrap(), "<Tagging/>");
 
     let bucket = bucket_ref(info);
     let all_null = KEYS.map(|(name, ..)| (name.to_owned(), VersionName::Null, true));
-    assert_eq!(list(&rig, &bucket).await, all_null);
+    assert_eq!(list(&fixture, &bucket).await, all_null);
     let mut old_blocks = Vec::new();
     for (name, size, count) in KEYS {
-        let (found, blocks) = read(&rig, &bucket, name, None).await.unwrap();
+        let (found, blocks) = read(&fixture, &bucket, name, None).await.unwrap();
         assert_eq!((found, blocks.len()), (size, count), "{name}");
         assert_eq!(
-            read(&rig, &bucket, name, Some(VersionName::Null)).await.unwrap(),
+            read(&fixture, &bucket, name, Some(VersionName::Null)).await.unwrap(),
             (size, blocks.clone())
         );
         old_blocks.push(blocks);
     }
 
     let id_key = VersionIdKey::from_bytes([1; 16]);
-    let enable = SetBucketVersioning { context: rig.context(), bucket, is_enabled: true, id_key };
-    rig.call(enable).await.unwrap();
-    let bucket = bucket_ref(rig.call(look).await.unwrap());
-    assert_eq!(list(&rig, &bucket).await, all_null);
-    let loan = rig.loan(4).await;
+    let enable =
+        SetBucketVersioning { context: fixture.context(), bucket, is_enabled: true, id_key };
+    fixture.call(enable).await.unwrap();
+    let bucket = bucket_ref(fixture.call(get_request).await.unwrap());
+    assert_eq!(list(&fixture, &bucket).await, all_null);
+
+    let loan = fixture.loan(4).await;
     for (at, (name, ..)) in KEYS.into_iter().enumerate() {
-        rig.put(&bucket, name, vec![entry(&loan, at as u64, 7)]).await;
+        fixture.put(&bucket, name, vec![entry(&loan, at as u64, 7)]).await;
     }
-    let context = rig.context();
+    let context = fixture.context();
     let keys = vec![(key("one"), WriteCondition::None)];
-    rig.call(DeleteKeys { context, bucket: bucket.clone(), keys, versions: Vec::new() })
+    fixture
+        .call(DeleteKeys { context, bucket: bucket.clone(), keys, versions: Vec::new() })
         .await
         .unwrap();
-    rig.om.shutdown().await;
-    drop(rig);
+    fixture.om.shutdown().await;
+    drop(fixture);
 
-    let rig = Rig::open(&dir, scm.clone()).await;
+    let fixture = OmFixture::open(&dir, scm.clone()).await;
     // The key that was deleted before the upgrade gives its block back, and no other does.
     until("its block is handed over", || scm.state.lock().deleted.contains(&DELETED)).await;
     for ((name, size, _), blocks) in KEYS.into_iter().zip(old_blocks) {
         assert!(blocks.iter().all(|block| !scm.state.lock().deleted.contains(block)), "{name}");
         assert_eq!(
-            read(&rig, &bucket, name, Some(VersionName::Null)).await.unwrap(),
+            read(&fixture, &bucket, name, Some(VersionName::Null)).await.unwrap(),
             (size, blocks)
         );
-        let now = read(&rig, &bucket, name, None).await;
+        let now = read(&fixture, &bucket, name, None).await;
         match name {
             "one" => assert!(matches!(now, Err(CallError::Rejected(Rejection::IsDeleteMarker(_))))),
             _ => assert_eq!(now.unwrap().0, 7),
         }
     }
-    assert_eq!(list(&rig, &bucket).await.len(), 2 * KEYS.len() + 1);
-    rig.om.shutdown().await;
+    assert_eq!(list(&fixture, &bucket).await.len(), 2 * KEYS.len() + 1);
+    fixture.om.shutdown().await;
 }

@@ -8,7 +8,7 @@ use admin::Readiness;
 use axum::Router;
 use axum::extract::{ConnectInfo, Request};
 use axum::response::{IntoResponse, Response};
-use client::http::Sender;
+use client::http::ClientOrigin;
 use gateway::TrustedProxies;
 use http::StatusCode;
 use tower::ServiceExt;
@@ -53,9 +53,9 @@ pub(crate) fn router(
 }
 
 /// Returns who is charged if a call to the admin API has a wrong signature.
-fn sender_of(request: &Request, proxies: &TrustedProxies) -> Sender {
+fn sender_of(request: &Request, proxies: &TrustedProxies) -> ClientOrigin {
     let peer = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|peer| peer.0.ip());
     let proxy = peer.filter(|peer| proxies.contains(*peer));
     let forwarded = proxy.and_then(|_| proxies.client_address(request.headers()));
-    Sender { address: forwarded.or(peer), is_console: false }
+    ClientOrigin { address: forwarded.or(peer), is_console: false }
 }

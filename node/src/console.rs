@@ -1,5 +1,5 @@
-//! Leads the web console and operators to the gateway of this process, and the console to its admin
-//! API.
+//! Connects the web console and operators to the gateway of this process, and the console to its
+//! admin API.
 //!
 //! Not here: what the console does (the crate `web-console`), its port (`listeners`).
 
@@ -9,15 +9,14 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use axum::Router;
-use axum::body::Body;
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use client::service::{CallError, GatewayService, ScmService, call_scm};
 use gateway::Gateway;
 use platform::worker::{Progress, Spec, Worker};
-use web_console::Settings;
-use wire::gateway::{GatewayReply, GatewayRequest, Space};
+use web_console::ConsoleSettings;
+use wire::gateway::{ClusterSpace, GatewayReply, GatewayRequest};
 use wire::operator::{DatanodeInfo, ListDatanodes};
 use wire::status::{Failure, Status};
 
@@ -29,9 +28,9 @@ const SPACE_INTERVAL: Duration = Duration::from_secs(60);
 /// The gateway of this process, once it serves. It must end with its last request, so nobody keeps
 /// it here.
 #[derive(Default)]
-pub(crate) struct OwnGateway(OnceLock<Weak<Gateway>>);
+pub(crate) struct LocalGateway(OnceLock<Weak<Gateway>>);
 
-impl OwnGateway {
+impl LocalGateway {
     /// Makes the gateway known. Only the first call counts.
     pub(crate) fn set(&self, gateway: &Arc<Gateway>) {
         // If it is already set, the first value stays.
@@ -47,13 +46,13 @@ impl OwnGateway {
 pub(crate) struct SpaceHistory(pub(crate) Arc<dyn ScmService>);
 
 impl Worker for SpaceHistory {
-    type Owner = OwnGateway;
+    type Owner = LocalGateway;
 
-    fn spec(&self, _: &OwnGateway) -> Spec {
+    fn spec(&self, _: &LocalGateway) -> Spec {
         Spec { is_quiet: true, ..Spec::new("space-history", "samples", SPACE_INTERVAL) }
     }
 
-    async fn turn(&mut self, gateway: &Arc<OwnGateway>) -> Result<Progress, Failure> {
+    async fn turn(&mut self, gateway: &Arc<LocalGateway>) -> Result<Progress, Failure> {
         let datanodes = call_scm(&*self.0, ListDatanodes {}).await?;
         if let Some(gateway) = gateway.get() {
             gateway.remember_space(space_of(&datanodes));
@@ -62,17 +61,17 @@ impl Worker for SpaceHistory {
     }
 }
 
-fn space_of(datanodes: &[DatanodeInfo]) -> Space {
+fn space_of(datanodes: &[DatanodeInfo]) -> ClusterSpace {
     let disks =
         datanodes.iter().flat_map(|datanode| &datanode.disks).filter(|disk| !disk.is_failed);
-    disks.fold(Space { used_bytes: 0, capacity_bytes: 0 }, |sum, disk| Space {
+    disks.fold(ClusterSpace { used_bytes: 0, capacity_bytes: 0 }, |sum, disk| ClusterSpace {
         used_bytes: sum.used_bytes + disk.capacity_bytes.saturating_sub(disk.available_bytes),
         capacity_bytes: sum.capacity_bytes + disk.capacity_bytes,
     })
 }
 
 #[async_trait]
-impl GatewayService for OwnGateway {
+impl GatewayService for LocalGateway {
     async fn handle(&self, request: GatewayRequest) -> Result<GatewayReply, CallError> {
         let absent = || Failure::new(Status::NotReady, "the gateway is starting or stopping");
         self.get().ok_or_else(absent)?.handle(request).await
@@ -80,13 +79,17 @@ impl GatewayService for OwnGateway {
 }
 
 /// Returns the console's routes.
-pub(crate) fn router(settings: Settings, gateway: Arc<OwnGateway>, api: AdminApi) -> Router {
+pub(crate) fn router(
+    settings: ConsoleSettings,
+    gateway: Arc<LocalGateway>,
+    api: AdminApi,
+) -> Router {
     let is_secure = settings.is_secure;
     web_console::router(Arc::new(LocalBackend { gateway, api, is_secure }), settings)
 }
 
 struct LocalBackend {
-    gateway: Arc<OwnGateway>,
+    gateway: Arc<LocalGateway>,
     api: AdminApi,
     is_secure: bool,
 }
@@ -95,7 +98,7 @@ struct LocalBackend {
 impl web_console::Backend for LocalBackend {
     async fn s3(&self, request: Request, peer: IpAddr) -> Response {
         match self.gateway.get() {
-            Some(gateway) => gateway.answer(request, peer, self.is_secure).await,
+            Some(gateway) => gateway.handle_console_request(request, peer, self.is_secure).await,
             None => StatusCode::SERVICE_UNAVAILABLE.into_response(),
         }
     }

@@ -28,9 +28,9 @@ use wire::status::Failure;
 use crate::files::{read_json, write_json};
 
 /// Time between two requests for the members. They change by hand, a few times a year.
-const ASK_INTERVAL: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of unanswered requests between two warnings. This makes one warning an hour.
-const ASKS_BETWEEN_WORDS_MAX: u32 = 360;
+const POLLS_BETWEEN_WARNINGS_MAX: u32 = 360;
 /// Maximum number of remembered addresses: five replicas of each of the two groups.
 const CONTACTS_MAX: usize = 10;
 
@@ -58,13 +58,13 @@ pub(crate) struct Contacts {
     configured: Vec<HostPort>,
     file: PathBuf,
     written: BTreeSet<HostPort>,
-    silence: Silence,
+    backoff: WarningBackoff,
 }
 
 impl Contacts {
     pub(crate) fn new(om: Arc<OmClient>, configured: Vec<HostPort>, file: PathBuf) -> Self {
         let written = read(&file).into_iter().collect();
-        Self { om, configured, file, written, silence: Silence::default() }
+        Self { om, configured, file, written, backoff: WarningBackoff::default() }
     }
 }
 
@@ -73,18 +73,19 @@ impl Worker for Contacts {
 
     fn spec(&self, _: &ScmClient) -> Spec {
         let essential = Some("a node that misses new members may not find the cluster again");
-        Spec { essential, is_quiet: true, ..Spec::new("contacts", "checks", ASK_INTERVAL) }
+        Spec { essential, is_quiet: true, ..Spec::new("contacts", "checks", POLL_INTERVAL) }
     }
 
     async fn turn(&mut self, scm: &Arc<ScmClient>) -> Result<Progress, Failure> {
-        let Self { om, configured, file, written, silence } = self;
+        let Self { om, configured, file, written, backoff } = self;
         let of_om = call_om(&**om, GetGroup {}).await;
         let of_scm = call_scm(&**scm, GetGroup {}).await;
-        if let Some(error) = silence.error_to_tell(&of_om, &of_scm) {
+
+        if let Some(error) = backoff.error_to_log(&of_om, &of_scm) {
             let asked: Vec<&str> = configured.iter().map(HostPort::as_str).collect();
             tracing::warn!(
                 asked = asked.join(", "),
-                asks = silence.asks,
+                asks = backoff.failures,
                 %error,
                 "no node with OM and SCM answers: start them, or see whether this host reaches \
                  them; if they have other addresses now, write these into the [[meta]] entries \
@@ -117,35 +118,36 @@ impl Worker for Contacts {
 
 /// Counts requests in a row that were not answered.
 #[derive(Debug, Default)]
-struct Silence {
-    asks: u32,
+struct WarningBackoff {
+    failures: u32,
     /// The unanswered request at which to warn next.
     next: u32,
 }
 
-impl Silence {
+impl WarningBackoff {
     /// Records the outcomes of a request to both groups. Returns the error if it is time to warn
     /// that neither answers.
-    fn error_to_tell<'a, T, E>(
+    fn error_to_log<'a, T, E>(
         &mut self,
         of_om: &Result<T, impl Sized>,
         of_scm: &'a Result<T, E>,
     ) -> Option<&'a E> {
-        let is_to_be_told = self.is_to_be_told(of_om.is_err() && of_scm.is_err());
-        of_scm.as_ref().err().filter(|_| is_to_be_told)
+        let should_warn = self.should_warn(of_om.is_err() && of_scm.is_err());
+        of_scm.as_ref().err().filter(|_| should_warn)
     }
 
     /// Records a request and returns whether to warn: after the first unanswered one, then at
     /// growing intervals.
-    fn is_to_be_told(&mut self, is_silence: bool) -> bool {
-        if !is_silence {
+    fn should_warn(&mut self, has_failed: bool) -> bool {
+        if !has_failed {
             *self = Self::default();
             return false;
         }
-        self.asks = self.asks.saturating_add(1);
-        let is_now = self.asks >= self.next.max(1);
+
+        self.failures = self.failures.saturating_add(1);
+        let is_now = self.failures >= self.next.max(1);
         if is_now {
-            self.next = self.asks.saturating_add(self.asks.min(ASKS_BETWEEN_WORDS_MAX));
+            self.next = self.failures.saturating_add(self.failures.min(POLLS_BETWEEN_WARNINGS_MAX));
         }
         is_now
     }
@@ -161,23 +163,23 @@ mod tests {
 
     #[test]
     fn silence_is_told_at_growing_intervals_and_anew_after_an_answer() {
-        let mut silence = Silence::default();
-        let told: Vec<u32> = (1..=1200).filter(|_| silence.is_to_be_told(true)).collect();
-        assert_eq!(told, [1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 872]);
-        assert!(!silence.is_to_be_told(false));
-        assert!(silence.is_to_be_told(true));
+        let mut backoff = WarningBackoff::default();
+        let warnings: Vec<u32> = (1..=1200).filter(|_| backoff.should_warn(true)).collect();
+        assert_eq!(warnings, [1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 872]);
+        assert!(!backoff.should_warn(false));
+        assert!(backoff.should_warn(true));
     }
 
     #[test]
     fn an_answer_of_either_group_ends_a_silence() {
         for (of_om, of_scm) in [(Ok(()), Ok(())), (Err("om"), Ok(())), (Ok(()), Err("scm"))] {
-            let mut silence = Silence::default();
-            let told = (0..100)
-                .filter_map(|_| silence.error_to_tell(&Err::<(), _>("om"), &Err("scm")))
+            let mut backoff = WarningBackoff::default();
+            let warnings = (0..100)
+                .filter_map(|_| backoff.error_to_log(&Err::<(), _>("om"), &Err("scm")))
                 .count();
-            assert_eq!(told, 7);
-            assert_eq!(silence.error_to_tell(&of_om, &of_scm), None);
-            assert_eq!(silence.error_to_tell(&Err::<(), _>("om"), &Err("scm")), Some(&"scm"));
+            assert_eq!(warnings, 7);
+            assert_eq!(backoff.error_to_log(&of_om, &of_scm), None);
+            assert_eq!(backoff.error_to_log(&Err::<(), _>("om"), &Err("scm")), Some(&"scm"));
         }
     }
 

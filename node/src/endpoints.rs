@@ -54,8 +54,9 @@ mod tests {
         std::fs::create_dir(&data_dir).unwrap();
         let error = Endpoints::credentials(&data_dir).map(|_| ()).unwrap_err().to_string();
         assert!(error.contains("ferrozone server"), "{error}");
-        let drawn = Credentials::random();
-        write_json(&file, &drawn).unwrap();
+
+        let generated = Credentials::random();
+        write_json(&file, &generated).unwrap();
         let mut endpoints = Endpoints {
             s3: "http://g1:9000".to_owned(),
             admin: String::new(),
@@ -64,10 +65,11 @@ mod tests {
             credentials_file: Some(file.clone()),
         };
         write_json(&Endpoints::file(&data_dir), &endpoints).unwrap();
-        assert!(Endpoints::credentials(&data_dir).unwrap() == drawn, "beside node.toml");
+        assert!(Endpoints::credentials(&data_dir).unwrap() == generated, "beside node.toml");
+
         std::fs::rename(&file, data_dir.join("credentials.json")).unwrap();
         endpoints.credentials_file = None;
         write_json(&Endpoints::file(&data_dir), &endpoints).unwrap();
-        assert!(Endpoints::credentials(&data_dir).unwrap() == drawn, "in the data directory");
+        assert!(Endpoints::credentials(&data_dir).unwrap() == generated, "in the data directory");
     }
 }

@@ -3,4 +3,4 @@
 /// A configuration or data directory that cannot be used. The process exits with code 78.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot start")]
-pub struct Unusable;
+pub struct SetupError;

@@ -42,6 +42,7 @@ pub fn write_json(file: &Path, value: &impl Serialize) -> anyhow::Result<()> {
             options.write(true).create(true).truncate(true).mode(0o600).open(&fresh)?;
         handle.write_all(&serde_json::to_vec_pretty(value)?)?;
         handle.sync_all()?;
+
         fs::rename(&fresh, file)?;
         let dir = file.parent().context("the file has no directory")?;
         fs::File::open(dir)?.sync_all()?;
@@ -52,12 +53,15 @@ pub fn write_json(file: &Path, value: &impl Serialize) -> anyhow::Result<()> {
 
 /// Writes a file that the server can do without. On a full disk it starts anyway, because users
 /// must be able to delete.
-pub(crate) fn write_if_room(file: &Path, value: &impl Serialize) -> anyhow::Result<()> {
+pub(crate) fn write_unless_disk_full(file: &Path, value: &impl Serialize) -> anyhow::Result<()> {
     let Err(error) = write_json(file, value) else { return Ok(()) };
     let cause = error.root_cause().downcast_ref::<std::io::Error>().map(std::io::Error::kind);
     if !matches!(cause, Some(std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded)) {
         return Err(error);
     }
-    tracing::warn!(file = %file.display(), "the disk is full: this file is not written, and may be out of date");
+    tracing::warn!(
+        file = %file.display(),
+        "the disk is full: this file is not written, and may be out of date"
+    );
     Ok(())
 }

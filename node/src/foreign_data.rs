@@ -59,7 +59,10 @@ pub(crate) fn check(config: &Config) -> anyhow::Result<()> {
                 marker.display()
             );
         }
-        tracing::warn!(found = %marker.display(), "found data of {store}, which is not served: docs/mirror.md says how to copy it");
+        tracing::warn!(
+            found = %marker.display(),
+            "found data of {store}, which is not served: docs/mirror.md says how to copy it"
+        );
     }
     Ok(())
 }

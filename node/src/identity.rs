@@ -16,7 +16,9 @@ use serde::{Deserialize, Serialize};
 use wire::ids::ClusterId;
 
 use crate::config::Config;
-use crate::files::{check_private, credentials_file, read_json, write_if_room, write_json};
+use crate::files::{
+    check_private, credentials_file, read_json, write_json, write_unless_disk_full,
+};
 
 /// Letters of generated access keys: upper case and digits, as in AWS's.
 const ACCESS_KEY_LETTERS: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
@@ -26,14 +28,14 @@ const SECRET_LETTERS: &[u8; 64] =
 
 /// The cluster this node belongs to.
 #[derive(Clone, Serialize, Deserialize)]
-pub struct Cluster {
+pub struct ClusterIdentity {
     /// The id of the cluster.
     pub id: ClusterId,
     /// 32 random bytes in hexadecimal.
     key: String,
 }
 
-impl Cluster {
+impl ClusterIdentity {
     /// Generates a new cluster.
     pub fn random() -> Self {
         Self { id: ClusterId::random(), key: hex::encode(wire::random::array::<32>()) }
@@ -44,9 +46,10 @@ impl Cluster {
     pub fn establish(config: &Config) -> anyhow::Result<Self> {
         let file = config.cluster_file();
         let kept: Option<Self> = read_json(&file)?;
-        let held = if config.is_cluster() { None } else { cluster_of_data(config) };
+        let data_cluster = if config.is_cluster() { None } else { cluster_of_data(config) };
+
         let cluster = match kept {
-            Some(Self { id, .. }) if held.is_some_and(|held| held != id) => bail!(
+            Some(Self { id, .. }) if data_cluster.is_some_and(|other| other != id) => bail!(
                 "{0} is of cluster {id}, but the data in {1} is not: one of them was brought \
                  from elsewhere. If the data is the right one, move {0} away and start again: it \
                  is then written anew for this data",
@@ -60,17 +63,23 @@ impl Cluster {
                 file.display()
             ),
             None => {
-                let mut drawn = Self::random();
-                if let Some(id) = held {
+                let mut generated = Self::random();
+                if let Some(id) = data_cluster {
                     // The users' secrets are written again at each start. Encrypted objects need
                     // the former key.
-                    drawn.id = id;
-                    tracing::warn!(file = %file.display(), cluster = %id, "the cluster's file was missing and is written anew: objects that the server encrypted cannot be read until the former file is back");
+                    generated.id = id;
+                    tracing::warn!(
+                        file = %file.display(),
+                        cluster = %id,
+                        "the cluster's file was missing and is written anew: objects that the \
+                         server encrypted cannot be read until the former file is back"
+                    );
                 }
-                write_json(&file, &drawn)?;
-                drawn
+                write_json(&file, &generated)?;
+                generated
             }
         };
+
         check_private(&file)?;
         if config.cluster.id.is_some_and(|id| id != cluster.id) {
             bail!(
@@ -119,7 +128,7 @@ pub struct Credentials {
 
 /// Where the root credentials came from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Origin {
+pub enum CredentialsOrigin {
     /// Generated just now, so they are shown once.
     Generated,
     /// Kept from an earlier start.
@@ -143,7 +152,10 @@ impl Credentials {
 
     /// Generates new credentials.
     pub fn random() -> Self {
-        Self { access_key: draw(20, ACCESS_KEY_LETTERS), secret_key: draw(40, SECRET_LETTERS) }
+        Self {
+            access_key: random_string(20, ACCESS_KEY_LETTERS),
+            secret_key: random_string(40, SECRET_LETTERS),
+        }
     }
 
     /// Takes the credentials from the environment, else from `file`, else generates them. Saves new
@@ -151,11 +163,12 @@ impl Credentials {
     pub(crate) fn establish(
         file: &Path,
         environment: impl Fn(&str) -> Option<String>,
-    ) -> anyhow::Result<(Self, Origin)> {
+    ) -> anyhow::Result<(Self, CredentialsOrigin)> {
         let user = from_environment(&environment, &["FERROZONE_ROOT_USER", "MINIO_ROOT_USER"])?;
         let password =
             from_environment(&environment, &["FERROZONE_ROOT_PASSWORD", "MINIO_ROOT_PASSWORD"])?;
         let kept: Option<Self> = read_json(file)?;
+
         match (user, password, kept) {
             (Some(access_key), Some(secret_key), kept) => {
                 if access_key.len() < 3 || secret_key.len() < 8 {
@@ -163,15 +176,15 @@ impl Credentials {
                 }
                 let given = Self { access_key, secret_key };
                 if kept.as_ref() != Some(&given) {
-                    write_if_room(file, &given)?;
+                    write_unless_disk_full(file, &given)?;
                 }
-                Ok((given, Origin::Given))
+                Ok((given, CredentialsOrigin::Given))
             }
-            (None, None, Some(kept)) => Ok((kept, Origin::Kept)),
+            (None, None, Some(kept)) => Ok((kept, CredentialsOrigin::Kept)),
             (None, None, None) => {
-                let drawn = Self::random();
-                write_json(file, &drawn)?;
-                Ok((drawn, Origin::Generated))
+                let generated = Self::random();
+                write_json(file, &generated)?;
+                Ok((generated, CredentialsOrigin::Generated))
             }
             _ => bail!("set both FERROZONE_ROOT_USER and FERROZONE_ROOT_PASSWORD, or neither"),
         }
@@ -197,7 +210,7 @@ fn from_environment(
     Ok(None)
 }
 
-fn draw<const N: usize>(length: usize, letters: &[u8; N]) -> String {
+fn random_string<const N: usize>(length: usize, letters: &[u8; N]) -> String {
     // N divides 256, so every letter is equally likely.
     let mut bytes = vec![0; length];
     wire::random::fill(&mut bytes);
@@ -218,13 +231,14 @@ mod tests {
     fn credentials_are_drawn_once_kept_and_private() {
         let dir = tempfile::tempdir().unwrap();
         let file = credentials_file(dir.path());
-        let (drawn, origin) = Credentials::establish(&file, |_| None).unwrap();
+        let (generated, origin) = Credentials::establish(&file, |_| None).unwrap();
         assert_eq!(
-            (origin, drawn.access_key.len(), drawn.secret_key.len()),
-            (Origin::Generated, 20, 40)
+            (origin, generated.access_key.len(), generated.secret_key.len()),
+            (CredentialsOrigin::Generated, 20, 40)
         );
+
         let (kept, origin) = Credentials::establish(&file, |_| None).unwrap();
-        assert!(kept == drawn && origin == Origin::Kept);
+        assert!(kept == generated && origin == CredentialsOrigin::Kept);
         let mode = fs::metadata(file).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
     }
@@ -239,8 +253,9 @@ mod tests {
         };
         let (credentials, origin) =
             Credentials::establish(&credentials_file(dir.path()), given).unwrap();
-        assert_eq!((credentials.access_key.as_str(), origin), ("admin", Origin::Given));
+        assert_eq!((credentials.access_key.as_str(), origin), ("admin", CredentialsOrigin::Given));
         assert!(Credentials::load(dir.path()).unwrap() == credentials);
+
         let half = |name: &str| (name == "FERROZONE_ROOT_USER").then(|| "admin".to_owned());
         assert!(Credentials::establish(&credentials_file(dir.path()), half).is_err());
     }
@@ -249,7 +264,7 @@ mod tests {
     fn damaged_identity_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("cluster.json"), "{").unwrap();
-        let error = Cluster::establish(&config(dir.path())).map(|_| ()).unwrap_err();
+        let error = ClusterIdentity::establish(&config(dir.path())).map(|_| ()).unwrap_err();
         assert!(format!("{error:#}").contains("cluster.json is damaged"));
     }
 
@@ -257,18 +272,21 @@ mod tests {
     fn identity_of_another_cluster_or_none_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let mut config = config(dir.path());
-        let drawn = Cluster::establish(&config).unwrap();
-        assert_eq!(Cluster::establish(&config).unwrap().id, drawn.id);
+        let generated = ClusterIdentity::establish(&config).unwrap();
+        assert_eq!(ClusterIdentity::establish(&config).unwrap().id, generated.id);
+
         config.cluster.id = Some(ClusterId::random());
-        let error = Cluster::establish(&config).map(|_| ()).unwrap_err();
+        let error = ClusterIdentity::establish(&config).map(|_| ()).unwrap_err();
         assert!(format!("{error:#}").contains("two clusters were mixed"), "{error:#}");
+
         config.cluster.key_file = Some(dir.path().join("elsewhere.json"));
-        let error = Cluster::establish(&config).map(|_| ()).unwrap_err();
+        let error = ClusterIdentity::establish(&config).map(|_| ()).unwrap_err();
         assert!(format!("{error:#}").contains("cluster init"), "{error:#}");
+
         fs::set_permissions(dir.path().join("cluster.json"), fs::Permissions::from_mode(0o644))
             .unwrap();
         (config.cluster.key_file, config.cluster.id) = (None, None);
-        let error = Cluster::establish(&config).map(|_| ()).unwrap_err();
+        let error = ClusterIdentity::establish(&config).map(|_| ()).unwrap_err();
         assert!(format!("{error:#}").contains("chmod 600"), "{error:#}");
     }
 }

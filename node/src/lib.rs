@@ -36,6 +36,6 @@ mod vault;
 mod worker_report;
 
 pub use self::endpoints::Endpoints;
-pub use self::error::Unusable;
+pub use self::error::SetupError;
 pub use self::listeners::Certificates;
 pub use self::node::Node;

@@ -12,7 +12,7 @@ use tokio::net::TcpListener;
 
 use crate::config::{Config, Role};
 use crate::endpoints::Endpoints;
-use crate::error::Unusable;
+use crate::error::SetupError;
 
 /// Where the console of a single server is, if the port is free.
 const CONSOLE_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9003);
@@ -70,7 +70,7 @@ fn open_tls(
     let (Some(certificate), Some(key)) = (certificate.clone(), key.clone()) else {
         return Ok(None);
     };
-    let tls = Tls::open(TlsFiles { certificate, key, authority }).context(Unusable)?;
+    let tls = Tls::open(TlsFiles { certificate, key, authority }).context(SetupError)?;
     Ok(Some(tls))
 }
 
@@ -120,7 +120,7 @@ pub(crate) async fn bind(key: &str, address: SocketAddr) -> anyhow::Result<TcpLi
     TcpListener::bind(address)
         .await
         .with_context(|| format!("listen on {address} ({key}); is another server running there?"))
-        .context(Unusable)
+        .context(SetupError)
 }
 
 /// Opens the console's port. None if this process has no gateway, or is a cluster's and has no

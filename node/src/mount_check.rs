@@ -20,7 +20,7 @@ use anyhow::bail;
 use datanode::identity::IDENTITY_NAME;
 
 use crate::config::{Config, Role};
-use crate::files::{read_json, write_if_room, write_json};
+use crate::files::{read_json, write_json, write_unless_disk_full};
 use crate::identity::cluster_of_data;
 
 /// Prefix of the names of disks.
@@ -32,19 +32,22 @@ pub(crate) fn check(config: &Config) -> anyhow::Result<()> {
     if config.is_cluster() {
         return Ok(());
     }
+
     let kept: Option<BTreeSet<String>> = read_json(&file(config)).unwrap_or_else(|error| {
         tracing::warn!(%error, "the note of directories with data is taken to name all of them");
         Some(names(config))
     });
-    let noted = kept.unwrap_or_else(|| implied(config));
+    let recorded = kept.unwrap_or_else(|| implied(config));
     let missing =
-        places(config).into_iter().find(|(name, dir)| noted.contains(name) && is_empty(dir));
+        data_dirs(config).into_iter().find(|(name, dir)| recorded.contains(name) && is_empty(dir));
     let Some((name, dir)) = missing else { return Ok(()) };
+
     let file = file(config);
     // The operator is asked to edit this file, so it must exist.
-    if let Err(error) = write_json(&file, &noted) {
+    if let Err(error) = write_json(&file, &recorded) {
         tracing::warn!(%error, "the note of directories with data cannot be written");
     }
+
     let lost = match name.starts_with(DISK) {
         true => "If the disk is lost, so are the objects on it, because backups hold only metadata",
         false => "If the data is lost, restore it from a backup (docs/backup.md)",
@@ -59,17 +62,17 @@ pub(crate) fn check(config: &Config) -> anyhow::Result<()> {
 
 /// Notes the directories that hold data now. A disk that the datanode excluded may never have held
 /// any.
-pub(crate) fn note(config: &Config) -> anyhow::Result<()> {
-    let noted: Option<BTreeSet<String>> = read_json(&file(config)).unwrap_or_default();
-    let now = places(config)
+pub(crate) fn record(config: &Config) -> anyhow::Result<()> {
+    let recorded: Option<BTreeSet<String>> = read_json(&file(config)).unwrap_or_default();
+    let now = data_dirs(config)
         .into_iter()
         .filter(|(_, dir)| !is_empty(dir))
         .map(|(name, _)| name)
         .collect();
-    if config.is_cluster() || noted.as_ref() == Some(&now) {
+    if config.is_cluster() || recorded.as_ref() == Some(&now) {
         return Ok(());
     }
-    write_if_room(&file(config), &now)
+    write_unless_disk_full(&file(config), &now)
 }
 
 /// Returns the directories that must hold data although there is no note. An earlier version may
@@ -90,7 +93,7 @@ fn file(config: &Config) -> PathBuf {
 }
 
 /// Returns the directories with data. Their names stay the same when the data directory is moved.
-fn places(config: &Config) -> Vec<(String, PathBuf)> {
+fn data_dirs(config: &Config) -> Vec<(String, PathBuf)> {
     let disks =
         config.disk_dirs().into_iter().filter(|_| config.has_role(Role::Datanode)).map(|dir| {
             let name = dir.strip_prefix(&config.data_dir).unwrap_or(&dir).display().to_string();
@@ -103,7 +106,7 @@ fn places(config: &Config) -> Vec<(String, PathBuf)> {
 }
 
 fn names(config: &Config) -> BTreeSet<String> {
-    places(config).into_iter().map(|(name, _)| name).collect()
+    data_dirs(config).into_iter().map(|(name, _)| name).collect()
 }
 
 /// Returns whether a directory is missing or holds only what an empty file system or a refused
@@ -137,22 +140,24 @@ mod tests {
     fn an_empty_directory_is_refused_only_where_data_was() {
         check(&data(&[]).1).unwrap();
         let (dir, mut config) = data(&["om", "scm", "disk1"]);
-        note(&config).unwrap();
+        record(&config).unwrap();
         check(&config).unwrap();
+
         config.datanode.dirs =
             vec![dir.path().join("disk1"), dir.path().join("a disk that is added")];
         check(&config).unwrap();
+
         for name in ["om", "scm", "disk1"] {
-            let (place, aside) = (dir.path().join(name), dir.path().join("aside"));
-            std::fs::rename(&place, &aside).unwrap();
+            let (path, aside) = (dir.path().join(name), dir.path().join("aside"));
+            std::fs::rename(&path, &aside).unwrap();
             assert!(
                 check(&config).unwrap_err().to_string().contains("mount that disk"),
                 "{name} is gone"
             );
-            std::fs::create_dir_all(place.join("lost+found")).unwrap();
+            std::fs::create_dir_all(path.join("lost+found")).unwrap();
             assert!(check(&config).is_err(), "{name} is empty");
-            std::fs::remove_dir_all(&place).unwrap();
-            std::fs::rename(&aside, &place).unwrap();
+            std::fs::remove_dir_all(&path).unwrap();
+            std::fs::rename(&aside, &path).unwrap();
         }
         check(&config).unwrap();
     }
@@ -163,7 +168,7 @@ mod tests {
         let unmounted = dir.path().join("unmounted");
         std::fs::create_dir(&unmounted).unwrap();
         config.datanode.dirs = vec![dir.path().join("disk1"), unmounted];
-        note(&config).unwrap();
+        record(&config).unwrap();
         check(&config).unwrap();
     }
 
@@ -183,15 +188,18 @@ mod tests {
     #[test]
     fn a_lost_disk_is_given_up_by_its_entry_alone() {
         let (dir, config) = data(&["om", "scm", "disk1"]);
-        note(&config).unwrap();
+        record(&config).unwrap();
         std::fs::remove_dir_all(dir.path().join("disk1")).unwrap();
+
         let refusal = check(&config).unwrap_err().to_string();
         let advice = format!("remove \"disk disk1\" from {}", file(&config).display());
         assert!(refusal.contains(&advice) && !refusal.contains("restore it"), "{refusal}");
-        let mut noted: BTreeSet<String> = read_json(&file(&config)).unwrap().unwrap();
-        assert!(noted.remove("disk disk1"));
-        write_json(&file(&config), &noted).unwrap();
+
+        let mut recorded: BTreeSet<String> = read_json(&file(&config)).unwrap().unwrap();
+        assert!(recorded.remove("disk disk1"));
+        write_json(&file(&config), &recorded).unwrap();
         check(&config).unwrap();
+
         std::fs::remove_dir_all(dir.path().join("om")).unwrap();
         assert!(check(&config).is_err());
     }

@@ -25,11 +25,11 @@ use wire::cluster_key::ClusterKey;
 
 use crate::admin_port::{self, AdminApi};
 use crate::config::{Config, Role};
-use crate::console::{self, OwnGateway, SpaceHistory};
+use crate::console::{self, LocalGateway, SpaceHistory};
 use crate::endpoints::Endpoints;
-use crate::error::Unusable;
-use crate::files::write_if_room;
-use crate::identity::{Cluster, Credentials, Origin};
+use crate::error::SetupError;
+use crate::files::write_unless_disk_full;
+use crate::identity::{ClusterIdentity, Credentials, CredentialsOrigin};
 use crate::listeners::{Certificates, Listeners, scheme};
 use crate::roles::Roles;
 use crate::{data_dir, mount_check, s3};
@@ -42,16 +42,16 @@ type ServerTask = JoinHandle<io::Result<()>>;
 /// A process can start only one node, because the node installs the global recorder of metrics.
 pub struct Node {
     config: Config,
-    cluster: Cluster,
+    cluster: ClusterIdentity,
     root: Credentials,
-    root_origin: Origin,
+    root_origin: CredentialsOrigin,
     endpoints: Endpoints,
     certificates: Certificates,
     readiness: Readiness,
     /// Counts wrong signatures for S3 and the admin API together.
     throttle: Arc<Throttle>,
     roles: Roles,
-    gateway: Arc<OwnGateway>,
+    gateway: Arc<LocalGateway>,
     /// The S3 port, until the gateway takes it.
     s3_listener: Option<TcpListener>,
     s3_task: Option<ServerTask>,
@@ -68,16 +68,16 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// The error contains [`Unusable`] if the configuration or a directory is at fault.
+    /// The error contains [`SetupError`] if the configuration or a directory is at fault.
     pub async fn start(config: Config) -> anyhow::Result<Self> {
-        config.check_files().context(Unusable)?;
-        data_dir::prepare(&config).context(Unusable)?;
-        mount_check::check(&config).context(Unusable)?;
+        config.check_files().context(SetupError)?;
+        data_dir::prepare(&config).context(SetupError)?;
+        mount_check::check(&config).context(SetupError)?;
 
-        let cluster = Cluster::establish(&config).context(Unusable)?;
+        let cluster = ClusterIdentity::establish(&config).context(SetupError)?;
         let (root, root_origin) =
             Credentials::establish(&config.credentials_file(), |name| std::env::var(name).ok())
-                .context(Unusable)?;
+                .context(SetupError)?;
 
         let certificates = Certificates::open(&config)?;
         let listeners = Listeners::bind(&config).await?;
@@ -101,10 +101,10 @@ impl Node {
             stopping.clone().cancelled_owned(),
         ));
 
-        let gateway = Arc::new(OwnGateway::default());
+        let gateway = Arc::new(LocalGateway::default());
         let s3_address = listeners.s3.as_ref().map(TcpListener::local_addr).transpose()?;
         let console_task = s3_address.zip(listeners.console).map(|(s3_address, listener)| {
-            let settings = web_console::Settings {
+            let settings = web_console::ConsoleSettings {
                 region: config.s3.region.clone(),
                 s3_url: config.console.s3_url.clone(),
                 s3_scheme: scheme(&certificates.s3),
@@ -121,7 +121,7 @@ impl Node {
         let roles =
             Roles::start(&config, &cluster, tls, workers, gateway.clone(), &readiness, &stopping)
                 .await?;
-        mount_check::note(&config)?;
+        mount_check::record(&config)?;
 
         let node = Self {
             config,
@@ -166,7 +166,7 @@ impl Node {
             self.s3_task = self.s3_listener.take().map(serve);
         }
 
-        write_if_room(&Endpoints::file(&config.data_dir), &self.endpoints)?;
+        write_unless_disk_full(&Endpoints::file(&config.data_dir), &self.endpoints)?;
         readiness.set_ready();
         Ok(())
     }
@@ -177,7 +177,7 @@ impl Node {
     }
 
     /// Returns the root user's credentials, and where they came from.
-    pub fn root_credentials(&self) -> (&Credentials, Origin) {
+    pub fn root_credentials(&self) -> (&Credentials, CredentialsOrigin) {
         (&self.root, self.root_origin)
     }
 
@@ -205,7 +205,7 @@ impl Node {
 
     fn admin_api(&self) -> anyhow::Result<Router> {
         let Self { config, cluster, root, roles, throttle, gateway, .. } = self;
-        let root = admin::Root {
+        let root = admin::RootCredentials {
             access_key: root.access_key.clone(),
             secret_key: root.secret_key.clone(),
             region: config.s3.region.clone(),
@@ -214,7 +214,7 @@ impl Node {
         let key = ClusterKey::new(cluster.id, cluster.key()?);
         let owner = s3::root_user(cluster).id;
 
-        let operators = admin::Operators::new(
+        let operators = admin::AdminContext::new(
             roles.om.clone(),
             roles.scm.clone(),
             key,

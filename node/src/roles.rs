@@ -2,7 +2,8 @@
 //! nodes.
 //!
 //! ```text
-//!   internal listener bound -> SCM, OM opened -> served to other nodes -> datanode opened, registers -> clients
+//!   internal listener bound -> SCM, OM opened -> served to other nodes
+//!       -> datanode opened, registers -> clients
 //! ```
 //!
 //! A role in this process is called directly, one in another process through a stub. Both stand
@@ -22,7 +23,7 @@ use std::time::Duration;
 
 use admin::{Gateways, Readiness};
 use anyhow::Context;
-use client::failover::{Connector, OmClient, ScmClient, Way};
+use client::failover::{Connector, OmClient, Routing, ScmClient};
 use client::http::tls::Tls;
 use client::http::{
     self, DatanodeStub, GatewayStub, OmStub, ScmStub, Transport as Stubs, TransportConfig,
@@ -56,8 +57,8 @@ use wire::operator::GetGroup;
 use crate::backup::LocalBackups;
 use crate::config::{Config, Group, Role, Transport};
 use crate::contacts::{self, Contacts};
-use crate::error::Unusable;
-use crate::identity::Cluster;
+use crate::error::SetupError;
+use crate::identity::ClusterIdentity;
 use crate::listeners::bind;
 use crate::worker_report::WorkerReport;
 
@@ -65,7 +66,7 @@ use crate::worker_report::WorkerReport;
 const SCM_LOG_SEGMENT_BYTES: u64 = 16 << 20;
 /// How long to wait for an answer from a second replica with this node's raft id. The same network
 /// needs less.
-const TWIN_TIMEOUT: Duration = Duration::from_secs(1);
+const DUPLICATE_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Minimum number of blocks that fit a container, even a very small one (in tests).
 const BLOCKS_PER_CONTAINER_MIN: u64 = 4;
 
@@ -94,7 +95,7 @@ impl Roles {
     /// no leader.
     pub(crate) async fn start(
         config: &Config,
-        cluster: &Cluster,
+        cluster: &ClusterIdentity,
         tls: Option<Arc<Tls>>,
         workers: Arc<Workers>,
         gateway: Arc<dyn GatewayService>,
@@ -103,7 +104,8 @@ impl Roles {
     ) -> anyhow::Result<Self> {
         let key = cluster.key()?;
         let cluster_key = ClusterKey::new(cluster.id, key);
-        refuse_twins(config, &cluster_key, tls.clone()).await?;
+        refuse_duplicate_replica(config, &cluster_key, tls.clone()).await?;
+
         let listener = match config.internal.transport {
             Transport::InProcess if !config.is_cluster() => None,
             _ => Some(bind("internal.address", config.internal.address).await?),
@@ -114,35 +116,37 @@ impl Roles {
         readiness.wait_for("the storage container manager");
         let scm_role = match config.has_role(Role::Scm) {
             true => {
-                let place = network.place(config, Group::Scm)?;
+                let replica = network.replica_config(config, Group::Scm)?;
                 let opened = scm::Scm::open(ScmConfig {
-                    place,
+                    replica,
                     workers: workers.clone(),
                     ..scm_config(config, cluster)
                 })
                 .await;
-                Some(opened.context("start SCM").context(Unusable)?)
+                Some(opened.context("start SCM").context(SetupError)?)
             }
             false => None,
         };
+
         let contacts_file = contacts::file(&config.data_dir);
         let contacts =
             if config.is_cluster() { contacts::read(&contacts_file) } else { Vec::new() };
         let scm = network.scm(config, scm_role.clone(), &contacts);
+
         readiness.wait_for("the ozone manager");
         let om_role = match config.has_role(Role::Om) {
             true => {
-                let place = network.place(config, Group::Om)?;
+                let replica = network.replica_config(config, Group::Om)?;
                 let opened = meta::Om::open(
                     OmConfig {
-                        place,
+                        replica,
                         workers: workers.clone(),
                         ..om_config(config, cluster, key)?
                     },
                     scm.clone(),
                 )
                 .await;
-                Some(opened.context("start OM").context(Unusable)?)
+                Some(opened.context("start OM").context(SetupError)?)
             }
             false => None,
         };
@@ -172,6 +176,8 @@ impl Roles {
             false => None,
         };
         let datanodes = Arc::new(network.datanodes(datanode.clone()));
+
+        // Serve the roles of this process to other nodes.
         if let Some(listener) = listener {
             let verifier =
                 Verifier::of_node(cluster_key, network.advertised.iter().cloned().collect());
@@ -183,6 +189,7 @@ impl Roles {
                 peers::metrics::describe();
                 router = router.merge(peer_router(endpoints, verifier.clone()));
             }
+
             if let Some(om_role) = &om_role {
                 let connect = network.om_connector(Some(om_role.clone()));
                 let relay = Relay::<dyn OmService>::new(om_role.clone(), connect);
@@ -195,12 +202,14 @@ impl Roles {
                 router = router.merge(scm_router(scm_role.clone(), verifier.clone()));
                 router = router.merge(scm_relay_router(relay, verifier.clone()));
             }
+
             if let Some(datanode) = &datanode {
                 router = router.merge(datanode_router(datanode.clone(), verifier.clone()));
             }
             if config.has_role(Role::Gateway) {
                 router = router.merge(gateway_router(gateway, verifier.clone()));
             }
+
             tokio::spawn(http::serve(
                 listener,
                 network.tls.clone(),
@@ -208,9 +217,11 @@ impl Roles {
                 stopping.clone().cancelled_owned(),
             ));
         }
+
         if let Some(datanode) = &datanode {
             datanode.start(scm.clone(), datanodes.clone());
         }
+
         let address = network.advertised.filter(|_| network.stubs.is_some());
         Ok(Self {
             scm_role,
@@ -265,7 +276,7 @@ impl Roles {
 ///
 /// Nodes that do not answer in time are ignored. Peers then listen to only one of the two
 /// (`consensus`).
-async fn refuse_twins(
+async fn refuse_duplicate_replica(
     config: &Config,
     key: &ClusterKey,
     tls: Option<Arc<Tls>>,
@@ -274,30 +285,38 @@ async fn refuse_twins(
     let Some(own) = config.advertised()?.filter(|_| config.is_cluster() && has_replica) else {
         return Ok(());
     };
+
     let stubs = Stubs::of_node(TransportConfig {
         tls,
         ..TransportConfig::new(key.clone(), &config.node.name)
     });
-    let raft_id = |group: Group| anyhow::Ok(config.place(group)?.map(|place| place.member.raft_id));
+    let raft_id = |group: Group| {
+        anyhow::Ok(config.membership(group)?.map(|membership| membership.member.raft_id))
+    };
     let (om_id, scm_id) = (raft_id(Group::Om)?, raft_id(Group::Scm)?);
+
     let contacts = contacts::read(&contacts::file(&config.data_dir));
     let configured = config.meta.iter().map(|meta| meta.address.clone());
     let mut known: BTreeSet<HostPort> = configured.chain(contacts).chain([own.clone()]).collect();
     let mut round: Vec<HostPort> = known.iter().cloned().collect();
+
     // The second round asks the nodes that the first one named.
     for _ in 0..2 {
         let mut named = Vec::new();
-        let answers = round.iter().map(|address| groups_at(&stubs, address));
-        for (address, groups) in round.iter().zip(join_all(answers).await) {
+        let responses = round.iter().map(|address| groups_at(&stubs, address));
+        for (address, groups) in round.iter().zip(join_all(responses).await) {
             for (group, mine) in groups.iter().zip([om_id, scm_id]) {
                 let Some((group, mine)) = group.as_ref().zip(mine) else { continue };
                 if *address == own || group.raft_id == mine {
-                    return Err(twin_refusal(config, group, address, &own).context(Unusable));
+                    return Err(
+                        duplicate_replica_error(config, group, address, &own).context(SetupError)
+                    );
                 }
                 let of_mine = group.members.iter().filter(|info| info.member.raft_id == mine);
                 named.extend(of_mine.map(|info| info.member.address.clone()));
             }
         }
+
         round = named.into_iter().filter(|address| known.insert(address.clone())).collect();
     }
     Ok(())
@@ -308,19 +327,19 @@ async fn groups_at(stubs: &Arc<Stubs>, address: &HostPort) -> [Option<GroupInfo>
     let om = OmStub::new(stubs.clone(), address.clone());
     let scm = ScmStub::new(stubs.clone(), address.clone());
     let (om, scm) = tokio::join!(
-        tokio::time::timeout(TWIN_TIMEOUT, call_om(&om, GetGroup {})),
-        tokio::time::timeout(TWIN_TIMEOUT, call_scm(&scm, GetGroup {})),
+        tokio::time::timeout(DUPLICATE_PROBE_TIMEOUT, call_om(&om, GetGroup {})),
+        tokio::time::timeout(DUPLICATE_PROBE_TIMEOUT, call_scm(&scm, GetGroup {})),
     );
     [om.ok().and_then(Result::ok), scm.ok().and_then(Result::ok)]
 }
 
-fn twin_refusal(
+fn duplicate_replica_error(
     config: &Config,
-    twin: &GroupInfo,
+    duplicate: &GroupInfo,
     address: &HostPort,
     own: &HostPort,
 ) -> anyhow::Error {
-    let GroupInfo { group, raft_id, .. } = twin;
+    let GroupInfo { group, raft_id, .. } = duplicate;
     if address == own {
         return anyhow::anyhow!(
             "a replica with raft id {raft_id} answers at {own}, this node's own address, before \
@@ -328,7 +347,8 @@ fn twin_refusal(
              it? Stop one of the two; a node of its own is made by `ferrozone cluster add-node`"
         );
     }
-    let listed = twin.members.iter().find(|info| info.member.raft_id == *raft_id);
+
+    let listed = duplicate.members.iter().find(|info| info.member.raft_id == *raft_id);
     let node = listed.map_or("a node", |info| info.member.node.as_str());
     anyhow::anyhow!(
         "{group} replica {raft_id} already runs: {node} answers under that raft id at {address}, \
@@ -366,19 +386,23 @@ impl Network {
         Ok(Self { tls, stubs, peers, advertised })
     }
 
-    /// Returns this node's place in a group.
-    fn place(&self, config: &Config, group: Group) -> anyhow::Result<ReplicaConfig> {
-        let Some(place) = config.place(group)? else { return Ok(ReplicaConfig::default()) };
+    /// Returns the settings of this node's replica in a group.
+    fn replica_config(&self, config: &Config, group: Group) -> anyhow::Result<ReplicaConfig> {
+        let Some(membership) = config.membership(group)? else {
+            return Ok(ReplicaConfig::default());
+        };
         let transport = self.peers.clone().map(|peers| peers as Arc<dyn PeerTransport>);
+
         let dir = config.marker_dir();
         // Not `open_own`, because the directory also holds configuration that other users may have
         // to read.
         let opened = Directory::open(&dir).with_context(|| format!("open {}", dir.display()));
-        let marker = ReplicaMarkers::new(Arc::new(opened.context(Unusable)?));
+        let marker = ReplicaMarkers::new(Arc::new(opened.context(SetupError)?));
+
         Ok(ReplicaConfig {
-            member: Some(place.member),
-            voters: place.voters,
-            join: place.is_joining,
+            member: Some(membership.member),
+            voters: membership.voters,
+            join: membership.is_joining,
             transport,
             marker: Some(marker),
             ..ReplicaConfig::default()
@@ -406,10 +430,10 @@ impl Network {
     /// Returns a function that connects to an OM, which may be the one in this process.
     fn om_connector(&self, local: Option<Arc<meta::Om>>) -> Connector<dyn OmService> {
         let (own, stubs) = (self.advertised.clone(), self.stubs.clone());
-        Box::new(move |peer, way| match (&local, &stubs, way) {
+        Box::new(move |peer, routing| match (&local, &stubs, routing) {
             (Some(local), _, _) if own.as_ref() == Some(peer) => local.clone(),
-            (_, Some(stubs), Way::Direct) => Arc::new(OmStub::new(stubs.clone(), peer.clone())),
-            (_, Some(stubs), Way::Through) => {
+            (_, Some(stubs), Routing::Direct) => Arc::new(OmStub::new(stubs.clone(), peer.clone())),
+            (_, Some(stubs), Routing::Through) => {
                 Arc::new(OmStub::through(stubs.clone(), peer.clone()))
             }
             (Some(local), None, _) => local.clone(),
@@ -428,6 +452,7 @@ impl Network {
         contacts: &[HostPort],
     ) -> Arc<OmClient> {
         let connect = self.om_connector(local.clone());
+
         match (config.is_cluster(), local.clone()) {
             (false, Some(local)) => match (&self.stubs, &self.advertised) {
                 (Some(stubs), Some(own)) => {
@@ -438,7 +463,7 @@ impl Network {
             _ => {
                 let addresses = self.addresses(config, local.is_some(), contacts);
                 let peers = addresses.into_iter().map(|address| {
-                    let service = connect(&address, Way::Direct);
+                    let service = connect(&address, Routing::Direct);
                     (address, service)
                 });
                 OmClient::with_connector(peers.collect(), connect)
@@ -449,10 +474,12 @@ impl Network {
     /// Returns a function that connects to an SCM, which may be the one in this process.
     fn scm_connector(&self, local: Option<Arc<scm::Scm>>) -> Connector<dyn ScmService> {
         let (own, stubs) = (self.advertised.clone(), self.stubs.clone());
-        Box::new(move |peer, way| match (&local, &stubs, way) {
+        Box::new(move |peer, routing| match (&local, &stubs, routing) {
             (Some(local), _, _) if own.as_ref() == Some(peer) => local.clone(),
-            (_, Some(stubs), Way::Direct) => Arc::new(ScmStub::new(stubs.clone(), peer.clone())),
-            (_, Some(stubs), Way::Through) => {
+            (_, Some(stubs), Routing::Direct) => {
+                Arc::new(ScmStub::new(stubs.clone(), peer.clone()))
+            }
+            (_, Some(stubs), Routing::Through) => {
                 Arc::new(ScmStub::through(stubs.clone(), peer.clone()))
             }
             (Some(local), None, _) => local.clone(),
@@ -470,6 +497,7 @@ impl Network {
         contacts: &[HostPort],
     ) -> Arc<ScmClient> {
         let connect = self.scm_connector(local.clone());
+
         match (config.is_cluster(), local.clone()) {
             (false, Some(local)) => match (&self.stubs, &self.advertised) {
                 (Some(stubs), Some(own)) => {
@@ -480,7 +508,7 @@ impl Network {
             _ => {
                 let addresses = self.addresses(config, local.is_some(), contacts);
                 let peers = addresses.into_iter().map(|address| {
-                    let service = connect(&address, Way::Direct);
+                    let service = connect(&address, Routing::Direct);
                     (address, service)
                 });
                 ScmClient::with_connector(peers.collect(), connect)
@@ -498,6 +526,7 @@ impl Network {
                 Ok(Arc::new(stub) as Arc<dyn DatanodeService>)
             })),
         };
+
         if let (Some(local), None) = (local, &self.stubs) {
             datanodes.insert(local.id(), local);
         }
@@ -517,11 +546,11 @@ impl Roles {
 async fn open_datanode(config: DatanodeConfig) -> anyhow::Result<Arc<datanode::Datanode>> {
     let opened = platform::task::spawn_blocking(move || datanode::Datanode::open(config)).await;
     Ok(Arc::new(
-        opened.context("start the datanode")?.context("start the datanode").context(Unusable)?,
+        opened.context("start the datanode")?.context("start the datanode").context(SetupError)?,
     ))
 }
 
-pub(crate) fn scm_config(config: &Config, cluster: &Cluster) -> ScmConfig {
+pub(crate) fn scm_config(config: &Config, cluster: &ClusterIdentity) -> ScmConfig {
     ScmConfig {
         container_bytes_max: config.scm.container_size.0,
         open_containers: config.scm.open_containers,
@@ -539,7 +568,7 @@ pub(crate) fn scm_config(config: &Config, cluster: &Cluster) -> ScmConfig {
 
 fn datanode_config(
     config: &Config,
-    cluster: &Cluster,
+    cluster: &ClusterIdentity,
     address: Option<HostPort>,
 ) -> DatanodeConfig {
     let defaults = DatanodeConfig::new(config.disk_dirs(), cluster.id);
@@ -557,13 +586,14 @@ fn datanode_config(
 
 pub(crate) fn om_config(
     config: &Config,
-    cluster: &Cluster,
+    cluster: &ClusterIdentity,
     key: [u8; 32],
 ) -> anyhow::Result<OmConfig> {
     let dir = config.om_dir();
     let disk = Directory::open_own(&dir)
         .with_context(|| format!("open {}", dir.display()))
-        .context(Unusable)?;
+        .context(SetupError)?;
+
     let lifecycle_day = Day::of_ms(config.om.lifecycle_day.as_ms());
     if lifecycle_day != Day::REAL {
         tracing::warn!(
@@ -572,6 +602,7 @@ pub(crate) fn om_config(
              EARLIER; meant for tests"
         );
     }
+
     Ok(OmConfig {
         cache_bytes: config.om.cache.0 as usize,
         log_segment_bytes: config.om.log_segment.0,

@@ -18,7 +18,7 @@ use wire::om::{
 use wire::status::Status;
 
 use crate::config::Config;
-use crate::identity::{Cluster, Credentials};
+use crate::identity::{ClusterIdentity, Credentials};
 use crate::roles::Roles;
 use crate::vault::Vault;
 
@@ -28,7 +28,7 @@ const OM_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Waits until OM has a leader, then opens the gateway.
 pub(crate) async fn open_gateway(
     config: &Config,
-    cluster: &Cluster,
+    cluster: &ClusterIdentity,
     root: &Credentials,
     roles: &Roles,
     readiness: &Readiness,
@@ -82,7 +82,7 @@ async fn open_session(roles: &Roles) -> anyhow::Result<Arc<Session>> {
 }
 
 /// Returns the root user, as `<Owner>` shows it.
-pub(crate) fn root_user(cluster: &Cluster) -> UserInfo {
+pub(crate) fn root_user(cluster: &ClusterIdentity) -> UserInfo {
     // As long as AWS's canonical ids. It stays the same over restarts and differs between clusters.
     let id = format!("{0}{0}", cluster.id.0.simple());
     UserInfo { id: UserId(id), display_name: "root".to_owned(), email: None }
@@ -91,7 +91,7 @@ pub(crate) fn root_user(cluster: &Cluster) -> UserInfo {
 /// Registers the users of the configuration with OM, and drops access keys that it no longer names.
 async fn put_users(
     config: &Config,
-    cluster: &Cluster,
+    cluster: &ClusterIdentity,
     root: &Credentials,
     session: &Session,
 ) -> Result<(), CallError> {
@@ -111,6 +111,7 @@ async fn put_users(
         secret: Secret(user.secret_key.clone()),
         origin: KeyOrigin::Configuration,
     });
+
     let users: Vec<PutUser> = std::iter::once(root).chain(others).collect();
     let access_keys = users.iter().map(|user| user.access_key.clone()).collect();
     for user in users {
@@ -121,7 +122,7 @@ async fn put_users(
 
 async fn create_buckets(
     config: &Config,
-    cluster: &Cluster,
+    cluster: &ClusterIdentity,
     session: &Session,
 ) -> anyhow::Result<()> {
     let owner = root_user(cluster);
@@ -135,6 +136,7 @@ async fn create_buckets(
             authority: Authority::default(),
             options: Default::default(),
         };
+
         match session.command(make).await {
             Ok(_) => tracing::info!(bucket = %name, "created"),
             Err(CallError::Rejected(Rejection::BucketExists { owner: of })) if of == owner.id => {}
@@ -142,7 +144,10 @@ async fn create_buckets(
                 bail!("bucket {name} of the configuration belongs to another user");
             }
             Err(CallError::Failed(failure)) if failure.status == Status::DiskFull => {
-                tracing::warn!(bucket = %name, "the disk is full: if this bucket does not exist yet, it is not made now");
+                tracing::warn!(
+                    bucket = %name,
+                    "the disk is full: if this bucket does not exist yet, it is not made now"
+                );
             }
             Err(error) => return Err(error).with_context(|| format!("create bucket {name}")),
         }
@@ -163,6 +168,7 @@ fn gateway_config(config: &Config, roles: &Roles) -> anyhow::Result<GatewayConfi
             open_files::limit()
         );
     }
+
     let access_log = match &s3.access_log {
         Some(directory) => Some(
             AccessLog::open(directory, s3.access_log_days, s3.access_log_size.0)
@@ -171,6 +177,7 @@ fn gateway_config(config: &Config, roles: &Roles) -> anyhow::Result<GatewayConfi
         None => None,
     };
     let vault = Vault::of(&config.vault)?;
+
     Ok(GatewayConfig {
         key_service: vault.map(|vault| Arc::new(vault) as Arc<dyn KeyService>),
         address: roles.address.clone(),

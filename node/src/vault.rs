@@ -16,7 +16,7 @@ use base64::prelude::BASE64_STANDARD;
 use client::service::CallError;
 use gateway::KeyService;
 use http::{HeaderValue, Request, StatusCode};
-use http_client::{Client, Endpoint, Trust, system_authorities};
+use http_client::{Client, Endpoint, TrustStore, system_authorities};
 use serde_bytes::ByteBuf;
 use serde_json::{Value, json};
 use tokio::time::timeout;
@@ -25,15 +25,15 @@ use wire::status::{Failure, Status};
 
 use crate::config;
 
-/// How everything begins that Vault has sealed.
-const SEALED: &[u8] = b"vault:";
+/// The prefix of everything that Vault has sealed.
+const CIPHERTEXT_PREFIX: &[u8] = b"vault:";
 /// Maximum number of concurrent requests to Vault. Further ones wait.
 const REQUESTS_MAX: usize = 16;
-/// How long Vault may take for a request, with the time for which that waits for a connection.
+/// How long Vault may take for a request, including the wait for a connection.
 /// Clients of S3 wait as long.
-const DEADLINE: Duration = Duration::from_secs(5);
-/// Maximum size of an answer in bytes. A sealed data key has about 100.
-const ANSWER_BYTES_MAX: usize = 16 << 10;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum size of a response in bytes. A sealed data key has about 100.
+const RESPONSE_BYTES_MAX: usize = 16 << 10;
 
 /// Vault's transit engine.
 pub(crate) struct Vault {
@@ -51,7 +51,7 @@ impl Vault {
         if endpoint.is_https() {
             let authority =
                 config.ca.clone().or_else(system_authorities).context("vault.ca is missing")?;
-            settings.tls = Some(Trust::open(&authority, None).context("vault.ca")?);
+            settings.tls = Some(TrustStore::open(&authority, None).context("vault.ca")?);
         }
 
         let token_file = config.token_file.clone().context("vault.token_file is missing")?;
@@ -59,19 +59,20 @@ impl Vault {
         Ok(Some(Self { client, token_file, engine: config.engine.trim_matches('/').to_owned() }))
     }
 
-    /// Performs `encrypt` or `decrypt` with a key. Returns the field `wanted` of the answer.
-    async fn ask(
+    /// Performs `encrypt` or `decrypt` with a key. Returns `field` of the response.
+    async fn call(
         &self,
         verb: &str,
         key: &str,
         body: &Value,
-        wanted: &str,
+        field: &str,
     ) -> Result<String, CallError> {
         // Vault has no other names, and these would change the path.
         let is_usual = |letter: char| letter.is_ascii_alphanumeric() || "_-.".contains(letter);
         if !key.chars().all(is_usual) || key.starts_with('.') {
             return Err(CallError::Rejected(Rejection::NoSuchEncryptionKey(key.to_owned())));
         }
+
         let failed = |why: String| {
             Failure::new(Status::Internal, format!("Vault cannot {verb} with the key {key}: {why}"))
         };
@@ -86,21 +87,22 @@ impl Vault {
             .header("x-vault-token", token)
             .body(http_client::full(body.to_string()))
             .map_err(|error| failed(error.to_string()))?;
-        let answered = async {
+        let exchange = async {
             let response = self.client.send(request).await?;
             let status = response.head.status;
-            response.collect(ANSWER_BYTES_MAX).await.map(|body| (status, body))
+            response.collect(RESPONSE_BYTES_MAX).await.map(|body| (status, body))
         };
-        let answered = timeout(DEADLINE, answered)
+        let exchange = timeout(REQUEST_TIMEOUT, exchange)
             .await
             .map_err(|_| failed("no answer in time".to_owned()))?;
-        let (status, answer) = answered.map_err(|error| failed(error.to_string()))?;
+        let (status, response) = exchange.map_err(|error| failed(error.to_string()))?;
 
-        let answer: Value = serde_json::from_slice(&answer).unwrap_or_default();
-        if let (StatusCode::OK, Some(found)) = (status, answer["data"][wanted].as_str()) {
+        let response: Value = serde_json::from_slice(&response).unwrap_or_default();
+        if let (StatusCode::OK, Some(found)) = (status, response["data"][field].as_str()) {
             return Ok(found.to_owned());
         }
-        let why = answer["errors"][0].as_str().unwrap_or("no reason given");
+
+        let why = response["errors"][0].as_str().unwrap_or("no reason given");
         if verb == "encrypt" && (status == StatusCode::NOT_FOUND || why.contains("key not found")) {
             return Err(CallError::Rejected(Rejection::NoSuchEncryptionKey(key.to_owned())));
         }
@@ -118,7 +120,7 @@ impl fmt::Debug for Vault {
 impl KeyService for Vault {
     async fn seal(&self, key: &str, data_key: &DataKey) -> Result<ByteBuf, CallError> {
         let body = json!({ "plaintext": BASE64_STANDARD.encode(data_key.0) });
-        let sealed = self.ask("encrypt", key, &body, "ciphertext").await?;
+        let sealed = self.call("encrypt", key, &body, "ciphertext").await?;
         if !self.has_sealed(sealed.as_bytes()) {
             return Err(Failure::new(Status::Internal, "Vault's answer is not a sealed key").into());
         }
@@ -127,7 +129,7 @@ impl KeyService for Vault {
 
     async fn open(&self, key: &str, sealed: &ByteBuf) -> Result<DataKey, CallError> {
         let body = json!({ "ciphertext": String::from_utf8_lossy(sealed) });
-        let plain = self.ask("decrypt", key, &body, "plaintext").await?;
+        let plain = self.call("decrypt", key, &body, "plaintext").await?;
         let plain = BASE64_STANDARD.decode(plain).ok().and_then(|plain| plain.try_into().ok());
         let key = plain
             .ok_or_else(|| Failure::new(Status::Internal, "Vault's answer is not a data key"))?;
@@ -135,6 +137,6 @@ impl KeyService for Vault {
     }
 
     fn has_sealed(&self, sealed: &[u8]) -> bool {
-        sealed.starts_with(SEALED)
+        sealed.starts_with(CIPHERTEXT_PREFIX)
     }
 }

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use node::config::Config;
-use node::identity::Origin;
-use node::{Node, Unusable};
+use node::identity::CredentialsOrigin;
+use node::{Node, SetupError};
 use s3_client::{Credentials, Payload, S3Client};
 
 fn config(data_dir: &Path) -> Config {
@@ -25,7 +25,7 @@ async fn node_serves_s3_until_it_is_shut_down() {
     node.ready().await.unwrap();
 
     let (root, origin) = node.root_credentials();
-    assert_ne!(origin, Origin::Kept);
+    assert_ne!(origin, CredentialsOrigin::Kept);
     let client = S3Client::new(s3_client::Config {
         credentials: Some(Credentials::new(root.access_key.clone(), root.secret_key.clone())),
         ..s3_client::Config::new(node.endpoints().s3.parse().unwrap())
@@ -48,5 +48,5 @@ async fn port_that_is_taken_makes_the_configuration_unusable() {
 
     let error = Node::start(config).await.err().unwrap();
 
-    assert!(error.is::<Unusable>() && format!("{error:#}").contains("s3.address"), "{error:#}");
+    assert!(error.is::<SetupError>() && format!("{error:#}").contains("s3.address"), "{error:#}");
 }

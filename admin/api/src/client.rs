@@ -55,7 +55,7 @@ impl Client {
     /// Calls an endpoint.
     pub async fn call<E: Endpoint>(&self, request: E) -> Result<E::Response, Refusal> {
         let request = EncodedRequest::new(E::ROUTE, serde_json::to_value(request));
-        serde_json::from_value(self.exchange(request).await?).map_err(other_version)
+        serde_json::from_value(self.exchange(request).await?).map_err(version_mismatch)
     }
 
     /// Returns the JSON at any path, which may have a query.
@@ -74,11 +74,11 @@ impl Client {
             "outcome_unknown" => Refusal::new("unavailable", refusal.message),
             _ => refusal,
         };
-        let broken = |error| repeatable(self.broken(error));
+        let transport_error = |error| repeatable(self.transport_error(error));
 
         let request = EncodedRequest::new(E::ROUTE, serde_json::to_value(request));
         let mut response = self.send(request).await.map_err(repeatable)?;
-        while let Some(piece) = response.chunk().await.map_err(broken)? {
+        while let Some(piece) = response.chunk().await.map_err(transport_error)? {
             write(&piece)?;
         }
         Ok(())
@@ -108,13 +108,14 @@ impl Client {
             })?;
 
         let response = self.http.send(request).await.map_err(|error| match error {
-            Error::Timeout(_) => self.broken(error),
+            Error::Timeout(_) => self.transport_error(error),
             _ => self.unreachable(&error.reason()),
         })?;
         if response.head.status.is_success() {
             return Ok(response);
         }
-        Err(serde_json::from_value(self.read_json(response).await?).unwrap_or_else(other_version))
+        Err(serde_json::from_value(self.read_json(response).await?)
+            .unwrap_or_else(version_mismatch))
     }
 
     async fn challenge(&self) -> Result<String, Refusal> {
@@ -130,12 +131,14 @@ impl Client {
 
     async fn read_json(&self, response: Response) -> Result<Value, Refusal> {
         let status = response.head.status;
-        let body =
-            response.collect(RESPONSE_BYTES_MAX).await.map_err(|error| self.broken(error))?;
+        let body = response
+            .collect(RESPONSE_BYTES_MAX)
+            .await
+            .map_err(|error| self.transport_error(error))?;
         serde_json::from_slice(&body).map_err(|_| self.wrong_port(status))
     }
 
-    fn broken(&self, error: Error) -> Refusal {
+    fn transport_error(&self, error: Error) -> Refusal {
         let address = self.http.endpoint();
         match error {
             Error::Timeout(limit) => Refusal::new(
@@ -168,7 +171,7 @@ impl Client {
     }
 }
 
-fn other_version(error: serde_json::Error) -> Refusal {
+fn version_mismatch(error: serde_json::Error) -> Refusal {
     let message = format!("the node answers in another form: are both of one version?: {error}");
     Refusal::new("bad_response", message)
 }

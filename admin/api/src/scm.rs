@@ -7,7 +7,7 @@ use wire::clock::UnixMs;
 use wire::ids::{ContainerId, DatanodeId};
 use wire::operator::{
     ContainerDetails, ContainerHealth, DatanodeInfo, GetRepair, GetScmOverview, ListDatanodes,
-    ListPipelines, PipelineInfo, Raised, RepairInfo, ScmOverview,
+    ListPipelines, PipelineInfo, RepairInfo, ReplicationRaised, ScmOverview,
 };
 use wire::scm::ContainerState;
 
@@ -188,7 +188,7 @@ pub struct RaiseReplication {
 
 impl Endpoint for RaiseReplication {
     const ROUTE: (Method, &str) = (Method::POST, "/api/v1/containers/raise");
-    type Response = Raised;
+    type Response = ReplicationRaised;
 }
 
 /// The datanode whose state was changed.

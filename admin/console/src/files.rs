@@ -17,12 +17,12 @@ use http::{Method, StatusCode};
 use sha2::{Digest, Sha256};
 
 /// Nothing comes from another server, no text becomes a script, and no other page can show this
-/// one. Frames show papers that the page has fetched.
+/// one. Frames show PDFs that the page has fetched.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
                       media-src 'self'; connect-src 'self'; frame-src blob:; base-uri 'none'; \
                       form-action 'none'; frame-ancestors 'none'";
 
-struct File {
+struct StaticFile {
     name: &'static str,
     content_type: &'static str,
     bytes: &'static [u8],
@@ -30,10 +30,10 @@ struct File {
     etag: String,
 }
 
-static FILES: LazyLock<[File; 4]> = LazyLock::new(|| {
+static FILES: LazyLock<[StaticFile; 4]> = LazyLock::new(|| {
     let file = |name, content_type, bytes: &'static [u8]| {
         let etag = format!("\"{}\"", hex::encode(&Sha256::digest(bytes)[..16]));
-        File { name, content_type, bytes, compressed: compress(bytes), etag }
+        StaticFile { name, content_type, bytes, compressed: compress(bytes), etag }
     };
     [
         file("", "text/html; charset=utf-8", include_bytes!("../dist/index.html")),
@@ -45,7 +45,7 @@ static FILES: LazyLock<[File; 4]> = LazyLock::new(|| {
 
 /// Answers a request for a file. Only the end of the path counts, because a proxy may serve the
 /// console under any path.
-pub(crate) fn answer(head: &Parts) -> Response {
+pub(crate) fn handle(head: &Parts) -> Response {
     let name = head.uri.path().rsplit('/').next().unwrap_or_default();
     let Some(file) = FILES.iter().find(|file| file.name == name) else {
         return (StatusCode::NOT_FOUND, "There is no such page. The console begins at /\n")
@@ -54,6 +54,7 @@ pub(crate) fn answer(head: &Parts) -> Response {
     if ![Method::GET, Method::HEAD].contains(&head.method) {
         return (StatusCode::METHOD_NOT_ALLOWED, [(ALLOW, "GET, HEAD")]).into_response();
     }
+
     let headers = [
         (CONTENT_TYPE, file.content_type),
         (ETAG, file.etag.as_str()),
@@ -66,6 +67,7 @@ pub(crate) fn answer(head: &Parts) -> Response {
     {
         return (StatusCode::NOT_MODIFIED, headers).into_response();
     }
+
     let vary = [(VARY, "accept-encoding")];
     let encodings =
         head.headers.get(ACCEPT_ENCODING).and_then(|value| value.to_str().ok()).unwrap_or_default();

@@ -14,26 +14,26 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use wire::clock;
 
-use crate::refusal::Refusal;
+use crate::error::ConsoleError;
 
 /// The host in requests that stay in this process. It names no bucket, so the path does.
-const HERE: &str = "localhost";
+const INTERNAL_HOST: &str = "localhost";
 /// What a query value may not contain.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 
 /// A user's access key and secret, for one region.
-pub(crate) struct Keys {
+pub(crate) struct UserKeys {
     credentials: Credentials,
     region: String,
 }
 
-impl fmt::Debug for Keys {
+impl fmt::Debug for UserKeys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Keys({}, ***)", self.access_key())
+        write!(f, "UserKeys({}, ***)", self.access_key())
     }
 }
 
-impl Keys {
+impl UserKeys {
     pub(crate) fn new(access_key: String, secret_key: String, region: String) -> Self {
         Self {
             credentials: Credentials::new(access_key, secret_key, None, None, "console"),
@@ -53,15 +53,16 @@ impl Keys {
         target: &str,
         headers: &mut HeaderMap,
         body: SignableBody<'_>,
-    ) -> Result<(), Refusal> {
-        headers.insert(HOST, HeaderValue::from_static(HERE));
-        let url = format!("http://{HERE}{target}");
+    ) -> Result<(), ConsoleError> {
+        headers.insert(HOST, HeaderValue::from_static(INTERNAL_HOST));
+        let url = format!("http://{INTERNAL_HOST}{target}");
         let instructions = self.instructions(method, &url, headers, body, None)?;
+
         for (name, value) in instructions.headers() {
             let name = HeaderName::from_bytes(name.as_bytes());
             let value = HeaderValue::from_str(value);
             let (Ok(name), Ok(value)) = (name, value) else {
-                return Err(Refusal::BadRequest("The access key does not fit a header."));
+                return Err(ConsoleError::BadRequest("The access key does not fit a header."));
             };
             headers.insert(name, value);
         }
@@ -69,7 +70,7 @@ impl Keys {
     }
 
     /// Returns `url` with a signature that lets anybody GET it for a time.
-    pub(crate) fn share(&self, url: &str, expires_in: Duration) -> Result<String, Refusal> {
+    pub(crate) fn share(&self, url: &str, expires_in: Duration) -> Result<String, ConsoleError> {
         let body = SignableBody::UnsignedPayload;
         let instructions =
             self.instructions("GET", url, &HeaderMap::new(), body, Some(expires_in))?;
@@ -90,8 +91,8 @@ impl Keys {
         headers: &HeaderMap,
         body: SignableBody<'_>,
         expires_in: Option<Duration>,
-    ) -> Result<SigningInstructions, Refusal> {
-        const UNSIGNABLE: Refusal = Refusal::BadRequest("The request cannot be signed.");
+    ) -> Result<SigningInstructions, ConsoleError> {
+        const UNSIGNABLE: ConsoleError = ConsoleError::BadRequest("The request cannot be signed.");
         let mut settings = SigningSettings::default();
         settings.percent_encoding_mode = PercentEncodingMode::Single;
         settings.uri_path_normalization_mode = UriPathNormalizationMode::Disabled;
@@ -101,6 +102,7 @@ impl Keys {
         } else {
             settings.payload_checksum_kind = PayloadChecksumKind::XAmzSha256;
         }
+
         let identity = self.credentials.clone().into();
         let parameters = SigningParams::builder()
             .identity(&identity)
@@ -111,6 +113,7 @@ impl Keys {
             .build()
             .map_err(|_| UNSIGNABLE)?
             .into();
+
         let pairs: Result<Vec<(&str, &str)>, _> =
             headers.iter().map(|(name, value)| Ok((name.as_str(), value.to_str()?))).collect();
         let pairs = pairs.map_err(|_: http::header::ToStrError| UNSIGNABLE)?;

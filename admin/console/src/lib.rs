@@ -2,13 +2,13 @@
 //! API.
 //!
 //! ```text
-//!   browser -> api: same site? session? -> sign with the user's keys -> backend: the gateway, or the admin API
+//!   browser -> same site? session? -> sign with the user's keys -> gateway or admin API
 //! ```
 //!
 //! * `routes`: the table of routes, and the path that every request takes.
 //! * `session`: who is signed in, and how a request proves it.
 //! * `keys`: signs requests with Signature Version 4.
-//! * `pass`: the two routes that pass requests on, and links to share an object.
+//! * `proxy`: the two routes that pass requests on, and links to share an object.
 //! * `files`: the page itself. `dist/` holds it as built from `web/`, so that `cargo build` needs
 //!   no Node.
 //! * `docs`: the documentation, for everybody.
@@ -28,10 +28,10 @@
 //! there).
 
 mod docs;
+mod error;
 mod files;
 mod keys;
-mod pass;
-mod refusal;
+mod proxy;
 mod routes;
 mod session;
 
@@ -56,7 +56,7 @@ pub trait Backend: Send + Sync {
 
 /// What the console must know of the server.
 #[derive(Debug, Clone)]
-pub struct Settings {
+pub struct ConsoleSettings {
     /// The region that requests are signed for.
     pub region: String,
     /// The URL of S3 in shared links. None if it is the S3 port under the name by which the browser

@@ -20,17 +20,17 @@ use axum::body::{Body, to_bytes};
 use axum::extract::{ConnectInfo, Request};
 use axum::response::{IntoResponse, Response};
 use axum::{Json, Router};
-use client::http::Seat;
+use client::http::UserSlot;
 use http::header::{CACHE_CONTROL, SET_COOKIE};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use http_body_util::BodyExt;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use crate::keys::Keys;
-use crate::refusal::Refusal;
+use crate::error::ConsoleError;
+use crate::keys::UserKeys;
 use crate::session::{CONSOLE_HEADER, Session, Sessions};
-use crate::{Backend, Settings, docs, files, pass};
+use crate::{Backend, ConsoleSettings, docs, files, proxy};
 
 /// The only route that needs no session: `{access_key, secret_key}`.
 pub const SIGN_IN: (Method, &str) = (Method::POST, "/api/session");
@@ -40,10 +40,11 @@ const JSON_BYTES_MAX: usize = 32 << 10;
 /// How long a JSON body may take to arrive.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum size of S3's answer to the first request of a session.
-const ANSWER_BYTES_MAX: usize = 64 << 10;
+const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
-pub(crate) type Answer = Result<Response, Refusal>;
-type Handler = fn(Arc<Console>, Call) -> Pin<Box<dyn Future<Output = Answer> + Send>>;
+pub(crate) type HandlerResult = Result<Response, ConsoleError>;
+type Handler =
+    fn(Arc<Console>, SessionRequest) -> Pin<Box<dyn Future<Output = HandlerResult> + Send>>;
 
 /// A route that needs a session.
 pub struct Route {
@@ -59,7 +60,7 @@ pub const ROUTES: &[Route] = &[
     Route {
         methods: &[Method::GET],
         path: "/api/session",
-        handler: |console, call| Box::pin(async move { Ok(who(&console, call).await) }),
+        handler: |console, call| Box::pin(async move { Ok(get_session(&console, call).await) }),
     },
     Route {
         methods: &[Method::DELETE],
@@ -69,52 +70,53 @@ pub const ROUTES: &[Route] = &[
     Route {
         methods: &[Method::GET, Method::HEAD, Method::PUT, Method::POST, Method::DELETE],
         path: "/api/s3",
-        handler: |console, call| Box::pin(async move { pass::s3(&console, call).await }),
+        handler: |console, call| Box::pin(async move { proxy::s3(&console, call).await }),
     },
     Route {
         methods: &[Method::GET, Method::POST, Method::PUT],
         path: "/api/admin",
-        handler: |console, call| Box::pin(async move { pass::admin(&console, call).await }),
+        handler: |console, call| Box::pin(async move { proxy::admin(&console, call).await }),
     },
     Route {
         methods: &[Method::GET],
         path: "/api/ticket",
-        handler: |_, call| Box::pin(async move { pass::ticket(&call) }),
+        handler: |_, call| Box::pin(async move { proxy::ticket(&call) }),
     },
     Route {
         methods: &[Method::POST],
         path: "/api/share",
-        handler: |console, call| Box::pin(async move { pass::share(&console, call).await }),
+        handler: |console, call| Box::pin(async move { proxy::share(&console, call).await }),
     },
 ];
 
 /// What all requests share.
 pub(crate) struct Console {
     pub(crate) backend: Arc<dyn Backend>,
-    pub(crate) settings: Settings,
+    pub(crate) settings: ConsoleSettings,
     sessions: Sessions,
 }
 
 /// A request of a signed-in user.
-pub(crate) struct Call {
+pub(crate) struct SessionRequest {
     pub(crate) session: Arc<Session>,
     pub(crate) peer: IpAddr,
     pub(crate) request: Request,
 }
 
 /// Serves the console.
-pub fn router(backend: Arc<dyn Backend>, settings: Settings) -> Router {
+pub fn router(backend: Arc<dyn Backend>, settings: ConsoleSettings) -> Router {
     let console = Arc::new(Console { backend, settings, sessions: Sessions::default() });
-    Router::new().fallback(move |request: Request| answer(console.clone(), request))
+    Router::new().fallback(move |request: Request| handle(console.clone(), request))
 }
 
-async fn answer(console: Arc<Console>, request: Request) -> Response {
+async fn handle(console: Arc<Console>, request: Request) -> Response {
     let Some((_, name)) = request.uri().path().rsplit_once("/api/") else {
         let head = request.into_parts().0;
-        return docs::answer(&head).unwrap_or_else(|| files::answer(&head));
+        return docs::handle(&head).unwrap_or_else(|| files::handle(&head));
     };
+
     let path = format!("/api/{name}");
-    let mut response = perform(console, &path, request).await.unwrap_or_else(|refusal| {
+    let mut response = dispatch(console, &path, request).await.unwrap_or_else(|refusal| {
         tracing::debug!(path, %refusal, "refused a request of a browser");
         refusal.into_response()
     });
@@ -122,8 +124,9 @@ async fn answer(console: Arc<Console>, request: Request) -> Response {
     response
 }
 
-async fn perform(console: Arc<Console>, path: &str, request: Request) -> Answer {
-    refuse_foreign(request.method(), request.headers())?;
+async fn dispatch(console: Arc<Console>, path: &str, request: Request) -> HandlerResult {
+    reject_cross_site(request.method(), request.headers())?;
+
     let peer = request.extensions().get::<ConnectInfo<SocketAddr>>();
     let peer = peer.map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |peer| peer.0.ip());
     if (request.method(), path) == (&SIGN_IN.0, SIGN_IN.1) {
@@ -131,13 +134,14 @@ async fn perform(console: Arc<Console>, path: &str, request: Request) -> Answer 
     }
 
     let session = find_session(&console.sessions, path, &request)?;
-    if let Some(seat) = request.extensions().get::<Seat>() {
-        seat.take(session.keys.access_key());
+    if let Some(user_slot) = request.extensions().get::<UserSlot>() {
+        user_slot.charge_to(session.keys.access_key());
     }
+
     let route =
         ROUTES.iter().find(|route| route.path == path && route.methods.contains(request.method()));
-    let handler = route.ok_or(Refusal::NoRoute)?.handler;
-    handler(console, Call { session, peer, request }).await
+    let handler = route.ok_or(ConsoleError::NoRoute)?.handler;
+    handler(console, SessionRequest { session, peer, request }).await
 }
 
 /// Returns the session of a request. A ticket can replace the token only for reading from S3.
@@ -145,12 +149,12 @@ fn find_session(
     sessions: &Sessions,
     path: &str,
     request: &Request,
-) -> Result<Arc<Session>, Refusal> {
+) -> Result<Arc<Session>, ConsoleError> {
     let is_download = path == "/api/s3" && [Method::GET, Method::HEAD].contains(request.method());
-    match pass::split_ticket(request.uri()) {
+    match proxy::split_ticket(request.uri()) {
         (_, Some(ticket)) if is_download => sessions.find_by_ticket(
             request.headers(),
-            pass::target_of(request.uri())?.as_str(),
+            proxy::target_of(request.uri())?.as_str(),
             ticket,
         ),
         _ => sessions.find(request.headers()),
@@ -158,7 +162,7 @@ fn find_session(
 }
 
 /// Refuses a request that a page of another site has caused.
-fn refuse_foreign(method: &Method, headers: &HeaderMap) -> Result<(), Refusal> {
+fn reject_cross_site(method: &Method, headers: &HeaderMap) -> Result<(), ConsoleError> {
     // `none` is a person who opened a bookmark. `same-site` may be another program on this host.
     // Browsers leave the header out for plain HTTP, but then no other site can read the answer.
     let site = headers.get("sec-fetch-site").map(HeaderValue::as_bytes);
@@ -167,19 +171,19 @@ fn refuse_foreign(method: &Method, headers: &HeaderMap) -> Result<(), Refusal> {
     if is_own && (is_reading || headers.contains_key(CONSOLE_HEADER)) {
         Ok(())
     } else {
-        Err(Refusal::ForeignSite)
+        Err(ConsoleError::ForeignSite)
     }
 }
 
 /// Reads a short body within a deadline.
-pub(crate) async fn read_body(mut body: Body, bytes_max: usize) -> Result<Vec<u8>, Refusal> {
+pub(crate) async fn read_body(mut body: Body, bytes_max: usize) -> Result<Vec<u8>, ConsoleError> {
     let read = async {
         let mut bytes = Vec::new();
         while let Some(frame) = body.frame().await {
-            let frame = frame.map_err(|_| Refusal::BadRequest("The body broke off."))?;
+            let frame = frame.map_err(|_| ConsoleError::BadRequest("The body broke off."))?;
             let Some(data) = frame.data_ref() else { continue };
             if bytes.len() + data.len() > bytes_max {
-                return Err(Refusal::BadRequest("The body is too long."));
+                return Err(ConsoleError::BadRequest("The body is too long."));
             }
             // The data is copied, because a frame of one byte can keep a whole buffer of the
             // connection in memory.
@@ -187,45 +191,47 @@ pub(crate) async fn read_body(mut body: Body, bytes_max: usize) -> Result<Vec<u8
         }
         Ok(bytes)
     };
-    tokio::time::timeout(BODY_TIMEOUT, read).await.map_err(|_| Refusal::TooSlow)?
+    tokio::time::timeout(BODY_TIMEOUT, read).await.map_err(|_| ConsoleError::TooSlow)?
 }
 
-pub(crate) async fn json<T: DeserializeOwned>(body: Body) -> Result<T, Refusal> {
+pub(crate) async fn json<T: DeserializeOwned>(body: Body) -> Result<T, ConsoleError> {
     let bytes = read_body(body, JSON_BYTES_MAX).await?;
     serde_json::from_slice(&bytes)
-        .map_err(|_| Refusal::BadRequest("The body is not the JSON that this needs."))
+        .map_err(|_| ConsoleError::BadRequest("The body is not the JSON that this needs."))
 }
 
 #[derive(Deserialize)]
-struct SignIn {
+struct SignInRequest {
     access_key: String,
     secret_key: String,
 }
 
 /// Begins a session if S3 accepts the keys.
-async fn sign_in(console: &Console, peer: IpAddr, request: Request) -> Answer {
+async fn sign_in(console: &Console, peer: IpAddr, request: Request) -> HandlerResult {
     let (head, body) = request.into_parts();
-    let SignIn { access_key, secret_key } = json(body).await?;
-    let keys = Keys::new(access_key, secret_key, console.settings.region.clone());
+    let SignInRequest { access_key, secret_key } = json(body).await?;
+    let keys = UserKeys::new(access_key, secret_key, console.settings.region.clone());
 
     // The gateway limits wrong secrets, so it must learn the address that a proxy reports.
     let mut check = Request::new(Body::empty());
     keys.sign("GET", "/", check.headers_mut(), SignableBody::empty())?;
-    pass::copy_forwarded(&head.headers, check.headers_mut());
-    let answer = console.backend.s3(check, peer).await;
-    match answer.status() {
+    proxy::copy_forwarded(&head.headers, check.headers_mut());
+    let response = console.backend.s3(check, peer).await;
+
+    match response.status() {
         StatusCode::OK => {}
         StatusCode::FORBIDDEN => {
-            let document = to_bytes(answer.into_body(), ANSWER_BYTES_MAX).await.unwrap_or_default();
+            let document =
+                to_bytes(response.into_body(), RESPONSE_BYTES_MAX).await.unwrap_or_default();
             // The signature is right, but this user may not list buckets.
             let is_known = String::from_utf8_lossy(&document).contains("<Code>AccessDenied</Code>");
             if !is_known {
-                return Err(Refusal::WrongKeys);
+                return Err(ConsoleError::WrongKeys);
             }
         }
-        StatusCode::BAD_REQUEST => return Err(Refusal::WrongKeys),
-        StatusCode::TOO_MANY_REQUESTS => return Err(Refusal::TooManyAttempts),
-        _ => return Err(Refusal::Unavailable),
+        StatusCode::BAD_REQUEST => return Err(ConsoleError::WrongKeys),
+        StatusCode::TOO_MANY_REQUESTS => return Err(ConsoleError::TooManyAttempts),
+        _ => return Err(ConsoleError::Unavailable),
     }
 
     tracing::info!(access_key = keys.access_key(), %peer, "signed in to the console");
@@ -236,22 +242,23 @@ async fn sign_in(console: &Console, peer: IpAddr, request: Request) -> Answer {
     Ok((StatusCode::NO_CONTENT, [(SET_COOKIE, cookie)], [(CONSOLE_HEADER, token)]).into_response())
 }
 
-fn sign_out(console: &Console, call: &Call) -> Response {
+fn sign_out(console: &Console, call: &SessionRequest) -> Response {
     let cookie = console.sessions.end(call.request.headers());
     (StatusCode::NO_CONTENT, [(SET_COOKIE, cookie)]).into_response()
 }
 
 /// Says who is signed in, and whether the admin API lets them in.
-async fn who(console: &Console, call: Call) -> Response {
-    let mut answer = serde_json::json!({
+async fn get_session(console: &Console, call: SessionRequest) -> Response {
+    let mut response = serde_json::json!({
         "access_key": call.session.keys.access_key(),
         "region": console.settings.region,
-        "s3_url": pass::s3_url(&console.settings, call.request.headers()),
+        "s3_url": proxy::s3_url(&console.settings, call.request.headers()),
     });
+
     // This question needs nothing of the cluster, so it is answered while nodes are down.
     let mut request = Request::new(Body::empty());
     *request.uri_mut() = Uri::from_static("/api/admin?to=/api/v1/openapi");
-    let admin = pass::admin(console, Call { request, ..call }).await;
-    answer["is_operator"] = admin.is_ok_and(|answer| answer.status().is_success()).into();
-    Json(answer).into_response()
+    let admin = proxy::admin(console, SessionRequest { request, ..call }).await;
+    response["is_operator"] = admin.is_ok_and(|response| response.status().is_success()).into();
+    Json(response).into_response()
 }

@@ -26,8 +26,8 @@ use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use wire::clock;
 
-use crate::keys::Keys;
-use crate::refusal::Refusal;
+use crate::error::ConsoleError;
+use crate::keys::UserKeys;
 
 /// The header with the token of a session, both in the answer to signing in and in later requests.
 /// Signing in needs it with any value.
@@ -42,24 +42,24 @@ const SESSIONS_PER_KEY_MAX: usize = 32;
 
 /// SHA-256 of a text. Names, tokens and tickets are compared by their digests, so the time that
 /// takes reveals nothing about them.
-type Digested = [u8; 32];
+type Sha256Digest = [u8; 32];
 
 /// A signed-in user.
 pub(crate) struct Session {
-    pub(crate) keys: Keys,
-    token: Digested,
+    pub(crate) keys: UserKeys,
+    token: Sha256Digest,
     began_ms: u64,
 }
 
 /// All sessions.
 #[derive(Default)]
 pub(crate) struct Sessions {
-    open: Mutex<HashMap<Digested, Arc<Session>>>,
+    open: Mutex<HashMap<Sha256Digest, Arc<Session>>>,
 }
 
 impl Sessions {
     /// Begins a session. Returns the value of `Set-Cookie` and the token.
-    pub(crate) fn begin(&self, keys: Keys, is_secure: bool) -> (String, String) {
+    pub(crate) fn begin(&self, keys: UserKeys, is_secure: bool) -> (String, String) {
         let [name, token] = [(); 2].map(|()| hex::encode(wire::random::array::<32>()));
         self.insert(&name, Session { keys, token: digest(&token), began_ms: steady_ms() });
         let secure = if is_secure { "; Secure" } else { "" };
@@ -70,22 +70,25 @@ impl Sessions {
         let now_ms = session.began_ms;
         let mut open = self.open.lock();
         open.retain(|_, session| session.is_open(now_ms));
+
+        // If this access key has too many sessions, end its oldest one.
         let same =
             open.iter().filter(|(_, other)| other.keys.access_key() == session.keys.access_key());
-        let same: Vec<(u64, Digested)> =
+        let same: Vec<(u64, Sha256Digest)> =
             same.map(|(name, other)| (other.began_ms, *name)).collect();
         if same.len() >= SESSIONS_PER_KEY_MAX
             && let Some((_, oldest)) = same.iter().min()
         {
             open.remove(oldest);
         }
+
         open.insert(digest(name), Arc::new(session));
     }
 
     /// Returns the session whose cookie and token a request has.
-    pub(crate) fn find(&self, headers: &HeaderMap) -> Result<Arc<Session>, Refusal> {
+    pub(crate) fn find(&self, headers: &HeaderMap) -> Result<Arc<Session>, ConsoleError> {
         let token = headers.get(CONSOLE_HEADER).and_then(|value| value.to_str().ok());
-        let token = digest(token.ok_or(Refusal::NoSession)?);
+        let token = digest(token.ok_or(ConsoleError::NoSession)?);
         self.find_by(headers, |session| session.token == token)
     }
 
@@ -95,22 +98,22 @@ impl Sessions {
         headers: &HeaderMap,
         target: &str,
         ticket: &str,
-    ) -> Result<Arc<Session>, Refusal> {
+    ) -> Result<Arc<Session>, ConsoleError> {
         self.find_by(headers, |session| digest(&session.ticket(target)) == digest(ticket))
     }
 
-    /// Other programs on this host can add cookies that name other sessions. `is_proven` holds for
-    /// none of those.
+    /// Other programs on this host can add cookies that name other sessions. `is_authenticated`
+    /// holds for none of those.
     fn find_by(
         &self,
         headers: &HeaderMap,
-        is_proven: impl Fn(&Session) -> bool,
-    ) -> Result<Arc<Session>, Refusal> {
+        is_authenticated: impl Fn(&Session) -> bool,
+    ) -> Result<Arc<Session>, ConsoleError> {
         let mut named =
             names(headers).filter_map(|name| self.open.lock().get(&digest(name)).cloned());
         named
-            .find(|session| session.is_open(steady_ms()) && is_proven(session))
-            .ok_or(Refusal::NoSession)
+            .find(|session| session.is_open(steady_ms()) && is_authenticated(session))
+            .ok_or(ConsoleError::NoSession)
     }
 
     /// Ends the session whose cookie and token a request has. Returns the value of `Set-Cookie`
@@ -146,7 +149,7 @@ fn names(headers: &HeaderMap) -> impl Iterator<Item = &str> {
     pairs.filter(|(name, _)| *name == COOKIE_NAME).map(|(_, value)| value)
 }
 
-fn digest(name: &str) -> Digested {
+fn digest(name: &str) -> Sha256Digest {
     Sha256::digest(name).into()
 }
 
@@ -159,7 +162,7 @@ mod tests {
     use super::*;
 
     fn session(access_key: &str, began_ms: u64) -> Session {
-        let keys = Keys::new(access_key.to_owned(), "secret".to_owned(), "r".to_owned());
+        let keys = UserKeys::new(access_key.to_owned(), "secret".to_owned(), "r".to_owned());
         Session { keys, token: digest("token"), began_ms }
     }
 
@@ -181,8 +184,9 @@ mod tests {
             sessions.find(&cookie("ferrozone-session=00")).is_err()
                 && sessions.find(&HeaderMap::new()).is_err()
         );
+
         sessions.end(&first);
-        assert_eq!(sessions.find(&first).err(), Some(Refusal::NoSession));
+        assert_eq!(sessions.find(&first).err(), Some(ConsoleError::NoSession));
 
         assert!(
             session("a", 5).is_open(4 + SESSION_MS) && !session("a", 5).is_open(5 + SESSION_MS)

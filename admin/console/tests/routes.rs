@@ -15,33 +15,34 @@ use http::header::{AUTHORIZATION, CONTENT_SECURITY_POLICY, CONTENT_TYPE, COOKIE,
 use http::{Method, StatusCode};
 use parking_lot::Mutex;
 use tower::ServiceExt;
-use web_console::{Backend, CONSOLE_HEADER, ROUTES, SIGN_IN, Settings, router};
+use web_console::{Backend, CONSOLE_HEADER, ConsoleSettings, ROUTES, SIGN_IN, router};
 
 const SECRET: &str = "a-secret-that-nobody-sees";
 
 /// Answers what it was asked for, and remembers the requests. The access key `wrong` is refused.
 #[derive(Default)]
-struct Fake {
+struct FakeBackend {
     seen: Mutex<Vec<http::request::Parts>>,
 }
 
 #[async_trait]
-impl Backend for Fake {
+impl Backend for FakeBackend {
     async fn s3(&self, request: Request, _: IpAddr) -> Response {
         let (head, body) = request.into_parts();
-        let proof = head.headers[AUTHORIZATION].to_str().unwrap().to_owned();
+        let authorization = head.headers[AUTHORIZATION].to_str().unwrap().to_owned();
         let body = to_bytes(body, 100).await.unwrap();
         let head_type =
             head.headers.get("x-amz-meta-type").map(|value| value.to_str().unwrap().to_owned());
         self.seen.lock().push(head);
-        if proof.contains("Credential=wrong/") {
+
+        if authorization.contains("Credential=wrong/") {
             return (StatusCode::FORBIDDEN, "<Error><Code>SignatureDoesNotMatch</Code></Error>")
                 .into_response();
         }
-        if proof.contains("Credential=throttled/") {
+        if authorization.contains("Credential=throttled/") {
             return StatusCode::TOO_MANY_REQUESTS.into_response();
         }
-        if proof.contains("Credential=limited/") {
+        if authorization.contains("Credential=limited/") {
             return (StatusCode::FORBIDDEN, "<Error><Code>AccessDenied</Code></Error>")
                 .into_response();
         }
@@ -51,15 +52,15 @@ impl Backend for Fake {
 
     async fn admin(&self, request: Request) -> Response {
         let (head, _) = request.into_parts();
-        let answer = if head.uri.path() == "/api/v1/challenge" { "c0ffee" } else { "{}" };
+        let response = if head.uri.path() == "/api/v1/challenge" { "c0ffee" } else { "{}" };
         self.seen.lock().push(head);
-        answer.into_response()
+        response.into_response()
     }
 }
 
-fn console() -> (Arc<Fake>, Router) {
-    let fake = Arc::new(Fake::default());
-    let settings = Settings {
+fn console() -> (Arc<FakeBackend>, Router) {
+    let fake = Arc::new(FakeBackend::default());
+    let settings = ConsoleSettings {
         region: "r".to_owned(),
         s3_url: None,
         s3_scheme: "http",
@@ -85,18 +86,18 @@ async fn sign_in(console: &Router, access_key: &str) -> Response {
 
 /// Signs in and returns the cookie and the token that the browser sends from then on.
 async fn session(console: &Router) -> (String, String) {
-    let answer = sign_in(console, "user").await;
-    assert_eq!(answer.status(), StatusCode::NO_CONTENT);
-    let set = answer.headers()[SET_COOKIE].to_str().unwrap();
+    let response = sign_in(console, "user").await;
+    assert_eq!(response.status(), StatusCode::NO_CONTENT);
+    let set = response.headers()[SET_COOKIE].to_str().unwrap();
     assert!(set.ends_with("; HttpOnly; SameSite=Strict"), "{set}");
     (
         set.split(';').next().unwrap().to_owned(),
-        answer.headers()[CONSOLE_HEADER].to_str().unwrap().to_owned(),
+        response.headers()[CONSOLE_HEADER].to_str().unwrap().to_owned(),
     )
 }
 
-async fn text(answer: Response) -> String {
-    String::from_utf8(to_bytes(answer.into_body(), 10_000).await.unwrap().to_vec()).unwrap()
+async fn text(response: Response) -> String {
+    String::from_utf8(to_bytes(response.into_body(), 10_000).await.unwrap().to_vec()).unwrap()
 }
 
 #[tokio::test]
@@ -104,18 +105,21 @@ async fn no_route_answers_strangers_or_other_sites() {
     let (fake, console) = console();
     let (cookie, token) = session(&console).await;
     fake.seen.lock().clear();
+
     let forged = format!("ferrozone-session={}", "0".repeat(64));
     let mut routes: Vec<(Method, &str)> = ROUTES
         .iter()
         .flat_map(|route| route.methods.iter().map(|method| (method.clone(), route.path)))
         .collect();
     routes.push((Method::GET, "/api/unknown"));
+
     for (method, path) in &routes {
         let path = &format!("{path}?to=/bucket");
         let status = async |headers: &[(&str, &str)]| {
             console.clone().oneshot(request(method, path, headers, "{}")).await.unwrap().status()
         };
         let own = (CONSOLE_HEADER, token.as_str());
+
         assert_eq!(
             status(&[own]).await,
             StatusCode::UNAUTHORIZED,
@@ -126,6 +130,7 @@ async fn no_route_answers_strangers_or_other_sites() {
             StatusCode::UNAUTHORIZED,
             "{method} {path}, forged"
         );
+
         for site in ["cross-site", "same-site", "?"] {
             let headers = [own, ("cookie", &cookie), ("sec-fetch-site", site)];
             assert_eq!(
@@ -134,6 +139,7 @@ async fn no_route_answers_strangers_or_other_sites() {
                 "{method} {path} from {site}"
             );
         }
+
         if ![Method::GET, Method::HEAD].contains(method) {
             let status = status(&[("cookie", &cookie)]).await;
             assert_eq!(
@@ -144,12 +150,13 @@ async fn no_route_answers_strangers_or_other_sites() {
         }
     }
     assert_eq!(fake.seen.lock().len(), 0, "a refused request went on");
+
     let body = "{\"access_key\":\"user\",\"secret_key\":\"s\"}";
     for headers in [&[][..], &[(CONSOLE_HEADER, token.as_str()), ("sec-fetch-site", "cross-site")]]
     {
-        let answer =
+        let response =
             console.clone().oneshot(request(&SIGN_IN.0, SIGN_IN.1, headers, body)).await.unwrap();
-        assert_eq!(answer.status(), StatusCode::FORBIDDEN, "signing in from another site");
+        assert_eq!(response.status(), StatusCode::FORBIDDEN, "signing in from another site");
     }
 }
 
@@ -161,6 +168,7 @@ async fn signing_in_needs_keys_that_s3_accepts() {
     assert!(
         !refused.headers().contains_key(SET_COOKIE) && text(refused).await.contains("wrong_keys")
     );
+
     let limited = sign_in(&console, "limited").await;
     assert_eq!(limited.status(), StatusCode::NO_CONTENT, "a user who may not list buckets");
     assert_eq!(sign_in(&console, "throttled").await.status(), StatusCode::TOO_MANY_REQUESTS);
@@ -177,6 +185,7 @@ async fn the_cookie_opens_no_route_and_a_ticket_only_its_own_target() {
         let body = r#"{"access_key":"thief","secret_key":"s"}"#;
         console.clone().oneshot(request(method, path, &headers, body)).await.unwrap()
     };
+
     let made = text(send(&Method::GET, "/api/ticket?to=/b/k", &cookie, &token).await).await;
     let made: serde_json::Value = serde_json::from_str(&made).unwrap();
     let ticket = made["ticket"].as_str().unwrap();
@@ -216,6 +225,7 @@ async fn a_session_ends_when_its_user_signs_out() {
         ("cookie", cookie.as_str()),
         ("host", "store.test:9003"),
     ];
+
     let who =
         console.clone().oneshot(request(&Method::GET, "/api/session", &headers, "")).await.unwrap();
     let who = text(who).await;
@@ -223,6 +233,7 @@ async fn a_session_ends_when_its_user_signs_out() {
         who.contains("\"user\"") && who.contains("http://store.test:9000") && !who.contains(SECRET),
         "{who}"
     );
+
     let out = console
         .clone()
         .oneshot(request(&Method::DELETE, "/api/session", &headers, ""))
@@ -247,15 +258,18 @@ async fn s3_gets_the_target_as_it_is_and_nothing_else_of_the_browser() {
         ("authorization", "Basic eDp5"),
         ("x-forwarded-for", "192.0.2.1"),
     ];
+
     // Below a path, as behind a proxy.
     let path = "/below/a/path/api/s3?to=%2Fb%2F..%2F%2F%252Fk%3FversionId%3D1%26tagging%3D";
-    let answer =
+    let response =
         console.clone().oneshot(request(&Method::PUT, path, &headers, "body")).await.unwrap();
+
     let head = fake.seen.lock().pop().unwrap();
     assert_eq!(
         (head.method, head.uri.to_string().as_str()),
         (Method::PUT, "/b/..//%2Fk?versionId=1&tagging=")
     );
+
     let mut names: Vec<&str> = head.headers.keys().map(|name| name.as_str()).collect();
     names.sort_unstable();
     let own = [
@@ -273,18 +287,19 @@ async fn s3_gets_the_target_as_it_is_and_nothing_else_of_the_browser() {
             .unwrap()
             .starts_with("AWS4-HMAC-SHA256 Credential=user/")
     );
+
     // An object that says it is a page must not become one.
-    assert_eq!(answer.headers()[CONTENT_TYPE], "application/octet-stream");
-    assert_eq!(answer.headers()[CONTENT_SECURITY_POLICY], "sandbox; default-src 'none'");
-    assert_eq!(text(answer).await, "body");
+    assert_eq!(response.headers()[CONTENT_TYPE], "application/octet-stream");
+    assert_eq!(response.headers()[CONTENT_SECURITY_POLICY], "sandbox; default-src 'none'");
+    assert_eq!(text(response).await, "body");
 
     for bad in
         ["", "?to=", "?to=bucket", "?to=http://elsewhere/", "?to=/%00", "?to=/%FF", "?x=1&to=/b"]
     {
         let path = format!("/api/s3{bad}");
-        let answer =
+        let response =
             console.clone().oneshot(request(&Method::GET, &path, &headers, "")).await.unwrap();
-        assert_eq!(answer.status(), StatusCode::BAD_REQUEST, "{bad}");
+        assert_eq!(response.status(), StatusCode::BAD_REQUEST, "{bad}");
     }
     assert_eq!(fake.seen.lock().len(), 1, "only signing in");
 }
@@ -309,9 +324,9 @@ async fn only_media_keep_their_type() {
             ("x-amz-meta-type", given),
         ];
         let get = request(&Method::GET, "/api/s3?to=/b/k", &headers, "");
-        let answer = console.clone().oneshot(get).await.unwrap();
-        assert_eq!(answer.headers()[CONTENT_TYPE], shown, "{given}");
-        assert_eq!(answer.headers()["x-content-type-options"], "nosniff");
+        let response = console.clone().oneshot(get).await.unwrap();
+        assert_eq!(response.headers()[CONTENT_TYPE], shown, "{given}");
+        assert_eq!(response.headers()["x-content-type-options"], "nosniff");
     }
 }
 
@@ -325,13 +340,16 @@ async fn operators_calls_carry_the_challenge_and_sign_the_body() {
         console.clone().oneshot(request(&Method::GET, path, &headers, "")).await.unwrap().status(),
         200
     );
+
     let call = fake.seen.lock().pop().unwrap();
     assert_eq!(call.uri.to_string(), "/api/v1/containers?max=1&challenge=c0ffee");
+
     let signature = call.headers[AUTHORIZATION].clone();
     let again = request(&Method::GET, path, &headers, "");
     assert_eq!(console.clone().oneshot(again).await.unwrap().status(), 200);
     let call = fake.seen.lock().pop().unwrap();
     assert_ne!(call.headers[AUTHORIZATION], signature, "the admin API takes a signature only once");
+
     let post = request(&Method::POST, path, &headers, "{\"force\":false}");
     assert_eq!(console.clone().oneshot(post).await.unwrap().status(), 200);
     let call = fake.seen.lock().pop().unwrap();
@@ -353,6 +371,7 @@ async fn a_link_expires_and_holds_no_secret() {
             .await
             .unwrap()
     };
+
     let link = text(share(60).await).await;
     assert!(link.contains("http://[::1]:9000/b/a%20b?versionId=1&X-Amz-Algorithm="), "{link}");
     assert!(
@@ -360,6 +379,7 @@ async fn a_link_expires_and_holds_no_secret() {
             && link.contains("X-Amz-Signature=")
             && !link.contains(SECRET)
     );
+
     for expires_s in [0, 7 * 24 * 3600 + 1] {
         assert_eq!(share(expires_s).await.status(), StatusCode::BAD_REQUEST);
     }
@@ -369,17 +389,18 @@ async fn a_link_expires_and_holds_no_secret() {
 async fn the_page_loads_nothing_from_elsewhere() {
     let (_, console) = console();
     for path in ["/", "/app.js", "/app.css", "/icon.svg", "/below/", "/below/app.js"] {
-        let answer = console.clone().oneshot(request(&Method::GET, path, &[], "")).await.unwrap();
-        assert_eq!(answer.status(), StatusCode::OK, "{path}");
-        let policy = answer.headers()[CONTENT_SECURITY_POLICY].to_str().unwrap();
+        let response = console.clone().oneshot(request(&Method::GET, path, &[], "")).await.unwrap();
+        assert_eq!(response.status(), StatusCode::OK, "{path}");
+        let policy = response.headers()[CONTENT_SECURITY_POLICY].to_str().unwrap();
         assert!(
             policy.starts_with("default-src 'none'; script-src 'self'")
                 && !policy.contains("unsafe"),
             "{policy}"
         );
     }
+
     for path in ["/none", "/app.js/x"] {
-        let answer = console.clone().oneshot(request(&Method::GET, path, &[], "")).await.unwrap();
-        assert_eq!(answer.status(), StatusCode::NOT_FOUND, "{path}");
+        let response = console.clone().oneshot(request(&Method::GET, path, &[], "")).await.unwrap();
+        assert_eq!(response.status(), StatusCode::NOT_FOUND, "{path}");
     }
 }

@@ -18,12 +18,12 @@ use wire::host::HostPort;
 use wire::operator::GetOmOverview;
 use wire::status::{Failure, Status};
 
-use crate::api::Operators;
+use crate::api::AdminContext;
 use crate::error::{ApiError, ApiResult};
 use crate::routes::Route;
 
 /// How long to wait for the answer of a gateway. It needs a few calls to OM.
-const PATIENCE: Duration = Duration::from_secs(5);
+const GATEWAY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Makes a client of the gateway at an address.
 pub type GatewayConnector = Box<dyn Fn(HostPort) -> Arc<dyn GatewayService> + Send + Sync>;
@@ -37,17 +37,17 @@ pub enum Gateways {
 }
 
 /// A gateway and its name for people.
-pub(crate) type Named = (String, Arc<dyn GatewayService>);
+pub(crate) type NamedGateway = (String, Arc<dyn GatewayService>);
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![Route::new(explain), Route::new(check)]
 }
 
-pub(crate) async fn gateways(operators: &Operators) -> ApiResult<Vec<Named>> {
-    let found: Vec<Named> = match operators.gateways() {
+pub(crate) async fn gateways(context: &AdminContext) -> ApiResult<Vec<NamedGateway>> {
+    let found: Vec<NamedGateway> = match context.gateways() {
         Some(Gateways::Own(gateway)) => vec![("this server".to_owned(), gateway.clone())],
         Some(Gateways::Remote(connect)) => {
-            let addresses = operators.om(GetOmOverview {}).await?.gateways;
+            let addresses = context.om(GetOmOverview {}).await?.gateways;
             addresses.into_iter().map(|address| (address.to_string(), connect(address))).collect()
         }
         None => Vec::new(),
@@ -59,34 +59,35 @@ pub(crate) async fn gateways(operators: &Operators) -> ApiResult<Vec<Named>> {
 }
 
 /// Asks all gateways at once. The quickest answer comes first.
-pub(crate) fn ask<C: GatewayCall + Clone>(
-    gateways: Vec<Named>,
+pub(crate) fn call_all<C: GatewayCall + Clone>(
+    gateways: Vec<NamedGateway>,
     request: &C,
 ) -> FuturesUnordered<impl Future<Output = (String, Result<C::Reply, CallError>)>> {
-    let ask_one = |(name, gateway): Named| {
+    let call_one = |(name, gateway): NamedGateway| {
         let request = request.clone();
         async move {
-            let answer = timeout(PATIENCE, call_gateway(&*gateway, request)).await;
+            let response = timeout(GATEWAY_TIMEOUT, call_gateway(&*gateway, request)).await;
             let late = |_| {
-                let message = format!("no answer within {} s", PATIENCE.as_secs());
+                let message = format!("no answer within {} s", GATEWAY_TIMEOUT.as_secs());
                 Err(Failure::new(Status::Retry, message).into())
             };
-            (name, answer.unwrap_or_else(late))
+            (name, response.unwrap_or_else(late))
         }
     };
-    gateways.into_iter().map(ask_one).collect()
+    gateways.into_iter().map(call_one).collect()
 }
 
-async fn explain(operators: &Operators, request: ExplainRefusal) -> ApiResult<RefusedRequest> {
-    let mut answers = ask(gateways(operators).await?, &request);
+async fn explain(context: &AdminContext, request: ExplainRefusal) -> ApiResult<RefusedRequest> {
+    let mut responses = call_all(gateways(context).await?, &request);
     let (mut asked, mut silent) = (Vec::new(), Vec::new());
-    while let Some((name, answer)) = answers.next().await {
-        match answer {
+    while let Some((name, response)) = responses.next().await {
+        match response {
             Ok(Some(refusal)) => return Ok(refusal),
             Ok(None) => asked.push(name),
             Err(error) => silent.push(format!("{name} ({error})")),
         }
     }
+
     let id = &request.request_id;
     if silent.is_empty() {
         asked.sort();
@@ -95,6 +96,7 @@ async fn explain(operators: &Operators, request: ExplainRefusal) -> ApiResult<Re
             asked.join(", ")
         )));
     }
+
     let message = format!(
         "no answer from {}; no other gateway refused request {id} lately",
         silent.join(", ")
@@ -102,11 +104,11 @@ async fn explain(operators: &Operators, request: ExplainRefusal) -> ApiResult<Re
     Err(ApiError::Failed { service: "gateway", failure: Failure::new(Status::Retry, message) })
 }
 
-async fn check(operators: &Operators, question: CheckAccess) -> ApiResult<AccessDecision> {
-    let mut answers = ask(gateways(operators).await?, &question);
+async fn check(context: &AdminContext, request: CheckAccess) -> ApiResult<AccessDecision> {
+    let mut responses = call_all(gateways(context).await?, &request);
     let mut failure = Failure::new(Status::Retry, "no gateway answers");
-    while let Some((name, answer)) = answers.next().await {
-        match answer {
+    while let Some((name, response)) = responses.next().await {
+        match response {
             Ok(decision) => return Ok(decision),
             Err(CallError::Failed(other)) => {
                 failure = Failure::new(other.status, format!("{name}: {other}"))

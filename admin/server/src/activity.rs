@@ -17,13 +17,13 @@ use wire::clock::{self, UnixMs};
 use wire::gateway::{self, GatewayCall, Period, Span};
 use wire::latency::Latencies;
 
-use crate::access::{ask, gateways};
-use crate::api::{Operators, page_size};
+use crate::access::{call_all, gateways};
+use crate::api::{AdminContext, page_size};
 use crate::error::{ApiError, ApiResult};
 use crate::routes::Route;
 
 /// The answers of gateways with their names, and the gateways without an answer with the reason.
-type Answers<T> = (Vec<(String, T)>, Vec<String>);
+type GatewayResponses<T> = (Vec<(String, T)>, Vec<String>);
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![Route::new(get), Route::new(list_requests)]
@@ -31,51 +31,54 @@ pub(crate) fn routes() -> Vec<Route> {
 
 /// Asks all gateways, or `only` the one with that name.
 async fn collect<C: GatewayCall + Clone>(
-    operators: &Operators,
+    context: &AdminContext,
     only: Option<String>,
     request: &C,
-) -> ApiResult<Answers<C::Reply>> {
-    let mut named = gateways(operators).await?;
+) -> ApiResult<GatewayResponses<C::Reply>> {
+    let mut named = gateways(context).await?;
     if let Some(name) = only {
         named.retain(|gateway| gateway.0 == name);
         if named.is_empty() {
             return Err(ApiError::NotFound(format!("gateway {name}")));
         }
     }
-    let (mut answers, mut silent) = (Vec::new(), Vec::new());
-    let mut asked = ask(named, request);
-    while let Some((name, answer)) = asked.next().await {
-        match answer {
-            Ok(answer) => answers.push((name, answer)),
+
+    let (mut responses, mut silent) = (Vec::new(), Vec::new());
+    let mut asked = call_all(named, request);
+    while let Some((name, response)) = asked.next().await {
+        match response {
+            Ok(response) => responses.push((name, response)),
             Err(CallError::Failed(failure)) => silent.push(format!("{name}: {failure}")),
             Err(rejected) => return Err(ApiError::om(rejected)),
         }
     }
-    answers.sort_by(|one, other| one.0.cmp(&other.0));
+
+    responses.sort_by(|one, other| one.0.cmp(&other.0));
     silent.sort();
-    Ok((answers, silent))
+    Ok((responses, silent))
 }
 
-async fn get(operators: &Operators, request: GetActivity) -> ApiResult<Activity> {
+async fn get(context: &AdminContext, request: GetActivity) -> ApiResult<Activity> {
     let GetActivity { span, after, gateway } = request;
-    let (answers, silent) = collect(operators, gateway, &gateway::GetActivity { span }).await?;
-    Ok(add_up(answers, silent, span, after.unwrap_or_default(), clock::now_ms()))
+    let (responses, silent) = collect(context, gateway, &gateway::GetActivity { span }).await?;
+    Ok(aggregate(responses, silent, span, after.unwrap_or_default(), clock::now_ms()))
 }
 
 /// Adds up the periods of all gateways that are over and began after `after_ms`.
-fn add_up(
-    answers: Vec<(String, gateway::Activity)>,
+fn aggregate(
+    responses: Vec<(String, gateway::Activity)>,
     silent: Vec<String>,
     span: Span,
     after_ms: UnixMs,
     now_ms: UnixMs,
 ) -> Activity {
     let period_ms = span.period_ms();
-    let gateways: Vec<GatewaySince> = answers
+    let gateways: Vec<GatewaySince> = responses
         .iter()
         .map(|(name, activity)| GatewaySince { name: name.clone(), since_ms: activity.since_ms })
         .collect();
     let since_ms = gateways.iter().map(|gateway| gateway.since_ms).min().unwrap_or(now_ms);
+
     let end_ms = now_ms - now_ms % period_ms;
     let first_ms = end_ms
         .saturating_sub(period_ms * span.periods() as u64)
@@ -85,19 +88,21 @@ fn add_up(
         } else {
             period_ms
         }));
+
     // Periods without requests are shown as well, so that charts have no gaps.
     let starts = (first_ms..end_ms).step_by(period_ms as usize);
     let mut periods: BTreeMap<UnixMs, Period> =
         starts.map(|start_ms| (start_ms, Period { start_ms, ..Period::default() })).collect();
-    for period in answers.iter().flat_map(|(_, activity)| &activity.periods) {
+    for period in responses.iter().flat_map(|(_, activity)| &activity.periods) {
         if let Some(sum) = periods.get_mut(&period.start_ms) {
             add(sum, period);
         }
     }
+
     let mut total = Period { start_ms: first_ms, ..Period::default() };
     periods.values().for_each(|period| add(&mut total, period));
-    let periods = periods.values().map(show).collect();
-    Activity { now_ms, since_ms, period_ms, gateways, silent, total: show(&total), periods }
+    let periods = periods.values().map(summarize).collect();
+    Activity { now_ms, since_ms, period_ms, gateways, silent, total: summarize(&total), periods }
 }
 
 fn add(sum: &mut Period, period: &Period) {
@@ -113,7 +118,7 @@ fn add(sum: &mut Period, period: &Period) {
     sum.space = period.space.or(sum.space);
 }
 
-fn show(period: &Period) -> ActivityPeriod {
+fn summarize(period: &Period) -> ActivityPeriod {
     let mut all = Latencies::default();
     let kinds = [
         ("read", &period.reads),
@@ -127,6 +132,7 @@ fn show(period: &Period) -> ActivityPeriod {
         p50_us: latencies.percentile(50),
         p99_us: latencies.percentile(99),
     };
+
     ActivityPeriod {
         start_ms: period.start_ms,
         requests: all.requests(),
@@ -145,7 +151,7 @@ fn show(period: &Period) -> ActivityPeriod {
     }
 }
 
-async fn list_requests(operators: &Operators, request: ListRequests) -> ApiResult<Requests> {
+async fn list_requests(context: &AdminContext, request: ListRequests) -> ApiResult<Requests> {
     let ListRequests { text, status, max, pages, gateway } = request;
     let digits = status.trim_end_matches(['x', 'X']);
     if status.len() > 3 || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -157,14 +163,14 @@ async fn list_requests(operators: &Operators, request: ListRequests) -> ApiResul
     let max = page_size(max);
     let is_without_pages = pages == Some(false);
     let filter = gateway::ListRequests { text, status: digits.to_owned(), max, is_without_pages };
-    let (answers, silent) = collect(operators, gateway, &filter).await?;
+    let (responses, silent) = collect(context, gateway, &filter).await?;
 
     let of_gateway = |(gateway, requests): (String, Vec<_>)| {
         requests
             .into_iter()
             .map(move |request| GatewayRequest { gateway: gateway.clone(), request })
     };
-    let mut requests: Vec<GatewayRequest> = answers.into_iter().flat_map(of_gateway).collect();
+    let mut requests: Vec<GatewayRequest> = responses.into_iter().flat_map(of_gateway).collect();
     requests.sort_by_key(|request| std::cmp::Reverse(request.request.answered_ms));
     requests.truncate(max as usize);
     Ok(Requests { silent, requests })
@@ -189,8 +195,9 @@ mod tests {
             since_ms: 41_000,
             periods: vec![period(50_000, &[1_000_000]), period(60_000, &[7])],
         };
-        let answers = vec![("a".to_owned(), one), ("b".to_owned(), other)];
-        let found = add_up(answers.clone(), Vec::new(), Span::Hour, 0, 65_000);
+        let responses = vec![("a".to_owned(), one), ("b".to_owned(), other)];
+
+        let found = aggregate(responses.clone(), Vec::new(), Span::Hour, 0, 65_000);
         let counts: Vec<(u64, u64)> =
             found.periods.iter().map(|period| (period.start_ms, period.requests)).collect();
         assert_eq!(
@@ -206,9 +213,11 @@ mod tests {
             found.total.latency["all"].p99_us > 500_000 && found.total.latency["read"].p50_us < 200
         );
         assert!(found.periods[1].latency.is_empty());
-        let later = add_up(answers, Vec::new(), Span::Hour, 40_000, 65_000);
+
+        let later = aggregate(responses, Vec::new(), Span::Hour, 40_000, 65_000);
         assert_eq!(later.periods, found.periods[3..]);
-        let idle = add_up(Vec::new(), Vec::new(), Span::Day, u64::MAX, 5);
+
+        let idle = aggregate(Vec::new(), Vec::new(), Span::Day, u64::MAX, 5);
         assert_eq!((idle.periods.len(), idle.since_ms), (0, 5));
     }
 }

@@ -13,26 +13,26 @@ use wire::scm::ScmCall;
 use crate::access::Gateways;
 use crate::backup::Backups;
 use crate::error::ApiError;
-use crate::proof::{Root, Verifier};
+use crate::signature::{AdminVerifier, RootCredentials};
 
 /// Number of entries on a page if the call does not say.
 const PAGE_DEFAULT: u32 = 100;
 
 /// The services that the admin API calls, and the check of its callers.
-pub struct Operators {
+pub struct AdminContext {
     pub(crate) om: Arc<dyn OmService>,
     pub(crate) scm: Arc<dyn ScmService>,
     pub(crate) root_user: UserId,
     /// The status warns of disks that are fuller than this.
     pub(crate) disk_full_percent: u64,
-    pub(crate) verifier: Verifier,
+    pub(crate) verifier: AdminVerifier,
     /// Backups of the replicas in this process, if it has any.
     backups: OnceLock<Arc<dyn Backups>>,
     /// How gateways are reached.
     gateways: OnceLock<Gateways>,
 }
 
-impl Operators {
+impl AdminContext {
     /// Makes an API for holders of `key` or `root`. `om` and `scm` are clients that find the
     /// leader. `root_user` owns what is created without an owner. The status warns of disks that
     /// are fuller than `disk_full_percent`.
@@ -40,11 +40,11 @@ impl Operators {
         om: Arc<dyn OmService>,
         scm: Arc<dyn ScmService>,
         key: ClusterKey,
-        root: Option<Root>,
+        root: Option<RootCredentials>,
         root_user: UserId,
         disk_full_percent: u64,
     ) -> Arc<Self> {
-        let verifier = Verifier::new(key, root);
+        let verifier = AdminVerifier::new(key, root);
         let (backups, gateways) = Default::default();
         Arc::new(Self { om, scm, root_user, disk_full_percent, verifier, backups, gateways })
     }
@@ -61,7 +61,7 @@ impl Operators {
         let _ = self.gateways.set(gateways);
     }
 
-    /// Returns this process's challenge, which proofs must contain.
+    /// Returns this process's challenge, which signatures must contain.
     pub fn challenge(&self) -> &str {
         self.verifier.challenge()
     }

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
 use wire::status::Failure;
 
-use crate::api::Operators;
+use crate::api::AdminContext;
 use crate::error::{ApiError, ApiResult};
 use crate::routes::Route;
 
@@ -30,7 +30,7 @@ pub(crate) fn routes() -> Vec<Route> {
     vec![Route::stream(get)]
 }
 
-async fn get(operators: &Operators, request: GetBackup) -> ApiResult<Body> {
+async fn get(context: &AdminContext, request: GetBackup) -> ApiResult<Body> {
     let group = request.group.name();
     let absent = || {
         ApiError::Conflict(format!(
@@ -38,13 +38,15 @@ async fn get(operators: &Operators, request: GetBackup) -> ApiResult<Body> {
         ))
     };
     let mut pieces =
-        operators.backups().and_then(|backups| backups.begin(group)).ok_or_else(absent)?;
+        context.backups().and_then(|backups| backups.begin(group)).ok_or_else(absent)?;
+
     // If the backup cannot even begin, the answer is an error.
     let first = match pieces.next().await {
         Some(Ok(first)) => first,
         Some(Err(failure)) => return Err(ApiError::Failed { service: group, failure }),
         None => Bytes::new(),
     };
+
     tracing::info!(group, "a backup is read");
     Ok(Body::from_stream(stream::iter([Ok(first)]).chain(pieces)))
 }

@@ -16,7 +16,7 @@ use wire::operator::{
     PAGE_MAX,
 };
 
-use crate::api::Operators;
+use crate::api::AdminContext;
 use crate::error::ApiResult;
 use crate::routes::Route;
 
@@ -24,18 +24,18 @@ use crate::routes::Route;
 const KEYS_MAX: usize = 10_000;
 
 pub(crate) fn routes() -> Vec<Route> {
-    vec![Route::new(get), Route::new(Operators::om::<DeleteDamagedKey>)]
+    vec![Route::new(get), Route::new(AdminContext::om::<DeleteDamagedKey>)]
 }
 
-async fn get(operators: &Operators, _: GetDamage) -> ApiResult<Damage> {
-    find(operators, KEYS_MAX).await
+async fn get(context: &AdminContext, _: GetDamage) -> ApiResult<Damage> {
+    find(context, KEYS_MAX).await
 }
 
 /// Returns what is known to be damaged. See [`keys`] for `enough`.
-pub(crate) async fn find(operators: &Operators, enough: usize) -> ApiResult<Damage> {
-    let rows = operators.om(ListDamagedRows { max: PAGE_MAX }).await?;
-    let unreadable = keys(operators, DamageScope::AllReplicas, enough).await?;
-    let mut at_risk = keys(operators, DamageScope::SomeReplicas, enough).await?;
+pub(crate) async fn find(context: &AdminContext, enough: usize) -> ApiResult<Damage> {
+    let rows = context.om(ListDamagedRows { max: PAGE_MAX }).await?;
+    let unreadable = keys(context, DamageScope::AllReplicas, enough).await?;
+    let mut at_risk = keys(context, DamageScope::SomeReplicas, enough).await?;
     at_risk.keys.retain(|key| unreadable.keys.binary_search(key).is_err());
     at_risk.truncate(enough);
     Ok(Damage {
@@ -49,7 +49,7 @@ pub(crate) async fn find(operators: &Operators, enough: usize) -> ApiResult<Dama
 /// Returns the keys of unreadable blocks. The search ends after the page that brings their number
 /// to `enough`.
 pub(crate) async fn keys(
-    operators: &Operators,
+    context: &AdminContext,
     scope: DamageScope,
     enough: usize,
 ) -> ApiResult<KeyList> {
@@ -57,15 +57,16 @@ pub(crate) async fn keys(
     let mut after = None;
     let mut has_more_keys = false;
     loop {
-        let blocks = operators.scm(ListUnreadableBlocks { after, max: PAGE_MAX, scope }).await?;
+        let blocks = context.scm(ListUnreadableBlocks { after, max: PAGE_MAX, scope }).await?;
         let is_last = blocks.len() < PAGE_MAX as usize;
         after = blocks.last().copied();
         if !blocks.is_empty() {
-            let named = operators.om(ListKeysOfBlocks { blocks }).await?;
+            let named = context.om(ListKeysOfBlocks { blocks }).await?;
             keys.extend(
                 named.into_iter().map(|named| KeyRef { bucket: named.bucket, key: named.key }),
             );
         }
+
         if is_last || keys.len() >= enough {
             has_more_keys |= !is_last;
             break;

@@ -1,12 +1,12 @@
 //! Leads requests to their routes. Every call takes the same steps:
 //!
 //! ```text
-//!   check the proof -> read and check the body -> decode the request -> handler -> JSON
+//!   check the signature -> read and check the body -> decode the request -> handler -> JSON
 //! ```
 //!
-//! Invariants: a path under `/api` without a route is refused without a proof like any other, so
-//! that trying out paths reveals nothing. Only [`CHALLENGE_PATH`] answers without a proof, and its
-//! answer is no secret.
+//! Invariants: a path under `/api` without a route is refused without a signature like any other,
+//! so that trying out paths reveals nothing. Only [`CHALLENGE_PATH`] answers without a signature,
+//! and its answer is no secret.
 //!
 //! Not here: what the routes do.
 
@@ -24,7 +24,7 @@ use http::request::Parts;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use wire::clock;
 
-use crate::api::Operators;
+use crate::api::AdminContext;
 use crate::error::{ApiError, ApiResult};
 use crate::routes::Route;
 
@@ -34,17 +34,17 @@ const BODY_BYTES_MAX: usize = 64 << 10;
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Serves the admin API under `/api`. Merge it with [`crate::router`].
-pub fn api_router(operators: Arc<Operators>) -> Router {
+pub fn api_router(context: Arc<AdminContext>) -> Router {
     let challenge =
-        |State(operators): State<Arc<Operators>>| async move { operators.challenge().to_owned() };
+        |State(context): State<Arc<AdminContext>>| async move { context.challenge().to_owned() };
     let mut router = Router::new().route(CHALLENGE_PATH, get(challenge));
 
     for route in crate::all_routes().map(Arc::new) {
         let path = route.operation.path;
         let method = route.operation.method.clone().try_into().expect("a standard method");
-        let handler = |operators: State<Arc<Operators>>, parameters, request: Request| async move {
+        let handler = |context: State<Arc<AdminContext>>, parameters, request: Request| async move {
             let (method, uri) = (request.method().clone(), request.uri().clone());
-            serve(&route, &operators, parameters, request).await.inspect_err(|error| {
+            serve(&route, &context, parameters, request).await.inspect_err(|error| {
                 tracing::debug!(%method, path = uri.path(), %error, "refused an operator's call");
             })
         };
@@ -54,33 +54,33 @@ pub fn api_router(operators: Arc<Operators>) -> Router {
     router
         .method_not_allowed_fallback(no_route)
         .route("/api/{*rest}", any(no_route))
-        .with_state(operators)
+        .with_state(context)
 }
 
 async fn serve(
     route: &Route,
-    operators: &Operators,
+    context: &AdminContext,
     path: RawPathParams,
     request: Request,
 ) -> ApiResult<Response> {
-    let (head, body) = authenticate(operators, request).await?;
+    let (head, body) = authenticate(context, request).await?;
     if head.method != Method::GET {
         tracing::info!(method = %head.method, path = head.uri.path(), "an operator's call");
     }
 
     let fields = route.operation.collect_fields(&path, &head.uri, &body)?;
-    (route.handler)(operators, fields).map_err(|error| route.operation.bad_request(&error))?.await
+    (route.handler)(context, fields).map_err(|error| route.operation.bad_request(&error))?.await
 }
 
-async fn no_route(State(operators): State<Arc<Operators>>, request: Request) -> ApiResult<()> {
-    let (head, _) = authenticate(&operators, request).await?;
+async fn no_route(State(context): State<Arc<AdminContext>>, request: Request) -> ApiResult<()> {
+    let (head, _) = authenticate(&context, request).await?;
     Err(ApiError::NoRoute(format!("{} {}", head.method, head.uri.path())))
 }
 
-/// Checks a request's proof and reads its body.
-async fn authenticate(operators: &Operators, request: Request) -> ApiResult<(Parts, Bytes)> {
+/// Checks a request's signature and reads its body.
+async fn authenticate(context: &AdminContext, request: Request) -> ApiResult<(Parts, Bytes)> {
     let (head, body) = request.into_parts();
-    let proof = operators.verifier.verify(&head, clock::now_ms())?;
+    let signature = context.verifier.verify(&head, clock::now_ms())?;
 
     let body =
         tokio::time::timeout(BODY_TIMEOUT, Limited::new(body, BODY_BYTES_MAX).collect()).await;
@@ -95,6 +95,6 @@ async fn authenticate(operators: &Operators, request: Request) -> ApiResult<(Par
     })?;
 
     let body = body.to_bytes();
-    proof.check(&body)?;
+    signature.check(&body)?;
     Ok((head, body))
 }

@@ -3,14 +3,14 @@
 use admin_api::ChangeEncryptionKey;
 use wire::om::ListEncryptionKeys;
 
-use crate::api::Operators;
+use crate::api::AdminContext;
 use crate::error::ApiResult;
 use crate::routes::Route;
 
 pub(crate) fn routes() -> Vec<Route> {
-    vec![Route::new(Operators::om::<ListEncryptionKeys>), Route::new(change)]
+    vec![Route::new(AdminContext::om::<ListEncryptionKeys>), Route::new(change)]
 }
 
-async fn change(operators: &Operators, request: ChangeEncryptionKey) -> ApiResult<()> {
-    operators.om(wire::om::ChangeEncryptionKey { key: request.key, change: request.change }).await
+async fn change(context: &AdminContext, request: ChangeEncryptionKey) -> ApiResult<()> {
+    context.om(wire::om::ChangeEncryptionKey { key: request.key, change: request.change }).await
 }

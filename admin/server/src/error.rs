@@ -14,10 +14,10 @@ use wire::status::{Failure, Status};
 /// Why a call was refused or failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ApiError {
-    /// The proof is missing, wrong, expired or repeated.
+    /// The signature is missing, wrong, expired or repeated.
     #[error("{0}")]
     Unauthenticated(&'static str),
-    /// The proof is valid, but its owner may not call this.
+    /// The signature is valid, but its owner may not call this.
     #[error("{0}")]
     Forbidden(&'static str),
     /// The caller has sent too many wrong signatures.

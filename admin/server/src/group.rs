@@ -7,12 +7,12 @@ use tokio::time::timeout;
 use wire::group::{GroupInfo, MemberInfo, MemberRole, MembershipChange};
 use wire::operator::{self, GetOmOverview, GetScmOverview};
 
-use crate::api::Operators;
+use crate::api::AdminContext;
 use crate::error::{ApiError, ApiResult};
 use crate::routes::Route;
 
 /// How long to wait for a leader. If there is one, it answers within this.
-const LEADER_PATIENCE: Duration = Duration::from_secs(3);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
@@ -26,71 +26,73 @@ pub(crate) fn routes() -> Vec<Route> {
 
 /// Returns the group as its leader sees it, or, without a leader, as any replica does. A replica
 /// that waits to be added or has just been removed may answer too, and knows little.
-pub(crate) async fn info(operators: &Operators, group: Service) -> ApiResult<GroupInfo> {
+pub(crate) async fn info(context: &AdminContext, group: Service) -> ApiResult<GroupInfo> {
     let ask = || async {
         match group {
-            Service::Om => operators.om(operator::GetGroup {}).await,
-            Service::Scm => operators.scm(operator::GetGroup {}).await,
+            Service::Om => context.om(operator::GetGroup {}).await,
+            Service::Scm => context.scm(operator::GetGroup {}).await,
         }
     };
     let found = ask().await?;
     if found.leader == Some(found.raft_id) {
         return Ok(found);
     }
+
     // Only a leader answers this call, and the client then sends the next call there first.
     let lead = async {
         match group {
-            Service::Om => operators.om(GetOmOverview {}).await.map(drop),
-            Service::Scm => operators.scm(GetScmOverview {}).await.map(drop),
+            Service::Om => context.om(GetOmOverview {}).await.map(drop),
+            Service::Scm => context.scm(GetScmOverview {}).await.map(drop),
         }
     };
-    match timeout(LEADER_PATIENCE, lead).await {
+    match timeout(LEADER_TIMEOUT, lead).await {
         Ok(Ok(())) => ask().await,
         _ => Ok(found),
     }
 }
 
 async fn change(
-    operators: &Operators,
+    context: &AdminContext,
     group: Service,
     change: MembershipChange,
 ) -> ApiResult<GroupInfo> {
     match group {
-        Service::Om => operators.om(change).await?,
-        Service::Scm => operators.scm(change).await?,
+        Service::Om => context.om(change).await?,
+        Service::Scm => context.scm(change).await?,
     }
-    info(operators, group).await
+    info(context, group).await
 }
 
-async fn get(operators: &Operators, request: GetGroup) -> ApiResult<GroupInfo> {
-    info(operators, request.group).await
+async fn get(context: &AdminContext, request: GetGroup) -> ApiResult<GroupInfo> {
+    info(context, request.group).await
 }
 
-async fn add(operators: &Operators, request: AddMember) -> ApiResult<GroupInfo> {
-    change(operators, request.group, MembershipChange::AddLearner(request.member)).await
+async fn add(context: &AdminContext, request: AddMember) -> ApiResult<GroupInfo> {
+    change(context, request.group, MembershipChange::AddLearner(request.member)).await
 }
 
-async fn promote(operators: &Operators, request: PromoteMember) -> ApiResult<GroupInfo> {
-    change(operators, request.group, MembershipChange::Promote { raft_id: request.raft_id }).await
+async fn promote(context: &AdminContext, request: PromoteMember) -> ApiResult<GroupInfo> {
+    change(context, request.group, MembershipChange::Promote { raft_id: request.raft_id }).await
 }
 
-async fn remove(operators: &Operators, request: RemoveMember) -> ApiResult<GroupInfo> {
+async fn remove(context: &AdminContext, request: RemoveMember) -> ApiResult<GroupInfo> {
     let RemoveMember { group, raft_id, force } = request;
     if let Some(refusal) =
-        fewer_failures(&info(operators, group).await?, raft_id).filter(|_| !force)
+        fault_tolerance_loss(&info(context, group).await?, raft_id).filter(|_| !force)
     {
         return Err(ApiError::Conflict(refusal));
     }
-    change(operators, group, MembershipChange::Remove { raft_id, force }).await
+    change(context, group, MembershipChange::Remove { raft_id, force }).await
 }
 
 /// Returns the reason not to remove a member: the group would survive fewer failures than now.
 /// Removing a member that does not answer costs nothing, nor does going from two voters to one.
-fn fewer_failures(group: &GroupInfo, raft_id: u64) -> Option<String> {
+fn fault_tolerance_loss(group: &GroupInfo, raft_id: u64) -> Option<String> {
     let voters = || group.members.iter().filter(|member| member.role == MemberRole::Voter);
     let active = |member: &&MemberInfo| member.is_active != Some(false);
     let survived = |active: usize, voters: usize| active.saturating_sub(voters / 2 + 1);
     let rest = || voters().filter(|member| member.member.raft_id != raft_id);
+
     let now = survived(voters().filter(active).count(), voters().count());
     let then = survived(rest().filter(active).count(), rest().count());
     (then < now).then(|| {
@@ -103,14 +105,14 @@ fn fewer_failures(group: &GroupInfo, raft_id: u64) -> Option<String> {
     })
 }
 
-async fn transfer(operators: &Operators, request: TransferLeadership) -> ApiResult<GroupInfo> {
+async fn transfer(context: &AdminContext, request: TransferLeadership) -> ApiResult<GroupInfo> {
     let TransferLeadership { group, raft_id } = request;
     let request = operator::TransferLeadership { raft_id };
     match group {
-        Service::Om => operators.om(request).await?,
-        Service::Scm => operators.scm(request).await?,
+        Service::Om => context.om(request).await?,
+        Service::Scm => context.scm(request).await?,
     }
-    info(operators, group).await
+    info(context, group).await
 }
 
 #[cfg(test)]
@@ -151,14 +153,15 @@ mod tests {
 
     #[test]
     fn member_that_is_needed_stays_and_a_lost_one_may_go() {
-        let refusal = fewer_failures(&voters(3, &[]), 2).expect("a refusal");
+        let refusal = fault_tolerance_loss(&voters(3, &[]), 2).expect("a refusal");
         assert!(refusal.contains("2 voters and survive 0 failures, not 1"), "{refusal}");
-        assert!(fewer_failures(&voters(5, &[]), 2).is_some());
+        assert!(fault_tolerance_loss(&voters(5, &[]), 2).is_some());
+
         for (count, silent, removed) in
             [(3, vec![2], 2), (4, vec![2], 2), (4, vec![], 2), (2, vec![], 2), (1, vec![], 1)]
         {
             assert_eq!(
-                fewer_failures(&voters(count, &silent), removed),
+                fault_tolerance_loss(&voters(count, &silent), removed),
                 None,
                 "{count} {silent:?} {removed}"
             );

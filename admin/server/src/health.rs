@@ -55,7 +55,7 @@ impl Readiness {
 }
 
 #[derive(Clone)]
-struct Shared {
+struct HealthState {
     readiness: Readiness,
     metrics: PrometheusHandle,
 }
@@ -70,21 +70,21 @@ pub fn router(readiness: Readiness, metrics: PrometheusHandle) -> Router {
         .route("/minio/health/ready", get(ready))
         .route("/minio/health/cluster", get(ready))
         .route("/metrics", get(metrics_text))
-        .with_state(Shared { readiness, metrics })
+        .with_state(HealthState { readiness, metrics })
 }
 
 async fn live() -> &'static str {
     "live\n"
 }
 
-async fn ready(State(shared): State<Shared>) -> impl IntoResponse {
+async fn ready(State(shared): State<HealthState>) -> impl IntoResponse {
     match shared.readiness.0.read().as_ref() {
         None => (StatusCode::OK, "ready\n".to_owned()),
         Some(what) => (StatusCode::SERVICE_UNAVAILABLE, format!("waiting for {what}\n")),
     }
 }
 
-async fn metrics_text(State(shared): State<Shared>) -> impl IntoResponse {
+async fn metrics_text(State(shared): State<HealthState>) -> impl IntoResponse {
     shared.metrics.run_upkeep();
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], shared.metrics.render())
 }
@@ -114,8 +114,10 @@ mod tests {
         assert_eq!(get_text(&router, "/healthz/live").await.0, StatusCode::OK);
         let (status, text) = get_text(&router, "/healthz/ready").await;
         assert_eq!((status, text.as_str()), (StatusCode::SERVICE_UNAVAILABLE, "waiting for om\n"));
+
         readiness.set_ready();
         assert_eq!(get_text(&router, "/minio/health/ready").await.0, StatusCode::OK);
+
         metrics::with_local_recorder(&recorder, || {
             metrics::counter!("test_requests_total").increment(3)
         });

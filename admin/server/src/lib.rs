@@ -1,11 +1,11 @@
 //! The operators' port: health, metrics, and the admin API that the command line uses.
 //!
-//! * `health`: `GET /healthz/live`, `/healthz/ready`, `/metrics`. They need no proof, because they
-//!   show no data.
+//! * `health`: `GET /healthz/live`, `/healthz/ready`, `/metrics`. They need no signature, because
+//!   they show no data.
 //! * `routes`: connects the endpoints that `admin_api` declares with their handlers. `operation`:
 //!   decodes requests. `dispatch`: the steps of every call. `api`: what all routes use.
-//! * `proof`: checks who may call the API, even for reading: holders of the cluster key or of the
-//!   root credentials.
+//! * `signature`: checks who may call the API, even for reading: holders of the cluster key or of
+//!   the root credentials.
 //! * `om`, `scm`, `group`, `namespace`: routes for one resource each. Each route calls OM or SCM.
 //! * `locate`: finds a key's bytes from OM's block list and SCM's containers.
 //! * `openapi`: describes the routes to programs.
@@ -18,8 +18,8 @@
 //!
 //! Invariants:
 //! * Nothing here is served on the S3 port, and nothing here shows a secret.
-//! * Every route of `/api` checks a proof before it reads a body or calls anything. The only
-//!   exception is the route for the challenge that a proof needs.
+//! * Every route of `/api` checks a signature before it reads a body or calls anything. The only
+//!   exception is the route for the challenge that a signature needs.
 //! * This crate has no state and no database. It knows only what the services answer.
 //!
 //! Not here: the listener (the caller serves the routers), the meaning of the metrics (each crate's
@@ -41,19 +41,19 @@ mod namespace;
 mod om;
 mod openapi;
 mod operation;
-mod proof;
 mod routes;
 mod scm;
+mod signature;
 mod status;
 mod workers;
 
 pub use access::{GatewayConnector, Gateways};
-pub use api::Operators;
+pub use api::AdminContext;
 pub use backup::{BackupStream, Backups};
 pub use dispatch::api_router;
 pub use error::ApiError;
 pub use health::{MetricsError, Readiness, record_metrics, router};
-pub use proof::Root;
+pub use signature::RootCredentials;
 
 /// Returns the routes of all topics.
 fn all_routes() -> impl Iterator<Item = routes::Route> {

@@ -2,13 +2,13 @@
 
 use wire::operator::{GetLifecycle, PauseLifecycle, PreviewLifecycle};
 
-use crate::api::Operators;
+use crate::api::AdminContext;
 use crate::routes::Route;
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
-        Route::new(Operators::om::<GetLifecycle>),
-        Route::new(Operators::om::<PauseLifecycle>),
-        Route::new(Operators::om::<PreviewLifecycle>),
+        Route::new(AdminContext::om::<GetLifecycle>),
+        Route::new(AdminContext::om::<PauseLifecycle>),
+        Route::new(AdminContext::om::<PreviewLifecycle>),
     ]
 }

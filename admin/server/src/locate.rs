@@ -7,7 +7,7 @@ use wire::ids::ContainerId;
 use wire::operator::{ContainerDetails, GetContainers, KeyBlocks, WhereKey};
 use wire::segments::stored_range;
 
-use crate::api::Operators;
+use crate::api::AdminContext;
 use crate::error::ApiResult;
 use crate::routes::Route;
 
@@ -15,17 +15,17 @@ pub(crate) fn routes() -> Vec<Route> {
     vec![Route::new(key)]
 }
 
-async fn key(operators: &Operators, request: LocateKey) -> ApiResult<KeyLocation> {
+async fn key(context: &AdminContext, request: LocateKey) -> ApiResult<KeyLocation> {
     let LocateKey { bucket, key, from, version_id } = request;
     let request = WhereKey { bucket: bucket.clone(), key: key.clone(), from, version_id };
-    let blocks = operators.om(request).await?;
+    let blocks = context.om(request).await?;
 
     let containers: BTreeSet<ContainerId> =
         blocks.entries.iter().map(|entry| entry.block.container).collect();
     let details = if containers.is_empty() {
         Vec::new()
     } else {
-        operators.scm(GetContainers { containers: containers.into_iter().collect() }).await?
+        context.scm(GetContainers { containers: containers.into_iter().collect() }).await?
     };
     Ok(join(bucket.as_str(), key.as_str(), blocks, details))
 }
@@ -33,6 +33,7 @@ async fn key(operators: &Operators, request: LocateKey) -> ApiResult<KeyLocation
 fn join(bucket: &str, key: &str, blocks: KeyBlocks, details: Vec<ContainerDetails>) -> KeyLocation {
     let details: BTreeMap<ContainerId, ContainerDetails> =
         details.into_iter().map(|container| (container.container, container)).collect();
+
     let mut start = blocks.start;
     let mut locations = Vec::new();
     for entry in &blocks.entries {
@@ -48,11 +49,13 @@ fn join(bucket: &str, key: &str, blocks: KeyBlocks, details: Vec<ContainerDetail
         });
         start += entry.length;
     }
+
     let (info, head) = (&blocks.info, &blocks.info.head);
     let end = match info.attributes.encryption {
         Some(_) => stored_range(head.size, &info.parts, &(0..head.size)).end,
         None => head.size,
     };
+
     KeyLocation {
         bucket: bucket.to_owned(),
         key: key.to_owned(),

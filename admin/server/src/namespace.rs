@@ -10,7 +10,7 @@ use wire::operator::{
     VolumeInfo,
 };
 
-use crate::api::{Operators, page_size};
+use crate::api::{AdminContext, page_size};
 use crate::error::{ApiError, ApiResult};
 use crate::routes::Route;
 
@@ -29,23 +29,23 @@ pub(crate) fn routes() -> Vec<Route> {
     ]
 }
 
-async fn list_volumes(operators: &Operators, request: ListVolumes) -> ApiResult<Page<VolumeInfo>> {
+async fn list_volumes(context: &AdminContext, request: ListVolumes) -> ApiResult<Page<VolumeInfo>> {
     let max = page_size(request.max);
     let after = request.after.unwrap_or_default();
-    let items = operators.om(operator::ListVolumes { owner: request.owner, after, max }).await?;
+    let items = context.om(operator::ListVolumes { owner: request.owner, after, max }).await?;
     let next = items.last().map(|last| last.name.clone()).filter(|_| items.len() >= max as usize);
     Ok(Page { items, next })
 }
 
-async fn create_volume(operators: &Operators, request: CreateVolume) -> ApiResult<()> {
+async fn create_volume(context: &AdminContext, request: CreateVolume) -> ApiResult<()> {
     let CreateVolume { name, owner, quota } = request;
-    let owner = owner.unwrap_or_else(|| operators.root_user.clone());
-    operators.om(operator::CreateVolume { name, owner, quota }).await
+    let owner = owner.unwrap_or_else(|| context.root_user.clone());
+    context.om(operator::CreateVolume { name, owner, quota }).await
 }
 
-async fn get_volume(operators: &Operators, request: GetVolume) -> ApiResult<VolumeInfo> {
+async fn get_volume(context: &AdminContext, request: GetVolume) -> ApiResult<VolumeInfo> {
     let name = request.volume;
-    let page = operators
+    let page = context
         .om(operator::ListVolumes { owner: None, after: just_before(&name), max: 1 })
         .await?;
     let found = page.into_iter().find(|volume| volume.name == name.as_str());
@@ -63,46 +63,46 @@ fn just_before(name: &BucketName) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-async fn set_volume(operators: &Operators, request: SetVolume) -> ApiResult<()> {
+async fn set_volume(context: &AdminContext, request: SetVolume) -> ApiResult<()> {
     let SetVolume { volume, owner, quota } = request;
-    operators.om(operator::SetVolume { name: volume, owner, quota }).await
+    context.om(operator::SetVolume { name: volume, owner, quota }).await
 }
 
-async fn delete_volume(operators: &Operators, request: DeleteVolume) -> ApiResult<()> {
-    operators.om(operator::DeleteVolume { name: request.volume }).await
+async fn delete_volume(context: &AdminContext, request: DeleteVolume) -> ApiResult<()> {
+    context.om(operator::DeleteVolume { name: request.volume }).await
 }
 
 async fn list_buckets(
-    operators: &Operators,
+    context: &AdminContext,
     request: ListBuckets,
 ) -> ApiResult<Page<NamespaceBucket>> {
     let max = page_size(request.max);
     let after = request.after.unwrap_or_default();
-    let items = operators.om(ListNamespaceBuckets { volume: request.volume, after, max }).await?;
+    let items = context.om(ListNamespaceBuckets { volume: request.volume, after, max }).await?;
     let next =
         items.last().map(|last| last.name.to_string()).filter(|_| items.len() >= max as usize);
     Ok(Page { items, next })
 }
 
-async fn create_bucket(operators: &Operators, request: CreateBucket) -> ApiResult<()> {
+async fn create_bucket(context: &AdminContext, request: CreateBucket) -> ApiResult<()> {
     let CreateBucket { volume, name, owner, quota, source } = request;
-    let owner = owner.unwrap_or_else(|| operators.root_user.clone());
-    operators.om(CreateNamespaceBucket { volume, name, owner, quota, source }).await
+    let owner = owner.unwrap_or_else(|| context.root_user.clone());
+    context.om(CreateNamespaceBucket { volume, name, owner, quota, source }).await
 }
 
-async fn get_bucket(operators: &Operators, request: GetBucket) -> ApiResult<NamespaceBucket> {
+async fn get_bucket(context: &AdminContext, request: GetBucket) -> ApiResult<NamespaceBucket> {
     let GetBucket { volume, bucket: name } = request;
     let request =
         ListNamespaceBuckets { volume: volume.clone(), after: just_before(&name), max: 1 };
-    let found = operators.om(request).await?.into_iter().find(|bucket| bucket.name == name);
+    let found = context.om(request).await?.into_iter().find(|bucket| bucket.name == name);
     found.ok_or_else(|| ApiError::NotFound(format!("bucket {name} in volume {volume}")))
 }
 
-async fn set_quota(operators: &Operators, request: SetBucketQuota) -> ApiResult<()> {
+async fn set_quota(context: &AdminContext, request: SetBucketQuota) -> ApiResult<()> {
     let SetBucketQuota { volume, bucket, quota } = request;
-    operators.om(operator::SetBucketQuota { volume, name: bucket, quota }).await
+    context.om(operator::SetBucketQuota { volume, name: bucket, quota }).await
 }
 
-async fn delete_bucket(operators: &Operators, request: DeleteBucket) -> ApiResult<()> {
-    operators.om(DeleteNamespaceBucket { volume: request.volume, name: request.bucket }).await
+async fn delete_bucket(context: &AdminContext, request: DeleteBucket) -> ApiResult<()> {
+    context.om(DeleteNamespaceBucket { volume: request.volume, name: request.bucket }).await
 }

@@ -2,20 +2,20 @@
 
 use admin_api::{ListContainerKeys, Page};
 use wire::block::Replication;
-use wire::limits::BUCKET_CURRENT;
+use wire::limits::BUCKET_CACHE_TTL;
 use wire::operator::{
     self, ConfirmTime, ContainerKey, GetContainers, GetOmOverview, SetDefaultReplication,
 };
 
-use crate::api::{Operators, page_size};
+use crate::api::{AdminContext, page_size};
 use crate::error::{ApiError, ApiResult};
 use crate::routes::Route;
 use crate::scm;
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
-        Route::new(Operators::om::<GetOmOverview>),
-        Route::new(Operators::om::<ConfirmTime>),
+        Route::new(AdminContext::om::<GetOmOverview>),
+        Route::new(AdminContext::om::<ConfirmTime>),
         Route::new(set_default_replication),
         Route::new(container_keys),
     ]
@@ -24,42 +24,43 @@ pub(crate) fn routes() -> Vec<Route> {
 /// Changes the default replication. Answers only when the change applies to everything written from
 /// now on.
 async fn set_default_replication(
-    operators: &Operators,
+    context: &AdminContext,
     request: SetDefaultReplication,
 ) -> ApiResult<()> {
     let effective = match request.replication {
         None if request.bucket.is_some() => {
-            Some(operators.om(GetOmOverview {}).await?.default_replication)
+            Some(context.om(GetOmOverview {}).await?.default_replication)
         }
         replication => replication,
     };
     if effective == Some(Replication::Three) {
-        scm::check_three_datanodes(operators).await?;
+        scm::check_three_datanodes(context).await?;
     }
 
-    operators.om(request).await?;
+    context.om(request).await?;
     // Gateways may use old settings of a bucket for this long. The extra tenth allows for clocks of
     // different speed.
-    tokio::time::sleep(BUCKET_CURRENT + BUCKET_CURRENT / 10).await;
+    tokio::time::sleep(BUCKET_CACHE_TTL + BUCKET_CACHE_TTL / 10).await;
     Ok(())
 }
 
 async fn container_keys(
-    operators: &Operators,
+    context: &AdminContext,
     request: ListContainerKeys,
 ) -> ApiResult<Page<ContainerKey>> {
     let container = request.id;
     let (after, max) = (request.after.unwrap_or_default(), page_size(request.max));
-    let keys = operators.om(operator::ListContainerKeys { container, after, max }).await?;
+    let keys = context.om(operator::ListContainerKeys { container, after, max }).await?;
 
     // An empty page for a container that does not exist would look harmless. If SCM cannot answer,
     // OM's answer is used.
     if keys.blocks.is_empty()
-        && let Ok(found) = operators.scm(GetContainers { containers: vec![container] }).await
+        && let Ok(found) = context.scm(GetContainers { containers: vec![container] }).await
         && found.is_empty()
     {
         return Err(ApiError::NotFound(format!("container {container}")));
     }
+
     let last = keys.blocks.last().map(|block| block.local.0.to_string());
     Ok(Page { next: last.filter(|_| keys.is_truncated), items: keys.blocks })
 }

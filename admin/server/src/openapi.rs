@@ -8,7 +8,7 @@ use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
 use serde_json::{Value, json};
 
-use crate::api::Operators;
+use crate::api::AdminContext;
 use crate::error::ApiResult;
 use crate::operation::Operation;
 use crate::routes::Route;
@@ -17,7 +17,7 @@ pub(crate) fn routes() -> Vec<Route> {
     vec![Route::new(get)]
 }
 
-async fn get(_: &Operators, _: GetOpenApi) -> ApiResult<Value> {
+async fn get(_: &AdminContext, _: GetOpenApi) -> ApiResult<Value> {
     Ok(document())
 }
 
@@ -85,6 +85,7 @@ fn describe(operation: &Operation, schemas: &mut SchemaGenerator) -> Value {
             "default": { "$ref": "#/components/responses/Refusal" },
         },
     });
+
     if let Some(body) = &operation.body {
         let is_required = body["required"].get(0).is_some();
         object["requestBody"] = json!({ "required": is_required, "content": json_content(body) });

@@ -92,6 +92,7 @@ impl Operation {
         let Query(mut texts) = Query::<BTreeMap<String, String>>::try_from_uri(uri)
             .map_err(|error| ApiError::BadRequest(error.to_string()))?;
         texts.extend(path.iter().map(|(name, text)| (name.to_owned(), text.to_owned())));
+
         for parameter in &self.parameters {
             let name = &parameter.name;
             if fields.contains_key(name) {

@@ -8,21 +8,21 @@ use futures_util::future::BoxFuture;
 use http::header::CONTENT_TYPE;
 use serde_json::Value;
 
-use crate::api::Operators;
+use crate::api::AdminContext;
 use crate::error::{ApiError, ApiResult};
 use crate::operation::Operation;
 
 /// An `async fn(&Operators, E) -> ApiResult<R>`. The trait names the function's future, so that it
 /// can be required to be `Send`.
 pub(crate) trait Handler<'a, E, R>:
-    Fn(&'a Operators, E) -> <Self as Handler<'a, E, R>>::Future + Send + Sync + 'static
+    Fn(&'a AdminContext, E) -> <Self as Handler<'a, E, R>>::Future + Send + Sync + 'static
 {
     type Future: Future<Output = ApiResult<R>> + Send + 'a;
 }
 
 impl<'a, E, R, H, F> Handler<'a, E, R> for H
 where
-    H: Fn(&'a Operators, E) -> F + Send + Sync + 'static,
+    H: Fn(&'a AdminContext, E) -> F + Send + Sync + 'static,
     F: Future<Output = ApiResult<R>> + Send + 'a,
 {
     type Future = F;
@@ -31,7 +31,7 @@ where
 type ResponseFuture<'a> = BoxFuture<'a, ApiResult<Response>>;
 /// Decodes a request from its fields and starts its handler.
 type ErasedHandler =
-    dyn Fn(&Operators, Value) -> serde_json::Result<ResponseFuture<'_>> + Send + Sync;
+    dyn Fn(&AdminContext, Value) -> serde_json::Result<ResponseFuture<'_>> + Send + Sync;
 
 /// An endpoint with its handler. It is not generic, so the code that serves it is compiled once.
 pub(crate) struct Route {
@@ -63,8 +63,8 @@ impl Route {
     ) -> Self {
         Self {
             operation: Operation::of::<E>(),
-            handler: Box::new(move |operators, fields| {
-                let response = handler(operators, serde_json::from_value(fields)?);
+            handler: Box::new(move |context, fields| {
+                let response = handler(context, serde_json::from_value(fields)?);
                 Ok(Box::pin(async move { encode(response.await?) }))
             }),
         }

@@ -9,13 +9,13 @@ use admin_api::{
 };
 use wire::ids::{ContainerId, DatanodeId, LocalId};
 use wire::operator::{
-    self, ContainerDetails, DamageScope, DatanodeInfo, DatanodeWish, GetContainers, GetRepair,
-    GetScmOverview, ListDatanodes, ListPipelines, LivenessInfo, OperationalInfo, PAGE_MAX, Raised,
-    ReplicaInfo, SetDatanode,
+    self, ContainerDetails, DamageScope, DatanodeChange, DatanodeInfo, GetContainers, GetRepair,
+    GetScmOverview, ListDatanodes, ListPipelines, LivenessInfo, OperationalInfo, PAGE_MAX,
+    ReplicaInfo, ReplicationRaised, SetDatanode,
 };
 use wire::scm::ContainerState;
 
-use crate::api::{Operators, page_size};
+use crate::api::{AdminContext, page_size};
 use crate::damage;
 use crate::error::{ApiError, ApiResult};
 use crate::routes::Route;
@@ -27,10 +27,10 @@ const LOSS_KEYS_MAX: usize = 20;
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
-        Route::new(Operators::scm::<GetScmOverview>),
-        Route::new(Operators::scm::<ListDatanodes>),
-        Route::new(Operators::scm::<ListPipelines>),
-        Route::new(Operators::scm::<GetRepair>),
+        Route::new(AdminContext::scm::<GetScmOverview>),
+        Route::new(AdminContext::scm::<ListDatanodes>),
+        Route::new(AdminContext::scm::<ListPipelines>),
+        Route::new(AdminContext::scm::<GetRepair>),
         Route::new(get_datanode),
         Route::new(decommission),
         Route::new(maintenance),
@@ -45,35 +45,35 @@ pub(crate) fn routes() -> Vec<Route> {
     ]
 }
 
-async fn get_datanode(operators: &Operators, request: GetDatanode) -> ApiResult<DatanodeInfo> {
-    find(operators, &request.id).await
+async fn get_datanode(context: &AdminContext, request: GetDatanode) -> ApiResult<DatanodeInfo> {
+    find(context, &request.id).await
 }
 
 /// Finds a datanode by its id, the beginning of its id, or the name of its node.
-async fn find(operators: &Operators, text: &str) -> ApiResult<DatanodeInfo> {
-    find_among(operators, text, |_| true).await
+async fn find(context: &AdminContext, text: &str) -> ApiResult<DatanodeInfo> {
+    find_among(context, text, |_| true).await
 }
 
-/// Finds a datanode like `find`. If several have the name, takes the only one that is `meant`. This
-/// happens when a wiped machine registers again with its old name and a new id.
+/// Finds a datanode like `find`. If several have the name, takes the only one that `prefer`
+/// accepts. This happens when a wiped machine registers again with its old name and a new id.
 async fn find_among(
-    operators: &Operators,
+    context: &AdminContext,
     text: &str,
-    meant: impl Fn(&DatanodeInfo) -> bool,
+    prefer: impl Fn(&DatanodeInfo) -> bool,
 ) -> ApiResult<DatanodeInfo> {
     /// Minimum length of the beginning of an id. Shorter text is probably a typing error.
     const ID_LETTERS_MIN: usize = 4;
 
-    let all = operators.scm(ListDatanodes {}).await?;
+    let all = context.scm(ListDatanodes {}).await?;
     let of_name: Vec<&DatanodeInfo> = all.iter().filter(|datanode| datanode.node == text).collect();
     let by_id = |datanode: &&DatanodeInfo| {
         text.len() >= ID_LETTERS_MIN
             && datanode.datanode.id.to_string().starts_with(&text.to_lowercase())
     };
     let found = if of_name.is_empty() { all.iter().filter(by_id).collect() } else { of_name };
-    let those_meant: Vec<&&DatanodeInfo> =
-        found.iter().filter(|datanode| meant(datanode)).collect();
-    match (found.as_slice(), those_meant.as_slice()) {
+
+    let preferred: Vec<&&DatanodeInfo> = found.iter().filter(|datanode| prefer(datanode)).collect();
+    match (found.as_slice(), preferred.as_slice()) {
         ([one], _) => Ok((*one).clone()),
         (_, [one]) => Ok((**one).clone()),
         ([], _) => Err(ApiError::NotFound(format!("datanode {text}"))),
@@ -88,53 +88,54 @@ async fn find_among(
 }
 
 async fn set(
-    operators: &Operators,
+    context: &AdminContext,
     id: &str,
-    wish: DatanodeWish,
+    wish: DatanodeChange,
     force: bool,
 ) -> ApiResult<DatanodeChanged> {
-    let is_meant = |datanode: &DatanodeInfo| may_go(datanode) == (wish == DatanodeWish::Forget);
-    let datanode = find_among(operators, id, is_meant).await?.datanode.id;
-    operators.scm(SetDatanode { datanode, wish, force }).await?;
+    let is_preferred =
+        |datanode: &DatanodeInfo| is_removable(datanode) == (wish == DatanodeChange::Forget);
+    let datanode = find_among(context, id, is_preferred).await?.datanode.id;
+    context.scm(SetDatanode { datanode, wish, force }).await?;
     Ok(DatanodeChanged { datanode })
 }
 
 async fn decommission(
-    operators: &Operators,
+    context: &AdminContext,
     request: DecommissionDatanode,
 ) -> ApiResult<DatanodeChanged> {
-    set(operators, &request.id, DatanodeWish::Decommission, request.force).await
+    set(context, &request.id, DatanodeChange::Decommission, request.force).await
 }
 
 async fn maintenance(
-    operators: &Operators,
+    context: &AdminContext,
     request: StartMaintenance,
 ) -> ApiResult<DatanodeChanged> {
-    let wish = DatanodeWish::Maintenance { until_ms: request.until_ms };
-    set(operators, &request.id, wish, request.force).await
+    let wish = DatanodeChange::Maintenance { until_ms: request.until_ms };
+    set(context, &request.id, wish, request.force).await
 }
 
 async fn recommission(
-    operators: &Operators,
+    context: &AdminContext,
     request: RecommissionDatanode,
 ) -> ApiResult<DatanodeChanged> {
-    set(operators, &request.id, DatanodeWish::Recommission, false).await
+    set(context, &request.id, DatanodeChange::Recommission, false).await
 }
 
 /// Returns whether a datanode could be forgotten.
-fn may_go(datanode: &DatanodeInfo) -> bool {
+fn is_removable(datanode: &DatanodeInfo) -> bool {
     datanode.liveness == LivenessInfo::Dead
         || datanode.operational == OperationalInfo::Decommissioned
 }
 
-async fn forget(operators: &Operators, request: ForgetDatanode) -> ApiResult<DatanodeChanged> {
-    set(operators, &request.id, DatanodeWish::Forget, request.force).await
+async fn forget(context: &AdminContext, request: ForgetDatanode) -> ApiResult<DatanodeChanged> {
+    set(context, &request.id, DatanodeChange::Forget, request.force).await
 }
 
 /// Returns what would be lost with a datanode: containers without another readable replica, and
 /// some of their keys.
-async fn loss(operators: &Operators, request: GetDatanodeLoss) -> ApiResult<Loss> {
-    let datanode = find_among(operators, &request.id, may_go).await?.datanode.id;
+async fn loss(context: &AdminContext, request: GetDatanodeLoss) -> ApiResult<Loss> {
+    let datanode = find_among(context, &request.id, is_removable).await?.datanode.id;
     let mut loss = Loss { containers: 0, named: Vec::new(), keys: Vec::new(), more_keys: false };
     let mut after = ContainerId(0);
     loop {
@@ -145,16 +146,18 @@ async fn loss(operators: &Operators, request: GetDatanodeLoss) -> ApiResult<Loss
             datanode: Some(datanode),
             health: None,
         };
-        let page = operators.scm(request).await?;
-        for container in page.iter().filter(|container| lies_only_there(container, datanode)) {
+        let page = context.scm(request).await?;
+
+        for container in page.iter().filter(|container| has_only_replica_on(container, datanode)) {
             loss.containers += 1;
             if loss.named.len() < LOSS_CONTAINERS_MAX {
                 loss.named.push(container.container);
-                add_keys(operators, container.container, &mut loss).await?;
+                add_keys(context, container.container, &mut loss).await?;
             } else {
                 loss.more_keys = true;
             }
         }
+
         match page.last() {
             Some(last) if page.len() == PAGE_MAX as usize => after = last.container,
             _ => return Ok(loss),
@@ -163,16 +166,16 @@ async fn loss(operators: &Operators, request: GetDatanodeLoss) -> ApiResult<Loss
 }
 
 /// Returns the first keys whose damage keeps a datanode from leaving.
-async fn damaged_keys(operators: &Operators, request: GetDatanodeDamage) -> ApiResult<KeyList> {
-    let datanode = find(operators, &request.id).await?.datanode.id;
-    let mut keys = damage::keys(operators, DamageScope::Needing(datanode), LOSS_KEYS_MAX).await?;
+async fn damaged_keys(context: &AdminContext, request: GetDatanodeDamage) -> ApiResult<KeyList> {
+    let datanode = find(context, &request.id).await?.datanode.id;
+    let mut keys = damage::keys(context, DamageScope::Needing(datanode), LOSS_KEYS_MAX).await?;
     keys.truncate(LOSS_KEYS_MAX);
     Ok(keys)
 }
 
 /// Refuses a request for three replicas if the cluster has too few datanodes for them.
-pub(crate) async fn check_three_datanodes(operators: &Operators) -> ApiResult<()> {
-    let all = operators.scm(ListDatanodes {}).await?;
+pub(crate) async fn check_three_datanodes(context: &AdminContext) -> ApiResult<()> {
+    let all = context.scm(ListDatanodes {}).await?;
     let is_usable = |datanode: &&DatanodeInfo| {
         datanode.operational == OperationalInfo::InService
             && datanode.liveness != LivenessInfo::Dead
@@ -187,7 +190,7 @@ pub(crate) async fn check_three_datanodes(operators: &Operators) -> ApiResult<()
     }
 }
 
-fn lies_only_there(container: &ContainerDetails, datanode: DatanodeId) -> bool {
+fn has_only_replica_on(container: &ContainerDetails, datanode: DatanodeId) -> bool {
     let is_gone = matches!(container.state, ContainerState::Deleting | ContainerState::Deleted);
     let is_valid = |replica: &&ReplicaInfo| replica.state == "valid";
     let is_readable = |replica: &ReplicaInfo| {
@@ -197,6 +200,7 @@ fn lies_only_there(container: &ContainerDetails, datanode: DatanodeId) -> bool {
                 LivenessInfo::Live | LivenessInfo::Silent | LivenessInfo::Stale
             )
     };
+
     let mut valid = container.replicas.iter().filter(is_valid);
     let is_there =
         container.replicas.iter().filter(is_valid).any(|replica| replica.datanode == datanode);
@@ -205,53 +209,58 @@ fn lies_only_there(container: &ContainerDetails, datanode: DatanodeId) -> bool {
         && !valid.any(|replica| replica.datanode != datanode && is_readable(replica))
 }
 
-async fn add_keys(operators: &Operators, container: ContainerId, loss: &mut Loss) -> ApiResult<()> {
-    let room = LOSS_KEYS_MAX.saturating_sub(loss.keys.len());
-    if room == 0 {
+async fn add_keys(
+    context: &AdminContext,
+    container: ContainerId,
+    loss: &mut Loss,
+) -> ApiResult<()> {
+    let remaining = LOSS_KEYS_MAX.saturating_sub(loss.keys.len());
+    if remaining == 0 {
         loss.more_keys = true;
         return Ok(());
     }
+
     let request = operator::ListContainerKeys { container, after: LocalId(0), max: PAGE_MAX };
-    let keys = operators.om(request).await?;
+    let keys = context.om(request).await?;
     let named: BTreeSet<String> = keys
         .blocks
         .into_iter()
         .filter(|block| !block.is_freed)
         .filter_map(|block| Some(format!("{}/{}", block.bucket?, block.key?)))
         .collect();
-    loss.more_keys |= keys.is_truncated || named.len() > room;
-    loss.keys.extend(named.into_iter().take(room));
+    loss.more_keys |= keys.is_truncated || named.len() > remaining;
+    loss.keys.extend(named.into_iter().take(remaining));
     Ok(())
 }
 
 async fn list_containers(
-    operators: &Operators,
+    context: &AdminContext,
     request: ListContainers,
 ) -> ApiResult<Page<ContainerDetails>> {
     let ListContainers { after, max, state, datanode, health } = request;
     let (after, max) = (after.unwrap_or_default(), page_size(max));
     let request = operator::ListContainers { after, max, state, datanode, health };
-    let items = operators.scm(request).await?;
+    let items = context.scm(request).await?;
     let is_full = items.len() >= max as usize;
     let next = items.last().map(|last| last.container.0.to_string()).filter(|_| is_full);
     Ok(Page { items, next })
 }
 
 async fn get_container(
-    operators: &Operators,
+    context: &AdminContext,
     request: GetContainer,
 ) -> ApiResult<ContainerDetails> {
     let id = request.id;
-    let found = operators.scm(GetContainers { containers: vec![id] }).await?;
+    let found = context.scm(GetContainers { containers: vec![id] }).await?;
     found.into_iter().next().ok_or_else(|| ApiError::NotFound(format!("container {id}")))
 }
 
-async fn close_container(operators: &Operators, request: CloseContainer) -> ApiResult<()> {
-    operators.scm(operator::CloseContainer { container: request.id }).await
+async fn close_container(context: &AdminContext, request: CloseContainer) -> ApiResult<()> {
+    context.scm(operator::CloseContainer { container: request.id }).await
 }
 
-async fn raise(operators: &Operators, request: RaiseReplication) -> ApiResult<Raised> {
+async fn raise(context: &AdminContext, request: RaiseReplication) -> ApiResult<ReplicationRaised> {
     let max = request.max.unwrap_or(PAGE_MAX).clamp(1, PAGE_MAX);
-    check_three_datanodes(operators).await?;
-    operators.scm(operator::RaiseReplication { after: request.after, max }).await
+    check_three_datanodes(context).await?;
+    context.scm(operator::RaiseReplication { after: request.after, max }).await
 }

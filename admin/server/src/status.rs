@@ -1,6 +1,6 @@
 //! The cluster at a glance. Problems come first, in words that an operator can act on.
 //!
-//! All calls run at once and end after [`PATIENCE`], because a page about a broken cluster must
+//! All calls run at once and end after [`CALL_TIMEOUT`], because a page about a broken cluster must
 //! always come.
 //!
 //! Invariant: the same answers give the same problems in the same order.
@@ -21,7 +21,7 @@ use wire::operator::{
 use wire::scm::DiskReport;
 use wire::worker::{LIFECYCLE_WORKER, ListPausedWorkers};
 
-use crate::api::Operators;
+use crate::api::AdminContext;
 use crate::damage;
 use crate::error::{ApiError, ApiResult};
 use crate::group;
@@ -29,7 +29,7 @@ use crate::routes::Route;
 
 /// A service that has not answered after this long is reported as silent. Elections take one to two
 /// seconds.
-const PATIENCE: Duration = Duration::from_secs(5);
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Freed blocks are reported if they wait this much longer than their grace.
 const DELETION_LATE_MS: u64 = 2 * 3600 * 1000;
 /// The grace assumed if OM does not report one. This is the default of `om.delete_grace`.
@@ -45,19 +45,20 @@ pub(crate) fn routes() -> Vec<Route> {
     vec![Route::new(get)]
 }
 
-async fn get(operators: &Operators, _: GetStatus) -> ApiResult<ClusterStatus> {
-    let om_group = patient(group::info(operators, Service::Om));
-    let scm_group = patient(group::info(operators, Service::Scm));
-    let om = patient(operators.om(GetOmOverview {}));
-    let scm = patient(operators.scm(GetScmOverview {}));
-    let datanodes = patient(operators.scm(ListDatanodes {}));
-    let repair = patient(operators.scm(GetRepair {}));
-    let damage = patient(damage::find(operators, KEYS_NAMED_MAX));
-    let paused = patient(operators.scm(ListPausedWorkers {}));
-    let lifecycle = patient(operators.om(GetLifecycle {}));
+async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<ClusterStatus> {
+    let om_group = with_timeout(group::info(context, Service::Om));
+    let scm_group = with_timeout(group::info(context, Service::Scm));
+    let om = with_timeout(context.om(GetOmOverview {}));
+    let scm = with_timeout(context.scm(GetScmOverview {}));
+    let datanodes = with_timeout(context.scm(ListDatanodes {}));
+    let repair = with_timeout(context.scm(GetRepair {}));
+    let damage = with_timeout(damage::find(context, KEYS_NAMED_MAX));
+    let paused = with_timeout(context.scm(ListPausedWorkers {}));
+    let lifecycle = with_timeout(context.om(GetLifecycle {}));
     let ((om_group, scm_group), om, scm, datanodes, repair, paused, lifecycle, damage) =
         join!(join(om_group, scm_group), om, scm, datanodes, repair, paused, lifecycle, damage);
-    let mut problems = silences(&[
+
+    let mut problems = unresponsive_services(&[
         ("om", om_group.as_ref().err()),
         ("om", om.as_ref().err()),
         ("scm", scm_group.as_ref().err()),
@@ -66,6 +67,7 @@ async fn get(operators: &Operators, _: GetStatus) -> ApiResult<ClusterStatus> {
         ("scm", repair.as_ref().err()),
         ("scm", paused.as_ref().err()),
     ]);
+
     if let Err(error) = &damage
         && problems.is_empty()
     {
@@ -91,19 +93,19 @@ async fn get(operators: &Operators, _: GetStatus) -> ApiResult<ClusterStatus> {
         repair: repair.ok(),
         damage: damage.ok(),
     };
-    Ok(judged(status, clock::now_ms(), operators.disk_full_percent))
+    Ok(diagnose(status, clock::now_ms(), context.disk_full_percent))
 }
 
-async fn patient<T>(call: impl Future<Output = Result<T, ApiError>>) -> Result<T, String> {
-    match timeout(PATIENCE, call).await {
+async fn with_timeout<T>(call: impl Future<Output = Result<T, ApiError>>) -> Result<T, String> {
+    match timeout(CALL_TIMEOUT, call).await {
         Ok(outcome) => outcome.map_err(|error| error.to_string()),
-        Err(_) => Err(format!("no answer within {} s", PATIENCE.as_secs())),
+        Err(_) => Err(format!("no answer within {} s", CALL_TIMEOUT.as_secs())),
     }
 }
 
 /// Returns one problem for each service that left any call unanswered, however many calls that
 /// were.
-fn silences(calls: &[(&str, Option<&String>)]) -> Vec<Problem> {
+fn unresponsive_services(calls: &[(&str, Option<&String>)]) -> Vec<Problem> {
     let mut problems: Vec<Problem> = Vec::new();
     let mut named: Vec<&str> = Vec::new();
     for (service, error) in calls {
@@ -140,15 +142,17 @@ fn warning(what: impl Into<String>, action: impl Into<String>) -> Problem {
 }
 
 /// Adds the problems that the answers show. Disks that are fuller than `disk_full_percent` are one.
-fn judged(mut status: ClusterStatus, now_ms: UnixMs, disk_full_percent: u64) -> ClusterStatus {
-    let mut found = Vec::new();
+fn diagnose(mut status: ClusterStatus, now_ms: UnixMs, disk_full_percent: u64) -> ClusterStatus {
+    let mut problems = Vec::new();
     for group in status.om_group.iter().chain(&status.scm_group) {
-        judge_group(group, &mut found);
+        check_group(group, &mut problems);
     }
-    let make_room = how_to_make_room(status.om.as_ref(), now_ms);
+
+    let space_advice = free_space_advice(status.om.as_ref(), now_ms);
     for datanode in &status.datanodes {
-        judge_datanode(datanode, disk_full_percent, &make_room, &mut found);
+        check_datanode(datanode, disk_full_percent, &space_advice, &mut problems);
     }
+
     if let Some(scm) = &status.scm {
         // Ignore replication that new keys do not use: a cluster of one datanode is healthy.
         let is_asked_for = |what: &&String| {
@@ -156,46 +160,50 @@ fn judged(mut status: ClusterStatus, now_ms: UnixMs, disk_full_percent: u64) -> 
                 status.om.as_ref().is_some_and(|om| om.default_replication == Replication::One);
             !(only_one && what.starts_with("replication THREE"))
         };
-        found.extend(scm.awaiting.iter().filter(is_asked_for).map(|what| {
+        problems.extend(scm.awaiting.iter().filter(is_asked_for).map(|what| {
             critical(
                 format!("writes wait: {what}"),
                 "start the datanodes that are missing: ferrozone admin datanode list",
             )
         }));
+
         if status.om.as_ref().is_some_and(|om| scm.without_room.contains(&om.default_replication)) {
             let full: Vec<String> = status.datanodes.iter().filter_map(full_datanode).collect();
             let named =
                 if full.is_empty() { String::new() } else { format!(" ({})", full.join(", ")) };
-            found.push(critical(
+            problems.push(critical(
                 format!("too many datanodes are full{named}: objects that do not fit are refused"),
-                make_room,
+                space_advice,
             ));
         }
     }
+
     if let Some(repair) = &status.repair {
         let count =
             |number: u64, what: &str| format!("{number} {} {what}", plural(number, "container"));
         if repair.missing > 0 {
-            found.push(critical(
+            problems.push(critical(
                 count(repair.missing, "cannot be read: no whole replica is reachable"),
                 "bring the datanodes back that hold them: ferrozone admin container list \
-                 --health missing. If they will not return, delete the keys they hurt: ferrozone \
+                 --health missing. If they will not return, delete the affected keys: ferrozone \
                  admin container keys ID",
             ));
         }
+
         let repairable = repair.unhealthy.saturating_sub(repair.beyond_repair);
         if repairable > 0 {
-            found.push(warning(
+            problems.push(warning(
                 count(repairable, "with a damaged replica"),
                 "replaced by itself from a whole one: ferrozone admin container list --health \
                  unhealthy",
             ));
         }
-        let is_told = status.damage.as_ref().is_some_and(|damage| {
+
+        let is_reported = status.damage.as_ref().is_some_and(|damage| {
             !damage.unreadable_keys.is_empty() || !damage.at_risk.keys.is_empty()
         });
-        if repair.beyond_repair > 0 && !is_told {
-            found.push(warning(
+        if repair.beyond_repair > 0 && !is_reported {
+            problems.push(warning(
                 count(
                     repair.beyond_repair,
                     "with a damaged replica and no whole one to repair it from",
@@ -204,34 +212,41 @@ fn judged(mut status: ClusterStatus, now_ms: UnixMs, disk_full_percent: u64) -> 
                  admin container list --health unhealthy, then ferrozone admin container keys ID",
             ));
         }
+
         if repair.under_replicated > 0 {
-            found.push(warning(
+            problems.push(warning(
                 count(repair.under_replicated, "with too few replicas"),
                 "they are copied as soon as enough datanodes answer: ferrozone admin repair",
             ));
         }
     }
+
     if let Some(damage) = &status.damage {
-        judge_damage(damage, &mut found);
+        check_damage(damage, &mut problems);
     }
+
     if let Some(om) = &status.om
         && let Some(oldest_ms) = om.deletion_oldest_ms
     {
         let age_ms = now_ms.saturating_sub(oldest_ms);
         let grace_ms = om.delete_grace_ms.unwrap_or(DELETE_GRACE_DEFAULT_MS);
         if age_ms > grace_ms.saturating_add(DELETION_LATE_MS) {
-            found.push(warning(
+            problems.push(warning(
                 format!("freed blocks have waited {} h for their deletion", age_ms / 3_600_000),
                 "space comes back once SCM and the datanodes that hold them answer",
             ));
         }
     }
+
     if let Some(om) = &status.om {
-        judge_clock(om, &mut found);
+        check_clock(om, &mut problems);
     }
-    status.problems.extend(found);
+
+    status.problems.extend(problems);
     // The sort is stable, so problems of the same severity stay in the order above.
     status.problems.sort_by_key(|problem| problem.severity);
+
+    // The status names only the first damaged keys and rows.
     if let Some(damage) = &mut status.damage {
         damage.has_more_keys |= damage.unreadable_keys.len() > KEYS_NAMED_MAX;
         damage.unreadable_keys.truncate(KEYS_NAMED_MAX);
@@ -240,12 +255,12 @@ fn judged(mut status: ClusterStatus, now_ms: UnixMs, disk_full_percent: u64) -> 
     status
 }
 
-fn judge_damage(damage: &Damage, found: &mut Vec<Problem>) {
+fn check_damage(damage: &Damage, problems: &mut Vec<Problem>) {
     let keys = &damage.unreadable_keys;
     if !keys.is_empty() {
         let more = if damage.has_more_keys { "more than " } else { "" };
         let number = keys.len() as u64;
-        found.push(critical(
+        problems.push(critical(
             format!(
                 "{more}{number} {} cannot be read, because data is damaged or missing and no \
                  datanode has a whole copy: {}",
@@ -256,8 +271,9 @@ fn judge_damage(damage: &Damage, found: &mut Vec<Problem>) {
              damage",
         ));
     }
+
     if !damage.at_risk.keys.is_empty() {
-        found.push(warning(
+        problems.push(warning(
             format!(
                 "keys are at risk, because their data is damaged or missing on some datanodes: {}",
                 damage.at_risk
@@ -267,11 +283,12 @@ fn judge_damage(damage: &Damage, found: &mut Vec<Problem>) {
              damage",
         ));
     }
+
     let is_key = |row: &&DamagedRow| row.table == KEY_TABLE;
     let of_keys: Vec<KeyRef> = damage.rows.rows.iter().filter(is_key).map(key_of).collect();
     if !of_keys.is_empty() {
         let number = of_keys.len() as u64;
-        found.push(critical(
+        problems.push(critical(
             format!(
                 "the metadata of {number} {} is damaged: {}. They cannot be read or deleted, nor \
                  their buckets listed",
@@ -282,10 +299,11 @@ fn judge_damage(damage: &Damage, found: &mut Vec<Problem>) {
              from a copy of yours",
         ));
     }
+
     let others = damage.rows.count.saturating_sub(of_keys.len() as u64);
     if others > 0 {
         let (noun, verb) = if others == 1 { ("row", "is") } else { ("rows", "are") };
-        found.push(critical(
+        problems.push(critical(
             format!("besides keys, {others} {noun} of OM's metadata {verb} damaged"),
             "what needs them fails: see ferrozone admin damage. A key that cannot be deleted for \
              that goes by ferrozone admin delete-damaged s3://BUCKET/KEY",
@@ -304,15 +322,16 @@ fn named(keys: &[KeyRef]) -> String {
     format!("{}{more}", names.join(", "))
 }
 
-fn judge_group(group: &GroupInfo, found: &mut Vec<Problem>) {
+fn check_group(group: &GroupInfo, problems: &mut Vec<Problem>) {
     let name = &group.group;
     if group.leader.is_none() {
-        found.push(critical(
+        problems.push(critical(
             format!("{name} has no leader"),
             "a majority of its voters must run and reach one another; an election takes two \
              seconds",
         ));
     }
+
     let voters = group.members.iter().filter(|member| member.role == MemberRole::Voter).count();
     let silent = |role| -> Vec<&str> {
         let silent = group
@@ -323,7 +342,7 @@ fn judge_group(group: &GroupInfo, found: &mut Vec<Problem>) {
     };
     let silent_voters = silent(MemberRole::Voter);
     if !silent_voters.is_empty() {
-        found.push(warning(
+        problems.push(warning(
             format!(
                 "{name}: {} of {voters} voters does not answer its leader: {}",
                 silent_voters.len(),
@@ -333,9 +352,10 @@ fn judge_group(group: &GroupInfo, found: &mut Vec<Problem>) {
              admin replace-node",
         ));
     }
+
     let silent_learners = silent(MemberRole::Learner);
     if !silent_learners.is_empty() {
-        found.push(warning(
+        problems.push(warning(
             format!(
                 "{name}: a replica that is to become a voter does not answer its leader: {}",
                 silent_learners.join(", ")
@@ -344,8 +364,9 @@ fn judge_group(group: &GroupInfo, found: &mut Vec<Problem>) {
              remove-peer",
         ));
     }
+
     if voters == 2 {
-        found.push(warning(
+        problems.push(warning(
             format!("{name} has two voters: it stops when either of them does"),
             "add a third: ferrozone cluster add-node, then ferrozone admin add-node",
         ));
@@ -353,7 +374,7 @@ fn judge_group(group: &GroupInfo, found: &mut Vec<Problem>) {
 }
 
 /// Says what to do about full disks, and how much space becomes free without any action.
-fn how_to_make_room(om: Option<&OmOverview>, now_ms: UnixMs) -> String {
+fn free_space_advice(om: Option<&OmOverview>, now_ms: UnixMs) -> String {
     let advice = match om {
         Some(om) if om.keys == 0 => "add disks or datanodes",
         _ => "add disks or datanodes, or delete keys",
@@ -361,6 +382,7 @@ fn how_to_make_room(om: Option<&OmOverview>, now_ms: UnixMs) -> String {
     let Some((om, newest_ms)) = om.and_then(|om| Some((om, om.deletion_newest_ms?))) else {
         return advice.to_owned();
     };
+
     let grace_ms = om.delete_grace_ms.unwrap_or(DELETE_GRACE_DEFAULT_MS);
     let left_ms = newest_ms.saturating_add(grace_ms).saturating_sub(now_ms);
     format!(
@@ -398,11 +420,11 @@ fn full_datanode(datanode: &DatanodeInfo) -> Option<String> {
     Some(format!("{}: {} left", name_of(datanode), size(left)))
 }
 
-fn judge_datanode(
+fn check_datanode(
     datanode: &DatanodeInfo,
     disk_full_percent: u64,
-    make_room: &str,
-    found: &mut Vec<Problem>,
+    space_advice: &str,
+    problems: &mut Vec<Problem>,
 ) {
     let name = name_of(datanode);
     let is_expected_away = matches!(
@@ -410,11 +432,12 @@ fn judge_datanode(
         OperationalInfo::Maintenance | OperationalInfo::Decommissioned
     );
     let since = datanode.silent_ms.map_or_else(String::new, |ms| format!(" for {} s", ms / 1000));
+
     match datanode.liveness {
         LivenessInfo::Live => {}
         _ if is_expected_away => {}
         LivenessInfo::Silent => {
-            found.push(warning(
+            problems.push(warning(
                 format!("datanode {name} is silent{since}: no new writes go there"),
                 "look at its log",
             ));
@@ -431,7 +454,7 @@ fn judge_datanode(
                 "start it; what it holds is copied from elsewhere if it stays away".to_owned()
             };
             let held = datanode.containers;
-            found.push(warning(
+            problems.push(warning(
                 format!(
                     "datanode {name} is {word}: silent{since}, {held} {}",
                     plural(held, "container")
@@ -440,32 +463,33 @@ fn judge_datanode(
             ));
         }
         LivenessInfo::Unknown => {
-            found.push(warning(
+            problems.push(warning(
                 format!("datanode {name} has not spoken to the present leader of scm"),
                 "start it, or look at its log",
             ));
         }
     }
+
     for disk in &datanode.disks {
         if disk.is_failed {
-            found.push(warning(
+            problems.push(warning(
                 format!("disk {} of datanode {name} has failed", disk.path),
                 "replace it and restart the datanode; its containers are copied from elsewhere \
                  meanwhile",
             ));
         } else if is_fuller(disk, disk_full_percent) {
-            found.push(warning(
+            problems.push(warning(
                 format!(
                     "disk {} of datanode {name} is more than {disk_full_percent}% full",
                     disk.path
                 ),
-                make_room,
+                space_advice,
             ));
         }
     }
 }
 
-fn judge_clock(om: &OmOverview, found: &mut Vec<Problem>) {
+fn check_clock(om: &OmOverview, problems: &mut Vec<Problem>) {
     let action = "set the clock if it is wrong; once it is right: ferrozone admin om confirm-time";
     let clock = om.clock;
     let says = format!("the clock of om's leader says {}", date(clock.now_ms));
@@ -477,9 +501,10 @@ fn judge_clock(om: &OmOverview, found: &mut Vec<Problem>) {
              cannot be deleted yet, and lifecycle rules act later",
             date(clock.judged_ms.unwrap_or(clock.now_ms))
         );
-        found.push(warning(what, action));
+        problems.push(warning(what, action));
     }
 
+    // Check whether the clock is behind a time that OM has already seen.
     let (later_ms, effect) = match (clock.floor_ms, clock.retention_ms, clock.seen_ms) {
         (Some(floor_ms), ..) => {
             (floor_ms, "New objects get that date, and default retentions do not begin before it")
@@ -492,11 +517,12 @@ fn judge_clock(om: &OmOverview, found: &mut Vec<Problem>) {
         ),
         _ => return,
     };
+
     let what = format!(
         "{says}, but the time had already reached {}: it was ahead, or is behind now. {effect}",
         date(later_ms)
     );
-    found.push(warning(what, action));
+    problems.push(warning(what, action));
 }
 
 fn date(time_ms: UnixMs) -> String {
@@ -567,6 +593,7 @@ mod tests {
             awaiting: Vec::new(),
             without_room: vec![Replication::One, Replication::Three],
         };
+
         let disk = DiskReport {
             path: "d".to_owned(),
             capacity_bytes: 1 << 30,
@@ -587,8 +614,9 @@ mod tests {
             containers: 1,
             containers_needing_it: 1,
         };
-        let roomy =
+        let with_free_space =
             DatanodeInfo { node: "roomy".to_owned(), disks: vec![empty], ..datanode.clone() };
+
         for (keys, action) in [
             (
                 0,
@@ -604,8 +632,8 @@ mod tests {
             let om = overview(keys, Some(30 * 60_000));
             let mut status = status_of(om);
             (status.scm, status.datanodes) =
-                (Some(scm.clone()), vec![datanode.clone(), roomy.clone()]);
-            let problems = judged(status, 10 * 60_000, 90).problems;
+                (Some(scm.clone()), vec![datanode.clone(), with_free_space.clone()]);
+            let problems = diagnose(status, 10 * 60_000, 90).problems;
             let what =
                 "too many datanodes are full (n: 20 MiB left): objects that do not fit are refused";
             assert_eq!(problems[0], critical(what, action));
@@ -626,7 +654,8 @@ mod tests {
             rows,
             at_risk: Default::default(),
         });
-        let status = judged(status, 0, 90);
+
+        let status = diagnose(status, 0, 90);
         assert!(
             status.problems[0].what.starts_with("1000 keys cannot be read"),
             "{:?}",
@@ -650,6 +679,7 @@ mod tests {
             match_index: None,
             is_active: Some(is_active),
         };
+
         let group = GroupInfo {
             group: "om".to_owned(),
             raft_id: 1,
@@ -668,9 +698,10 @@ mod tests {
             ],
             vote: 0,
         };
-        let mut found = Vec::new();
-        judge_group(&group, &mut found);
-        let whats: Vec<&str> = found.iter().map(|problem| problem.what.as_str()).collect();
+
+        let mut problems = Vec::new();
+        check_group(&group, &mut problems);
+        let whats: Vec<&str> = problems.iter().map(|problem| problem.what.as_str()).collect();
         assert_eq!(
             whats,
             [
@@ -684,7 +715,7 @@ mod tests {
     fn any_call_without_an_answer_is_a_problem_of_its_service() {
         let late = "no answer within 5 s".to_owned();
         let whats = |calls: &[(&str, Option<&String>)]| -> Vec<String> {
-            silences(calls).into_iter().map(|problem| problem.what).collect()
+            unresponsive_services(calls).into_iter().map(|problem| problem.what).collect()
         };
         assert_eq!(whats(&[("om", None), ("scm", None), ("scm", None)]), [""; 0]);
         assert_eq!(
@@ -700,7 +731,7 @@ mod tests {
         const HOUR_MS: u64 = 3_600_000;
         let is_late = |age_ms: u64, delete_grace_ms| {
             let status = status_of(overview(1, delete_grace_ms));
-            !judged(status, age_ms, 90).problems.is_empty()
+            !diagnose(status, age_ms, 90).problems.is_empty()
         };
         assert!(!is_late(20 * HOUR_MS, Some(24 * HOUR_MS)), "a day's grace");
         assert!(is_late(27 * HOUR_MS, Some(24 * HOUR_MS)));

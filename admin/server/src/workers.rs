@@ -11,7 +11,7 @@ use wire::worker::{
     LIFECYCLE_WORKER, ListPausedWorkers, ListWorkers, PauseWorker, REPORT_STALE_MS, WorkerActivity,
 };
 
-use crate::api::Operators;
+use crate::api::AdminContext;
 use crate::error::ApiResult;
 use crate::routes::Route;
 
@@ -22,16 +22,16 @@ pub(crate) fn routes() -> Vec<Route> {
     vec![Route::new(list), Route::new(set_paused)]
 }
 
-async fn list(operators: &Operators, _: GetWorkers) -> ApiResult<WorkerList> {
-    let lifecycle = timeout(OM_TIMEOUT, operators.om(GetLifecycle {})).await;
+async fn list(context: &AdminContext, _: GetWorkers) -> ApiResult<WorkerList> {
+    let lifecycle = timeout(OM_TIMEOUT, context.om(GetLifecycle {})).await;
     let is_lifecycle_paused = lifecycle.ok().and_then(Result::ok).map(|status| status.is_paused);
-    let mut paused = operators.scm(ListPausedWorkers {}).await?;
+    let mut paused = context.scm(ListPausedWorkers {}).await?;
     if is_lifecycle_paused == Some(true) {
         paused.insert(LIFECYCLE_WORKER.to_owned());
     }
 
     let mut workers = Vec::new();
-    for report in operators.scm(ListWorkers {}).await? {
+    for report in context.scm(ListWorkers {}).await? {
         for worker in report.workers {
             let is_known = report.age_ms < REPORT_STALE_MS
                 && (worker.name != LIFECYCLE_WORKER || is_lifecycle_paused.is_some());
@@ -65,11 +65,11 @@ async fn list(operators: &Operators, _: GetWorkers) -> ApiResult<WorkerList> {
     Ok(WorkerList { paused, workers })
 }
 
-async fn set_paused(operators: &Operators, request: SetWorkerPaused) -> ApiResult<()> {
+async fn set_paused(context: &AdminContext, request: SetWorkerPaused) -> ApiResult<()> {
     let SetWorkerPaused { name, is_paused } = request;
     if name == LIFECYCLE_WORKER {
-        operators.om(PauseLifecycle { is_paused }).await
+        context.om(PauseLifecycle { is_paused }).await
     } else {
-        operators.scm(PauseWorker { name, is_paused }).await
+        context.scm(PauseWorker { name, is_paused }).await
     }
 }

@@ -1,12 +1,12 @@
-//! Calls every route of the admin API, with and without a valid proof. The services behind it only
-//! record their calls.
+//! Calls every route of the admin API, with and without a valid signature. The services behind it
+//! only record their calls.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should stop")]
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use admin::{BackupStream, Backups, Gateways, Operators, Root, api_router};
+use admin::{AdminContext, BackupStream, Backups, Gateways, RootCredentials, api_router};
 use admin_api::signature::{CHALLENGE_PATH, sign};
 use async_trait::async_trait;
 use axum::Router;
@@ -48,7 +48,7 @@ const NOW_LONG_AGO_MS: u64 = 1_000_000;
 
 /// Services that record the names of their calls. Calls fail if `failure` or `rejection` is set.
 #[derive(Default)]
-struct Fake {
+struct FakeServices {
     calls: Mutex<Vec<String>>,
     failure: Mutex<Option<Failure>>,
     rejection: Mutex<Option<Rejection>>,
@@ -150,6 +150,7 @@ fn key_blocks() -> KeyBlocks {
         checksum: None,
         version: None,
     };
+
     let info = KeyInfo {
         version: VersionId::default(),
         head,
@@ -166,7 +167,7 @@ fn key_blocks() -> KeyBlocks {
 }
 
 #[async_trait]
-impl OmService for Fake {
+impl OmService for FakeServices {
     async fn handle(&self, request: OmRequest) -> Result<OmReply, CallError> {
         self.calls.lock().push(format!("om {}", request.name()));
         if let Some(failure) = self.failure.lock().clone() {
@@ -176,6 +177,7 @@ impl OmService for Fake {
             return Err(rejection.into());
         }
         use OmRequest as Q;
+
         Ok(match request {
             Q::GetGroup(_) => OmReply::GetGroup(group("om")),
             Q::MembershipChange(_) => OmReply::MembershipChange(()),
@@ -282,13 +284,14 @@ impl OmService for Fake {
 }
 
 #[async_trait]
-impl ScmService for Fake {
+impl ScmService for FakeServices {
     async fn handle(&self, request: ScmRequest) -> Result<ScmReply, Failure> {
         self.calls.lock().push(format!("scm {}", request.name()));
         if let Some(failure) = self.failure.lock().clone() {
             return Err(failure);
         }
         use ScmRequest as Q;
+
         Ok(match request {
             Q::GetGroup(_) => ScmReply::GetGroup(group("scm")),
             Q::MembershipChange(_) => ScmReply::MembershipChange(()),
@@ -313,7 +316,7 @@ impl ScmService for Fake {
             ),
             Q::CloseContainer(_) => ScmReply::CloseContainer(()),
             Q::RaiseReplication(_) => {
-                ScmReply::RaiseReplication(Raised { containers: 1, next: None })
+                ScmReply::RaiseReplication(ReplicationRaised { containers: 1, next: None })
             }
             Q::ListPipelines(_) => ScmReply::ListPipelines(Vec::new()),
             Q::PauseWorker(_) => ScmReply::PauseWorker(()),
@@ -355,7 +358,7 @@ impl ScmService for Fake {
 }
 
 /// A node with OM and without SCM.
-impl Backups for Fake {
+impl Backups for FakeServices {
     fn begin(&self, group: &str) -> Option<BackupStream> {
         self.calls.lock().push(format!("backup {group}"));
         let pieces = match self.failure.lock().clone() {
@@ -367,12 +370,13 @@ impl Backups for Fake {
 }
 
 #[async_trait]
-impl GatewayService for Fake {
+impl GatewayService for FakeServices {
     async fn handle(&self, request: GatewayRequest) -> Result<GatewayReply, CallError> {
         self.calls.lock().push(format!("gateway {}", request.name()));
         if let Some(rejection) = self.rejection.lock().clone() {
             return Err(rejection.into());
         }
+
         Ok(match request {
             GatewayRequest::ExplainRefusal(request) => {
                 GatewayReply::ExplainRefusal((request.request_id == "1A").then(|| RefusedRequest {
@@ -385,8 +389,8 @@ impl GatewayService for Fake {
                     refused_ms: 1,
                 }))
             }
-            GatewayRequest::CheckAccess(question) => {
-                GatewayReply::CheckAccess(AccessDecision { is_allowed: true, why: question.action })
+            GatewayRequest::CheckAccess(check) => {
+                GatewayReply::CheckAccess(AccessDecision { is_allowed: true, why: check.action })
             }
             GatewayRequest::GetActivity(_) => GatewayReply::GetActivity(Activity {
                 since_ms: clock::now_ms(),
@@ -416,17 +420,17 @@ impl GatewayService for Fake {
 }
 
 /// A gateway that does not answer.
-struct Silent;
+struct UnreachableGateway;
 
 #[async_trait]
-impl GatewayService for Silent {
+impl GatewayService for UnreachableGateway {
     async fn handle(&self, _: GatewayRequest) -> Result<GatewayReply, CallError> {
         Err(Failure::new(Status::Retry, "unreachable").into())
     }
 }
 
-struct Api {
-    fake: Arc<Fake>,
+struct TestApi {
+    fake: Arc<FakeServices>,
     key: ClusterKey,
     challenge: String,
     router: Router,
@@ -434,29 +438,30 @@ struct Api {
 
 const SECRET: &str = "a root secret";
 
-fn api() -> Api {
+fn api() -> TestApi {
     api_with(|fake| Some(Gateways::Own(fake)))
 }
 
-fn api_with(gateways: impl Fn(Arc<Fake>) -> Option<Gateways>) -> Api {
-    let fake = Arc::new(Fake::default());
+fn api_with(gateways: impl Fn(Arc<FakeServices>) -> Option<Gateways>) -> TestApi {
+    let fake = Arc::new(FakeServices::default());
     let key = ClusterKey::new(ClusterId(Uuid::from_u128(1)), [7; 32]);
-    let root = Root {
+    let root = RootCredentials {
         access_key: "ROOTKEY".into(),
         secret_key: SECRET.into(),
         region: "us-east-1".into(),
         throttle: Arc::default(),
     };
+
     let owner = UserId("root".into());
-    let operators = Operators::new(fake.clone(), fake.clone(), key.clone(), Some(root), owner, 90);
-    operators.set_backups(fake.clone());
+    let context = AdminContext::new(fake.clone(), fake.clone(), key.clone(), Some(root), owner, 90);
+    context.set_backups(fake.clone());
     if let Some(gateways) = gateways(fake.clone()) {
-        operators.set_gateways(gateways);
+        context.set_gateways(gateways);
     }
-    Api { fake, key, challenge: operators.challenge().to_owned(), router: api_router(operators) }
+    TestApi { fake, key, challenge: context.challenge().to_owned(), router: api_router(context) }
 }
 
-impl Api {
+impl TestApi {
     async fn send(&self, request: Request<Body>) -> (StatusCode, Value) {
         let response = self.router.clone().oneshot(request).await.unwrap();
         let status = response.status();
@@ -470,8 +475,8 @@ impl Api {
 
     fn signed(&self, method: &str, path: &str, body: &str, now_ms: u64) -> Request<Body> {
         let mut request = Self::request(method, path, body);
-        let proof = sign(&self.key, &self.challenge, method, path, body.as_bytes(), now_ms);
-        request.headers_mut().insert("authorization", proof);
+        let signature = sign(&self.key, &self.challenge, method, path, body.as_bytes(), now_ms);
+        request.headers_mut().insert("authorization", signature);
         request
     }
 
@@ -618,7 +623,10 @@ const CALLS: &[(&str, &str, &str, &str, &str)] = &[
         "POST",
         "/api/v1/groups/{group}/members",
         "/api/v1/groups/scm/members",
-        r#"{"raft_id":4,"incarnation":"00000000-0000-0000-0000-000000000004","node":"m4","address":"m4:9002"}"#,
+        concat!(
+            r#"{"raft_id":4,"incarnation":"00000000-0000-0000-0000-000000000004","#,
+            r#""node":"m4","address":"m4:9002"}"#
+        ),
         "scm GetGroup",
     ),
     (
@@ -699,8 +707,8 @@ async fn every_route_answers_whoever_proves_the_cluster_key() {
 
     for (method, _, path, body, asked) in CALLS {
         let api = api();
-        let (status, answer) = api.call(method, path, body).await;
-        assert_eq!(status, StatusCode::OK, "{method} {path}: {answer}");
+        let (status, json) = api.call(method, path, body).await;
+        assert_eq!(status, StatusCode::OK, "{method} {path}: {json}");
         assert_eq!(
             api.fake.calls.lock().last().map_or("", String::as_str),
             *asked,
@@ -713,9 +721,9 @@ async fn every_route_answers_whoever_proves_the_cluster_key() {
 async fn backup_streams_to_whoever_proves_the_cluster_key() {
     let api = api();
     let path = "/api/v1/groups/om/backup";
-    let (status, answer) = api.send(Api::request("GET", path, "")).await;
+    let (status, json) = api.send(TestApi::request("GET", path, "")).await;
     assert_eq!(
-        (status, answer["code"].as_str()),
+        (status, json["code"].as_str()),
         (StatusCode::UNAUTHORIZED, Some("unauthenticated"))
     );
     assert!(api.fake.calls.lock().is_empty(), "nothing was read for it");
@@ -724,15 +732,17 @@ async fn backup_streams_to_whoever_proves_the_cluster_key() {
     let response = api.router.clone().oneshot(signed(path)).await.unwrap();
     assert_eq!(response.status(), StatusCode::OK);
     assert_eq!(response.into_body().collect().await.unwrap().to_bytes(), "FZBACKUP");
-    let (status, answer) = api.send(signed("/api/v1/groups/scm/backup")).await;
+
+    let (status, json) = api.send(signed("/api/v1/groups/scm/backup")).await;
     assert!(
         status == StatusCode::CONFLICT
-            && answer["message"].as_str().unwrap().contains("node.roles has scm")
+            && json["message"].as_str().unwrap().contains("node.roles has scm")
     );
     assert_eq!(api.send(signed("/api/v1/groups/gateway/backup")).await.0, StatusCode::NOT_FOUND);
+
     *api.fake.failure.lock() = Some(Failure::new(Status::Retry, "om has stopped"));
-    let (status, answer) = api.send(signed(path)).await;
-    assert!(!status.is_success() && answer["message"].as_str().unwrap().contains("om has stopped"));
+    let (status, json) = api.send(signed(path)).await;
+    assert!(!status.is_success() && json["message"].as_str().unwrap().contains("om has stopped"));
 }
 
 #[tokio::test]
@@ -743,27 +753,29 @@ async fn every_route_refuses_other_proofs_and_calls_nothing() {
     for (method, _, path, body, _) in CALLS.iter().chain([&unknown]) {
         let of_key =
             |key: &ClusterKey, method: &str, path_signed: &str, body_signed: &str, at_ms| {
-                let mut request = Api::request(method, path, body);
-                let proof =
+                let mut request = TestApi::request(method, path, body);
+                let signature =
                     sign(key, &api.challenge, method, path_signed, body_signed.as_bytes(), at_ms);
-                request.headers_mut().insert("authorization", proof);
+                request.headers_mut().insert("authorization", signature);
                 request
             };
+
         let mut double = api.signed(method, path, body, now_ms);
         let again = double.headers()["authorization"].clone();
         double.headers_mut().append("authorization", again);
-        let mut nonsense = Api::request(method, path, body);
+        let mut nonsense = TestApi::request(method, path, body);
         nonsense.headers_mut().insert("authorization", "Bearer Ferrozone".parse().unwrap());
         let forged = ClusterKey::new(api.key.id, [8; 32]);
         let other = ClusterKey::new(ClusterId(Uuid::from_u128(2)), [7; 32]);
         let other_method = {
-            let mut request = Api::request(method, path, body);
-            let proof = sign(&api.key, &api.challenge, "PATCH", path, body.as_bytes(), now_ms);
-            request.headers_mut().insert("authorization", proof);
+            let mut request = TestApi::request(method, path, body);
+            let signature = sign(&api.key, &api.challenge, "PATCH", path, body.as_bytes(), now_ms);
+            request.headers_mut().insert("authorization", signature);
             request
         };
+
         let refused = [
-            ("none", Api::request(method, path, body)),
+            ("none", TestApi::request(method, path, body)),
             ("nonsense", nonsense),
             ("two", double),
             ("forged", of_key(&forged, method, path, body, now_ms)),
@@ -773,10 +785,11 @@ async fn every_route_refuses_other_proofs_and_calls_nothing() {
             ("other body", of_key(&api.key, method, path, "{ }", now_ms)),
             ("expired", of_key(&api.key, method, path, body, NOW_LONG_AGO_MS)),
         ];
+
         for (what, request) in refused {
-            let (status, answer) = api.send(request).await;
+            let (status, json) = api.send(request).await;
             assert_eq!(status, StatusCode::UNAUTHORIZED, "{what}: {method} {path}");
-            assert_eq!(answer["code"], "unauthenticated", "{what}");
+            assert_eq!(json["code"], "unauthenticated", "{what}");
         }
     }
     assert_eq!(*api.fake.calls.lock(), Vec::<String>::new());
@@ -786,16 +799,17 @@ async fn every_route_refuses_other_proofs_and_calls_nothing() {
 async fn replayed_call_has_no_effect() {
     let api = api();
     let (method, path) = ("POST", "/api/v1/containers/1/close");
-    let proof = sign(&api.key, &api.challenge, method, path, b"", clock::now_ms());
+    let signature = sign(&api.key, &api.challenge, method, path, b"", clock::now_ms());
     let request = || {
-        let mut request = Api::request(method, path, "");
-        request.headers_mut().insert("authorization", proof.clone());
+        let mut request = TestApi::request(method, path, "");
+        request.headers_mut().insert("authorization", signature.clone());
         request
     };
+
     assert_eq!(api.send(request()).await.0, StatusCode::OK);
-    let (status, answer) = api.send(request()).await;
+    let (status, json) = api.send(request()).await;
     assert_eq!(
-        (status, answer["message"].as_str()),
+        (status, json["message"].as_str()),
         (StatusCode::UNAUTHORIZED, Some("the call was made before"))
     );
     assert_eq!(api.fake.calls.lock().len(), 1);
@@ -810,6 +824,7 @@ async fn replayed_call_of_root_is_known_however_its_header_is_written() {
     let request = || signed_by("ROOTKEY", SECRET, path, &query, body, now_ms);
     let header = request().headers()["authorization"].to_str().unwrap().to_owned();
     assert_eq!(api.send(request()).await.0, StatusCode::OK);
+
     for text in [
         header.clone(),
         header.replace(", ", ",  "),
@@ -826,12 +841,12 @@ async fn replayed_call_of_root_is_known_however_its_header_is_written() {
 }
 
 /// Returns copies of a call that was sent to one node, as an eavesdropper could replay them.
-fn captured(api: &Api, method: &str, path: &str) -> impl Fn() -> Request<Body> {
-    let proof = sign(&api.key, &api.challenge, method, path, b"", clock::now_ms());
+fn captured(api: &TestApi, method: &str, path: &str) -> impl Fn() -> Request<Body> {
+    let signature = sign(&api.key, &api.challenge, method, path, b"", clock::now_ms());
     let (method, path) = (method.to_owned(), path.to_owned());
     move || {
-        let mut request = Api::request(&method, &path, "");
-        request.headers_mut().insert("authorization", proof.clone());
+        let mut request = TestApi::request(&method, &path, "");
+        request.headers_mut().insert("authorization", signature.clone());
         request
     }
 }
@@ -840,10 +855,11 @@ fn captured(api: &Api, method: &str, path: &str) -> impl Fn() -> Request<Body> {
 async fn captured_call_opens_no_other_node_nor_the_same_started_anew() {
     let (first, other) = (api(), api());
     let call = captured(&first, "POST", "/api/v1/containers/1/close");
+
     // `other` has the same key, like another node of the cluster or the first one after a restart.
-    let (status, answer) = other.send(call()).await;
+    let (status, json) = other.send(call()).await;
     assert_eq!(status, StatusCode::UNAUTHORIZED);
-    assert!(answer["message"].as_str().unwrap().contains("for another node"), "{answer}");
+    assert!(json["message"].as_str().unwrap().contains("for another node"), "{json}");
     let backup = captured(&first, "GET", "/api/v1/groups/om/backup");
     assert_eq!(other.send(backup()).await.0, StatusCode::UNAUTHORIZED);
     assert_eq!(*other.fake.calls.lock(), Vec::<String>::new());
@@ -853,10 +869,11 @@ async fn captured_call_opens_no_other_node_nor_the_same_started_anew() {
     let of_first = format!("challenge={}", first.challenge);
     let by_root = |query: &str| signed_by("ROOTKEY", SECRET, path, query, body, clock::now_ms());
     for (query, part) in [(of_first.as_str(), "for another node"), ("", "?challenge=")] {
-        let (status, answer) = other.send(by_root(query)).await;
+        let (status, json) = other.send(by_root(query)).await;
         assert_eq!(status, StatusCode::UNAUTHORIZED);
-        assert!(answer["message"].as_str().unwrap().contains(part), "{answer}");
+        assert!(json["message"].as_str().unwrap().contains(part), "{json}");
     }
+
     // The challenge in a call that root signed cannot be replaced.
     let mut changed = by_root(&of_first);
     *changed.uri_mut() = format!("{path}?challenge={}", other.challenge).parse().unwrap();
@@ -868,11 +885,11 @@ async fn captured_call_opens_no_other_node_nor_the_same_started_anew() {
 async fn challenge_is_told_to_anybody() {
     let api = api();
     let response =
-        api.router.clone().oneshot(Api::request("GET", CHALLENGE_PATH, "")).await.unwrap();
+        api.router.clone().oneshot(TestApi::request("GET", CHALLENGE_PATH, "")).await.unwrap();
     assert_eq!(response.status(), StatusCode::OK);
     assert_eq!(response.into_body().collect().await.unwrap().to_bytes(), api.challenge.as_bytes());
     assert_eq!(
-        api.send(Api::request("POST", CHALLENGE_PATH, "")).await.0,
+        api.send(TestApi::request("POST", CHALLENGE_PATH, "")).await.0,
         StatusCode::UNAUTHORIZED
     );
 }
@@ -907,35 +924,39 @@ async fn refusals_say_code_and_cause() {
         ("POST", "/api/v1/volumes", r#"{"nam":"abc"}"#, 400, "unknown field"),
         ("POST", "/api/v1/containers/raise", r#"{"max":-1}"#, 400, "the body"),
     ] {
-        let (found, answer) = api.call(method, path, body).await;
-        let message = answer["message"].as_str().unwrap().to_owned();
+        let (found, json) = api.call(method, path, body).await;
+        let message = json["message"].as_str().unwrap().to_owned();
         assert_eq!(found.as_u16(), status, "{method} {path}: {message}");
         assert!(message.contains(part), "{part:?} not in {message:?}");
     }
+
     let long = " ".repeat(65 << 10);
     assert_eq!(api.call("POST", "/api/v1/volumes", &long).await.0, StatusCode::PAYLOAD_TOO_LARGE);
+
     for (failure, status) in [(Status::Retry, 503), (Status::Unknown, 504), (Status::Denied, 502)] {
         *api.fake.failure.lock() = Some(Failure::new(failure, "why"));
-        let (found, answer) = api.call("GET", "/api/v1/om", "").await;
-        assert_eq!((found.as_u16(), answer["message"].as_str()), (status, Some("om: why")));
+        let (found, json) = api.call("GET", "/api/v1/om", "").await;
+        assert_eq!((found.as_u16(), json["message"].as_str()), (status, Some("om: why")));
     }
+
     *api.fake.failure.lock() = Some(Failure::new(Status::Invalid, "3 containers would be lost"));
-    let (found, answer) = api.call("POST", "/api/v1/containers/1/close", "").await;
+    let (found, json) = api.call("POST", "/api/v1/containers/1/close", "").await;
     assert_eq!(
-        (found.as_u16(), answer["message"].as_str()),
+        (found.as_u16(), json["message"].as_str()),
         (409, Some("3 containers would be lost"))
     );
+
     *api.fake.failure.lock() = None;
     *api.fake.rejection.lock() = Some(Rejection::BucketNotEmpty);
-    let (found, answer) = api.call("DELETE", "/api/v1/volumes/abc", "").await;
-    assert_eq!((found.as_u16(), answer["code"].as_str()), (409, Some("conflict")));
+    let (found, json) = api.call("DELETE", "/api/v1/volumes/abc", "").await;
+    assert_eq!((found.as_u16(), json["code"].as_str()), (409, Some("conflict")));
 }
 
 /// Names the gateways that a fake OM knows.
-fn cluster(names: &'static [&'static str]) -> Api {
+fn cluster(names: &'static [&'static str]) -> TestApi {
     let api = api_with(|fake| {
         Some(Gateways::Remote(Box::new(move |address| match address.as_str() {
-            "silent:1" => Arc::new(Silent),
+            "silent:1" => Arc::new(UnreachableGateway),
             _ => fake.clone(),
         })))
     });
@@ -947,6 +968,7 @@ fn cluster(names: &'static [&'static str]) -> Api {
 async fn every_gateway_is_asked() {
     let check = ("POST", "/api/v1/access/check", r#"{"action":"s3:GetObject"}"#);
     let explain = |id: &'static str| ("GET", format!("/api/v1/access/refusals/{id}"), "");
+
     let api = cluster(&["silent:1", "g2:1"]);
     let (found, refusal) = api.call(explain("1A").0, &explain("1A").1, "").await;
     assert_eq!((found.as_u16(), refusal["why"].as_str()), (200, Some("no rule allows it")));
@@ -954,13 +976,16 @@ async fn every_gateway_is_asked() {
     assert_eq!(found, StatusCode::SERVICE_UNAVAILABLE);
     assert!(refusal["message"].as_str().unwrap().contains("no answer from silent:1"), "{refusal}");
     assert_eq!(api.call(check.0, check.1, check.2).await.0, StatusCode::OK);
+
     let (found, refusal) = cluster(&["g1:1", "g2:1"]).call("GET", &explain("1B").1, "").await;
     assert_eq!(found, StatusCode::NOT_FOUND);
     assert!(refusal["message"].as_str().unwrap().contains("asked: g1:1, g2:1"), "{refusal}");
+
     assert_eq!(
         cluster(&["silent:1"]).call(check.0, check.1, check.2).await.0,
         StatusCode::SERVICE_UNAVAILABLE
     );
+
     for api in [cluster(&[]), api_with(|_| None)] {
         let (found, refusal) = api.call(check.0, check.1, check.2).await;
         assert_eq!(
@@ -973,8 +998,8 @@ async fn every_gateway_is_asked() {
 #[tokio::test]
 async fn activity_names_the_gateways_that_do_not_answer() {
     let api = cluster(&["g1:1", "silent:1", "g2:1"]);
-    let (_, answer) = api.call("GET", "/api/v1/requests?text=key", "").await;
-    let found: admin_api::Requests = serde_json::from_value(answer).unwrap();
+    let (_, json) = api.call("GET", "/api/v1/requests?text=key", "").await;
+    let found: admin_api::Requests = serde_json::from_value(json).unwrap();
     let names: Vec<(&str, Option<&str>)> = found
         .requests
         .iter()
@@ -982,16 +1007,17 @@ async fn activity_names_the_gateways_that_do_not_answer() {
         .collect();
     assert_eq!(names, [("g1:1", Some("key")), ("g2:1", Some("key"))]);
     assert!(found.silent[0].starts_with("silent:1: "), "{:?}", found.silent);
-    let (_, answer) = api.call("GET", "/api/v1/activity?gateway=g2:1", "").await;
-    let found: admin_api::Activity = serde_json::from_value(answer).unwrap();
+
+    let (_, json) = api.call("GET", "/api/v1/activity?gateway=g2:1", "").await;
+    let found: admin_api::Activity = serde_json::from_value(json).unwrap();
     assert_eq!((found.gateways.len(), found.silent.len(), found.period_ms), (1, 0, 10_000));
 }
 
 #[tokio::test]
 async fn key_is_found_down_to_its_disks() {
     let api = api();
-    let (_, answer) = api.call("GET", "/api/v1/where?bucket=abc&key=17", "").await;
-    let found: admin_api::KeyLocation = serde_json::from_value(answer).unwrap();
+    let (_, json) = api.call("GET", "/api/v1/where?bucket=abc&key=17", "").await;
+    let found: admin_api::KeyLocation = serde_json::from_value(json).unwrap();
     assert_eq!((found.size, found.etag.len(), found.next_from), (20, 32, None));
     let [first, second] = found.blocks.as_slice() else { panic!("two blocks") };
     assert_eq!((first.start, second.start), (0, 10));
@@ -1015,8 +1041,8 @@ async fn a_worker_is_paused_only_if_a_fresh_report_confirms_it() {
 #[tokio::test]
 async fn status_says_the_worst_first() {
     let api = api();
-    let status =
-        |answer: Value| serde_json::from_value::<admin_api::ClusterStatus>(answer).unwrap();
+    let status = |json: Value| serde_json::from_value::<admin_api::ClusterStatus>(json).unwrap();
+
     let found = status(api.call("GET", "/api/v1/status", "").await.1);
     let words: Vec<&str> = found.problems.iter().map(|problem| problem.what.as_str()).collect();
     assert_eq!(words[0], "1 container cannot be read: no whole replica is reachable");
@@ -1030,6 +1056,7 @@ async fn status_says_the_worst_first() {
     ] {
         assert!(words.iter().any(|word| word.starts_with(part)), "{part:?} not in {words:?}");
     }
+
     *api.fake.failure.lock() = Some(Failure::new(Status::Retry, "nobody leads"));
     let found = status(api.call("GET", "/api/v1/status", "").await.1);
     assert_eq!(found.problems.len(), 2);
@@ -1061,6 +1088,7 @@ fn signed_by(
     let date = format!("{year:04}{month:02}{day:02}");
     let time = seconds % 86_400;
     let stamp = format!("{date}T{:02}{:02}{:02}Z", time / 3600, time / 60 % 60, time % 60);
+
     let hash = hex::encode(Sha256::digest(body));
     let headers = format!("host:admin\nx-amz-content-sha256:{hash}\nx-amz-date:{stamp}\n");
     let names = "host;x-amz-content-sha256;x-amz-date";
@@ -1068,6 +1096,7 @@ fn signed_by(
     let scope = format!("{date}/us-east-1/s3/aws4_request");
     let to_sign =
         format!("AWS4-HMAC-SHA256\n{stamp}\n{scope}\n{}", hex::encode(Sha256::digest(canonical)));
+
     let secret = auth::SecretKey::new(secret.to_owned());
     let key = auth::SigningKey::derive(&secret, &date, "us-east-1", "s3").unwrap();
     let mut mac = Hmac::<Sha256>::new_from_slice(key.as_bytes()).unwrap();
@@ -1077,6 +1106,7 @@ fn signed_by(
         "AWS4-HMAC-SHA256 Credential={access_key}/{scope}, SignedHeaders={names}, \
          Signature={signature}"
     );
+
     Request::post(format!("{path}?{query}"))
         .header("host", "admin")
         .header("x-amz-date", stamp)
@@ -1092,8 +1122,10 @@ async fn root_may_sign_as_for_s3_and_nobody_else() {
     let (path, body, now_ms) = ("/api/v1/volumes", r#"{"name":"abc"}"#, clock::now_ms());
     let query = format!("challenge={}", api.challenge);
     let query = query.as_str();
-    let (status, answer) = api.send(signed_by("ROOTKEY", SECRET, path, query, body, now_ms)).await;
-    assert_eq!(status, StatusCode::OK, "{answer}");
+
+    let (status, json) = api.send(signed_by("ROOTKEY", SECRET, path, query, body, now_ms)).await;
+    assert_eq!(status, StatusCode::OK, "{json}");
+
     let mut other_body = signed_by("ROOTKEY", SECRET, path, query, body, now_ms - 1000);
     *other_body.body_mut() = Body::from(r#"{"name":"abd"}"#);
     for request in [
@@ -1104,6 +1136,7 @@ async fn root_may_sign_as_for_s3_and_nobody_else() {
     ] {
         assert_eq!(api.send(request).await.0, StatusCode::UNAUTHORIZED);
     }
+
     let (status, _) = api.send(signed_by("OTHERKEY", SECRET, path, query, body, now_ms)).await;
     assert_eq!(status, StatusCode::UNAUTHORIZED, "the answer must not confirm the secret");
     assert_eq!(api.fake.calls.lock().len(), 1);

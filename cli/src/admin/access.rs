@@ -10,7 +10,7 @@ use wire::clock::{self, UnixMs};
 use wire::gateway::{AccessDecision, CheckAccess, ExplainRefusal, RefusedRequest};
 use wire::names::{BucketName, KeyName};
 
-use super::Screen;
+use super::CliContext;
 use crate::show::{ago, fields, printable};
 
 /// The name that stands for requests without a signature.
@@ -66,10 +66,10 @@ fn parse_header(text: &str) -> anyhow::Result<(String, String)> {
     Ok((name.to_owned(), value.to_owned()))
 }
 
-pub(super) async fn run(screen: &Screen, command: AccessCommand) -> anyhow::Result<()> {
+pub(super) async fn run(context: &CliContext, command: AccessCommand) -> anyhow::Result<()> {
     match command {
         AccessCommand::Explain { request_id } => {
-            screen
+            context
                 .show(ExplainRefusal { request_id }, |refusal| {
                     refusal_text(refusal, clock::now_ms())
                 })
@@ -85,7 +85,7 @@ pub(super) async fn run(screen: &Screen, command: AccessCommand) -> anyhow::Resu
             without_tls,
         } => {
             let (bucket, key) = resource.map_or((None, None), |(bucket, key)| (Some(bucket), key));
-            let question = CheckAccess {
+            let request = CheckAccess {
                 user: Some(user).filter(|user| user != ANONYMOUS),
                 action,
                 bucket,
@@ -95,7 +95,7 @@ pub(super) async fn run(screen: &Screen, command: AccessCommand) -> anyhow::Resu
                 is_insecure: without_tls,
                 headers,
             };
-            screen.show(question, decision_text).await
+            context.show(request, decision_text).await
         }
     }
 }
@@ -110,6 +110,7 @@ fn refusal_text(refusal: &RefusedRequest, now_ms: UnixMs) -> String {
         (Some(name), Some(id)) => format!("{name} ({id})"),
         _ => "no valid signature".to_owned(),
     };
+
     fields(&[
         ("why", refusal.why.clone()),
         ("operation", refusal.operation.clone().unwrap_or_else(|| "unknown".to_owned())),
@@ -132,9 +133,11 @@ mod tests {
             parse_resource(text)
                 .map(|(bucket, key)| (bucket.to_string(), key.map(|key| key.to_string())))
         };
+
         assert_eq!(parsed("s3://abc").unwrap(), ("abc".to_owned(), None));
         assert_eq!(parsed("s3://abc/").unwrap(), ("abc".to_owned(), None));
         assert_eq!(parsed("s3://abc/a/b").unwrap(), ("abc".to_owned(), Some("a/b".to_owned())));
+
         for wrong in ["abc/a", "s3://", "s3:///a", "s3://A/b"] {
             assert!(parsed(wrong).is_err(), "{wrong}");
         }
@@ -151,11 +154,13 @@ mod tests {
             address: "192.0.2.1".parse().ok(),
             refused_ms: 1000,
         };
+
         assert_eq!(
             refusal_text(&refusal, 6000),
             "why        no rule allows s3:GetObject on b/\\u{1b} to ci\noperation  GetObject\n\
              user       ci (ci-id)\naddress    192.0.2.1\nrefused    5 s ago\n"
         );
+
         (refusal.user, refusal.operation) = (None, None);
         assert!(
             refusal_text(&refusal, 6000)

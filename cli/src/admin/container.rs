@@ -14,7 +14,7 @@ use wire::operator::{
     ContainerDetails, ContainerHealth, ContainerKey, LivenessInfo, PAGE_MAX, ReplicaInfo,
 };
 
-use super::{Screen, word};
+use super::{CliContext, word};
 use crate::show::{ago, count, fields, replica_count, short, size, table};
 
 /// Number of keys shown if `--max` is not given.
@@ -86,11 +86,11 @@ pub(crate) fn more(next: &Option<String>) -> String {
     })
 }
 
-pub(super) async fn run(screen: &Screen, command: ContainerCommand) -> anyhow::Result<()> {
+pub(super) async fn run(context: &CliContext, command: ContainerCommand) -> anyhow::Result<()> {
     match command {
         ContainerCommand::List { health, state, datanode, page } => {
             let datanode = match datanode {
-                Some(id) => Some(screen.api.call(GetDatanode { id }).await?.datanode.id),
+                Some(id) => Some(context.api.call(GetDatanode { id }).await?.datanode.id),
                 None => None,
             };
             let health = health.map(|health| health.replace('-', "_").to_lowercase());
@@ -101,33 +101,34 @@ pub(super) async fn run(screen: &Screen, command: ContainerCommand) -> anyhow::R
                 datanode,
                 health: health.map(|name| parse_variant("health", &name)).transpose()?,
             };
-            screen
+
+            context
                 .show(request, |page| list_text(&page.items, clock::now_ms()) + &more(&page.next))
                 .await
         }
         ContainerCommand::Show { id } => {
             let request = GetContainer { id: ContainerId(id) };
-            screen.show(request, |container| show_text(container, clock::now_ms())).await
+            context.show(request, |container| show_text(container, clock::now_ms())).await
         }
         ContainerCommand::Keys { id, freed, page } => {
-            let found = keys(screen, id, freed, page).await?;
-            screen.print(&found, &(keys_text(&found.items) + &more(&found.next)))
+            let found = keys(context, id, freed, page).await?;
+            context.print(&found, &(keys_text(&found.items) + &more(&found.next)))
         }
         ContainerCommand::Close { id } => {
-            screen.api.call(CloseContainer { id: ContainerId(id) }).await?;
-            screen.done(
+            context.api.call(CloseContainer { id: ContainerId(id) }).await?;
+            context.done(
                 &(),
                 &format!("Container {id} is closing or closed: nothing more is written to it."),
             )
         }
-        ContainerCommand::Raise => raise(screen).await,
+        ContainerCommand::Raise => raise(context).await,
     }
 }
 
 /// Returns a full page of keys. This may take several requests, because many freed blocks may lie
 /// between live ones.
 async fn keys(
-    screen: &Screen,
+    context: &CliContext,
     id: u64,
     freed: bool,
     page: PageArgs,
@@ -135,9 +136,10 @@ async fn keys(
     let max = page.max.unwrap_or(KEYS_DEFAULT) as usize;
     let mut found: Page<ContainerKey> = Page { items: Vec::new(), next: None };
     let mut after = page.after_id()?.map(LocalId);
+
     loop {
         let request = ListContainerKeys { id: ContainerId(id), after, max: Some(PAGE_MAX) };
-        let part = screen.api.call(request).await?;
+        let part = context.api.call(request).await?;
         after = part.items.last().map(|last| last.local);
 
         found.items.extend(part.items.into_iter().filter(|key| freed || !key.is_freed));
@@ -160,11 +162,11 @@ fn capitalised(word: &str) -> String {
 }
 
 /// Raises all containers, page by page.
-async fn raise(screen: &Screen) -> anyhow::Result<()> {
+async fn raise(context: &CliContext) -> anyhow::Result<()> {
     let mut raised = 0;
     let mut next = Some(ContainerId(0));
     while let Some(after) = next {
-        let page = screen.api.call(RaiseReplication { after, max: None }).await?;
+        let page = context.api.call(RaiseReplication { after, max: None }).await?;
         raised += page.containers;
         next = page.next;
     }
@@ -174,7 +176,7 @@ async fn raise(screen: &Screen) -> anyhow::Result<()> {
          how far it is.",
         count(raised, "container")
     );
-    screen.done(&json!({ "containers": raised }), &text)
+    context.done(&json!({ "containers": raised }), &text)
 }
 
 /// Parses a variant of an enum by its name in the API.
@@ -199,14 +201,14 @@ fn node(replica: &ReplicaInfo) -> String {
 /// Lists replicas as `d1, d2 (copying), d3 (dead)`.
 pub(super) fn replicas_text(replicas: &[ReplicaInfo]) -> String {
     let words = replicas.iter().map(|replica| {
-        let trouble = trouble(replica);
-        if trouble.is_empty() { node(replica) } else { format!("{} ({trouble})", node(replica)) }
+        let problems = problems(replica);
+        if problems.is_empty() { node(replica) } else { format!("{} ({problems})", node(replica)) }
     });
     words.collect::<Vec<_>>().join(", ")
 }
 
 /// Says what is wrong with a replica. Empty if nothing is.
-fn trouble(replica: &ReplicaInfo) -> String {
+fn problems(replica: &ReplicaInfo) -> String {
     let mut words = Vec::new();
     if replica.state != "valid" {
         words.push(replica.state.clone());
@@ -214,6 +216,7 @@ fn trouble(replica: &ReplicaInfo) -> String {
     if replica.is_unhealthy {
         words.push("damaged".to_owned());
     }
+
     if replica.liveness != LivenessInfo::Live {
         words.push(word(&replica.liveness));
     } else if !replica.is_reported {
@@ -228,18 +231,23 @@ fn list_text(containers: &[ContainerDetails], now_ms: UnixMs) -> String {
         vec![
             container.container.to_string(),
             word(&container.state),
-            format!("{} of {}", sound(container), replica_count(container.replication)),
+            format!(
+                "{} of {}",
+                valid_replica_count(container),
+                replica_count(container.replication)
+            ),
             size(used),
             ago(container.created_ms, now_ms),
             health_text(&container.health),
             replicas_text(&container.replicas),
         ]
     });
+
     table(&[">id", "state", ">replicas", ">used", "opened", "health", "datanodes"], rows)
 }
 
 /// Returns the number of replicas that count.
-fn sound(container: &ContainerDetails) -> usize {
+fn valid_replica_count(container: &ContainerDetails) -> usize {
     container
         .replicas
         .iter()
@@ -252,7 +260,14 @@ fn show_text(container: &ContainerDetails, now_ms: UnixMs) -> String {
         ("container", container.container.to_string()),
         ("state", word(&container.state)),
         ("health", health_text(&container.health)),
-        ("replicas", format!("{} of {}", sound(container), replica_count(container.replication))),
+        (
+            "replicas",
+            format!(
+                "{} of {}",
+                valid_replica_count(container),
+                replica_count(container.replication)
+            ),
+        ),
         ("pipeline", container.pipeline.to_string()),
         ("opened", ago(container.created_ms, now_ms)),
     ]);
@@ -262,19 +277,20 @@ fn show_text(container: &ContainerDetails, now_ms: UnixMs) -> String {
 /// Shows the replicas with disk and health.
 pub(super) fn replica_table(replicas: &[ReplicaInfo]) -> String {
     let rows = replicas.iter().map(|replica| {
-        let trouble = trouble(replica);
+        let problems = problems(replica);
         let sealed = if replica.is_sealed { "sealed" } else { "open" };
         vec![
             node(replica),
             short(&replica.datanode),
             replica.disk.clone(),
-            if trouble.is_empty() { "good".to_owned() } else { trouble },
+            if problems.is_empty() { "good".to_owned() } else { problems },
             sealed.to_owned(),
             replica.generation.to_string(),
             replica.block_count.to_string(),
             size(replica.used_bytes),
         ]
     });
+
     table(&["datanode", "id", "disk", "health", "state", ">generation", ">blocks", ">used"], rows)
 }
 
@@ -366,11 +382,13 @@ mod tests {
             bucket: key.map(|_| "photos".to_owned()),
             key: key.map(str::to_owned),
         };
+
         assert_eq!(
             keys_text(&[key(1, Some("a/b")), key(200, None)]),
             "BLOCK     SIZE  STATE  BUCKET  KEY\n    1  1.0 KiB  live   photos  a/b\n  200  1.0 \
              KiB  freed  -       -\n"
         );
+
         assert_eq!(more(&Some("200".to_owned())), "There is more: --after 200\n");
         assert_eq!(
             (capitalised("closed"), capitalised("CLOSED")),

@@ -4,16 +4,16 @@
 use admin_api::{Damage, GetDamage, KeyRef};
 use wire::operator::DeleteDamagedKey;
 
-use super::{Screen, locate};
+use super::{CliContext, locate};
 use crate::show::{count, table};
 
-pub(super) async fn run(screen: &Screen) -> anyhow::Result<()> {
-    screen.show(GetDamage {}, text).await
+pub(super) async fn run(context: &CliContext) -> anyhow::Result<()> {
+    context.show(GetDamage {}, text).await
 }
 
-pub(super) async fn delete(screen: &Screen, key: &str) -> anyhow::Result<()> {
+pub(super) async fn delete(context: &CliContext, key: &str) -> anyhow::Result<()> {
     let (bucket, name) = locate::split(key)?;
-    let deleted = screen.api.call(DeleteDamagedKey { bucket, key: name }).await?;
+    let deleted = context.api.call(DeleteDamagedKey { bucket, key: name }).await?;
     let kept = match deleted.kept_blocks {
         0 => String::new(),
         kept => format!(
@@ -22,7 +22,7 @@ pub(super) async fn delete(screen: &Screen, key: &str) -> anyhow::Result<()> {
             count(kept, "block")
         ),
     };
-    screen.done(&deleted, &format!("What was damaged of {key} is deleted.{kept}"))
+    context.done(&deleted, &format!("What was damaged of {key} is deleted.{kept}"))
 }
 
 fn text(damage: &Damage) -> String {
@@ -30,6 +30,7 @@ fn text(damage: &Damage) -> String {
     if keys.is_empty() && damage.at_risk.keys.is_empty() && damage.rows.count == 0 {
         return "Nothing is known to be damaged beyond repair.\n".to_owned();
     }
+
     let mut parts = Vec::new();
     if !keys.is_empty() {
         let more = if damage.has_more_keys {
@@ -40,12 +41,14 @@ fn text(damage: &Damage) -> String {
         let head = "Keys that cannot be read: put them again from a copy, or delete them.";
         parts.push(format!("{head}\n\n{}{more}", key_table(keys)));
     }
+
     if !damage.at_risk.keys.is_empty() {
         let more = if damage.at_risk.has_more { "There are more.\n" } else { "" };
         let head = "Keys at risk: some of their datanodes cannot read them. If this lasts, \
                     download them and put them again.";
         parts.push(format!("{head}\n\n{}{more}", key_table(&damage.at_risk.keys)));
     }
+
     if damage.rows.count > 0 {
         let rows = damage.rows.rows.iter().map(|row| {
             let name = |name: &Option<String>| name.clone().unwrap_or_else(|| "-".to_owned());
@@ -54,6 +57,7 @@ fn text(damage: &Damage) -> String {
         let head = format!("{} of OM's metadata cannot be read.", count(damage.rows.count, "row"));
         parts.push(format!("{head}\n\n{}", table(&["table", "bucket", "key"], rows)));
     }
+
     parts.join("\n")
 }
 
@@ -80,12 +84,14 @@ mod tests {
             at_risk: Default::default(),
             rows: DamagedRows { count: 1, rows: vec![row] },
         };
+
         assert_eq!(
             text(&damage),
             "Keys that cannot be read: put them again from a copy, or delete them.\n\nBUCKET  \
              KEY\nb       x\n\n1 row of OM's metadata cannot be read.\n\nTABLE  BUCKET  KEY\n\
              key    b       y\n"
         );
+
         (damage.unreadable_keys, damage.rows) =
             (Vec::new(), DamagedRows { count: 0, rows: Vec::new() });
         assert_eq!(text(&damage), "Nothing is known to be damaged beyond repair.\n");

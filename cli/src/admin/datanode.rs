@@ -14,14 +14,14 @@ use wire::operator::{
     DatanodeInfo, GetRepair, ListDatanodes, LivenessInfo, OperationalInfo, RepairInfo,
 };
 
-use super::{Screen, word};
+use super::{CliContext, word};
 use crate::show::{count, fields, short, size, span, table, until};
 
 /// Time between two checks of a datanode that is being emptied.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the API may stay silent before waiting ends. Electing another leader takes only
 /// seconds.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
+const UNAVAILABLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Subcommand)]
 pub(super) enum DatanodeCommand {
@@ -37,9 +37,9 @@ pub(super) enum DatanodeCommand {
         /// Name of its node, or its id or the beginning of the id.
         id: String,
         #[command(flatten)]
-        force: Force,
+        force: ForceArgs,
         #[command(flatten)]
-        waiting: Waiting,
+        waiting: WaitArgs,
     },
     /// Let a datanode be away for a while without replacing its replicas.
     Maintenance {
@@ -49,9 +49,9 @@ pub(super) enum DatanodeCommand {
         #[arg(long = "for", value_name = "SPAN", value_parser = parse_span)]
         duration: Option<Duration>,
         #[command(flatten)]
-        force: Force,
+        force: ForceArgs,
         #[command(flatten)]
-        waiting: Waiting,
+        waiting: WaitArgs,
     },
     /// Return a datanode to service.
     Recommission {
@@ -63,19 +63,19 @@ pub(super) enum DatanodeCommand {
         /// Name of its node, or its id or the beginning of the id.
         id: String,
         #[command(flatten)]
-        force: Force,
+        force: ForceArgs,
     },
 }
 
 #[derive(Debug, Clone, Copy, clap::Args)]
-pub(super) struct Force {
+pub(super) struct ForceArgs {
     /// Go on even if data would be lost or have too few replicas.
     #[arg(long)]
     force: bool,
 }
 
 #[derive(Debug, Clone, Copy, clap::Args)]
-pub(super) struct Waiting {
+pub(super) struct WaitArgs {
     /// Wait until it may be switched off, and say what is still missing.
     #[arg(long)]
     wait: bool,
@@ -84,11 +84,11 @@ pub(super) struct Waiting {
     wait_seconds: Option<u64>,
 }
 
-impl Waiting {
+impl WaitArgs {
     /// Shows the state once, without waiting for the change.
-    const NOT: Self = Self { wait: false, wait_seconds: None };
+    const NO_WAIT: Self = Self { wait: false, wait_seconds: None };
 
-    fn is_wanted(self) -> bool {
+    fn should_wait(self) -> bool {
         self.wait || self.wait_seconds.is_some()
     }
 }
@@ -97,92 +97,96 @@ fn parse_span(text: &str) -> Result<Duration, String> {
     text.parse::<Span>().map(|span| span.0)
 }
 
-pub(super) async fn run(screen: &Screen, command: DatanodeCommand) -> anyhow::Result<()> {
+pub(super) async fn run(context: &CliContext, command: DatanodeCommand) -> anyhow::Result<()> {
     match command {
-        DatanodeCommand::List => screen.show(ListDatanodes {}, |all| list_text(all)).await,
+        DatanodeCommand::List => context.show(ListDatanodes {}, |all| list_text(all)).await,
         DatanodeCommand::Show { id } => {
             let now_ms = clock::now_ms();
-            screen.show(GetDatanode { id }, |datanode| show_text(datanode, now_ms)).await
+            context.show(GetDatanode { id }, |datanode| show_text(datanode, now_ms)).await
         }
         DatanodeCommand::Decommission { id, force, waiting } => {
-            let changed = screen.api.call(DecommissionDatanode { id, force: force.force }).await?;
-            settled(screen, changed.datanode, waiting, OperationalInfo::Decommissioned).await
+            let changed = context.api.call(DecommissionDatanode { id, force: force.force }).await?;
+            await_state(context, changed.datanode, waiting, OperationalInfo::Decommissioned).await
         }
         DatanodeCommand::Maintenance { id, duration, force, waiting } => {
             let until_ms = duration.map(|duration| clock::now_ms() + duration.as_millis() as u64);
             let changed =
-                screen.api.call(StartMaintenance { id, until_ms, force: force.force }).await?;
-            settled(screen, changed.datanode, waiting, OperationalInfo::Maintenance).await
+                context.api.call(StartMaintenance { id, until_ms, force: force.force }).await?;
+            await_state(context, changed.datanode, waiting, OperationalInfo::Maintenance).await
         }
         DatanodeCommand::Recommission { id } => {
-            let changed = screen.api.call(RecommissionDatanode { id }).await?;
-            settled(screen, changed.datanode, Waiting::NOT, OperationalInfo::InService).await
+            let changed = context.api.call(RecommissionDatanode { id }).await?;
+            await_state(context, changed.datanode, WaitArgs::NO_WAIT, OperationalInfo::InService)
+                .await
         }
-        DatanodeCommand::Forget { id, force } => forget(screen, &id, force.force).await,
+        DatanodeCommand::Forget { id, force } => forget(context, &id, force.force).await,
     }
 }
 
 /// Shows the datanode's state after a request. If asked to, waits until that state is the wanted
 /// one.
-async fn settled(
-    screen: &Screen,
+async fn await_state(
+    context: &CliContext,
     id: DatanodeId,
-    waiting: Waiting,
-    wanted: OperationalInfo,
+    waiting: WaitArgs,
+    target_state: OperationalInfo,
 ) -> anyhow::Result<()> {
-    let mut told = String::new();
+    let mut last_message = String::new();
     let began = tokio::time::Instant::now();
-    let mut answered = began;
+    let mut last_response = began;
+
     loop {
-        match screen.api.call(GetDatanode { id: id.to_string() }).await {
+        match context.api.call(GetDatanode { id: id.to_string() }).await {
             Ok(datanode) => {
-                answered = tokio::time::Instant::now();
-                let damage = damage_text(screen, &datanode).await;
-                if !waiting.is_wanted() || datanode.operational == wanted {
+                last_response = tokio::time::Instant::now();
+                let damage = damage_text(context, &datanode).await;
+                if !waiting.should_wait() || datanode.operational == target_state {
                     let damage = damage.map(|damage| format!(" {damage}.")).unwrap_or_default();
-                    return screen
-                        .done(&datanode, &format!("{}{damage}", standing_text(&datanode)));
+                    return context.done(&datanode, &format!("{}{damage}", state_text(&datanode)));
                 }
-                if !is_on_its_way(&datanode) {
-                    return Err(Refusal::conflict(standing_text(&datanode)).into());
+                if !is_leaving_service(&datanode) {
+                    return Err(Refusal::conflict(state_text(&datanode)).into());
                 }
-                let repair = screen.api.call(GetRepair {}).await.ok();
-                let all = screen.api.call(ListDatanodes {}).await.unwrap_or_default();
+
+                // Report what is still missing, but only when that changes.
+                let repair = context.api.call(GetRepair {}).await.ok();
+                let all = context.api.call(ListDatanodes {}).await.unwrap_or_default();
                 let missing =
                     damage.unwrap_or_else(|| missing_text(&datanode, repair.as_ref(), &all));
-                if told != missing {
+                if last_message != missing {
                     eprintln!("{} s: {missing}", began.elapsed().as_secs());
-                    told = missing;
+                    last_message = missing;
                 }
             }
             // Another leader may answer in a moment.
-            Err(error) if is_passing(&error) && answered.elapsed() < SILENCE_MAX => {
+            Err(error) if is_transient(&error) && last_response.elapsed() < UNAVAILABLE_TIMEOUT => {
                 let silence = format!("no answer: {error}");
-                if told != silence {
+                if last_message != silence {
                     eprintln!("{} s: {silence}", began.elapsed().as_secs());
-                    told = silence;
+                    last_message = silence;
                 }
             }
             Err(error) => return Err(error.into()),
         }
+
         if waiting.wait_seconds.is_some_and(|limit| began.elapsed() >= Duration::from_secs(limit)) {
             let message = format!(
-                "not done after {} s, and it goes on: {told}. `ferrozone admin repair` shows the \
-                 copies",
+                "not done after {} s, and it goes on: {last_message}. `ferrozone admin repair` \
+                 shows the copies",
                 began.elapsed().as_secs()
             );
             return Err(Refusal::new("unavailable", message).into());
         }
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Returns whether the same request may succeed in a moment.
-fn is_passing(refusal: &Refusal) -> bool {
+fn is_transient(refusal: &Refusal) -> bool {
     matches!(refusal.code.as_str(), "unavailable" | "unreachable" | "outcome_unknown")
 }
 
-fn is_on_its_way(datanode: &DatanodeInfo) -> bool {
+fn is_leaving_service(datanode: &DatanodeInfo) -> bool {
     matches!(
         datanode.operational,
         OperationalInfo::Decommissioning | OperationalInfo::EnteringMaintenance
@@ -191,12 +195,12 @@ fn is_on_its_way(datanode: &DatanodeInfo) -> bool {
 
 /// Names the damaged keys for which a datanode that is being taken out of service must wait, if
 /// there are any.
-async fn damage_text(screen: &Screen, datanode: &DatanodeInfo) -> Option<String> {
-    if !is_on_its_way(datanode) {
+async fn damage_text(context: &CliContext, datanode: &DatanodeInfo) -> Option<String> {
+    if !is_leaving_service(datanode) {
         return None;
     }
     let id = datanode.datanode.id.to_string();
-    let damaged = screen.api.call(GetDatanodeDamage { id }).await.ok()?;
+    let damaged = context.api.call(GetDatanodeDamage { id }).await.ok()?;
     (!damaged.keys.is_empty()).then(|| {
         format!(
             "{} must wait, because replicas of these keys are damaged or missing: {}. If repair \
@@ -223,6 +227,7 @@ fn missing_text(
         text.push_str("; what is open on it is being closed");
         return text;
     }
+
     let Some(repair) = repair else { return text };
     text.push_str(&format!(
         ", {} under way",
@@ -235,7 +240,8 @@ fn missing_text(
     if datanode.liveness != LivenessInfo::Live {
         text.push_str(&format!("; it is {} itself", health(datanode)));
     }
-    let takes = |other: &&DatanodeInfo| {
+
+    let is_candidate = |other: &&DatanodeInfo| {
         other.datanode.id != datanode.datanode.id
             && other.liveness == LivenessInfo::Live
             && other.operational == OperationalInfo::InService
@@ -245,9 +251,10 @@ fn missing_text(
     } else if repair.copies.is_empty() {
         text.push_str(&format!(
             "; {} in service could take them: each needs one without a replica of it and with room",
-            count(all.iter().filter(takes).count() as u64, "other datanode")
+            count(all.iter().filter(is_candidate).count() as u64, "other datanode")
         ));
     }
+
     if repair.missing > 0 {
         text.push_str(&format!(
             "; no whole replica of {} can be reached",
@@ -258,7 +265,7 @@ fn missing_text(
 }
 
 /// Says what state a datanode is in and what the operator should do next.
-fn standing_text(datanode: &DatanodeInfo) -> String {
+fn state_text(datanode: &DatanodeInfo) -> String {
     let name = name(datanode);
     let needing = count(datanode.containers_needing_it, "container");
     match datanode.operational {
@@ -289,13 +296,13 @@ fn standing_text(datanode: &DatanodeInfo) -> String {
 }
 
 /// Removes a datanode. A refusal says what would be lost, including some of the keys.
-async fn forget(screen: &Screen, id: &str, force: bool) -> anyhow::Result<()> {
-    let loss = screen.api.call(GetDatanodeLoss { id: id.to_owned() }).await?;
-    match screen.api.call(ForgetDatanode { id: id.to_owned(), force }).await {
-        Ok(answer) => {
+async fn forget(context: &CliContext, id: &str, force: bool) -> anyhow::Result<()> {
+    let loss = context.api.call(GetDatanodeLoss { id: id.to_owned() }).await?;
+    match context.api.call(ForgetDatanode { id: id.to_owned(), force }).await {
+        Ok(response) => {
             let lost =
                 if loss.containers == 0 { String::new() } else { format!(" {}", loss_text(&loss)) };
-            screen.done(&answer, &format!("{id} is forgotten.{lost}"))
+            context.done(&response, &format!("{id} is forgotten.{lost}"))
         }
         Err(refusal) if refusal.is_conflict() && loss.containers > 0 => {
             Err(Refusal::conflict(format!("{refusal}\n{}", loss_text(&loss))).into())
@@ -315,6 +322,7 @@ pub(super) fn loss_text(loss: &Loss) -> String {
         if loss.more_keys { "more than " } else { "" },
         count(loss.keys.len() as u64, "key"),
     );
+
     for key in &loss.keys {
         text.push_str(&format!("\n  {}", crate::show::printable(key)));
     }
@@ -339,6 +347,7 @@ fn health(datanode: &DatanodeInfo) -> String {
 pub(super) fn list_text(all: &[DatanodeInfo]) -> String {
     let mut all: Vec<&DatanodeInfo> = all.iter().collect();
     all.sort_by(|a, b| (&a.node, a.datanode.id).cmp(&(&b.node, b.datanode.id)));
+
     let rows = all.iter().map(|datanode| {
         let disks = &datanode.disks;
         let failed = disks.iter().filter(|disk| disk.is_failed).count();
@@ -359,6 +368,7 @@ pub(super) fn list_text(all: &[DatanodeInfo]) -> String {
             datanode.containers_needing_it.to_string(),
         ]
     });
+
     table(
         &[
             "node",
@@ -390,6 +400,7 @@ fn show_text(datanode: &DatanodeInfo, now_ms: UnixMs) -> String {
         ("health", health(datanode)),
         ("state", word(&datanode.operational)),
     ];
+
     if let Some(until_ms) = datanode.maintenance_until_ms {
         lines.push(("maintenance ends", until(until_ms, now_ms)));
     }
@@ -398,6 +409,7 @@ fn show_text(datanode: &DatanodeInfo, now_ms: UnixMs) -> String {
         "containers",
         format!("{}; {needing} would fall below their replicas without it", datanode.containers),
     ));
+
     let rows = datanode.disks.iter().map(|disk| {
         let health = if disk.is_failed { "FAILED" } else { "good" };
         vec![
@@ -472,6 +484,7 @@ mod tests {
         let mut other = datanode();
         other.datanode.id = DatanodeId(Uuid::from_u128(2));
         (other.operational, other.liveness) = (OperationalInfo::InService, LivenessInfo::Live);
+
         let mut repair = RepairInfo {
             missing: 0,
             under_replicated: 3,
@@ -484,12 +497,14 @@ mod tests {
             mis_placed: 0,
         };
         let all = [leaving.clone(), other];
+
         assert_eq!(
             missing_text(&leaving, Some(&repair), &all),
             "d1 is decommissioning: 3 containers to be copied elsewhere, no copy under way; 1 \
              other datanode in service could take them: each needs one without a replica of it \
              and with room"
         );
+
         repair.missing = 1;
         repair.copies = vec![CopyInfo {
             container: ContainerId(1),
@@ -503,6 +518,7 @@ mod tests {
             "d1 is decommissioning: 3 containers to be copied elsewhere, 1 copy under way; no \
              whole replica of 1 container can be reached"
         );
+
         assert!(missing_text(&leaving, None, &[]).ends_with("copied elsewhere"));
         leaving.containers_needing_it = 0;
         assert!(missing_text(&leaving, Some(&repair), &all).ends_with("is being closed"));
@@ -512,13 +528,14 @@ mod tests {
     fn wait_outlives_a_change_of_leaders_and_no_refusal() {
         let error = |code: &str| Refusal::new(code, String::new());
         assert!(
-            ["unavailable", "unreachable", "outcome_unknown"].map(error).iter().all(is_passing)
+            ["unavailable", "unreachable", "outcome_unknown"].map(error).iter().all(is_transient)
         );
-        assert!(!["conflict", "not_found", "unauthenticated"].map(error).iter().any(is_passing));
+        assert!(!["conflict", "not_found", "unauthenticated"].map(error).iter().any(is_transient));
+
         let mut gone = datanode();
-        assert!(is_on_its_way(&gone));
+        assert!(is_leaving_service(&gone));
         gone.operational = OperationalInfo::InService;
-        assert!(!is_on_its_way(&gone), "called back by somebody else");
+        assert!(!is_leaving_service(&gone), "called back by somebody else");
     }
 
     #[test]
@@ -529,6 +546,7 @@ mod tests {
             keys: vec!["photos/a".to_owned(), "logs/b\n".to_owned()],
             more_keys: true,
         };
+
         assert_eq!(
             loss_text(&loss),
             "Nowhere else: 7 containers (3, 9, ...), with more than 2 keys:\n  photos/a\n  \

@@ -6,7 +6,7 @@ use clap::Subcommand;
 use wire::clock::{self, UnixMs};
 use wire::om::{EncryptionKeyChange, EncryptionKeyInfo, ListEncryptionKeys};
 
-use super::Screen;
+use super::CliContext;
 use crate::show::{ago, printable, table};
 
 #[derive(Debug, Subcommand)]
@@ -35,10 +35,10 @@ pub(crate) enum EncryptionKeyCommand {
     },
 }
 
-pub(super) async fn run(screen: &Screen, command: EncryptionKeyCommand) -> anyhow::Result<()> {
+pub(super) async fn run(context: &CliContext, command: EncryptionKeyCommand) -> anyhow::Result<()> {
     let (key, change, done) = match command {
         EncryptionKeyCommand::List => {
-            return screen
+            return context
                 .show(ListEncryptionKeys {}, |keys| list_text(keys, clock::now_ms()))
                 .await;
         }
@@ -49,14 +49,16 @@ pub(super) async fn run(screen: &Screen, command: EncryptionKeyCommand) -> anyho
         EncryptionKeyCommand::Disable { key } => (key, EncryptionKeyChange::Disable, "disabled"),
         EncryptionKeyCommand::Enable { key } => (key, EncryptionKeyChange::Enable, "enabled"),
     };
-    screen.api.call(ChangeEncryptionKey { key: key.clone(), change }).await?;
-    screen.done(&(), &format!("{} {done}", printable(&key)))
+
+    context.api.call(ChangeEncryptionKey { key: key.clone(), change }).await?;
+    context.done(&(), &format!("{} {done}", printable(&key)))
 }
 
 fn list_text(keys: &[EncryptionKeyInfo], now_ms: UnixMs) -> String {
     if keys.is_empty() {
         return "no encryption keys\n".to_owned();
     }
+
     let row = |key: &EncryptionKeyInfo| {
         let state = match (key.is_readable, key.is_enabled) {
             (false, _) => "made with another cluster key: bring back the former cluster.json",
@@ -70,5 +72,6 @@ fn list_text(keys: &[EncryptionKeyInfo], now_ms: UnixMs) -> String {
             ago(key.rotated_ms, now_ms),
         ]
     };
+
     table(&["KEY", "STATE", "VERSIONS", "LATEST VERSION"], keys.iter().map(row))
 }

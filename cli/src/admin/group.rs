@@ -14,8 +14,8 @@ use wire::operator::{
     ConfirmTime, GetOmOverview, GetScmOverview, OmOverview, ScmOverview, SetDefaultReplication,
 };
 
-use super::membership::{self, NewPeer, Patience};
-use super::{Screen, word};
+use super::membership::{self, CatchUpArgs, NewPeerArgs};
+use super::{CliContext, word};
 use crate::show::{ago, count, fields, replicas, size, table, time};
 
 #[derive(Debug, Subcommand)]
@@ -27,9 +27,9 @@ pub(super) enum GroupCommand {
     /// Add a node that `ferrozone cluster add-node` made. It votes once it has caught up.
     AddPeer {
         #[command(flatten)]
-        peer: NewPeer,
+        peer: NewPeerArgs,
         #[command(flatten)]
-        patience: Patience,
+        patience: CatchUpArgs,
     },
     /// Remove a member. Its raft id is never used again; to return, the node needs new files.
     RemovePeer {
@@ -65,7 +65,7 @@ pub(super) enum OmCommand {
     SetReplication {
         /// Number of datanodes.
         #[arg(value_enum)]
-        replication: ReplicationWord,
+        replication: ReplicationArg,
         /// Only for this bucket, which then no longer follows the cluster's default.
         #[arg(long)]
         bucket: Option<String>,
@@ -74,7 +74,7 @@ pub(super) enum OmCommand {
 
 /// The number of datanodes that store a key.
 #[derive(Debug, Clone, Copy, ValueEnum)]
-pub(super) enum ReplicationWord {
+pub(super) enum ReplicationArg {
     /// One datanode.
     One,
     /// Three datanodes.
@@ -83,99 +83,103 @@ pub(super) enum ReplicationWord {
     Default,
 }
 
-pub(super) async fn run_om(screen: &Screen, command: OmCommand) -> anyhow::Result<()> {
+pub(super) async fn run_om(context: &CliContext, command: OmCommand) -> anyhow::Result<()> {
     let (replication, bucket) = match command {
-        OmCommand::Group(command) => return run(screen, Service::Om, command).await,
-        OmCommand::ConfirmTime => return confirm_time(screen).await,
+        OmCommand::Group(command) => return run(context, Service::Om, command).await,
+        OmCommand::ConfirmTime => return confirm_time(context).await,
         OmCommand::SetReplication { replication, bucket } => (replication, bucket),
     };
-    let wanted = match replication {
-        ReplicationWord::One => Some(Replication::One),
-        ReplicationWord::Three => Some(Replication::Three),
-        ReplicationWord::Default => None,
+
+    let requested = match replication {
+        ReplicationArg::One => Some(Replication::One),
+        ReplicationArg::Three => Some(Replication::Three),
+        ReplicationArg::Default => None,
     };
-    if wanted.is_none() && bucket.is_none() {
+    if requested.is_none() && bucket.is_none() {
         bail!("`default` is for a bucket: name it by --bucket");
     }
+
     let name = bucket.as_deref().map(BucketName::new).transpose()?;
-    screen.api.call(SetDefaultReplication { bucket: name, replication: wanted }).await?;
+    context.api.call(SetDefaultReplication { bucket: name, replication: requested }).await?;
 
     let of = bucket.map_or_else(String::new, |bucket| format!(" of bucket {bucket}"));
-    let on = match wanted {
-        Some(wanted) => format!("on {}", replicas(wanted)),
+    let on = match requested {
+        Some(requested) => format!("on {}", replicas(requested)),
         None => "where the cluster's default says".to_owned(),
     };
-    screen.done(&(), &format!("New keys{of} lie {on}. Those that exist stay as they are."))
+    context.done(&(), &format!("New keys{of} lie {on}. Those that exist stay as they are."))
 }
 
-async fn confirm_time(screen: &Screen) -> anyhow::Result<()> {
-    let confirmed = screen.api.call(ConfirmTime {}).await?;
+async fn confirm_time(context: &CliContext) -> anyhow::Result<()> {
+    let confirmed = context.api.call(ConfirmTime {}).await?;
     let text = format!(
         "New objects are dated and object locks end by the clock of OM's leader. It says {}.",
         time(confirmed.now_ms)
     );
-    screen.done(&confirmed, &text)
+    context.done(&confirmed, &text)
 }
 
 pub(super) async fn run(
-    screen: &Screen,
+    context: &CliContext,
     service: Service,
     command: GroupCommand,
 ) -> anyhow::Result<()> {
     match command {
-        GroupCommand::Show => show(screen, service).await,
-        GroupCommand::Members => show_members(screen, service).await,
+        GroupCommand::Show => show(context, service).await,
+        GroupCommand::Members => show_members(context, service).await,
         GroupCommand::AddPeer { peer, patience } => {
-            let member = peer.member(screen, service)?;
-            membership::add(screen, service, &member, &patience).await?;
-            show_members(screen, service).await
+            let member = peer.member(context, service)?;
+            membership::add(context, service, &member, &patience).await?;
+            show_members(context, service).await
         }
         GroupCommand::RemovePeer { peer, force } => {
-            let group = screen.api.call(GetGroup { group: service }).await?;
+            let group = context.api.call(GetGroup { group: service }).await?;
             let raft_id = find(&group, &peer)?.member.raft_id;
-            membership::remove(screen, service, raft_id, force).await?;
-            show_members(screen, service).await
+            membership::remove(context, service, raft_id, force).await?;
+            show_members(context, service).await
         }
         GroupCommand::Backup { file } => {
-            let length = crate::backup::keep(&screen.api, service, &file).await?;
-            let answer = json!({ "file": file, "bytes": length });
-            screen.done(
-                &answer,
+            let length = crate::backup::save(&context.api, service, &file).await?;
+            let output = json!({ "file": file, "bytes": length });
+            context.done(
+                &output,
                 &format!("{} of {} are in {}.", size(length), service.name(), file.display()),
             )
         }
         GroupCommand::TransferLeader { to } => {
             let raft_id = match to {
                 Some(to) => Some(
-                    find(&screen.api.call(GetGroup { group: service }).await?, &to)?.member.raft_id,
+                    find(&context.api.call(GetGroup { group: service }).await?, &to)?
+                        .member
+                        .raft_id,
                 ),
                 None => None,
             };
-            membership::transfer(screen, service, raft_id).await?;
-            show_members(screen, service).await
+            membership::transfer(context, service, raft_id).await?;
+            show_members(context, service).await
         }
     }
 }
 
-async fn show_members(screen: &Screen, service: Service) -> anyhow::Result<()> {
-    screen.show(GetGroup { group: service }, group_text).await
+async fn show_members(context: &CliContext, service: Service) -> anyhow::Result<()> {
+    context.show(GetGroup { group: service }, group_text).await
 }
 
-async fn show(screen: &Screen, service: Service) -> anyhow::Result<()> {
+async fn show(context: &CliContext, service: Service) -> anyhow::Result<()> {
     let (text, overview) = match service {
         Service::Om => {
-            let om = screen.api.call(GetOmOverview {}).await?;
+            let om = context.api.call(GetOmOverview {}).await?;
             (om_text(&om, clock::now_ms()), json!(om))
         }
         Service::Scm => {
-            let scm = screen.api.call(GetScmOverview {}).await?;
+            let scm = context.api.call(GetScmOverview {}).await?;
             (scm_text(&scm), json!(scm))
         }
     };
-    let group = screen.api.call(GetGroup { group: service }).await?;
+    let group = context.api.call(GetGroup { group: service }).await?;
 
     let text = format!("{text}\n{}", group_text(&group));
-    screen.print(&json!({ "overview": overview, "group": group }), &text)
+    context.print(&json!({ "overview": overview, "group": group }), &text)
 }
 
 /// Returns a member's name for people. A single server has no node name in its group.
@@ -190,6 +194,7 @@ pub(super) fn find<'a>(group: &'a GroupInfo, peer: &str) -> anyhow::Result<&'a M
     if let [member] = named.as_slice() {
         return Ok(member);
     }
+
     let by_id = peer.parse().ok().and_then(|raft_id: u64| {
         group.members.iter().find(|member| member.member.raft_id == raft_id)
     });
@@ -214,6 +219,7 @@ fn om_text(om: &OmOverview, now_ms: UnixMs) -> String {
         }
         None => count(om.deletion_backlog, "block"),
     };
+
     fields(&[
         ("volumes", om.volumes.to_string()),
         ("buckets", om.buckets.to_string()),
@@ -248,6 +254,7 @@ pub(super) fn group_text(group: &GroupInfo) -> String {
         0 => "-".to_owned(),
         entries => entries.to_string(),
     };
+
     let rows = group.members.iter().map(|member| {
         let health = match (member.is_leader, member.is_active) {
             (true, _) => "leads",
@@ -264,6 +271,7 @@ pub(super) fn group_text(group: &GroupInfo) -> String {
             member.match_index.map_or_else(|| "?".to_owned(), behind),
         ]
     });
+
     let members = table(&[">raft id", "node", "address", "role", "health", ">behind"], rows);
     format!(
         "{members}{} at term {}, {}; log {} to {}\n",
@@ -328,6 +336,7 @@ mod tests {
              sessions     1 of gateways, 1 loan\nuploads      0\ndeletion     4 blocks, the \
              oldest freed 60 s ago\nwork         0 items\n"
         );
+
         let scm = ScmOverview {
             open: 1,
             closing: 0,

@@ -13,7 +13,7 @@ use wire::operator::{
     PreviewLifecycle,
 };
 
-use super::Screen;
+use super::CliContext;
 use crate::show::{count, counter, fields, printable, size, span, table, until};
 
 /// Maximum number of examples shown for each rule.
@@ -41,32 +41,32 @@ pub(crate) enum LifecycleCommand {
     },
 }
 
-pub(super) async fn run(screen: &Screen, command: LifecycleCommand) -> anyhow::Result<()> {
+pub(super) async fn run(context: &CliContext, command: LifecycleCommand) -> anyhow::Result<()> {
     match command {
         LifecycleCommand::Status => {
-            screen.show(GetLifecycle {}, |status| status_text(status, clock::now_ms())).await
+            context.show(GetLifecycle {}, |status| status_text(status, clock::now_ms())).await
         }
         LifecycleCommand::Pause => {
             pause(
-                screen,
+                context,
                 true,
                 "Lifecycle rules do nothing until `ferrozone admin lifecycle resume`.",
             )
             .await
         }
-        LifecycleCommand::Resume => pause(screen, false, "Lifecycle rules act again.").await,
+        LifecycleCommand::Resume => pause(context, false, "Lifecycle rules act again.").await,
         LifecycleCommand::Preview { bucket, rules } => {
-            preview(screen, &bucket, rules.as_deref()).await
+            preview(context, &bucket, rules.as_deref()).await
         }
     }
 }
 
-async fn pause(screen: &Screen, is_paused: bool, text: &str) -> anyhow::Result<()> {
-    screen.api.call(PauseLifecycle { is_paused }).await?;
-    screen.done(&(), text)
+async fn pause(context: &CliContext, is_paused: bool, text: &str) -> anyhow::Result<()> {
+    context.api.call(PauseLifecycle { is_paused }).await?;
+    context.done(&(), text)
 }
 
-async fn preview(screen: &Screen, bucket: &str, rules: Option<&Path>) -> anyhow::Result<()> {
+async fn preview(context: &CliContext, bucket: &str, rules: Option<&Path>) -> anyhow::Result<()> {
     let bucket = bucket.strip_prefix("s3://").unwrap_or(bucket).trim_end_matches('/');
     let rules = match rules {
         None => None,
@@ -80,8 +80,9 @@ async fn preview(screen: &Screen, bucket: &str, rules: Option<&Path>) -> anyhow:
 
     let bucket = BucketName::new(bucket)?;
     let page = |from| {
-        screen.api.call(PreviewLifecycle { bucket: bucket.clone(), rules: rules.clone(), from })
+        context.api.call(PreviewLifecycle { bucket: bucket.clone(), rules: rules.clone(), from })
     };
+
     let bar = counter("versions");
     let mut whole = page(None).await?;
     bar.inc(whole.looked_at);
@@ -91,7 +92,8 @@ async fn preview(screen: &Screen, bucket: &str, rules: Option<&Path>) -> anyhow:
         add(&mut whole, next);
     }
     bar.finish_and_clear();
-    screen.print(&whole, &preview_text(&whole, clock::now_ms()))
+
+    context.print(&whole, &preview_text(&whole, clock::now_ms()))
 }
 
 /// Adds the next page of a preview. If the bucket's rules have changed in between, rules are told
@@ -104,6 +106,7 @@ fn add(whole: &mut LifecyclePreview, page: LifecyclePreview) {
             whole.rules.push(rule);
             continue;
         };
+
         known.now.add(&rule.now);
         known.in_30_days.add(&rule.in_30_days);
         known.examples.extend(rule.examples);
@@ -153,6 +156,7 @@ fn status_text(status: &LifecycleStatus, now_ms: UnixMs) -> String {
         (None, 0) => "nothing to do".to_owned(),
         (None, waiting) => format!("{} to look through", count(waiting, "bucket")),
     };
+
     let next = match (status.next_ms, status.left_ms) {
         (Some(next_ms), _) => format!("looks through all buckets again {}", until(next_ms, now_ms)),
         (None, Some(left_ms)) => {
@@ -160,12 +164,14 @@ fn status_text(status: &LifecycleStatus, now_ms: UnixMs) -> String {
         }
         (None, None) => format!("about {} left", count(status.versions_left, "version")),
     };
+
     let mut lines = vec![
         ("buckets", format!("{} with lifecycle rules", status.buckets)),
         ("removed", removed_text(&status.removed)),
         ("now", now),
         ("next", next),
     ];
+
     if let Some(moved) = sized(status.removed.moved, "version", status.removed.moved_bytes) {
         lines.insert(2, ("moved", format!("{moved} to other storage classes")));
     }
@@ -183,6 +189,7 @@ fn status_text(status: &LifecycleStatus, now_ms: UnixMs) -> String {
     if let Some(error) = &status.error {
         lines.push(("problem", error.clone()));
     }
+
     fields(&lines)
 }
 
@@ -192,6 +199,7 @@ fn preview_text(preview: &LifecyclePreview, now_ms: UnixMs) -> String {
         .iter()
         .map(|rule| vec![printable(&rule.id), plan_text(&rule.now), plan_text(&rule.in_30_days)]);
     let mut text = table(&["rule", "would do now", "within 30 days"], rows);
+
     let examples = preview.rules.iter().flat_map(|rule| {
         rule.examples.iter().map(|example| {
             vec![
@@ -212,6 +220,7 @@ fn preview_text(preview: &LifecyclePreview, now_ms: UnixMs) -> String {
             table(&["rule", "what", "key", "due"], examples)
         ));
     }
+
     if preview.is_versioned && preview.rules.iter().any(|rule| rule.in_30_days.objects > 0) {
         text.push_str(
             "\nThe bucket is versioned: its objects get a delete marker. They can be brought \
@@ -219,6 +228,7 @@ fn preview_text(preview: &LifecyclePreview, now_ms: UnixMs) -> String {
              numbers above do not count yet.\n",
         );
     }
+
     text.push_str("\nNothing was changed.\n");
     text
 }
@@ -244,6 +254,7 @@ mod tests {
             in_30_days: counts,
             examples: vec![example],
         };
+
         LifecyclePreview {
             rules: vec![rule],
             is_versioned: false,
@@ -261,9 +272,11 @@ mod tests {
         last.rules[0].in_30_days =
             LifecycleCounts { moved: 2, moved_bytes: 3 << 20, uploads: 1, ..last.rules[0].now };
         last.rules[0].examples[0].class = Some("GLACIER_IR".to_owned());
+
         for next in [page("a", 1, 3_600_000, Some("y")), last] {
             add(&mut whole, next);
         }
+
         assert_eq!((whole.looked_at, whole.next.as_deref()), (30, None));
         assert_eq!(
             preview_text(&whole, 0),

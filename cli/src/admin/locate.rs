@@ -7,25 +7,25 @@ use wire::clock::{self, UnixMs};
 use wire::names::{BucketName, KeyName};
 
 use super::container::{health_text, replicas_text};
-use super::{Screen, word};
+use super::{CliContext, word};
 use crate::show::{ago, fields, replicas, short, size, table};
 
 pub(super) async fn run(
-    screen: &Screen,
+    context: &CliContext,
     key: &str,
     version_id: Option<String>,
 ) -> anyhow::Result<()> {
     let (bucket, key) = split(key)?;
     let request = LocateKey { bucket, key, from: 0, version_id };
-    let mut whole = screen.api.call(request.clone()).await?;
+    let mut whole = context.api.call(request.clone()).await?;
 
     // The list of a large key comes in pages.
     while let Some(from) = whole.next_from {
-        let page = screen.api.call(LocateKey { from, ..request.clone() }).await?;
+        let page = context.api.call(LocateKey { from, ..request.clone() }).await?;
         whole.next_from = page.next_from.filter(|next| *next > from);
         whole.blocks.extend(page.blocks);
     }
-    screen.print(&whole, &text(&whole, clock::now_ms()))
+    context.print(&whole, &text(&whole, clock::now_ms()))
 }
 
 /// Splits `s3://bucket/key` into bucket and key.
@@ -48,6 +48,7 @@ fn text(key: &KeyLocation, now_ms: UnixMs) -> String {
     if key.blocks.is_empty() {
         return format!("{head}\nIt has no blocks: it is empty.\n");
     }
+
     let rows = key.blocks.iter().flat_map(block_rows);
     let header =
         [">from byte", ">length", "block", "container", "health", "datanode", "disk", "replica"];
@@ -71,19 +72,20 @@ fn block_rows(block: &BlockLocation) -> Vec<Vec<String>> {
     if block.replicas.is_empty() {
         return vec![shared.iter().cloned().chain(["none", "", ""].map(str::to_owned)).collect()];
     }
+
     let lines = block.replicas.iter().enumerate().map(|(index, replica)| {
         let first: Vec<String> = if index == 0 { shared.to_vec() } else { blank().collect() };
         let node =
             if replica.node.is_empty() { short(&replica.datanode) } else { replica.node.clone() };
-        let standing = replicas_text(std::slice::from_ref(replica));
+        let description = replicas_text(std::slice::from_ref(replica));
         // Take what follows the name, such as `dead` from `d1 (dead)`.
-        let trouble = standing
+        let problems = description
             .strip_prefix(&node)
             .unwrap_or_default()
             .trim()
             .trim_matches(['(', ')'])
             .to_owned();
-        let health = if trouble.is_empty() { "good".to_owned() } else { trouble };
+        let health = if problems.is_empty() { "good".to_owned() } else { problems };
         first.into_iter().chain([node, replica.disk.clone(), health]).collect()
     });
     lines.collect()
@@ -125,6 +127,7 @@ mod tests {
             replicas,
         };
         let replicas = vec![replica("d1", LivenessInfo::Live), replica("d2", LivenessInfo::Dead)];
+
         let key = KeyLocation {
             bucket: "b".to_owned(),
             key: "a/k".to_owned(),
@@ -138,6 +141,7 @@ mod tests {
             ],
             next_from: None,
         };
+
         assert_eq!(
             text(&key, 5000),
             "key          s3://b/a/k\nsize         2.0 MiB\netag         ab\nwritten      5 s \

@@ -15,7 +15,7 @@
 //! * A request that would remove redundancy or data is first made without force. The refusal says
 //!   what would be lost.
 //!
-//! Not here: reaching the API and exit codes (`reach`), the namespace (`sh`).
+//! Not here: reaching the API and exit codes (`connection`), the namespace (`sh`).
 
 mod access;
 pub(crate) mod container;
@@ -39,14 +39,14 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::reach::{EXIT_CODES, ReachArgs};
+use crate::connection::{ConnectionArgs, EXIT_CODES};
 
 /// Arguments of `ferrozone admin`.
 #[derive(Debug, Args)]
 #[command(after_help = EXIT_CODES)]
 pub(crate) struct AdminArgs {
     #[command(flatten)]
-    reach: ReachArgs,
+    reach: ConnectionArgs,
     #[command(subcommand)]
     command: AdminCommand,
 }
@@ -71,7 +71,7 @@ enum AdminCommand {
         #[arg(value_name = "NODE_TOML")]
         new: PathBuf,
         #[command(flatten)]
-        patience: membership::Patience,
+        patience: membership::CatchUpArgs,
     },
     /// Remove a node from both groups. The data on its datanode is not touched.
     RemoveNode {
@@ -90,7 +90,7 @@ enum AdminCommand {
         #[arg(value_name = "NODE_TOML")]
         new: PathBuf,
         #[command(flatten)]
-        patience: membership::Patience,
+        patience: membership::CatchUpArgs,
     },
     /// List datanodes, decommission them, or take them out for maintenance.
     #[command(subcommand)]
@@ -140,50 +140,52 @@ enum AdminCommand {
 
 /// Runs a command.
 pub(crate) async fn run(args: AdminArgs) -> anyhow::Result<ExitCode> {
-    let screen = Screen { api: args.reach.client()?, is_json: args.reach.json };
+    let context = CliContext { api: args.reach.client()?, is_json: args.reach.json };
+
     match args.command {
-        AdminCommand::Status { check } => return status::run(&screen, check).await,
-        AdminCommand::Om(command) => group::run_om(&screen, command).await?,
-        AdminCommand::Scm(command) => group::run(&screen, Service::Scm, command).await?,
+        AdminCommand::Status { check } => return status::run(&context, check).await,
+        AdminCommand::Om(command) => group::run_om(&context, command).await?,
+        AdminCommand::Scm(command) => group::run(&context, Service::Scm, command).await?,
         AdminCommand::AddNode { new, patience } => {
-            membership::add_node(&screen, &new, None, &patience).await?;
+            membership::add_node(&context, &new, None, &patience).await?;
         }
         AdminCommand::RemoveNode { node, force } => {
-            membership::remove_node(&screen, &node, force).await?
+            membership::remove_node(&context, &node, force).await?
         }
         AdminCommand::ReplaceNode { old, new, patience } => {
-            membership::add_node(&screen, &new, Some(&old), &patience).await?;
+            membership::add_node(&context, &new, Some(&old), &patience).await?;
         }
-        AdminCommand::Datanode(command) => datanode::run(&screen, command).await?,
-        AdminCommand::Container(command) => container::run(&screen, command).await?,
-        AdminCommand::Pipeline(command) => repair::run_pipeline(&screen, command).await?,
-        AdminCommand::Repair => repair::run(&screen).await?,
+        AdminCommand::Datanode(command) => datanode::run(&context, command).await?,
+        AdminCommand::Container(command) => container::run(&context, command).await?,
+        AdminCommand::Pipeline(command) => repair::run_pipeline(&context, command).await?,
+        AdminCommand::Repair => repair::run(&context).await?,
         AdminCommand::Where { key, version_id } => {
-            locate::run(&screen, &key, version_id).await?;
+            locate::run(&context, &key, version_id).await?;
         }
-        AdminCommand::Lifecycle(command) => lifecycle::run(&screen, command).await?,
-        AdminCommand::Workers(command) => workers::run(&screen, command).await?,
-        AdminCommand::Access(command) => access::run(&screen, command).await?,
-        AdminCommand::EncryptionKey(command) => encryption_key::run(&screen, command).await?,
-        AdminCommand::Damage => damage::run(&screen).await?,
-        AdminCommand::DeleteDamaged { key } => damage::delete(&screen, &key).await?,
-        AdminCommand::Get { path } => print_json(&screen.api.get_json(path).await?)?,
+        AdminCommand::Lifecycle(command) => lifecycle::run(&context, command).await?,
+        AdminCommand::Workers(command) => workers::run(&context, command).await?,
+        AdminCommand::Access(command) => access::run(&context, command).await?,
+        AdminCommand::EncryptionKey(command) => encryption_key::run(&context, command).await?,
+        AdminCommand::Damage => damage::run(&context).await?,
+        AdminCommand::DeleteDamaged { key } => damage::delete(&context, &key).await?,
+        AdminCommand::Get { path } => print_json(&context.api.get_json(path).await?)?,
     }
+
     Ok(ExitCode::SUCCESS)
 }
 
 /// Describes the cluster: problems, the whole in a few lines, each datanode.
-pub(crate) fn glance(status: &ClusterStatus) -> String {
+pub(crate) fn overview_text(status: &ClusterStatus) -> String {
     format!("{}\n{}", status::text(status), datanode::list_text(&status.datanodes))
 }
 
 /// The API, and the format in which its answers are shown.
-pub(crate) struct Screen {
+pub(crate) struct CliContext {
     pub(crate) api: Client,
     pub(crate) is_json: bool,
 }
 
-impl Screen {
+impl CliContext {
     /// Calls an endpoint and prints its response.
     pub(crate) async fn show<E: Endpoint>(
         &self,

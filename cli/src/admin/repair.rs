@@ -7,7 +7,7 @@ use clap::Subcommand;
 use wire::ids::DatanodeId;
 use wire::operator::{CopyInfo, GetRepair, ListDatanodes, ListPipelines, PipelineInfo, RepairInfo};
 
-use super::Screen;
+use super::CliContext;
 use crate::show::{count, fields, replica_count, short, size, table};
 
 #[derive(Debug, Subcommand)]
@@ -16,25 +16,28 @@ pub(super) enum PipelineCommand {
     List,
 }
 
-type Names = BTreeMap<DatanodeId, String>;
+type DatanodeNames = BTreeMap<DatanodeId, String>;
 
 /// Returns the names of the datanodes, because answers contain only their ids.
-async fn names(screen: &Screen) -> anyhow::Result<Names> {
-    let all = screen.api.call(ListDatanodes {}).await?;
+async fn names(context: &CliContext) -> anyhow::Result<DatanodeNames> {
+    let all = context.api.call(ListDatanodes {}).await?;
     Ok(all.into_iter().map(|datanode| (datanode.datanode.id, datanode.node)).collect())
 }
 
-fn name(names: &Names, id: &DatanodeId) -> String {
+fn name(names: &DatanodeNames, id: &DatanodeId) -> String {
     names.get(id).filter(|name| !name.is_empty()).cloned().unwrap_or_else(|| short(id))
 }
 
-pub(super) async fn run_pipeline(screen: &Screen, command: PipelineCommand) -> anyhow::Result<()> {
+pub(super) async fn run_pipeline(
+    context: &CliContext,
+    command: PipelineCommand,
+) -> anyhow::Result<()> {
     let PipelineCommand::List = command;
-    let names = names(screen).await?;
-    screen.show(ListPipelines {}, |pipelines| pipelines_text(pipelines, &names)).await
+    let names = names(context).await?;
+    context.show(ListPipelines {}, |pipelines| pipelines_text(pipelines, &names)).await
 }
 
-fn pipelines_text(pipelines: &[PipelineInfo], names: &Names) -> String {
+fn pipelines_text(pipelines: &[PipelineInfo], names: &DatanodeNames) -> String {
     let rows = pipelines.iter().map(|pipeline| {
         let members: Vec<String> = pipeline.members.iter().map(|id| name(names, id)).collect();
         let containers: Vec<String> = pipeline.containers.iter().map(ToString::to_string).collect();
@@ -48,16 +51,17 @@ fn pipelines_text(pipelines: &[PipelineInfo], names: &Names) -> String {
     table(&[">id", ">replicas", "datanodes", "open containers"], rows)
 }
 
-pub(super) async fn run(screen: &Screen) -> anyhow::Result<()> {
-    let names = names(screen).await?;
-    screen.show(GetRepair {}, |repair| repair_text(repair, &names)).await
+pub(super) async fn run(context: &CliContext) -> anyhow::Result<()> {
+    let names = names(context).await?;
+    context.show(GetRepair {}, |repair| repair_text(repair, &names)).await
 }
 
-fn repair_text(repair: &RepairInfo, names: &Names) -> String {
+fn repair_text(repair: &RepairInfo, names: &DatanodeNames) -> String {
     let limit = match repair.bytes_per_second {
         0 => "none".to_owned(),
         limit => format!("{}/s for all copies together", size(limit)),
     };
+
     let head = fields(&[
         (
             "missing",
@@ -76,6 +80,7 @@ fn repair_text(repair: &RepairInfo, names: &Names) -> String {
     if repair.copies.is_empty() {
         return format!("{head}\nNo copies are under way.\n");
     }
+
     let rows = repair.copies.iter().map(|copy| {
         vec![
             copy.container.to_string(),
@@ -110,7 +115,7 @@ mod tests {
 
     #[test]
     fn copies_are_shown_with_how_far_they_are() {
-        let names = Names::from([(id(1), "d1".to_owned())]);
+        let names = DatanodeNames::from([(id(1), "d1".to_owned())]);
         let copy = CopyInfo {
             container: ContainerId(5),
             source: id(1),
@@ -129,6 +134,7 @@ mod tests {
             beyond_repair: 0,
             mis_placed: 1,
         };
+
         assert_eq!(
             repair_text(&repair, &names),
             "missing           0 containers: no whole replica can be reached\nunder-replicated  \
@@ -142,13 +148,14 @@ mod tests {
 
     #[test]
     fn pipelines_name_their_datanodes() {
-        let names = Names::from([(id(1), "d1".to_owned()), (id(2), "d2".to_owned())]);
+        let names = DatanodeNames::from([(id(1), "d1".to_owned()), (id(2), "d2".to_owned())]);
         let pipeline = PipelineInfo {
             id: PipelineId(3),
             replication: Replication::Three,
             members: vec![id(1), id(2)],
             containers: vec![ContainerId(5), ContainerId(6)],
         };
+
         assert_eq!(
             pipelines_text(&[pipeline], &names),
             "ID  REPLICAS  DATANODES  OPEN CONTAINERS\n 3    2 of 3  d1, d2     5, 6\n"

@@ -6,7 +6,7 @@ use admin_api::{ClusterStatus, GetStatus, Severity};
 use wire::group::{GroupInfo, MemberRole};
 use wire::operator::LivenessInfo;
 
-use super::Screen;
+use super::CliContext;
 use crate::show::{count, fields, printable, replicas, size, time};
 
 /// Exit code of `--check` if there are only warnings.
@@ -14,14 +14,14 @@ const EXIT_WARNING: u8 = 10;
 /// Exit code of `--check` if something is critical, such as data that cannot be read or written.
 const EXIT_CRITICAL: u8 = 11;
 
-pub(super) async fn run(screen: &Screen, check: bool) -> anyhow::Result<ExitCode> {
-    let status = screen.api.call(GetStatus {}).await?;
+pub(super) async fn run(context: &CliContext, check: bool) -> anyhow::Result<ExitCode> {
+    let status = context.api.call(GetStatus {}).await?;
     let code = match status.problems.first().map(|problem| problem.severity) {
         Some(Severity::Critical) if check => ExitCode::from(EXIT_CRITICAL),
         Some(Severity::Warning) if check => ExitCode::from(EXIT_WARNING),
         _ => ExitCode::SUCCESS,
     };
-    screen.print(&status, &text(&status))?;
+    context.print(&status, &text(&status))?;
     Ok(code)
 }
 
@@ -39,6 +39,7 @@ pub(super) fn text(status: &ClusterStatus) -> String {
     if status.problems.is_empty() {
         text.push_str("All is well.\n");
     }
+
     text.push('\n');
     text.push_str(&fields(&overview(status)));
     text
@@ -49,6 +50,7 @@ fn overview(status: &ClusterStatus) -> Vec<(&'static str, String)> {
     let silent = || "no answer".to_owned();
     lines.push(("om", status.om_group.as_ref().map_or_else(silent, group)));
     lines.push(("scm", status.scm_group.as_ref().map_or_else(silent, group)));
+
     let live =
         status.datanodes.iter().filter(|datanode| datanode.liveness == LivenessInfo::Live).count();
     let disks = || status.datanodes.iter().flat_map(|datanode| &datanode.disks);
@@ -63,6 +65,7 @@ fn overview(status: &ClusterStatus) -> Vec<(&'static str, String)> {
             size(capacity)
         ),
     ));
+
     if let Some(om) = &status.om {
         lines.push((
             "keys",
@@ -75,6 +78,7 @@ fn overview(status: &ClusterStatus) -> Vec<(&'static str, String)> {
             ),
         ));
     }
+
     if let Some(scm) = &status.scm {
         let parts = [
             (scm.open, "open"),
@@ -84,6 +88,7 @@ fn overview(status: &ClusterStatus) -> Vec<(&'static str, String)> {
         ];
         lines.push(("containers", joined(&parts)));
     }
+
     if let Some(repair) = &status.repair {
         let parts = [
             (repair.missing, "missing"),
@@ -94,6 +99,7 @@ fn overview(status: &ClusterStatus) -> Vec<(&'static str, String)> {
         ];
         lines.push(("repair", joined(&parts)));
     }
+
     if let Some(om) = &status.om {
         lines.push(("deletion", format!("{} waiting", count(om.deletion_backlog, "freed block"))));
         if let Some(judged_ms) = om.clock.judged_ms {
@@ -104,6 +110,7 @@ fn overview(status: &ClusterStatus) -> Vec<(&'static str, String)> {
             ));
         }
     }
+
     lines
 }
 
@@ -121,6 +128,7 @@ fn group(group: &GroupInfo) -> String {
         0 => String::new(),
         number => format!(", {}", count(number, "learner")),
     };
+
     format!(
         "{}{learners}, {leader}, term {}",
         count(of_role(MemberRole::Voter), "voter"),
@@ -159,6 +167,7 @@ pub(super) mod tests {
             match_index: Some(100 - raft_id),
             is_active: Some(raft_id != 3),
         };
+
         GroupInfo {
             group: name.to_owned(),
             raft_id: 2,
@@ -195,12 +204,14 @@ pub(super) mod tests {
             repair: None,
             damage: None,
         };
+
         assert_eq!(
             text(&status),
             "CRITICAL: scm does not answer: nobody leads\n  -> start the meta nodes\n\n\
              om         2 voters, 1 learner, m2 leads, term 4\nscm        no answer\n\
              datanodes  0 of 0 live; 0 B of 0 B free\n"
         );
+
         status.problems.clear();
         assert!(text(&status).starts_with("All is well.\n\nom "));
     }

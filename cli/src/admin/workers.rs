@@ -7,8 +7,8 @@ use clap::Subcommand;
 use tokio::time::{sleep, timeout};
 use wire::clock::{self, UnixMs};
 
-use super::{Screen, word};
-use crate::show::{ago, bound, printable, table};
+use super::{CliContext, word};
+use crate::show::{ago, or_dash, printable, table};
 
 /// How long `pause` waits for the worker to finish its turn.
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -31,23 +31,23 @@ pub(super) enum WorkersCommand {
     },
 }
 
-pub(super) async fn run(screen: &Screen, command: WorkersCommand) -> anyhow::Result<()> {
+pub(super) async fn run(context: &CliContext, command: WorkersCommand) -> anyhow::Result<()> {
     match command {
         WorkersCommand::List => {
-            screen.show(GetWorkers {}, |list| list_text(list, clock::now_ms())).await
+            context.show(GetWorkers {}, |list| list_text(list, clock::now_ms())).await
         }
-        WorkersCommand::Pause { name } => pause(screen, &name).await,
+        WorkersCommand::Pause { name } => pause(context, &name).await,
         WorkersCommand::Resume { name } => {
-            screen.api.call(SetWorkerPaused { name: name.clone(), is_paused: false }).await?;
-            screen.done(&(), &format!("Resumed {name}."))
+            context.api.call(SetWorkerPaused { name: name.clone(), is_paused: false }).await?;
+            context.done(&(), &format!("Resumed {name}."))
         }
     }
 }
 
-async fn pause(screen: &Screen, name: &str) -> anyhow::Result<()> {
-    screen.api.call(SetWorkerPaused { name: name.to_owned(), is_paused: true }).await?;
+async fn pause(context: &CliContext, name: &str) -> anyhow::Result<()> {
+    context.api.call(SetWorkerPaused { name: name.to_owned(), is_paused: true }).await?;
 
-    let list = timeout(PAUSE_TIMEOUT, wait_until_paused(screen, name)).await.map_err(|_| {
+    let list = timeout(PAUSE_TIMEOUT, wait_until_paused(context, name)).await.map_err(|_| {
         let message = format!(
             "the pause is stored, but {name} may still be working: see ferrozone admin workers list"
         );
@@ -59,14 +59,14 @@ async fn pause(screen: &Screen, name: &str) -> anyhow::Result<()> {
         let node = printable(&silent.node);
         text += &format!("{node} does not report. It learns of the pause when it reaches SCM.\n");
     }
-    screen.print(&list, &text)
+    context.print(&list, &text)
 }
 
 /// Returns the workers with this name once all that report are paused.
-async fn wait_until_paused(screen: &Screen, name: &str) -> WorkerList {
+async fn wait_until_paused(context: &CliContext, name: &str) -> WorkerList {
     loop {
         // The list may fail during an election, which does not affect the pause.
-        if let Ok(mut list) = screen.api.call(GetWorkers {}).await {
+        if let Ok(mut list) = context.api.call(GetWorkers {}).await {
             list.workers.retain(|worker| worker.name == name);
             let any_is = |state| list.workers.iter().any(|worker| worker.state == state);
             if any_is(WorkerState::Paused) && !any_is(WorkerState::Pausing) {
@@ -85,12 +85,13 @@ fn list_text(list: &WorkerList, now_ms: UnixMs) -> String {
             word(&worker.state),
             if worker.essential.is_some() { "no" } else { "yes" }.to_owned(),
             format!("{} {}", worker.done, worker.unit),
-            bound(worker.backlog, |backlog| backlog.to_string()),
-            bound(worker.rate_limit, |limit| format!("{limit}/s")),
-            bound(worker.last_turn_ms, |then_ms| ago(then_ms, now_ms)),
+            or_dash(worker.backlog, |backlog| backlog.to_string()),
+            or_dash(worker.rate_limit, |limit| format!("{limit}/s")),
+            or_dash(worker.last_turn_ms, |then_ms| ago(then_ms, now_ms)),
             worker.last_error.clone().unwrap_or_default(),
         ]
     });
+
     let header =
         ["worker", "node", "state", "pausable", "done", ">backlog", ">limit", "last turn", "error"];
     table(&header, rows)

@@ -18,7 +18,7 @@ const TAIL_BYTES: usize = 32;
 
 /// The bodies of one size.
 #[derive(Clone)]
-pub(super) struct Content {
+pub(super) struct BodyGenerator {
     size: u64,
     seed: u64,
     shared: Bytes,
@@ -27,15 +27,15 @@ pub(super) struct Content {
 }
 
 /// Compares an incoming body with those that were written.
-pub(super) struct Check {
-    content: Arc<Content>,
+pub(super) struct BodyVerifier {
+    content: Arc<BodyGenerator>,
     object: u64,
     position: u64,
     tail: Vec<u8>,
     differs: bool,
 }
 
-impl Content {
+impl BodyGenerator {
     pub(super) fn new(size: u64, seed: u64, signed: bool) -> Self {
         let shared = pattern(seed, (size as usize).saturating_sub(TAIL_BYTES));
         let digest = signed.then(|| Sha256::new().chain_update(&shared));
@@ -51,6 +51,7 @@ impl Content {
         let tail = self.tail(object, write);
         let digest =
             self.digest.as_ref().map(|digest| digest.clone().chain_update(&tail).finalize().into());
+
         let payload = match self.shared.is_empty() {
             true => Payload::from(tail),
             false => Payload::chunks(vec![self.shared.clone(), tail]),
@@ -62,15 +63,15 @@ impl Content {
     }
 
     fn tail(&self, object: u64, write: u64) -> Bytes {
-        let mut mix = Random::new(self.seed ^ object.rotate_left(32) ^ write);
+        let mut mix = SplitMix64::new(self.seed ^ object.rotate_left(32) ^ write);
         let words = [object, write, mix.next(), mix.next()];
         let bytes: Vec<u8> = words.iter().flat_map(|word| word.to_le_bytes()).collect();
         Bytes::from(bytes).slice(..TAIL_BYTES.min(self.size as usize))
     }
 }
 
-impl Check {
-    pub(super) fn new(content: Arc<Content>, object: u64) -> Self {
+impl BodyVerifier {
+    pub(super) fn new(content: Arc<BodyGenerator>, object: u64) -> Self {
         Self { content, object, position: 0, tail: Vec::new(), differs: false }
     }
 
@@ -80,6 +81,7 @@ impl Check {
         let to = (from + chunk.len()).min(shared.len());
         let (head, rest) = chunk.split_at(to - from);
         self.differs |= head != &shared[from..to];
+
         if self.tail.len() + rest.len() <= TAIL_BYTES {
             self.tail.extend_from_slice(rest);
         } else {
@@ -99,6 +101,7 @@ impl Check {
             let named = self.tail.len().min(object.len());
             return self.tail[..named] == object[..named];
         }
+
         let write = u64::from_le_bytes(self.tail[8..16].try_into().expect("eight bytes"));
         self.tail == self.content.tail(self.object, write)
     }
@@ -106,9 +109,9 @@ impl Check {
 
 /// SplitMix64 random numbers: small, fast, and the same on every machine.
 #[derive(Debug, Clone)]
-pub(super) struct Random(u64);
+pub(super) struct SplitMix64(u64);
 
-impl Random {
+impl SplitMix64 {
     pub(super) fn new(seed: u64) -> Self {
         Self(seed)
     }
@@ -128,7 +131,7 @@ impl Random {
 }
 
 fn pattern(seed: u64, length: usize) -> Bytes {
-    let mut random = Random::new(seed);
+    let mut random = SplitMix64::new(seed);
     let mut bytes = Vec::with_capacity(length + 8);
     while bytes.len() < length {
         bytes.extend_from_slice(&random.next().to_le_bytes());
@@ -141,12 +144,12 @@ fn pattern(seed: u64, length: usize) -> Bytes {
 mod tests {
     use super::*;
 
-    fn body(content: &Content, object: u64, write: u64) -> Vec<u8> {
+    fn body(content: &BodyGenerator, object: u64, write: u64) -> Vec<u8> {
         [content.shared.as_ref(), content.tail(object, write).as_ref()].concat()
     }
 
-    fn passes(content: &Content, object: u64, body: &[u8], step: usize) -> bool {
-        let mut check = Check::new(Arc::new(content.clone()), object);
+    fn passes(content: &BodyGenerator, object: u64, body: &[u8], step: usize) -> bool {
+        let mut check = BodyVerifier::new(Arc::new(content.clone()), object);
         body.chunks(step).for_each(|chunk| check.update(chunk));
         check.passes()
     }
@@ -154,7 +157,7 @@ mod tests {
     #[test]
     fn written_bodies_pass_however_they_are_cut() {
         for size in [0, 1, 7, 8, 31, 32, 33, 4096, 5000] {
-            let content = Content::new(size, 1, true);
+            let content = BodyGenerator::new(size, 1, true);
             let body = body(&content, 5, 9);
             assert_eq!((body.len() as u64, content.payload(5, 9).length()), (size, size));
             for step in [1, 31, 1000, 10_000] {
@@ -165,11 +168,12 @@ mod tests {
 
     #[test]
     fn foreign_short_long_and_damaged_bodies_fail() {
-        let content = Content::new(4096, 1, true);
+        let content = BodyGenerator::new(4096, 1, true);
         let whole = body(&content, 5, 9);
         assert!(!passes(&content, 6, &whole, 100));
         assert!(!passes(&content, 5, &whole[..4095], 100));
         assert!(!passes(&content, 5, &[whole.as_slice(), b"x"].concat(), 100));
+
         for at in [0, 4063, 4064, 4080, 4095] {
             let mut damaged = whole.clone();
             damaged[at] ^= 1;
@@ -179,11 +183,11 @@ mod tests {
 
     #[test]
     fn bodies_depend_on_seed_object_and_write() {
-        let content = Content::new(64, 1, false);
-        let other = Content::new(64, 2, false);
+        let content = BodyGenerator::new(64, 1, false);
+        let other = BodyGenerator::new(64, 2, false);
         assert_ne!(body(&content, 1, 1), body(&content, 1, 2));
         assert_ne!(body(&content, 1, 1), body(&content, 2, 1));
         assert_ne!(body(&content, 1, 1), body(&other, 1, 1));
-        assert_eq!(body(&content, 1, 1), body(&Content::new(64, 1, true), 1, 1));
+        assert_eq!(body(&content, 1, 1), body(&BodyGenerator::new(64, 1, true), 1, 1));
     }
 }

@@ -27,7 +27,7 @@ impl FromStr for ServerPid {
 
 /// Processor time so far, in milliseconds.
 #[derive(Debug, Clone)]
-pub(super) struct Usage {
+pub(super) struct CpuSample {
     /// The server's time by name.
     server_ms: Option<BTreeMap<String, f64>>,
     client_ms: f64,
@@ -35,13 +35,13 @@ pub(super) struct Usage {
 
 /// Processor time of a cell, in milliseconds.
 #[derive(Debug, Clone)]
-pub(super) struct Spent {
+pub(super) struct CpuTime {
     /// The server's time by name. `None` if no process was named or one of them has ended.
     pub(super) server_ms: Option<BTreeMap<String, f64>>,
     pub(super) client_ms: f64,
 }
 
-impl Usage {
+impl CpuSample {
     pub(super) fn read(server: &[ServerPid]) -> Self {
         let mut server_ms = (!server.is_empty()).then(BTreeMap::new);
         for ServerPid { name, pid } in server {
@@ -53,7 +53,7 @@ impl Usage {
         Self { server_ms, client_ms: milliseconds("self").unwrap_or(0.0) }
     }
 
-    pub(super) fn until_now(&self, server: &[ServerPid]) -> Spent {
+    pub(super) fn until_now(&self, server: &[ServerPid]) -> CpuTime {
         let now = Self::read(server);
         let mut server_ms = now.server_ms;
         match (&mut server_ms, &self.server_ms) {
@@ -62,7 +62,7 @@ impl Usage {
             }
             _ => server_ms = None,
         }
-        Spent { server_ms, client_ms: now.client_ms - self.client_ms }
+        CpuTime { server_ms, client_ms: now.client_ms - self.client_ms }
     }
 }
 
@@ -94,12 +94,14 @@ mod tests {
 
     #[test]
     fn absent_process_gives_no_figure() {
-        let spent = |pids: &[ServerPid]| Usage::read(pids).until_now(pids).server_ms;
+        let spent = |pids: &[ServerPid]| CpuSample::read(pids).until_now(pids).server_ms;
         let own: ServerPid = std::process::id().to_string().parse().unwrap();
         let absent: ServerPid = format!("om={}", u32::MAX).parse().unwrap();
+
         assert_eq!(spent(std::slice::from_ref(&absent)), None);
         assert_eq!(spent(&[own.clone(), absent]), None);
         assert_eq!(spent(&[]), None);
+
         let named = ServerPid { name: "om".to_owned(), ..own.clone() };
         let names: Vec<String> = spent(&[own, named]).unwrap().into_keys().collect();
         assert_eq!(names, ["om", "server"]);

@@ -13,10 +13,10 @@ use platform::watch;
 use tokio::task::JoinSet;
 use wire::clock::steady_ns;
 
-use super::content::{Content, Random};
-use super::plan::{Cell, Operation};
-use super::stats::{Done, Failure, Stats};
-use super::target::Target;
+use super::content::{BodyGenerator, SplitMix64};
+use super::plan::{BenchCell, BenchOperation};
+use super::stats::{OperationFailure, OperationOutput, OperationStats};
+use super::target::BenchTarget;
 
 /// A connection ends its part of the cell after this many failures in a row, to spare a server that
 /// is down.
@@ -28,7 +28,7 @@ const MIXED_HEAD: u64 = 30;
 const MIXED_PUT: u64 = 15;
 
 /// The numbers that the progress bar shows.
-pub(super) struct Progress {
+pub(super) struct CellProgress {
     operations: AtomicU64,
     bytes: AtomicU64,
     failures: AtomicU64,
@@ -40,38 +40,38 @@ pub(super) struct Progress {
 
 /// A cell that is ready to run.
 pub(super) struct CellRun {
-    pub(super) cell: Cell,
-    pub(super) progress: Arc<Progress>,
-    target: Target,
-    content: Arc<Content>,
+    pub(super) cell: BenchCell,
+    pub(super) progress: Arc<CellProgress>,
+    target: BenchTarget,
+    content: Arc<BodyGenerator>,
     threads: usize,
     stopped: watch::Receiver<bool>,
 }
 
 /// State that the workers of a cell share.
-struct Shared {
-    cell: Cell,
-    content: Arc<Content>,
-    progress: Arc<Progress>,
+struct CellState {
+    cell: BenchCell,
+    content: Arc<BodyGenerator>,
+    progress: Arc<CellProgress>,
     /// Number of operations begun.
     tickets: AtomicU64,
 }
 
 /// A connection that performs operations.
-struct Worker {
-    shared: Arc<Shared>,
-    target: Target,
-    random: Random,
+struct LoadWorker {
+    shared: Arc<CellState>,
+    target: BenchTarget,
+    random: SplitMix64,
     /// This worker's number in the cell.
     number: usize,
     list_token: Option<String>,
     /// This worker's own objects: those that exist and those that do not. Only used for `mixed`.
     live: Vec<u64>,
     gone: Vec<u64>,
-    stats: Vec<Stats>,
+    stats: Vec<OperationStats>,
 }
 
-impl Progress {
+impl CellProgress {
     /// Returns the operations, the bytes, the failures, and the time since the start.
     pub(super) fn read(&self) -> (u64, u64, u64, Duration) {
         let started = self.started_ns.load(Ordering::Relaxed);
@@ -87,13 +87,13 @@ impl Progress {
 
 impl CellRun {
     pub(super) fn new(
-        cell: Cell,
-        target: &Target,
-        content: &Arc<Content>,
+        cell: BenchCell,
+        target: &BenchTarget,
+        content: &Arc<BodyGenerator>,
         threads: usize,
         stopped: watch::Receiver<bool>,
     ) -> Self {
-        let progress = Arc::new(Progress {
+        let progress = Arc::new(CellProgress {
             operations: AtomicU64::new(0),
             bytes: AtomicU64::new(0),
             failures: AtomicU64::new(0),
@@ -101,6 +101,7 @@ impl CellRun {
             by_time: cell.duration.is_some(),
         });
         let threads = threads.min(cell.connections);
+
         Self {
             cell,
             progress,
@@ -113,15 +114,16 @@ impl CellRun {
 
     /// Runs the cell to its end and blocks until then. Returns statistics for each kind of
     /// operation that occurred.
-    pub(super) fn execute(self) -> anyhow::Result<Vec<Stats>> {
+    pub(super) fn execute(self) -> anyhow::Result<Vec<OperationStats>> {
         let barrier = Barrier::new(self.threads + 1);
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(CellState {
             cell: self.cell.clone(),
             content: Arc::clone(&self.content),
             progress: Arc::clone(&self.progress),
             tickets: AtomicU64::new(0),
         });
-        let mut merged: Vec<Stats> = Vec::new();
+
+        let mut merged: Vec<OperationStats> = Vec::new();
         std::thread::scope(|scope| {
             let threads: Vec<_> = (0..self.threads)
                 .map(|thread| {
@@ -130,6 +132,7 @@ impl CellRun {
                 })
                 .collect();
             barrier.wait();
+
             for thread in threads {
                 for stats in thread.join().map_err(|_| anyhow!("a load thread panicked"))?? {
                     match merged.iter_mut().find(|known| known.operation == stats.operation) {
@@ -145,9 +148,9 @@ impl CellRun {
     fn thread(
         &self,
         thread: usize,
-        shared: &Arc<Shared>,
+        shared: &Arc<CellState>,
         barrier: &Barrier,
-    ) -> anyhow::Result<Vec<Stats>> {
+    ) -> anyhow::Result<Vec<OperationStats>> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
@@ -158,27 +161,31 @@ impl CellRun {
             Ok(runtime) => runtime.block_on(self.target.open_each(&numbers)),
             Err(_) => Ok(Vec::new()),
         };
+
         // The other threads wait here for this one, whatever went wrong.
         barrier.wait();
         let runtime = runtime?;
         let targets = match opened {
             Ok(targets) => targets,
             Err(error) => {
-                let mut stats = Stats::new(self.cell.operation);
-                let failure = Failure { kind: "connect".into(), message: format!("{error:#}") };
+                let mut stats = OperationStats::new(self.cell.operation);
+                let failure =
+                    OperationFailure { kind: "connect".into(), message: format!("{error:#}") };
                 stats.record(Duration::ZERO, Err(failure));
                 self.progress.failures.fetch_add(1, Ordering::Relaxed);
                 return Ok(vec![stats]);
             }
         };
+
         let start = steady_ns().max(1);
         self.progress.started_ns.store(start, Ordering::Relaxed);
         runtime.block_on(async {
             let mut workers = JoinSet::new();
             for (number, target) in numbers.into_iter().zip(targets) {
-                let worker = Worker::new(Arc::clone(shared), target, number);
+                let worker = LoadWorker::new(Arc::clone(shared), target, number);
                 workers.spawn(worker.run(start, self.stopped.clone()));
             }
+
             let mut all = Vec::new();
             while let Some(stats) = workers.join_next().await {
                 all.extend(stats.context("run a connection")?);
@@ -188,13 +195,14 @@ impl CellRun {
     }
 }
 
-impl Worker {
-    fn new(shared: Arc<Shared>, target: Target, number: usize) -> Self {
+impl LoadWorker {
+    fn new(shared: Arc<CellState>, target: BenchTarget, number: usize) -> Self {
         let mut live = Vec::new();
-        if shared.cell.operation == Operation::Mixed {
+        if shared.cell.operation == BenchOperation::Mixed {
             live = (number as u64..shared.cell.objects).step_by(shared.cell.connections).collect();
         }
-        let random = Random::new(Random::new(target.seed() ^ number as u64).next());
+        let random = SplitMix64::new(SplitMix64::new(target.seed() ^ number as u64).next());
+
         Self {
             shared,
             target,
@@ -207,15 +215,17 @@ impl Worker {
         }
     }
 
-    async fn run(mut self, start: u64, mut stopped: watch::Receiver<bool>) -> Vec<Stats> {
+    async fn run(mut self, start: u64, mut stopped: watch::Receiver<bool>) -> Vec<OperationStats> {
         let deadline = self.shared.cell.duration.map(|duration| start + duration.as_nanos() as u64);
         let mut failures_in_a_row = 0;
         let mut now = start;
+
         while deadline.is_none_or(|deadline| now < deadline)
             && failures_in_a_row < FAILURES_IN_A_ROW_MAX
         {
             let ticket = self.shared.tickets.fetch_add(1, Ordering::Relaxed);
             let Some((operation, object)) = self.choose(ticket) else { break };
+
             let begun = steady_ns();
             let outcome = tokio::select! {
                 biased;
@@ -225,6 +235,7 @@ impl Worker {
                 _ = stopped.wait_for(|stopped| *stopped) => break,
             };
             now = steady_ns();
+
             self.count(
                 operation,
                 object,
@@ -240,66 +251,72 @@ impl Worker {
     }
 
     /// Returns the next operation and its object. `None` when the cell has no requests left.
-    fn choose(&mut self, ticket: u64) -> Option<(Operation, u64)> {
+    fn choose(&mut self, ticket: u64) -> Option<(BenchOperation, u64)> {
         let cell = &self.shared.cell;
         if cell.requests.is_some_and(|requests| ticket >= requests) {
             return None;
         }
         let objects = cell.objects;
         match cell.operation {
-            Operation::Put => Some((Operation::Put, ticket % objects)),
-            Operation::Delete => (ticket < objects).then_some((Operation::Delete, ticket)),
-            Operation::List => Some((Operation::List, 0)),
-            operation @ (Operation::Get | Operation::Head) => {
+            BenchOperation::Put => Some((BenchOperation::Put, ticket % objects)),
+            BenchOperation::Delete => {
+                (ticket < objects).then_some((BenchOperation::Delete, ticket))
+            }
+            BenchOperation::List => Some((BenchOperation::List, 0)),
+            operation @ (BenchOperation::Get | BenchOperation::Head) => {
                 Some((operation, self.random.below(objects)))
             }
-            Operation::Mixed => Some(self.choose_mixed()),
+            BenchOperation::Mixed => Some(self.choose_mixed()),
         }
     }
 
     /// Chooses only among this worker's own objects, so that no other worker has just deleted what
     /// this one reads.
-    fn choose_mixed(&mut self) -> (Operation, u64) {
+    fn choose_mixed(&mut self) -> (BenchOperation, u64) {
         let percent = self.random.below(100);
         if self.live.is_empty() {
-            return (Operation::Put, self.gone[self.random.below(self.gone.len() as u64) as usize]);
+            return (
+                BenchOperation::Put,
+                self.gone[self.random.below(self.gone.len() as u64) as usize],
+            );
         }
+
         let live = self.live[self.random.below(self.live.len() as u64) as usize];
         if percent < MIXED_GET {
-            (Operation::Get, live)
+            (BenchOperation::Get, live)
         } else if percent < MIXED_GET + MIXED_HEAD {
-            (Operation::Head, live)
+            (BenchOperation::Head, live)
         } else if percent < MIXED_GET + MIXED_HEAD + MIXED_PUT {
             // Write deleted objects again first, so that the worker does not run out of objects.
-            (Operation::Put, self.gone.last().copied().unwrap_or(live))
+            (BenchOperation::Put, self.gone.last().copied().unwrap_or(live))
         } else {
-            (Operation::Delete, live)
+            (BenchOperation::Delete, live)
         }
     }
 
     async fn perform(
         &mut self,
-        operation: Operation,
+        operation: BenchOperation,
         object: u64,
         write: u64,
-    ) -> Result<Done, Failure> {
+    ) -> Result<OperationOutput, OperationFailure> {
         let content = &self.shared.content;
         match operation {
-            Operation::Put => self.target.put(content, object, write).await,
-            Operation::Get => self.target.get(content, object).await,
-            Operation::Head => self.target.head(content, object).await,
-            Operation::Delete => self.target.delete(content, object).await,
-            Operation::List => self.target.list(content.size(), &mut self.list_token).await,
-            Operation::Mixed => unreachable!("mixed is a choice among the others"),
+            BenchOperation::Put => self.target.put(content, object, write).await,
+            BenchOperation::Get => self.target.get(content, object).await,
+            BenchOperation::Head => self.target.head(content, object).await,
+            BenchOperation::Delete => self.target.delete(content, object).await,
+            BenchOperation::List => self.target.list(content.size(), &mut self.list_token).await,
+            BenchOperation::Mixed => unreachable!("mixed is a choice among the others"),
         }
     }
 
     fn count(
         &mut self,
-        operation: Operation,
+        operation: BenchOperation,
         object: u64,
         latency: Duration,
-        outcome: Result<Done, Failure>,
+        outcome: Result<OperationOutput, OperationFailure>,
         failures_in_a_row: &mut u32,
     ) {
         let progress = &self.shared.progress;
@@ -308,15 +325,16 @@ impl Worker {
                 *failures_in_a_row = 0;
                 progress.operations.fetch_add(1, Ordering::Relaxed);
                 progress.bytes.fetch_add(done.bytes, Ordering::Relaxed);
-                self.moved(operation, object);
+                self.track_object(operation, object);
             }
             Err(_) => {
                 *failures_in_a_row += 1;
                 progress.failures.fetch_add(1, Ordering::Relaxed);
             }
         }
+
         if !self.stats.iter().any(|stats| stats.operation == operation) {
-            self.stats.push(Stats::new(operation));
+            self.stats.push(OperationStats::new(operation));
         }
         if let Some(stats) = self.stats.iter_mut().find(|stats| stats.operation == operation) {
             stats.record(latency, outcome);
@@ -324,19 +342,21 @@ impl Worker {
     }
 
     /// Updates the lists of existing and missing objects for `mixed`.
-    fn moved(&mut self, operation: Operation, object: u64) {
-        if self.shared.cell.operation != Operation::Mixed {
+    fn track_object(&mut self, operation: BenchOperation, object: u64) {
+        if self.shared.cell.operation != BenchOperation::Mixed {
             return;
         }
+
         let (from, to) = match operation {
-            Operation::Put => (&mut self.gone, &mut self.live),
-            Operation::Delete => (&mut self.live, &mut self.gone),
+            BenchOperation::Put => (&mut self.gone, &mut self.live),
+            BenchOperation::Delete => (&mut self.live, &mut self.gone),
             _ => return,
         };
         if let Some(at) = from.iter().rposition(|known| *known == object) {
             from.swap_remove(at);
             to.push(object);
         }
+
         debug_assert!(
             !self.live.is_empty() || !self.gone.is_empty(),
             "worker {} has no object",

@@ -46,7 +46,7 @@ pub(crate) enum OperationArg {
 
 /// An operation that is measured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Operation {
+pub(super) enum BenchOperation {
     Put,
     Get,
     Head,
@@ -55,7 +55,7 @@ pub(super) enum Operation {
     Delete,
 }
 
-impl Operation {
+impl BenchOperation {
     /// All operations, in the order that needs objects to be made least often.
     const ALL: [Self; 6] =
         [Self::Put, Self::Get, Self::Head, Self::List, Self::Mixed, Self::Delete];
@@ -82,8 +82,8 @@ impl Operation {
 
 /// One measurement.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Cell {
-    pub(super) operation: Operation,
+pub(super) struct BenchCell {
+    pub(super) operation: BenchOperation,
     pub(super) size: u64,
     pub(super) connections: usize,
     /// Number of distinct keys.
@@ -92,7 +92,7 @@ pub(super) struct Cell {
     pub(super) requests: Option<u64>,
 }
 
-impl Cell {
+impl BenchCell {
     pub(super) fn describe(&self) -> String {
         format!("{} {} x{}", self.operation.name(), show_size(self.size), self.connections)
     }
@@ -104,7 +104,7 @@ pub(super) fn show_size(bytes: u64) -> String {
 }
 
 /// Returns the cells that the arguments ask for.
-pub(super) fn plan(args: &BenchArgs) -> anyhow::Result<Vec<Cell>> {
+pub(super) fn plan(args: &BenchArgs) -> anyhow::Result<Vec<BenchCell>> {
     check(args)?;
     let operations = operations(args)?;
     let requests = args.requests;
@@ -112,9 +112,11 @@ pub(super) fn plan(args: &BenchArgs) -> anyhow::Result<Vec<Cell>> {
         Some(duration) => Some(Duration::try_from(duration)?),
         None => requests.is_none().then_some(DURATION_DEFAULT),
     };
+
     let connections_max = args.connections.iter().copied().max().unwrap_or(1) as u64;
     // A few requests do not touch many objects, so no more need to be made.
     let useful = requests.map_or(OBJECTS_DEFAULT_MAX, |requests| requests.max(connections_max));
+
     let mut cells = Vec::new();
     for (index, size) in args.sizes.iter().enumerate() {
         let size = size.as_u64();
@@ -122,49 +124,50 @@ pub(super) fn plan(args: &BenchArgs) -> anyhow::Result<Vec<Cell>> {
         let objects = args.objects.unwrap_or(fitting);
         for connections in args.connections.iter().copied() {
             for operation in operations.iter().copied() {
-                if operation == Operation::List && index > 0 {
+                if operation == BenchOperation::List && index > 0 {
                     // A listing does not depend on the size of the objects.
                     continue;
                 }
-                if operation == Operation::Mixed && objects < connections as u64 {
+                if operation == BenchOperation::Mixed && objects < connections as u64 {
                     bail!(
                         "mixed needs an object of its own for each connection: {connections} of \
                          {}, but --space or --objects allow {objects}",
                         show_size(size)
                     );
                 }
-                cells.push(Cell { operation, size, connections, objects, duration, requests });
+                cells.push(BenchCell { operation, size, connections, objects, duration, requests });
             }
         }
     }
     Ok(cells)
 }
 
-fn operations(args: &BenchArgs) -> anyhow::Result<Vec<Operation>> {
+fn operations(args: &BenchArgs) -> anyhow::Result<Vec<BenchOperation>> {
     let all = args.operations.contains(&OperationArg::All);
-    let asked = |operation: &Operation| {
+    let asked = |operation: &BenchOperation| {
         all || args.operations.iter().any(|arg| arg.measured() == Some(*operation))
     };
-    let mut chosen: Vec<Operation> = Operation::ALL.into_iter().filter(asked).collect();
+    let mut chosen: Vec<BenchOperation> = BenchOperation::ALL.into_iter().filter(asked).collect();
+
     if args.webdav {
         ensure!(
-            all || !chosen.contains(&Operation::List),
+            all || !chosen.contains(&BenchOperation::List),
             "list is an operation of S3; --webdav has none"
         );
-        chosen.retain(|operation| *operation != Operation::List);
+        chosen.retain(|operation| *operation != BenchOperation::List);
     }
     Ok(chosen)
 }
 
 impl OperationArg {
-    fn measured(self) -> Option<Operation> {
+    fn measured(self) -> Option<BenchOperation> {
         match self {
-            Self::Put => Some(Operation::Put),
-            Self::Get => Some(Operation::Get),
-            Self::Head => Some(Operation::Head),
-            Self::List => Some(Operation::List),
-            Self::Mixed => Some(Operation::Mixed),
-            Self::Delete => Some(Operation::Delete),
+            Self::Put => Some(BenchOperation::Put),
+            Self::Get => Some(BenchOperation::Get),
+            Self::Head => Some(BenchOperation::Head),
+            Self::List => Some(BenchOperation::List),
+            Self::Mixed => Some(BenchOperation::Mixed),
+            Self::Delete => Some(BenchOperation::Delete),
             Self::All => None,
         }
     }
@@ -185,11 +188,13 @@ fn check(args: &BenchArgs) -> anyhow::Result<()> {
             "--connections {connections}: must be from 1 to {CONNECTIONS_MAX}"
         );
     }
+
     if let Some(duration) = args.duration {
         ensure!(duration.is_positive(), "--duration {duration}: must be more than nothing");
     }
     ensure!(args.timeout.is_positive(), "--timeout {}: must be more than nothing", args.timeout);
     ensure!(args.requests != Some(0), "--requests 0: nothing to measure");
+
     if let Some(objects) = args.objects {
         ensure!(
             (1..=OBJECTS_MAX).contains(&objects),
@@ -202,6 +207,7 @@ fn check(args: &BenchArgs) -> anyhow::Result<()> {
             "--threads {threads}: must be from 1 to {THREADS_MAX}"
         );
     }
+
     ensure!(!args.bucket.is_empty(), "--bucket must not be empty");
     super::check_pids(&args.server_pid)
 }
@@ -218,14 +224,15 @@ mod tests {
         args: BenchArgs,
     }
 
-    fn plan_of(line: &str) -> anyhow::Result<Vec<Cell>> {
+    fn plan_of(line: &str) -> anyhow::Result<Vec<BenchCell>> {
         plan(&Command::try_parse_from(line.split(' '))?.args)
     }
 
     #[test]
     fn cells_are_the_product_but_list_comes_once_a_connection_count() {
         let cells = plan_of("bench put list --sizes 4KiB,1MiB --connections 1,8").unwrap();
-        let names: Vec<String> = cells.iter().map(Cell::describe).collect();
+        let names: Vec<String> = cells.iter().map(BenchCell::describe).collect();
+
         assert_eq!(
             names,
             [
@@ -248,6 +255,7 @@ mod tests {
         let objects: Vec<u64> = cells.iter().map(|cell| cell.objects).collect();
         assert_eq!(objects, [4, 5, 5]);
         assert_eq!((cells[0].duration, cells[0].requests), (None, Some(5)));
+
         let cells = plan_of("bench put --sizes 4KiB,0 --connections 1").unwrap();
         assert!(cells.iter().all(|cell| cell.objects == OBJECTS_DEFAULT_MAX));
     }

@@ -6,17 +6,17 @@ use anyhow::Context;
 use comfy_table::{CellAlignment, Table};
 use serde::Serialize;
 
-use super::cpu::Spent;
-use super::plan::{Cell, Operation, show_size};
-use super::stats::Stats;
-use super::target::Settings;
+use super::cpu::CpuTime;
+use super::plan::{BenchCell, BenchOperation, show_size};
+use super::stats::OperationStats;
+use super::target::BenchSettings;
 use super::{BenchArgs, PayloadArg};
 
 const MIB: f64 = (1 << 20) as f64;
 
 /// All results of a run, in the form of the JSON document.
 #[derive(Debug, Serialize)]
-pub(super) struct Report {
+pub(super) struct BenchReport {
     endpoint: String,
     protocol: &'static str,
     payload: &'static str,
@@ -28,12 +28,12 @@ pub(super) struct Report {
     pub(super) interrupted: bool,
     /// The objects that could not be removed, and why.
     pub(super) cleanup_error: Option<String>,
-    cells: Vec<Row>,
+    cells: Vec<ReportRow>,
 }
 
 /// The results of a cell, or of one kind of operation in a mixed cell.
 #[derive(Debug, Serialize)]
-struct Row {
+struct ReportRow {
     operation: &'static str,
     /// The mixed cell that this row is a part of.
     part_of: Option<&'static str>,
@@ -67,8 +67,8 @@ struct Latency {
     max: f64,
 }
 
-impl Report {
-    pub(super) fn new(args: &BenchArgs, settings: &Settings) -> Self {
+impl BenchReport {
+    pub(super) fn new(args: &BenchArgs, settings: &BenchSettings) -> Self {
         Self {
             endpoint: args.endpoint.join(","),
             protocol: if settings.webdav { "webdav" } else { "s3" },
@@ -90,15 +90,16 @@ impl Report {
     /// Adds the results of a cell: their sum, and for a mixed cell also its parts.
     pub(super) fn add(
         &mut self,
-        cell: &Cell,
-        results: &[Stats],
-        spent: Option<&Spent>,
+        cell: &BenchCell,
+        results: &[OperationStats],
+        spent: Option<&CpuTime>,
         skipped: bool,
     ) {
-        let mut sum = Stats::new(cell.operation);
+        let mut sum = OperationStats::new(cell.operation);
         results.iter().for_each(|stats| sum.merge(stats));
-        let mut row = Row::new(cell, cell.operation, &sum);
+        let mut row = ReportRow::new(cell, cell.operation, &sum);
         row.skipped = skipped;
+
         if let Some(spent) = spent.filter(|_| row.operations > 0) {
             let each = |time: f64| time / row.operations as f64;
             row.client_cpu_ms_per_operation = Some(each(spent.client_ms));
@@ -109,11 +110,12 @@ impl Report {
             }
         }
         self.cells.push(row);
-        if cell.operation == Operation::Mixed && !skipped {
+
+        if cell.operation == BenchOperation::Mixed && !skipped {
             for stats in results {
                 // All parts are divided by the time of the whole cell, so that their rates add up.
                 let mut part =
-                    Row::new(cell, stats.operation, stats).over(sum.elapsed.as_secs_f64());
+                    ReportRow::new(cell, stats.operation, stats).over(sum.elapsed.as_secs_f64());
                 part.part_of = Some(cell.operation.name());
                 self.cells.push(part);
             }
@@ -131,6 +133,7 @@ impl Report {
         } else {
             println!("{}", self.table());
         }
+
         // Failures of a mixed cell are already included in its sum.
         for row in self.cells.iter().filter(|row| row.part_of.is_none() && row.failures > 0) {
             eprintln!(
@@ -143,6 +146,7 @@ impl Report {
                 row.first_failure.as_deref().unwrap_or("unknown")
             );
         }
+
         if self.interrupted {
             eprintln!("interrupted: the last cell is cut short and later ones are missing");
         }
@@ -172,6 +176,7 @@ impl Report {
         if with_cpu {
             header.push("server CPU ms/op");
         }
+
         let mut table = Table::new();
         table.load_style(comfy_table::presets::UTF8_BORDERS_ONLY);
         let columns = header.len();
@@ -185,6 +190,7 @@ impl Report {
             }
             table.add_row(cells);
         }
+
         for column in 1..columns {
             if let Some(column) = table.column_mut(column) {
                 column.set_cell_alignment(CellAlignment::Right);
@@ -194,10 +200,11 @@ impl Report {
     }
 }
 
-impl Row {
-    fn new(cell: &Cell, operation: Operation, stats: &Stats) -> Self {
+impl ReportRow {
+    fn new(cell: &BenchCell, operation: BenchOperation, stats: &OperationStats) -> Self {
         let milliseconds = |nanoseconds: u64| nanoseconds as f64 / 1e6;
         let quantile = |share| milliseconds(stats.latency.value_at_quantile(share));
+
         let row = Self {
             operation: operation.name(),
             part_of: None,
@@ -244,6 +251,7 @@ impl Row {
             None if self.skipped => format!("{} (skipped)", self.operation),
             None => self.operation.to_owned(),
         };
+
         vec![
             name,
             if self.operation == "list" { "-".into() } else { show_size(self.size_bytes) },
@@ -263,11 +271,11 @@ impl Row {
 mod tests {
     use std::time::Duration;
 
-    use super::super::stats::Done;
+    use super::super::stats::OperationOutput;
     use super::*;
 
-    fn cell(operation: Operation) -> Cell {
-        Cell {
+    fn cell(operation: BenchOperation) -> BenchCell {
+        BenchCell {
             operation,
             size: 1 << 20,
             connections: 2,
@@ -277,17 +285,20 @@ mod tests {
         }
     }
 
-    fn stats(operation: Operation, count: u64, seconds: u64) -> Stats {
-        let mut stats = Stats::new(operation);
+    fn stats(operation: BenchOperation, count: u64, seconds: u64) -> OperationStats {
+        let mut stats = OperationStats::new(operation);
         for _ in 0..count {
-            stats.record(Duration::from_millis(10), Ok(Done { bytes: 1 << 20, entries: 0 }));
+            stats.record(
+                Duration::from_millis(10),
+                Ok(OperationOutput { bytes: 1 << 20, entries: 0 }),
+            );
         }
         stats.elapsed = Duration::from_secs(seconds);
         stats
     }
 
-    fn report() -> Report {
-        Report {
+    fn report() -> BenchReport {
+        BenchReport {
             endpoint: "http://h".into(),
             protocol: "s3",
             payload: "signed",
@@ -304,10 +315,12 @@ mod tests {
     #[test]
     fn parts_of_a_mixed_cell_add_up_to_it() {
         let mut report = report();
-        let results = [stats(Operation::Get, 30, 2), stats(Operation::Put, 10, 4)];
+        let results = [stats(BenchOperation::Get, 30, 2), stats(BenchOperation::Put, 10, 4)];
         let server_ms = [("om".to_owned(), 20.0), ("datanode".to_owned(), 60.0)];
-        let spent = Spent { server_ms: Some(server_ms.into()), client_ms: 40.0 };
-        report.add(&cell(Operation::Mixed), &results, Some(&spent), false);
+        let spent = CpuTime { server_ms: Some(server_ms.into()), client_ms: 40.0 };
+
+        report.add(&cell(BenchOperation::Mixed), &results, Some(&spent), false);
+
         let rates: Vec<f64> = report.cells.iter().map(|row| row.mib_per_s).collect();
         assert_eq!(rates, [10.0, 7.5, 2.5]);
         assert_eq!(report.cells[0].server_cpu_ms_per_operation, Some(2.0));
@@ -320,7 +333,7 @@ mod tests {
     #[test]
     fn empty_cell_has_rates_of_zero_and_valid_json() {
         let mut report = report();
-        report.add(&cell(Operation::Get), &[], None, true);
+        report.add(&cell(BenchOperation::Get), &[], None, true);
         let json = serde_json::to_value(&report).unwrap();
         assert_eq!(json["cells"][0]["operations_per_s"], 0.0);
         assert_eq!(json["cells"][0]["latency_ms"]["p50"], 0.0);

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 
-use super::plan::Operation;
+use super::plan::BenchOperation;
 
 /// Significant digits of latencies. With three, a latency is off by at most a thousandth.
 const DIGITS: u8 = 3;
 
 /// Statistics of one kind of operation in one cell.
-pub(super) struct Stats {
-    pub(super) operation: Operation,
+pub(super) struct OperationStats {
+    pub(super) operation: BenchOperation,
     /// Latencies of successful operations, in nanoseconds.
     pub(super) latency: Histogram<u64>,
     pub(super) bytes: u64,
@@ -26,20 +26,20 @@ pub(super) struct Stats {
 }
 
 /// A failed operation.
-pub(super) struct Failure {
+pub(super) struct OperationFailure {
     pub(super) kind: String,
     pub(super) message: String,
 }
 
 /// A successful operation.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Done {
+pub(super) struct OperationOutput {
     pub(super) bytes: u64,
     pub(super) entries: u64,
 }
 
-impl Stats {
-    pub(super) fn new(operation: Operation) -> Self {
+impl OperationStats {
+    pub(super) fn new(operation: BenchOperation) -> Self {
         Self {
             operation,
             latency: Histogram::new(DIGITS).expect("three digits are allowed"),
@@ -51,7 +51,11 @@ impl Stats {
         }
     }
 
-    pub(super) fn record(&mut self, latency: Duration, outcome: Result<Done, Failure>) {
+    pub(super) fn record(
+        &mut self,
+        latency: Duration,
+        outcome: Result<OperationOutput, OperationFailure>,
+    ) {
         match outcome {
             Ok(done) => {
                 // Not `saturating_record`, because it does not let the histogram grow.
@@ -97,17 +101,18 @@ mod tests {
 
     #[test]
     fn failures_are_counted_and_kept_out_of_latencies() {
-        let mut stats = Stats::new(Operation::Get);
-        stats.record(Duration::from_millis(2), Ok(Done { bytes: 10, entries: 0 }));
+        let mut stats = OperationStats::new(BenchOperation::Get);
+        stats.record(Duration::from_millis(2), Ok(OperationOutput { bytes: 10, entries: 0 }));
         stats.record(
             Duration::from_secs(9),
-            Err(Failure { kind: "SlowDown".into(), message: "first".into() }),
+            Err(OperationFailure { kind: "SlowDown".into(), message: "first".into() }),
         );
-        let mut other = Stats::new(Operation::Get);
+        let mut other = OperationStats::new(BenchOperation::Get);
         other.record(
             Duration::from_secs(9),
-            Err(Failure { kind: "SlowDown".into(), message: "second".into() }),
+            Err(OperationFailure { kind: "SlowDown".into(), message: "second".into() }),
         );
+
         stats.merge(&other);
         assert_eq!((stats.operations(), stats.failures(), stats.bytes), (1, 2, 10));
         assert_eq!(stats.first_failure.as_deref(), Some("first"));

@@ -8,20 +8,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use http_client::Trust;
+use http_client::TrustStore;
 use s3_client::{Config, Credentials, Endpoint, Error, ListRequest, PayloadMode, S3Client};
 
-use super::content::{Check, Content};
-use super::stats::{Done, Failure};
+use super::content::{BodyGenerator, BodyVerifier};
+use super::stats::{OperationFailure, OperationOutput};
 use super::{BenchArgs, PayloadArg};
-use crate::reach::authority;
+use crate::connection::authority;
 
 /// Number of keys per page of a listing.
 const LIST_KEYS: u32 = 1000;
 
 /// Settings that are the same for every connection of a run.
 #[derive(Debug, Clone)]
-pub(super) struct Settings {
+pub(super) struct BenchSettings {
     /// The client's configuration, with the first endpoint.
     pub(super) config: Config,
     /// All endpoints. Connections use them in turn.
@@ -36,19 +36,20 @@ pub(super) struct Settings {
 
 /// A client with the settings it was made from.
 #[derive(Clone)]
-pub(super) struct Target {
-    settings: Arc<Settings>,
+pub(super) struct BenchTarget {
+    settings: Arc<BenchSettings>,
     client: S3Client,
 }
 
 /// Returns the settings that the arguments ask for.
-pub(super) fn settings(args: &BenchArgs) -> anyhow::Result<Settings> {
+pub(super) fn settings(args: &BenchArgs) -> anyhow::Result<BenchSettings> {
     let endpoints: Vec<Endpoint> =
         args.endpoint.iter().map(|endpoint| endpoint.parse()).collect::<Result<_, _>>()?;
     let mut config = Config::new(endpoints.first().context("--endpoint is empty")?.clone());
     if endpoints.iter().any(Endpoint::is_https) {
-        config.tls = Some(Trust::open(&authority(args.ca.clone(), None, None)?, None)?);
+        config.tls = Some(TrustStore::open(&authority(args.ca.clone(), None, None)?, None)?);
     }
+
     // A retry would hide a failure and lengthen a latency.
     config.attempts = 1;
     config.response_timeout = Duration::try_from(args.timeout)?;
@@ -56,6 +57,7 @@ pub(super) fn settings(args: &BenchArgs) -> anyhow::Result<Settings> {
         PayloadArg::Signed => PayloadMode::Signed,
         PayloadArg::Unsigned => PayloadMode::Unsigned,
     };
+
     if !args.webdav {
         let (Some(access_key), Some(secret_key)) = (&args.access_key, &args.secret_key) else {
             bail!(
@@ -74,7 +76,8 @@ pub(super) fn settings(args: &BenchArgs) -> anyhow::Result<Settings> {
             config.region = region;
         }
     }
-    Ok(Settings {
+
+    Ok(BenchSettings {
         config,
         endpoints,
         bucket: args.bucket.clone(),
@@ -85,9 +88,9 @@ pub(super) fn settings(args: &BenchArgs) -> anyhow::Result<Settings> {
     })
 }
 
-impl Target {
+impl BenchTarget {
     /// Returns a target at the first endpoint, with its own pool of `connections`.
-    pub(super) fn connect(settings: Settings, connections: usize) -> Self {
+    pub(super) fn connect(settings: BenchSettings, connections: usize) -> Self {
         let client = S3Client::new(Config { connections, ..settings.config.clone() });
         Self { settings: Arc::new(settings), client }
     }
@@ -107,6 +110,7 @@ impl Target {
             pool.open(connections).await?;
             pools.push(pool);
         }
+
         Ok(numbers.iter().map(|number| pools[number % endpoints.len()].clone()).collect())
     }
 
@@ -114,9 +118,9 @@ impl Target {
         self.client.connect(connections).await.context("open connections")
     }
 
-    pub(super) fn content(&self, size: u64) -> Arc<Content> {
+    pub(super) fn content(&self, size: u64) -> Arc<BodyGenerator> {
         let signed = !self.settings.webdav && self.settings.config.payload == PayloadMode::Signed;
-        Arc::new(Content::new(size, self.settings.seed, signed))
+        Arc::new(BodyGenerator::new(size, self.settings.seed, signed))
     }
 
     pub(super) fn seed(&self) -> u64 {
@@ -130,6 +134,7 @@ impl Target {
             self.open(1).await?;
             return Ok(false);
         }
+
         match self.client.head_bucket(bucket).await {
             Ok(()) => Ok(false),
             Err(error) if error.is_not_found() => {
@@ -146,7 +151,7 @@ impl Target {
 
     /// Removes what this run stored, and the bucket if this run `created` it.
     pub(super) async fn clean(&self, created: bool) -> anyhow::Result<()> {
-        let Settings { bucket, prefix, .. } = &*self.settings;
+        let BenchSettings { bucket, prefix, .. } = &*self.settings;
         if self.settings.webdav {
             // One request for the whole directory.
             return match self.client.delete_object(bucket, prefix).await {
@@ -154,6 +159,7 @@ impl Target {
                 other => other.map(drop).with_context(|| format!("remove {bucket}/{prefix}")),
             };
         }
+
         // Each first page is removed before the next one is requested, so that no continuation
         // token is needed.
         let request = ListRequest { prefix: prefix.clone(), ..ListRequest::default() };
@@ -168,6 +174,7 @@ impl Target {
             if keys.is_empty() {
                 break;
             }
+
             let failures =
                 self.client.delete_objects(bucket, &keys).await.context("remove objects")?;
             if let Some(first) = failures.first() {
@@ -179,6 +186,7 @@ impl Target {
                 );
             }
         }
+
         if created {
             self.client
                 .delete_bucket(bucket)
@@ -194,29 +202,34 @@ impl Target {
 
     pub(super) async fn put(
         &self,
-        content: &Content,
+        content: &BodyGenerator,
         object: u64,
         write: u64,
-    ) -> Result<Done, Failure> {
+    ) -> Result<OperationOutput, OperationFailure> {
         let key = self.key(content.size(), object);
         let payload = content.payload(object, write);
         self.client.put_object(&self.settings.bucket, &key, payload).await.map_err(failure)?;
-        Ok(Done { bytes: content.size(), ..Done::default() })
+        Ok(OperationOutput { bytes: content.size(), ..OperationOutput::default() })
     }
 
-    pub(super) async fn get(&self, content: &Arc<Content>, object: u64) -> Result<Done, Failure> {
+    pub(super) async fn get(
+        &self,
+        content: &Arc<BodyGenerator>,
+        object: u64,
+    ) -> Result<OperationOutput, OperationFailure> {
         let key = self.key(content.size(), object);
         let mut response =
             self.client.get_object(&self.settings.bucket, &key).await.map_err(failure)?;
+
         let bytes = if self.settings.verify {
-            let mut check = Check::new(Arc::clone(content), object);
+            let mut check = BodyVerifier::new(Arc::clone(content), object);
             let mut bytes = 0;
             while let Some(chunk) = response.chunk().await.map_err(failure)? {
                 check.update(&chunk);
                 bytes += chunk.len() as u64;
             }
             if !check.passes() {
-                return Err(Failure {
+                return Err(OperationFailure {
                     kind: "wrong bytes".into(),
                     message: format!("{key}: not the bytes written"),
                 });
@@ -225,29 +238,38 @@ impl Target {
         } else {
             response.drain().await.map_err(failure)?
         };
+
         if bytes != content.size() {
             let message = format!("{key}: {bytes} bytes came, {} were written", content.size());
-            return Err(Failure { kind: "wrong length".into(), message });
+            return Err(OperationFailure { kind: "wrong length".into(), message });
         }
-        Ok(Done { bytes, ..Done::default() })
+        Ok(OperationOutput { bytes, ..OperationOutput::default() })
     }
 
-    pub(super) async fn head(&self, content: &Content, object: u64) -> Result<Done, Failure> {
+    pub(super) async fn head(
+        &self,
+        content: &BodyGenerator,
+        object: u64,
+    ) -> Result<OperationOutput, OperationFailure> {
         let key = self.key(content.size(), object);
         let head = self.client.head_object(&self.settings.bucket, &key).await.map_err(failure)?;
         match head.length() {
-            Some(length) if length == content.size() => Ok(Done::default()),
-            other => Err(Failure {
+            Some(length) if length == content.size() => Ok(OperationOutput::default()),
+            other => Err(OperationFailure {
                 kind: "wrong length".into(),
                 message: format!("{key}: length {other:?}"),
             }),
         }
     }
 
-    pub(super) async fn delete(&self, content: &Content, object: u64) -> Result<Done, Failure> {
+    pub(super) async fn delete(
+        &self,
+        content: &BodyGenerator,
+        object: u64,
+    ) -> Result<OperationOutput, OperationFailure> {
         let key = self.key(content.size(), object);
         self.client.delete_object(&self.settings.bucket, &key).await.map_err(failure)?;
-        Ok(Done::default())
+        Ok(OperationOutput::default())
     }
 
     /// Lists one page. `token` moves on, and returns to the beginning after the last page.
@@ -255,7 +277,7 @@ impl Target {
         &self,
         size: u64,
         token: &mut Option<String>,
-    ) -> Result<Done, Failure> {
+    ) -> Result<OperationOutput, OperationFailure> {
         let request = ListRequest {
             prefix: format!("{}{size}/", self.settings.prefix),
             max_keys: Some(LIST_KEYS),
@@ -264,19 +286,20 @@ impl Target {
         };
         let page =
             self.client.list_objects_v2(&self.settings.bucket, &request).await.map_err(failure)?;
+
         if page.objects.is_empty() {
-            return Err(Failure {
+            return Err(OperationFailure {
                 kind: "empty page".into(),
                 message: "a listing of objects that exist is empty".into(),
             });
         }
         *token = page.next_continuation_token;
-        Ok(Done { bytes: 0, entries: page.objects.len() as u64 })
+        Ok(OperationOutput { bytes: 0, entries: page.objects.len() as u64 })
     }
 }
 
-fn failure(error: Error) -> Failure {
+fn failure(error: Error) -> OperationFailure {
     let kind = error.kind();
     let message = format!("{:#}", anyhow::Error::from(error));
-    Failure { kind, message }
+    OperationFailure { kind, message }
 }

@@ -20,9 +20,9 @@ use crate::show::{size, span};
 
 /// Number of syncs that are measured on each disk.
 const SYNCS: usize = 20;
-/// A disk whose usual sync takes longer than this is slow. A hard disk needs about 10 ms.
+/// A disk whose median sync takes longer than this is slow. A hard disk needs about 10 ms.
 const SYNC_SLOW: Duration = Duration::from_millis(25);
-/// Days before a certificate expires from which on it is a warning.
+/// A certificate that expires within this many days gets a warning.
 const EXPIRY_DAYS: i64 = 21;
 
 /// File systems that lose data or stop without the machine, by their number in `statfs`: what is
@@ -70,6 +70,7 @@ pub(super) fn open_files(config: &Config) -> Finding {
     let (_, limit) = open_files::raise_limit();
     // Half of them are for connections of clients.
     let wanted = config.s3.connections_max.saturating_mul(2);
+
     match limit < wanted {
         true => Finding::warning(
             ABOUT,
@@ -96,6 +97,7 @@ pub(super) fn disks(config: &Config) -> Vec<Finding> {
     if config.has_role(Role::Datanode) {
         dirs.extend(config.disk_dirs().into_iter().map(|dir| ("datanode.dirs", dir)));
     }
+
     let mut findings = Vec::new();
     // The directories of each file system are measured once.
     let mut measured = HashMap::new();
@@ -106,6 +108,7 @@ pub(super) fn disks(config: &Config) -> Vec<Finding> {
             dir.ancestors().find(|dir| dir.exists()).map(PathBuf::from).unwrap_or_default();
         let present = if present.as_os_str().is_empty() { PathBuf::from(".") } else { present };
         let device = present.metadata().map(|found| found.dev()).unwrap_or_default();
+
         if let Some(former) = measured.insert(device, key) {
             if key == "datanode.dirs" && former == key {
                 findings.push(Finding::warning(
@@ -119,6 +122,7 @@ pub(super) fn disks(config: &Config) -> Vec<Finding> {
             }
             continue;
         }
+
         match sync_times(&present) {
             Ok(times) => {
                 findings.extend(disk(&about, &present, times, config.admin.disk_full_percent))
@@ -162,10 +166,11 @@ fn disk(about: &str, dir: &Path, times: Vec<Duration>, full_percent: u64) -> Vec
     let mut findings = Vec::new();
     let shown = dir.display();
     let ms = |time: Option<&Duration>| time.copied().unwrap_or_default().as_secs_f64() * 1000.0;
-    let (usual, slowest) = (times.get(times.len() / 2), times.last());
+    let (median, slowest) = (times.get(times.len() / 2), times.last());
+
     let found =
-        format!("{shown}: a sync takes {:.1} ms, the slowest {:.1} ms", ms(usual), ms(slowest));
-    findings.push(match usual.is_some_and(|usual| *usual > SYNC_SLOW) {
+        format!("{shown}: a sync takes {:.1} ms, the slowest {:.1} ms", ms(median), ms(slowest));
+    findings.push(match median.is_some_and(|median| *median > SYNC_SLOW) {
         true => Finding::warning(
             about,
             format!("{found}, and every write waits for one"),
@@ -174,12 +179,14 @@ fn disk(about: &str, dir: &Path, times: Vec<Duration>, full_percent: u64) -> Vec
         ),
         false => Finding::ok(about, found),
     });
+
     if let Ok(found) = statfs(dir)
         && let Some((_, what, remedy)) =
             FILE_SYSTEMS.iter().find(|(kind, ..)| *kind == found.f_type)
     {
         findings.push(Finding::warning(about, format!("{shown} {what}"), *remedy));
     }
+
     if let Ok(found) = statvfs(dir) {
         let (free, total) = (found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize);
         if free < total / 100 * 100_u64.saturating_sub(full_percent) {
@@ -198,6 +205,7 @@ pub(super) fn ports(config: &Config) -> Vec<Finding> {
     let mut addresses = vec![("admin.address", config.admin.address)];
     addresses.extend(config.has_role(Role::Gateway).then_some(("s3.address", config.s3.address)));
     addresses.extend(config.is_cluster().then_some(("internal.address", config.internal.address)));
+
     let check = |(key, address): (&str, std::net::SocketAddr)| {
         let port = address.port();
         let remedy = match TcpListener::bind(address) {
@@ -223,6 +231,7 @@ pub(super) fn ports(config: &Config) -> Vec<Finding> {
         };
         Finding::problem(key, remedy.0, remedy.1)
     };
+
     addresses.into_iter().map(check).collect()
 }
 
@@ -234,6 +243,7 @@ pub(super) fn certificates(config: &Config) -> Vec<Finding> {
         ("admin.certificate", &config.admin.certificate, &config.admin.key, None),
         ("internal.certificate", &internal.certificate, &internal.key, internal.ca.clone()),
     ];
+
     let check =
         |(about, certificate, key, authority): (&str, &Option<PathBuf>, &Option<PathBuf>, _)| {
             let (certificate, key) = (certificate.clone()?, key.clone()?);
@@ -248,6 +258,7 @@ pub(super) fn certificates(config: &Config) -> Vec<Finding> {
                     "name a certificate and its own key, both as PEM",
                 ));
             }
+
             let now_s = i64::try_from(wire::clock::now_ms() / 1000).unwrap_or(i64::MAX);
             let remedy =
                 "get a new one and replace the files; a running server takes them within seconds";
@@ -264,6 +275,7 @@ pub(super) fn certificates(config: &Config) -> Vec<Finding> {
                 }
             })
         };
+
     files.into_iter().filter_map(check).collect()
 }
 

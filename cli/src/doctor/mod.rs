@@ -19,14 +19,15 @@ use clap::Args;
 use node::config::Config;
 use serde::Serialize;
 
-use crate::reach::ReachArgs;
+use crate::connection::ConnectionArgs;
 use crate::show::printable;
 
 const EXAMPLES: &str = "\
 Examples:
   ferrozone doctor                                          # the server in ./ferrozone-data
   ferrozone doctor --config /etc/ferrozone/node.toml        # a node of a cluster
-  ferrozone doctor --public-url https://s3.example.com      # also what is between clients and the server
+  ferrozone doctor --public-url https://s3.example.com      \
+    # also what is between clients and the server
 
 Exit codes: 0 no problem, perhaps warnings; 1 a problem was found, or the command failed.";
 
@@ -38,13 +39,13 @@ pub(crate) struct DoctorArgs {
     #[arg(long, value_name = "URL")]
     public_url: Option<String>,
     #[command(flatten)]
-    reach: ReachArgs,
+    reach: ConnectionArgs,
 }
 
 /// How serious a finding is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-enum Verdict {
+enum FindingLevel {
     Ok,
     Warning,
     Problem,
@@ -53,7 +54,7 @@ enum Verdict {
 /// What a check has found.
 #[derive(Debug, Serialize)]
 struct Finding {
-    verdict: Verdict,
+    verdict: FindingLevel,
     about: String,
     found: String,
     /// What to do about it. Empty if all is well.
@@ -63,7 +64,7 @@ struct Finding {
 impl Finding {
     fn ok(about: &str, found: impl Into<String>) -> Self {
         Self {
-            verdict: Verdict::Ok,
+            verdict: FindingLevel::Ok,
             about: about.to_owned(),
             found: found.into(),
             remedy: String::new(),
@@ -71,18 +72,18 @@ impl Finding {
     }
 
     fn warning(about: &str, found: impl Into<String>, remedy: impl Into<String>) -> Self {
-        Self { verdict: Verdict::Warning, remedy: remedy.into(), ..Self::ok(about, found) }
+        Self { verdict: FindingLevel::Warning, remedy: remedy.into(), ..Self::ok(about, found) }
     }
 
     fn problem(about: &str, found: impl Into<String>, remedy: impl Into<String>) -> Self {
-        Self { verdict: Verdict::Problem, ..Self::warning(about, found, remedy) }
+        Self { verdict: FindingLevel::Problem, ..Self::warning(about, found, remedy) }
     }
 
     fn text(&self) -> String {
         let verdict = match self.verdict {
-            Verdict::Ok => "ok",
-            Verdict::Warning => "warning",
-            Verdict::Problem => "PROBLEM",
+            FindingLevel::Ok => "ok",
+            FindingLevel::Warning => "warning",
+            FindingLevel::Problem => "PROBLEM",
         };
         let remedy = match self.remedy.as_str() {
             "" => String::new(),
@@ -102,6 +103,7 @@ pub(crate) async fn run(args: DoctorArgs) -> anyhow::Result<ExitCode> {
         Ok(api) => api.call(GetStatus {}).await.is_ok(),
         Err(_) => false,
     };
+
     let mut findings = vec![machine::files(&config), machine::open_files(&config)];
     findings.extend(machine::disks(&config));
     findings.extend(machine::certificates(&config));
@@ -111,11 +113,13 @@ pub(crate) async fn run(args: DoctorArgs) -> anyhow::Result<ExitCode> {
     }
     findings.extend(network::peers(&config).await);
     findings.extend(network::s3(&config, args.public_url.as_deref(), args.reach.ca.clone()).await);
+
     let text = match args.reach.json {
         true => serde_json::to_string_pretty(&findings)? + "\n",
         false => findings.iter().map(Finding::text).collect(),
     };
     crate::s3::write_out(text.as_bytes())?;
-    let is_problem = findings.iter().any(|finding| finding.verdict == Verdict::Problem);
+
+    let is_problem = findings.iter().any(|finding| finding.verdict == FindingLevel::Problem);
     Ok(if is_problem { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }

@@ -19,14 +19,14 @@ use super::Finding;
 use crate::s3::client_of;
 
 /// How long another node may take to answer.
-const DEADLINE: Duration = Duration::from_secs(5);
+const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Difference between two clocks that is a problem, in seconds. The header with the time has whole
 /// seconds.
 const CLOCK_SKEW_S: i64 = 3;
 /// A key that some proxies change: repeated slashes, dots, and characters that have two encodings.
 const ODD_KEY: &str = "a//b/../c d+e%2Ff~(g)";
 
-const CLOCKS: &str = "run chrony or systemd-timesyncd on all machines";
+const CLOCK_REMEDY: &str = "run chrony or systemd-timesyncd on all machines";
 
 /// Checks that the other meta nodes can be reached, and that their clocks agree with this one.
 pub(super) async fn peers(config: &Config) -> Vec<Finding> {
@@ -37,14 +37,15 @@ pub(super) async fn peers(config: &Config) -> Vec<Finding> {
 async fn peer(config: &Config, node: &MetaNode) -> Finding {
     let about = format!("node {}", node.name);
     let address = node.address.as_str();
-    let answer = timeout(DEADLINE, time_of(config, node)).await;
-    let answer = answer.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut)));
+    let response = timeout(PEER_TIMEOUT, time_of(config, node)).await;
+    let response = response.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut)));
     let now_s = i64::try_from(wire::clock::now_ms() / 1000).unwrap_or(i64::MAX);
-    match answer.map(|time_s| time_s.map(|time_s| time_s - now_s)) {
+
+    match response.map(|time_s| time_s.map(|time_s| time_s - now_s)) {
         Ok(Some(ahead_s)) if ahead_s.abs() >= CLOCK_SKEW_S => {
             let direction = if ahead_s > 0 { "ahead of" } else { "behind" };
             let found = format!("its clock is {} s {direction} this machine's", ahead_s.abs());
-            Finding::problem(&about, found, CLOCKS)
+            Finding::problem(&about, found, CLOCK_REMEDY)
         }
         Ok(Some(_)) => Finding::ok(&about, format!("{address} answers, and its clock agrees")),
         Ok(None) => Finding::warning(
@@ -113,6 +114,7 @@ pub(super) async fn s3(
         .or(endpoints.as_ref().map(|endpoints| endpoints.s3.as_str()))
         .filter(|url| !url.is_empty());
     let Some(url) = url else { return Vec::new() };
+
     let client = Endpoints::credentials(&config.data_dir).and_then(|root| {
         let credentials = Credentials::new(root.access_key.clone(), root.secret_key.clone());
         let region = Some(config.s3.region.clone());
@@ -134,6 +136,7 @@ async fn signed_requests(about: &str, url: &str, client: &S3Client) -> Finding {
     if let Err(error) = client.list_buckets().await {
         return refused(about, url, &error);
     }
+
     // No bucket has this name, so the right answer is an error, and nothing is read.
     let bucket = format!("ferrozone-doctor-{:016x}", wire::random::u64());
     match client
@@ -176,7 +179,7 @@ fn refused(about: &str, url: &str, error: &s3_client::Error) -> Finding {
             "let the proxy pass the Host header on; in nginx: \"proxy_set_header Host $http_host\"",
         ),
         "RequestTimeTooSkewed" => {
-            (format!("the clocks of this machine and of {url} differ by minutes"), CLOCKS)
+            (format!("the clocks of this machine and of {url} differ by minutes"), CLOCK_REMEDY)
         }
         "InvalidAccessKeyId" => (
             format!("{url} does not know the root user's key"),
@@ -189,5 +192,6 @@ fn refused(about: &str, url: &str, error: &s3_client::Error) -> Finding {
             (format!("{url} does not answer as S3 does: {error}{cause}"), remedy)
         }
     };
+
     Finding::problem(about, found, remedy)
 }

@@ -26,7 +26,7 @@ impl S3Address {
     }
 
     /// Returns the bucket, or an error if a key is named.
-    pub(super) fn bucket_alone(&self) -> anyhow::Result<&str> {
+    pub(super) fn require_bucket(&self) -> anyhow::Result<&str> {
         if !self.key.is_empty() {
             bail!("{self} names an object: name a bucket, as s3://{}", self.bucket);
         }
@@ -34,7 +34,7 @@ impl S3Address {
     }
 
     /// Refuses an address without a key.
-    pub(super) fn object(&self) -> anyhow::Result<()> {
+    pub(super) fn require_key(&self) -> anyhow::Result<()> {
         if self.key.is_empty() {
             bail!("{self} names a bucket: name an object, as {SCHEME}{}/KEY", self.bucket);
         }

@@ -1,4 +1,4 @@
-//! Compares two places name by name: files below a folder, or objects below a prefix.
+//! Compares two locations name by name: files below a folder, or objects below a prefix.
 //!
 //! Both listings have the order of keys, so one pass is enough, and memory does not grow with the
 //! number of names.
@@ -14,66 +14,66 @@ use s3_client::{ObjectEntry, S3Client};
 
 use super::address::S3Address;
 use super::copy::objects;
-use super::files::{Files, Found};
+use super::files::{FileKind, FileWalker};
 use super::transfer::time_of;
 
-/// A file or object, and its name below the place that is compared.
+/// A file or object, and its name below the location that is compared.
 #[derive(Debug)]
-pub(super) struct Item {
+pub(super) struct SyncItem {
     pub(super) name: String,
-    pub(super) content: Content,
+    pub(super) content: FileOrObject,
 }
 
 #[derive(Debug)]
-pub(super) enum Content {
+pub(super) enum FileOrObject {
     File(PathBuf, Metadata),
     Object(S3Address, ObjectEntry),
 }
 
-/// What two places have under the same name. One of them may have nothing.
+/// What two locations have under the same name. One of them may have nothing.
 #[derive(Debug)]
-pub(super) struct Pair {
-    pub(super) source: Option<Item>,
-    pub(super) target: Option<Item>,
+pub(super) struct ItemPair {
+    pub(super) source: Option<SyncItem>,
+    pub(super) target: Option<SyncItem>,
 }
 
 /// An element of a listing.
 #[derive(Debug)]
-pub(super) enum Listed {
-    Item(Item),
-    /// A link to a folder. What the other place has below this name is left alone.
+pub(super) enum ListingEntry {
+    Item(SyncItem),
+    /// A link to a folder. What the other location has below this name is left alone.
     Link(String),
     /// The name of a file or folder that cannot be looked at, and why.
     Unreadable(String, anyhow::Error),
 }
 
-/// The content of a place in the order of keys. It ends after an error.
-pub(super) type Listing<'a> = BoxStream<'a, anyhow::Result<Listed>>;
+/// The content of a location in the order of keys. It ends after an error.
+pub(super) type Listing<'a> = BoxStream<'a, anyhow::Result<ListingEntry>>;
 
-/// The pairs of two places.
-pub(super) struct Pairs<'a> {
-    source: Side<'a>,
-    target: Side<'a>,
+/// The pairs of two locations.
+pub(super) struct ItemPairs<'a> {
+    source: PeekableListing<'a>,
+    target: PeekableListing<'a>,
     /// The latest link to a folder.
     link: Option<String>,
     is_over: bool,
 }
 
-struct Side<'a> {
+struct PeekableListing<'a> {
     listing: Fuse<Listing<'a>>,
-    next: Option<Listed>,
+    next: Option<ListingEntry>,
 }
 
-impl Item {
+impl SyncItem {
     pub(super) fn size(&self) -> u64 {
         match &self.content {
-            Content::File(_, found) => found.len(),
-            Content::Object(_, object) => object.size_bytes,
+            FileOrObject::File(_, found) => found.len(),
+            FileOrObject::Object(_, object) => object.size_bytes,
         }
     }
 }
 
-impl Listed {
+impl ListingEntry {
     pub(super) fn name(&self) -> &str {
         match self {
             Self::Item(item) => &item.name,
@@ -82,12 +82,12 @@ impl Listed {
     }
 }
 
-impl<'a> Side<'a> {
+impl<'a> PeekableListing<'a> {
     fn new(listing: Listing<'a>) -> Self {
         Self { listing: listing.fuse(), next: None }
     }
 
-    async fn peek(&mut self) -> anyhow::Result<Option<&Listed>> {
+    async fn peek(&mut self) -> anyhow::Result<Option<&ListingEntry>> {
         if self.next.is_none() {
             self.next = self.listing.next().await.transpose()?;
         }
@@ -95,15 +95,20 @@ impl<'a> Side<'a> {
     }
 }
 
-impl<'a> Pairs<'a> {
+impl<'a> ItemPairs<'a> {
     pub(super) fn new(source: Listing<'a>, target: Listing<'a>) -> Self {
-        Self { source: Side::new(source), target: Side::new(target), link: None, is_over: false }
+        Self {
+            source: PeekableListing::new(source),
+            target: PeekableListing::new(target),
+            link: None,
+            is_over: false,
+        }
     }
 
     /// Returns the next pair. After an error, more pairs follow only if a file or folder could not
     /// be looked at. If a listing broke off, the pairs end, because names that it did not reach
     /// would seem to be missing.
-    pub(super) async fn next(&mut self) -> Option<anyhow::Result<Pair>> {
+    pub(super) async fn next(&mut self) -> Option<anyhow::Result<ItemPair>> {
         while !self.is_over {
             let order = match (self.source.peek().await, self.target.peek().await) {
                 (Ok(None), Ok(None)) => return None,
@@ -113,6 +118,7 @@ impl<'a> Pairs<'a> {
                     return Some(Err(error));
                 }
             };
+
             let source = if order.is_le() { self.source.next.take() } else { None };
             let target = if order.is_ge() { self.target.next.take() } else { None };
             if let (Some(link), Some(listed)) = (&self.link, source.as_ref().or(target.as_ref()))
@@ -120,16 +126,17 @@ impl<'a> Pairs<'a> {
             {
                 continue;
             }
+
             match (source, target) {
-                (Some(Listed::Unreadable(_, error)), _)
-                | (_, Some(Listed::Unreadable(_, error))) => {
+                (Some(ListingEntry::Unreadable(_, error)), _)
+                | (_, Some(ListingEntry::Unreadable(_, error))) => {
                     return Some(Err(error));
                 }
-                (Some(Listed::Link(name)), _) | (_, Some(Listed::Link(name))) => {
+                (Some(ListingEntry::Link(name)), _) | (_, Some(ListingEntry::Link(name))) => {
                     self.link = Some(name)
                 }
                 (source, target) => {
-                    return Some(Ok(Pair { source: item(source), target: item(target) }));
+                    return Some(Ok(ItemPair { source: item(source), target: item(target) }));
                 }
             }
         }
@@ -137,34 +144,35 @@ impl<'a> Pairs<'a> {
     }
 }
 
-/// Says which side comes first. What cannot be looked at does, before anything in it is taken for
-/// missing.
-fn order(source: Option<&Listed>, target: Option<&Listed>) -> Ordering {
+/// Returns which side comes first. An unreadable entry always does, so that its error is reported
+/// before its content seems to be missing.
+fn order(source: Option<&ListingEntry>, target: Option<&ListingEntry>) -> Ordering {
     match (source, target) {
-        (Some(Listed::Unreadable(..)), _) => Ordering::Less,
-        (_, Some(Listed::Unreadable(..))) => Ordering::Greater,
+        (Some(ListingEntry::Unreadable(..)), _) => Ordering::Less,
+        (_, Some(ListingEntry::Unreadable(..))) => Ordering::Greater,
         (Some(source), Some(target)) => source.name().cmp(target.name()),
         (Some(_), None) => Ordering::Less,
         (None, _) => Ordering::Greater,
     }
 }
 
-fn item(listed: Option<Listed>) -> Option<Item> {
+fn item(listed: Option<ListingEntry>) -> Option<SyncItem> {
     match listed {
-        Some(Listed::Item(item)) => Some(item),
+        Some(ListingEntry::Item(item)) => Some(item),
         _ => None,
     }
 }
 
 /// Lists the files below a folder.
 pub(super) fn files(folder: &Path) -> anyhow::Result<Listing<'static>> {
-    let listed = Files::below(folder)?.map(|entry| {
-        Ok(match entry.found {
-            Found::File(found) => {
-                Listed::Item(Item { name: entry.name, content: Content::File(entry.path, found) })
-            }
-            Found::Link => Listed::Link(entry.name),
-            Found::Unreadable(error) => Listed::Unreadable(entry.name, error),
+    let listed = FileWalker::below(folder)?.map(|entry| {
+        Ok(match entry.kind {
+            FileKind::File(found) => ListingEntry::Item(SyncItem {
+                name: entry.name,
+                content: FileOrObject::File(entry.path, found),
+            }),
+            FileKind::Link => ListingEntry::Link(entry.name),
+            FileKind::Unreadable(error) => ListingEntry::Unreadable(entry.name, error),
         })
     });
     Ok(stream::iter(listed).boxed())
@@ -175,24 +183,25 @@ pub(super) fn files(folder: &Path) -> anyhow::Result<Listing<'static>> {
 /// they have content, which must not be lost silently.
 pub(super) fn keys<'a>(
     client: &'a S3Client,
-    place: &'a S3Address,
+    location: &'a S3Address,
     with_folders: bool,
     is_source: bool,
 ) -> Listing<'a> {
-    let listed = objects(client, place).map(|object| {
+    let listed = objects(client, location).map(|object| {
         let object = object?;
-        let name = object.key.get(place.key.len()..).unwrap_or_default().to_owned();
-        let address = S3Address::new(&place.bucket, &object.key);
-        Ok(Listed::Item(Item { name, content: Content::Object(address, object) }))
+        let name = object.key.get(location.key.len()..).unwrap_or_default().to_owned();
+        let address = S3Address::new(&location.bucket, &object.key);
+        Ok(ListingEntry::Item(SyncItem { name, content: FileOrObject::Object(address, object) }))
     });
-    let is_wanted = move |listed: &anyhow::Result<Listed>| match listed {
-        Ok(Listed::Item(item)) if is_source && item.size() > 0 => true,
-        Ok(Listed::Item(item)) => {
+
+    let is_included = move |listed: &anyhow::Result<ListingEntry>| match listed {
+        Ok(ListingEntry::Item(item)) if is_source && item.size() > 0 => true,
+        Ok(ListingEntry::Item(item)) => {
             !item.name.is_empty() && (with_folders || !item.name.ends_with('/'))
         }
         _ => true,
     };
-    listed.filter(move |listed| std::future::ready(is_wanted(listed))).boxed()
+    listed.filter(move |listed| std::future::ready(is_included(listed))).boxed()
 }
 
 /// Returns whether a file and an object of the same length have the same content, as far as their
@@ -223,9 +232,9 @@ mod tests {
         let listed: Vec<_> = names
             .iter()
             .map(|name| match *name {
-                "unreadable" => Ok(Listed::Unreadable("z".to_owned(), anyhow!("unreadable"))),
+                "unreadable" => Ok(ListingEntry::Unreadable("z".to_owned(), anyhow!("unreadable"))),
                 "broken" => Err(anyhow!("broken")),
-                name if name.ends_with('/') => Ok(Listed::Link(name.to_owned())),
+                name if name.ends_with('/') => Ok(ListingEntry::Link(name.to_owned())),
                 name => {
                     let object = ObjectEntry {
                         key: name.to_owned(),
@@ -233,8 +242,8 @@ mod tests {
                         etag: String::new(),
                         last_modified: String::new(),
                     };
-                    let content = Content::Object(S3Address::new("b", name), object);
-                    Ok(Listed::Item(Item { name: name.to_owned(), content }))
+                    let content = FileOrObject::Object(S3Address::new("b", name), object);
+                    Ok(ListingEntry::Item(SyncItem { name: name.to_owned(), content }))
                 }
             })
             .collect();
@@ -242,10 +251,11 @@ mod tests {
     }
 
     async fn pairs(source: &[&str], target: &[&str]) -> Vec<String> {
-        let mut pairs = Pairs::new(listing(source), listing(target));
+        let mut pairs = ItemPairs::new(listing(source), listing(target));
         let mut found = Vec::new();
         while let Some(pair) = pairs.next().await {
-            let name = |item: Option<Item>| item.map_or_else(|| "-".to_owned(), |item| item.name);
+            let name =
+                |item: Option<SyncItem>| item.map_or_else(|| "-".to_owned(), |item| item.name);
             found.push(match pair {
                 Ok(pair) => format!("{} {}", name(pair.source), name(pair.target)),
                 Err(error) => error.to_string(),

@@ -13,16 +13,17 @@ use s3_client::{ListPages, ListRequest, ObjectEntry, S3Client};
 use serde_json::json;
 
 use super::address::{Address, S3Address, path_below};
-use super::files::{Files, Found};
-use super::steps::{self, Step, each};
+use super::files::{FileKind, FileWalker};
+use super::steps::{self, CopyStep, run_concurrently};
 use super::transfer::fetch;
-use super::{ServerArgs, parse_address, print, write_out};
+use super::{EndpointArgs, parse_address, print, write_out};
 use crate::show::count;
 
 const CP_EXAMPLES: &str = "\
 Examples:
   ferrozone cp report.pdf s3://archive/2026/
-  ferrozone cp -r photos s3://backup/photos             # and back: ferrozone cp -r s3://backup/photos photos
+  ferrozone cp -r photos s3://backup/photos             \
+    # and back: ferrozone cp -r s3://backup/photos photos
   ferrozone cp s3://archive/a.txt s3://archive/b.txt
   tar c folder | ferrozone cp - s3://backup/folder.tar
 
@@ -34,7 +35,8 @@ Examples:
   ferrozone mv s3://archive/a.txt s3://archive/b.txt
   ferrozone mv -r s3://inbox/new s3://archive/2026      # inbox/new/x becomes archive/2026/x
 
-Each file or object is deleted only after its copy is stored, and only if it has not changed since. A command that was
+Each file or object is deleted only after its copy is stored, and only if it has not changed \
+since. A command that was
 interrupted continues when it is given again.";
 
 /// Arguments of `ferrozone cp`.
@@ -52,7 +54,7 @@ pub(crate) struct CpArgs {
     #[arg(short, long)]
     recursive: bool,
     #[command(flatten)]
-    server: ServerArgs,
+    server: EndpointArgs,
 }
 
 /// Arguments of `ferrozone mv`.
@@ -75,27 +77,28 @@ pub(crate) struct MvArgs {
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    server: ServerArgs,
+    server: EndpointArgs,
 }
 
 /// A step to take, or the reason why it cannot be taken.
-type Planned = anyhow::Result<Step>;
+type PlannedStep = anyhow::Result<CopyStep>;
 
 pub(super) async fn cp(mut args: CpArgs) -> anyhow::Result<ExitCode> {
     if args.recursive && args.target != Address::Standard {
         make_folder(&mut args.source);
     }
+
     steps::run(&args.server, false, async |transfers| {
         match (&args.source, &args.target) {
             (Address::Standard, Address::S3(to)) => {
-                to.object()?;
+                to.require_key()?;
                 let input =
                     std::io::stdin().as_fd().try_clone_to_owned().context("open standard input")?;
                 transfers.upload_stream(tokio::fs::File::from_std(input.into()), to).await?;
                 return Ok(ExitCode::SUCCESS);
             }
             (Address::S3(from), Address::Standard) => {
-                from.object()?;
+                from.require_key()?;
                 fetch(&transfers.client, from, write_out).await?;
                 return Ok(ExitCode::SUCCESS);
             }
@@ -106,9 +109,12 @@ pub(super) async fn cp(mut args: CpArgs) -> anyhow::Result<ExitCode> {
             }
             _ => {}
         }
+
         let steps = plan(&transfers.client, &args.source, &args.target, args.recursive)?;
-        let failed =
-            each(steps, &transfers.bar, async |step: Step| step.copy(transfers).await).await?;
+        let failed = run_concurrently(steps, &transfers.bar, async |step: CopyStep| {
+            step.copy(transfers).await
+        })
+        .await?;
         Ok(outcome(failed, "copied"))
     })
     .await
@@ -118,18 +124,20 @@ pub(super) async fn mv(mut args: MvArgs) -> anyhow::Result<ExitCode> {
     if args.recursive {
         make_folder(&mut args.source);
     }
+
     steps::run(&args.server, true, async |transfers| {
         let moved = Cell::new(0_u64);
         let steps = plan(&transfers.client, &args.source, &args.target, args.recursive)?;
-        let carry_over = async |step: Step| {
+        let move_to_target = async |step: CopyStep| {
             let line = match args.dry_run {
                 true => format!("would move {}\n", step.shown(" to ")),
-                false => step.carry_over(transfers).await?,
+                false => step.move_to_target(transfers).await?,
             };
             moved.set(moved.get() + 1);
             Ok(if args.json { String::new() } else { line })
         };
-        let failed = each(steps, &transfers.bar, carry_over).await?;
+        let failed = run_concurrently(steps, &transfers.bar, move_to_target).await?;
+
         if args.json {
             let report = json!({"dry_run": args.dry_run, "moved": moved.get(), "failed": failed});
             print(&format!("{report}\n"))?;
@@ -142,8 +150,8 @@ pub(super) async fn mv(mut args: MvArgs) -> anyhow::Result<ExitCode> {
 /// Makes an address name only a folder. Otherwise `photos` would also name `photos-2025/`, and two
 /// objects could become one.
 fn make_folder(address: &mut Address) {
-    if let Address::S3(place) = address {
-        place.key = folder_of(place);
+    if let Address::S3(location) = address {
+        location.key = folder_of(location);
     }
 }
 
@@ -166,25 +174,25 @@ fn plan<'a>(
     source: &'a Address,
     target: &'a Address,
     is_recursive: bool,
-) -> anyhow::Result<BoxStream<'a, Planned>> {
+) -> anyhow::Result<BoxStream<'a, PlannedStep>> {
     Ok(match (source, target) {
         (Address::Path(file), Address::S3(to)) => uploads(file, to, is_recursive)?,
         (Address::S3(from), Address::Path(folder)) if is_recursive => {
             below(client, from, |from_key| {
                 let file = path_below(folder, relative(&from_key.key, &from.key));
-                Ok(Step::Download {
+                Ok(CopyStep::Download {
                     file: file.with_context(|| format!("fetch {from_key}"))?,
                     from: from_key,
                 })
             })
         }
         (Address::S3(from), Address::Path(file)) => {
-            from.object()?;
+            from.require_key()?;
             let file = match file.is_dir() || file.as_os_str().as_encoded_bytes().ends_with(b"/") {
                 true => path_below(file, last_name(&from.key))?,
                 false => file.clone(),
             };
-            stream::iter([Ok(Step::Download { from: from.clone(), file })]).boxed()
+            stream::iter([Ok(CopyStep::Download { from: from.clone(), file })]).boxed()
         }
         (Address::S3(from), Address::S3(to)) if is_recursive => {
             let folder = folder_of(to);
@@ -203,16 +211,16 @@ fn plan<'a>(
                          source: name another place"
                     );
                 }
-                Ok(Step::Within { to, from: from_key })
+                Ok(CopyStep::Within { to, from: from_key })
             })
         }
         (Address::S3(from), Address::S3(to)) => {
-            from.object()?;
+            from.require_key()?;
             let to = named(to, last_name(&from.key));
             if *from == to {
                 bail!("{from} is both the source and the target");
             }
-            stream::iter([Ok(Step::Within { from: from.clone(), to })]).boxed()
+            stream::iter([Ok(CopyStep::Within { from: from.clone(), to })]).boxed()
         }
         (Address::Standard, Address::S3(_)) | (Address::S3(_), Address::Standard) => {
             bail!("- can only be copied: use \"ferrozone cp\"")
@@ -228,13 +236,13 @@ fn uploads(
     source: &Path,
     to: &S3Address,
     recursive: bool,
-) -> anyhow::Result<BoxStream<'static, Planned>> {
+) -> anyhow::Result<BoxStream<'static, PlannedStep>> {
     let found =
         std::fs::metadata(source).with_context(|| format!("look at {}", source.display()))?;
     if !found.is_dir() {
         let name =
             source.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
-        return Ok(stream::iter([Ok(Step::Upload {
+        return Ok(stream::iter([Ok(CopyStep::Upload {
             file: source.to_owned(),
             to: named(to, &name),
         })])
@@ -243,15 +251,16 @@ fn uploads(
     if !recursive {
         bail!("{} is a folder: copy what is in it by --recursive", source.display());
     }
+
     let folder = folder_of(to);
     let bucket = to.bucket.clone();
-    let steps = Files::below(source)?.filter_map(move |entry| match entry.found {
-        Found::File(_) => {
+    let steps = FileWalker::below(source)?.filter_map(move |entry| match entry.kind {
+        FileKind::File(_) => {
             let to = S3Address::new(&bucket, &format!("{folder}{}", entry.name));
-            Some(Ok(Step::Upload { file: entry.path, to }))
+            Some(Ok(CopyStep::Upload { file: entry.path, to }))
         }
-        Found::Link => None,
-        Found::Unreadable(error) => Some(Err(error)),
+        FileKind::Link => None,
+        FileKind::Unreadable(error) => Some(Err(error)),
     });
     Ok(stream::iter(steps).boxed())
 }
@@ -274,6 +283,7 @@ pub(super) fn objects<'a>(
             }
         }
     };
+
     let pages = stream::unfold(Some(client.list_pages(&from.bucket, request)), next);
     pages.flat_map(stream::iter).boxed()
 }
@@ -282,8 +292,8 @@ pub(super) fn objects<'a>(
 fn below<'a>(
     client: &'a S3Client,
     from: &'a S3Address,
-    plan: impl Fn(S3Address) -> Planned + Send + 'a,
-) -> BoxStream<'a, Planned> {
+    plan: impl Fn(S3Address) -> PlannedStep + Send + 'a,
+) -> BoxStream<'a, PlannedStep> {
     objects(client, from)
         .filter(|object| std::future::ready(!object.as_ref().is_ok_and(is_folder_marker)))
         .map(move |object| plan(S3Address::new(&from.bucket, &object?.key)))
@@ -334,10 +344,10 @@ mod tests {
 
     #[test]
     fn folders_get_the_name_of_the_file() {
-        let place = |text: &str| named(&text.parse().unwrap(), "f").to_string();
-        assert_eq!(place("s3://b"), "s3://b/f");
-        assert_eq!(place("s3://b/a/"), "s3://b/a/f");
-        assert_eq!(place("s3://b/a"), "s3://b/a");
+        let location = |text: &str| named(&text.parse().unwrap(), "f").to_string();
+        assert_eq!(location("s3://b"), "s3://b/f");
+        assert_eq!(location("s3://b/a/"), "s3://b/a/f");
+        assert_eq!(location("s3://b/a"), "s3://b/a");
         assert_eq!(folder_of(&"s3://b/a".parse().unwrap()), "a/");
     }
 
@@ -350,15 +360,17 @@ mod tests {
         }
         std::os::unix::fs::symlink(dir.path(), dir.path().join("x/circle")).unwrap();
         let to = "s3://bucket/p".parse().unwrap();
+
         let copies: Vec<_> =
             uploads(dir.path(), &to, true).unwrap().map(Result::unwrap).collect().await;
         let keys: Vec<_> = copies
             .iter()
             .map(|copy| match copy {
-                Step::Upload { to, .. } => to.key.as_str(),
+                CopyStep::Upload { to, .. } => to.key.as_str(),
                 other => panic!("{other:?}"),
             })
             .collect();
+
         assert_eq!(keys, ["p/a", "p/b", "p/x/y/c"]);
         assert!(uploads(dir.path(), &to, false).is_err());
     }

@@ -14,7 +14,7 @@ use s3_client::{ListRequest, S3Client, VersionEntry};
 use serde::Serialize;
 
 use super::address::S3Address;
-use super::{ServerArgs, write_out};
+use super::{EndpointArgs, write_out};
 use crate::show::{counter, size};
 
 /// Maximum number of buckets that are listed at once.
@@ -43,29 +43,29 @@ pub(crate) struct DuArgs {
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    server: ServerArgs,
+    server: EndpointArgs,
 }
 
 /// What some objects take. Sizes are in bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
-struct Usage {
+struct PrefixUsage {
     size: u64,
     objects: u64,
     #[serde(flatten, skip_serializing_if = "Option::is_none")]
-    older: Option<Older>,
+    older: Option<NoncurrentUsage>,
 }
 
 /// What older versions take. Sizes are in bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
-struct Older {
+struct NoncurrentUsage {
     older_size: u64,
     older_versions: u64,
     delete_markers: u64,
 }
 
-impl Usage {
+impl PrefixUsage {
     fn of_version(version: &VersionEntry) -> Self {
-        let mut usage = Self { older: Some(Older::default()), ..Self::default() };
+        let mut usage = Self { older: Some(NoncurrentUsage::default()), ..Self::default() };
         match (&mut usage.older, version.is_delete_marker) {
             (Some(older), true) => older.delete_markers = 1,
             (Some(older), false) if !version.is_latest => {
@@ -89,16 +89,16 @@ impl Usage {
 }
 
 /// Sums of the folders that contain the current key.
-struct Folders {
+struct FolderTotals {
     depth: usize,
     /// The prefixes of the folders, each within the one before, and their sums. The first is the
     /// whole.
-    open: Vec<(String, Usage)>,
+    open: Vec<(String, PrefixUsage)>,
 }
 
-impl Folders {
+impl FolderTotals {
     fn new(prefix: &str, depth: usize) -> Self {
-        Self { depth, open: vec![(prefix.to_owned(), Usage::default())] }
+        Self { depth, open: vec![(prefix.to_owned(), PrefixUsage::default())] }
     }
 
     /// Adds a key, which must come after all earlier ones. Passes the folders that end before it to
@@ -106,20 +106,24 @@ impl Folders {
     fn add(
         &mut self,
         key: &str,
-        usage: &Usage,
-        mut complete: impl FnMut(&str, &Usage) -> anyhow::Result<()>,
+        usage: &PrefixUsage,
+        mut complete: impl FnMut(&str, &PrefixUsage) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
+        // Close the folders that do not contain this key.
         while let [_, .., (folder, sum)] = self.open.as_slice()
             && !key.starts_with(folder.as_str())
         {
             complete(folder, sum)?;
             self.open.pop();
         }
+
+        // Open the key's own folders, down to the maximum depth.
         while self.open.len() <= self.depth {
             let start = self.open.last().map_or(0, |(folder, _)| folder.len());
             let Some(slash) = key.get(start..).and_then(|rest| rest.find('/')) else { break };
-            self.open.push((key[..=start + slash].to_owned(), Usage::default()));
+            self.open.push((key[..=start + slash].to_owned(), PrefixUsage::default()));
         }
+
         self.open.iter_mut().for_each(|(_, sum)| sum.add(usage));
         Ok(())
     }
@@ -128,21 +132,25 @@ impl Folders {
 pub(super) async fn run(args: DuArgs) -> anyhow::Result<ExitCode> {
     let client = args.server.client()?;
     let bar = counter("objects");
-    let show = |place: &S3Address, usage: &Usage| {
+    let show = |place: &S3Address, usage: &PrefixUsage| {
         let line = line(place, usage, args.json)?;
         bar.suspend(|| write_out(line.as_bytes()))
     };
+
     if !args.json {
         bar.suspend(|| write_out(header(args.versions).as_bytes()))?;
     }
+
     if let Some(place) = &args.place {
         let whole = measure(&client, place, args.depth, args.versions, &bar, show).await?;
-        if whole == Usage::default() && !place.key.is_empty() {
+        if whole == PrefixUsage::default() && !place.key.is_empty() {
             bail!("no key in {} begins with {:?}", place.bucket, place.key);
         }
         show(place, &whole)?;
         return Ok(ExitCode::SUCCESS);
     }
+
+    // Without an address, measure every bucket.
     let buckets =
         client.list_buckets().await?.into_iter().map(|bucket| S3Address::new(&bucket.name, ""));
     let mut usages = stream::iter(buckets)
@@ -152,6 +160,7 @@ pub(super) async fn run(args: DuArgs) -> anyhow::Result<ExitCode> {
         })
         .buffered(BUCKETS_AT_ONCE)
         .boxed_local();
+
     let mut code = ExitCode::SUCCESS;
     while let Some((bucket, usage)) = usages.next().await {
         match usage {
@@ -174,16 +183,17 @@ async fn measure(
     depth: usize,
     with_versions: bool,
     bar: &ProgressBar,
-    show: impl Fn(&S3Address, &Usage) -> anyhow::Result<()>,
-) -> anyhow::Result<Usage> {
-    let mut folders = Folders::new(&place.key, depth);
+    show: impl Fn(&S3Address, &PrefixUsage) -> anyhow::Result<()>,
+) -> anyhow::Result<PrefixUsage> {
+    let mut folders = FolderTotals::new(&place.key, depth);
     let complete =
-        |folder: &str, usage: &Usage| show(&S3Address::new(&place.bucket, folder), usage);
+        |folder: &str, usage: &PrefixUsage| show(&S3Address::new(&place.bucket, folder), usage);
+
     if with_versions {
         let mut pages = client.version_pages(&place.bucket, &place.key);
         while let Some(page) = pages.next().await? {
             for version in &page {
-                folders.add(&version.key, &Usage::of_version(version), complete)?;
+                folders.add(&version.key, &PrefixUsage::of_version(version), complete)?;
             }
             bar.inc(page.len() as u64);
         }
@@ -192,12 +202,13 @@ async fn measure(
         let mut pages = client.list_pages(&place.bucket, request);
         while let Some(page) = pages.next().await? {
             for object in &page.objects {
-                let usage = Usage { size: object.size_bytes, objects: 1, older: None };
+                let usage = PrefixUsage { size: object.size_bytes, objects: 1, older: None };
                 folders.add(&object.key, &usage, complete)?;
             }
             bar.inc(page.objects.len() as u64);
         }
     }
+
     while let [_, .., (folder, sum)] = folders.open.as_slice() {
         complete(folder, sum)?;
         folders.open.pop();
@@ -210,18 +221,20 @@ fn header(with_versions: bool) -> String {
     format!("{:>10}  {:>9}{older}  PLACE\n", "SIZE", "OBJECTS")
 }
 
-fn line(place: &S3Address, usage: &Usage, is_json: bool) -> anyhow::Result<String> {
+fn line(place: &S3Address, usage: &PrefixUsage, is_json: bool) -> anyhow::Result<String> {
     #[derive(Serialize)]
     struct Line<'a> {
         bucket: &'a str,
         prefix: &'a str,
         #[serde(flatten)]
-        usage: &'a Usage,
+        usage: &'a PrefixUsage,
     }
+
     if is_json {
         let line = Line { bucket: &place.bucket, prefix: &place.key, usage };
         return Ok(serde_json::to_string(&line)? + "\n");
     }
+
     let older = usage.older.map(|older| {
         format!(
             "  {:>10}  {:>9}  {:>9}",
@@ -243,11 +256,11 @@ mod tests {
     use super::*;
 
     fn folders(prefix: &str, depth: usize, keys: &[&str]) -> Vec<(String, u64)> {
-        let mut folders = Folders::new(prefix, depth);
+        let mut folders = FolderTotals::new(prefix, depth);
         let mut found = Vec::new();
         for key in keys {
-            let usage = Usage { size: 1, objects: 1, older: None };
-            let complete = |folder: &str, sum: &Usage| {
+            let usage = PrefixUsage { size: 1, objects: 1, older: None };
+            let complete = |folder: &str, sum: &PrefixUsage| {
                 found.push((folder.to_owned(), sum.objects));
                 Ok(())
             };
@@ -263,6 +276,7 @@ mod tests {
         let owned = |sums: &[(&str, u64)]| -> Vec<_> {
             sums.iter().map(|(folder, objects)| ((*folder).to_owned(), *objects)).collect()
         };
+
         assert_eq!(folders("", 0, &keys), owned(&[("", 6)]));
         assert_eq!(folders("", 1, &keys), owned(&[("a/", 3), ("ab/", 1), ("", 6)]));
         assert_eq!(folders("", 9, &keys), owned(&[("a/b/", 2), ("a/", 3), ("ab/", 1), ("", 6)]));

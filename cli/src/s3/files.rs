@@ -14,16 +14,16 @@ use super::steps::shown;
 
 /// Something below a folder.
 #[derive(Debug)]
-pub(super) struct Entry {
+pub(super) struct FileEntry {
     /// Its path relative to the folder. The name of a folder ends with a slash.
     pub(super) name: String,
     pub(super) path: PathBuf,
-    pub(super) found: Found,
+    pub(super) kind: FileKind,
 }
 
 /// What an entry is.
 #[derive(Debug)]
-pub(super) enum Found {
+pub(super) enum FileKind {
     File(Metadata),
     /// A link to a folder, which is not followed.
     Link,
@@ -32,33 +32,34 @@ pub(super) enum Found {
 }
 
 /// The files below a folder, read from disk as needed.
-pub(super) struct Files {
+pub(super) struct FileWalker {
     /// The folders from the outermost to the current one, each with the names that are still to
     /// come.
-    open: Vec<std::vec::IntoIter<Name>>,
+    open: Vec<std::vec::IntoIter<UnvisitedPath>>,
 }
 
 /// A name in a folder that was read. Folders are read when their turn comes.
-struct Name {
+struct UnvisitedPath {
     name: Vec<u8>,
     path: PathBuf,
     is_folder: bool,
 }
 
-impl Files {
+impl FileWalker {
     pub(super) fn below(root: &Path) -> anyhow::Result<Self> {
         let names = read(root, b"").with_context(|| format!("read folder {}", root.display()))?;
         Ok(Self { open: vec![names] })
     }
 
     /// Returns what an entry is, or `None` if it is neither a file nor a folder.
-    fn look(&mut self, entry: &Name) -> Option<Found> {
+    fn classify(&mut self, entry: &UnvisitedPath) -> Option<FileKind> {
         if std::str::from_utf8(&entry.name).is_err() {
-            return Some(Found::Unreadable(anyhow!(
+            return Some(FileKind::Unreadable(anyhow!(
                 "{} has a name that is not UTF-8",
                 entry.path.display()
             )));
         }
+
         if entry.is_folder && !entry.path.is_symlink() {
             let error = match read(&entry.path, &entry.name) {
                 Ok(names) => {
@@ -68,15 +69,16 @@ impl Files {
                 Err(error) => error,
             };
             let context = format!("read folder {}", entry.path.display());
-            return Some(Found::Unreadable(anyhow!(error).context(context)));
+            return Some(FileKind::Unreadable(anyhow!(error).context(context)));
         }
+
         match entry.path.metadata() {
             Ok(found) if found.is_dir() => {
                 eprintln!("ferrozone: left out {}: it is a link to a folder", shown(&entry.path));
-                Some(Found::Link)
+                Some(FileKind::Link)
             }
-            Ok(found) if found.is_file() => Some(Found::File(found)),
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Some(Found::Unreadable(
+            Ok(found) if found.is_file() => Some(FileKind::File(found)),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Some(FileKind::Unreadable(
                 anyhow!(error).context(format!("look at {}", entry.path.display())),
             )),
             Ok(_) | Err(_) => {
@@ -87,25 +89,25 @@ impl Files {
     }
 }
 
-impl Iterator for Files {
-    type Item = Entry;
+impl Iterator for FileWalker {
+    type Item = FileEntry;
 
-    fn next(&mut self) -> Option<Entry> {
+    fn next(&mut self) -> Option<FileEntry> {
         loop {
             let Some(entry) = self.open.last_mut()?.next() else {
                 self.open.pop();
                 continue;
             };
-            if let Some(found) = self.look(&entry) {
+            if let Some(kind) = self.classify(&entry) {
                 let name = String::from_utf8_lossy(&entry.name).into_owned();
-                return Some(Entry { name, path: entry.path, found });
+                return Some(FileEntry { name, path: entry.path, kind });
             }
         }
     }
 }
 
 /// Returns the names in a folder in the order of keys. `above` is the folder's own name.
-fn read(folder: &Path, above: &[u8]) -> io::Result<std::vec::IntoIter<Name>> {
+fn read(folder: &Path, above: &[u8]) -> io::Result<std::vec::IntoIter<UnvisitedPath>> {
     let name = |entry: DirEntry| {
         let path = entry.path();
         let kind = entry.file_type()?;
@@ -113,8 +115,9 @@ fn read(folder: &Path, above: &[u8]) -> io::Result<std::vec::IntoIter<Name>> {
         let mut name = [above, entry.file_name().as_encoded_bytes()].concat();
         // "a/b" comes after "a.b", although "a" comes before it.
         name.extend(is_folder.then_some(b'/'));
-        Ok(Name { name, path, is_folder })
+        Ok(UnvisitedPath { name, path, is_folder })
     };
+
     let mut names = std::fs::read_dir(folder)?
         .map(|entry| entry.and_then(name))
         .collect::<io::Result<Vec<_>>>()?;
@@ -143,20 +146,27 @@ mod tests {
         std::os::unix::fs::symlink("a", dir.path().join("c")).unwrap();
         std::fs::write(dir.path().join(std::ffi::OsStr::from_bytes(b"\xff")), "").unwrap();
 
-        let entries: Vec<_> = Files::below(dir.path()).unwrap().collect();
+        let entries: Vec<_> = FileWalker::below(dir.path()).unwrap().collect();
         let files: Vec<_> = entries
             .iter()
-            .filter(|entry| matches!(entry.found, Found::File(_)))
+            .filter(|entry| matches!(entry.kind, FileKind::File(_)))
             .map(|entry| entry.name.as_str())
             .collect();
         assert_eq!(files, ["a", "b.c", "b/c", "b/d/e", "b0", "c", "ü"]);
+
         let others: Vec<_> =
-            entries.iter().filter(|entry| !matches!(entry.found, Found::File(_))).collect();
+            entries.iter().filter(|entry| !matches!(entry.kind, FileKind::File(_))).collect();
         assert!(
-            matches!(others[0], Entry { name, found: Found::Link, .. } if name == "b/circle/"),
+            matches!(
+                others[0],
+                FileEntry { name, kind: FileKind::Link, .. } if name == "b/circle/"
+            ),
             "{others:?}"
         );
-        assert!(matches!(others[1].found, Found::Unreadable(_)) && others.len() == 2, "{others:?}");
-        assert!(Files::below(&dir.path().join("absent")).is_err());
+        assert!(
+            matches!(others[1].kind, FileKind::Unreadable(_)) && others.len() == 2,
+            "{others:?}"
+        );
+        assert!(FileWalker::below(&dir.path().join("absent")).is_err());
     }
 }

@@ -36,14 +36,14 @@ use std::sync::Arc;
 use anyhow::{Context, bail};
 use clap::Args;
 use futures_util::TryStreamExt;
-use http_client::{ClientTls, Trust};
+use http_client::{ClientTls, TrustStore};
 use node::Endpoints;
 use node::files::read_json;
 use s3_client::{Config, Credentials, Endpoint, ListRequest, S3Client, Versioning};
 
 use self::address::{Address, S3Address};
+use crate::connection::{authority, certified_name};
 use crate::data_dir::DATA_DIR_DEFAULT;
-use crate::reach::{authority, certified_name};
 use crate::show::{printable, size};
 
 pub(crate) use self::copy::{CpArgs, MvArgs};
@@ -81,11 +81,12 @@ Examples:
   ferrozone rm -r s3://photos --dry-run     # only say what would be deleted
   ferrozone rm s3://photos/cat.jpg --version-id ID
 
-In a bucket with versioning, deleted objects can come back: see \"ferrozone sh key undelete --help\".";
+In a bucket with versioning, deleted objects can come back: see \"ferrozone sh key undelete \
+--help\".";
 
 /// The server to use, and the credentials for it.
 #[derive(Debug, Args)]
-pub(crate) struct ServerArgs {
+pub(crate) struct EndpointArgs {
     /// Data directory of a server on this machine. Its address and root credentials are used
     /// [default: ./ferrozone-data, if no endpoint is given].
     #[arg(long, value_name = "DIR")]
@@ -98,7 +99,7 @@ pub(crate) struct ServerArgs {
     ca: Option<PathBuf>,
 }
 
-impl ServerArgs {
+impl EndpointArgs {
     fn client(&self) -> anyhow::Result<S3Client> {
         Ok(self.connect()?.0)
     }
@@ -126,6 +127,7 @@ impl ServerArgs {
                 (endpoints.s3, credentials, Some(endpoints.region), Some(dir.join("cluster.json")))
             }
         };
+
         client_of(&url, credentials, region, self.ca.clone(), key_file.as_deref())
     }
 }
@@ -145,10 +147,11 @@ pub(crate) fn client_of(
         true => {
             let authority = authority(ca, None, key_file)?;
             let address = url.parse().with_context(|| format!("read the address {url}"))?;
-            Some(Trust::open(&authority, Some(certified_name(&address, None)?))?)
+            Some(TrustStore::open(&authority, Some(certified_name(&address, None)?))?)
         }
         false => None,
     };
+
     let defaults = Config::new(endpoint);
     let region = region.unwrap_or(defaults.region.clone());
     let config = Config {
@@ -186,7 +189,7 @@ pub(crate) struct MbArgs {
     /// s3://BUCKET
     bucket: S3Address,
     #[command(flatten)]
-    server: ServerArgs,
+    server: EndpointArgs,
 }
 
 /// Arguments of `ferrozone rb`.
@@ -199,7 +202,7 @@ pub(crate) struct RbArgs {
     #[arg(long)]
     force: bool,
     #[command(flatten)]
-    server: ServerArgs,
+    server: EndpointArgs,
 }
 
 /// Arguments of `ferrozone ls`.
@@ -212,7 +215,7 @@ pub(crate) struct LsArgs {
     #[arg(short, long)]
     recursive: bool,
     #[command(flatten)]
-    server: ServerArgs,
+    server: EndpointArgs,
 }
 
 /// Arguments of `ferrozone cat`.
@@ -222,7 +225,7 @@ pub(crate) struct CatArgs {
     /// s3://BUCKET/KEY
     object: S3Address,
     #[command(flatten)]
-    server: ServerArgs,
+    server: EndpointArgs,
 }
 
 /// Arguments of `ferrozone rm`.
@@ -241,12 +244,12 @@ pub(crate) struct RmArgs {
     #[arg(long, value_name = "ID", conflicts_with = "recursive")]
     version_id: Option<String>,
     #[command(flatten)]
-    server: ServerArgs,
+    server: EndpointArgs,
 }
 
 /// Makes a bucket.
 pub(crate) async fn mb(args: MbArgs) -> anyhow::Result<ExitCode> {
-    let bucket = args.bucket.bucket_alone()?;
+    let bucket = args.bucket.require_bucket()?;
     let (client, region) = args.server.connect()?;
     client.create_bucket(bucket, Some(&region)).await?;
     print(&format!("made bucket {}\n", args.bucket))?;
@@ -255,8 +258,9 @@ pub(crate) async fn mb(args: MbArgs) -> anyhow::Result<ExitCode> {
 
 /// Removes a bucket.
 pub(crate) async fn rb(args: RbArgs) -> anyhow::Result<ExitCode> {
-    let bucket = args.bucket.bucket_alone()?;
+    let bucket = args.bucket.require_bucket()?;
     let client = args.server.client()?;
+
     if args.force {
         let is_empty = match client.bucket_versioning(bucket).await? {
             Versioning::Unversioned => delete_all(&client, &args.bucket).await?,
@@ -269,6 +273,7 @@ pub(crate) async fn rb(args: RbArgs) -> anyhow::Result<ExitCode> {
             return Ok(ExitCode::FAILURE);
         }
     }
+
     client.delete_bucket(bucket).await?;
     print(&format!("removed bucket {}\n", args.bucket))?;
     Ok(ExitCode::SUCCESS)
@@ -285,6 +290,7 @@ pub(crate) async fn ls(args: LsArgs) -> anyhow::Result<ExitCode> {
         }
         return Ok(ExitCode::SUCCESS);
     };
+
     let delimiter = (!args.recursive).then(|| "/".to_owned());
     let request = ListRequest { prefix: place.key.clone(), delimiter, ..ListRequest::default() };
     let mut pages = client.list_pages(&place.bucket, request);
@@ -301,6 +307,7 @@ pub(crate) async fn ls(args: LsArgs) -> anyhow::Result<ExitCode> {
         is_empty &= text.is_empty();
         write_out(text.as_bytes())?;
     }
+
     if is_empty && !place.key.is_empty() {
         bail!("no key in {} begins with {:?}", place.bucket, place.key);
     }
@@ -309,7 +316,7 @@ pub(crate) async fn ls(args: LsArgs) -> anyhow::Result<ExitCode> {
 
 /// Prints the content of an object.
 pub(crate) async fn cat(args: CatArgs) -> anyhow::Result<ExitCode> {
-    args.object.object()?;
+    args.object.require_key()?;
     let client = args.server.client()?;
     transfer::fetch(&client, &args.object, write_out).await?;
     Ok(ExitCode::SUCCESS)
@@ -324,6 +331,7 @@ pub(crate) async fn rm(args: RmArgs) -> anyhow::Result<ExitCode> {
             eprintln!("ferrozone: nothing was deleted, because there is no folder {folder}");
             return Ok(ExitCode::SUCCESS);
         }
+
         if args.dry_run {
             let mut objects = copy::objects(&client, &folder);
             while let Some(object) = objects.try_next().await? {
@@ -334,21 +342,24 @@ pub(crate) async fn rm(args: RmArgs) -> anyhow::Result<ExitCode> {
             }
             return Ok(ExitCode::SUCCESS);
         }
+
         let is_whole = delete_all(&client, &folder).await?;
         return Ok(if is_whole { ExitCode::SUCCESS } else { ExitCode::FAILURE });
     }
 
-    args.object.object()?;
+    args.object.require_key()?;
     if args.dry_run {
         let object = shown(&args.object.bucket, &args.object.key, args.version_id.as_deref());
         print(&format!("would delete {object}\n"))?;
         return Ok(ExitCode::SUCCESS);
     }
+
     if args.version_id.is_some() {
         let version = (args.object.key.as_str(), args.version_id.as_deref());
         let is_deleted = delete(&client, &args.object.bucket, &[version]).await?;
         return Ok(if is_deleted { ExitCode::SUCCESS } else { ExitCode::FAILURE });
     }
+
     client.delete_object(&args.object.bucket, &args.object.key).await?;
     print(&format!("deleted {}\n", args.object))?;
     Ok(ExitCode::SUCCESS)
@@ -422,6 +433,7 @@ async fn delete(
     objects: &[(&str, Option<&str>)],
 ) -> anyhow::Result<bool> {
     let failures = client.delete_objects(bucket, objects).await?;
+
     let is_deleted = |(key, version_id): &&(&str, Option<&str>)| {
         !failures.iter().any(|failure| {
             failure.key == *key
@@ -434,6 +446,7 @@ async fn delete(
         .map(|(key, version_id)| format!("deleted {}\n", shown(bucket, key, *version_id)))
         .collect();
     print(&text)?;
+
     for failure in &failures {
         let object = shown(bucket, &failure.key, failure.version_id.as_deref());
         eprintln!("ferrozone: {object} remains: {} ({})", failure.message, failure.code);

@@ -16,7 +16,7 @@ use s3_client::Endpoint;
 use serde_json::json;
 
 use super::address::S3Address;
-use super::{ServerArgs, print};
+use super::{EndpointArgs, print};
 use crate::show::time;
 
 /// Maximum lifetime of a presigned URL in S3, in seconds: 7 days.
@@ -28,7 +28,8 @@ Examples:
   ferrozone share s3://inbox/report.pdf --upload     # then: curl --upload-file report.pdf 'URL'
   ferrozone share s3://photos/cat.jpg --public-url https://s3.example.com
 
-Whoever has the link can use it until it expires. It stops working earlier if your access key is removed.";
+Whoever has the link can use it until it expires. It stops working earlier if your access key is \
+removed.";
 
 /// Arguments of `ferrozone share`.
 #[derive(Debug, Args)]
@@ -49,13 +50,14 @@ pub(crate) struct ShareArgs {
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    server: ServerArgs,
+    server: EndpointArgs,
 }
 
 pub(super) async fn run(args: ShareArgs) -> anyhow::Result<ExitCode> {
-    args.object.object()?;
+    args.object.require_key()?;
     let client = args.server.client()?;
     let S3Address { bucket, key } = &args.object;
+
     let (method, found) = match args.upload {
         true => (Method::PUT, client.head_bucket(bucket).await),
         false => (Method::GET, client.head_object(bucket, key).await.map(drop)),
@@ -69,6 +71,7 @@ pub(super) async fn run(args: ShareArgs) -> anyhow::Result<ExitCode> {
         Err(error) if args.upload && error.s3().is_some() => {}
         found => found.with_context(|| format!("look at {}", args.object))?,
     }
+
     let endpoint = args.public_url.as_ref().unwrap_or(client.endpoint());
     let now_ms = wire::clock::now_ms();
     let url = client.presign(endpoint, &method, bucket, key, args.expires)?;
@@ -81,6 +84,7 @@ pub(super) async fn run(args: ShareArgs) -> anyhow::Result<ExitCode> {
     } else {
         print(&format!("{url}\n"))?;
     }
+
     if args.public_url.is_none() && is_loopback(endpoint.host()) {
         eprintln!(
             "ferrozone: this link works only on this machine; name the server's public address \

@@ -14,8 +14,8 @@ use futures_util::stream::{Stream, StreamExt};
 use indicatif::{ProgressBar, ProgressStyle};
 
 use super::address::S3Address;
-use super::transfer::{Stamp, Transfers};
-use super::{EXIT_INTERRUPTED, ServerArgs, print};
+use super::transfer::{FileStamp, Transfers};
+use super::{EXIT_INTERRUPTED, EndpointArgs, print};
 use crate::show::printable;
 
 /// Maximum number of files and objects handled at once.
@@ -23,13 +23,13 @@ const STEPS_AT_ONCE: usize = 8;
 
 /// A file or object to copy, and its target.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum CopyStep {
     Upload { file: PathBuf, to: S3Address },
     Download { from: S3Address, file: PathBuf },
     Within { from: S3Address, to: S3Address },
 }
 
-impl Step {
+impl CopyStep {
     /// Copies the file or object and returns the line that reports it.
     pub(super) async fn copy(&self, transfers: &Transfers) -> anyhow::Result<String> {
         let copied = match self {
@@ -42,13 +42,13 @@ impl Step {
     }
 
     /// Copies the file or object, and then deletes the source if it has not changed since.
-    pub(super) async fn carry_over(&self, transfers: &Transfers) -> anyhow::Result<String> {
+    pub(super) async fn move_to_target(&self, transfers: &Transfers) -> anyhow::Result<String> {
         const LEFT: &str = "it was copied, but not deleted";
         let moved = async {
             match self {
                 Self::Upload { file, to } => {
                     let sent = transfers.upload(file, to).await?;
-                    if Stamp::of(&file.metadata().context(LEFT)?) != sent {
+                    if FileStamp::of(&file.metadata().context(LEFT)?) != sent {
                         bail!("{LEFT}, because it has changed since");
                     }
                     std::fs::remove_file(file).context(LEFT)
@@ -64,6 +64,7 @@ impl Step {
                 }
             }
         };
+
         moved.await.with_context(|| format!("move {}", self.shown(" to ")))?;
         Ok(self.shown(" -> ") + "\n")
     }
@@ -79,17 +80,18 @@ impl Step {
 }
 
 /// Runs a command that copies. If it is interrupted or fails, long files that were partly
-/// transferred are left for the next run if `continues` says so, and removed otherwise.
+/// transferred are left for the next run if `is_resumable` says so, and removed otherwise.
 pub(super) async fn run(
-    server: &ServerArgs,
-    continues: bool,
+    server: &EndpointArgs,
+    is_resumable: bool,
     command: impl AsyncFnOnce(&Transfers) -> anyhow::Result<ExitCode>,
 ) -> anyhow::Result<ExitCode> {
-    let transfers = Transfers::new(server.client()?, bar(), continues);
+    let transfers = Transfers::new(server.client()?, bar(), is_resumable);
     let outcome = tokio::select! {
         outcome = command(&transfers) => outcome,
         _ = tokio::signal::ctrl_c() => Ok(ExitCode::from(EXIT_INTERRUPTED)),
     };
+
     let synced = transfers.sync().await;
     transfers.bar.finish_and_clear();
     transfers.abort_unfinished().await;
@@ -102,19 +104,20 @@ pub(super) fn shown(file: &Path) -> String {
 }
 
 /// Does something with each item, and prints the line that it returns. Returns how many failed.
-pub(super) async fn each<T>(
+pub(super) async fn run_concurrently<T>(
     items: impl Stream<Item = anyhow::Result<T>>,
     bar: &ProgressBar,
     act: impl AsyncFn(T) -> anyhow::Result<String>,
 ) -> anyhow::Result<u64> {
     let outcomes = items.map(async |item| act(item?).await).buffer_unordered(STEPS_AT_ONCE);
     let mut outcomes = pin!(outcomes);
+
     let mut failed = 0;
     while let Some(outcome) = outcomes.next().await {
         match outcome {
             Ok(line) if line.is_empty() => {}
             Ok(line) => bar.suspend(|| print(&line))?,
-            Err(error) if is_hopeless(&error) => return Err(error.context("stopped")),
+            Err(error) if is_fatal(&error) => return Err(error.context("stopped")),
             Err(error) => {
                 bar.suspend(|| eprintln!("ferrozone: {error:#}"));
                 failed += 1;
@@ -125,7 +128,7 @@ pub(super) async fn each<T>(
 }
 
 /// Returns whether everything after this error would fail too.
-pub(super) fn is_hopeless(error: &anyhow::Error) -> bool {
+pub(super) fn is_fatal(error: &anyhow::Error) -> bool {
     use io::ErrorKind::{QuotaExceeded, ReadOnlyFilesystem, StorageFull};
     error.chain().any(|cause| {
         let is_disk = cause.downcast_ref::<io::Error>().is_some_and(|error| {
@@ -156,8 +159,10 @@ mod tests {
     async fn only_what_would_repeat_stops_the_rest() {
         let run = async |kind: io::ErrorKind| {
             let items = futures_util::stream::iter((0..100).map(Ok));
-            each(items, &ProgressBar::hidden(), async |_: i32| Err(io::Error::from(kind).into()))
-                .await
+            run_concurrently(items, &ProgressBar::hidden(), async |_: i32| {
+                Err(io::Error::from(kind).into())
+            })
+            .await
         };
         assert_eq!(run(io::ErrorKind::PermissionDenied).await.unwrap(), 100);
         assert!(run(io::ErrorKind::StorageFull).await.is_err());

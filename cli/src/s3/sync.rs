@@ -6,7 +6,7 @@
 //! new. If the server has no checksum, the file is copied.
 //!
 //! Deletions come last, after a second comparison, and only if everything could be copied.
-//! Otherwise a file that was renamed could be gone in its old place before it has arrived in the
+//! Otherwise a file that was renamed could be gone in its old location before it has arrived in the
 //! new one.
 //!
 //! An interrupted run leaves no state except the parts of long files that it transferred. The next
@@ -27,12 +27,13 @@ use sha2::{Digest, Sha256};
 
 use super::address::{Address, S3Address, path_below};
 use super::compare::{
-    Content, Item, Listed, Listing, Pair, Pairs, files, keys, stored_s, times_agree,
+    FileOrObject, ItemPair, ItemPairs, Listing, ListingEntry, SyncItem, files, keys, stored_s,
+    times_agree,
 };
 use super::copy::folder_of;
-use super::steps::{self, Step, each, shown};
+use super::steps::{self, CopyStep, run_concurrently, shown};
 use super::transfer::{Transfers, fetch, has_content, time_of};
-use super::{ServerArgs, parse_address, print};
+use super::{EndpointArgs, parse_address, print};
 use crate::show::size;
 
 const EXAMPLES: &str = "\
@@ -42,8 +43,10 @@ Examples:
   ferrozone sync s3://photos s3://archive --delete --dry-run
   ferrozone sync site s3://www --exclude '*.tmp' --exclude 'drafts/*'
 
-A file is copied if the target lacks it or has other content. Content is compared by size and time, and by a checksum if
-the times leave doubt. Without a checksum the file is copied. Tags, metadata and older versions are not compared, as they
+A file is copied if the target lacks it or has other content. Content is compared by size and \
+time, and by a checksum if
+the times leave doubt. Without a checksum the file is copied. Tags, metadata and older versions \
+are not compared, as they
 are by \"ferrozone mirror\". An interrupted run continues when the same command is given again.";
 
 const NO_S3: &str = "neither side is an address of S3 (s3://BUCKET/FOLDER)";
@@ -76,12 +79,12 @@ pub(crate) struct SyncArgs {
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    server: ServerArgs,
+    server: EndpointArgs,
 }
 
-/// One of the two places.
+/// One of the two locations.
 #[derive(Debug)]
-enum Place {
+enum SyncLocation {
     Folder(PathBuf),
     /// A bucket, or a prefix that ends with a slash.
     Keys(S3Address),
@@ -89,7 +92,7 @@ enum Place {
 
 /// What a run did, or would do.
 #[derive(Debug, Default, Serialize)]
-struct Report {
+struct SyncReport {
     dry_run: bool,
     copied: u64,
     copied_bytes: u64,
@@ -100,19 +103,19 @@ struct Report {
     failed: u64,
 }
 
-struct Sync<'a> {
+struct Synchronizer<'a> {
     args: &'a SyncArgs,
     transfers: &'a Transfers,
-    source: Place,
-    target: Place,
-    report: RefCell<Report>,
+    source: SyncLocation,
+    target: SyncLocation,
+    report: RefCell<SyncReport>,
 }
 
 pub(super) async fn run(args: SyncArgs) -> anyhow::Result<ExitCode> {
-    let (source, target) = (Place::of(&args.source)?, Place::of(&args.target)?);
+    let (source, target) = (SyncLocation::of(&args.source)?, SyncLocation::of(&args.target)?);
     match (&source, &target) {
-        (Place::Folder(_), Place::Folder(_)) => bail!(NO_S3),
-        (Place::Keys(from), Place::Keys(to))
+        (SyncLocation::Folder(_), SyncLocation::Folder(_)) => bail!(NO_S3),
+        (SyncLocation::Keys(from), SyncLocation::Keys(to))
             if from.bucket == to.bucket
                 && (from.key.starts_with(&to.key) || to.key.starts_with(&from.key)) =>
         {
@@ -120,27 +123,33 @@ pub(super) async fn run(args: SyncArgs) -> anyhow::Result<ExitCode> {
         }
         _ => {}
     }
+
     steps::run(&args.server, true, async |transfers| {
-        let report = RefCell::new(Report { dry_run: args.dry_run, ..Report::default() });
-        Sync { args: &args, transfers, source, target, report }.run().await
+        let report = RefCell::new(SyncReport { dry_run: args.dry_run, ..SyncReport::default() });
+        Synchronizer { args: &args, transfers, source, target, report }.run().await
     })
     .await
 }
 
-impl Place {
+impl SyncLocation {
     fn of(address: &Address) -> anyhow::Result<Self> {
         Ok(match address {
             Address::Path(folder) => Self::Folder(folder.clone()),
-            Address::S3(place) => Self::Keys(S3Address::new(&place.bucket, &folder_of(place))),
+            Address::S3(location) => {
+                Self::Keys(S3Address::new(&location.bucket, &folder_of(location)))
+            }
             Address::Standard => bail!("- cannot be synchronised: name a folder"),
         })
     }
 }
 
-impl Sync<'_> {
+impl Synchronizer<'_> {
     async fn run(&self) -> anyhow::Result<ExitCode> {
         let bar = &self.transfers.bar;
-        let copied = each(self.pairs()?, bar, async |pair| self.settle(pair).await).await;
+        let copied =
+            run_concurrently(self.pairs()?, bar, async |pair| self.reconcile(pair).await).await;
+
+        // Delete only if everything was copied.
         let mut refusal = None;
         if let Ok(failed) = copied {
             self.report.borrow_mut().failed = failed;
@@ -148,14 +157,17 @@ impl Sync<'_> {
             let is_surplus = self.report.borrow().only_in_target > 0;
             if self.args.delete && is_surplus && refusal.is_none() {
                 let failed =
-                    each(self.surplus()?, bar, async |item| self.delete(item).await).await?;
+                    run_concurrently(self.surplus()?, bar, async |item| self.delete(item).await)
+                        .await?;
                 self.report.borrow_mut().failed = failed;
             }
         }
+
         let report = self.report.borrow();
         let text =
             if self.args.json { serde_json::to_string(&*report)? + "\n" } else { report.text() };
         bar.suspend(|| print(&text))?;
+
         copied?;
         match refusal.filter(|_| self.args.delete && report.only_in_target > 0) {
             Some(refusal) => bail!("nothing was deleted, because {refusal}"),
@@ -174,40 +186,45 @@ impl Sync<'_> {
         is_empty.then_some("the source is empty; use \"ferrozone rm --recursive\" if that is right")
     }
 
-    /// Compares the two places.
-    fn pairs(&self) -> anyhow::Result<impl Stream<Item = anyhow::Result<Pair>>> {
-        let pairs = Pairs::new(self.listing(&self.source)?, self.listing(&self.target)?);
+    /// Compares the two locations.
+    fn pairs(&self) -> anyhow::Result<impl Stream<Item = anyhow::Result<ItemPair>>> {
+        let pairs = ItemPairs::new(self.listing(&self.source)?, self.listing(&self.target)?);
         Ok(stream::unfold(pairs, async |mut pairs| pairs.next().await.map(|pair| (pair, pairs))))
     }
 
-    /// Lists what is in one of the two places and is not excluded.
-    fn listing<'b>(&'b self, place: &'b Place) -> anyhow::Result<Listing<'b>> {
-        let both_keys = matches!((&self.source, &self.target), (Place::Keys(_), Place::Keys(_)));
-        let is_source = std::ptr::eq(place, &self.source);
-        let listing = match place {
-            Place::Keys(place) => keys(&self.transfers.client, place, both_keys, is_source),
+    /// Lists what is in one of the two locations and is not excluded.
+    fn listing<'b>(&'b self, location: &'b SyncLocation) -> anyhow::Result<Listing<'b>> {
+        let both_keys =
+            matches!((&self.source, &self.target), (SyncLocation::Keys(_), SyncLocation::Keys(_)));
+        let is_source = std::ptr::eq(location, &self.source);
+        let listing = match location {
+            SyncLocation::Keys(location) => {
+                keys(&self.transfers.client, location, both_keys, is_source)
+            }
             // A new folder is made with its first file.
-            Place::Folder(folder) if !is_source && !folder.exists() => {
+            SyncLocation::Folder(folder) if !is_source && !folder.exists() => {
                 return Ok(stream::empty().boxed());
             }
-            Place::Folder(folder) => files(folder)?,
+            SyncLocation::Folder(folder) => files(folder)?,
         };
+
         let exclude = &self.args.exclude;
         let is_excluded =
-            |listed: &Listed| exclude.iter().any(|pattern| pattern.matches(listed.name()));
+            |listed: &ListingEntry| exclude.iter().any(|pattern| pattern.matches(listed.name()));
         Ok(listing
             .filter(move |listed| std::future::ready(!listed.as_ref().is_ok_and(is_excluded)))
             .boxed())
     }
 
-    /// Compares the two places again and returns what only the target has. Ends at the first error.
-    fn surplus(&self) -> anyhow::Result<impl Stream<Item = anyhow::Result<Item>>> {
-        let until_error = |was_error: &mut bool, pair: anyhow::Result<Pair>| {
+    /// Compares the two locations again and returns what only the target has. Ends at the first
+    /// error.
+    fn surplus(&self) -> anyhow::Result<impl Stream<Item = anyhow::Result<SyncItem>>> {
+        let until_error = |was_error: &mut bool, pair: anyhow::Result<ItemPair>| {
             let is_over = std::mem::replace(was_error, pair.is_err());
             std::future::ready((!is_over).then_some(pair))
         };
         Ok(self.pairs()?.scan(false, until_error).filter_map(async |pair| match pair {
-            Ok(Pair { source: None, target }) => target.map(Ok),
+            Ok(ItemPair { source: None, target }) => target.map(Ok),
             Ok(_) => None,
             Err(error) => Some(Err(error)),
         }))
@@ -215,11 +232,12 @@ impl Sync<'_> {
 
     /// Copies the source of a pair, unless the target is the same. Returns the line that reports
     /// it.
-    async fn settle(&self, pair: Pair) -> anyhow::Result<String> {
+    async fn reconcile(&self, pair: ItemPair) -> anyhow::Result<String> {
         let Some(source) = pair.source else {
             self.report.borrow_mut().only_in_target += 1;
             return Ok(String::new());
         };
+
         let step = self.step(&source)?;
         let is_same = match &pair.target {
             Some(target) if source.size() == target.size() => {
@@ -229,6 +247,7 @@ impl Sync<'_> {
             }
             _ => false,
         };
+
         let mut line = String::new();
         if !is_same {
             line = match self.args.dry_run {
@@ -236,6 +255,7 @@ impl Sync<'_> {
                 false => step.copy(self.transfers).await?,
             };
         }
+
         let mut report = self.report.borrow_mut();
         if is_same {
             report.unchanged += 1;
@@ -249,45 +269,48 @@ impl Sync<'_> {
         Ok(if self.args.json { String::new() } else { line })
     }
 
-    fn step(&self, source: &Item) -> anyhow::Result<Step> {
+    fn step(&self, source: &SyncItem) -> anyhow::Result<CopyStep> {
         let below =
             |to: &S3Address| S3Address::new(&to.bucket, &format!("{}{}", to.key, source.name));
         Ok(match (&source.content, &self.target) {
-            (Content::File(file, _), Place::Keys(to)) => {
-                Step::Upload { file: file.clone(), to: below(to) }
+            (FileOrObject::File(file, _), SyncLocation::Keys(to)) => {
+                CopyStep::Upload { file: file.clone(), to: below(to) }
             }
-            (Content::Object(from, _), Place::Keys(to)) => {
-                Step::Within { from: from.clone(), to: below(to) }
+            (FileOrObject::Object(from, _), SyncLocation::Keys(to)) => {
+                CopyStep::Within { from: from.clone(), to: below(to) }
             }
-            (Content::Object(from, _), Place::Folder(folder)) => {
+            (FileOrObject::Object(from, _), SyncLocation::Folder(folder)) => {
                 let file =
                     path_below(folder, &source.name).with_context(|| format!("fetch {from}"))?;
-                Step::Download { from: from.clone(), file }
+                CopyStep::Download { from: from.clone(), file }
             }
-            (Content::File(..), Place::Folder(_)) => bail!(NO_S3),
+            (FileOrObject::File(..), SyncLocation::Folder(_)) => bail!(NO_S3),
         })
     }
 
     /// Returns whether a file or object has the content of another one of the same size.
-    async fn is_same(&self, source: &Item, target: &Item) -> anyhow::Result<bool> {
+    async fn is_same(&self, source: &SyncItem, target: &SyncItem) -> anyhow::Result<bool> {
         let (path, file, address, object, is_upload) = match (&source.content, &target.content) {
-            (Content::File(path, file), Content::Object(address, object)) => {
+            (FileOrObject::File(path, file), FileOrObject::Object(address, object)) => {
                 (path, file, address, object, true)
             }
-            (Content::Object(address, object), Content::File(path, file)) => {
+            (FileOrObject::Object(address, object), FileOrObject::File(path, file)) => {
                 (path, file, address, object, false)
             }
-            (Content::Object(from, source), Content::Object(to, target)) => {
+            (FileOrObject::Object(from, source), FileOrObject::Object(to, target)) => {
                 return match is_same_by_listing(source, target) {
                     Some(is_same) => Ok(is_same),
                     None => self.is_same_object(from, to).await,
                 };
             }
-            (Content::File(..), Content::File(..)) => bail!(NO_S3),
+            (FileOrObject::File(..), FileOrObject::File(..)) => bail!(NO_S3),
         };
+
         if !self.args.checksum && times_agree(file, object, is_upload) {
             return Ok(true);
         }
+
+        // Compare the content with the object's stored checksum.
         let check = match self.transfers.client.head_object(&address.bucket, &address.key).await {
             Ok(head) => head.content_check(),
             // Some users may store objects but not read them.
@@ -297,6 +320,7 @@ impl Sync<'_> {
         // After the copy the times agree, so the next run has no doubt.
         let Some(check) = check else { return Ok(false) };
         let is_same = has_content(path, check).await?;
+
         if is_same
             && !is_upload
             && !self.args.dry_run
@@ -335,20 +359,22 @@ impl Sync<'_> {
     }
 
     /// Deletes what only the target has. Returns the line that reports it.
-    async fn delete(&self, item: Item) -> anyhow::Result<String> {
+    async fn delete(&self, item: SyncItem) -> anyhow::Result<String> {
         let name = match &item.content {
-            Content::File(path, _) => shown(path),
-            Content::Object(address, _) => address.to_string(),
+            FileOrObject::File(path, _) => shown(path),
+            FileOrObject::Object(address, _) => address.to_string(),
         };
+
         if !self.args.dry_run {
             let deleted = match &item.content {
-                Content::File(path, _) => std::fs::remove_file(path).map_err(Into::into),
-                Content::Object(address, object) => {
+                FileOrObject::File(path, _) => std::fs::remove_file(path).map_err(Into::into),
+                FileOrObject::Object(address, object) => {
                     self.transfers.delete(address, Some(&object.etag)).await
                 }
             };
             deleted.with_context(|| format!("delete {name}"))?;
         }
+
         let mut report = self.report.borrow_mut();
         report.deleted += 1;
         report.only_in_target -= 1;
@@ -357,7 +383,7 @@ impl Sync<'_> {
     }
 }
 
-impl Report {
+impl SyncReport {
     fn text(&self) -> String {
         let Self { copied, deleted, unchanged, failed, .. } = self;
         let bytes = size(self.copied_bytes);
@@ -365,6 +391,7 @@ impl Report {
             0 => String::new(),
             left => format!(", {left} only in the target"),
         };
+
         match self.dry_run {
             true => format!(
                 "Nothing was changed: {copied} to copy ({bytes}), {deleted} to delete, \

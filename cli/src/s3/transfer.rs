@@ -30,7 +30,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::Semaphore;
 
 use super::address::S3Address;
-use crate::fresh_file::{FreshFile, read_all};
+use crate::atomic_file::{AtomicFile, read_all};
 
 const MIB: u64 = 1 << 20;
 /// Size of a part in bytes. Files up to this length are sent in one request.
@@ -53,13 +53,13 @@ const CHANGED: &str = "the file changed while it was sent";
 
 /// A state of a file. Each write to the file makes another one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Stamp {
+pub(super) struct FileStamp {
     length: u64,
     file: (u64, u64),
     modified: (i64, i64),
 }
 
-impl Stamp {
+impl FileStamp {
     pub(super) fn of(found: &Metadata) -> Self {
         Self {
             length: found.len(),
@@ -76,7 +76,7 @@ pub(super) struct Transfers {
     memory: Semaphore,
     /// Whether long files that were only partly transferred are left for the next run, which
     /// continues them.
-    continues: bool,
+    is_resumable: bool,
     /// Multipart uploads that were begun and not completed.
     unfinished: Mutex<Vec<(S3Address, String)>>,
     /// A fetched file on each device where some are not durable yet.
@@ -84,13 +84,13 @@ pub(super) struct Transfers {
 }
 
 impl Transfers {
-    pub(super) fn new(client: S3Client, bar: ProgressBar, continues: bool) -> Self {
+    pub(super) fn new(client: S3Client, bar: ProgressBar, is_resumable: bool) -> Self {
         let memory = Semaphore::new(MEMORY_MIB as usize);
         Self {
             client,
             bar,
             memory,
-            continues,
+            is_resumable,
             unfinished: Mutex::default(),
             unsynced: Mutex::default(),
         }
@@ -100,19 +100,22 @@ impl Transfers {
     ///
     /// A file that changes meanwhile is sent again if it is short. If it is long, nothing is
     /// stored.
-    pub(super) async fn upload(&self, file: &Path, to: &S3Address) -> anyhow::Result<Stamp> {
+    pub(super) async fn upload(&self, file: &Path, to: &S3Address) -> anyhow::Result<FileStamp> {
         let opened = Arc::new(File::open(file)?);
-        let mut stamp = Stamp::of(&opened.metadata()?);
+        let mut stamp = FileStamp::of(&opened.metadata()?);
         self.bar.inc_length(stamp.length);
+
         for _ in 0..CHANGES_MAX {
             if stamp.length > PART_BYTES {
                 self.upload_parts(&opened, stamp, to).await?;
                 return Ok(stamp);
             }
-            let _held = self.hold(stamp.length).await;
+
+            let _permit = self.reserve_memory(stamp.length).await;
             let payload = Payload::from(read_part(&opened, 0, stamp.length).await?);
             self.put(to, payload).await?;
-            let sent = std::mem::replace(&mut stamp, Stamp::of(&opened.metadata()?));
+
+            let sent = std::mem::replace(&mut stamp, FileStamp::of(&opened.metadata()?));
             if sent == stamp {
                 self.bar.inc(sent.length);
                 return Ok(sent);
@@ -125,7 +128,7 @@ impl Transfers {
     async fn upload_parts(
         &self,
         opened: &Arc<File>,
-        stamp: Stamp,
+        stamp: FileStamp,
         to: &S3Address,
     ) -> anyhow::Result<()> {
         let length = stamp.length;
@@ -134,6 +137,7 @@ impl Transfers {
             Some(found) => found,
             None => (self.begin(to).await?, Vec::new()),
         };
+
         let parts = stream::iter(0..length.div_ceil(part_bytes)).map(|index| {
             let (id, stored) =
                 (&id, stored.iter().find(|stored| u64::from(stored.part.number) == index + 1));
@@ -144,13 +148,14 @@ impl Transfers {
                     self.bar.inc(length);
                     return Ok(stored.part.clone());
                 }
-                let _held = self.hold(length).await;
+                let _permit = self.reserve_memory(length).await;
                 let bytes = read_part(opened, offset, length).await?;
                 self.send_part(to, id, index + 1, bytes).await
             }
         });
         let parts = parts.buffered(PARTS_AT_ONCE).try_collect::<Vec<_>>().await?;
-        if Stamp::of(&opened.metadata()?) != stamp {
+
+        if FileStamp::of(&opened.metadata()?) != stamp {
             // No later run could continue it.
             self.client.abort_multipart_upload(&to.bucket, &to.key, &id).await?;
             self.unfinished.lock().retain(|(_, other)| *other != id);
@@ -167,15 +172,17 @@ impl Transfers {
         length: u64,
         to: &S3Address,
     ) -> anyhow::Result<Option<(String, Vec<StoredPart>)>> {
-        if !self.continues {
+        if !self.is_resumable {
             return Ok(None);
         }
+
         let ids = match self.client.unfinished_uploads(&to.bucket, &to.key).await {
             Ok(ids) => ids,
             // Some users may not list uploads, and some servers cannot.
             Err(error) if error.s3().is_some() => return Ok(None),
             Err(error) => return Err(error.into()),
         };
+
         let part_bytes = part_bytes(length);
         'uploads: for id in ids {
             let stored = match self.client.list_parts(&to.bucket, &to.key, &id).await {
@@ -183,17 +190,19 @@ impl Transfers {
                 Err(error) if error.s3().is_some() => continue,
                 Err(error) => return Err(error.into()),
             };
+
             for stored in &stored {
                 let offset = u64::from(stored.part.number).saturating_sub(1) * part_bytes;
                 let length = part_bytes.min(length.saturating_sub(offset));
                 if stored.size_bytes != length {
                     continue 'uploads;
                 }
-                let _held = self.hold(length).await;
+                let _permit = self.reserve_memory(length).await;
                 if !stored.is_equal(&read_part(opened, offset, length).await?) {
                     continue 'uploads;
                 }
             }
+
             if !stored.is_empty() {
                 self.unfinished.lock().push((to.clone(), id.clone()));
                 return Ok(Some((id, stored)));
@@ -212,6 +221,7 @@ impl Transfers {
         if (next.len() as u64) < PART_BYTES {
             return self.put(to, Payload::from(next)).await;
         }
+
         let id = self.begin(to).await?;
         let mut parts = Vec::new();
         while !next.is_empty() {
@@ -219,6 +229,7 @@ impl Transfers {
             if number > PARTS_MAX {
                 bail!("standard input is longer than {PARTS_MAX} parts can hold");
             }
+
             self.bar.inc_length(next.len() as u64);
             let bytes = PART_BYTES << (number / PARTS_OF_A_SIZE);
             let (part, following) =
@@ -226,6 +237,7 @@ impl Transfers {
             parts.push(part?);
             next = following?;
         }
+
         self.complete(to, &id, &parts).await
     }
 
@@ -245,19 +257,23 @@ impl Transfers {
             std::fs::create_dir_all(folder)
                 .with_context(|| format!("make folder {}", folder.display()))?;
         }
+
         let object = self.client.get_object(&from.bucket, &from.key).await?;
         let (etag, length) =
             (object.head.etag().map(str::to_owned), object.head.length().unwrap_or_default());
         let modified = object.head.headers.get(LAST_MODIFIED).and_then(|time| time.to_str().ok());
         let modified = modified.and_then(|time| jiff::fmt::rfc2822::parse(time).ok());
         let mut check = object.head.content_check();
+
         // The usual mode of a new file, which the umask then restricts.
         let mut out = match (&etag, &check) {
             // Without a check, nobody would notice if the old and the new bytes did not fit
             // together.
-            (Some(etag), Some(_)) if self.continues => FreshFile::resume(file, 0o666, etag)?,
-            _ => FreshFile::begin_replacing(file, 0o666)?,
+            (Some(etag), Some(_)) if self.is_resumable => AtomicFile::resume(file, 0o666, etag)?,
+            _ => AtomicFile::begin_replacing(file, 0o666)?,
         };
+
+        // Include the bytes that an earlier run left in the checksum.
         let present;
         (out, check, present) = tokio::task::spawn_blocking(move || {
             let present =
@@ -269,6 +285,7 @@ impl Transfers {
             out.discard();
             bail!("an earlier run left more bytes than the object has: try again");
         }
+
         self.bar.inc_length(length);
         self.bar.inc(present);
         receive(&self.client, from, object, present, |bytes| {
@@ -281,15 +298,16 @@ impl Transfers {
             out.discard();
             return Err(error);
         }
+
         if let Some(time) =
             modified.and_then(|time| time_of(time.timestamp().as_second(), etag.as_deref()?))
         {
             out.set_modified(time.into())?;
         }
         if is_moved {
-            tokio::task::spawn_blocking(|| out.keep()).await??;
+            tokio::task::spawn_blocking(|| out.commit()).await??;
         } else {
-            let file = out.name()?;
+            let file = out.rename()?;
             self.unsynced.lock().entry(file.metadata()?.dev()).or_insert(file);
         }
         Ok(etag)
@@ -331,6 +349,7 @@ impl Transfers {
                 Ok(_) => {}
             }
         }
+
         Ok(source.etag().map(str::to_owned))
     }
 
@@ -349,12 +368,13 @@ impl Transfers {
     /// Removes what unfinished uploads left on the server, unless the next run continues them.
     pub(super) async fn abort_unfinished(&self) {
         let unfinished = std::mem::take(&mut *self.unfinished.lock());
-        if self.continues {
+        if self.is_resumable {
             for (to, _) in &unfinished {
                 eprintln!("ferrozone: {to} is partly stored; the same command continues it");
             }
             return;
         }
+
         for (to, id) in unfinished {
             if let Err(error) = self.client.abort_multipart_upload(&to.bucket, &to.key, &id).await {
                 eprintln!("ferrozone: an unfinished upload of {to} remains on the server: {error}");
@@ -362,7 +382,7 @@ impl Transfers {
         }
     }
 
-    async fn hold(&self, bytes: u64) -> Option<tokio::sync::SemaphorePermit<'_>> {
+    async fn reserve_memory(&self, bytes: u64) -> Option<tokio::sync::SemaphorePermit<'_>> {
         let mib = u32::try_from(bytes.div_ceil(MIB)).unwrap_or(MEMORY_MIB).clamp(1, MEMORY_MIB);
         self.memory.acquire_many(mib).await.ok()
     }
@@ -432,46 +452,50 @@ pub(super) async fn fetch(
     verify(check)
 }
 
-/// Passes the bytes of an object to `take`, except the first `taken`.
+/// Passes the bytes of an object to `take`, except the first `received`.
 async fn receive(
     client: &S3Client,
     from: &S3Address,
     mut object: GetObject,
-    mut taken: u64,
+    mut received: u64,
     mut take: impl FnMut(&[u8]) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let etag = object.head.etag().map(str::to_owned);
-    if taken > 0 {
-        if object.head.length() == Some(taken) {
+    if received > 0 {
+        if object.head.length() == Some(received) {
             return Ok(());
         }
-        object = rest(client, from, taken, etag.as_deref()).await?;
+        object = rest(client, from, received, etag.as_deref()).await?;
     }
+
     let mut resumptions = 0;
     loop {
         match object.chunk().await {
             Ok(Some(bytes)) => {
                 take(&bytes)?;
-                taken += bytes.len() as u64;
+                received += bytes.len() as u64;
             }
             Ok(None) => return Ok(()),
-            Err(error) if taken == 0 || resumptions == RESUMPTIONS_MAX => return Err(error.into()),
+            Err(error) if received == 0 || resumptions == RESUMPTIONS_MAX => {
+                return Err(error.into());
+            }
             Err(_) => {
                 resumptions += 1;
-                object = rest(client, from, taken, etag.as_deref()).await?;
+                object = rest(client, from, received, etag.as_deref()).await?;
             }
         }
     }
 }
 
-/// Starts to read an object after its first `taken` bytes. It must still have the same entity tag.
+/// Starts to read an object after its first `received` bytes. It must still have the same entity
+/// tag.
 async fn rest(
     client: &S3Client,
     from: &S3Address,
-    taken: u64,
+    received: u64,
     etag: Option<&str>,
 ) -> anyhow::Result<GetObject> {
-    let object = client.get_object_range(&from.bucket, &from.key, taken, None).await?;
+    let object = client.get_object_range(&from.bucket, &from.key, received, None).await?;
     if object.head.etag() != etag {
         bail!("the object was replaced while it was read: try again");
     }

@@ -8,10 +8,10 @@ use wire::om::UserId;
 use wire::operator::{NamespaceBucket, Quota};
 
 use super::volume::short_owner;
-use super::{ClearArgs, QuotaArgs, parse_bucket, parse_volume, used};
-use crate::admin::Screen;
+use super::{ClearQuotaArgs, QuotaArgs, parse_bucket, parse_volume, used};
+use crate::admin::CliContext;
 use crate::admin::container::{PageArgs, more};
-use crate::show::{ago, bound, fields, replicas, size, table, time};
+use crate::show::{ago, fields, or_dash, replicas, size, table, time};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum BucketCommand {
@@ -57,7 +57,7 @@ pub(super) enum BucketCommand {
         /// /VOLUME/BUCKET
         bucket: String,
         #[command(flatten)]
-        which: ClearArgs,
+        which: ClearQuotaArgs,
     },
     /// Delete an empty bucket, or a link (never the bucket that it stands for).
     Delete {
@@ -66,60 +66,60 @@ pub(super) enum BucketCommand {
     },
 }
 
-pub(super) async fn run(screen: &Screen, command: BucketCommand) -> anyhow::Result<()> {
+pub(super) async fn run(context: &CliContext, command: BucketCommand) -> anyhow::Result<()> {
     match command {
         BucketCommand::Create { bucket, user, quota } => {
             let (volume, name) = parse_bucket(&bucket)?;
-            let (owner, quota) = (user.map(UserId), quota.over(Quota::default()));
-            screen.api.call(CreateBucket { volume, name, owner, quota, source: None }).await?;
-            info(screen, &bucket).await
+            let (owner, quota) = (user.map(UserId), quota.apply_to(Quota::default()));
+            context.api.call(CreateBucket { volume, name, owner, quota, source: None }).await?;
+            info(context, &bucket).await
         }
         BucketCommand::List { volume, page: PageArgs { after, max } } => {
             let request = ListBuckets { volume: parse_volume(&volume)?, after, max };
-            screen
+            context
                 .show(request, |page| list_text(&page.items, clock::now_ms()) + &more(&page.next))
                 .await
         }
-        BucketCommand::Info { bucket } => info(screen, &bucket).await,
+        BucketCommand::Info { bucket } => info(context, &bucket).await,
         BucketCommand::Link { source, link } => {
             let (volume, name) = parse_bucket(&link)?;
             let (source, quota) = (Some(parse_bucket(&source)?), Quota::default());
-            screen.api.call(CreateBucket { volume, name, owner: None, quota, source }).await?;
-            info(screen, &link).await
+            context.api.call(CreateBucket { volume, name, owner: None, quota, source }).await?;
+            info(context, &link).await
         }
         BucketCommand::Setquota { bucket, quota } => {
             if quota.is_empty() {
-                bail!("name a bound: --space-quota 10GiB, --namespace-quota 1000");
+                bail!("name a quota: --space-quota 10GiB, --namespace-quota 1000");
             }
-            change_quota(screen, &bucket, |current| quota.over(current)).await
+            change_quota(context, &bucket, |current| quota.apply_to(current)).await
         }
         BucketCommand::Clrquota { bucket, which } => {
-            change_quota(screen, &bucket, |current| which.from(current)).await
+            change_quota(context, &bucket, |current| which.from(current)).await
         }
         BucketCommand::Delete { bucket } => {
             let (volume, bucket) = parse_bucket(&bucket)?;
             let text = format!("Bucket {volume}/{bucket} is deleted.");
-            screen.api.call(DeleteBucket { volume, bucket }).await?;
-            screen.done(&(), &text)
+            context.api.call(DeleteBucket { volume, bucket }).await?;
+            context.done(&(), &text)
         }
     }
 }
 
-async fn info(screen: &Screen, address: &str) -> anyhow::Result<()> {
+async fn info(context: &CliContext, address: &str) -> anyhow::Result<()> {
     let (volume, bucket) = parse_bucket(address)?;
-    screen.show(GetBucket { volume, bucket }, info_text).await
+    context.show(GetBucket { volume, bucket }, info_text).await
 }
 
 async fn change_quota(
-    screen: &Screen,
+    context: &CliContext,
     address: &str,
     change: impl FnOnce(Quota) -> Quota,
 ) -> anyhow::Result<()> {
     let (volume, bucket) = parse_bucket(address)?;
     let current =
-        screen.api.call(GetBucket { volume: volume.clone(), bucket: bucket.clone() }).await?;
-    screen.api.call(SetBucketQuota { volume, bucket, quota: change(current.quota) }).await?;
-    info(screen, address).await
+        context.api.call(GetBucket { volume: volume.clone(), bucket: bucket.clone() }).await?;
+    context.api.call(SetBucketQuota { volume, bucket, quota: change(current.quota) }).await?;
+    info(context, address).await
 }
 
 fn source(bucket: &NamespaceBucket) -> Option<String> {
@@ -132,14 +132,15 @@ fn list_text(buckets: &[NamespaceBucket], now_ms: UnixMs) -> String {
             bucket.name.to_string(),
             short_owner(&bucket.owner.0),
             bucket.keys.to_string(),
-            bound(bucket.quota.count, |count| count.to_string()),
+            or_dash(bucket.quota.count, |count| count.to_string()),
             size(bucket.used_bytes + bucket.hidden.upload_bytes),
-            bound(bucket.quota.bytes, size),
+            or_dash(bucket.quota.bytes, size),
             ago(bucket.created_ms, now_ms),
             source(bucket).unwrap_or_default(),
         ]
     });
-    table(&["bucket", "owner", ">keys", ">bound", ">used", ">bound", "created", "link to"], rows)
+
+    table(&["bucket", "owner", ">keys", ">quota", ">used", ">quota", "created", "link to"], rows)
 }
 
 fn info_text(bucket: &NamespaceBucket) -> String {
@@ -162,6 +163,7 @@ fn info_text(bucket: &NamespaceBucket) -> String {
             bucket.replication.map_or_else(|| "the cluster's default".to_owned(), replicas),
         ),
     ];
+
     for (name, count, bytes) in [
         ("older versions", hidden.noncurrent, Some(hidden.noncurrent_bytes)),
         ("delete markers", hidden.delete_markers, None),
@@ -198,9 +200,10 @@ mod tests {
             source: Some(("sales".to_owned(), BucketName::new("q1-2026").unwrap())),
             hidden: Default::default(),
         };
+
         assert_eq!(
             list_text(std::slice::from_ref(&bucket), 5000),
-            "BUCKET  OWNER  KEYS  BOUND     USED  BOUND  CREATED  LINK TO\n\
+            "BUCKET  OWNER  KEYS  QUOTA     USED  QUOTA  CREATED  LINK TO\n\
              photos  ann       3   1000  1.0 MiB      -  5 s ago  /sales/q1-2026\n"
         );
         assert!(

@@ -2,7 +2,7 @@
 //! user.
 //!
 //! A file is sent in one PUT. A fetched key appears as a complete file or not at all
-//! (`fresh_file`).
+//! (`atomic_file`).
 //!
 //! Not here: multipart (use an S3 client for files over 5 GiB), other users, versions (`versions`).
 
@@ -16,7 +16,7 @@ use admin_api::Refusal;
 use anyhow::{Context, bail};
 use clap::Subcommand;
 use futures_util::TryStreamExt;
-use http_client::{ClientTls, Trust};
+use http_client::{ClientTls, TrustStore};
 use jiff::Timestamp;
 use node::Endpoints;
 use node::config::Config;
@@ -27,10 +27,10 @@ use serde_json::json;
 use tokio_util::io::ReaderStream;
 use wire::names::S3_VOLUME;
 
-use self::versions::{Choice, PlaceArgs};
+use self::versions::{KeySelectorArgs, RestorePoint};
 use super::parts;
-use crate::fresh_file::FreshFile;
-use crate::reach::{ReachArgs, authority, certified_name};
+use crate::atomic_file::AtomicFile;
+use crate::connection::{ConnectionArgs, authority, certified_name};
 use crate::s3::write_out;
 use crate::show::{fields, size, table};
 
@@ -86,7 +86,7 @@ pub(super) enum KeyCommand {
     /// Show the versions of a key, or of all keys with a prefix.
     Versions {
         #[command(flatten)]
-        place: PlaceArgs,
+        place: KeySelectorArgs,
         /// Maximum number of versions to show.
         #[arg(long, default_value_t = 100)]
         max: usize,
@@ -97,7 +97,7 @@ pub(super) enum KeyCommand {
     /// versions were all deleted for good cannot come back.
     Undelete {
         #[command(flatten)]
-        place: PlaceArgs,
+        place: KeySelectorArgs,
         /// Only say what would be done.
         #[arg(long)]
         dry_run: bool,
@@ -110,7 +110,7 @@ pub(super) enum KeyCommand {
     /// next older one, or is deleted if there is none.
     Restore {
         #[command(flatten)]
-        place: PlaceArgs,
+        place: KeySelectorArgs,
         /// The time with its offset, as 2026-12-01T10:00Z or 2026-12-01T11:00:30+01:00.
         #[arg(long, value_name = "TIME")]
         at: Timestamp,
@@ -120,17 +120,18 @@ pub(super) enum KeyCommand {
     },
 }
 
-pub(super) async fn run(reach: &ReachArgs, command: KeyCommand) -> anyhow::Result<()> {
-    let client = client(reach)?;
-    let is_json = reach.json;
+pub(super) async fn run(connection: &ConnectionArgs, command: KeyCommand) -> anyhow::Result<()> {
+    let client = client(connection)?;
+    let is_json = connection.json;
+
     match command {
         KeyCommand::List { bucket, prefix, after, max } => {
-            let bucket = seen_bucket(parts(&bucket)?)?;
+            let bucket = parse_s3_bucket(parts(&bucket)?)?;
             list(&client, is_json, &bucket, prefix, after, max).await
         }
         KeyCommand::Info { key } => {
-            let (bucket, key) = seen_key(&key)?;
-            let head = client.head_object(&bucket, &key).await.map_err(refused)?;
+            let (bucket, key) = parse_s3_key(&key)?;
+            let head = client.head_object(&bucket, &key).await.map_err(to_refusal)?;
             let header = |name: &str| {
                 head.headers
                     .get(name)
@@ -141,6 +142,7 @@ pub(super) async fn run(reach: &ReachArgs, command: KeyCommand) -> anyhow::Resul
             let length = head.length().unwrap_or(0);
             let etag = head.etag().unwrap_or_default().to_owned();
             let (modified, content_type) = (header("last-modified"), header("content-type"));
+
             if is_json {
                 return print_json(&json!({
                     "key": key, "size_bytes": length, "etag": etag, "last_modified": modified,
@@ -157,43 +159,44 @@ pub(super) async fn run(reach: &ReachArgs, command: KeyCommand) -> anyhow::Resul
             print(text.as_bytes())
         }
         KeyCommand::Put { key, file } => {
-            let (bucket, key) = seen_key(&key)?;
+            let (bucket, key) = parse_s3_key(&key)?;
             put(&client, &bucket, &key, &file).await
         }
         KeyCommand::Get { key, file } => {
-            let (bucket, key) = seen_key(&key)?;
+            let (bucket, key) = parse_s3_key(&key)?;
             get(&client, &bucket, &key, &file).await
         }
         KeyCommand::Cat { key } => {
-            let (bucket, key) = seen_key(&key)?;
-            let mut object = client.get_object(&bucket, &key).await.map_err(refused)?;
-            while let Some(chunk) = object.chunk().await.map_err(refused)? {
+            let (bucket, key) = parse_s3_key(&key)?;
+            let mut object = client.get_object(&bucket, &key).await.map_err(to_refusal)?;
+            while let Some(chunk) = object.chunk().await.map_err(to_refusal)? {
                 write_out(&chunk)?;
             }
             Ok(())
         }
         KeyCommand::Delete { key } => {
-            let (bucket, key) = seen_key(&key)?;
-            client.delete_object(&bucket, &key).await.map_err(refused).map(drop)
+            let (bucket, key) = parse_s3_key(&key)?;
+            client.delete_object(&bucket, &key).await.map_err(to_refusal).map(drop)
         }
         KeyCommand::Versions { place, max } => versions::list(&client, is_json, &place, max).await,
         KeyCommand::Undelete { place, dry_run } => {
-            versions::restore(&client, is_json, &place, Choice::Undelete, dry_run).await
+            versions::restore(&client, is_json, &place, RestorePoint::Undelete, dry_run).await
         }
         KeyCommand::Restore { place, at, dry_run } => {
-            versions::restore(&client, is_json, &place, Choice::At(at), dry_run).await
+            versions::restore(&client, is_json, &place, RestorePoint::At(at), dry_run).await
         }
     }
 }
 
 /// Returns a client of the gateway that the configuration or the data directory names. It acts as
 /// root.
-fn client(reach: &ReachArgs) -> anyhow::Result<S3Client> {
-    let config = match &reach.config {
+fn client(connection: &ConnectionArgs) -> anyhow::Result<S3Client> {
+    let config = match &connection.config {
         Some(file) => Some(Config::load(Some(file), std::env::vars())?),
         None => None,
     };
-    let data_dir = config.as_ref().map_or(&reach.data_dir, |config| &config.data_dir);
+
+    let data_dir = config.as_ref().map_or(&connection.data_dir, |config| &config.data_dir);
     let endpoints: Option<Endpoints> = read_json(&Endpoints::file(data_dir))?;
     let (s3, region) = match (&config, endpoints) {
         (_, Some(endpoints)) if !endpoints.s3.is_empty() => (endpoints.s3, endpoints.region),
@@ -206,6 +209,7 @@ fn client(reach: &ReachArgs) -> anyhow::Result<S3Client> {
             data_dir.display()
         ),
     };
+
     let credentials = match &config {
         Some(config) => {
             let file = config.credentials_file();
@@ -214,17 +218,19 @@ fn client(reach: &ReachArgs) -> anyhow::Result<S3Client> {
         }
         None => Endpoints::credentials(data_dir)?,
     };
+
     let endpoint: Endpoint = s3.parse().map_err(|error| anyhow::anyhow!("S3 at {s3}: {error}"))?;
     let tls: Option<Arc<dyn ClientTls>> = match endpoint.is_https() {
         true => {
-            let key_file = reach.key_file(config.as_ref());
-            let authority = authority(reach.ca.clone(), config.as_ref(), Some(&key_file))?;
+            let key_file = connection.key_file(config.as_ref());
+            let authority = authority(connection.ca.clone(), config.as_ref(), Some(&key_file))?;
             let address = s3.parse().with_context(|| format!("S3 at {s3}"))?;
             let name = certified_name(&address, config.as_ref())?;
-            Some(Trust::open(&authority, Some(name))?)
+            Some(TrustStore::open(&authority, Some(name))?)
         }
         false => None,
     };
+
     Ok(S3Client::new(S3Config {
         tls,
         credentials: Some(s3_client::Credentials::new(
@@ -238,9 +244,9 @@ fn client(reach: &ReachArgs) -> anyhow::Result<S3Client> {
 }
 
 /// Turns an error of S3 into a refusal, so that exit codes are the same as for the admin API.
-fn refused(error: s3_client::Error) -> anyhow::Error {
-    let Some(answer) = error.s3() else { return anyhow::Error::new(error) };
-    let code = match answer.status.as_u16() {
+fn to_refusal(error: s3_client::Error) -> anyhow::Error {
+    let Some(response) = error.s3() else { return anyhow::Error::new(error) };
+    let code = match response.status.as_u16() {
         404 => "not_found",
         401 | 403 => "unauthenticated",
         409 | 412 => "conflict",
@@ -250,7 +256,7 @@ fn refused(error: s3_client::Error) -> anyhow::Error {
     Refusal::new(code, error.to_string()).into()
 }
 
-fn seen_bucket([volume, bucket]: [String; 2]) -> anyhow::Result<String> {
+fn parse_s3_bucket([volume, bucket]: [String; 2]) -> anyhow::Result<String> {
     if volume != S3_VOLUME {
         bail!(
             "keys are reached through S3, which sees volume {S3_VOLUME} alone: make \"ferrozone \
@@ -260,9 +266,9 @@ fn seen_bucket([volume, bucket]: [String; 2]) -> anyhow::Result<String> {
     Ok(bucket)
 }
 
-fn seen_key(address: &str) -> anyhow::Result<(String, String)> {
+fn parse_s3_key(address: &str) -> anyhow::Result<(String, String)> {
     let [volume, bucket, key] = parts(address)?;
-    Ok((seen_bucket([volume, bucket])?, key))
+    Ok((parse_s3_bucket([volume, bucket])?, key))
 }
 
 async fn list(
@@ -279,17 +285,19 @@ async fn list(
         max_keys: Some(max.min(1000)),
         ..ListRequest::default()
     };
+
     let mut pages = client.list_pages(bucket, request);
     let mut found = Vec::new();
-    let mut is_cut = false;
-    while let Some(page) = pages.next().await.map_err(refused)? {
+    let mut is_truncated = false;
+    while let Some(page) = pages.next().await.map_err(to_refusal)? {
         found.extend(page.objects);
-        is_cut = page.next_continuation_token.is_some() || found.len() > max as usize;
+        is_truncated = page.next_continuation_token.is_some() || found.len() > max as usize;
         if found.len() >= max as usize {
             break;
         }
     }
     found.truncate(max as usize);
+
     if is_json {
         let items: Vec<_> = found
             .iter()
@@ -300,13 +308,14 @@ async fn list(
                 })
             })
             .collect();
-        return print_json(&json!({ "items": items, "is_truncated": is_cut }));
+        return print_json(&json!({ "items": items, "is_truncated": is_truncated }));
     }
+
     let rows = found
         .iter()
         .map(|entry| vec![entry.key.clone(), size(entry.size_bytes), entry.last_modified.clone()]);
     let mut text = table(&["key", ">size", "modified"], rows);
-    if let Some(last) = found.last().filter(|_| is_cut) {
+    if let Some(last) = found.last().filter(|_| is_truncated) {
         text.push_str(&format!("There is more: --after {}\n", crate::show::printable(&last.key)));
     }
     print(text.as_bytes())
@@ -324,19 +333,20 @@ async fn put(client: &S3Client, bucket: &str, key: &str, file: &Path) -> anyhow:
             size(PUT_BYTES_MAX)
         );
     }
+
     let payload = Payload::stream(length, ReaderStream::new(opened).map_ok(Into::into));
-    client.put_object(bucket, key, payload).await.map_err(refused)?;
+    client.put_object(bucket, key, payload).await.map_err(to_refusal)?;
     Ok(())
 }
 
 async fn get(client: &S3Client, bucket: &str, key: &str, file: &Path) -> anyhow::Result<()> {
     // The usual mode of a new file, which the umask then restricts.
-    let mut out = FreshFile::begin(file, 0o666)?;
-    let mut object = client.get_object(bucket, key).await.map_err(refused)?;
-    while let Some(chunk) = object.chunk().await.map_err(refused)? {
+    let mut out = AtomicFile::begin(file, 0o666)?;
+    let mut object = client.get_object(bucket, key).await.map_err(to_refusal)?;
+    while let Some(chunk) = object.chunk().await.map_err(to_refusal)? {
         out.write(&chunk)?;
     }
-    out.keep()
+    out.commit()
 }
 
 fn print_json(value: &serde_json::Value) -> anyhow::Result<()> {
@@ -359,8 +369,8 @@ mod tests {
 
     #[test]
     fn keys_of_other_volumes_are_refused_with_what_to_do() {
-        assert_eq!(seen_key("/s3v/b/a/b").unwrap(), ("b".to_owned(), "a/b".to_owned()));
-        let error = seen_key("/sales/q1/a").unwrap_err().to_string();
+        assert_eq!(parse_s3_key("/s3v/b/a/b").unwrap(), ("b".to_owned(), "a/b".to_owned()));
+        let error = parse_s3_key("/sales/q1/a").unwrap_err().to_string();
         assert!(error.contains("sh bucket link /sales/q1 /s3v/NAME"), "{error}");
     }
 }

@@ -19,15 +19,15 @@ use node::config::Size;
 use wire::names::BucketName;
 use wire::operator::Quota;
 
-use crate::admin::Screen;
-use crate::reach::{EXIT_CODES, ReachArgs};
+use crate::admin::CliContext;
+use crate::connection::{ConnectionArgs, EXIT_CODES};
 
 /// Arguments of `ferrozone sh`.
 #[derive(Debug, Args)]
 #[command(after_help = EXIT_CODES)]
 pub(crate) struct ShArgs {
     #[command(flatten)]
-    reach: ReachArgs,
+    reach: ConnectionArgs,
     #[command(subcommand)]
     command: ShCommand,
 }
@@ -51,10 +51,10 @@ pub(crate) async fn run(args: ShArgs) -> anyhow::Result<ExitCode> {
         key::run(&args.reach, command).await?;
         return Ok(ExitCode::SUCCESS);
     }
-    let screen = Screen { api: args.reach.client()?, is_json: args.reach.json };
+    let context = CliContext { api: args.reach.client()?, is_json: args.reach.json };
     match args.command {
-        ShCommand::Volume(command) => volume::run(&screen, command).await?,
-        ShCommand::Bucket(command) => bucket::run(&screen, command).await?,
+        ShCommand::Volume(command) => volume::run(&context, command).await?,
+        ShCommand::Bucket(command) => bucket::run(&context, command).await?,
         ShCommand::Key(_) => {}
     }
     Ok(ExitCode::SUCCESS)
@@ -97,7 +97,7 @@ struct QuotaArgs {
 
 impl QuotaArgs {
     /// Returns `current`, changed by the quotas that are given.
-    fn over(self, current: Quota) -> Quota {
+    fn apply_to(self, current: Quota) -> Quota {
         Quota {
             bytes: self.space_quota.map(|size| size.0).or(current.bytes),
             count: self.namespace_quota.or(current.count),
@@ -111,7 +111,7 @@ impl QuotaArgs {
 
 /// The quotas to remove.
 #[derive(Debug, Clone, Copy, Args)]
-struct ClearArgs {
+struct ClearQuotaArgs {
     /// Remove the quota of bytes.
     #[arg(long)]
     space_quota: bool,
@@ -120,7 +120,7 @@ struct ClearArgs {
     namespace_quota: bool,
 }
 
-impl ClearArgs {
+impl ClearQuotaArgs {
     /// Returns `current` without the named quotas, or without any if none is named.
     fn from(self, current: Quota) -> Quota {
         if !self.space_quota && !self.namespace_quota {
@@ -134,10 +134,10 @@ impl ClearArgs {
 }
 
 /// Describes how much of a quota is used: `3 of 10`.
-fn used(used: String, bound: Option<String>) -> String {
-    match bound {
-        Some(bound) => format!("{used} of {bound}"),
-        None => format!("{used}, no bound"),
+fn used(used: String, quota: Option<String>) -> String {
+    match quota {
+        Some(quota) => format!("{used} of {quota}"),
+        None => format!("{used}, no quota"),
     }
 }
 
@@ -164,9 +164,10 @@ mod tests {
     fn quota_changes_what_is_named_alone() {
         let current = Quota { bytes: Some(5), count: Some(7) };
         let given = QuotaArgs { space_quota: Some(Size(9)), namespace_quota: None };
-        assert_eq!(given.over(current), Quota { bytes: Some(9), count: Some(7) });
-        let clear =
-            |space_quota, namespace_quota| ClearArgs { space_quota, namespace_quota }.from(current);
+        assert_eq!(given.apply_to(current), Quota { bytes: Some(9), count: Some(7) });
+        let clear = |space_quota, namespace_quota| {
+            ClearQuotaArgs { space_quota, namespace_quota }.from(current)
+        };
         assert_eq!(clear(false, false), Quota::default());
         assert_eq!(clear(true, false), Quota { bytes: None, count: Some(7) });
     }

@@ -7,10 +7,10 @@ use wire::clock::{self, UnixMs};
 use wire::om::UserId;
 use wire::operator::{Quota, VolumeInfo};
 
-use super::{ClearArgs, QuotaArgs, parse_volume, used};
-use crate::admin::Screen;
+use super::{ClearQuotaArgs, QuotaArgs, parse_volume, used};
+use crate::admin::CliContext;
 use crate::admin::container::{PageArgs, more};
-use crate::show::{ago, bound, fields, size, table, time};
+use crate::show::{ago, fields, or_dash, size, table, time};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum VolumeCommand {
@@ -58,7 +58,7 @@ pub(super) enum VolumeCommand {
         /// /VOLUME
         volume: String,
         #[command(flatten)]
-        which: ClearArgs,
+        which: ClearQuotaArgs,
     },
     /// Delete an empty volume.
     Delete {
@@ -67,55 +67,55 @@ pub(super) enum VolumeCommand {
     },
 }
 
-pub(super) async fn run(screen: &Screen, command: VolumeCommand) -> anyhow::Result<()> {
+pub(super) async fn run(context: &CliContext, command: VolumeCommand) -> anyhow::Result<()> {
     match command {
         VolumeCommand::Create { volume, user, quota } => {
-            let (owner, quota) = (user.map(UserId), quota.over(Quota::default()));
-            screen.api.call(CreateVolume { name: parse_volume(&volume)?, owner, quota }).await?;
-            info(screen, &volume).await
+            let (owner, quota) = (user.map(UserId), quota.apply_to(Quota::default()));
+            context.api.call(CreateVolume { name: parse_volume(&volume)?, owner, quota }).await?;
+            info(context, &volume).await
         }
         VolumeCommand::List { user, page: PageArgs { after, max } } => {
             let request = ListVolumes { owner: user.map(UserId), after, max };
-            screen
+            context
                 .show(request, |page| list_text(&page.items, clock::now_ms()) + &more(&page.next))
                 .await
         }
-        VolumeCommand::Info { volume } => info(screen, &volume).await,
+        VolumeCommand::Info { volume } => info(context, &volume).await,
         VolumeCommand::Update { volume: address, user } => {
             let volume = parse_volume(&address)?;
-            screen.api.call(SetVolume { volume, owner: Some(UserId(user)), quota: None }).await?;
-            info(screen, &address).await
+            context.api.call(SetVolume { volume, owner: Some(UserId(user)), quota: None }).await?;
+            info(context, &address).await
         }
         VolumeCommand::Setquota { volume, quota } => {
             if quota.is_empty() {
-                bail!("name a bound: --space-quota 10GiB, --namespace-quota 1000");
+                bail!("name a quota: --space-quota 10GiB, --namespace-quota 1000");
             }
-            change_quota(screen, &volume, |current| quota.over(current)).await
+            change_quota(context, &volume, |current| quota.apply_to(current)).await
         }
         VolumeCommand::Clrquota { volume, which } => {
-            change_quota(screen, &volume, |current| which.from(current)).await
+            change_quota(context, &volume, |current| which.from(current)).await
         }
         VolumeCommand::Delete { volume } => {
             let name = parse_volume(&volume)?;
-            screen.api.call(DeleteVolume { volume: name.clone() }).await?;
-            screen.done(&(), &format!("Volume {name} is deleted."))
+            context.api.call(DeleteVolume { volume: name.clone() }).await?;
+            context.done(&(), &format!("Volume {name} is deleted."))
         }
     }
 }
 
-async fn info(screen: &Screen, address: &str) -> anyhow::Result<()> {
-    screen.show(GetVolume { volume: parse_volume(address)? }, info_text).await
+async fn info(context: &CliContext, address: &str) -> anyhow::Result<()> {
+    context.show(GetVolume { volume: parse_volume(address)? }, info_text).await
 }
 
 async fn change_quota(
-    screen: &Screen,
+    context: &CliContext,
     address: &str,
     change: impl FnOnce(Quota) -> Quota,
 ) -> anyhow::Result<()> {
     let volume = parse_volume(address)?;
-    let current = screen.api.call(GetVolume { volume: volume.clone() }).await?;
-    screen.api.call(SetVolume { volume, owner: None, quota: Some(change(current.quota)) }).await?;
-    info(screen, address).await
+    let current = context.api.call(GetVolume { volume: volume.clone() }).await?;
+    context.api.call(SetVolume { volume, owner: None, quota: Some(change(current.quota)) }).await?;
+    info(context, address).await
 }
 
 fn list_text(volumes: &[VolumeInfo], now_ms: UnixMs) -> String {
@@ -124,13 +124,14 @@ fn list_text(volumes: &[VolumeInfo], now_ms: UnixMs) -> String {
             volume.name.clone(),
             short_owner(&volume.owner.0),
             volume.buckets.to_string(),
-            bound(volume.quota.count, |count| count.to_string()),
+            or_dash(volume.quota.count, |count| count.to_string()),
             size(volume.used_bytes),
-            bound(volume.quota.bytes, size),
+            or_dash(volume.quota.bytes, size),
             ago(volume.created_ms, now_ms),
         ]
     });
-    table(&["volume", "owner", ">buckets", ">bound", ">used", ">bound", "created"], rows)
+
+    table(&["volume", "owner", ">buckets", ">quota", ">used", ">quota", "created"], rows)
 }
 
 /// Shortens an owner's id. The root user's is as long as AWS's canonical ids.
@@ -170,15 +171,16 @@ mod tests {
             used_bytes: 1 << 30,
             buckets: 12,
         };
+
         assert_eq!(
             list_text(std::slice::from_ref(&volume), 5000),
-            "VOLUME  OWNER             BUCKETS  BOUND     USED    BOUND  CREATED\n\
+            "VOLUME  OWNER             BUCKETS  QUOTA     USED    QUOTA  CREATED\n\
              sales   0123456789abc...       12      -  1.0 GiB  1.0 TiB  5 s ago\n"
         );
         assert_eq!(
             info_text(&volume),
             "volume   sales\nowner    0123456789abcdef0123456789abcdef\ncreated  1970-01-01 \
-             00:00:00 UTC\nbuckets  12, no bound\nspace    1.0 GiB of 1.0 TiB\n"
+             00:00:00 UTC\nbuckets  12, no quota\nspace    1.0 GiB of 1.0 TiB\n"
         );
     }
 }

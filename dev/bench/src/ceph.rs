@@ -30,7 +30,7 @@ const ALONE: [&str; 2] = ["test_list_buckets_paginated", "test_buckets_list_ctim
 const CORE: &str = "C-";
 
 /// Time limit of a test. The slowest one that we offer the features for takes 60 s.
-const TEST_DEADLINE: Duration = Duration::from_secs(300);
+const TEST_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Test names by group, as `groups.json` lists them.
 type Groups = BTreeMap<String, Vec<String>>;
@@ -71,12 +71,14 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
         "{} is no checkout of ceph/s3-tests",
         checkout.display()
     );
+
     let groups = read_groups(&workspace.path("s3-tests/s3/ceph/groups.json"))?;
     let tests = select(&groups, &arguments.groups, arguments.keyword.as_deref())?;
 
     let binary = workspace.given_or_built(arguments.binary.as_deref(), Profile::Release)?;
     let packages = ["pytest-xdist", "pytest-timeout"];
     let venv = Venv::ready(workspace, &[checkout.join("requirements.txt")], &packages)?;
+
     let directory = workspace.target("s3-tests/ceph");
     if directory.exists() {
         std::fs::remove_dir_all(&directory).context("remove the last run")?;
@@ -95,18 +97,24 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
         .context("write s3tests.conf")?;
 
     let watch = Stopwatch::start();
-    let runner =
-        Runner { venv: &venv, checkout: &checkout, config: &suite_config, directory: &directory };
+    let runner = PytestRunner {
+        venv: &venv,
+        checkout: &checkout,
+        config: &suite_config,
+        directory: &directory,
+    };
     let (alone, together): (Vec<_>, Vec<_>) =
         tests.into_iter().partition(|test| ALONE.contains(&short_name(test)));
     let mut cases = runner.pytest("together", &together, &["-n", "4"])?;
     cases.extend(runner.pytest("alone", &alone, &[])?);
+
     if let Some(kept) = &arguments.keep_log {
         std::fs::copy(&target.log, kept).context("keep the server's log")?;
     }
     drop(target);
     let data = directory.join(if arguments.cluster { "cluster" } else { "data" });
     std::fs::remove_dir_all(data).context("remove the server's data")?;
+
     report(&groups, &cases, arguments.failed);
     eprintln!("took {:.0} s", watch.elapsed().as_secs_f64());
     print_core(&groups, &cases);
@@ -118,11 +126,11 @@ struct Target {
     s3: String,
     /// The log of the process behind `s3`.
     log: PathBuf,
-    _running: Running,
+    _running: ServerProcesses,
 }
 
 #[expect(dead_code, reason = "held so that its processes end when it is dropped")]
-enum Running {
+enum ServerProcesses {
     One(Box<Server>),
     Cluster(Cluster),
 }
@@ -134,16 +142,22 @@ impl Target {
         let text =
             format!("[s3]\nnew_buckets_open = true\n[om]\nlifecycle_day = \"{day}\"\n{users}");
         std::fs::write(&config, text).context("write the server's configuration")?;
+
         let server =
             Server::start(&Program::new(binary, &[]), directory.to_owned(), Some(&config))?;
         let log = server.process.log.clone();
         server.wait_ready()?;
+
         create_keys(template, |words| {
             let mut command = Command::new(binary);
             command.arg("admin").arg("--data-dir").arg(directory.join("data")).args(words);
             command
         })?;
-        Ok(Self { s3: server.s3().to_owned(), log, _running: Running::One(Box::new(server)) })
+        Ok(Self {
+            s3: server.s3().to_owned(),
+            log,
+            _running: ServerProcesses::One(Box::new(server)),
+        })
     }
 
     fn start_cluster(binary: &Path, directory: &Path, template: &str, day: &str) -> Result<Self> {
@@ -153,6 +167,7 @@ impl Target {
         let mut cluster = Cluster::create(binary, directory, topology, &settings)?;
         cluster.configure(Role::Gateway, &server_config(template)?)?;
         cluster.start_all()?;
+
         let gateway = &cluster.names(Role::Gateway)[0];
         create_keys(template, |words| {
             let mut command = Command::new(binary);
@@ -162,7 +177,7 @@ impl Target {
         Ok(Self {
             s3: cluster.s3(gateway)?,
             log: cluster.log(gateway),
-            _running: Running::Cluster(cluster),
+            _running: ServerProcesses::Cluster(cluster),
         })
     }
 }
@@ -184,22 +199,24 @@ fn create_keys(template: &str, admin: impl Fn(&[&str]) -> Command) -> Result<()>
     Ok(())
 }
 
-struct Runner<'a> {
+struct PytestRunner<'a> {
     venv: &'a Venv,
     checkout: &'a Path,
     config: &'a Path,
     directory: &'a Path,
 }
 
-impl Runner<'_> {
+impl PytestRunner<'_> {
     fn pytest(&self, name: &str, tests: &[String], words: &[&str]) -> Result<Vec<Case>> {
         if tests.is_empty() {
             return Ok(Vec::new());
         }
+
         let results = self.directory.join(format!("{name}.xml"));
         // All of them fit on a command line, but a file keeps the process list readable.
         let list = self.directory.join(format!("{name}.txt"));
         std::fs::write(&list, tests.join("\n")).context("write the list of tests")?;
+
         let mut command = self.venv.command();
         command
             .args([
@@ -212,7 +229,7 @@ impl Runner<'_> {
                 "-p",
                 "no:warnings",
             ])
-            .arg(format!("--timeout={}", TEST_DEADLINE.as_secs()))
+            .arg(format!("--timeout={}", TEST_TIMEOUT.as_secs()))
             .arg(format!("--junitxml={}", results.display()))
             .args(words)
             .arg(format!("@{}", list.display()))
@@ -222,6 +239,7 @@ impl Runner<'_> {
                 std::fs::File::create(self.directory.join(format!("{name}.out")))
                     .context("keep output")?,
             );
+
         // Failing tests are the expected outcome of a suite that covers more than we offer.
         process::succeeds(&mut command)?;
         ensure!(
@@ -247,6 +265,7 @@ fn select(groups: &Groups, names: &[String], keyword: Option<&str>) -> Result<Ve
             groups.keys().map(String::as_str).collect::<Vec<_>>().join(", ")
         );
     }
+
     let wanted = |group: &str| match names {
         [] => group.starts_with(CORE),
         names => names.iter().any(|name| name == group),
@@ -344,6 +363,7 @@ fn report(groups: &Groups, cases: &[Case], list_failed: bool) {
         let group = group_of.get(name).copied().unwrap_or("unknown");
         *table.entry(group).or_default().entry(case.outcome).or_default() += 1;
     }
+
     for (group, outcomes) in &table {
         let count = |outcome| outcomes.get(&outcome).copied().unwrap_or(0);
         println!(
@@ -356,6 +376,7 @@ fn report(groups: &Groups, cases: &[Case], list_failed: bool) {
             count(Outcome::Skipped),
         );
     }
+
     if list_failed {
         for (name, case) in worst.iter().filter(|(_, case)| case.outcome != Outcome::Passed) {
             let group = group_of.get(name).copied().unwrap_or("unknown");

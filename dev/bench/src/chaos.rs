@@ -4,7 +4,8 @@
 //!   load: clients of two gateways --> history --> checker (the same as the simulator's)
 //!         a bucket without versions, and one with them (`versions`)
 //!   lifecycle rules, which remove only what they name (`lifecycle`)
-//!   faults, one per round: kill, stop, drop packets one way, fill a disk, fail an fsync, kill all at once
+//!   faults, one per round: kill, stop, drop packets one way, fill a disk, fail an fsync, kill all
+//!         at once
 //! ```
 //!
 //! Clients never retry. Clients must not notice that one datanode or one of several meta nodes is
@@ -26,7 +27,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
-use checker::{Answer, Ask, Condition, History, KeyIndex, Look, OpId, Page, Version, body_of};
+use checker::{
+    Condition, History, KeyIndex, ListingPage, OpId, OpRequest, OpResponse, ReadVersions, Version,
+    body_of,
+};
 use clap::Args;
 use harness::{Cluster, Role, Stopwatch, Topology, wait_until_every};
 use http::{HeaderMap, HeaderValue};
@@ -37,25 +41,25 @@ use wire::om::VersionName;
 use wire::version_id::VersionIdKey;
 use xtask::workspace::{Profile, Workspace};
 
-use crate::whole::wait_whole;
+use crate::health::wait_healthy;
 
 /// Maximum time of a request while one node is away.
 const REQUEST_LIMIT: Duration = Duration::from_secs(3);
 /// How long to wait for an fdatasync to fail as planned. A node gets load again only after SCM has
 /// given it containers. With three datanodes, and many containers opened lately, the excluded
 /// datanode waits a minute for that.
-const SYNC_FAILS_WITHIN: Duration = Duration::from_secs(150);
+const SYNC_FAILURE_TIMEOUT: Duration = Duration::from_secs(150);
 /// Time between two checks of a tracer's file.
-const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A disk with less free space than this counts as full, because datanodes and logs write more at a
 /// time.
 const FULL_KIB: u64 = 1024;
 /// Maximum number of attempts to fill a disk. A node that deletes data meanwhile frees space again.
 const FILL_ATTEMPTS: usize = 5;
 /// Maximum time until a node is ready after it was killed or stopped.
-const READY_AGAIN: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum time until every node takes part again.
-const WHOLE_AGAIN: Duration = Duration::from_secs(60);
+const HEALTHY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Number of clients, over all gateways.
 const CLIENTS: usize = 8;
 const KEYS: usize = 24;
@@ -105,6 +109,7 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
     if directory.exists() {
         std::fs::remove_dir_all(&directory).context("remove the last run")?;
     }
+
     let topology = Topology {
         metas: arguments.metas,
         datanodes: usize::try_from(arguments.datanodes)?,
@@ -122,38 +127,42 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
     let mut cluster = Cluster::create(&binary, &directory, topology, &settings)?;
     let mounts = SmallDisks::mount(&cluster)?;
     cluster.start_all()?;
+
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    let load = Load::begin(&runtime, &cluster)?;
-    let mut rules = lifecycle::Rules::begin(&runtime, &cluster)?;
-    let mut dice = Dice::new(arguments.seed);
+    let load = ChaosLoad::begin(&runtime, &cluster)?;
+    let mut rules = lifecycle::LifecycleTest::begin(&runtime, &cluster)?;
+    let mut rng = ChaosRng::new(arguments.seed);
     println!(
         "{} meta nodes, {} datanodes, {} gateways",
         topology.metas, topology.datanodes, topology.gateways
     );
+
     let (mut passed, mut failed) = (0, 0);
     let mut strict = 0;
     let mut strict_since = 0;
     for round in 1..=arguments.faults {
-        let fault = Fault::draw(&mut dice, &cluster);
+        let fault = Fault::draw(&mut rng, &cluster);
         let watch = Stopwatch::start();
         load.begin_round(&runtime, round);
         let outcome = rules
             .write_versions(round)
-            .and_then(|()| break_and_heal(&mut cluster, &binary, &fault, &mut dice, &load))
+            .and_then(|()| break_and_heal(&mut cluster, &binary, &fault, &mut rng, &load))
             .and_then(|()| rules.check_newest());
+
         let is_survivable = fault.is_survivable(arguments.metas);
         if !is_survivable {
             strict_since = round + 1;
         }
-        let troubles = load.end_round(strict_since);
+        let failures = load.end_round(strict_since);
         let judged = if is_survivable {
             strict += 1;
             "each request within 3 s"
         } else {
             "nothing lost or wrong"
         };
-        let verdict = match (&outcome, troubles.as_slice()) {
+
+        let verdict = match (&outcome, failures.as_slice()) {
             (Ok(()), []) => {
                 passed += 1;
                 "ok".to_owned()
@@ -164,7 +173,7 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
             }
             (_, [first, ..]) => {
                 failed += 1;
-                format!("FAILED: {} requests, first: {first}", troubles.len())
+                format!("FAILED: {} requests, first: {first}", failures.len())
             }
         };
         println!(
@@ -175,19 +184,24 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
             break;
         }
     }
-    let (mut wrong, operations, unanswered) = load.finish(&runtime)?;
-    wrong.extend(rules.finish().err().map(|error| format!("{error:#}")));
-    for what in wrong.iter().take(20) {
+
+    let (mut violations, operations, unanswered) = load.finish(&runtime)?;
+    violations.extend(rules.finish().err().map(|error| format!("{error:#}")));
+    for what in violations.iter().take(20) {
         println!("violation: {what}");
     }
     let late = load.end_round(strict_since);
     for what in &late {
         println!("after the last round: {what}");
     }
-    failed += (wrong.len() + late.len()) as u64;
-    passed += u64::from(wrong.is_empty());
+    failed += (violations.len() + late.len()) as u64;
+    passed += u64::from(violations.is_empty());
     println!("{strict} rounds were judged by each request's outcome and 3 s, all by the history");
-    println!("{operations} operations, {unanswered} without an answer, {} violations", wrong.len());
+    println!(
+        "{operations} operations, {unanswered} without an answer, {} violations",
+        violations.len()
+    );
+
     drop(cluster);
     drop(mounts);
     if failed == 0 && arguments.dir.is_none() {
@@ -211,21 +225,21 @@ enum Fault {
 }
 
 impl Fault {
-    fn draw(dice: &mut Dice, cluster: &Cluster) -> Self {
+    fn draw(rng: &mut ChaosRng, cluster: &Cluster) -> Self {
         let nodes = cluster.nodes();
-        let node = &nodes[dice.below(nodes.len() as u64) as usize];
+        let node = &nodes[rng.below(nodes.len() as u64) as usize];
         let (name, role) = (node.name.clone(), node.role);
-        match dice.below(20) {
+        match rng.below(20) {
             0..8 => Self::Kill(name, role),
             8..13 => Self::Stop(name, role),
             13..16 if role != Role::Gateway => Self::OneWay(name, role),
             16 => {
-                let (name, role) = SmallDisks::nodes(cluster)[dice.below(2) as usize].clone();
+                let (name, role) = SmallDisks::nodes(cluster)[rng.below(2) as usize].clone();
                 Self::FullDisk(name, role)
             }
             // Low enough to fail soon, even if a pool of threads shares the work.
             17 if role != Role::Gateway => {
-                Self::SyncFails(name, role, 20 + dice.below(200) as u32 / 4)
+                Self::SyncFails(name, role, 20 + rng.below(200) as u32 / 4)
             }
             18 => Self::KillAll,
             _ => Self::Kill(name, role),
@@ -252,37 +266,37 @@ fn break_and_heal(
     cluster: &mut Cluster,
     binary: &Path,
     fault: &Fault,
-    dice: &mut Dice,
-    load: &Load,
+    rng: &mut ChaosRng,
+    load: &ChaosLoad,
 ) -> Result<()> {
-    let hold = Duration::from_millis(1500 + dice.below(6000));
+    let hold = Duration::from_millis(1500 + rng.below(6000));
     match fault {
         Fault::Kill(name, role) => {
             load.avoid(name, *role);
             cluster.kill(name);
             std::thread::sleep(hold);
             cluster.start(name)?;
-            cluster.wait_ready(name, READY_AGAIN)?;
+            cluster.wait_ready(name, READY_TIMEOUT)?;
         }
         Fault::Stop(name, role) => {
             load.avoid(name, *role);
             cluster.signal(name, "STOP")?;
             std::thread::sleep(hold);
             cluster.signal(name, "CONT")?;
-            cluster.wait_ready(name, READY_AGAIN)?;
+            cluster.wait_ready(name, READY_TIMEOUT)?;
         }
         Fault::OneWay(name, _) => {
-            let wall = Wall::put(cluster.internal_port(name)?)?;
+            let rule = FirewallRule::put(cluster.internal_port(name)?)?;
             std::thread::sleep(hold);
-            drop(wall);
+            drop(rule);
         }
         Fault::FullDisk(name, _) => {
             let filler = cluster.data(name).join("filler");
-            fill(&filler, || room_kib(&cluster.data(name)))
+            fill(&filler, || free_kib(&cluster.data(name)))
                 .with_context(|| format!("fill the disk of {name}"))?;
             std::thread::sleep(hold);
             std::fs::remove_file(&filler).context("give the disk's room back")?;
-            revive(cluster, name)?;
+            restart_if_down(cluster, name)?;
         }
         Fault::SyncFails(name, _, count) => {
             cluster.kill(name);
@@ -305,21 +319,23 @@ fn break_and_heal(
                 &inject,
             ];
             cluster.start_under(name, &wrapper)?;
+
             let failed = || has_failed(&trace);
             let seen = wait_until_every(
-                LOOK_INTERVAL,
+                POLL_INTERVAL,
                 "an fdatasync that fails",
-                SYNC_FAILS_WITHIN,
+                SYNC_FAILURE_TIMEOUT,
                 failed,
             );
             if seen.is_ok() {
                 std::thread::sleep(hold);
             }
+
             // If strace ended alone, its child would go on, so end both.
             cluster.kill_traced(name);
             seen?;
             cluster.start(name)?;
-            cluster.wait_ready(name, READY_AGAIN)?;
+            cluster.wait_ready(name, READY_TIMEOUT)?;
         }
         Fault::KillAll => {
             let names: Vec<String> = cluster.nodes().iter().map(|node| node.name.clone()).collect();
@@ -330,22 +346,23 @@ fn break_and_heal(
                 cluster.start(name)?;
             }
             for name in &names {
-                cluster.wait_ready(name, READY_AGAIN)?;
+                cluster.wait_ready(name, READY_TIMEOUT)?;
             }
         }
     }
+
     load.avoid_nobody();
     // The next fault must find a whole cluster, because surviving two faults at once is not
     // promised.
-    wait_whole(cluster, binary, WHOLE_AGAIN)
+    wait_healthy(cluster, binary, HEALTHY_TIMEOUT)
 }
 
 /// Starts a node again if it has ended by itself, as it may when a disk fails.
-fn revive(cluster: &mut Cluster, name: &str) -> Result<()> {
+fn restart_if_down(cluster: &mut Cluster, name: &str) -> Result<()> {
     if !cluster.is_running(name) {
         cluster.start(name)?;
     }
-    cluster.wait_ready(name, READY_AGAIN)
+    cluster.wait_ready(name, READY_TIMEOUT)
 }
 
 /// Returns whether a tracer has made a call fail.
@@ -355,17 +372,17 @@ fn has_failed(trace: &Path) -> Result<Option<()>> {
 }
 
 /// Returns the free space on the disk of a directory.
-fn room_kib(directory: &Path) -> Result<u64> {
+fn free_kib(directory: &Path) -> Result<u64> {
     let mut command = Command::new("df");
     let outcome =
         command.args(["--output=avail", "-k"]).arg(directory).output().context("run df")?;
     let text = String::from_utf8_lossy(&outcome.stdout);
-    let room = text.lines().nth(1).and_then(|line| line.trim().parse().ok());
-    room.with_context(|| format!("df of {}: {text}", directory.display()))
+    let free_space = text.lines().nth(1).and_then(|line| line.trim().parse().ok());
+    free_space.with_context(|| format!("df of {}: {text}", directory.display()))
 }
 
-/// Fills a disk by writing to `file`, until `room` says that the disk is full.
-fn fill(file: &Path, room: impl Fn() -> Result<u64>) -> Result<()> {
+/// Fills a disk by writing to `file`, until `free_space` says that the disk is full.
+fn fill(file: &Path, free_space: impl Fn() -> Result<u64>) -> Result<()> {
     let mut left = 0;
     for _ in 0..FILL_ATTEMPTS {
         // This fails when the disk is full, as intended.
@@ -375,7 +392,7 @@ fn fill(file: &Path, room: impl Fn() -> Result<u64>) -> Result<()> {
             .args(["bs=1M", "oflag=append", "conv=notrunc", "status=none"])
             .status()
             .context("run dd")?;
-        left = room()?;
+        left = free_space()?;
         if left < FULL_KIB {
             return Ok(());
         }
@@ -384,9 +401,9 @@ fn fill(file: &Path, room: impl Fn() -> Result<u64>) -> Result<()> {
 }
 
 /// A firewall rule that drops packets to a port as long as this value lives.
-struct Wall(u16);
+struct FirewallRule(u16);
 
-impl Wall {
+impl FirewallRule {
     fn put(port: u16) -> Result<Self> {
         Self::rule("-A", port)?;
         Ok(Self(port))
@@ -402,7 +419,7 @@ impl Wall {
     }
 }
 
-impl Drop for Wall {
+impl Drop for FirewallRule {
     fn drop(&mut self) {
         if let Err(error) = Self::rule("-D", self.0) {
             eprintln!("a firewall rule for port {} is left behind: {error:#}", self.0);
@@ -457,35 +474,35 @@ impl Drop for SmallDisks {
 // The load.
 
 /// The running clients.
-struct Load {
-    shared: Arc<Shared>,
+struct ChaosLoad {
+    shared: Arc<LoadState>,
     clients: Mutex<Vec<tokio::task::JoinHandle<()>>>,
 }
 
 /// A request that failed or took too long.
-struct Trouble {
+struct FailedRequest {
     /// The round in which it was sent.
-    asked_in: u64,
+    sent_in_round: u64,
     what: String,
 }
 
-struct Shared {
+struct LoadState {
     history: Mutex<History>,
     gateways: Vec<(String, S3Client)>,
     /// The gateway that a fault has taken away, if any.
     avoided: Mutex<Option<String>>,
     /// Requests that failed or took too long since the round began.
-    troubles: Mutex<Vec<Trouble>>,
+    failures: Mutex<Vec<FailedRequest>>,
     /// Number of rounds begun.
     round: AtomicU64,
-    wrong: Mutex<Vec<String>>,
+    violations: Mutex<Vec<String>>,
     is_over: AtomicBool,
     unanswered: AtomicU64,
     /// The key of the version ids. The checker needs the Raft indexes in them.
     id_key: VersionIdKey,
 }
 
-impl Load {
+impl ChaosLoad {
     fn begin(runtime: &tokio::runtime::Runtime, cluster: &Cluster) -> Result<Self> {
         let names = cluster.names(Role::Gateway);
         let gateways: Result<Vec<(String, S3Client)>> = names
@@ -499,17 +516,19 @@ impl Load {
                 .await
                 .context("create the bucket with versions")
         })?;
-        let shared = Arc::new(Shared {
+
+        let shared = Arc::new(LoadState {
             history: Mutex::default(),
             gateways,
             avoided: Mutex::default(),
-            troubles: Mutex::default(),
+            failures: Mutex::default(),
             round: AtomicU64::new(0),
-            wrong: Mutex::default(),
+            violations: Mutex::default(),
             is_over: AtomicBool::new(false),
             unanswered: AtomicU64::new(0),
             id_key,
         });
+
         let clients = (0..CLIENTS)
             .map(|number| runtime.spawn(client(shared.clone(), number as u64)))
             .collect();
@@ -534,7 +553,7 @@ impl Load {
             self.shared.gateways[0].1.set_versioning(versions::BUCKET, !round.is_multiple_of(3));
         if let Err(error) = runtime.block_on(set) {
             let what = format!("the bucket's versioning cannot be set: {error}");
-            lock(&self.shared.troubles).push(Trouble { asked_in: round, what });
+            lock(&self.shared.failures).push(FailedRequest { sent_in_round: round, what });
         }
     }
 
@@ -542,9 +561,9 @@ impl Load {
     /// after the last fault that may fail requests. A request that such a fault breaks may end a
     /// round later.
     fn end_round(&self, strict_since: u64) -> Vec<String> {
-        let troubles = std::mem::take(&mut *lock(&self.shared.troubles));
-        let counts = troubles.into_iter().filter(|trouble| trouble.asked_in >= strict_since);
-        counts.map(|trouble| trouble.what).collect()
+        let failures = std::mem::take(&mut *lock(&self.shared.failures));
+        let counts = failures.into_iter().filter(|failure| failure.sent_in_round >= strict_since);
+        counts.map(|failure| failure.what).collect()
     }
 
     /// Stops the load, reads everything once more, and checks the history.
@@ -558,105 +577,126 @@ impl Load {
             // No fault is active now, so none of these may fail.
             self.shared.round.store(u64::MAX, Ordering::Release);
             for key in 0..KEYS {
-                perform(&self.shared, key % self.shared.gateways.len(), Ask::Get { key }).await;
+                perform(&self.shared, key % self.shared.gateways.len(), OpRequest::Get { key })
+                    .await;
             }
-            perform(&self.shared, 0, Ask::List).await;
+            perform(&self.shared, 0, OpRequest::List).await;
             versions::read_all(&self.shared).await;
             anyhow::Ok(())
         })?;
+
         let history = lock(&self.shared.history);
-        let mut wrong = std::mem::take(&mut *lock(&self.shared.wrong));
-        wrong.extend(checker::check(&history));
-        Ok((wrong, history.ops.len(), self.shared.unanswered.load(Ordering::Relaxed)))
+        let mut violations = std::mem::take(&mut *lock(&self.shared.violations));
+        violations.extend(checker::check(&history));
+        Ok((violations, history.ops.len(), self.shared.unanswered.load(Ordering::Relaxed)))
     }
 }
 
-async fn client(shared: Arc<Shared>, number: u64) {
-    let mut dice = Dice::new(number + 1);
+async fn client(shared: Arc<LoadState>, number: u64) {
+    let mut rng = ChaosRng::new(number + 1);
     let mut seen: Vec<Option<OpId>> = vec![None; KEYS];
-    let mut known = versions::Known::default();
+    let mut known = versions::SeenVersions::default();
     while !shared.is_over.load(Ordering::Acquire) {
-        tokio::time::sleep(Duration::from_millis(dice.below(40))).await;
+        tokio::time::sleep(Duration::from_millis(rng.below(40))).await;
         let count = shared.gateways.len() as u64;
         let at = (0..count)
-            .map(|_| dice.below(count) as usize)
+            .map(|_| rng.below(count) as usize)
             .find(|at| lock(&shared.avoided).as_ref() != Some(&shared.gateways[*at].0));
         let Some(at) = at else { continue };
-        let ask =
-            if dice.below(3) == 0 { known.draw_ask(&mut dice) } else { draw_ask(&mut dice, &seen) };
-        let answer = perform(&shared, at, ask.clone()).await;
-        known.learn(&ask, &answer);
-        match (&ask, &answer) {
-            (Ask::Put { key, .. }, Answer::Written { content, .. })
-            | (Ask::Get { key }, Answer::Found { content, .. }) => seen[*key] = Some(*content),
+
+        let request = if rng.below(3) == 0 {
+            known.draw_request(&mut rng)
+        } else {
+            draw_request(&mut rng, &seen)
+        };
+        let response = perform(&shared, at, request.clone()).await;
+        known.learn(&request, &response);
+        match (&request, &response) {
+            (OpRequest::Put { key, .. }, OpResponse::Written { content, .. })
+            | (OpRequest::Get { key }, OpResponse::Found { content, .. }) => {
+                seen[*key] = Some(*content)
+            }
             _ => {}
         }
     }
 }
 
-fn draw_ask(dice: &mut Dice, seen: &[Option<OpId>]) -> Ask {
-    let key = dice.below(KEYS as u64) as KeyIndex;
-    match dice.below(100) {
-        0..45 => Ask::Get { key },
-        45..55 => Ask::Delete { key },
-        55..60 => Ask::List,
+fn draw_request(rng: &mut ChaosRng, seen: &[Option<OpId>]) -> OpRequest {
+    let key = rng.below(KEYS as u64) as KeyIndex;
+    match rng.below(100) {
+        0..45 => OpRequest::Get { key },
+        45..55 => OpRequest::Delete { key },
+        55..60 => OpRequest::List,
         roll => {
-            let condition = match (dice.below(10), seen[key]) {
+            let condition = match (rng.below(10), seen[key]) {
                 (0, _) => Condition::IfAbsent,
                 (1, Some(op)) => Condition::IfMatch(op),
                 _ => Condition::None,
             };
-            let bytes = if roll == 99 { dice.below(LARGE_BYTES_MAX) } else { draw_small(dice) };
-            Ask::Put { key, condition, bytes, by_upload: false }
+            let bytes = if roll == 99 { rng.below(LARGE_BYTES_MAX) } else { draw_small(rng) };
+            OpRequest::Put { key, condition, bytes, by_upload: false }
         }
     }
 }
 
-fn draw_small(dice: &mut Dice) -> u64 {
-    1 + dice.below(SMALL_BYTES_MAX)
+fn draw_small(rng: &mut ChaosRng) -> u64 {
+    1 + rng.below(SMALL_BYTES_MAX)
 }
 
 /// Sends a request to a gateway. Records the answer and whether it came in time.
-async fn perform(shared: &Shared, at: usize, ask: Ask) -> Answer {
-    let id = lock(&shared.history).begin(ask.clone());
-    let asked_in = shared.round.load(Ordering::Acquire);
-    let trouble = |what| lock(&shared.troubles).push(Trouble { asked_in, what });
+async fn perform(shared: &LoadState, at: usize, request: OpRequest) -> OpResponse {
+    let id = lock(&shared.history).begin(request.clone());
+    let sent_in_round = shared.round.load(Ordering::Acquire);
+    let failure = |what| lock(&shared.failures).push(FailedRequest { sent_in_round, what });
     let watch = Stopwatch::start();
     let (name, gateway) = &shared.gateways[at];
-    let outcome = match &ask {
-        Ask::Put { key, condition, bytes, .. } => {
+
+    let outcome = match &request {
+        OpRequest::Put { key, condition, bytes, .. } => {
             put(shared, gateway, id, *key, *condition, *bytes).await
         }
-        Ask::Delete { key } => delete(shared, gateway, *key).await,
-        Ask::Get { key } | Ask::Look { key, look: Look::Get } => {
+        OpRequest::Delete { key } => delete(shared, gateway, *key).await,
+        OpRequest::Get { key } | OpRequest::ReadVersions { key, kind: ReadVersions::Get } => {
             get(shared, gateway, *key, None).await
         }
-        Ask::Look { key, look: Look::GetVersion(name) } => {
+        OpRequest::ReadVersions { key, kind: ReadVersions::GetVersion(name) } => {
             get(shared, gateway, *key, Some(*name)).await
         }
-        Ask::Look { key, look: Look::List } => versions::list_key(shared, gateway, *key).await,
-        Ask::Look { key, look: Look::ListVersions } => versions::list(shared, gateway, *key).await,
-        Ask::Restore { key, version } => versions::restore(shared, gateway, *key, *version).await,
-        Ask::Remove { key, version } => versions::remove(shared, gateway, *key, *version).await,
-        Ask::List => list(shared, gateway).await,
-        Ask::Copy { .. } | Ask::Lock { .. } => unreachable!("no client draws this"),
+        OpRequest::ReadVersions { key, kind: ReadVersions::List } => {
+            versions::list_key(shared, gateway, *key).await
+        }
+        OpRequest::ReadVersions { key, kind: ReadVersions::ListVersions } => {
+            versions::list(shared, gateway, *key).await
+        }
+        OpRequest::Restore { key, version } => {
+            versions::restore(shared, gateway, *key, *version).await
+        }
+        OpRequest::Remove { key, version } => {
+            versions::remove(shared, gateway, *key, *version).await
+        }
+        OpRequest::List => list(shared, gateway).await,
+        OpRequest::Copy { .. } | OpRequest::LockChange { .. } => {
+            unreachable!("no client draws this")
+        }
     };
+
     let took = watch.elapsed();
     let is_avoided = lock(&shared.avoided).as_ref() == Some(name);
-    let answer = outcome.unwrap_or_else(|error| {
+    let response = outcome.unwrap_or_else(|error| {
         if !is_avoided {
-            trouble(format!("op {id} {ask:?} of {name} after {took:?}: {error}"));
+            failure(format!("op {id} {request:?} of {name} after {took:?}: {error}"));
         }
-        Answer::Unknown
+        OpResponse::Unknown
     });
     if took > REQUEST_LIMIT && !is_avoided {
-        trouble(format!("op {id} {ask:?} of {name} took {took:?}"));
+        failure(format!("op {id} {request:?} of {name} took {took:?}"));
     }
-    if answer == Answer::Unknown {
+
+    if response == OpResponse::Unknown {
         shared.unanswered.fetch_add(1, Ordering::Relaxed);
     }
-    lock(&shared.history).end(id, answer.clone());
-    answer
+    lock(&shared.history).end(id, response.clone());
+    response
 }
 
 fn bucket_of(key: KeyIndex) -> &'static str {
@@ -674,15 +714,16 @@ fn number(headers: &HeaderMap, name: &str) -> Result<u64, Error> {
 }
 
 async fn put(
-    shared: &Shared,
+    shared: &LoadState,
     gateway: &S3Client,
     id: OpId,
     key: KeyIndex,
     condition: Condition,
     bytes: u64,
-) -> Result<Answer, Error> {
+) -> Result<OpResponse, Error> {
     let body = body_of(id, bytes);
     lock(&shared.history).name_content(Etag::whole(Md5::digest(&body).into()), id);
+
     let mut headers = HeaderMap::new();
     match condition {
         Condition::None => {}
@@ -697,6 +738,7 @@ async fn put(
             headers.insert("if-match", value);
         }
     }
+
     match gateway
         .put_object_with(bucket_of(key), &key_name(key), Payload::from(body), headers)
         .await
@@ -705,7 +747,7 @@ async fn put(
         Err(error)
             if matches!(error.s3().map(|error| error.status.as_u16()), Some(404 | 409 | 412)) =>
         {
-            Ok(Answer::Refused { current: None })
+            Ok(OpResponse::Refused { current: None })
         }
         Err(error) => Err(error),
     }
@@ -714,30 +756,34 @@ async fn put(
 /// Returns the answer to a write of `content`, or to a deletion if there is none. In the bucket
 /// with versions, both add a version.
 fn written(
-    shared: &Shared,
+    shared: &LoadState,
     key: KeyIndex,
     headers: &HeaderMap,
     content: Option<OpId>,
-) -> Result<Answer, Error> {
+) -> Result<OpResponse, Error> {
     let index = number(headers, WITNESS)?;
     Ok(match (versions::name(shared, key, headers)?, content) {
-        (Some(name), content) => Answer::Added { index, version: Version { name, content } },
-        (None, Some(content)) => Answer::Written { index, content },
-        (None, None) => Answer::Deleted { index },
+        (Some(name), content) => OpResponse::Added { index, version: Version { name, content } },
+        (None, Some(content)) => OpResponse::Written { index, content },
+        (None, None) => OpResponse::Deleted { index },
     })
 }
 
-async fn delete(shared: &Shared, gateway: &S3Client, key: KeyIndex) -> Result<Answer, Error> {
+async fn delete(
+    shared: &LoadState,
+    gateway: &S3Client,
+    key: KeyIndex,
+) -> Result<OpResponse, Error> {
     let headers = gateway.delete_object(bucket_of(key), &key_name(key)).await?;
     written(shared, key, &headers, None)
 }
 
 async fn get(
-    shared: &Shared,
+    shared: &LoadState,
     gateway: &S3Client,
     key: KeyIndex,
     version: Option<VersionName>,
-) -> Result<Answer, Error> {
+) -> Result<OpResponse, Error> {
     let (bucket, name) = (bucket_of(key), key_name(key));
     let found = match version {
         None => gateway.get_object(bucket, &name).await,
@@ -746,33 +792,37 @@ async fn get(
     let object = match found {
         Ok(object) => object,
         Err(error) if error.is_not_found() || versions::is_marker(&error) => {
-            return Ok(Answer::Absent);
+            return Ok(OpResponse::Absent);
         }
         Err(error) => return Err(error),
     };
+
     let (as_of, written) =
         (number(&object.head.headers, WITNESS)?, number(&object.head.headers, VERSION)?);
     let shown = versions::name(shared, key, &object.head.headers)?;
     let etag = object.head.etag().and_then(Etag::parse);
     let body: Bytes = object.bytes(LARGE_BYTES_MAX as usize + 1).await?;
+
     let history = lock(&shared.history);
     let content = etag.and_then(|etag| history.content_of(&etag));
     let Some(content) = content else {
-        lock(&shared.wrong).push(format!("key {key} has an ETag that nobody wrote: {etag:?}"));
-        return Ok(Answer::Unknown);
+        lock(&shared.violations).push(format!("key {key} has an ETag that nobody wrote: {etag:?}"));
+        return Ok(OpResponse::Unknown);
     };
     if body != body_of(content, history.bytes_of(content).unwrap_or(0)) {
-        lock(&shared.wrong).push(format!("key {key}: wrong bytes under the ETag of op {content}"));
+        lock(&shared.violations)
+            .push(format!("key {key}: wrong bytes under the ETag of op {content}"));
     }
+
     Ok(match shown {
-        None => Answer::Found { content, version: written, as_of },
+        None => OpResponse::Found { content, version: written, as_of },
         Some(name) => {
-            Answer::Shown { versions: vec![Version { name, content: Some(content) }], as_of }
+            OpResponse::Shown { versions: vec![Version { name, content: Some(content) }], as_of }
         }
     })
 }
 
-async fn list(shared: &Shared, gateway: &S3Client) -> Result<Answer, Error> {
+async fn list(shared: &LoadState, gateway: &S3Client) -> Result<OpResponse, Error> {
     let mut pages = Vec::new();
     let mut after: Option<KeyIndex> = None;
     loop {
@@ -785,6 +835,7 @@ async fn list(shared: &Shared, gateway: &S3Client) -> Result<Answer, Error> {
         };
         let page = gateway.list_objects_v2(BUCKET, &request).await?;
         let as_of = number(&page.headers, WITNESS)?;
+
         let mut history = lock(&shared.history);
         let ended = history.tick();
         let mut keys = Vec::new();
@@ -793,15 +844,16 @@ async fn list(shared: &Shared, gateway: &S3Client) -> Result<Answer, Error> {
             let content = Etag::parse(&entry.etag).and_then(|etag| history.content_of(&etag));
             match (key, content) {
                 (Some(key), Some(content)) => keys.push((key, content)),
-                _ => lock(&shared.wrong)
+                _ => lock(&shared.violations)
                     .push(format!("a listing shows {entry:?}, which nobody wrote")),
             }
         }
+
         let until = page.next_continuation_token.as_ref().and(keys.last().map(|(key, _)| *key));
-        pages.push(Page { after, until, keys, as_of, begun, ended });
+        pages.push(ListingPage { after, until, keys, as_of, begun, ended });
         match until {
             Some(key) => after = Some(key),
-            None => return Ok(Answer::Listed { pages }),
+            None => return Ok(OpResponse::Listed { pages }),
         }
     }
 }
@@ -811,9 +863,9 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 }
 
 /// SplitMix64 random numbers, so that the same seed gives the same faults.
-struct Dice(u64);
+struct ChaosRng(u64);
 
-impl Dice {
+impl ChaosRng {
     fn new(seed: u64) -> Self {
         Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15))
     }
@@ -861,7 +913,8 @@ mod tests {
         assert_eq!(has_failed(&trace).unwrap(), None);
         std::fs::write(&trace, format!("{line} (INJECTED)\n")).unwrap();
         assert_eq!(has_failed(&trace).unwrap(), Some(()));
-        assert!(room_kib(&dir).unwrap() > 0);
+
+        assert!(free_kib(&dir).unwrap() > 0);
         let nowhere = dir.join("none/filler");
         assert!(
             fill(&nowhere, || Ok(FULL_KIB)).unwrap_err().to_string().contains("1024 KiB are left")

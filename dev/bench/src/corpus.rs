@@ -44,6 +44,7 @@ impl Corpus {
                 .wrapping_add(1_442_695_040_888_963_407);
             buffer.extend_from_slice(&(state >> 16).to_be_bytes());
         }
+
         Self {
             prefix: prefix.to_owned(),
             count: bytes.div_ceil(object_bytes),
@@ -88,11 +89,14 @@ impl Corpus {
     pub(crate) async fn compare(&self, client: &S3Client, bucket: &str) -> Result<()> {
         self.each(client, bucket, |corpus, client, bucket, number| async move {
             let key = corpus.key(number);
-            let mut answer =
+            let mut response =
                 client.get_object(&bucket, &key).await.with_context(|| format!("get {key}"))?;
+
             let mut wanted = corpus.chunks(number).into_iter();
             let mut rest = Bytes::new();
-            while let Some(mut got) = answer.chunk().await.with_context(|| format!("read {key}"))? {
+            while let Some(mut got) =
+                response.chunk().await.with_context(|| format!("read {key}"))?
+            {
                 while !got.is_empty() {
                     if rest.is_empty() {
                         rest = wanted
@@ -106,6 +110,7 @@ impl Corpus {
                     );
                 }
             }
+
             ensure!(
                 rest.is_empty() && wanted.next().is_none(),
                 "{key} is shorter than it was written"
@@ -132,6 +137,7 @@ impl Corpus {
             }
             tasks.spawn(work(corpus.clone(), client.clone(), bucket.to_owned(), number));
         }
+
         while let Some(ended) = tasks.join_next().await {
             ended.context("a task's end")??;
         }

@@ -20,7 +20,7 @@ use xtask::workspace::{Profile, Workspace};
 /// Maximum median of the time until writes go on.
 const MEDIAN_LIMIT: Duration = Duration::from_secs(3);
 /// Maximum time until a killed node is ready again.
-const READY_AGAIN: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const BUCKET: &str = "failover";
 
 /// What `failover` measures.
@@ -42,14 +42,17 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
     if directory.exists() {
         std::fs::remove_dir_all(&directory).context("remove the last run")?;
     }
+
     let topology = Topology { metas: 3, datanodes: 3, gateways: 1 };
     let mut cluster = Cluster::create(&binary, &directory, topology, &[("RUST_LOG", "info")])?;
     cluster.start_all()?;
+
     let runtime = tokio::runtime::Runtime::new().context("start tokio")?;
     let gateway = cluster.names(Role::Gateway)[0].clone();
     let client = cluster.client(&gateway, 1)?;
     runtime.block_on(client.create_bucket(BUCKET, None)).context("create the bucket")?;
     runtime.block_on(write(&client)).context("the first write")?;
+
     let mut figures = Vec::new();
     for round in 1..=arguments.rounds {
         let leader = leader(&binary, &cluster, &gateway)?;
@@ -60,15 +63,18 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
             attempts += 1;
             Ok(runtime.block_on(write(&client)).ok())
         })?;
+
         let took = watch.elapsed();
         println!(
             "round {round}: {leader} killed, writes again after {:.2} s, {attempts} requests",
             took.as_secs_f64()
         );
         figures.push(took);
+
         cluster.start(&leader)?;
-        cluster.wait_ready(&leader, READY_AGAIN)?;
+        cluster.wait_ready(&leader, READY_TIMEOUT)?;
     }
+
     figures.sort();
     let median = figures[figures.len() / 2];
     let worst = figures[figures.len() - 1];
@@ -79,6 +85,7 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
         worst.as_secs_f64(),
         figures.len()
     );
+
     drop(cluster);
     std::fs::remove_dir_all(&directory).context("remove the run's directory")?;
     Ok(median <= MEDIAN_LIMIT)
@@ -98,6 +105,7 @@ fn leader(binary: &std::path::Path, cluster: &Cluster, gateway: &str) -> Result<
         if !outcome.status.success() {
             return Ok(None);
         }
+
         let shown: Value =
             serde_json::from_slice(&outcome.stdout).context("read ferrozone admin")?;
         let Some(members) = shown.get("members").and_then(Value::as_array) else {

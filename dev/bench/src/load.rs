@@ -35,7 +35,7 @@ const DURABILITY: &str = "durability: a voter has the entry in its Raft log, wit
 
 /// Arguments of all these measurements.
 #[derive(Debug, Args)]
-pub(crate) struct Common {
+pub(crate) struct CommonArguments {
     /// Use this server binary instead of building one.
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
@@ -52,7 +52,7 @@ pub(crate) struct Common {
 /// more than the cluster.
 pub(crate) fn optimised(
     workspace: &Workspace,
-    common: &Common,
+    common: &CommonArguments,
     measure: impl FnOnce() -> Result<bool>,
 ) -> Result<bool> {
     if !cfg!(debug_assertions) || common.unoptimised {
@@ -66,19 +66,20 @@ pub(crate) fn optimised(
 /// what was durable.
 fn print_heading(workspace: &Workspace, binary: &Path, title: &str, volume: &Volume) -> Result<()> {
     let asked: Vec<String> = std::env::args().skip(1).collect();
-    let commit = said_by(
+    let commit = output_of(
         Command::new("git").args(["rev-parse", "--short", "HEAD"]).current_dir(workspace.root()),
     );
-    let server = said_by(Command::new(binary).arg("--version"));
+    let server = output_of(Command::new(binary).arg("--version"));
     let cpus = std::fs::read_to_string("/proc/cpuinfo").context("read the processors")?;
     let model = cpus.lines().find_map(|line| line.strip_prefix("model name")).unwrap_or_default();
+
     println!("## {title}\n");
     println!("By `cargo xtask {}`, commit {commit}, {server}.\n", asked.join(" "));
     println!(
         "- {} cores of {}, Linux {}; all nodes and the load share them, and one {} volume",
         std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
         model.trim_start_matches([' ', '\t', ':']),
-        said_by(Command::new("uname").arg("-r")),
+        output_of(Command::new("uname").arg("-r")),
         volume.kind(),
     );
     println!("- {DURABILITY}");
@@ -86,10 +87,10 @@ fn print_heading(workspace: &Workspace, binary: &Path, title: &str, volume: &Vol
 }
 
 /// Returns the line that a program prints, or "unknown" if it fails.
-fn said_by(command: &mut Command) -> String {
+fn output_of(command: &mut Command) -> String {
     let outcome = command.output().ok().filter(|outcome| outcome.status.success());
-    let said = outcome.map(|outcome| String::from_utf8_lossy(&outcome.stdout).trim().to_owned());
-    said.unwrap_or_else(|| "unknown".to_owned())
+    let line = outcome.map(|outcome| String::from_utf8_lossy(&outcome.stdout).trim().to_owned());
+    line.unwrap_or_else(|| "unknown".to_owned())
 }
 
 /// Makes a runtime with one thread. Clients that wake each other across cores would take time from

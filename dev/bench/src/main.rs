@@ -4,16 +4,16 @@
 //! Not here: starting and killing the processes (`harness`), the comparisons with other servers and
 //! clients (the Python scripts beside `src/`).
 
+mod admin_cli;
 mod ceph;
 mod chaos;
-mod containers;
 mod corpus;
 mod failover;
+mod health;
 mod load;
 mod million;
 mod repair;
 mod replace;
-mod whole;
 
 use std::process::ExitCode;
 

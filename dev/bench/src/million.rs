@@ -65,7 +65,8 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
         std::fs::remove_dir_all(&directory).context("remove the last run")?;
     }
     std::fs::create_dir_all(&directory).context("make the run's directory")?;
-    let setup = Setup { program: Program::new(&binary, &[]), directory: directory.clone() };
+
+    let setup = ServerSetup { program: Program::new(&binary, &[]), directory: directory.clone() };
     let data = directory.join("data");
     ensure!(!data.exists(), "{} exists: a fresh directory is needed", data.display());
     let runtime =
@@ -82,6 +83,7 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
     if all {
         within &= setup.restart(&runtime, arguments.keys)?;
     }
+
     if arguments.dir.is_none() {
         std::fs::remove_dir_all(&directory).context("remove the run's directory")?;
     }
@@ -89,12 +91,12 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
 }
 
 /// A server that can be started and killed.
-struct Setup {
+struct ServerSetup {
     program: Program,
     directory: PathBuf,
 }
 
-impl Setup {
+impl ServerSetup {
     fn start(&self) -> Result<(Server, S3Client)> {
         let server = Server::start(&self.program, self.directory.clone(), None)?;
         let client = client(&server)?;
@@ -116,12 +118,14 @@ impl Setup {
     fn uploads(&self, runtime: &tokio::runtime::Runtime) -> Result<bool> {
         let (server, client) = self.start()?;
         server.wait_ready()?;
+
         let watch = Stopwatch::start();
         let highest = runtime.block_on(async {
             client.create_bucket("uploads", None).await.context("create a bucket")?;
             let work = tokio::spawn(upload_all(client.clone()));
             sample_until_done(server.process.pid(), work).await
         })?;
+
         let (highest, seconds) = (mib(highest), watch.elapsed().as_secs_f64());
         let total = mib((CLIENTS * UPLOAD_BYTES) as u64);
         println!(
@@ -139,6 +143,7 @@ impl Setup {
     fn restart(&self, runtime: &tokio::runtime::Runtime, keys: u64) -> Result<bool> {
         let (server, client) = self.start()?;
         server.wait_ready()?;
+
         let watch = Stopwatch::start();
         runtime.block_on(load(&client, keys))?;
         let seconds = watch.elapsed().as_secs_f64();
@@ -164,6 +169,7 @@ impl Setup {
             served.as_secs_f64(),
             RESTART_LIMIT.as_secs_f64()
         );
+
         let watch = Stopwatch::start();
         let listed = runtime.block_on(count_keys(&client))?;
         println!("listed {listed} keys in {:.1} s", watch.elapsed().as_secs_f64());
@@ -206,6 +212,7 @@ async fn load(client: &S3Client, keys: u64) -> Result<()> {
             }
         });
     }
+
     while let Some(done) = workers.join_next().await {
         done.context("a loader died")??;
     }

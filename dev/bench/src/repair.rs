@@ -2,8 +2,9 @@
 //! again.
 //!
 //! ```text
-//!   load through a gateway -> the fullest datanode gets SIGKILL -> given up -> its containers sealed and copied
-//!     -> every container has three healthy replicas -> all others that had them are killed too -> every byte is read back
+//!   load through a gateway -> the fullest datanode gets SIGKILL -> declared dead
+//!     -> its containers are sealed and copied -> every container has three healthy replicas
+//!     -> all others that had them are killed too -> every byte is read back
 //! ```
 //!
 //! The last reads can only be answered by new replicas, so these are really compared and not just
@@ -20,7 +21,7 @@ use clap::Args;
 use harness::{Cluster, Role, Stopwatch, Topology, wait_until_every};
 use xtask::workspace::{Profile, Workspace};
 
-use crate::containers::{Asker, bytes_by_datanode, node_of};
+use crate::admin_cli::{AdminCli, bytes_by_datanode, node_of};
 use crate::corpus::{Corpus, parse_size};
 
 const BUCKET: &str = "repair";
@@ -28,10 +29,10 @@ const OBJECT_BYTES: u64 = 16 << 20;
 const REPLICAS: usize = 3;
 /// Maximum time for the repair. It is twice the time for 5 GiB at the slowest bandwidth that is
 /// worth measuring.
-const REPAIR_DEADLINE: Duration = Duration::from_secs(900);
-const LOOK_INTERVAL: Duration = Duration::from_millis(200);
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(900);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum time until SCM reports a change. Reports come with heartbeats, every second.
-const REPORT_DEADLINE: Duration = Duration::from_secs(30);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What `repair` measures.
 #[derive(Debug, Args)]
@@ -57,6 +58,7 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
     if directory.exists() {
         std::fs::remove_dir_all(&directory).context("remove the last run")?;
     }
+
     // Repair starts soon after the loss, because the length of that wait is a setting and not worth
     // measuring.
     let mut settings = vec![
@@ -72,9 +74,10 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
     let mut cluster = Cluster::create(&binary, &directory, topology, &settings)?;
     cluster.start_all()?;
     for name in cluster.names(Role::Datanode) {
-        cluster.wait_ready(&name, REPORT_DEADLINE)?;
+        cluster.wait_ready(&name, REPORT_TIMEOUT)?;
     }
-    let outcome = measure(&mut cluster, &Asker { binary: &binary }, arguments.bytes);
+
+    let outcome = measure(&mut cluster, &AdminCli { binary: &binary }, arguments.bytes);
     drop(cluster);
     if outcome.is_ok() {
         std::fs::remove_dir_all(&directory).context("remove the run's directory")?;
@@ -84,11 +87,12 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
     Ok(true)
 }
 
-fn measure(cluster: &mut Cluster, asker: &Asker<'_>, bytes: u64) -> Result<()> {
+fn measure(cluster: &mut Cluster, cli: &AdminCli<'_>, bytes: u64) -> Result<()> {
     let runtime = tokio::runtime::Runtime::new().context("start tokio")?;
     let gateway = cluster.names(Role::Gateway)[0].clone();
     let client = cluster.client(&gateway, 8)?;
     runtime.block_on(client.create_bucket(BUCKET, None)).context("create the bucket")?;
+
     // Write a little more than asked for, because the last container may not be on the fullest
     // datanode.
     let corpus = Corpus::new("object", bytes + bytes / 64, OBJECT_BYTES);
@@ -103,13 +107,13 @@ fn measure(cluster: &mut Cluster, asker: &Asker<'_>, bytes: u64) -> Result<()> {
     );
 
     let (victim, before) =
-        wait_until_every(LOOK_INTERVAL, "a datanode with enough bytes", REPORT_DEADLINE, || {
-            let containers = asker.containers(cluster)?;
+        wait_until_every(POLL_INTERVAL, "a datanode with enough bytes", REPORT_TIMEOUT, || {
+            let containers = cli.containers(cluster)?;
             let by_datanode = bytes_by_datanode(&containers);
             let fullest = by_datanode.into_iter().max_by_key(|(_, held)| *held);
             Ok(fullest.filter(|(_, held)| *held >= bytes).map(|(id, _)| (id, containers)))
         })?;
-    let datanodes = asker.datanodes(cluster)?;
+    let datanodes = cli.datanodes(cluster)?;
     let name = node_of(&datanodes, &victim)?;
     let held: u64 = before
         .iter()
@@ -117,18 +121,20 @@ fn measure(cluster: &mut Cluster, asker: &Asker<'_>, bytes: u64) -> Result<()> {
         .map(|replica| replica.used_bytes)
         .sum();
     let count = before.iter().filter(|container| container.on(&victim).is_some()).count();
+
     cluster.kill(&name);
     let watch = Stopwatch::start();
     cluster.wipe(&name)?;
     println!("killed {name} for good: {count} containers, {}", gib(held));
 
-    let dead = wait_until_every(LOOK_INTERVAL, "the datanode given up", REPORT_DEADLINE, || {
-        let all = asker.datanodes(cluster)?;
+    let dead = wait_until_every(POLL_INTERVAL, "the datanode given up", REPORT_TIMEOUT, || {
+        let all = cli.datanodes(cluster)?;
         let is_dead =
             all.iter().any(|datanode| datanode.id == victim && datanode.liveness == "dead");
         Ok(is_dead.then(|| watch.elapsed()))
     })?;
     println!("given up after {:.1} s", dead.as_secs_f64());
+
     let lost: BTreeSet<u64> = before
         .iter()
         .filter(|container| container.on(&victim).is_some())
@@ -136,12 +142,12 @@ fn measure(cluster: &mut Cluster, asker: &Asker<'_>, bytes: u64) -> Result<()> {
         .collect();
     let mut begun = None;
     let after = wait_until_every(
-        LOOK_INTERVAL,
+        POLL_INTERVAL,
         "three healthy replicas of everything",
-        REPAIR_DEADLINE,
+        REPAIR_TIMEOUT,
         || {
-            let containers = asker.containers(cluster)?;
-            let is_copying = |container: &&crate::containers::Container| {
+            let containers = cli.containers(cluster)?;
+            let is_copying = |container: &&crate::admin_cli::Container| {
                 container.replicas.iter().any(|replica| replica.state == "copying")
             };
             if begun.is_none() && containers.iter().any(|container| is_copying(&container)) {
@@ -158,6 +164,7 @@ fn measure(cluster: &mut Cluster, asker: &Asker<'_>, bytes: u64) -> Result<()> {
             Ok(is_done.then_some(containers))
         },
     )?;
+
     let done = watch.elapsed();
     let copying = done.saturating_sub(begun.unwrap_or(dead));
     println!(
@@ -182,16 +189,17 @@ fn measure(cluster: &mut Cluster, asker: &Asker<'_>, bytes: u64) -> Result<()> {
     };
     let living =
         datanodes.iter().filter(|datanode| datanode.id != victim).map(|datanode| &datanode.id);
-    let heir = living.max_by_key(|id| gained(id)).context("a datanode is left")?;
-    ensure!(gained(heir) > 0, "no datanode has gained a container");
-    let heir = node_of(&datanodes, heir)?;
-    for other in cluster.names(Role::Datanode).into_iter().filter(|other| *other != heir) {
+    let target = living.max_by_key(|id| gained(id)).context("a datanode is left")?;
+    ensure!(gained(target) > 0, "no datanode has gained a container");
+    let target = node_of(&datanodes, target)?;
+    for other in cluster.names(Role::Datanode).into_iter().filter(|other| *other != target) {
         cluster.kill(&other);
     }
+
     let watch = Stopwatch::start();
     runtime.block_on(corpus.compare(&client, BUCKET))?;
     println!(
-        "every byte read back from {heir} alone, which took {} copies: {:.0} MiB/s",
+        "every byte read back from {target} alone, which took {} copies: {:.0} MiB/s",
         lost.len(),
         mib_per_second(corpus.bytes(), watch.elapsed())
     );

@@ -27,23 +27,23 @@ use tokio::runtime::Runtime;
 use xtask::counts::Counts;
 use xtask::workspace::{Profile, Workspace};
 
-use crate::containers::{Asker, node_of};
+use crate::admin_cli::{AdminCli, node_of};
 use crate::corpus::{Corpus, parse_size};
 
 const BUCKET: &str = "replace";
 const OBJECT_BYTES: u64 = 3 << 20;
 const REPLICAS: usize = 3;
 /// Maximum time for a node to become ready.
-const READY: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum time until all containers are whole again. The copies of a test take far less.
-const WHOLE: Duration = Duration::from_secs(180);
-const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+const HEALTHY_TIMEOUT: Duration = Duration::from_secs(180);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum number of small keys written until OM has dropped the beginning of its log.
 const KEYS_MAX: u32 = 20_000;
 
 /// The kind of node that is replaced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Part {
+pub(crate) enum NodeKind {
     /// A datanode.
     Datanode,
     /// The node that leads OM.
@@ -58,7 +58,7 @@ pub(crate) struct Arguments {
     bytes: u64,
     /// Replace only this kind of node.
     #[arg(long, value_enum)]
-    only: Option<Part>,
+    only: Option<NodeKind>,
     /// Directory for the cluster. Its old content is deleted first.
     #[arg(long)]
     dir: Option<PathBuf>,
@@ -72,13 +72,14 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
     let binary = workspace.given_or_built(arguments.binary.as_deref(), Profile::Release)?;
     let directory = arguments.dir.clone().unwrap_or_else(|| workspace.target("replace"));
     let mut counts = Counts::default();
-    for part in [Part::Datanode, Part::Meta] {
+    for part in [NodeKind::Datanode, NodeKind::Meta] {
         if arguments.only.is_some_and(|only| only != part) {
             continue;
         }
         if directory.exists() {
             std::fs::remove_dir_all(&directory).context("remove the last run")?;
         }
+
         let settings = [
             ("FERROZONE_SCM__STALE_AFTER", "3s"),
             ("FERROZONE_SCM__DEAD_AFTER", "6s"),
@@ -92,14 +93,16 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
         let mut cluster = Cluster::create(&binary, &directory, topology, &settings)?;
         cluster.start_all()?;
         for name in cluster.names(Role::Datanode) {
-            cluster.wait_ready(&name, READY)?;
+            cluster.wait_ready(&name, READY_TIMEOUT)?;
         }
-        let mut stage = Stage::set(&cluster, Asker { binary: &binary })?;
+
+        let mut stage = ReplacementTest::set(&cluster, AdminCli { binary: &binary })?;
         let outcome = match part {
-            Part::Datanode => stage.replace_datanode(&mut cluster, arguments.bytes),
-            Part::Meta => stage.replace_meta(&mut cluster, arguments.bytes / 4),
+            NodeKind::Datanode => stage.replace_datanode(&mut cluster, arguments.bytes),
+            NodeKind::Meta => stage.replace_meta(&mut cluster, arguments.bytes / 4),
         };
         drop(cluster);
+
         match outcome {
             Ok(()) => {
                 counts.passed += 1;
@@ -118,21 +121,21 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
 }
 
 /// The clients of a cluster, and what they wrote.
-struct Stage<'a> {
-    asker: Asker<'a>,
+struct ReplacementTest<'a> {
+    cli: AdminCli<'a>,
     runtime: Runtime,
     clients: Vec<S3Client>,
     written: Vec<Corpus>,
 }
 
-impl<'a> Stage<'a> {
-    fn set(cluster: &Cluster, asker: Asker<'a>) -> Result<Self> {
+impl<'a> ReplacementTest<'a> {
+    fn set(cluster: &Cluster, cli: AdminCli<'a>) -> Result<Self> {
         let runtime = Runtime::new().context("start tokio")?;
         let clients: Result<Vec<S3Client>> =
             cluster.names(Role::Gateway).iter().map(|name| cluster.client(name, 8)).collect();
         let clients = clients?;
         runtime.block_on(clients[0].create_bucket(BUCKET, None)).context("create the bucket")?;
-        Ok(Self { asker, runtime, clients, written: Vec::new() })
+        Ok(Self { cli, runtime, clients, written: Vec::new() })
     }
 
     /// Writes through one of the gateways. No request may fail.
@@ -156,8 +159,9 @@ impl<'a> Stage<'a> {
 
     fn replace_datanode(&mut self, cluster: &mut Cluster, bytes: u64) -> Result<()> {
         self.write("before", bytes)?;
+
         let lost =
-            self.asker.datanodes(cluster)?.into_iter().next().context("there are datanodes")?;
+            self.cli.datanodes(cluster)?.into_iter().next().context("there are datanodes")?;
         let node = lost.node.clone();
         cluster.kill(&node);
         cluster.wipe(&node)?;
@@ -167,18 +171,18 @@ impl<'a> Stage<'a> {
         let watch = Stopwatch::start();
         println!("+ ferrozone server --config {node}/node.toml");
         cluster.start(&node)?;
-        cluster.wait_ready(&node, READY)?;
+        cluster.wait_ready(&node, READY_TIMEOUT)?;
         let what = "the lost datanode given up";
-        wait_until_every(LOOK_INTERVAL, what, READY, || {
-            let all = self.asker.datanodes(cluster)?;
+        wait_until_every(POLL_INTERVAL, what, READY_TIMEOUT, || {
+            let all = self.cli.datanodes(cluster)?;
             Ok(all.iter().any(|one| one.id == lost.id && one.liveness == "dead").then_some(()))
         })?;
         println!("+ ferrozone admin datanode forget {node}");
-        let told = self.asker.admin(cluster, &["datanode", "forget", &node])?;
-        print!("{told}");
+        let output = self.cli.admin(cluster, &["datanode", "forget", &node])?;
+        print!("{output}");
 
-        let containers = self.asker.wait_whole(cluster, REPLICAS, WHOLE)?;
-        let datanodes = self.asker.datanodes(cluster)?;
+        let containers = self.cli.wait_healthy(cluster, REPLICAS, HEALTHY_TIMEOUT)?;
+        let datanodes = self.cli.datanodes(cluster)?;
         ensure!(
             datanodes.len() == REPLICAS,
             "there are {} datanodes: {datanodes:?}",
@@ -193,6 +197,8 @@ impl<'a> Stage<'a> {
             containers.len()
         );
         self.compare()?;
+
+        // Read everything from the new datanode alone.
         let fresh = node_of(&datanodes, &fresh.id)?;
         let others: Vec<String> =
             cluster.names(Role::Datanode).into_iter().filter(|name| *name != fresh).collect();
@@ -201,11 +207,12 @@ impl<'a> Stage<'a> {
         }
         self.compare()?;
         println!("every byte is right through both gateways, read from the new datanode alone");
+
         for name in &others {
             cluster.start(name)?;
         }
         for name in &others {
-            cluster.wait_ready(name, READY)?;
+            cluster.wait_ready(name, READY_TIMEOUT)?;
         }
         self.write("after", bytes / 4)?;
         self.compare()
@@ -215,6 +222,7 @@ impl<'a> Stage<'a> {
         self.write("before", bytes)?;
         let first = self.fill_log(cluster)?;
         println!("OM's log begins at entry {first}: a snapshot must do");
+
         let lost = self.leader(cluster, "om")?;
         cluster.kill(&lost);
         cluster.wipe(&lost)?;
@@ -230,9 +238,10 @@ impl<'a> Stage<'a> {
         let config = cluster.add_in_place_of(&lost, &fresh, "om,scm,admin")?;
         cluster.start(&fresh)?;
         println!("+ ferrozone admin replace-node {lost} {fresh}/node.toml");
-        let told =
-            self.asker.admin(cluster, &["replace-node", &lost, &config.to_string_lossy()])?;
-        print!("{told}");
+        let output =
+            self.cli.admin(cluster, &["replace-node", &lost, &config.to_string_lossy()])?;
+        print!("{output}");
+
         for group in ["om", "scm"] {
             self.check_group(cluster, group, &lost, &fresh)?;
         }
@@ -249,13 +258,13 @@ impl<'a> Stage<'a> {
         self.write("with the new voter", bytes / 4)?;
         self.compare()?;
         cluster.start(&other)?;
-        cluster.wait_ready(&other, READY)?;
+        cluster.wait_ready(&other, READY_TIMEOUT)?;
         println!("every byte is right; with {other} down too, writes went on: the new voter votes");
         Ok(())
     }
 
     fn group(&self, cluster: &Cluster, group: &str) -> Result<Value> {
-        self.asker.json(cluster, &[group, "members"])
+        self.cli.json(cluster, &[group, "members"])
     }
 
     /// Writes small keys until OM's log has dropped its beginning. Returns its first index.
@@ -267,6 +276,7 @@ impl<'a> Stage<'a> {
             self.runtime
                 .block_on(client.put_object(BUCKET, &key, payload))
                 .with_context(|| format!("put {key}"))?;
+
             if number % 500 == 499 {
                 let first = self.group(cluster, "om")?["log_first_index"]
                     .as_u64()
@@ -280,7 +290,7 @@ impl<'a> Stage<'a> {
     }
 
     fn leader(&self, cluster: &Cluster, group: &str) -> Result<String> {
-        wait_until("a leader", READY, || {
+        wait_until("a leader", READY_TIMEOUT, || {
             let shown = self.group(cluster, group)?;
             let members = shown["members"].as_array().context("a group has members")?;
             let leads = members.iter().find(|member| member["is_leader"] == true);
@@ -292,24 +302,27 @@ impl<'a> Stage<'a> {
     /// and none `lost`.
     fn check_group(&self, cluster: &Cluster, group: &str, lost: &str, fresh: &str) -> Result<()> {
         let mut seen = Value::Null;
-        let waited = wait_until_every(LOOK_INTERVAL, &format!("{group} whole"), READY, || {
-            seen = self.group(cluster, group)?;
-            let members = seen["members"].as_array().context("a group has members")?;
-            let names: Vec<&str> = members
-                .iter()
-                .filter_map(|member| member.pointer("/member/node")?.as_str())
-                .collect();
-            ensure!(!names.contains(&lost), "{group} still has {lost}");
-            ensure!(names.contains(&fresh), "{group} has no {fresh}");
-            let last = seen["log_last_index"].as_u64().context("log_last_index")?;
-            let is_level = |member: &&Value| {
-                let is_heard = member["is_leader"] == true || member["is_active"] == true;
-                is_heard
-                    && member["role"] == "voter"
-                    && member["match_index"].as_u64() >= Some(last)
-            };
-            Ok((members.len() == 3 && members.iter().filter(is_level).count() == 3).then_some(()))
-        });
+        let waited =
+            wait_until_every(POLL_INTERVAL, &format!("{group} whole"), READY_TIMEOUT, || {
+                seen = self.group(cluster, group)?;
+                let members = seen["members"].as_array().context("a group has members")?;
+                let names: Vec<&str> = members
+                    .iter()
+                    .filter_map(|member| member.pointer("/member/node")?.as_str())
+                    .collect();
+                ensure!(!names.contains(&lost), "{group} still has {lost}");
+                ensure!(names.contains(&fresh), "{group} has no {fresh}");
+
+                let last = seen["log_last_index"].as_u64().context("log_last_index")?;
+                let is_caught_up = |member: &&Value| {
+                    let is_active = member["is_leader"] == true || member["is_active"] == true;
+                    is_active
+                        && member["role"] == "voter"
+                        && member["match_index"].as_u64() >= Some(last)
+                };
+                Ok((members.len() == 3 && members.iter().filter(is_caught_up).count() == 3)
+                    .then_some(()))
+            });
         waited.with_context(|| format!("last seen: {seen}"))
     }
 }

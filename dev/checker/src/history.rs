@@ -41,7 +41,7 @@ pub struct Version {
 
 /// How the versions of a key are read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Look {
+pub enum ReadVersions {
     /// GetObject: the newest version, if it is an object.
     Get,
     /// GetObject of this version.
@@ -55,7 +55,7 @@ pub enum Look {
 
 /// What protects a version from deletion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Lock {
+pub enum LockChange {
     /// A legal hold.
     Hold,
     /// Nothing: the legal hold is lifted.
@@ -64,9 +64,9 @@ pub enum Lock {
     Retention,
 }
 
-/// What was asked. `Put`, `Delete` and `Copy` are for keys with and without versions.
+/// The client's request. `Put`, `Delete` and `Copy` are for keys with and without versions.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Ask {
+pub enum OpRequest {
     /// PutObject, or a multipart upload.
     Put {
         /// The key.
@@ -98,11 +98,11 @@ pub enum Ask {
     /// ListObjectsV2, all keys.
     List,
     /// Reads versions of a key.
-    Look {
+    ReadVersions {
         /// The key.
         key: KeyIndex,
         /// How.
-        look: Look,
+        kind: ReadVersions,
     },
     /// CopyObject of a version onto its key. The new version holds the same body.
     Restore {
@@ -119,17 +119,17 @@ pub enum Ask {
         version: VersionName,
     },
     /// PutObjectLegalHold or PutObjectRetention.
-    Lock {
+    LockChange {
         /// The key.
         key: KeyIndex,
         /// The version.
         version: VersionName,
         /// The new lock.
-        lock: Lock,
+        lock: LockChange,
     },
 }
 
-impl Ask {
+impl OpRequest {
     /// Returns the key to which the operation adds a version, if it is in a versioned bucket.
     pub(crate) fn writes_to(&self) -> Option<KeyIndex> {
         match self {
@@ -142,9 +142,9 @@ impl Ask {
     }
 }
 
-/// What was answered.
+/// The response that the client got.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Answer {
+pub enum OpResponse {
     /// A write took place.
     Written {
         /// The Raft index at which it took place.
@@ -192,7 +192,7 @@ pub enum Answer {
     /// All keys.
     Listed {
         /// The pages, each of which is one view.
-        pages: Vec<Page>,
+        pages: Vec<ListingPage>,
     },
     /// It certainly had no effect.
     Failed,
@@ -200,7 +200,7 @@ pub enum Answer {
     Unknown,
 }
 
-impl Answer {
+impl OpResponse {
     /// Returns the Raft index that the answer reports, and whether it is that of a write.
     pub(crate) fn witness(&self) -> Option<(u64, bool)> {
         match self {
@@ -215,7 +215,7 @@ impl Answer {
 
 /// A page of a listing.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Page {
+pub struct ListingPage {
     /// It begins after this key.
     pub after: Option<KeyIndex>,
     /// It ends with this key, or with the last one if this is `None`.
@@ -235,14 +235,14 @@ pub struct Page {
 pub struct Op {
     /// Its number.
     pub id: OpId,
-    /// What was asked.
-    pub ask: Ask,
+    /// The client's request.
+    pub request: OpRequest,
     /// The event of asking.
     pub begun: u64,
     /// The event of the answer; `u64::MAX` while there is none.
     pub ended: u64,
-    /// What was answered.
-    pub answer: Answer,
+    /// The response that the client got.
+    pub response: OpResponse,
 }
 
 /// All operations of a run.
@@ -268,8 +268,8 @@ impl History {
 
     /// Returns the size of the content that an operation wrote.
     pub fn bytes_of(&self, content: OpId) -> Option<u64> {
-        match self.ops.get(content as usize)?.ask {
-            Ask::Put { bytes, .. } => Some(bytes),
+        match self.ops.get(content as usize)?.request {
+            OpRequest::Put { bytes, .. } => Some(bytes),
             _ => None,
         }
     }
@@ -281,21 +281,21 @@ impl History {
     }
 
     /// Records the begin of an operation and returns its number.
-    pub fn begin(&mut self, ask: Ask) -> OpId {
+    pub fn begin(&mut self, request: OpRequest) -> OpId {
         let (id, begun) = (self.ops.len() as OpId, self.tick());
-        self.ops.push(Op { id, ask, begun, ended: u64::MAX, answer: Answer::Unknown });
+        self.ops.push(Op { id, request, begun, ended: u64::MAX, response: OpResponse::Unknown });
         id
     }
 
     /// Records the answer to an operation, or that it will never have one.
-    pub fn end(&mut self, id: OpId, answer: Answer) {
+    pub fn end(&mut self, id: OpId, response: OpResponse) {
         let ended = self.tick();
         let op = &mut self.ops[id as usize];
         // An operation without an answer never ends, because its effect may still come.
-        if answer != Answer::Unknown {
+        if response != OpResponse::Unknown {
             op.ended = ended;
         }
-        op.answer = answer;
+        op.response = response;
     }
 }
 

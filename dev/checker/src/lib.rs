@@ -5,8 +5,8 @@
 //!
 //! | file | what |
 //! | --- | --- |
-//! | `history` | what was asked and answered, in order of events; bodies that identify their writer |
-//! | `check` | linearizability of keys, conditional writes and listings, by the Raft index as witness |
+//! | `history` | requests and responses, in order of events; bodies that identify their writer |
+//! | `check` | linearizability of keys, conditional writes and listings, by Raft index |
 //! | `check/versions` | the same for keys of versioned buckets, and object lock |
 //!
 //! Not here: who asks (`sim`, `xtask chaos`), what is on disks at the end.
@@ -16,6 +16,6 @@ mod history;
 
 pub use check::check;
 pub use history::{
-    Answer, Ask, Condition, History, KeyIndex, Lock, Look, Op, OpId, Page, Version, body_of,
-    etag_of, upload_etag_of,
+    Condition, History, KeyIndex, ListingPage, LockChange, Op, OpId, OpRequest, OpResponse,
+    ReadVersions, Version, body_of, etag_of, upload_etag_of,
 };

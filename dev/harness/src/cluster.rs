@@ -23,7 +23,7 @@ use wire::cluster_key::ClusterKey;
 use wire::host::HostPort;
 use wire::ids::ClusterId;
 
-use crate::network::{Ports, get, is_ready};
+use crate::network::{PortAllocator, get, is_ready};
 use crate::process::{Directory, Output, Process, Program, START_TIMEOUT, stdout_of};
 use crate::stopwatch::wait_until;
 
@@ -118,7 +118,7 @@ impl Cluster {
         topology: Topology,
         settings: &[(&str, &str)],
     ) -> Result<Self> {
-        let mut ports = Ports::default();
+        let mut ports = PortAllocator::default();
         let mut nodes = Vec::new();
         let roles = std::iter::repeat_n(Role::Meta, topology.metas)
             .chain(std::iter::repeat_n(Role::Datanode, topology.datanodes))
@@ -135,6 +135,7 @@ impl Cluster {
                 let of_role = nodes.iter().filter(|node| node.role == role);
                 of_role.map(|node| node.internal.as_str()).collect::<Vec<_>>().join(",")
             });
+
         let arguments = ["--hosts", &metas, "--datanodes", &datanodes, "--gateways", &gateways];
         let cluster = Self::init(Program::new(binary, settings), directory.to_owned(), &arguments)?;
         Ok(Self { nodes, ..cluster })

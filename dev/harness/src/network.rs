@@ -16,11 +16,11 @@ const PORT_FIRST: u16 = 20_000;
 
 /// Finds free ports and gives each out once. It listens on them until all are found.
 #[derive(Default)]
-pub(crate) struct Ports {
+pub(crate) struct PortAllocator {
     held: Vec<TcpListener>,
 }
 
-impl Ports {
+impl PortAllocator {
     /// Returns the first of three free ports in a row. They are below the range that outgoing
     /// connections use, so that a node that was down finds its port free when it returns.
     pub(crate) fn three(&mut self) -> Result<u16> {

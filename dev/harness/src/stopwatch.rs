@@ -27,17 +27,17 @@ impl Stopwatch {
     }
 }
 
-/// Calls `ask` again and again until it returns an answer. After `deadline` it fails with an error
+/// Calls `poll` again and again until it returns an answer. After `deadline` it fails with an error
 /// that names `what`.
 pub fn wait_until<T>(
     what: &str,
     deadline: Duration,
-    ask: impl FnMut() -> Result<Option<T>>,
+    poll: impl FnMut() -> Result<Option<T>>,
 ) -> Result<T> {
     /// Time between two calls. Short compared with what is measured, long compared with the cost of
     /// asking.
     const PAUSE: Duration = Duration::from_millis(5);
-    wait_until_every(PAUSE, what, deadline, ask)
+    wait_until_every(PAUSE, what, deadline, poll)
 }
 
 /// Like `wait_until`, for calls that cost more. `pause` is the time between two calls.
@@ -45,12 +45,12 @@ pub fn wait_until_every<T>(
     pause: Duration,
     what: &str,
     deadline: Duration,
-    mut ask: impl FnMut() -> Result<Option<T>>,
+    mut poll: impl FnMut() -> Result<Option<T>>,
 ) -> Result<T> {
     let watch = Stopwatch::start();
     loop {
-        if let Some(answer) = ask()? {
-            return Ok(answer);
+        if let Some(value) = poll()? {
+            return Ok(value);
         }
         if watch.elapsed() > deadline {
             bail!("{what}: not within {deadline:?}");

@@ -3,16 +3,17 @@
 //! ```text
 //!   serves      every gateway accepts a write within the promised time, without human help
 //!   reads       every key and the listing are read, and the checker judges the answers
-//!   replicas    all members are there, with equal state hashes at equal applied indexes (R1)
+//!   converged   all members are there, with equal state hashes at equal applied indexes (R1)
 //!   redundancy  every container has all its replicas, whole (G2)
-//!   space       a key or upload owns every block in the block table; datanodes hold exactly these blocks, and no files
-//!               of containers that SCM does not count there (G1)
-//!   whole       every block in the table can be read from every VALID replica; damaged replicas are replaced (G2)
+//!   space       a key or upload owns every block in the block table; datanodes hold exactly these
+//!               blocks, and no files of containers that SCM does not count there (G1)
+//!   intact      every block in the table can be read from every VALID replica; damaged replicas
+//!               are replaced (G2)
 //! ```
 //!
-//! Some things must hold all the time and are watched during the load. Datanodes obey no orders for
-//! other generations of a replica. Terms and votes never go back. In a gentle run no replica is
-//! left out. A read-back finds only the damage that was done on purpose.
+//! Some things must hold all the time and are watched during the load. Datanodes execute no
+//! commands for other generations of a replica. Terms and votes never go back. In a gentle run no
+//! replica is left out. A read-back finds only the damage that was done on purpose.
 //!
 //! Not here: the answers given during the load (crate `checker`).
 
@@ -20,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use checker::{Answer, Ask, Condition, Look};
+use checker::{Condition, OpRequest, OpResponse, ReadVersions};
 use client::service::{call_om, call_scm};
 use platform::node::{self, NodeIndex};
 use wire::group::{GroupInfo, MemberRole};
@@ -30,48 +31,48 @@ use wire::operator::{
 };
 use wire::scm::{BlocksReadBack, ContainerState};
 
-use crate::gateway::Manner;
+use crate::gateway::RequestOptions;
 use crate::run::Run;
 use crate::workload::perform;
 
 /// How soon after the last fault gateways must serve again (A1; elections, sessions,
 /// registrations).
-const SERVE_AGAIN: Duration = Duration::from_secs(30);
+const SERVING_TIMEOUT: Duration = Duration::from_secs(30);
 /// How soon all state machines must be at the same index.
-const LEVEL_WITHIN: Duration = Duration::from_secs(60);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How soon redundancy and space must be restored, after deaths, delays, copies, expired loans and
 /// grace.
-const WHOLE_WITHIN: Duration = Duration::from_secs(40 * 60);
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(40 * 60);
 /// How often a condition is checked.
-const LOOK_INTERVAL: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How often terms, votes and read-backs are checked.
 const TERM_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Audits a cluster after its faults.
 pub(crate) async fn audit(run: &Rc<Run>) {
-    wrong_orders(run);
+    check_stale_commands(run);
     serves(run).await;
     reads(run).await;
-    within(run, "state machines differ", LEVEL_WITHIN, level).await;
-    within(run, "redundancy is not restored", WHOLE_WITHIN, redundancy).await;
-    within(run, "replicas are not whole", WHOLE_WITHIN, whole).await;
-    within(run, "space is not reclaimed", WHOLE_WITHIN, space).await;
+    within(run, "state machines differ", CONVERGENCE_TIMEOUT, converged).await;
+    within(run, "redundancy is not restored", REPAIR_TIMEOUT, redundancy).await;
+    within(run, "replicas are not whole", REPAIR_TIMEOUT, intact).await;
+    within(run, "space is not reclaimed", REPAIR_TIMEOUT, space).await;
     reads(run).await;
-    wrong_orders(run);
+    check_stale_commands(run);
     run.trace.line("audited".to_owned());
 }
 
-/// Repeats `look` until it finds nothing wrong. If that takes longer than `limit`, it is a
+/// Repeats `check` until it finds nothing wrong. If that takes longer than `limit`, it is a
 /// violation.
-async fn within<F>(run: &Rc<Run>, what: &str, limit: Duration, look: impl Fn(Rc<Run>) -> F)
+async fn within<F>(run: &Rc<Run>, what: &str, limit: Duration, check: impl Fn(Rc<Run>) -> F)
 where
     F: Future<Output = Result<(), String>>,
 {
     let begun_ms = run.world.elapsed_ms();
     // One violation is enough, and in a broken cluster the other conditions may never hold.
     while !run.has_failed() {
-        match look(run.clone()).await {
+        match check(run.clone()).await {
             Ok(()) => {
                 let took_s = (run.world.elapsed_ms() - begun_ms) / 1000;
                 run.trace.line(format!("no longer: {what} ({took_s} s)"));
@@ -81,7 +82,7 @@ where
                 run.violation(format!("{what} after {} s of peace: {why}", limit.as_secs()));
                 return;
             }
-            Err(_) => tokio::time::sleep(LOOK_INTERVAL).await,
+            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
 }
@@ -92,15 +93,17 @@ async fn serves(run: &Rc<Run>) {
     let begun_ms = run.world.elapsed_ms();
     for (index, gateway) in run.cluster.gateways() {
         loop {
-            let ask = Ask::Put { key, condition: Condition::None, bytes: 100, by_upload: false };
-            let answer = perform(run, index, gateway.clone(), ask, Manner::default()).await;
-            if matches!(answer, Answer::Written { .. }) {
+            let request =
+                OpRequest::Put { key, condition: Condition::None, bytes: 100, by_upload: false };
+            let response =
+                perform(run, index, gateway.clone(), request, RequestOptions::default()).await;
+            if matches!(response, OpResponse::Written { .. }) {
                 break;
             }
-            if run.world.elapsed_ms() - begun_ms > SERVE_AGAIN.as_millis() as u64 {
+            if run.world.elapsed_ms() - begun_ms > SERVING_TIMEOUT.as_millis() as u64 {
                 run.violation(format!(
-                    "gateway {index} takes no write {SERVE_AGAIN:?} after the last fault: \
-                     {answer:?}"
+                    "gateway {index} takes no write {SERVING_TIMEOUT:?} after the last fault: \
+                     {response:?}"
                 ));
                 break;
             }
@@ -114,38 +117,47 @@ async fn reads(run: &Rc<Run>) {
         return;
     }
     let keys = (0..run.plan.keys + run.cold()).chain([run.plan.audit_key()]);
-    for ask in keys.map(|key| Ask::Get { key }).chain([Ask::List]) {
-        read(run, ask).await;
+    for request in keys.map(|key| OpRequest::Get { key }).chain([OpRequest::List]) {
+        read(run, request).await;
     }
+
     for key in run.plan.versioned_keys() {
-        read(run, Ask::Look { key, look: Look::Get }).await;
-        read(run, Ask::Look { key, look: Look::List }).await;
-        let listed = read(run, Ask::Look { key, look: Look::ListVersions }).await;
-        let Answer::Shown { versions, .. } = listed else { continue };
+        read(run, OpRequest::ReadVersions { key, kind: ReadVersions::Get }).await;
+        read(run, OpRequest::ReadVersions { key, kind: ReadVersions::List }).await;
+        let listed =
+            read(run, OpRequest::ReadVersions { key, kind: ReadVersions::ListVersions }).await;
+        let OpResponse::Shown { versions, .. } = listed else { continue };
         for version in versions.iter().filter(|version| version.content.is_some()) {
-            read(run, Ask::Look { key, look: Look::GetVersion(version.name) }).await;
+            read(
+                run,
+                OpRequest::ReadVersions { key, kind: ReadVersions::GetVersion(version.name) },
+            )
+            .await;
         }
     }
 }
 
 /// Reads through the gateways in turn.
-async fn read(run: &Rc<Run>, ask: Ask) -> Answer {
+async fn read(run: &Rc<Run>, request: OpRequest) -> OpResponse {
     let gateways = run.cluster.gateways();
     let turn = run.history.lock().ops.len() % gateways.len().max(1);
-    let Some((index, gateway)) = gateways.get(turn).cloned() else { return Answer::Unknown };
-    let mut answer = perform(run, index, gateway.clone(), ask.clone(), Manner::default()).await;
-    if answer == Answer::Failed {
+    let Some((index, gateway)) = gateways.get(turn).cloned() else { return OpResponse::Unknown };
+
+    let mut response =
+        perform(run, index, gateway.clone(), request.clone(), RequestOptions::default()).await;
+    if response == OpResponse::Failed {
         // The gateway learnt only now that the bucket's versioning has changed.
-        answer = perform(run, index, gateway, ask.clone(), Manner::default()).await;
+        response = perform(run, index, gateway, request.clone(), RequestOptions::default()).await;
     }
-    if matches!(answer, Answer::Unknown | Answer::Failed) {
-        run.violation(format!("{ask:?} in peace has no answer"));
+
+    if matches!(response, OpResponse::Unknown | OpResponse::Failed) {
+        run.violation(format!("{request:?} in peace has no answer"));
     }
-    answer
+    response
 }
 
 /// Checks that all replicas of a group have the same members, applied index and state hash.
-async fn level(run: Rc<Run>) -> Result<(), String> {
+async fn converged(run: Rc<Run>) -> Result<(), String> {
     for group in ["om", "scm"] {
         let mut infos: Vec<GroupInfo> = Vec::new();
         for link in run.cluster.meta_links() {
@@ -155,8 +167,9 @@ async fn level(run: Rc<Run>) -> Result<(), String> {
             };
             infos.push(info?);
         }
+
         let metas = run.cluster.metas();
-        let wanted: Vec<Option<u64>> = metas
+        let expected: Vec<Option<u64>> = metas
             .into_iter()
             .map(|index| run.cluster.member(index).map(|member| member.raft_id))
             .collect();
@@ -166,13 +179,14 @@ async fn level(run: Rc<Run>) -> Result<(), String> {
                     known.role == MemberRole::Voter && Some(known.member.raft_id) == *raft_id
                 })
             };
-            if info.members.len() != wanted.len() || !wanted.iter().all(is_voter) {
+            if info.members.len() != expected.len() || !expected.iter().all(is_voter) {
                 return Err(format!(
-                    "{group} has other members than {wanted:?}: {:?}",
+                    "{group} has other members than {expected:?}: {:?}",
                     info.members
                 ));
             }
         }
+
         let Some(first) = infos.first() else { continue };
         for info in &infos {
             if info.applied_index != first.applied_index {
@@ -224,9 +238,9 @@ async fn redundancy(run: Rc<Run>) -> Result<(), String> {
 
 /// Returns the blocks of a container in the block table, and one that no key or upload names, if
 /// there is one.
-async fn owned(run: &Run, container: ContainerId) -> Result<Owned, String> {
+async fn owned(run: &Run, container: ContainerId) -> Result<OwnedBlocks, String> {
     let om = run.cluster.om();
-    let mut owned = Owned::default();
+    let mut owned = OwnedBlocks::default();
     let mut after = LocalId(0);
     loop {
         let request = ListContainerKeys { container, after, max: PAGE_MAX };
@@ -248,7 +262,7 @@ async fn owned(run: &Run, container: ContainerId) -> Result<Owned, String> {
 
 /// The result of [`owned`].
 #[derive(Default)]
-struct Owned {
+struct OwnedBlocks {
     blocks: BTreeMap<LocalId, u64>,
     orphan: Option<LocalId>,
 }
@@ -261,10 +275,12 @@ async fn space(run: Rc<Run>) -> Result<(), String> {
         if container.state == ContainerState::Deleted {
             continue;
         }
-        let Owned { blocks: owned, orphan } = owned(&run, container.container).await?;
+
+        let OwnedBlocks { blocks: owned, orphan } = owned(&run, container.container).await?;
         if let Some(local) = orphan {
             return Err(format!("block {local} of container {} is nobody's", container.container));
         }
+
         counted.extend(
             container.replicas.iter().map(|replica| (replica.datanode, container.container)),
         );
@@ -280,6 +296,8 @@ async fn space(run: Rc<Run>) -> Result<(), String> {
             }
         }
     }
+
+    // No datanode may keep the file of a replica that SCM does not count.
     for index in run.cluster.datanodes() {
         let Some(datanode) = run.cluster.datanode(index).map(|datanode| datanode.id()) else {
             continue;
@@ -298,19 +316,21 @@ async fn space(run: Rc<Run>) -> Result<(), String> {
 /// Checks that every VALID replica returns every block unchanged. One that was damaged on purpose
 /// is reported when it is read, and must be replaced in time. Any other damage is a violation at
 /// once.
-async fn whole(run: Rc<Run>) -> Result<(), String> {
+async fn intact(run: Rc<Run>) -> Result<(), String> {
     let nodes: BTreeMap<DatanodeId, NodeIndex> = run
         .cluster
         .datanodes()
         .into_iter()
         .filter_map(|index| Some((run.cluster.datanode(index)?.id(), index)))
         .collect();
+
     let mut waiting = Ok(());
     for container in containers(&run).await? {
         if !matches!(container.state, ContainerState::Open | ContainerState::Closed) {
             continue;
         }
-        let Owned { blocks: owned, .. } = owned(&run, container.container).await?;
+
+        let OwnedBlocks { blocks: owned, .. } = owned(&run, container.container).await?;
         for replica in container.replicas.iter().filter(|replica| replica.state == "valid") {
             let Some(index) = nodes.get(&replica.datanode).copied() else { continue };
             let Some(datanode) = run.cluster.datanode(index) else { continue };
@@ -323,6 +343,7 @@ async fn whole(run: Rc<Run>) -> Result<(), String> {
                     Ok(read) => format!("it has {read} bytes, not {length}"),
                     Err(failure) => failure.to_string(),
                 };
+
                 let what = format!(
                     "block {block} on node {index}, life {:?}: {wrong}",
                     replica.generation
@@ -336,6 +357,7 @@ async fn whole(run: Rc<Run>) -> Result<(), String> {
             }
         }
     }
+
     match waiting {
         Ok(()) => redundancy(run).await,
         waiting => waiting,
@@ -343,13 +365,13 @@ async fn whole(run: Rc<Run>) -> Result<(), String> {
 }
 
 /// Watches what read-backs find. Repair replaces a VALID replica that a bug has left incomplete, so
-/// [`whole`] would come too late to see it.
+/// [`intact`] would come too late to see it.
 pub(crate) async fn watch_read_backs(run: Rc<Run>) {
     while !run.has_failed() {
         tokio::time::sleep(TERM_INTERVAL).await;
-        for (index, answer) in run.cluster.failed_read_backs() {
-            if let Some(local) = broken_promise(&run, index, &answer).await {
-                let block = BlockId { container: answer.container, local };
+        for (index, response) in run.cluster.failed_read_backs() {
+            if let Some(local) = lost_block(&run, index, &response).await {
+                let block = BlockId { container: response.container, local };
                 run.violation(format!(
                     "a VALID replica lacks what it promised: block {block} on node {index}"
                 ));
@@ -360,30 +382,30 @@ pub(crate) async fn watch_read_backs(run: Rc<Run>) {
 
 /// Returns a block that a VALID replica could not read although it is still live and nobody damaged
 /// it.
-async fn broken_promise(run: &Run, index: NodeIndex, answer: &BlocksReadBack) -> Option<LocalId> {
+async fn lost_block(run: &Run, index: NodeIndex, response: &BlocksReadBack) -> Option<LocalId> {
     let all = containers(run).await.ok()?;
-    let container = all.iter().find(|details| details.container == answer.container)?;
+    let container = all.iter().find(|details| details.container == response.container)?;
     let is_valid = container.replicas.iter().any(|replica| {
-        (replica.datanode, replica.generation) == (answer.datanode, answer.generation)
+        (replica.datanode, replica.generation) == (response.datanode, response.generation)
             && replica.state == "valid"
     });
-    if !is_valid || run.cluster.is_rotten(index, answer.container, answer.generation) {
+    if !is_valid || run.cluster.is_rotten(index, response.container, response.generation) {
         return None;
     }
 
-    let live = owned(run, answer.container).await.ok()?.blocks;
-    answer.unreadable.iter().copied().find(|local| live.contains_key(local))
+    let live = owned(run, response.container).await.ok()?.blocks;
+    response.unreadable.iter().copied().find(|local| live.contains_key(local))
 }
 
-fn wrong_orders(run: &Run) {
-    for wrong in run.cluster.orders_obeyed_wrongly() {
+fn check_stale_commands(run: &Run) {
+    for wrong in run.cluster.executed_stale_commands() {
         run.violation(wrong);
     }
 }
 
 /// What a replica of a group last reported of itself.
 #[derive(Clone, Copy)]
-struct Said {
+struct TermAndVote {
     term: u64,
     vote: u64,
 }
@@ -392,15 +414,15 @@ struct Said {
 /// (R2, R3).
 pub(crate) async fn watch_terms(run: Rc<Run>) {
     // By Raft id, because a node that comes back with empty disks is another member.
-    let mut said: BTreeMap<(&str, u64), Said> = BTreeMap::new();
+    let mut last_seen: BTreeMap<(&str, u64), TermAndVote> = BTreeMap::new();
     let mut leaders: BTreeMap<(&str, u64), u64> = BTreeMap::new();
     while !run.has_failed() {
         tokio::time::sleep(TERM_INTERVAL).await;
         for group in ["om", "scm"] {
             for index in run.cluster.metas() {
                 let Some(info) = run.cluster.group_of(group, index).await else { continue };
-                let now = Said { term: info.term, vote: info.vote };
-                if let Some(before) = said.insert((group, info.raft_id), now) {
+                let now = TermAndVote { term: info.term, vote: info.vote };
+                if let Some(before) = last_seen.insert((group, info.raft_id), now) {
                     let is_changed =
                         now.term == before.term && before.vote != 0 && now.vote != before.vote;
                     if now.term < before.term || is_changed {
@@ -411,6 +433,7 @@ pub(crate) async fn watch_terms(run: Rc<Run>) {
                         ));
                     }
                 }
+
                 if info.leader != Some(info.raft_id) {
                     continue;
                 }
@@ -429,7 +452,7 @@ pub(crate) async fn watch_terms(run: Rc<Run>) {
 /// Watches that no replica is left out although no node has failed. For gentle runs.
 pub(crate) async fn watch_gently(run: Rc<Run>) {
     while !run.is_load_over() {
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         // Without an answer there is nothing to check.
         let Ok(all) = containers(&run).await else { continue };
         for container in all {

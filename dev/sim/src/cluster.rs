@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use checker::History;
-use client::failover::{OmClient, ScmClient, Way};
+use client::failover::{OmClient, Routing, ScmClient};
 use client::service::{DatanodeService, Datanodes, OmService, ScmService, call_om, call_scm};
 use consensus::{PeerTransport, ReplicaConfig};
 use datanode::extent::{ContainerHeader, PAGE_BYTES as PAGE};
@@ -47,9 +47,9 @@ use wire::status::{Failure, Status};
 
 use crate::gateway::SimulatedGateway;
 use crate::network::Network;
-use crate::orders::Orders;
 use crate::run::Run;
-use crate::services::{Link, Registry, Services, SimulatedPeers};
+use crate::services::{Link, NodeServices, ServiceRegistry, SimulatedPeers};
+use crate::stale_commands::StaleCommands;
 use crate::trace::Trace;
 use crate::world::SimulatedWorld;
 
@@ -68,7 +68,7 @@ const META_DISK_BYTES: u64 = 256 << 20;
 const DATA_DISK_BYTES: u64 = 512 << 20;
 const GROWTH_STEP: u64 = 1 << 20;
 /// Milliseconds for which unfinished blocks may delay the sealing of a closing container.
-const CLOSING_PATIENCE_MS: u64 = 20_000;
+const CLOSING_TIMEOUT_MS: u64 = 20_000;
 const RESERVE_BYTES: u64 = 4 << 20;
 /// Longer than a gateway uses a loan. What a gateway failed to give back is reclaimed before the
 /// audit ends.
@@ -91,7 +91,7 @@ const FULL_DISK_BYTES: u64 = 1 << 20;
 
 /// How a node ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum End {
+pub(crate) enum CrashKind {
     /// The process is killed. The page cache survives.
     Killed,
     /// The machine loses power. Each page that was not synced may be lost.
@@ -101,7 +101,7 @@ pub(crate) enum End {
 /// Settings of the nodes, drawn anew for every seed. Times are short and sizes small, so that
 /// repairs, reclaims and ended sessions happen within a run.
 #[derive(Debug, Clone)]
-pub(crate) struct Knobs {
+pub(crate) struct NodeSettings {
     log_segment_bytes: u64,
     /// Often low, so that a replica that was away needs a snapshot.
     log_keep_entries: u64,
@@ -117,18 +117,18 @@ pub(crate) struct Knobs {
     pub(crate) session_silence_ms: u64,
 }
 
-impl Knobs {
-    fn draw(draws: &mut ChaCha8Rng) -> Self {
-        let container_bytes_max = *[4 << 20, 8 << 20, 16 << 20].choose(draws).unwrap_or(&(8 << 20));
+impl NodeSettings {
+    fn draw(rng: &mut ChaCha8Rng) -> Self {
+        let container_bytes_max = *[4 << 20, 8 << 20, 16 << 20].choose(rng).unwrap_or(&(8 << 20));
         Self {
-            log_segment_bytes: *[64 << 10, 256 << 10].choose(draws).unwrap_or(&(256 << 10)),
-            log_keep_entries: *[20, 100, 1000, 100_000].choose(draws).unwrap_or(&1000),
+            log_segment_bytes: *[64 << 10, 256 << 10].choose(rng).unwrap_or(&(256 << 10)),
+            log_keep_entries: *[20, 100, 1000, 100_000].choose(rng).unwrap_or(&1000),
             container_bytes_max,
             block_bytes_max: container_bytes_max / 4,
-            repair_delay_ms: draws.random_range(2000..30_000),
-            dead_silence_ms: draws.random_range(8000..40_000),
-            delete_grace_ms: draws.random_range(30_000..60_000),
-            session_silence_ms: draws.random_range(75_000..150_000),
+            repair_delay_ms: rng.random_range(2000..30_000),
+            dead_silence_ms: rng.random_range(8000..40_000),
+            delete_grace_ms: rng.random_range(30_000..60_000),
+            session_silence_ms: rng.random_range(75_000..150_000),
         }
     }
 
@@ -151,23 +151,23 @@ impl Knobs {
 
 /// How large a run's cluster is.
 #[derive(Debug, Clone)]
-pub(crate) struct Shape {
+pub(crate) struct ClusterShape {
     pub(crate) metas: u32,
     pub(crate) datanodes: u32,
     pub(crate) gateways: u32,
-    pub(crate) knobs: Knobs,
+    pub(crate) knobs: NodeSettings,
 }
 
-impl Shape {
+impl ClusterShape {
     /// Draws a shape.
-    pub(crate) fn draw(draws: &mut ChaCha8Rng) -> Self {
-        let metas = *[1, 3, 3, 3, 3, 3, 3, 5].choose(draws).unwrap_or(&3);
-        let datanodes = *[3, 3, 3, 4, 4, 5, 6].choose(draws).unwrap_or(&3);
+    pub(crate) fn draw(rng: &mut ChaCha8Rng) -> Self {
+        let metas = *[1, 3, 3, 3, 3, 3, 3, 5].choose(rng).unwrap_or(&3);
+        let datanodes = *[3, 3, 3, 4, 4, 5, 6].choose(rng).unwrap_or(&3);
         Self {
             metas,
             datanodes,
-            gateways: *[1, 2, 2, 3].choose(draws).unwrap_or(&2),
-            knobs: Knobs::draw(draws),
+            gateways: *[1, 2, 2, 3].choose(rng).unwrap_or(&2),
+            knobs: NodeSettings::draw(rng),
         }
     }
 }
@@ -175,23 +175,23 @@ impl Shape {
 /// The cluster of a run.
 pub(crate) struct Cluster {
     pub(crate) network: Network,
-    registry: Registry,
+    registry: ServiceRegistry,
     world: Rc<SimulatedWorld>,
     trace: Rc<Trace>,
-    shape: Shape,
+    shape: ClusterShape,
     history: Arc<Mutex<History>>,
     /// The first voters.
-    founders: Vec<Member>,
+    initial_voters: Vec<Member>,
     /// The present identity of the replicas on each meta node.
     members: RefCell<BTreeMap<NodeIndex, Member>>,
     /// Disks by node. Meta nodes have one for `om` and one for `scm`, datanodes have data disks.
     disks: RefCell<BTreeMap<NodeIndex, Vec<SimulatedDisk>>>,
     gateways: RefCell<BTreeMap<NodeIndex, Arc<SimulatedGateway>>>,
     /// How often each node was started.
-    lives: RefCell<BTreeMap<NodeIndex, u64>>,
+    start_counts: RefCell<BTreeMap<NodeIndex, u64>>,
     /// Whether each node should be up. It may still be starting.
-    wanted: RefCell<BTreeMap<NodeIndex, bool>>,
-    orders: Arc<Orders>,
+    should_run: RefCell<BTreeMap<NodeIndex, bool>>,
+    stale_commands: Arc<StaleCommands>,
     /// Replicas whose bytes were damaged on purpose.
     rotten: RefCell<BTreeSet<(NodeIndex, ContainerId, Generation)>>,
 }
@@ -199,7 +199,7 @@ pub(crate) struct Cluster {
 impl Cluster {
     pub(crate) fn new(
         seed: u64,
-        shape: Shape,
+        shape: ClusterShape,
         prints_messages: bool,
         history: Arc<Mutex<History>>,
         world: Rc<SimulatedWorld>,
@@ -218,24 +218,26 @@ impl Cluster {
                 vec![SimulatedDisk::new(DATA_DISK_BYTES), SimulatedDisk::new(DATA_DISK_BYTES)],
             );
         }
+
         let members: BTreeMap<NodeIndex, Member> = (META_FIRST..META_FIRST + shape.metas)
             .map(|index| (index, member_of(index, u64::from(index), seed)))
             .collect();
+
         Self {
             network: Network::new(seed, prints_messages),
-            registry: Registry::default(),
+            registry: ServiceRegistry::default(),
             world,
             trace,
             shape,
             history,
-            founders: members.values().cloned().collect(),
+            initial_voters: members.values().cloned().collect(),
             members: RefCell::new(members),
             disks: RefCell::new(disks),
             gateways: RefCell::default(),
-            lives: RefCell::default(),
-            wanted: RefCell::default(),
+            start_counts: RefCell::default(),
+            should_run: RefCell::default(),
             rotten: RefCell::default(),
-            orders: Arc::default(),
+            stale_commands: Arc::default(),
         }
     }
 
@@ -263,7 +265,7 @@ impl Cluster {
     }
 
     /// Returns the settings of the nodes.
-    pub(crate) fn knobs(&self) -> &Knobs {
+    pub(crate) fn knobs(&self) -> &NodeSettings {
         &self.shape.knobs
     }
 
@@ -304,9 +306,9 @@ impl Cluster {
     }
 
     fn link(&self, from: NodeIndex, to: NodeIndex) -> Link {
-        let orders = self.orders.clone();
+        let stale_commands = self.stale_commands.clone();
         let (network, registry) = (self.network.clone(), self.registry.clone());
-        Link { network, registry, orders, from, to, way: Way::Direct }
+        Link { network, registry, stale_commands, from, to, routing: Routing::Direct }
     }
 
     /// Returns a link from outside to each meta node.
@@ -326,31 +328,33 @@ impl Cluster {
 
     fn om_from(&self, from: NodeIndex) -> Arc<dyn OmService> {
         let link = self.link(from, from);
-        let connect = move |peer: &HostPort, way| -> Arc<dyn OmService> {
-            Arc::new(Link { to: index_of(peer), way, ..link.clone() })
+        let connect = move |peer: &HostPort, routing| -> Arc<dyn OmService> {
+            Arc::new(Link { to: index_of(peer), routing, ..link.clone() })
         };
         let peers = self.metas().into_iter().map(address_of);
-        let peers = peers.map(|address| (address.clone(), connect(&address, Way::Direct)));
+        let peers = peers.map(|address| (address.clone(), connect(&address, Routing::Direct)));
         OmClient::with_connector(peers.collect(), Box::new(connect))
     }
 
     fn scm_from(&self, from: NodeIndex) -> Arc<dyn ScmService> {
         let link = self.link(from, from);
-        let connect = move |peer: &HostPort, way| -> Arc<dyn ScmService> {
-            Arc::new(Link { to: index_of(peer), way, ..link.clone() })
+        let connect = move |peer: &HostPort, routing| -> Arc<dyn ScmService> {
+            Arc::new(Link { to: index_of(peer), routing, ..link.clone() })
         };
         let peers = self.metas().into_iter().map(address_of);
-        let peers = peers.map(|address| (address.clone(), connect(&address, Way::Direct)));
+        let peers = peers.map(|address| (address.clone(), connect(&address, Routing::Direct)));
         ScmClient::with_connector(peers.collect(), Box::new(connect))
     }
 
     fn datanodes_from(&self, from: NodeIndex) -> Arc<Datanodes> {
-        let (network, registry, orders) =
-            (self.network.clone(), self.registry.clone(), self.orders.clone());
+        let (network, registry, stale_commands) =
+            (self.network.clone(), self.registry.clone(), self.stale_commands.clone());
         Arc::new(Datanodes::new(Box::new(move |address: &DatanodeAddress| {
             let to = address.address.as_ref().map_or(NodeIndex::MAX, index_of);
-            let (network, registry, orders) = (network.clone(), registry.clone(), orders.clone());
-            let link = Link { network, registry, orders, from, to, way: Way::Direct };
+            let (network, registry, stale_commands) =
+                (network.clone(), registry.clone(), stale_commands.clone());
+            let link =
+                Link { network, registry, stale_commands, from, to, routing: Routing::Direct };
             Ok(Arc::new(link) as Arc<dyn DatanodeService>)
         })))
     }
@@ -361,30 +365,40 @@ impl Cluster {
     }
 
     /// Ends a node.
-    pub(crate) fn end(&self, index: NodeIndex, end: End, toss: u64) {
-        if self.wanted.borrow_mut().insert(index, false) != Some(true) {
+    pub(crate) fn end(&self, index: NodeIndex, end: CrashKind, crash_seed: u64) {
+        if self.should_run.borrow_mut().insert(index, false) != Some(true) {
             return;
         }
         self.trace.line(format!("node {index} {end:?}"));
         // Disks first, so that nothing that the node releases as it ends can reach them.
         for (at, disk) in self.disks.borrow().get(&index).into_iter().flatten().enumerate() {
             match end {
-                End::Killed => disk.kill(),
-                End::PowerLost => disk.crash(toss.wrapping_add(at as u64)),
+                CrashKind::Killed => disk.kill(),
+                CrashKind::PowerLost => disk.crash(crash_seed.wrapping_add(at as u64)),
             }
         }
         node::kill(index);
-        self.bury(index);
+        self.unregister(index);
     }
 
     /// Records that a node has aborted. Its failed disk may lose unsynced data, as in a power cut:
-    /// `toss` decides.
-    pub(crate) fn note_aborted(&self, _run: &Rc<Run>, index: NodeIndex, _why: &str, toss: u64) {
-        self.wanted.borrow_mut().insert(index, false);
+    /// `crash_seed` decides.
+    pub(crate) fn note_aborted(
+        &self,
+        _run: &Rc<Run>,
+        index: NodeIndex,
+        _why: &str,
+        crash_seed: u64,
+    ) {
+        self.should_run.borrow_mut().insert(index, false);
         node::kill(index);
-        self.bury(index);
+        self.unregister(index);
         for (at, disk) in self.disks.borrow().get(&index).into_iter().flatten().enumerate() {
-            if toss & 1 == 0 { disk.kill() } else { disk.crash(toss.wrapping_add(at as u64)) }
+            if crash_seed & 1 == 0 {
+                disk.kill()
+            } else {
+                disk.crash(crash_seed.wrapping_add(at as u64))
+            }
         }
     }
 
@@ -395,11 +409,11 @@ impl Cluster {
 
     /// Takes a meta node's disks away. Its next process must be added to the groups again, as a new
     /// member.
-    pub(crate) fn wipe_meta(&self, run: &Rc<Run>, index: NodeIndex, toss: u64) {
+    pub(crate) fn wipe_meta(&self, run: &Rc<Run>, index: NodeIndex, crash_seed: u64) {
         let Some(raft_id) = self.member(index).map(|member| member.raft_id + RAFT_ID_STEP) else {
             return;
         };
-        self.end(index, End::Killed, toss);
+        self.end(index, CrashKind::Killed, crash_seed);
         self.trace.line(format!("node {index} has lost its disks, and comes back as {raft_id}"));
         let disks = vec![SimulatedDisk::new(META_DISK_BYTES), SimulatedDisk::new(META_DISK_BYTES)];
         self.disks.borrow_mut().insert(index, disks);
@@ -413,17 +427,17 @@ impl Cluster {
             let disks =
                 self.datanode(index).map(|datanode| datanode.report().0).unwrap_or_default();
             if disks.iter().any(|disk| disk.is_failed) {
-                self.end(index, End::Killed, run.seed);
+                self.end(index, CrashKind::Killed, run.seed);
             }
         }
     }
 
     /// Sets whether deletions reach datanodes as orders for an earlier generation of the replica.
-    pub(crate) fn set_stale_orders(&self, is_on: bool) {
-        self.orders.set_on(is_on);
+    pub(crate) fn set_stale_commands(&self, is_on: bool) {
+        self.stale_commands.set_on(is_on);
     }
 
-    fn bury(&self, index: NodeIndex) {
+    fn unregister(&self, index: NodeIndex) {
         self.network.set_up(index, false);
         // A dead process runs no destructors either.
         if let Some(services) = self.registry.remove(index) {
@@ -436,27 +450,29 @@ impl Cluster {
 
     /// Starts a node that is down. If the start fails for a reason that may pass, it is retried.
     pub(crate) async fn start(&self, run: &Rc<Run>, index: NodeIndex) {
-        if self.wanted.borrow_mut().insert(index, true) == Some(true) {
+        if self.should_run.borrow_mut().insert(index, true) == Some(true) {
             return;
         }
-        let life = {
-            let mut lives = self.lives.borrow_mut();
-            let life = lives.entry(index).or_default();
-            *life += 1;
-            *life
+
+        let start_count = {
+            let mut start_counts = self.start_counts.borrow_mut();
+            let start_count = start_counts.entry(index).or_default();
+            *start_count += 1;
+            *start_count
         };
+
         let run = run.clone();
         tokio::task::spawn_local(async move {
             let cluster = &run.cluster;
             let is_current = || {
-                cluster.lives.borrow().get(&index) == Some(&life)
-                    && cluster.wanted.borrow().get(&index) == Some(&true)
+                cluster.start_counts.borrow().get(&index) == Some(&start_count)
+                    && cluster.should_run.borrow().get(&index) == Some(&true)
             };
             while is_current() {
                 let starting = node::enter(Some(index), || task::spawn(cluster.open(index)));
                 match starting.await {
                     Ok(Ok(started)) if is_current() => {
-                        run.trace.line(format!("node {index} is up, life {life}"));
+                        run.trace.line(format!("node {index} is up, life {start_count}"));
                         cluster.registry.set(index, started.services);
                         if let Some(gateway) = started.gateway {
                             cluster.gateways.borrow_mut().insert(index, gateway);
@@ -481,6 +497,7 @@ impl Cluster {
                 }
             }
         });
+
         // Let the start begin. Callers that need the node up wait for that themselves.
         tokio::task::yield_now().await;
     }
@@ -489,23 +506,24 @@ impl Cluster {
     fn open(
         &self,
         index: NodeIndex,
-    ) -> impl Future<Output = Result<Started, Failure>> + Send + 'static {
+    ) -> impl Future<Output = Result<StartedNode, Failure>> + Send + 'static {
         let disks = self.disks.borrow().get(&index).cloned().unwrap_or_default();
         let (om, scm) = (self.om_from(index), self.scm_from(index));
         let datanodes = self.datanodes_from(index);
         let history = self.history.clone();
-        let (member, founders) = (self.member(index), self.founders.clone());
+        let (member, initial_voters) = (self.member(index), self.initial_voters.clone());
         let knobs = self.shape.knobs.clone();
         let peers = Arc::new(SimulatedPeers {
             network: self.network.clone(),
             registry: self.registry.clone(),
             from: index,
-            orders: self.orders.clone(),
+            stale_commands: self.stale_commands.clone(),
         });
+
         async move {
             match index {
                 META_FIRST..DATANODE_FIRST => {
-                    open_meta(disks, &knobs, member, founders, peers, scm).await
+                    open_meta(disks, &knobs, member, initial_voters, peers, scm).await
                 }
                 DATANODE_FIRST..GATEWAY_FIRST => {
                     open_datanode(index, disks, &knobs, datanodes, scm).await
@@ -554,13 +572,13 @@ impl Cluster {
 
     /// Returns the deletions that datanodes did although they were ordered for another generation
     /// of the replica.
-    pub(crate) fn orders_obeyed_wrongly(&self) -> Vec<String> {
-        self.orders.take_wrong()
+    pub(crate) fn executed_stale_commands(&self) -> Vec<String> {
+        self.stale_commands.take_violations()
     }
 
     /// Returns the answers to read-backs that have named unreadable blocks since the last call.
     pub(crate) fn failed_read_backs(&self) -> Vec<(NodeIndex, wire::scm::BlocksReadBack)> {
-        self.orders.take_read_backs()
+        self.stale_commands.take_read_backs()
     }
 
     /// Removes all faults of all disks.
@@ -579,21 +597,23 @@ impl Cluster {
 
     /// Flips bits in a container file. Only on the first datanode, so that no container has two
     /// damaged replicas. Containers with a single replica are spared.
-    pub(crate) fn rot(&self, draws: &mut ChaCha8Rng) {
+    pub(crate) fn rot(&self, rng: &mut ChaCha8Rng) {
         let disks = self.disks.borrow();
-        let Some(disk) = disks.get(&DATANODE_FIRST).and_then(|disks| disks.choose(draws)) else {
+        let Some(disk) = disks.get(&DATANODE_FIRST).and_then(|disks| disks.choose(rng)) else {
             return;
         };
-        let Some(name) = files_of(disk, ".container").choose(draws).cloned() else { return };
+        let Some(name) = files_of(disk, ".container").choose(rng).cloned() else { return };
+
         let contents = disk.contents(&name).unwrap_or_default();
         let header = contents.get(..PAGE_BYTES).and_then(ContainerHeader::decode);
         let Some(header) = header.filter(|header| header.replication == Replication::Three) else {
             return;
         };
+
         if contents.len() > 2 * PAGE_BYTES {
-            let offset = draws.random_range(2 * PAGE_BYTES..contents.len());
+            let offset = rng.random_range(2 * PAGE_BYTES..contents.len());
             let bytes = [contents[offset] ^ 0x41];
-            match draws.random() {
+            match rng.random() {
                 true => disk.rot(&name, offset as u64, &bytes),
                 false => disk.damage(&name, offset as u64, &bytes),
             }
@@ -625,14 +645,14 @@ impl Cluster {
 
     /// Flips bits in the files of copies that a datanode is receiving. Returns whether there were
     /// any.
-    pub(crate) fn rot_copies(&self, index: NodeIndex, draws: &mut ChaCha8Rng) -> bool {
+    pub(crate) fn rot_copies(&self, index: NodeIndex, rng: &mut ChaCha8Rng) -> bool {
         let mut has_rotted = false;
         for disk in self.disks.borrow().get(&index).into_iter().flatten() {
             for name in files_of(disk, ".copy") {
                 let contents = disk.contents(&name).unwrap_or_default();
                 if contents.len() > 2 * PAGE_BYTES {
                     for _ in 0..COPY_ROTS {
-                        let offset = draws.random_range(2 * PAGE_BYTES..contents.len());
+                        let offset = rng.random_range(2 * PAGE_BYTES..contents.len());
                         disk.damage(&name, offset as u64, &[contents[offset] ^ 0x41]);
                     }
                     self.trace.line(format!("rot in {name} on {index}"));
@@ -649,8 +669,8 @@ fn files_of(disk: &SimulatedDisk, end: &str) -> Vec<String> {
 }
 
 /// What the start of a node returns.
-struct Started {
-    services: Services,
+struct StartedNode {
+    services: NodeServices,
     gateway: Option<Arc<SimulatedGateway>>,
 }
 
@@ -681,27 +701,27 @@ async fn open_gateway(
     datanodes: Arc<Datanodes>,
     history: Arc<Mutex<History>>,
     readable_ms: u64,
-) -> Result<Started, Failure> {
+) -> Result<StartedNode, Failure> {
     let gateway = SimulatedGateway::open(om, datanodes, history, readable_ms).await;
     // OM may not be reachable yet, so the start is retried.
     let gateway = gateway.map_err(|error| Failure::new(Status::Retry, error.to_string()))?;
-    Ok(Started { services: Services::default(), gateway: Some(gateway) })
+    Ok(StartedNode { services: NodeServices::default(), gateway: Some(gateway) })
 }
 
 async fn open_meta(
     disks: Vec<SimulatedDisk>,
-    knobs: &Knobs,
+    knobs: &NodeSettings,
     member: Option<Member>,
-    founders: Vec<Member>,
+    initial_voters: Vec<Member>,
     peers: Arc<SimulatedPeers>,
     scm: Arc<dyn ScmService>,
-) -> Result<Started, Failure> {
+) -> Result<StartedNode, Failure> {
     let disk = |at: usize| -> Arc<dyn DiskIo> { Arc::new(disks[at].clone()) };
     // A single member has no peers to reach.
-    let transport = (founders.len() > 1).then_some(peers as Arc<dyn PeerTransport>);
+    let transport = (initial_voters.len() > 1).then_some(peers as Arc<dyn PeerTransport>);
     let log_keep_entries = Some(knobs.log_keep_entries);
-    let join = member.as_ref().is_some_and(|member| !founders.contains(member));
-    let voters = if join { Vec::new() } else { founders };
+    let join = member.as_ref().is_some_and(|member| !initial_voters.contains(member));
+    let voters = if join { Vec::new() } else { initial_voters };
     let place = ReplicaConfig {
         member,
         voters,
@@ -710,9 +730,10 @@ async fn open_meta(
         log_keep_entries,
         ..ReplicaConfig::default()
     };
+
     let scm_config = ScmConfig {
         disk: Some(disk(1)),
-        place: place.clone(),
+        replica: place.clone(),
         container_bytes_max: knobs.container_bytes_max,
         repair_delay_ms: knobs.repair_delay_ms,
         stale_silence_ms: knobs.dead_silence_ms / 2,
@@ -722,8 +743,9 @@ async fn open_meta(
         ..ScmConfig::new(PathBuf::new(), CLUSTER)
     };
     let scm_role = Scm::open(scm_config).await.map_err(|error| start_failure(&error))?;
+
     let om_config = OmConfig {
-        place,
+        replica: place,
         cache_bytes: CACHE_BYTES,
         log_segment_bytes: knobs.log_segment_bytes,
         delete_grace_ms: knobs.delete_grace_ms,
@@ -735,38 +757,40 @@ async fn open_meta(
         ..OmConfig::new(disk(0), CLUSTER, CLUSTER_KEY)
     };
     let om_role = Om::open(om_config, scm).await.map_err(|error| start_failure(&error))?;
-    let services = Services {
+
+    let services = NodeServices {
         peers: vec![om_role.peer_endpoint(), scm_role.peer_endpoint()],
         om: Some(om_role),
         scm: Some(scm_role),
         datanode: None,
     };
-    Ok(Started { services, gateway: None })
+    Ok(StartedNode { services, gateway: None })
 }
 
 async fn open_datanode(
     index: NodeIndex,
     disks: Vec<SimulatedDisk>,
-    knobs: &Knobs,
+    knobs: &NodeSettings,
     datanodes: Arc<Datanodes>,
     scm: Arc<dyn ScmService>,
-) -> Result<Started, Failure> {
+) -> Result<StartedNode, Failure> {
     let config = DatanodeConfig {
         address: Some(address_of(index)),
         container_bytes_max: knobs.container_bytes_max,
         growth_step: GROWTH_STEP,
         reserve_bytes: RESERVE_BYTES,
         index_cache_bytes: CACHE_BYTES,
-        closing_patience_ms: CLOSING_PATIENCE_MS,
+        closing_timeout_ms: CLOSING_TIMEOUT_MS,
         node: format!("datanode-{index}"),
         ..DatanodeConfig::new(Vec::new(), CLUSTER)
     };
+
     let ios = disks.into_iter().map(|disk| Arc::new(disk) as Arc<dyn DiskIo>).collect();
     let datanode = Datanode::open_on(config, ios).map_err(|error| start_failure(&error))?;
     let datanode = Arc::new(datanode);
     datanode.start(scm, datanodes);
-    Ok(Started {
-        services: Services { datanode: Some(datanode), ..Services::default() },
+    Ok(StartedNode {
+        services: NodeServices { datanode: Some(datanode), ..NodeServices::default() },
         gateway: None,
     })
 }

@@ -34,8 +34,8 @@ use wire::status::{Failure, Status};
 use wire::version_id::VersionIdKey;
 
 use checker::{
-    Answer, Ask, Condition, History, KeyIndex, Lock, Look, OpId, Page, Version, body_of, etag_of,
-    upload_etag_of,
+    Condition, History, KeyIndex, ListingPage, LockChange, OpId, OpRequest, OpResponse,
+    ReadVersions, Version, body_of, etag_of, upload_etag_of,
 };
 
 /// The buckets of a run. Each has [`BUCKET_KEYS`] keys.
@@ -68,27 +68,27 @@ pub(crate) struct SimulatedGateway {
 
 /// The pauses of a writer.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Holds {
+pub(crate) struct ClientPauses {
     /// In the middle of a body.
-    pub(crate) midst: Duration,
+    pub(crate) mid_body: Duration,
     /// Before the commit, as when the last bytes of a slow client are late.
     pub(crate) end: Duration,
 }
 
 /// How a request is carried out.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Manner {
+pub(crate) struct RequestOptions {
     /// The replication of a new body.
     pub(crate) replication: Replication,
     /// The pauses. `end` is also the pause between a reader's look-up and its first block.
-    pub(crate) holds: Holds,
+    pub(crate) pauses: ClientPauses,
     /// Whether an upload is aborted.
     pub(crate) is_aborted: bool,
 }
 
-impl Default for Manner {
+impl Default for RequestOptions {
     fn default() -> Self {
-        Self { replication: Replication::Three, holds: Holds::default(), is_aborted: false }
+        Self { replication: Replication::Three, pauses: ClientPauses::default(), is_aborted: false }
     }
 }
 
@@ -111,12 +111,12 @@ fn reference(bucket: &BucketInfo) -> BucketRef {
 
 /// Returns the answer to a write. `id` is the name of the new version if the bucket's versioning is
 /// enabled.
-fn written(bucket: &BucketInfo, index: u64, id: VersionName, content: OpId) -> Answer {
+fn written(bucket: &BucketInfo, index: u64, id: VersionName, content: OpId) -> OpResponse {
     match bucket.settings.versioning {
-        None => Answer::Written { index, content },
+        None => OpResponse::Written { index, content },
         Some(versioning) => {
             let name = if versioning.is_enabled { id } else { VersionName::Null };
-            Answer::Added { index, version: Version { name, content: Some(content) } }
+            OpResponse::Added { index, version: Version { name, content: Some(content) } }
         }
     }
 }
@@ -201,6 +201,7 @@ impl SimulatedGateway {
                 documents: vec![(LIFECYCLE.clone(), rules().into())],
             },
         };
+
         match self.session.command(make).await {
             Ok(_) | Err(CallError::Rejected(Rejection::BucketExists { .. })) => Ok(()),
             Err(error) => Err(error),
@@ -244,30 +245,34 @@ impl SimulatedGateway {
     pub(crate) async fn perform(
         &self,
         id: OpId,
-        ask: Ask,
-        manner: Manner,
-    ) -> Result<Answer, String> {
-        let Manner { replication, holds, is_aborted } = manner;
-        match ask {
-            Ask::Put { key, condition, bytes, by_upload: false } => {
-                Ok(self.put(id, key, condition, bytes, replication, holds).await)
+        request: OpRequest,
+        options: RequestOptions,
+    ) -> Result<OpResponse, String> {
+        let RequestOptions { replication, pauses, is_aborted } = options;
+        match request {
+            OpRequest::Put { key, condition, bytes, by_upload: false } => {
+                Ok(self.put(id, key, condition, bytes, replication, pauses).await)
             }
-            Ask::Put { key, condition, bytes, by_upload: true } => {
+            OpRequest::Put { key, condition, bytes, by_upload: true } => {
                 Ok(self.upload(id, key, condition, bytes, replication, is_aborted).await)
             }
-            Ask::Delete { key } => Ok(self.delete(key).await),
-            Ask::Copy { from, to } => Ok(self.copy(from, None, to).await),
-            Ask::Get { key } => self.get(key, None, holds.end).await,
-            Ask::List => self.list().await,
-            Ask::Look { key, look: Look::Get } => self.get(key, None, holds.end).await,
-            Ask::Look { key, look: Look::GetVersion(version) } => {
-                self.get(key, Some(version), holds.end).await
+            OpRequest::Delete { key } => Ok(self.delete(key).await),
+            OpRequest::Copy { from, to } => Ok(self.copy(from, None, to).await),
+            OpRequest::Get { key } => self.get(key, None, pauses.end).await,
+            OpRequest::List => self.list().await,
+            OpRequest::ReadVersions { key, kind: ReadVersions::Get } => {
+                self.get(key, None, pauses.end).await
             }
-            Ask::Look { key, look: Look::List } => self.list_key(key).await,
-            Ask::Look { key, look: Look::ListVersions } => self.list_versions(key).await,
-            Ask::Restore { key, version } => Ok(self.copy(key, Some(version), key).await),
-            Ask::Remove { key, version } => Ok(self.remove(key, version).await),
-            Ask::Lock { key, version, lock } => Ok(self.lock(key, version, lock).await),
+            OpRequest::ReadVersions { key, kind: ReadVersions::GetVersion(version) } => {
+                self.get(key, Some(version), pauses.end).await
+            }
+            OpRequest::ReadVersions { key, kind: ReadVersions::List } => self.list_key(key).await,
+            OpRequest::ReadVersions { key, kind: ReadVersions::ListVersions } => {
+                self.list_versions(key).await
+            }
+            OpRequest::Restore { key, version } => Ok(self.copy(key, Some(version), key).await),
+            OpRequest::Remove { key, version } => Ok(self.remove(key, version).await),
+            OpRequest::LockChange { key, version, lock } => Ok(self.lock(key, version, lock).await),
         }
     }
 
@@ -297,15 +302,16 @@ impl SimulatedGateway {
         condition: Condition,
         bytes: u64,
         replication: Replication,
-        holds: Holds,
-    ) -> Answer {
+        pauses: ClientPauses,
+    ) -> OpResponse {
         self.history.lock().name_content(etag_of(id), id);
         let put = async {
             let bucket = self.bucket(key).await?;
-            let blocks = self.store(body_of(id, bytes), replication, holds.midst).await?;
-            if !holds.end.is_zero() {
-                tokio::time::sleep(holds.end).await;
+            let blocks = self.store(body_of(id, bytes), replication, pauses.mid_body).await?;
+            if !pauses.end.is_zero() {
+                tokio::time::sleep(pauses.end).await;
             }
+
             let make = |context| CommitKey {
                 context,
                 bucket: reference(&bucket),
@@ -322,6 +328,7 @@ impl SimulatedGateway {
                 blocks: blocks.entries().to_vec(),
                 settings: Default::default(),
             };
+
             let committed = self.session.command(make).await?;
             blocks.committed();
             let name = VersionName::Id(committed.version.at(committed.modified_ms));
@@ -357,7 +364,7 @@ impl SimulatedGateway {
         bytes: u64,
         replication: Replication,
         is_aborted: bool,
-    ) -> Answer {
+    ) -> OpResponse {
         self.history.lock().name_content(upload_etag_of(id, UPLOAD_PARTS), id);
         let upload = async {
             let bucket = self.bucket(key).await?;
@@ -373,6 +380,7 @@ impl SimulatedGateway {
                 options: Default::default(),
             };
             let upload: WriteId = self.session.command(create).await?;
+
             let blocks = self.store(body_of(id, bytes), replication, Duration::ZERO).await?;
             let part = |context| CommitPart {
                 context,
@@ -387,6 +395,7 @@ impl SimulatedGateway {
             };
             self.session.command(part).await?;
             blocks.committed();
+
             if is_aborted {
                 let abort = |context| AbortUpload {
                     context,
@@ -395,8 +404,9 @@ impl SimulatedGateway {
                     upload,
                 };
                 self.session.command(abort).await?;
-                return Ok(Answer::Failed);
+                return Ok(OpResponse::Failed);
             }
+
             let complete = |context| CompleteUpload {
                 context,
                 bucket: reference(&bucket),
@@ -415,7 +425,7 @@ impl SimulatedGateway {
     }
 
     /// DeleteObject. In a versioned bucket it adds a delete marker.
-    async fn delete(&self, key: KeyIndex) -> Answer {
+    async fn delete(&self, key: KeyIndex) -> OpResponse {
         let delete = async {
             let bucket = self.bucket(key).await?;
             let keys = vec![(key_name(key), WriteCondition::None)];
@@ -425,18 +435,19 @@ impl SimulatedGateway {
                 keys: keys.clone(),
                 versions: Vec::new(),
             };
+
             let deleted = self.session.command(make).await?;
             let index = deleted.index;
             Ok(match deleted.markers.first().copied().flatten() {
-                None => Answer::Deleted { index },
-                Some(name) => Answer::Added { index, version: Version { name, content: None } },
+                None => OpResponse::Deleted { index },
+                Some(name) => OpResponse::Added { index, version: Version { name, content: None } },
             })
         };
         delete.await.unwrap_or_else(|error| self.refused(&error))
     }
 
     /// DeleteObject of a version.
-    async fn remove(&self, key: KeyIndex, name: VersionName) -> Answer {
+    async fn remove(&self, key: KeyIndex, name: VersionName) -> OpResponse {
         let remove = async {
             let bucket = self.bucket(key).await?;
             let keys = vec![(key_name(key), WriteCondition::None)];
@@ -447,19 +458,24 @@ impl SimulatedGateway {
                 keys: keys.clone(),
                 versions: vec![Some(version)],
             };
+
             let deleted = self.session.command(make).await?;
             let is_done = deleted.outcomes.iter().all(Result::is_ok);
-            Ok(if is_done { Answer::Deleted { index: deleted.index } } else { Answer::Failed })
+            Ok(if is_done {
+                OpResponse::Deleted { index: deleted.index }
+            } else {
+                OpResponse::Failed
+            })
         };
         remove.await.unwrap_or_else(|error| self.refused(&error))
     }
 
     /// PutObjectLegalHold or PutObjectRetention.
-    async fn lock(&self, key: KeyIndex, version: VersionName, lock: Lock) -> Answer {
+    async fn lock(&self, key: KeyIndex, version: VersionName, lock: LockChange) -> OpResponse {
         let change = match lock {
-            Lock::Hold => SettingsChange::LegalHold(true),
-            Lock::NoHold => SettingsChange::LegalHold(false),
-            Lock::Retention => SettingsChange::Retention {
+            LockChange::Hold => SettingsChange::LegalHold(true),
+            LockChange::NoHold => SettingsChange::LegalHold(false),
+            LockChange::Retention => SettingsChange::Retention {
                 retention: Some(Retention {
                     mode: RetentionMode::Compliance,
                     until_ms: clock::now_ms() + RETENTION_MS,
@@ -467,6 +483,7 @@ impl SimulatedGateway {
                 bypasses_governance: false,
             },
         };
+
         let set = async {
             let bucket = self.bucket(key).await?;
             let make = |context| ChangeSettings {
@@ -479,13 +496,13 @@ impl SimulatedGateway {
                 judged: None,
             };
             self.session.command(make).await?;
-            Ok(Answer::Locked)
+            Ok(OpResponse::Locked)
         };
         set.await.unwrap_or_else(|error| self.refused(&error))
     }
 
     /// CopyObject, by sharing blocks. Both keys are in the same bucket.
-    async fn copy(&self, from: KeyIndex, version: Option<VersionName>, to: KeyIndex) -> Answer {
+    async fn copy(&self, from: KeyIndex, version: Option<VersionName>, to: KeyIndex) -> OpResponse {
         let copy = async {
             let bucket = self.bucket(from).await?;
             let lookup = LookupKey {
@@ -496,6 +513,7 @@ impl SimulatedGateway {
             };
             let found = self.session.call(lookup).await?;
             let content = self.history.lock().content_of(&found.info.head.etag);
+
             let make = |context| CopyKey {
                 context,
                 source_bucket: reference(&bucket),
@@ -515,11 +533,12 @@ impl SimulatedGateway {
             let name = VersionName::Id(committed.version.at(committed.modified_ms));
             Ok(written(&bucket, committed.version.index, name, content.unwrap_or(OpId::MAX)))
         };
+
         match copy.await {
-            Ok(answer) => answer,
+            Ok(response) => response,
             Err(CallError::Rejected(
                 Rejection::NoSuchKey | Rejection::SourceChanged | Rejection::CannotShare,
-            )) => Answer::Failed,
+            )) => OpResponse::Failed,
             Err(error) => self.refused(&error),
         }
     }
@@ -530,7 +549,7 @@ impl SimulatedGateway {
         key: KeyIndex,
         version: Option<VersionName>,
         hold: Duration,
-    ) -> Result<Answer, String> {
+    ) -> Result<OpResponse, String> {
         let begun_ns = clock::steady_ns();
         let lookup = async {
             let bucket = self.bucket(key).await?;
@@ -546,9 +565,10 @@ impl SimulatedGateway {
             Ok(found) => found,
             Err(CallError::Rejected(
                 Rejection::NoSuchKey | Rejection::NoSuchVersion | Rejection::IsDeleteMarker(_),
-            )) => return Ok(Answer::Absent),
+            )) => return Ok(OpResponse::Absent),
             Err(error) => return Ok(self.refused(&error)),
         };
+
         if !hold.is_zero() {
             tokio::time::sleep(hold).await;
         }
@@ -569,11 +589,12 @@ impl SimulatedGateway {
                                  {failure}"
                             ));
                         }
-                        return Ok(Answer::Unknown);
+                        return Ok(OpResponse::Unknown);
                     }
                 }
             }
         }
+
         let history = self.history.lock();
         let etag = found.info.head.etag;
         let Some(content) = history.content_of(&etag) else {
@@ -586,15 +607,18 @@ impl SimulatedGateway {
                 body.len()
             ));
         }
+
         let as_of = found.read_index;
         Ok(match bucket.settings.versioning {
-            None => Answer::Found { content, version: found.info.version.index, as_of },
-            Some(_) => Answer::Shown { versions: vec![shown(&history, &found.info.head)?], as_of },
+            None => OpResponse::Found { content, version: found.info.version.index, as_of },
+            Some(_) => {
+                OpResponse::Shown { versions: vec![shown(&history, &found.info.head)?], as_of }
+            }
         })
     }
 
     /// ListObjectsV2 of one key.
-    async fn list_key(&self, key: KeyIndex) -> Result<Answer, String> {
+    async fn list_key(&self, key: KeyIndex) -> Result<OpResponse, String> {
         let list = async {
             let request = ListKeys {
                 bucket: reference(&self.bucket(key).await?),
@@ -605,21 +629,23 @@ impl SimulatedGateway {
             };
             self.session.call(request).await
         };
+
         let page = match list.await {
             Ok(page) => page,
             Err(error) => return Ok(self.refused(&error)),
         };
+
         let history = self.history.lock();
         let heads = page.items.iter().filter_map(|item| match item {
             ListItem::Key(_, head) => Some(head),
             ListItem::Prefix(_) => None,
         });
         let versions = heads.map(|head| shown(&history, head)).collect::<Result<_, _>>()?;
-        Ok(Answer::Shown { versions, as_of: page.read_index })
+        Ok(OpResponse::Shown { versions, as_of: page.read_index })
     }
 
     /// ListObjectVersions of one key.
-    async fn list_versions(&self, key: KeyIndex) -> Result<Answer, String> {
+    async fn list_versions(&self, key: KeyIndex) -> Result<OpResponse, String> {
         let list = async {
             let request = ListVersions {
                 bucket: reference(&self.bucket(key).await?),
@@ -631,10 +657,12 @@ impl SimulatedGateway {
             };
             self.session.call(request).await
         };
+
         let page = match list.await {
             Ok(page) => page,
             Err(error) => return Ok(self.refused(&error)),
         };
+
         let history = self.history.lock();
         let mut versions = Vec::new();
         for item in &page.items {
@@ -650,11 +678,11 @@ impl SimulatedGateway {
             }
             versions.push(version);
         }
-        Ok(Answer::Shown { versions, as_of: page.read_index })
+        Ok(OpResponse::Shown { versions, as_of: page.read_index })
     }
 
     /// ListObjectsV2, page by page.
-    async fn list(&self) -> Result<Answer, String> {
+    async fn list(&self) -> Result<OpResponse, String> {
         let mut pages = Vec::new();
         let mut after: Option<KeyIndex> = None;
         loop {
@@ -669,10 +697,12 @@ impl SimulatedGateway {
                 };
                 self.session.call(request).await
             };
+
             let page = match list.await {
                 Ok(page) => page,
                 Err(error) => return Ok(self.refused(&error)),
             };
+
             let mut history = self.history.lock();
             let ended = history.tick();
             let mut keys = Vec::new();
@@ -689,35 +719,38 @@ impl SimulatedGateway {
                 };
                 keys.push((key, content));
             }
+
             let last = keys.last().map(|(key, _)| *key);
             let until = if page.is_truncated { last } else { None };
-            pages.push(Page { after, until, keys, as_of: page.read_index, begun, ended });
+            pages.push(ListingPage { after, until, keys, as_of: page.read_index, begun, ended });
             match until {
                 Some(key) => after = Some(key),
-                None => return Ok(Answer::Listed { pages }),
+                None => return Ok(OpResponse::Listed { pages }),
             }
         }
     }
 
     /// Converts an error into the answer that a client sees.
-    fn refused(&self, error: &CallError) -> Answer {
+    fn refused(&self, error: &CallError) -> OpResponse {
         match error {
-            CallError::Rejected(Rejection::PreconditionFailed { current }) => Answer::Refused {
+            CallError::Rejected(Rejection::PreconditionFailed { current }) => OpResponse::Refused {
                 current: current.as_ref().and_then(|etag| self.history.lock().content_of(etag)),
             },
             CallError::Rejected(Rejection::StaleBucket(info)) => {
                 self.buckets.lock().insert(info.name.clone(), BucketInfo::clone(info));
-                Answer::Failed
+                OpResponse::Failed
             }
             // There is a new session after a lost answer. The command may have been done under the
             // old one.
-            CallError::Rejected(Rejection::SessionEnded | Rejection::Forgotten) => Answer::Unknown,
-            CallError::Rejected(_) => Answer::Failed,
+            CallError::Rejected(Rejection::SessionEnded | Rejection::Forgotten) => {
+                OpResponse::Unknown
+            }
+            CallError::Rejected(_) => OpResponse::Failed,
             CallError::Failed(Failure {
                 status: Status::Retry | Status::NotLeader | Status::Unknown,
                 ..
-            }) => Answer::Unknown,
-            CallError::Failed(_) => Answer::Unknown,
+            }) => OpResponse::Unknown,
+            CallError::Failed(_) => OpResponse::Unknown,
         }
     }
 }

@@ -2,9 +2,12 @@
 //! and checks them.
 //!
 //! ```text
-//!   sim --seed N            one run, loud with --trace; the last line says the result and the trace's hash
-//!   sim --seeds A..B        many runs, each in a process of its own, --jobs at once; --twice compares two of each
-//!   sim --seed N --bug X    with a planted bug (in a build with debug assertions); --list-bugs names them
+//!   sim --seed N            one run, verbose with --trace; the last line says the result and the
+//!                           trace's hash
+//!   sim --seeds A..B        many runs, each in a process of its own, --jobs at once; --twice
+//!                           compares two of each
+//!   sim --seed N --bug X    with a planted bug (in a build with debug assertions); --list-bugs
+//!                           names them
 //!   sim --planted           every planted bug at the seed on record; --find BUG searches one
 //! ```
 //!
@@ -16,10 +19,10 @@
 //! | file | what |
 //! | --- | --- |
 //! | `run` | the course of a run |
-//! | `cluster` | nodes, their lives and disks |
+//! | `cluster` | nodes, their restarts and disks |
 //! | `network`, `services` | calls between nodes |
 //! | `gateway`, `workload` | clients and their requests |
-//! | `faults`, `orders` | what goes wrong |
+//! | `faults`, `stale_commands` | what goes wrong |
 //! | `audit` | the checks at the end (the crate `checker` judges the answers) |
 //! | `planted` | at which seeds planted bugs are found |
 //! | `world`, `seed`, `trace` | time, randomness, the record |
@@ -31,11 +34,11 @@ mod cluster;
 mod faults;
 mod gateway;
 mod network;
-mod orders;
 mod planted;
 mod run;
 mod seed;
 mod services;
+mod stale_commands;
 mod trace;
 mod workload;
 mod world;
@@ -47,7 +50,7 @@ use std::process::{Child, Command, ExitCode, Stdio};
 use anyhow::{Context, bail};
 use clap::Parser;
 
-use crate::run::{Options, Verdict};
+use crate::run::{RunOptions, RunResult};
 
 thread_local! {
     static PANICS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
@@ -105,6 +108,7 @@ fn main() -> anyhow::Result<ExitCode> {
         }
         return Ok(ExitCode::SUCCESS);
     }
+
     if (args.planted || args.find.is_some()) && cfg!(not(debug_assertions)) {
         bail!("this build has no planted bugs: build with the profile `dev` or `sim`");
     }
@@ -114,6 +118,7 @@ fn main() -> anyhow::Result<ExitCode> {
     if let Some(bug) = &args.find {
         return Ok(code(planted::find(bug, args.minutes, args.record)?));
     }
+
     if let Some(bug) = &args.bug {
         plant(bug)?;
     }
@@ -124,8 +129,8 @@ fn main() -> anyhow::Result<ExitCode> {
     }
 }
 
-fn code(is_well: bool) -> ExitCode {
-    if is_well { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+fn code(is_success: bool) -> ExitCode {
+    if is_success { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 #[cfg(debug_assertions)]
@@ -147,7 +152,11 @@ fn run_one(seed: u64, args: &Args) -> ExitCode {
     note_panics();
     let verdict = run::run(
         seed,
-        &Options { minutes: args.minutes, is_loud: args.trace, prints_messages: args.messages },
+        &RunOptions {
+            minutes: args.minutes,
+            is_verbose: args.trace,
+            prints_messages: args.messages,
+        },
     );
     report(seed, &verdict);
     // Destructors of simulated nodes must not run now.
@@ -155,7 +164,7 @@ fn run_one(seed: u64, args: &Args) -> ExitCode {
     std::process::exit(code)
 }
 
-fn report(seed: u64, verdict: &Verdict) {
+fn report(seed: u64, verdict: &RunResult) {
     if !verdict.violations.is_empty() {
         for line in &verdict.tail {
             println!("  {line}");
@@ -164,6 +173,7 @@ fn report(seed: u64, verdict: &Verdict) {
             println!("violation: {violation}");
         }
     }
+
     let counts = &verdict.counts;
     println!(
         "seed {seed}: {} operations, {} unanswered, {} faults, {} messages, {} events, trace \
@@ -187,6 +197,7 @@ fn run_many(seeds: &str, args: &Args) -> anyhow::Result<ExitCode> {
     let (first, end): (u64, u64) = (first.parse()?, end.parse()?);
     let program = std::env::current_exe()?;
     let times = if args.twice { 2 } else { 1 };
+
     let mut running: VecDeque<(u64, Vec<Child>)> = VecDeque::new();
     let (mut next, mut passed, mut failed) = (first, 0_u64, Vec::new());
     while next < end || !running.is_empty() {
@@ -201,6 +212,7 @@ fn run_many(seeds: &str, args: &Args) -> anyhow::Result<ExitCode> {
             running.push_back((next, runs));
             next += 1;
         }
+
         let Some((seed, runs)) = running.pop_front() else { break };
         if is_passed(seed, runs)? {
             passed += 1;
@@ -211,6 +223,7 @@ fn run_many(seeds: &str, args: &Args) -> anyhow::Result<ExitCode> {
             }
         }
     }
+
     if !failed.is_empty() {
         println!("failed seeds: {failed:?}");
     }
@@ -231,6 +244,7 @@ fn is_passed(seed: u64, runs: Vec<Child>) -> anyhow::Result<bool> {
             }
             return Ok(false);
         }
+
         let last = text.lines().last().unwrap_or_default();
         match &known {
             None => {
@@ -247,8 +261,8 @@ fn is_passed(seed: u64, runs: Vec<Child>) -> anyhow::Result<bool> {
     Ok(true)
 }
 
-fn start_logging(is_loud: bool) {
-    if !is_loud {
+fn start_logging(is_verbose: bool) {
+    if !is_verbose {
         return;
     }
     let filter =

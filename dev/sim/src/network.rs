@@ -30,19 +30,19 @@ use xxhash_rust::xxh3::Xxh3Default;
 use crate::seed;
 
 /// How long a caller waits for an answer, as over HTTP.
-const CALL_DEADLINE: Duration = Duration::from_secs(10);
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a caller waits for a connection.
-const CONNECT_DEADLINE: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a caller waits for a handler, as over HTTP. The handler's node may be frozen.
-const HANDLER_DEADLINE: Duration = Duration::from_secs(30);
+const HANDLER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Maximum time in milliseconds until a lost answer breaks its connection.
-const ANSWER_LOST_MAX_MS: u64 = 3000;
+const RESPONSE_LOST_MAX_MS: u64 = 3000;
 
 /// How links behave at present.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Mood {
+pub(crate) struct NetworkConditions {
     /// Minimum delay in one direction.
     pub(crate) delay_min: Duration,
     /// Maximum random addition to the delay.
@@ -55,9 +55,9 @@ pub(crate) struct Mood {
     pub(crate) late_per_mille: u32,
 }
 
-impl Mood {
+impl NetworkConditions {
     /// A healthy network.
-    pub(crate) const CALM: Self = Self {
+    pub(crate) const HEALTHY: Self = Self {
         delay_min: Duration::from_micros(200),
         jitter: Duration::from_micros(800),
         lost_per_mille: 0,
@@ -69,27 +69,27 @@ impl Mood {
 /// All links between nodes.
 #[derive(Clone)]
 pub(crate) struct Network {
-    shared: Arc<Mutex<Shared>>,
+    shared: Arc<Mutex<LinkState>>,
 }
 
-struct Shared {
-    draws: ChaCha8Rng,
-    mood: Mood,
+struct LinkState {
+    rng: ChaCha8Rng,
+    conditions: NetworkConditions,
     /// Answers lost in a thousand although the call was carried out, for callers that use
-    /// `loses_answer`.
-    answers_lost_per_mille: u32,
+    /// `loses_response`.
+    responses_lost_per_mille: u32,
     /// Directions in which all messages are lost.
-    walls: BTreeSet<(NodeIndex, NodeIndex)>,
+    blocked_links: BTreeSet<(NodeIndex, NodeIndex)>,
     /// Extra delay of every message from or to a node.
     slow: BTreeMap<NodeIndex, Duration>,
     /// Extra delay of every message in a direction.
-    far: BTreeMap<(NodeIndex, NodeIndex), Duration>,
+    link_delay: BTreeMap<(NodeIndex, NodeIndex), Duration>,
     /// Directions in which even messages under way are lost.
     severed: BTreeSet<(NodeIndex, NodeIndex)>,
     /// Nodes whose process is running.
     up: BTreeSet<NodeIndex>,
     messages: u64,
-    /// Covers the time, the nodes and the fate of every message.
+    /// Covers the time, the nodes and the outcome of every message.
     hash: Xxh3Default,
     started: Instant,
     prints: bool,
@@ -97,7 +97,7 @@ struct Shared {
 
 /// What happens to a message.
 #[derive(Debug)]
-enum Fate {
+enum Delivery {
     Arrives(Duration),
     ArrivesTwice(Duration, Duration),
     Lost,
@@ -106,13 +106,13 @@ enum Fate {
 impl Network {
     /// Creates a healthy network. If `prints` is set, it prints every message as it is sent.
     pub(crate) fn new(seed: u64, prints: bool) -> Self {
-        let shared = Shared {
-            draws: seed::stream(seed, "network"),
-            mood: Mood::CALM,
-            answers_lost_per_mille: 0,
-            walls: BTreeSet::new(),
+        let shared = LinkState {
+            rng: seed::stream(seed, "network"),
+            conditions: NetworkConditions::HEALTHY,
+            responses_lost_per_mille: 0,
+            blocked_links: BTreeSet::new(),
             slow: BTreeMap::new(),
-            far: BTreeMap::new(),
+            link_delay: BTreeMap::new(),
             severed: BTreeSet::new(),
             up: BTreeSet::new(),
             messages: 0,
@@ -124,26 +124,26 @@ impl Network {
     }
 
     /// Sets how links behave from now on.
-    pub(crate) fn set_mood(&self, mood: Mood) {
-        self.shared.lock().mood = mood;
+    pub(crate) fn set_conditions(&self, conditions: NetworkConditions) {
+        self.shared.lock().conditions = conditions;
     }
 
     /// Loses this many answers in a thousand, although the calls were carried out.
-    pub(crate) fn lose_answers(&self, per_mille: u32) {
-        self.shared.lock().answers_lost_per_mille = per_mille;
+    pub(crate) fn lose_responses(&self, per_mille: u32) {
+        self.shared.lock().responses_lost_per_mille = per_mille;
     }
 
     /// Decides whether an answer is lost now. If so, returns after how long the caller notices.
-    pub(crate) fn loses_answer(&self) -> Option<Duration> {
+    pub(crate) fn loses_response(&self) -> Option<Duration> {
         let shared = &mut *self.shared.lock();
-        let lost = shared.answers_lost_per_mille;
-        let is_lost = lost > 0 && shared.draws.random_range(0..1000) < lost;
-        is_lost.then(|| Duration::from_millis(shared.draws.random_range(0..ANSWER_LOST_MAX_MS)))
+        let lost = shared.responses_lost_per_mille;
+        let is_lost = lost > 0 && shared.rng.random_range(0..1000) < lost;
+        is_lost.then(|| Duration::from_millis(shared.rng.random_range(0..RESPONSE_LOST_MAX_MS)))
     }
 
     /// Blocks all messages from one node to another.
-    pub(crate) fn wall(&self, from: NodeIndex, to: NodeIndex) {
-        self.shared.lock().walls.insert((from, to));
+    pub(crate) fn block_link(&self, from: NodeIndex, to: NodeIndex) {
+        self.shared.lock().blocked_links.insert((from, to));
     }
 
     /// Delays all messages from and to a node.
@@ -152,14 +152,14 @@ impl Network {
     }
 
     /// Delays all messages from one node to another.
-    pub(crate) fn set_far(&self, from: NodeIndex, to: NodeIndex, by: Duration) {
-        self.shared.lock().far.insert((from, to), by);
+    pub(crate) fn delay_link(&self, from: NodeIndex, to: NodeIndex, by: Duration) {
+        self.shared.lock().link_delay.insert((from, to), by);
     }
 
     /// Blocks all messages from one node to another, including posts that are already under way.
     pub(crate) fn sever(&self, from: NodeIndex, to: NodeIndex) {
         let mut shared = self.shared.lock();
-        shared.walls.insert((from, to));
+        shared.blocked_links.insert((from, to));
         shared.severed.insert((from, to));
     }
 
@@ -170,9 +170,9 @@ impl Network {
     /// Removes all blocks and delays.
     pub(crate) fn heal(&self) {
         let mut shared = self.shared.lock();
-        shared.walls.clear();
+        shared.blocked_links.clear();
         shared.slow.clear();
-        shared.far.clear();
+        shared.link_delay.clear();
         shared.severed.clear();
     }
 
@@ -204,9 +204,9 @@ impl Network {
 
     /// Sends a message in one direction. Returns its delay, or None if it is lost.
     pub(crate) fn delay(&self, from: NodeIndex, to: NodeIndex) -> Option<Duration> {
-        match self.shared.lock().fate(from, to) {
-            Fate::Arrives(delay) | Fate::ArrivesTwice(delay, _) => Some(delay),
-            Fate::Lost => None,
+        match self.shared.lock().delivery(from, to) {
+            Delivery::Arrives(delay) | Delivery::ArrivesTwice(delay, _) => Some(delay),
+            Delivery::Lost => None,
         }
     }
 
@@ -223,19 +223,19 @@ impl Network {
         F: Future<Output = Result<R, Failure>> + Send + 'static,
         S: Fn() -> F + Send + Sync + 'static,
     {
-        let fate = self.shared.lock().fate(from, to);
+        let delivery = self.shared.lock().delivery(from, to);
         let serve = Arc::new(serve);
-        match fate {
-            Fate::Lost if !self.shared.lock().draws.random_bool(0.5) => {
-                tokio::time::sleep(CONNECT_DEADLINE).await;
+        match delivery {
+            Delivery::Lost if !self.shared.lock().rng.random_bool(0.5) => {
+                tokio::time::sleep(CONNECT_TIMEOUT).await;
                 return Err(Failure::new(Status::Retry, "the connection was not answered"));
             }
-            Fate::Lost => {
-                tokio::time::sleep(CALL_DEADLINE).await;
+            Delivery::Lost => {
+                tokio::time::sleep(CALL_TIMEOUT).await;
                 return Err(Failure::new(Status::Unknown, "no answer in time"));
             }
-            Fate::Arrives(delay) => tokio::time::sleep(delay).await,
-            Fate::ArrivesTwice(delay, later) => {
+            Delivery::Arrives(delay) => tokio::time::sleep(delay).await,
+            Delivery::ArrivesTwice(delay, later) => {
                 tokio::time::sleep(delay).await;
                 if !self.is_up(to) {
                     return Err(refused());
@@ -252,15 +252,17 @@ impl Network {
                 });
             }
         }
+
         if !self.is_up(to) {
             return Err(refused());
         }
         let handler = node::enter(Some(to), || task::spawn(serve()));
-        let Ok(outcome) = tokio::time::timeout(HANDLER_DEADLINE, handler).await else {
+        let Ok(outcome) = tokio::time::timeout(HANDLER_TIMEOUT, handler).await else {
             return Err(Failure::new(Status::Unknown, "no answer in time"));
         };
+
         let Some(back) = self.delay(to, from) else {
-            tokio::time::sleep(CALL_DEADLINE).await;
+            tokio::time::sleep(CALL_TIMEOUT).await;
             return Err(Failure::new(Status::Unknown, "no answer in time"));
         };
         tokio::time::sleep(back).await;
@@ -273,11 +275,12 @@ impl Network {
         F: Future<Output = ()> + Send + 'static,
         S: Fn() -> F + Send + Sync + 'static,
     {
-        let delays = match self.shared.lock().fate(from, to) {
-            Fate::Lost => return,
-            Fate::Arrives(delay) => vec![delay],
-            Fate::ArrivesTwice(delay, later) => vec![delay, later],
+        let delays = match self.shared.lock().delivery(from, to) {
+            Delivery::Lost => return,
+            Delivery::Arrives(delay) => vec![delay],
+            Delivery::ArrivesTwice(delay, later) => vec![delay, later],
         };
+
         let serve = Arc::new(serve);
         for delay in delays {
             let (network, serve) = (self.clone(), Arc::clone(&serve));
@@ -297,49 +300,54 @@ fn refused() -> Failure {
     Failure::new(Status::Retry, "connection refused")
 }
 
-impl Shared {
-    fn fate(&mut self, from: NodeIndex, to: NodeIndex) -> Fate {
+impl LinkState {
+    fn delivery(&mut self, from: NodeIndex, to: NodeIndex) -> Delivery {
         self.messages += 1;
-        let fate = self.draw_fate(from, to);
+        let delivery = self.draw_delivery(from, to);
+
         let nanoseconds = self.started.elapsed().as_nanos() as u64;
-        let (kind, delay) = match &fate {
-            Fate::Lost => (0, Duration::ZERO),
-            Fate::Arrives(delay) => (1, *delay),
-            Fate::ArrivesTwice(delay, later) => (2, *delay + *later),
+        let (kind, delay) = match &delivery {
+            Delivery::Lost => (0, Duration::ZERO),
+            Delivery::Arrives(delay) => (1, *delay),
+            Delivery::ArrivesTwice(delay, later) => (2, *delay + *later),
         };
         for number in [nanoseconds, u64::from(from), u64::from(to), kind, delay.as_nanos() as u64] {
             self.hash.update(&number.to_le_bytes());
         }
+
         if self.prints {
-            println!("{:>14.6} message {from} -> {to}: {fate:?}", nanoseconds as f64 / 1e9);
+            println!("{:>14.6} message {from} -> {to}: {delivery:?}", nanoseconds as f64 / 1e9);
         }
-        fate
+        delivery
     }
 
-    fn draw_fate(&mut self, from: NodeIndex, to: NodeIndex) -> Fate {
-        if self.walls.contains(&(from, to)) {
-            return Fate::Lost;
+    fn draw_delivery(&mut self, from: NodeIndex, to: NodeIndex) -> Delivery {
+        if self.blocked_links.contains(&(from, to)) {
+            return Delivery::Lost;
         }
         if from == to {
-            return Fate::Arrives(Duration::from_micros(10));
+            return Delivery::Arrives(Duration::from_micros(10));
         }
-        let mood = self.mood;
-        if self.draws.random_range(0..1000) < mood.lost_per_mille {
-            return Fate::Lost;
+
+        let conditions = self.conditions;
+        if self.rng.random_range(0..1000) < conditions.lost_per_mille {
+            return Delivery::Lost;
         }
-        let mut delay = mood.delay_min + mood.jitter.mul_f64(self.draws.random());
-        delay += self.far.get(&(from, to)).copied().unwrap_or_default();
+
+        let mut delay = conditions.delay_min + conditions.jitter.mul_f64(self.rng.random());
+        delay += self.link_delay.get(&(from, to)).copied().unwrap_or_default();
         for node in [from, to] {
             delay += self.slow.get(&node).copied().unwrap_or_default();
         }
-        if self.draws.random_range(0..1000) < mood.late_per_mille {
-            delay += Duration::from_millis(self.draws.random_range(100..5000));
+        if self.rng.random_range(0..1000) < conditions.late_per_mille {
+            delay += Duration::from_millis(self.rng.random_range(100..5000));
         }
-        if self.draws.random_range(0..1000) < mood.doubled_per_mille {
-            let later = Duration::from_millis(self.draws.random_range(1..120_000));
-            return Fate::ArrivesTwice(delay, later);
+
+        if self.rng.random_range(0..1000) < conditions.doubled_per_mille {
+            let later = Duration::from_millis(self.rng.random_range(1..120_000));
+            return Delivery::ArrivesTwice(delay, later);
         }
-        Fate::Arrives(delay)
+        Delivery::Arrives(delay)
     }
 }
 
@@ -352,7 +360,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn request_that_finds_its_node_down_is_never_delivered_later() {
         let network = Network::new(1, false);
-        network.set_mood(Mood { doubled_per_mille: 1000, ..Mood::CALM });
+        network.set_conditions(NetworkConditions {
+            doubled_per_mille: 1000,
+            ..NetworkConditions::HEALTHY
+        });
         let served = Arc::new(AtomicUsize::new(0));
         let call = || {
             let served = served.clone();
@@ -361,10 +372,12 @@ mod tests {
                 std::future::ready(Ok(()))
             })
         };
+
         assert_eq!(call().await.unwrap_err().status, Status::Retry);
         network.set_up(2, true);
         tokio::time::sleep(Duration::from_secs(200)).await;
         assert_eq!(served.load(Ordering::SeqCst), 0);
+
         call().await.unwrap();
         tokio::time::sleep(Duration::from_secs(200)).await;
         assert_eq!(served.load(Ordering::SeqCst), 2);

@@ -1,8 +1,10 @@
 //! Proves that the simulator finds bugs: every planted bug is caught at a recorded seed.
 //!
 //! ```text
-//!   sim --planted          each bug at its recorded seed, and that seed without the bug: what CI runs
-//!   sim --find BUG         searches the seeds from 1; --record writes what it finds into planted.txt
+//!   sim --planted          each bug at its recorded seed, and that seed without the bug: what CI
+//!                          runs
+//!   sim --find BUG         searches the seeds from 1; --record writes what it finds into
+//!                          planted.txt
 //! ```
 //!
 //! A run depends on its seed and on the whole program, so any change may move a bug to other seeds.
@@ -26,7 +28,7 @@ const SEEDS_TRIED: u64 = 8;
 
 /// A run that catches a bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Record {
+struct SeedRecord {
     seed: u64,
     minutes: u64,
 }
@@ -38,7 +40,7 @@ fn file() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("planted.txt")
 }
 
-fn parse(text: &str) -> anyhow::Result<BTreeMap<String, Record>> {
+fn parse(text: &str) -> anyhow::Result<BTreeMap<String, SeedRecord>> {
     let mut records = BTreeMap::new();
     for line in text.lines() {
         let words: Vec<&str> = line.split_whitespace().collect();
@@ -46,19 +48,20 @@ fn parse(text: &str) -> anyhow::Result<BTreeMap<String, Record>> {
         if !BUGS.iter().any(|(name, _)| *name == bug) {
             bail!("no planted bug is called {bug}");
         }
-        records.insert(bug.to_owned(), Record { seed: seed.parse()?, minutes: minutes.parse()? });
+        records
+            .insert(bug.to_owned(), SeedRecord { seed: seed.parse()?, minutes: minutes.parse()? });
     }
     Ok(records)
 }
 
 /// The result of a run in its own process.
-struct Outcome {
+struct SeedOutcome {
     is_clean: bool,
     /// The first violation. Empty if there is none.
-    says: String,
+    violation: String,
 }
 
-fn start(bug: Option<&str>, record: Record) -> anyhow::Result<Child> {
+fn start(bug: Option<&str>, record: SeedRecord) -> anyhow::Result<Child> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["--seed", &record.seed.to_string(), "--minutes", &record.minutes.to_string()]);
     if let Some(bug) = bug {
@@ -67,37 +70,42 @@ fn start(bug: Option<&str>, record: Record) -> anyhow::Result<Child> {
     Ok(command.stdout(Stdio::piped()).spawn()?)
 }
 
-fn finish(child: Child) -> anyhow::Result<Outcome> {
+fn finish(child: Child) -> anyhow::Result<SeedOutcome> {
     let output = child.wait_with_output()?;
     let text = String::from_utf8_lossy(&output.stdout);
-    let said = text.lines().find_map(|line| line.strip_prefix("violation: ")).map(str::to_owned);
+    let first_violation =
+        text.lines().find_map(|line| line.strip_prefix("violation: ")).map(str::to_owned);
     let is_clean = output.status.success();
     // A run that ends for any other reason, such as too little memory, has found nothing.
-    if !is_clean && said.is_none() {
+    if !is_clean && first_violation.is_none() {
         bail!("a run ended with {} and named no violation", output.status);
     }
-    Ok(Outcome { is_clean, says: said.unwrap_or_default() })
+    Ok(SeedOutcome { is_clean, violation: first_violation.unwrap_or_default() })
 }
 
 /// Returns the violation if this seed finds the bug, and passes without it.
-fn is_caught(bug: &str, record: Record) -> anyhow::Result<Option<String>> {
+fn is_caught(bug: &str, record: SeedRecord) -> anyhow::Result<Option<String>> {
     let with = finish(start(Some(bug), record)?)?;
     if with.is_clean {
         return Ok(None);
     }
     let without = finish(start(None, record)?)?;
     if !without.is_clean {
-        println!("seed {} fails without {bug} too: {}", record.seed, without.says);
+        println!("seed {} fails without {bug} too: {}", record.seed, without.violation);
         return Ok(None);
     }
-    Ok(Some(with.says))
+    Ok(Some(with.violation))
 }
 
-fn caught_from(bug: &str, first: Record, seeds: u64) -> anyhow::Result<Option<(Record, String)>> {
+fn caught_from(
+    bug: &str,
+    first: SeedRecord,
+    seeds: u64,
+) -> anyhow::Result<Option<(SeedRecord, String)>> {
     for seed in first.seed..first.seed + seeds {
-        let record = Record { seed, ..first };
-        if let Some(says) = is_caught(bug, record)? {
-            return Ok(Some((record, says)));
+        let record = SeedRecord { seed, ..first };
+        if let Some(violation) = is_caught(bug, record)? {
+            return Ok(Some((record, violation)));
         }
     }
     Ok(None)
@@ -109,6 +117,7 @@ pub(crate) fn check(jobs: usize) -> anyhow::Result<bool> {
     let bugs: Vec<&str> = records.keys().map(String::as_str).collect();
     let next = std::sync::atomic::AtomicUsize::new(0);
     let missed = std::sync::Mutex::new(Vec::new());
+
     let work = || -> anyhow::Result<()> {
         loop {
             let at = next.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
@@ -118,8 +127,8 @@ pub(crate) fn check(jobs: usize) -> anyhow::Result<bool> {
                 None => None,
             };
             match caught {
-                Some((record, says)) => {
-                    println!("bug {bug}: caught at seed {}: {says}", record.seed)
+                Some((record, violation)) => {
+                    println!("bug {bug}: caught at seed {}: {violation}", record.seed)
                 }
                 None => {
                     println!("bug {bug}: MISSED; sim --find {bug} --record");
@@ -130,6 +139,7 @@ pub(crate) fn check(jobs: usize) -> anyhow::Result<bool> {
             }
         }
     };
+
     std::thread::scope(|scope| {
         let workers: Vec<_> = (0..jobs.max(1)).map(|_| scope.spawn(work)).collect();
         for worker in workers {
@@ -137,6 +147,7 @@ pub(crate) fn check(jobs: usize) -> anyhow::Result<bool> {
         }
         anyhow::Ok(())
     })?;
+
     let missed = missed.into_inner().map(|missed| missed.len()).unwrap_or(usize::MAX);
     println!("{} passed, {missed} failed", bugs.len() - missed.min(bugs.len()));
     Ok(missed == 0)
@@ -150,11 +161,15 @@ pub(crate) fn find(bug: &str, minutes: u64, is_to_record: bool) -> anyhow::Resul
     if wanted.is_empty() {
         bail!("no planted bug is called {bug}; --list-bugs names them");
     }
+
     let mut has_all = true;
     for bug in wanted {
-        match caught_from(bug, Record { seed: 1, minutes }, SEEDS_SEARCHED)? {
-            Some((record, says)) => {
-                println!("bug {bug}: caught at seed {} of {minutes} minutes: {says}", record.seed);
+        match caught_from(bug, SeedRecord { seed: 1, minutes }, SEEDS_SEARCHED)? {
+            Some((record, violation)) => {
+                println!(
+                    "bug {bug}: caught at seed {} of {minutes} minutes: {violation}",
+                    record.seed
+                );
                 if is_to_record {
                     write(bug, record)?;
                 }
@@ -168,7 +183,7 @@ pub(crate) fn find(bug: &str, minutes: u64, is_to_record: bool) -> anyhow::Resul
     Ok(has_all)
 }
 
-fn write(bug: &str, record: Record) -> anyhow::Result<()> {
+fn write(bug: &str, record: SeedRecord) -> anyhow::Result<()> {
     let path = file();
     let text =
         std::fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;

@@ -18,31 +18,31 @@ use platform::abort;
 use rand::Rng;
 use tokio::task::LocalSet;
 
-use crate::cluster::{Cluster, Shape};
-use crate::faults::{self, Swarm};
-use crate::network::Mood;
+use crate::cluster::{Cluster, ClusterShape};
+use crate::faults::{self, FaultSwarm};
+use crate::network::NetworkConditions;
 use crate::trace::Trace;
-use crate::workload::{self, Plan};
+use crate::workload::{self, WorkloadPlan};
 use crate::world::SimulatedWorld;
 use crate::{audit, seed};
-use checker::{Answer, History, KeyIndex};
+use checker::{History, KeyIndex, OpResponse};
 
 /// How often to look for nodes that have aborted.
 const WATCH_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum time in milliseconds until an aborted node is started again.
-const REVIVAL_MAX_MS: u64 = 10_000;
+const RESTART_DELAY_MAX_MS: u64 = 10_000;
 /// After the faults, a meta node that lost its disks must be a member again within this many
 /// milliseconds.
-const REPLACED_WITHIN_MS: u64 = 120_000;
+const REPLACEMENT_TIMEOUT_MS: u64 = 120_000;
 /// Maximum number of violations reported for a run.
 const VIOLATIONS_MAX: usize = 20;
 
 /// The options of a run.
 #[derive(Debug, Clone)]
-pub(crate) struct Options {
+pub(crate) struct RunOptions {
     pub(crate) minutes: u64,
     /// Prints every trace line as it happens.
-    pub(crate) is_loud: bool,
+    pub(crate) is_verbose: bool,
     /// Prints every message between nodes.
     pub(crate) prints_messages: bool,
 }
@@ -53,22 +53,22 @@ pub(crate) struct Run {
     pub(crate) world: Rc<SimulatedWorld>,
     pub(crate) trace: Rc<Trace>,
     pub(crate) cluster: Cluster,
-    pub(crate) plan: Plan,
-    pub(crate) swarm: Swarm,
+    pub(crate) plan: WorkloadPlan,
+    pub(crate) swarm: FaultSwarm,
     pub(crate) history: Arc<Mutex<History>>,
     load_over: Cell<bool>,
     is_busy: Cell<bool>,
-    is_asking: Cell<bool>,
+    is_read_heavy: Cell<bool>,
     is_replacing: Cell<bool>,
     has_long_bodies: Cell<bool>,
     cold: Cell<usize>,
     violations: RefCell<Vec<String>>,
-    pub(crate) counts: RefCell<Counts>,
+    pub(crate) counts: RefCell<RunCounts>,
 }
 
 /// How much happened in a run.
 #[derive(Debug, Default, Clone)]
-pub(crate) struct Counts {
+pub(crate) struct RunCounts {
     pub(crate) answered: u64,
     pub(crate) unanswered: u64,
     pub(crate) faults: u64,
@@ -76,13 +76,13 @@ pub(crate) struct Counts {
 }
 
 /// A run's verdict.
-pub(crate) struct Verdict {
+pub(crate) struct RunResult {
     pub(crate) violations: Vec<String>,
     pub(crate) digest: u64,
     pub(crate) events: u64,
     pub(crate) messages: u64,
     pub(crate) operations: usize,
-    pub(crate) counts: Counts,
+    pub(crate) counts: RunCounts,
     pub(crate) tail: Vec<String>,
 }
 
@@ -101,12 +101,12 @@ impl Run {
     }
 
     /// Lets clients read more than they write, at moments when a node may give stale answers.
-    pub(crate) fn set_asking(&self, is_asking: bool) {
-        self.is_asking.set(is_asking);
+    pub(crate) fn set_read_heavy(&self, is_read_heavy: bool) {
+        self.is_read_heavy.set(is_read_heavy);
     }
 
-    pub(crate) fn is_asking(&self) -> bool {
-        self.is_asking.get()
+    pub(crate) fn is_read_heavy(&self) -> bool {
+        self.is_read_heavy.get()
     }
 
     /// Records whether a meta node is being replaced. Only one at a time, because a group survives
@@ -161,17 +161,17 @@ impl Run {
         self.trace.line(format!("fault: {what}"));
     }
 
-    pub(crate) fn count(&self, answer: &Answer) {
+    pub(crate) fn count(&self, response: &OpResponse) {
         let mut counts = self.counts.borrow_mut();
-        match answer {
-            Answer::Unknown => counts.unanswered += 1,
+        match response {
+            OpResponse::Unknown => counts.unanswered += 1,
             _ => counts.answered += 1,
         }
     }
 }
 
 /// Runs one seed.
-pub(crate) fn run(seed: u64, options: &Options) -> Verdict {
+pub(crate) fn run(seed: u64, options: &RunOptions) -> RunResult {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
@@ -185,13 +185,14 @@ pub(crate) fn run(seed: u64, options: &Options) -> Verdict {
     verdict
 }
 
-async fn play(seed: u64, options: Options) -> Verdict {
+async fn play(seed: u64, options: RunOptions) -> RunResult {
     let world = SimulatedWorld::install(seed);
-    let trace = Trace::new(world.clone(), options.is_loud);
-    let mut draws = seed::stream(seed, "plan");
-    let mut shape = Shape::draw(&mut draws);
-    let mut swarm = Swarm::draw(&mut draws);
-    let mut plan = Plan::draw(&mut draws, swarm.is_gentle);
+    let trace = Trace::new(world.clone(), options.is_verbose);
+
+    let mut rng = seed::stream(seed, "plan");
+    let mut shape = ClusterShape::draw(&mut rng);
+    let mut swarm = FaultSwarm::draw(&mut rng);
+    let mut plan = WorkloadPlan::draw(&mut rng, swarm.is_gentle);
     plan.draw_versions(&mut seed::stream(seed, "versions"));
     swarm.draw_more(&mut seed::stream(seed, "more kinds"));
     swarm.draw_of_consensus(&mut seed::stream(seed, "kinds of consensus"));
@@ -200,6 +201,7 @@ async fn play(seed: u64, options: Options) -> Verdict {
         shape.knobs.never_dead();
     }
     trace.line(format!("seed {seed}: {shape:?} {plan:?} {swarm:?}"));
+
     let history = Arc::new(Mutex::new(History::default()));
     let cluster = Cluster::new(
         seed,
@@ -219,13 +221,14 @@ async fn play(seed: u64, options: Options) -> Verdict {
         history,
         load_over: Cell::new(false),
         is_busy: Cell::new(false),
-        is_asking: Cell::new(false),
+        is_read_heavy: Cell::new(false),
         is_replacing: Cell::new(false),
         has_long_bodies: Cell::new(false),
         cold: Cell::new(0),
         violations: RefCell::default(),
         counts: RefCell::default(),
     });
+
     tokio::task::spawn_local(watch(run.clone()));
     for node in run.cluster.nodes() {
         run.cluster.start(&run, node).await;
@@ -238,7 +241,7 @@ async fn play(seed: u64, options: Options) -> Verdict {
 }
 
 /// Runs clients and faults for the run's time, then stops the faults and audits the cluster.
-async fn load(run: &Rc<Run>, options: &Options) {
+async fn load(run: &Rc<Run>, options: &RunOptions) {
     run.trace.line("serving".to_owned());
     let mut clients = Vec::new();
     for number in 0..run.plan.clients {
@@ -247,12 +250,14 @@ async fn load(run: &Rc<Run>, options: &Options) {
     for number in 0..run.plan.version_clients {
         clients.push(tokio::task::spawn_local(workload::versions::client(run.clone(), number)));
     }
+
     tokio::task::spawn_local(audit::watch_terms(run.clone()));
     tokio::task::spawn_local(audit::watch_read_backs(run.clone()));
-    let faults = tokio::task::spawn_local(faults::break_things(run.clone()));
+    let faults = tokio::task::spawn_local(faults::inject_faults(run.clone()));
     if run.swarm.is_gentle {
         tokio::task::spawn_local(audit::watch_gently(run.clone()));
     }
+
     for _ in 0..options.minutes * 60 {
         tokio::time::sleep(Duration::from_secs(1)).await;
         // What follows a violation proves nothing.
@@ -260,31 +265,35 @@ async fn load(run: &Rc<Run>, options: &Options) {
             return;
         }
     }
+
     run.load_over.set(true);
     run.trace.line("the load ends".to_owned());
     // Faults under way heal by themselves, and clients finish their requests.
     let _ = faults.await;
     run.cluster.network.heal();
-    run.cluster.network.set_mood(Mood::CALM);
-    run.cluster.network.lose_answers(0);
+    run.cluster.network.set_conditions(NetworkConditions::HEALTHY);
+    run.cluster.network.lose_responses(0);
     run.world.die_at_steps(0);
     for client in clients {
         let _ = client.await;
     }
+
     run.cluster.heal_disks();
     run.cluster.end_broken(run);
     for node in run.cluster.nodes() {
         run.cluster.start(run, node).await;
     }
     run.trace.line("peace".to_owned());
+
     let begun_ms = run.world.elapsed_ms();
     while run.is_replacing() {
         tokio::time::sleep(WATCH_INTERVAL).await;
-        if run.world.elapsed_ms() - begun_ms > REPLACED_WITHIN_MS {
+        if run.world.elapsed_ms() - begun_ms > REPLACEMENT_TIMEOUT_MS {
             run.violation("in peace a meta node is not taken into its groups".to_owned());
             return;
         }
     }
+
     if !checker::check(&run.history.lock()).is_empty() {
         return;
     }
@@ -293,7 +302,7 @@ async fn load(run: &Rc<Run>, options: &Options) {
 
 /// Restarts nodes that aborted, and records panics as violations.
 async fn watch(run: Rc<Run>) {
-    let mut draws = seed::stream(run.seed, "revival");
+    let mut rng = seed::stream(run.seed, "revival");
     loop {
         tokio::time::sleep(WATCH_INTERVAL).await;
         for panic in crate::take_panics() {
@@ -302,8 +311,8 @@ async fn watch(run: Rc<Run>) {
         for (node, why) in abort::take_aborted() {
             run.counts.borrow_mut().ends += 1;
             run.trace.line(format!("node {node} ended itself: {why}"));
-            run.cluster.note_aborted(&run, node, &why, draws.random());
-            let pause = Duration::from_millis(draws.random_range(100..REVIVAL_MAX_MS));
+            run.cluster.note_aborted(&run, node, &why, rng.random());
+            let pause = Duration::from_millis(rng.random_range(100..RESTART_DELAY_MAX_MS));
             let run = run.clone();
             tokio::task::spawn_local(async move {
                 tokio::time::sleep(pause).await;
@@ -313,7 +322,7 @@ async fn watch(run: Rc<Run>) {
     }
 }
 
-fn conclude(run: &Rc<Run>) -> Verdict {
+fn conclude(run: &Rc<Run>) -> RunResult {
     for panic in crate::take_panics() {
         run.violation(format!("a panic: {panic}"));
     }
@@ -321,7 +330,8 @@ fn conclude(run: &Rc<Run>) -> Verdict {
     for wrong in checker::check(&history) {
         run.violation(wrong);
     }
-    Verdict {
+
+    RunResult {
         violations: run.violations.borrow().clone(),
         digest: run.trace.digest() ^ run.cluster.network.digest(),
         events: run.trace.events(),

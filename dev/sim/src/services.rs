@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use client::failover::Way;
+use client::failover::Routing;
 use client::relay::Relay;
 use client::service::{
     CallError, ChunkStream, DatanodeService, OmService, ReplicaStream, ScmService,
@@ -33,47 +33,51 @@ use wire::status::{Failure, Status};
 
 use crate::cluster::index_of;
 use crate::network::Network;
-use crate::orders::Orders;
+use crate::stale_commands::StaleCommands;
 
 /// A connection breaks if nothing is acknowledged for this long, as with TCP's user timeout.
-const UNACKNOWLEDGED_DEADLINE: Duration = Duration::from_secs(10);
+const UNACKNOWLEDGED_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Maximum number of pieces of a stream that are under way.
 const PIECES_MAX: usize = 4;
 
 /// The receiver gives a stream up if nothing arrives for this long, as over HTTP.
-const STREAM_IDLE_DEADLINE: Duration = Duration::from_secs(30);
+const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The services of all nodes that are up.
 #[derive(Clone, Default)]
-pub(crate) struct Registry {
-    services: Arc<Mutex<BTreeMap<NodeIndex, Services>>>,
+pub(crate) struct ServiceRegistry {
+    services: Arc<Mutex<BTreeMap<NodeIndex, NodeServices>>>,
 }
 
 /// The services of a node, from its start to its end.
 #[derive(Clone, Default)]
-pub(crate) struct Services {
+pub(crate) struct NodeServices {
     pub(crate) om: Option<Arc<dyn OmService>>,
     pub(crate) scm: Option<Arc<dyn ScmService>>,
     pub(crate) datanode: Option<Arc<Datanode>>,
     pub(crate) peers: Vec<Arc<dyn PeerEndpoint>>,
 }
 
-impl Registry {
-    pub(crate) fn set(&self, node: NodeIndex, services: Services) {
+impl ServiceRegistry {
+    pub(crate) fn set(&self, node: NodeIndex, services: NodeServices) {
         self.services.lock().insert(node, services);
     }
 
-    pub(crate) fn remove(&self, node: NodeIndex) -> Option<Services> {
+    pub(crate) fn remove(&self, node: NodeIndex) -> Option<NodeServices> {
         self.services.lock().remove(&node)
     }
 
     /// Returns the services of a node, if it is up.
-    pub(crate) fn of(&self, node: NodeIndex) -> Option<Services> {
+    pub(crate) fn of(&self, node: NodeIndex) -> Option<NodeServices> {
         self.services.lock().get(&node).cloned()
     }
 
-    fn get<T>(&self, node: NodeIndex, pick: impl Fn(&Services) -> Option<T>) -> Result<T, Failure> {
+    fn get<T>(
+        &self,
+        node: NodeIndex,
+        pick: impl Fn(&NodeServices) -> Option<T>,
+    ) -> Result<T, Failure> {
         let found = self.services.lock().get(&node).and_then(pick);
         found.ok_or_else(|| Failure::new(Status::Retry, "the service is starting"))
     }
@@ -83,12 +87,12 @@ impl Registry {
 #[derive(Clone)]
 pub(crate) struct Link {
     pub(crate) network: Network,
-    pub(crate) registry: Registry,
-    pub(crate) orders: Arc<Orders>,
+    pub(crate) registry: ServiceRegistry,
+    pub(crate) stale_commands: Arc<StaleCommands>,
     pub(crate) from: NodeIndex,
     pub(crate) to: NodeIndex,
     /// Whether OM and SCM there pass a call on to the leader.
-    pub(crate) way: Way,
+    pub(crate) routing: Routing,
 }
 
 #[async_trait]
@@ -99,19 +103,20 @@ impl OmService for Link {
             let (link, request) = (link.clone(), request.clone());
             async move {
                 let om = link.registry.get(link.to, |services| services.om.clone())?;
-                Ok(match link.way {
-                    Way::Direct => om.handle(request).await,
-                    Way::Through => {
-                        let connect = move |leader: &HostPort, way| {
-                            link.onward(leader, way) as Arc<dyn OmService>
+                Ok(match link.routing {
+                    Routing::Direct => om.handle(request).await,
+                    Routing::Through => {
+                        let connect = move |leader: &HostPort, routing| {
+                            link.onward(leader, routing) as Arc<dyn OmService>
                         };
                         Relay::new(om, Box::new(connect)).handle(request).await
                     }
                 })
             }
         };
+
         match self.network.call(self.from, self.to, serve).await {
-            Ok(outcome) => match self.network.loses_answer() {
+            Ok(outcome) => match self.network.loses_response() {
                 None => outcome,
                 Some(after) => {
                     tokio::time::sleep(after).await;
@@ -129,26 +134,28 @@ impl ScmService for Link {
     async fn handle(&self, request: ScmRequest) -> Result<ScmReply, Failure> {
         let link = self.clone();
         let reports = reports_of(&request).to_vec();
-        if let ScmRequest::BlocksReadBack(answer) = &request {
-            self.orders.note_read_back(self.from, answer);
+        if let ScmRequest::BlocksReadBack(response) = &request {
+            self.stale_commands.note_read_back(self.from, response);
         }
+
         let serve = move || {
             let (link, request) = (link.clone(), request.clone());
             async move {
                 let scm = link.registry.get(link.to, |services| services.scm.clone())?;
-                match link.way {
-                    Way::Direct => scm.handle(request).await,
-                    Way::Through => {
-                        let connect = move |leader: &HostPort, way| {
-                            link.onward(leader, way) as Arc<dyn ScmService>
+                match link.routing {
+                    Routing::Direct => scm.handle(request).await,
+                    Routing::Through => {
+                        let connect = move |leader: &HostPort, routing| {
+                            link.onward(leader, routing) as Arc<dyn ScmService>
                         };
                         Relay::new(scm, Box::new(connect)).handle(request).await
                     }
                 }
             }
         };
+
         let mut reply = self.network.call(self.from, self.to, serve).await?;
-        self.orders.pass(self.from, &reports, &mut reply);
+        self.stale_commands.pass(self.from, &reports, &mut reply);
         Ok(reply)
     }
 }
@@ -210,6 +217,7 @@ impl DatanodeService for Link {
                 Ok(link.pump(link.to, link.from, runs))
             }
         };
+
         let runs = self.network.call(self.from, self.to, serve).await?;
         // Like the HTTP stub, check chunks once more where they arrive.
         let checked = runs.map(|run| match run {
@@ -249,12 +257,12 @@ type Pieces<T> = std::pin::Pin<Box<dyn Stream<Item = Result<T, Failure>> + Send>
 impl Link {
     /// Returns a link from this link's end to another node, for a call that is passed on. It does
     /// not record orders. That happens once, on the way back to the datanode.
-    fn onward(&self, to: &HostPort, way: Way) -> Arc<Self> {
+    fn onward(&self, to: &HostPort, routing: Routing) -> Arc<Self> {
         Arc::new(Self {
             from: self.to,
             to: index_of(to),
-            way,
-            orders: Arc::default(),
+            routing,
+            stale_commands: Arc::default(),
             ..self.clone()
         })
     }
@@ -276,7 +284,7 @@ impl Link {
                     let Some(delay) = network.delay(from, to) else {
                         // Nothing more arrives, and the receiver is not told. After a while the
                         // sender's connection breaks, which ends the stream that it was sending.
-                        tokio::time::sleep(UNACKNOWLEDGED_DEADLINE).await;
+                        tokio::time::sleep(UNACKNOWLEDGED_TIMEOUT).await;
                         drop(pieces);
                         std::future::pending::<()>().await;
                         return;
@@ -289,9 +297,10 @@ impl Link {
                 }
             })
         });
+
         Box::pin(stream::unfold(Some(receiver), |receiver| async {
             let mut receiver = receiver?;
-            let Ok(received) = tokio::time::timeout(STREAM_IDLE_DEADLINE, receiver.recv()).await
+            let Ok(received) = tokio::time::timeout(STREAM_IDLE_TIMEOUT, receiver.recv()).await
             else {
                 return Some((Err(broke_off()), None));
             };
@@ -312,9 +321,9 @@ fn broke_off() -> Failure {
 /// Carries Raft messages between meta nodes.
 pub(crate) struct SimulatedPeers {
     pub(crate) network: Network,
-    pub(crate) registry: Registry,
+    pub(crate) registry: ServiceRegistry,
     pub(crate) from: NodeIndex,
-    pub(crate) orders: Arc<Orders>,
+    pub(crate) stale_commands: Arc<StaleCommands>,
 }
 
 impl SimulatedPeers {
@@ -353,11 +362,19 @@ impl PeerTransport for SimulatedPeers {
         body: SnapshotStream,
     ) -> Result<(), Failure> {
         let to = Self::index_of(to);
-        let (network, registry, orders) =
-            (self.network.clone(), self.registry.clone(), self.orders.clone());
-        let link = Link { network, registry, orders, from: self.from, to, way: Way::Direct };
+        let (network, registry, stale_commands) =
+            (self.network.clone(), self.registry.clone(), self.stale_commands.clone());
+        let link = Link {
+            network,
+            registry,
+            stale_commands,
+            from: self.from,
+            to,
+            routing: Routing::Direct,
+        };
         let body = Arc::new(Mutex::new(Some(link.pump(self.from, to, body))));
         let (registry, group) = (self.registry.clone(), group.to_owned());
+
         let serve = move || {
             let (registry, group) = (registry.clone(), group.clone());
             let (head, body) = (head.clone(), body.lock().take());
@@ -372,6 +389,6 @@ impl PeerTransport for SimulatedPeers {
     }
 }
 
-fn endpoint(services: &Services, group: &str) -> Option<Arc<dyn PeerEndpoint>> {
+fn endpoint(services: &NodeServices, group: &str) -> Option<Arc<dyn PeerEndpoint>> {
     services.peers.iter().find(|endpoint| endpoint.group() == group).cloned()
 }

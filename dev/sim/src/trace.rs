@@ -16,17 +16,17 @@ pub(crate) struct Trace {
     hash: RefCell<Xxh3Default>,
     events: Cell<u64>,
     lines: RefCell<std::collections::VecDeque<String>>,
-    is_loud: bool,
+    is_verbose: bool,
 }
 
 impl Trace {
-    pub(crate) fn new(world: Rc<SimulatedWorld>, is_loud: bool) -> Rc<Self> {
+    pub(crate) fn new(world: Rc<SimulatedWorld>, is_verbose: bool) -> Rc<Self> {
         Rc::new(Self {
             world,
             hash: RefCell::new(Xxh3Default::new()),
             events: Cell::new(0),
             lines: RefCell::default(),
-            is_loud,
+            is_verbose,
         })
     }
 
@@ -34,7 +34,7 @@ impl Trace {
     pub(crate) fn line(&self, text: String) {
         let line = format!("{:>10.3} {text}", self.world.elapsed_ms() as f64 / 1000.0);
         self.mark(&line);
-        if self.is_loud {
+        if self.is_verbose {
             println!("{line}");
         }
         let mut lines = self.lines.borrow_mut();

@@ -21,13 +21,13 @@ use rand::seq::IndexedRandom;
 use rand_chacha::ChaCha8Rng;
 use wire::block::Replication;
 
-use crate::gateway::{Holds, LOCKED_KEYS, Manner, SimulatedGateway, VERSIONED_KEYS};
+use crate::gateway::{ClientPauses, LOCKED_KEYS, RequestOptions, SimulatedGateway, VERSIONED_KEYS};
 use crate::run::Run;
 use crate::seed;
-use checker::{Answer, Ask, Condition, KeyIndex, OpId};
+use checker::{Condition, KeyIndex, OpId, OpRequest, OpResponse};
 
 /// How long a client waits for an answer. Longer than any deadline inside the cluster.
-const PATIENCE: Duration = Duration::from_secs(120);
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Maximum number of keys that are written only once.
 const COLD_MAX: usize = 150;
@@ -44,7 +44,7 @@ const BUSY: u32 = 12;
 
 /// What the clients of a run do.
 #[derive(Debug, Clone)]
-pub(crate) struct Plan {
+pub(crate) struct WorkloadPlan {
     pub(crate) clients: usize,
     pub(crate) keys: usize,
     /// Maximum pause between two operations of a client.
@@ -71,43 +71,44 @@ pub(crate) struct Plan {
     pub(crate) version_keys: usize,
 }
 
-impl Plan {
+impl WorkloadPlan {
     /// Draws a plan, so that every seed stresses something else. In gentle runs blocks are long, to
     /// meet full disks.
-    pub(crate) fn draw(draws: &mut ChaCha8Rng, is_gentle: bool) -> Self {
-        let few = |draws: &mut ChaCha8Rng, most: u32| match draws.random_range(0..3) {
+    pub(crate) fn draw(rng: &mut ChaCha8Rng, is_gentle: bool) -> Self {
+        let few = |rng: &mut ChaCha8Rng, most: u32| match rng.random_range(0..3) {
             0 => 0,
-            1 => draws.random_range(0..=most / 3),
-            _ => draws.random_range(0..=most),
+            1 => rng.random_range(0..=most / 3),
+            _ => rng.random_range(0..=most),
         };
+
         Self {
-            clients: draws.random_range(2..=6),
-            keys: draws.random_range(1..=20),
-            pause: Duration::from_millis(draws.random_range(200..1200)),
+            clients: rng.random_range(2..=6),
+            keys: rng.random_range(1..=20),
+            pause: Duration::from_millis(rng.random_range(200..1200)),
             bytes_max: if is_gentle {
                 60_000
             } else {
-                *[2000, 8000, 8000, 60_000].choose(draws).unwrap_or(&8000)
+                *[2000, 8000, 8000, 60_000].choose(rng).unwrap_or(&8000)
             },
-            single: if is_gentle { 0 } else { *[0, 0, 0, 20, 100].choose(draws).unwrap_or(&0) },
-            conditional: few(draws, 50),
-            deletes: few(draws, 30),
-            lists: few(draws, 15),
-            uploads: few(draws, 10),
-            copies: few(draws, 35),
-            slow: few(draws, 25),
-            large: few(draws, 10),
-            cold: draws.random_range(1..=8),
+            single: if is_gentle { 0 } else { *[0, 0, 0, 20, 100].choose(rng).unwrap_or(&0) },
+            conditional: few(rng, 50),
+            deletes: few(rng, 30),
+            lists: few(rng, 15),
+            uploads: few(rng, 10),
+            copies: few(rng, 35),
+            slow: few(rng, 25),
+            large: few(rng, 10),
+            cold: rng.random_range(1..=8),
             version_clients: 0,
             version_keys: 0,
         }
     }
 
     /// Draws the clients of versioned buckets, which half of all seeds have.
-    pub(crate) fn draw_versions(&mut self, draws: &mut ChaCha8Rng) {
-        if draws.random() {
-            self.version_clients = draws.random_range(1..=3);
-            self.version_keys = draws.random_range(1..=4);
+    pub(crate) fn draw_versions(&mut self, rng: &mut ChaCha8Rng) {
+        if rng.random() {
+            self.version_clients = rng.random_range(1..=3);
+            self.version_keys = rng.random_range(1..=4);
         }
     }
 
@@ -118,8 +119,8 @@ impl Plan {
     }
 
     /// Draws the length of a short body.
-    pub(crate) fn draw_bytes(&self, draws: &mut ChaCha8Rng) -> u64 {
-        draws.random_range(0..=self.bytes_max)
+    pub(crate) fn draw_bytes(&self, rng: &mut ChaCha8Rng) -> u64 {
+        rng.random_range(0..=self.bytes_max)
     }
 
     /// Returns the key that only the audit writes.
@@ -133,41 +134,46 @@ impl Plan {
     }
 
     /// Draws the replication of a write.
-    pub(crate) fn replication(&self, draws: &mut ChaCha8Rng) -> Replication {
-        if draws.random_range(0..100) < self.single { Replication::One } else { Replication::Three }
+    pub(crate) fn replication(&self, rng: &mut ChaCha8Rng) -> Replication {
+        if rng.random_range(0..100) < self.single { Replication::One } else { Replication::Three }
     }
 }
 
 /// Runs one client until the load ends.
 pub(crate) async fn client(run: Rc<Run>, number: usize) {
-    let mut draws = seed::stream(run.seed, &format!("client {number}"));
+    let mut rng = seed::stream(run.seed, &format!("client {number}"));
     // A separate stream, so that draws for long bodies do not shift any others.
-    let mut long_draws = seed::stream(run.seed, &format!("long bodies {number}"));
+    let mut long_rng = seed::stream(run.seed, &format!("long bodies {number}"));
     // The content that this client last saw under each key. Conditional writes name it.
     let mut seen: BTreeMap<KeyIndex, OpId> = BTreeMap::new();
     // Some clients use any gateway, others stay with one as long as it is up.
     let mut usual: Option<NodeIndex> = None;
-    let is_loyal = draws.random_bool(0.5);
+    let is_sticky = rng.random_bool(0.5);
+
     while !run.is_load_over() {
-        run.pause(&mut draws).await;
-        let (ask, midst) = lengthen(&run, draw_ask(&run, &mut draws, &seen), &mut long_draws);
+        run.pause(&mut rng).await;
+        let (request, mid_body) =
+            lengthen(&run, draw_request(&run, &mut rng, &seen), &mut long_rng);
         let up = run.cluster.gateways();
-        let known = up.iter().find(|(index, _)| is_loyal && usual == Some(*index));
-        let Some((index, gateway)) = known.or_else(|| up.choose(&mut draws)).cloned() else {
+        let known = up.iter().find(|(index, _)| is_sticky && usual == Some(*index));
+        let Some((index, gateway)) = known.or_else(|| up.choose(&mut rng)).cloned() else {
             continue;
         };
         usual = Some(index);
-        let replication = run.plan.replication(&mut draws);
-        let hold = run.draw_hold(&mut draws);
-        let holds = Holds { midst, end: if midst.is_zero() { hold } else { Duration::ZERO } };
-        let manner = Manner { replication, holds, is_aborted: draws.random_ratio(1, 5) };
-        let answer = perform(&run, index, gateway, ask.clone(), manner).await;
-        match (&ask, &answer) {
-            (Ask::Put { key, .. }, Answer::Written { content, .. })
-            | (Ask::Get { key }, Answer::Found { content, .. }) => {
+
+        let replication = run.plan.replication(&mut rng);
+        let hold = run.draw_hold(&mut rng);
+        let pauses =
+            ClientPauses { mid_body, end: if mid_body.is_zero() { hold } else { Duration::ZERO } };
+        let options = RequestOptions { replication, pauses, is_aborted: rng.random_ratio(1, 5) };
+
+        let response = perform(&run, index, gateway, request.clone(), options).await;
+        match (&request, &response) {
+            (OpRequest::Put { key, .. }, OpResponse::Written { content, .. })
+            | (OpRequest::Get { key }, OpResponse::Found { content, .. }) => {
                 seen.insert(*key, *content);
             }
-            (Ask::Put { key, .. }, Answer::Refused { current: Some(current) }) => {
+            (OpRequest::Put { key, .. }, OpResponse::Refused { current: Some(current) }) => {
                 seen.insert(*key, *current);
             }
             _ => {}
@@ -180,72 +186,77 @@ pub(crate) async fn perform(
     run: &Run,
     index: NodeIndex,
     gateway: Arc<SimulatedGateway>,
-    ask: Ask,
-    manner: Manner,
-) -> Answer {
-    let id = run.history.lock().begin(ask.clone());
-    run.trace.mark(&format!("op {id} {ask:?} at {index}"));
-    let work = ask.clone();
+    request: OpRequest,
+    options: RequestOptions,
+) -> OpResponse {
+    let id = run.history.lock().begin(request.clone());
+    run.trace.mark(&format!("op {id} {request:?} at {index}"));
+    let work = request.clone();
     let handle = node::enter(Some(index), || {
-        task::spawn(async move { gateway.perform(id, work, manner).await })
+        task::spawn(async move { gateway.perform(id, work, options).await })
     });
-    let answer = match tokio::time::timeout(PATIENCE, handle).await {
-        Ok(Ok(Ok(answer))) => answer,
+
+    let response = match tokio::time::timeout(CLIENT_TIMEOUT, handle).await {
+        Ok(Ok(Ok(response))) => response,
         Ok(Ok(Err(wrong))) => {
-            run.violation(format!("op {id} {ask:?}: {wrong}"));
-            Answer::Unknown
+            run.violation(format!("op {id} {request:?}: {wrong}"));
+            OpResponse::Unknown
         }
         // The gateway died, or we stopped waiting.
-        Ok(Err(_)) | Err(_) => Answer::Unknown,
+        Ok(Err(_)) | Err(_) => OpResponse::Unknown,
     };
-    run.trace.mark(&format!("op {id} {answer:?}"));
-    run.count(&answer);
-    run.history.lock().end(id, answer.clone());
-    answer
+
+    run.trace.mark(&format!("op {id} {response:?}"));
+    run.count(&response);
+    run.history.lock().end(id, response.clone());
+    response
 }
 
 impl Run {
     /// Waits as a client does between two operations.
-    pub(crate) async fn pause(&self, draws: &mut ChaCha8Rng) {
-        let pause = self.plan.pause.mul_f64(draws.random());
+    pub(crate) async fn pause(&self, rng: &mut ChaCha8Rng) {
+        let pause = self.plan.pause.mul_f64(rng.random());
         tokio::time::sleep(if self.is_busy() { pause / BUSY } else { pause }).await;
     }
 
     /// Draws how long a client pauses in the middle of an operation.
-    fn draw_hold(&self, draws: &mut ChaCha8Rng) -> Duration {
+    fn draw_hold(&self, rng: &mut ChaCha8Rng) -> Duration {
         let longest_ms = self.cluster.knobs().readable_ms() / 2;
-        let hold = Duration::from_millis(draws.random_range(0..longest_ms));
-        if draws.random_range(0..100) < self.plan.slow { hold } else { Duration::ZERO }
+        let hold = Duration::from_millis(rng.random_range(0..longest_ms));
+        if rng.random_range(0..100) < self.plan.slow { hold } else { Duration::ZERO }
     }
 }
 
 /// Turns some operations into writes of long bodies, while these are on. Also returns the pause in
 /// their middle.
-fn lengthen(run: &Run, ask: Ask, draws: &mut ChaCha8Rng) -> (Ask, Duration) {
-    if !run.has_long_bodies() || draws.random_bool(0.4) {
-        return (ask, Duration::ZERO);
+fn lengthen(run: &Run, request: OpRequest, rng: &mut ChaCha8Rng) -> (OpRequest, Duration) {
+    if !run.has_long_bodies() || rng.random_bool(0.4) {
+        return (request, Duration::ZERO);
     }
-    let (key, condition) = match ask {
-        Ask::Put { key, condition, by_upload: false, .. } => (key, condition),
-        Ask::Get { key } => (key, Condition::None),
-        ask => return (ask, Duration::ZERO),
+
+    let (key, condition) = match request {
+        OpRequest::Put { key, condition, by_upload: false, .. } => (key, condition),
+        OpRequest::Get { key } => (key, Condition::None),
+        request => return (request, Duration::ZERO),
     };
+
     // A key that is never overwritten shows at the end whether its content is where it must be.
-    let cold = if draws.random_bool(0.6) { run.take_cold(COLD_MAX) } else { None };
+    let cold = if rng.random_bool(0.6) { run.take_cold(COLD_MAX) } else { None };
     let (key, condition) = cold.map_or((key, condition), |key| (key, Condition::None));
-    let lengths = if draws.random_ratio(1, 4) { LONGEST_BYTES } else { LONG_BYTES };
-    let bytes = draws.random_range(lengths);
-    let midst = Duration::from_millis(draws.random_range(LONG_HOLD_MS));
-    (Ask::Put { key, condition, bytes, by_upload: false }, midst)
+    let lengths = if rng.random_ratio(1, 4) { LONGEST_BYTES } else { LONG_BYTES };
+    let bytes = rng.random_range(lengths);
+    let mid_body = Duration::from_millis(rng.random_range(LONG_HOLD_MS));
+    (OpRequest::Put { key, condition, bytes, by_upload: false }, mid_body)
 }
 
-fn draw_ask(run: &Run, draws: &mut ChaCha8Rng, seen: &BTreeMap<KeyIndex, OpId>) -> Ask {
+fn draw_request(run: &Run, rng: &mut ChaCha8Rng, seen: &BTreeMap<KeyIndex, OpId>) -> OpRequest {
     let plan = &run.plan;
-    let key = draws.random_range(0..plan.keys);
-    if run.is_asking() && draws.random_ratio(3, 4) {
-        return if draws.random() { Ask::List } else { Ask::Get { key } };
+    let key = rng.random_range(0..plan.keys);
+    if run.is_read_heavy() && rng.random_ratio(3, 4) {
+        return if rng.random() { OpRequest::List } else { OpRequest::Get { key } };
     }
-    let mut roll = draws.random_range(0..100_u32);
+
+    let mut roll = rng.random_range(0..100_u32);
     let mut hits = |share: u32| match roll.checked_sub(share) {
         Some(rest) => {
             roll = rest;
@@ -256,39 +267,43 @@ fn draw_ask(run: &Run, draws: &mut ChaCha8Rng, seen: &BTreeMap<KeyIndex, OpId>) 
             true
         }
     };
+
     if hits(plan.deletes) {
-        return Ask::Delete { key };
+        return OpRequest::Delete { key };
     }
     if hits(plan.lists) {
-        return Ask::List;
+        return OpRequest::List;
     }
     if hits(plan.copies) {
-        return Ask::Copy { from: draws.random_range(0..plan.keys), to: key };
+        return OpRequest::Copy { from: rng.random_range(0..plan.keys), to: key };
     }
     let by_upload = hits(plan.uploads);
     if hits(plan.cold)
         && let Some(key) = run.take_cold(COLD_MAX)
     {
-        let bytes = draws.random_range(1..=plan.bytes_max);
-        return Ask::Put { key, condition: Condition::None, bytes, by_upload };
+        let bytes = rng.random_range(1..=plan.bytes_max);
+        return OpRequest::Put { key, condition: Condition::None, bytes, by_upload };
     }
-    let is_large = draws.random_range(0..1000) < plan.large;
-    if !by_upload && !is_large && draws.random_bool(0.45) {
-        let is_cold = run.cold() > 0 && draws.random_ratio(1, 8);
-        let cold = |draws: &mut ChaCha8Rng| plan.keys + draws.random_range(0..run.cold());
-        return Ask::Get { key: if is_cold { cold(draws) } else { key } };
+
+    let is_large = rng.random_range(0..1000) < plan.large;
+    if !by_upload && !is_large && rng.random_bool(0.45) {
+        let is_cold = run.cold() > 0 && rng.random_ratio(1, 8);
+        let cold = |rng: &mut ChaCha8Rng| plan.keys + rng.random_range(0..run.cold());
+        return OpRequest::Get { key: if is_cold { cold(rng) } else { key } };
     }
-    let condition = match draws.random_range(0..100) {
+
+    let condition = match rng.random_range(0..100) {
         roll if roll >= plan.conditional => Condition::None,
         roll if roll % 2 == 0 => Condition::IfAbsent,
         _ => seen.get(&key).copied().map_or(Condition::IfAbsent, Condition::IfMatch),
     };
+
     let bytes = if is_large {
-        draws.random_range(1 << 20..6 << 20)
-    } else if draws.random_ratio(1, 20) {
+        rng.random_range(1 << 20..6 << 20)
+    } else if rng.random_ratio(1, 20) {
         0
     } else {
-        draws.random_range(1..=plan.bytes_max)
+        rng.random_range(1..=plan.bytes_max)
     };
-    Ask::Put { key, condition, bytes, by_upload }
+    OpRequest::Put { key, condition, bytes, by_upload }
 }

@@ -101,6 +101,7 @@ impl World for SimulatedWorld {
                 platform::abort::abort(&format!("the simulator ended it at {name}"));
             }
         }
+
         let one_in = self.step_death.get();
         if one_in > 0
             && node::current().is_some()

@@ -34,6 +34,7 @@ pub(crate) fn run(workspace: &Workspace, is_full: bool, stages: &mut Stages) {
     stages.check("Clippy", || {
         cargo(&["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"])
     });
+
     if !is_full {
         return;
     }
@@ -94,6 +95,7 @@ fn console_is_built(workspace: &Workspace) -> Result<bool> {
     npm(&["--version"])
         .output()
         .context("npm is not installed; it comes from the system's package npm")?;
+
     let fresh = workspace.target("console");
     let mut build = npm(&["run", "build", "--", "--emptyOutDir", "--outDir"]);
     build.arg(&fresh);
@@ -103,6 +105,7 @@ fn console_is_built(workspace: &Workspace) -> Result<bool> {
     {
         return Ok(false);
     }
+
     let is_same = files(&fresh)? == files(&workspace.path("admin/console/dist"))?;
     if !is_same {
         eprintln!(

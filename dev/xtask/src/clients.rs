@@ -26,5 +26,5 @@ pub(crate) fn run(workspace: &Workspace, arguments: &ClientsArguments) -> Result
     if let Some(name) = &arguments.name {
         command.args(["-k", name]);
     }
-    test::counted(workspace, "clients", command)
+    test::run_pytest(workspace, "clients", command)
 }

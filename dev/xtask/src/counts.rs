@@ -129,6 +129,7 @@ fn take_tag(tag: &BytesStart<'_>, cases: &mut Vec<Case>) -> Result<()> {
         "skipped" => Outcome::Skipped,
         _ => return Ok(()),
     };
+
     let case = cases.last_mut().context("an outcome outside a testcase")?;
     if outcome >= case.outcome {
         case.outcome = outcome;
@@ -171,6 +172,7 @@ mod tests {
             <testcase name="torn"><failure message="x"/><error message="tear-down"/></testcase>
             <testcase name="left"><skipped message="why"/></testcase>
             </testsuite></testsuites>"#;
+
         let cases = parse_junit(&xml[..]).unwrap();
         let seen: Vec<_> = cases.iter().map(|case| (case.name.as_str(), case.outcome)).collect();
         assert_eq!(

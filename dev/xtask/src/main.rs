@@ -167,7 +167,7 @@ pub(crate) struct TestArguments {
     release: bool,
     /// Run only s3-tests/, and only over this.
     #[arg(long, value_name = "WHAT", conflicts_with_all = ["rust_only"])]
-    over: Option<test::Over>,
+    over: Option<test::ServerKind>,
     /// More arguments for pytest, e.g. `-- -k listing`.
     #[arg(last = true)]
     pytest: Vec<String>,

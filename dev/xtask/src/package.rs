@@ -28,6 +28,7 @@ pub(crate) fn run(workspace: &Workspace, arguments: &PackageArguments) -> Result
     if tree.exists() {
         fs::remove_dir_all(&tree).context("remove the former tree")?;
     }
+
     let install = |name: &str, content: &[u8], mode: u32| -> Result<()> {
         let file = tree.join(name);
         fs::create_dir_all(file.parent().context("a name without a folder")?)?;
@@ -40,6 +41,7 @@ pub(crate) fn run(workspace: &Workspace, arguments: &PackageArguments) -> Result
     let binary = tree.join("usr/bin/ferrozone");
     // Only debuggers read what this removes.
     process::run(Command::new("strip").arg("-g").arg(&binary))?;
+
     install(
         "usr/lib/systemd/system/ferrozone.service",
         &read("dev/package/ferrozone.service")?,
@@ -55,6 +57,7 @@ pub(crate) fn run(workspace: &Workspace, arguments: &PackageArguments) -> Result
     for (shell, name) in COMPLETIONS {
         install(name, &printed(&binary, &["completions", shell])?, 0o644)?;
     }
+
     let pages = tree.join("usr/share/man/man1");
     fs::create_dir_all(&pages)?;
     printed(&binary, &["man", "--dir", &pages.to_string_lossy()])?;
@@ -74,6 +77,7 @@ pub(crate) fn run(workspace: &Workspace, arguments: &PackageArguments) -> Result
     for script in ["postinst", "prerm"] {
         install(&format!("DEBIAN/{script}"), &read(&format!("dev/package/{script}"))?, 0o755)?;
     }
+
     // Whoever packs may create files that others cannot read.
     process::run(Command::new("chmod").args(["-R", "u=rwX,go=rX"]).arg(&tree))?;
     let package = out.join(format!("ferrozone_{VERSION}_{architecture}.deb"));

@@ -32,6 +32,7 @@ pub fn tee(command: &mut Command, mut each_line: impl FnMut(&str)) -> Result<boo
         .stdout(Stdio::piped())
         .spawn()
         .with_context(|| format!("start {}", shown(command)))?;
+
     let stdout = child.stdout.take().context("the child has no standard output")?;
     for line in BufReader::new(stdout).split(b'\n') {
         let line = line.context("read the child's output")?;

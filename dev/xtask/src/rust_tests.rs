@@ -50,6 +50,7 @@ pub(crate) fn build(workspace: &Workspace) -> Result<Vec<TestProgram>> {
             programs.push(TestProgram { executable: path("executable")?, directory });
         }
     }
+
     programs.sort_by(|left, right| left.executable.cmp(&right.executable));
     Ok(programs)
 }
@@ -80,6 +81,7 @@ impl TestProgram {
         if !is_full {
             command.args(["--skip", SLOW_MODULE]).env("PROPTEST_RNG_SEED", PROPERTY_SEED);
         }
+
         let output = command.output().with_context(|| format!("run {name}"))?;
 
         let printed = String::from_utf8_lossy(&output.stdout);

@@ -3,8 +3,8 @@
 //!
 //! ```text
 //!                        test                  test --smoke, ci      test --full, ci --full
-//!   Rust tests           not the slow ones     the same              all, with new seeds for property tests
-//!   simulator            some seeds            the same              more seeds, twice, and every planted bug
+//!   Rust tests           not the slow ones     the same              all, with new proptest seeds
+//!   simulator            some seeds            the same              more, twice, planted bugs
 //!   s3-tests/
 //!     one server         not slow, no clients  and one in a browser  all
 //!     roles over HTTP    -                     -                     those marked `transports`
@@ -77,6 +77,7 @@ pub(crate) fn run(workspace: &Workspace, arguments: &TestArguments, stages: &mut
     if with_rust {
         stages.test("Rust tests", || rust_tests::run(&programs.tests, arguments.full));
     }
+
     if with_simulator {
         let runs: &[_] = if arguments.full {
             &[SOME_SEEDS, MORE_SEEDS, SEEDS_TWICE, PLANTED_BUGS]
@@ -89,6 +90,7 @@ pub(crate) fn run(workspace: &Workspace, arguments: &TestArguments, stages: &mut
             });
         }
     }
+
     if !arguments.rust_only {
         run_python(workspace, arguments, &programs.server, stages);
     }
@@ -112,29 +114,30 @@ fn run_python(
         return;
     };
 
-    let mut pytest = |name: &str, over: Over, words: &[&str]| {
+    let mut pytest = |name: &str, over: ServerKind, words: &[&str]| {
         let mut command = venv.command();
         command
             .args(["-m", "pytest", "-q", "-n", "2", "--dist", "worksteal"])
             .args(words)
             .env("FERROZONE_BIN", server)
             .env("FERROZONE_TRANSPORT", over.name());
-        stages.test(name, || counted(workspace, &name.replace(' ', "-"), command));
+        stages.test(name, || run_pytest(workspace, &name.replace(' ', "-"), command));
     };
+
     if is_selected {
         let words: Vec<_> = arguments.pytest.iter().map(String::as_str).collect();
-        pytest("selected s3-tests", arguments.over.unwrap_or(Over::Inprocess), &words);
+        pytest("selected s3-tests", arguments.over.unwrap_or(ServerKind::Inprocess), &words);
     } else if arguments.full {
-        pytest("s3-tests", Over::Inprocess, &[]);
-        pytest("s3-tests over HTTP", Over::Http, &["-m", "transports"]);
-        pytest("s3-tests on a cluster", Over::Cluster, &[]);
+        pytest("s3-tests", ServerKind::Inprocess, &[]);
+        pytest("s3-tests over HTTP", ServerKind::Http, &["-m", "transports"]);
+        pytest("s3-tests on a cluster", ServerKind::Cluster, &[]);
         let manual = OperationsArguments { binary: Some(server.to_owned()), verbose: false };
         stages.check("commands of the manual", || operations::run(workspace, &manual));
     } else {
-        pytest("s3-tests", Over::Inprocess, QUICK_TESTS);
+        pytest("s3-tests", ServerKind::Inprocess, QUICK_TESTS);
         if arguments.smoke {
-            pytest("cluster smoke test", Over::Cluster, CLUSTER_SMOKE_TESTS);
-            pytest("browser smoke test", Over::Inprocess, BROWSER_SMOKE_TEST);
+            pytest("cluster smoke test", ServerKind::Cluster, CLUSTER_SMOKE_TESTS);
+            pytest("browser smoke test", ServerKind::Inprocess, BROWSER_SMOKE_TEST);
         }
     }
 }
@@ -152,6 +155,7 @@ fn simulator(program: &Path, arguments: &[&str]) -> Result<Counts> {
         };
         counts += Counts::of_one(has_passed);
     })?;
+
     if !succeeded && counts.failed == 0 {
         counts += Counts::BROKEN_STEP;
     }
@@ -160,7 +164,7 @@ fn simulator(program: &Path, arguments: &[&str]) -> Result<Counts> {
 
 /// The kind of server that s3-tests/ runs against.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Over {
+pub(crate) enum ServerKind {
     /// One server, whose roles call one another directly.
     Inprocess,
     /// One server, whose roles call one another over HTTP.
@@ -169,7 +173,7 @@ pub(crate) enum Over {
     Cluster,
 }
 
-impl Over {
+impl ServerKind {
     /// Returns the name that the suite's harness expects.
     const fn name(self) -> &'static str {
         match self {
@@ -181,16 +185,22 @@ impl Over {
 }
 
 /// Runs a pytest command in s3-tests/ and counts its results, which stay in a file with this name.
-pub(crate) fn counted(workspace: &Workspace, name: &str, mut command: Command) -> Result<Counts> {
+pub(crate) fn run_pytest(
+    workspace: &Workspace,
+    name: &str,
+    mut command: Command,
+) -> Result<Counts> {
     let results = workspace.target(&format!("s3-tests/{name}.xml"));
     if results.exists() {
         std::fs::remove_file(&results).context("remove the last run's results")?;
     }
+
     command
         .args(["-p", "no:cacheprovider"])
         .arg(format!("--junitxml={}", results.display()))
         .current_dir(workspace.path("s3-tests"));
     let succeeded = process::succeeds(&mut command)?;
+
     let mut counts = if results.exists() {
         counts::sum(&counts::read_junit(&results)?)
     } else {

@@ -21,9 +21,9 @@ pub(crate) type Findings = Vec<String>;
 pub(crate) fn check(workspace: &Workspace) -> Result<Findings> {
     let mut findings = dependencies::check(workspace)?;
     findings.extend(sources::check(workspace)?);
-    let (tangles, largest_circle) = imports::check(workspace)?;
-    findings.extend(tangles);
-    eprintln!("tidy: {largest_circle}");
+    let (cycle_findings, largest_cycle) = imports::check(workspace)?;
+    findings.extend(cycle_findings);
+    eprintln!("tidy: {largest_cycle}");
     Ok(findings)
 }
 

@@ -34,6 +34,7 @@ impl Venv {
         if marker.exists() {
             return Ok(venv);
         }
+
         venv.create()?;
         let mut install = Command::new(venv.python());
         install.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check"]);
@@ -43,6 +44,7 @@ impl Venv {
         install.args(packages);
         process::run(&mut install)
             .context("install Python packages (pip needs to reach a package index)")?;
+
         std::fs::write(&marker, "").with_context(|| format!("write {}", marker.display()))?;
         Ok(venv)
     }

@@ -49,6 +49,7 @@ impl Workspace {
             .output()
             .context("run cargo metadata")?;
         ensure!(output.status.success(), "cargo metadata failed");
+
         let metadata: Value =
             serde_json::from_slice(&output.stdout).context("read cargo metadata")?;
         let path = |field: &str| {

@@ -11,35 +11,38 @@ use wire::om::{Acl, BucketInfo, FindUsers, Grantee, UserId, UserInfo, UserName};
 
 use crate::access::authentication::Caller;
 use crate::access::gateway::Gateway;
-use crate::access::permission::Bucket;
+use crate::access::permission::AuthorizedBucket;
 use crate::access::request::RequestContext;
 use crate::access::rules::BucketRules;
-use crate::protocol::acl::{self, ANONYMOUS_ID, Draft, MACHINES_ID, Named, NewAcl};
+use crate::protocol::acl::{
+    self, ANONYMOUS_ID, MACHINES_ID, NewAcl, UnresolvedAcl, UnresolvedGrantee,
+};
 use crate::protocol::error::S3Error;
 
 /// Who may do what with a new object.
-pub(crate) struct NewAccess {
+pub(crate) struct NewObjectAccess {
     pub(crate) owner: UserInfo,
     pub(crate) acl: Option<Acl>,
 }
 
 /// The owners of a bucket's objects, with their names.
-pub(crate) struct Owners {
-    bucket: Bucket,
+pub(crate) struct ObjectOwners {
+    bucket: AuthorizedBucket,
     others: HashMap<UserId, UserInfo>,
 }
 
-impl Owners {
+impl ObjectOwners {
     /// Finds the owners of these objects. `stored` are the ids that are stored with the objects.
     pub(crate) async fn find<'a>(
         gateway: &Gateway,
-        bucket: Bucket,
+        bucket: AuthorizedBucket,
         stored: impl Iterator<Item = &'a UserId>,
     ) -> Result<Self, CallError> {
         let owners = stored.map(|id| bucket.rules.object_owner(id, &bucket.info));
         let others: HashSet<&UserId> = owners.filter(|id| **id != bucket.info.owner.id).collect();
         let ids: Vec<UserId> = others.into_iter().cloned().collect();
         let found = gateway.find_users(ids.iter().cloned().map(UserName::Id).collect()).await?;
+
         let named = ids.into_iter().zip(found).map(|(id, found)| {
             // Users who no longer exist have no name.
             let user = found.unwrap_or_else(|| nameless(&id.0));
@@ -60,7 +63,8 @@ fn nameless(id: &str) -> UserInfo {
 }
 
 impl Gateway {
-    /// Finds users. The answer has one entry for each name, which is None if there is no such user.
+    /// Finds users. The response has one entry for each name, which is None if there is no such
+    /// user.
     pub(crate) async fn find_users(
         &self,
         names: Vec<UserName>,
@@ -68,6 +72,7 @@ impl Gateway {
         if names.is_empty() {
             return Ok(Vec::new());
         }
+
         let mut found = self.session.call(FindUsers { names: names.clone() }).await?;
         for (name, found) in names.into_iter().zip(&mut found) {
             match name {
@@ -91,22 +96,24 @@ impl Gateway {
     }
 
     /// Looks up the users of an ACL. Refuses one that names an unknown user.
-    pub(crate) async fn complete(&self, draft: Draft) -> Result<NewAcl, S3Error> {
-        let drafted = match draft {
-            Draft::Canned(canned) => return Ok(NewAcl::Canned(canned)),
-            Draft::Grants(drafted) => drafted,
+    pub(crate) async fn resolve_acl(&self, unresolved: UnresolvedAcl) -> Result<NewAcl, S3Error> {
+        let unresolved_grants = match unresolved {
+            UnresolvedAcl::Canned(canned) => return Ok(NewAcl::Canned(canned)),
+            UnresolvedAcl::Grants(unresolved_grants) => unresolved_grants,
         };
-        let name = |(named, _): &(Named, _)| match named {
-            Named::User(name, _) => Some(name.clone()),
-            Named::Group(_) => None,
+
+        let name = |(named, _): &(UnresolvedGrantee, _)| match named {
+            UnresolvedGrantee::User(name, _) => Some(name.clone()),
+            UnresolvedGrantee::Group(_) => None,
         };
         let mut found =
-            self.find_users(drafted.iter().filter_map(name).collect()).await?.into_iter();
-        let mut grants = Vec::with_capacity(drafted.len());
-        for (named, permission) in drafted {
+            self.find_users(unresolved_grants.iter().filter_map(name).collect()).await?.into_iter();
+
+        let mut grants = Vec::with_capacity(unresolved_grants.len());
+        for (named, permission) in unresolved_grants {
             let grantee = match named {
-                Named::Group(group) => group,
-                Named::User(name, argument) => {
+                UnresolvedGrantee::Group(group) => group,
+                UnresolvedGrantee::User(name, argument) => {
                     let user =
                         found.next().flatten().ok_or_else(|| acl::no_such_user(&name, argument))?;
                     Grantee::User(user.id.0)
@@ -133,7 +140,7 @@ impl RequestContext {
     /// Returns the ACL that the request's headers ask for.
     pub(crate) async fn acl_of_headers(&self) -> Result<Option<NewAcl>, S3Error> {
         match self.arguments.acl.clone() {
-            Some(draft) => Ok(Some(self.gateway.complete(draft).await?)),
+            Some(unresolved) => Ok(Some(self.gateway.resolve_acl(unresolved).await?)),
             None => Ok(None),
         }
     }
@@ -158,7 +165,8 @@ impl RequestContext {
             }
             (None, false) => {}
         }
-        let (named, draft) = acl::read(body)?;
+
+        let (named, unresolved) = acl::read(body)?;
         if named != *owner {
             let name = UserName::Id(named);
             let found = self.gateway.find_users(vec![name.clone()]).await?;
@@ -171,34 +179,37 @@ impl RequestContext {
                 acl::no_such_user(&name, "CanonicalUser/ID")
             });
         }
-        self.gateway.complete(draft).await
+
+        self.gateway.resolve_acl(unresolved).await
     }
 
     /// Decides who owns a new object of this bucket, and its ACL. Fails if the bucket does not
     /// allow the ACL.
-    pub(crate) fn access_of_new(
+    pub(crate) fn new_object_access(
         &self,
-        bucket: &Bucket,
+        bucket: &AuthorizedBucket,
         acl: Option<&NewAcl>,
-    ) -> Result<NewAccess, S3Error> {
+    ) -> Result<NewObjectAccess, S3Error> {
         let bucket_owner = &bucket.info.owner;
-        let is_for_bucket_owner = acl == Some(&NewAcl::Canned(acl::Canned::BucketOwnerFullControl));
+        let is_for_bucket_owner =
+            acl == Some(&NewAcl::Canned(acl::CannedAcl::BucketOwnerFullControl));
         let owner = match bucket.rules.ownership() {
             Ownership::BucketOwnerEnforced => bucket_owner.clone(),
             Ownership::BucketOwnerPreferred if is_for_bucket_owner => bucket_owner.clone(),
             Ownership::BucketOwnerPreferred | Ownership::ObjectWriter => self.writer()?,
         };
+
         let acl = acl.and_then(|acl| acl.of_object(&owner.id, &bucket_owner.id));
         bucket.rules.check_acl(acl.as_ref())?;
-        Ok(NewAccess { owner, acl })
+        Ok(NewObjectAccess { owner, acl })
     }
 
     /// Refuses an ACL that the bucket does not allow, before the body is read.
-    /// [`Self::access_of_new`] decides again at the commit.
+    /// [`Self::new_object_access`] decides again at the commit.
     pub(crate) async fn check_acl(&self, acl: Option<&NewAcl>) -> Result<(), S3Error> {
-        if acl.is_some() && self.access_of_new(&self.bucket().await?, acl).is_err() {
+        if acl.is_some() && self.new_object_access(&self.bucket().await?, acl).is_err() {
             // The cached configuration may be outdated.
-            self.access_of_new(&self.fresh_bucket().await?, acl)?;
+            self.new_object_access(&self.fresh_bucket().await?, acl)?;
         }
         Ok(())
     }
@@ -212,10 +223,10 @@ impl BucketRules {
     /// Refuses a canned ACL in PutBucketAcl or PutObjectAcl if ACLs do not count. Success would
     /// suggest that `private` has closed what a policy has opened. Full control for the bucket's
     /// owner is accepted in every form, because it is true.
-    pub(crate) fn check_acl_change(&self, wanted: &NewAcl) -> Result<(), S3Error> {
-        match wanted {
+    pub(crate) fn check_acl_change(&self, requested: &NewAcl) -> Result<(), S3Error> {
+        match requested {
             NewAcl::Canned(canned)
-                if !self.has_acls() && *canned != acl::Canned::BucketOwnerFullControl =>
+                if !self.has_acls() && *canned != acl::CannedAcl::BucketOwnerFullControl =>
             {
                 Err(acls_not_supported())
             }

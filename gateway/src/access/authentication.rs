@@ -21,7 +21,7 @@ use auth::{
     AuthError, LoggedBucket, PayloadMode, Requester, SignatureInfo, SignatureSettings, SigningKey,
     UnverifiedSignature, UserIdentity, VerifiedRequest,
 };
-use client::http::{Attempt, Sender};
+use client::http::{AuthAttempt, ClientOrigin};
 use client::service::CallError;
 use http::request::Parts;
 use quick_cache::sync::Cache;
@@ -29,21 +29,21 @@ use wire::clock::UnixMs;
 use wire::om::{Authority, GetSigningKey, Rejection, SignV2, UserInfo};
 
 use crate::access::gateway::Gateway;
-use crate::access::lookups::Lookups;
+use crate::access::lookups::SharedLookups;
 use crate::config::GatewayConfig;
 use crate::protocol::error::S3Error;
-use crate::protocol::target::Target;
+use crate::protocol::target::RequestTarget;
 
 /// Maximum number of cached signing keys. Each access key needs one for each day and region name.
 const KEYS_MAX: usize = 10_000;
 
 /// The cache of signing keys, and the settings for verifying signatures.
-pub(crate) struct SigningKeys {
+pub(crate) struct SigningKeyCache {
     settings: SignatureSettings,
     /// The same for requests to STS.
     sts: SignatureSettings,
-    known: Cache<KeyScope, Arc<KnownKey>>,
-    lookups: Lookups<KeyScope, Arc<KnownKey>>,
+    cached: Cache<KeyScope, Arc<CachedSigningKey>>,
+    lookups: SharedLookups<KeyScope, Arc<CachedSigningKey>>,
 }
 
 /// What a signing key is valid for.
@@ -55,13 +55,13 @@ pub(super) struct KeyScope {
     service: &'static str,
 }
 
-pub(super) struct KnownKey {
+pub(super) struct CachedSigningKey {
     key: SigningKey,
     pub(super) identity: Arc<UserIdentity>,
     access_version: u64,
 }
 
-impl SigningKeys {
+impl SigningKeyCache {
     /// Returns the settings for verifying signatures.
     pub(crate) fn settings(&self) -> &SignatureSettings {
         &self.settings
@@ -76,14 +76,14 @@ impl SigningKeys {
             ..SignatureSettings::default()
         };
         let sts = SignatureSettings { service: "sts", sigv2_presign: false, ..settings.clone() };
-        Self { settings, sts, known: Cache::new(KEYS_MAX), lookups: Lookups::new() }
+        Self { settings, sts, cached: Cache::new(KEYS_MAX), lookups: SharedLookups::new() }
     }
 
     /// Removes a signing key from the cache because OM called it outdated. Keeps it if it has been
     /// replaced since.
     pub(super) fn forget(&self, scope: &KeyScope, access_version: u64) {
-        if self.known.get(scope).is_some_and(|known| known.access_version == access_version) {
-            self.known.remove(scope);
+        if self.cached.get(scope).is_some_and(|cached| cached.access_version == access_version) {
+            self.cached.remove(scope);
         }
     }
 }
@@ -95,14 +95,14 @@ pub(crate) enum Caller {
     /// The request has no signature.
     Anonymous(PayloadMode),
     /// A user signed the request.
-    User(User),
+    User(VerifiedUser),
     /// This server itself delivers the access log of a bucket.
     LogDelivery(LoggedBucket),
 }
 
 /// A user whose signature was verified.
 #[derive(Debug)]
-pub(crate) struct User {
+pub(crate) struct VerifiedUser {
     pub(crate) identity: Arc<UserIdentity>,
     pub(crate) verified: VerifiedRequest,
     /// The version of OM's users and keys by which the signature was verified.
@@ -127,7 +127,7 @@ impl Caller {
     /// Returns the region that the request is signed for, or None if the signature names none.
     pub(crate) fn signed_region(&self) -> Option<&str> {
         match self {
-            Self::User(User { key_scope: Some(scope), .. }) => Some(&scope.region),
+            Self::User(VerifiedUser { key_scope: Some(scope), .. }) => Some(&scope.region),
             Self::User(_) | Self::Anonymous(_) | Self::LogDelivery(_) => None,
         }
     }
@@ -170,11 +170,11 @@ impl Caller {
 
 /// What a signature covers.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Signed<'a> {
+pub(crate) enum SignedContent<'a> {
     /// The head of a request.
-    Head(&'a Parts, &'a Target),
+    Head(&'a Parts, &'a RequestTarget),
     /// The head of a request to STS, with the digest of its body in `x-amz-content-sha256`.
-    ToSts(&'a Parts, &'a Target),
+    ToSts(&'a Parts, &'a RequestTarget),
     /// The policy of a form.
     Policy(&'a Arc<SignedPolicy>),
 }
@@ -192,19 +192,20 @@ pub(crate) struct SignedPolicy {
 /// its operation begins, except for the operations that the route table marks.
 pub(crate) async fn authenticate(
     gateway: &Gateway,
-    sender: Sender,
-    signed: Signed<'_>,
+    sender: ClientOrigin,
+    signed: SignedContent<'_>,
     now_ms: UnixMs,
 ) -> Result<Caller, S3Error> {
     let presented = match signed {
-        Signed::Head(parts, _) => auth::parse(parts, now_ms, &gateway.keys.settings)?,
-        Signed::ToSts(parts, _) => auth::parse(parts, now_ms, &gateway.keys.sts)?,
-        Signed::Policy(form) => form.presented.clone(),
+        SignedContent::Head(parts, _) => auth::parse(parts, now_ms, &gateway.keys.settings)?,
+        SignedContent::ToSts(parts, _) => auth::parse(parts, now_ms, &gateway.keys.sts)?,
+        SignedContent::Policy(form) => form.presented.clone(),
     };
     let policy = match signed {
-        Signed::Head(..) | Signed::ToSts(..) => None,
-        Signed::Policy(form) => Some(form.clone()),
+        SignedContent::Head(..) | SignedContent::ToSts(..) => None,
+        SignedContent::Policy(form) => Some(form.clone()),
     };
+
     match presented {
         UnverifiedSignature::Anonymous(payload) => Ok(Caller::Anonymous(payload)),
         UnverifiedSignature::V4(presented) => {
@@ -215,41 +216,47 @@ pub(crate) async fn authenticate(
                 region: presented.region().to_owned(),
                 service: presented.service(),
             };
+
             let verify = |key: &SigningKey| match signed {
-                Signed::Head(parts, _) | Signed::ToSts(parts, _) => presented.verify(parts, key),
-                Signed::Policy(form) => presented.verify_policy(&form.policy, key),
+                SignedContent::Head(parts, _) | SignedContent::ToSts(parts, _) => {
+                    presented.verify(parts, key)
+                }
+                SignedContent::Policy(form) => presented.verify_policy(&form.policy, key),
             };
-            let mut verify_known = |known: Arc<KnownKey>| {
-                attempt.record(verify(&known.key).map(|verified| (verified, known)))
+            let mut verify_cached = |cached: Arc<CachedSigningKey>| {
+                attempt.record(verify(&cached.key).map(|verified| (verified, cached)))
             };
-            let remembered = gateway.keys.known.get(&scope);
-            let (verified, known) = match remembered.map(&mut verify_known).transpose()? {
+
+            let cache_hit = gateway.keys.cached.get(&scope);
+            let (verified, cached) = match cache_hit.map(&mut verify_cached).transpose()? {
                 Some(Ok(verified)) => verified,
                 // The cached key may be outdated.
                 Some(Err(_)) | None => match fetch_signing_key(gateway, &scope).await? {
-                    Some(known) => verify_known(known)??,
+                    Some(cached) => verify_cached(cached)??,
                     None => {
                         let decoy = || verify(&SigningKey::decoy()).map(drop);
                         return Err(unknown_key(attempt, presented.access_key(), decoy));
                     }
                 },
             };
-            Ok(Caller::User(User {
-                identity: known.identity.clone(),
+
+            Ok(Caller::User(VerifiedUser {
+                identity: cached.identity.clone(),
                 verified,
-                access_version: AtomicU64::new(known.access_version),
+                access_version: AtomicU64::new(cached.access_version),
                 key_scope: Some(Box::new(scope)),
                 policy,
             }))
         }
         UnverifiedSignature::V2(presented) => {
             let mut attempt = gateway.config.throttle.begin(sender, presented.access_key())?;
+
             let strings = match signed {
-                Signed::Head(parts, target) | Signed::ToSts(parts, target) => {
+                SignedContent::Head(parts, target) | SignedContent::ToSts(parts, target) => {
                     let host_bucket = target.bucket.as_deref().filter(|_| target.is_virtual_host);
                     presented.strings_to_sign(parts, host_bucket)
                 }
-                Signed::Policy(form) => vec![form.policy.clone()],
+                SignedContent::Policy(form) => vec![form.policy.clone()],
             };
 
             // OM signs all strings first, so that nothing waits between a comparison and its count.
@@ -278,9 +285,16 @@ pub(crate) async fn authenticate(
                 .reduce(|first, next| if next.is_ok() { next } else { first });
             let (verified, signed) =
                 attempt.record(compared.unwrap_or(Err(AuthError::AccessDenied)))??;
+
             let identity = Arc::new(identity_of(presented.access_key(), signed.user));
             let access_version = AtomicU64::new(signed.access_version);
-            Ok(Caller::User(User { identity, verified, access_version, key_scope: None, policy }))
+            Ok(Caller::User(VerifiedUser {
+                identity,
+                verified,
+                access_version,
+                key_scope: None,
+                policy,
+            }))
         }
     }
 }
@@ -288,7 +302,7 @@ pub(crate) async fn authenticate(
 /// Returns the error for an unknown access key. Does as much work as for a known one, so that the
 /// time reveals nothing.
 fn unknown_key(
-    attempt: Attempt<'_>,
+    attempt: AuthAttempt<'_>,
     access_key: &str,
     verify: impl FnOnce() -> Result<(), AuthError>,
 ) -> S3Error {
@@ -312,7 +326,7 @@ fn identity_of(access_key: &str, user: UserInfo) -> UserIdentity {
 pub(super) async fn fetch_signing_key(
     gateway: &Gateway,
     scope: &KeyScope,
-) -> Result<Option<Arc<KnownKey>>, S3Error> {
+) -> Result<Option<Arc<CachedSigningKey>>, S3Error> {
     let keys = &gateway.keys;
     let call = async || {
         let request = GetSigningKey {
@@ -321,24 +335,25 @@ pub(super) async fn fetch_signing_key(
             region: scope.region.clone(),
             service: scope.service.to_owned(),
         };
-        let answer = gateway.session.call(request).await?;
-        Ok(Arc::new(KnownKey {
-            key: SigningKey::from_bytes(answer.key),
-            identity: Arc::new(identity_of(&scope.access_key, answer.user)),
-            access_version: answer.access_version,
+        let response = gateway.session.call(request).await?;
+        Ok(Arc::new(CachedSigningKey {
+            key: SigningKey::from_bytes(response.key),
+            identity: Arc::new(identity_of(&scope.access_key, response.user)),
+            access_version: response.access_version,
         }))
     };
-    match keys.lookups.ask(scope, call).await.found {
-        Ok(known) => {
+
+    match keys.lookups.fetch(scope, call).await.result {
+        Ok(cached) => {
             // OM refuses requests with a removed key that a gateway still remembers. STS asks it
             // nothing else, so its keys are not remembered.
             if scope.service == keys.settings.service {
-                keys.known.insert(scope.clone(), known.clone());
+                keys.cached.insert(scope.clone(), cached.clone());
             }
-            Ok(Some(known))
+            Ok(Some(cached))
         }
         Err(CallError::Rejected(Rejection::NoSuchAccessKey)) => {
-            keys.known.remove(scope);
+            keys.cached.remove(scope);
             Ok(None)
         }
         Err(error) => Err(error.into()),

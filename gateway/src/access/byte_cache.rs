@@ -14,19 +14,19 @@ const SHARDS: usize = 4;
 const VALUE_BYTES: usize = 4096;
 
 /// A cache that removes values when all of them together are too large.
-pub(super) struct ByteCache<K, V>(Cache<K, Entry<V>, BySize>);
+pub(super) struct ByteCache<K, V>(Cache<K, SizedValue<V>, SizeWeighter>);
 
 #[derive(Clone)]
-struct Entry<V> {
+struct SizedValue<V> {
     value: V,
     bytes: u64,
 }
 
 #[derive(Clone)]
-struct BySize;
+struct SizeWeighter;
 
-impl<K, V> Weighter<K, Entry<V>> for BySize {
-    fn weight(&self, _key: &K, entry: &Entry<V>) -> u64 {
+impl<K, V> Weighter<K, SizedValue<V>> for SizeWeighter {
+    fn weight(&self, _key: &K, entry: &SizedValue<V>) -> u64 {
         entry.bytes
     }
 }
@@ -41,7 +41,7 @@ impl<K: Eq + Hash, V: Clone> ByteCache<K, V> {
             .build()
             .expect("all that is needed was set");
         let (hasher, lifecycle) = (DefaultHashBuilder::default(), DefaultLifecycle::default());
-        Self(Cache::with_options(options, BySize, hasher, lifecycle))
+        Self(Cache::with_options(options, SizeWeighter, hasher, lifecycle))
     }
 
     pub(super) fn get(&self, key: &K) -> Option<V> {
@@ -50,7 +50,7 @@ impl<K: Eq + Hash, V: Clone> ByteCache<K, V> {
 
     /// `bytes` is the approximate size of key and value.
     pub(super) fn insert(&self, key: K, value: V, bytes: usize) {
-        self.0.insert(key, Entry { value, bytes: bytes as u64 });
+        self.0.insert(key, SizedValue { value, bytes: bytes as u64 });
     }
 }
 
@@ -63,11 +63,13 @@ mod tests {
         let cache = ByteCache::new(1 << 20);
         cache.insert(0, "first", 100);
         assert_eq!(cache.get(&0), Some("first"));
+
         for key in 1..1000 {
             cache.insert(key, "other", 10_000);
         }
         let bytes: usize = (1..1000).filter(|key| cache.get(key).is_some()).count() * 10_000;
         assert!((1 << 19..=1 << 20).contains(&bytes), "{bytes} bytes are cached");
+
         cache.insert(1000, "too large", 1 << 20);
         assert_eq!(cache.get(&1000), None);
     }

@@ -15,10 +15,10 @@ use wire::gateway::{AccessDecision, CheckAccess, GatewayReply, GatewayRequest};
 use wire::om::{Authority, FindUsers, LookupKey, Rejection, UserId, UserName};
 
 use crate::access::gateway::Gateway;
-use crate::access::operation::Ask;
-use crate::access::permission::{DECISIONS_MAX, object_of};
+use crate::access::operation::RequiredAction;
+use crate::access::permission::{AUTHORIZATION_ATTEMPTS_MAX, object_of};
 use crate::protocol::arguments::{Argument, Arguments};
-use crate::protocol::encryption::Wish;
+use crate::protocol::encryption::RequestedEncryption;
 use crate::protocol::ids::version_name;
 use crate::protocol::query::Query;
 
@@ -36,7 +36,7 @@ const ARGUMENTS: &[Argument] = &[
 ];
 
 /// A question whose parts were checked.
-struct Checked {
+struct ValidatedAccessCheck {
     user: Option<UserIdentity>,
     action: Action,
     headers: HeaderMap,
@@ -49,16 +49,16 @@ impl GatewayService for Gateway {
     async fn handle(&self, request: GatewayRequest) -> Result<GatewayReply, CallError> {
         match request {
             GatewayRequest::ExplainRefusal(request) => {
-                Ok(GatewayReply::ExplainRefusal(self.memory.explain(&request.request_id)))
+                Ok(GatewayReply::ExplainRefusal(self.activity_log.explain(&request.request_id)))
             }
             GatewayRequest::CheckAccess(check) => {
                 self.check_access(&check).await.map(GatewayReply::CheckAccess)
             }
             GatewayRequest::GetActivity(get) => {
-                Ok(GatewayReply::GetActivity(self.memory.activity(get.span)))
+                Ok(GatewayReply::GetActivity(self.activity_log.activity(get.span)))
             }
             GatewayRequest::ListRequests(filter) => {
-                Ok(GatewayReply::ListRequests(self.memory.list(&filter)))
+                Ok(GatewayReply::ListRequests(self.activity_log.list(&filter)))
             }
         }
     }
@@ -73,7 +73,7 @@ impl Gateway {
     ) -> Result<AccessDecision, CallError> {
         let headers = headers_of(&check.headers)?;
         let now_ms = clock::now_ms();
-        let checked = Checked {
+        let checked = ValidatedAccessCheck {
             user: self.find_user(check.user.as_deref()).await?,
             action: action_of(check)?,
             arguments: Arguments::parse(ARGUMENTS, &headers, &Query::default(), now_ms),
@@ -82,15 +82,15 @@ impl Gateway {
         };
         checked.arguments.check().map_err(|error| invalid(error.message))?;
 
-        let needs_signature = Ask::of(checked.action).needs_signature()
+        let needs_signature = RequiredAction::of(checked.action).needs_signature()
             || checked.arguments.copy_source.is_some()
-            || matches!(checked.arguments.encryption, Some(Wish::Named { .. }));
+            || matches!(checked.arguments.encryption, Some(RequestedEncryption::Named { .. }));
         if checked.user.is_none() && needs_signature {
             let why = "anonymous requests may not do this, whatever the rules say".to_owned();
             return Ok(AccessDecision { is_allowed: false, why });
         }
 
-        for _ in 1..DECISIONS_MAX {
+        for _ in 1..AUTHORIZATION_ATTEMPTS_MAX {
             match self.decide(check, &checked).await {
                 // Somebody has just changed the configuration.
                 Err(CallError::Rejected(Rejection::StaleBucket(_))) => {}
@@ -110,6 +110,7 @@ impl Gateway {
                 "no user, or more than one, is called {name}: give the user's canonical id"
             ))
         })?;
+
         Ok(Some(UserIdentity {
             access_key: String::new(),
             user_id: user.id.0,
@@ -121,13 +122,14 @@ impl Gateway {
     async fn decide(
         &self,
         check: &CheckAccess,
-        checked: &Checked,
+        checked: &ValidatedAccessCheck,
     ) -> Result<AccessDecision, CallError> {
         let is_of_object = checked.action.scope() == ActionScope::Object;
         let key = check.key.as_ref().map(|key| key.as_str());
         let payload =
             checked.headers.get("x-amz-content-sha256").and_then(|value| value.to_str().ok());
-        let mut question = AccessQuery {
+
+        let mut query = AccessQuery {
             requester: checked.user.as_ref().map_or(Requester::Anonymous, Requester::User),
             action: checked.action,
             bucket: check.bucket.as_ref().map(|bucket| bucket.as_str()),
@@ -153,40 +155,45 @@ impl Gateway {
                 user_agent: checked.headers.get("user-agent").map(HeaderValue::as_bytes),
             },
         };
+
         let Some(bucket) = &check.bucket else {
-            return Ok(decision(&question, &Default::default(), ""));
+            return Ok(decision(&query, &Default::default(), ""));
         };
-        let info = self.present_bucket(bucket).await?;
+        let info = self.fetch_bucket_info(bucket).await?;
         let rules = self.rules(&info).await?;
         let rules = rules.of_owner(&info.owner.id.0);
+
+        // Look the object up only if the decision depends on it.
         let Some(key) = check
             .key
             .clone()
-            .filter(|_| auth::authorize(&question, &rules) == AccessVerdict::NeedsObject)
+            .filter(|_| auth::authorize(&query, &rules) == AccessVerdict::NeedsObject)
         else {
-            return Ok(decision(&question, &rules, ""));
+            return Ok(decision(&query, &rules, ""));
         };
-        if Ask::of(checked.action).is_about_upload() {
-            question.object = Some(ObjectAccessInfo::MISSING);
+
+        if RequiredAction::of(checked.action).is_about_upload() {
+            query.object = Some(ObjectAccessInfo::MISSING);
             return Ok(decision(
-                &question,
+                &query,
                 &rules,
                 "; whoever began an upload may do it with that upload",
             ));
         }
+
         let version = version_name(check.version_id.as_deref(), &info.settings)
             .map_err(|error| invalid(error.message))?;
         let bucket = info.reference(Authority::default());
         match self.session.call(LookupKey { bucket, key, layout_from: None, version }).await {
             Ok(found) => {
-                question.object = Some(object_of(&found.info));
-                Ok(decision(&question, &rules, ""))
+                query.object = Some(object_of(&found.info));
+                Ok(decision(&query, &rules, ""))
             }
             Err(CallError::Rejected(
                 Rejection::NoSuchKey | Rejection::NoSuchVersion | Rejection::IsDeleteMarker(_),
             )) => {
-                question.object = Some(ObjectAccessInfo::MISSING);
-                Ok(decision(&question, &rules, "; there is no such object now"))
+                query.object = Some(ObjectAccessInfo::MISSING);
+                Ok(decision(&query, &rules, "; there is no such object now"))
             }
             Err(error) => Err(error),
         }
@@ -194,14 +201,14 @@ impl Gateway {
 }
 
 fn decision(
-    question: &AccessQuery<'_>,
+    query: &AccessQuery<'_>,
     rules: &auth::AccessRules<'_>,
     remark: &str,
 ) -> AccessDecision {
-    let verdict = auth::authorize(question, rules);
+    let verdict = auth::authorize(query, rules);
     AccessDecision {
         is_allowed: matches!(verdict, AccessVerdict::Allowed(_)),
-        why: auth::explain(question, rules, verdict) + remark,
+        why: auth::explain(query, rules, verdict) + remark,
     }
 }
 
@@ -215,6 +222,7 @@ fn action_of(check: &CheckAccess) -> Result<Action, CallError> {
     let action = Action::named(name).ok_or_else(|| {
         invalid(format!("{name} is no action that policies know; one is s3:GetObject"))
     })?;
+
     let is_listing = matches!(action, Action::ListBucket | Action::ListBucketVersions);
     match (action.scope(), &check.bucket, &check.key) {
         (ActionScope::Service, None, None)
@@ -229,6 +237,7 @@ fn action_of(check: &CheckAccess) -> Result<Action, CallError> {
             return Err(invalid(format!("{name} is about a bucket and a key")));
         }
     }
+
     Ok(if check.version_id.is_some() { action.on_version() } else { action })
 }
 

@@ -28,19 +28,19 @@ pub(crate) const ENCRYPTION: ConfigKind = ConfigKind::from_static("encryption");
 pub(crate) const LOGGING: ConfigKind = ConfigKind::from_static("logging");
 
 /// A bucket, the version of its configuration, and a kind of document.
-type Name = (BucketId, u64, ConfigKind);
+type DocumentKey = (BucketId, u64, ConfigKind);
 
 /// The cache of documents.
-pub(crate) struct Documents {
-    known: ByteCache<Name, Bytes>,
-    /// Decoded lifecycle rules, because most answers about an object depend on them. None if they
+pub(crate) struct DocumentCache {
+    cached: ByteCache<DocumentKey, Bytes>,
+    /// Decoded lifecycle rules, because most responses about an object depend on them. None if they
     /// are not understood.
     lifecycles: ByteCache<(BucketId, u64), Option<Arc<Lifecycle>>>,
 }
 
-impl Documents {
+impl DocumentCache {
     pub(crate) fn new() -> Self {
-        Self { known: ByteCache::new(CACHE_BYTES), lifecycles: ByteCache::new(CACHE_BYTES) }
+        Self { cached: ByteCache::new(CACHE_BYTES), lifecycles: ByteCache::new(CACHE_BYTES) }
     }
 }
 
@@ -55,17 +55,19 @@ impl Gateway {
         if !info.settings.documents.contains(kind) {
             return Ok(None);
         }
+
         let name = (info.id, info.config_version, kind.clone());
-        if let Some(document) = self.documents.known.get(&name) {
+        if let Some(document) = self.documents.cached.get(&name) {
             return Ok(Some(document));
         }
-        // What gateways decide by is read for the gateway itself, not for the user whose request
+
+        // The document is read for the gateway itself, not for the user whose request
         // needs it.
         let bucket = info.reference(Authority::default());
         let found = self.session.call(GetBucketConfig { bucket, kind: kind.clone() }).await?;
         let document = found.map(|document| Bytes::from(document.into_vec()));
         if let Some(document) = &document {
-            self.documents.known.insert(name, document.clone(), ENTRY_BYTES + document.len());
+            self.documents.cached.insert(name, document.clone(), ENTRY_BYTES + document.len());
         }
         Ok(document)
     }
@@ -79,10 +81,12 @@ impl Gateway {
         if !info.settings.documents.contains(&LIFECYCLE) {
             return Ok(None);
         }
+
         let name = (info.id, info.config_version);
-        if let Some(known) = self.documents.lifecycles.get(&name) {
-            return Ok(known);
+        if let Some(cached) = self.documents.lifecycles.get(&name) {
+            return Ok(cached);
         }
+
         let Some(document) = self.document(info, &LIFECYCLE).await? else { return Ok(None) };
         let lifecycle = Lifecycle::decode(&document).map(Arc::new);
         let rules = lifecycle.as_ref().map_or(0, |lifecycle| lifecycle.rules.len());

@@ -10,17 +10,17 @@ use client::key_reader::KeyReader;
 use client::key_writer::KeyWriter;
 use client::service::{CallError, Datanodes, OmService};
 use client::session::Session;
-use wire::gateway::Space;
+use wire::gateway::ClusterSpace;
 
-use crate::access::authentication::SigningKeys;
-use crate::access::documents::Documents;
-use crate::access::permission::Buckets;
-use crate::access::rules::KnownRules;
+use crate::access::authentication::SigningKeyCache;
+use crate::access::documents::DocumentCache;
+use crate::access::permission::BucketCache;
+use crate::access::rules::BucketRulesCache;
 use crate::config::GatewayConfig;
 use crate::key_service::EncryptionKeys;
 use crate::limits::budget::Budget;
 use crate::limits::shared_md5::SharedMd5;
-use crate::logs::activity::Memory;
+use crate::logs::activity::ActivityLog;
 use crate::logs::bucket_log::BucketLogs;
 use crate::metrics::RequestMetrics;
 use crate::protocol::response::RequestId;
@@ -37,12 +37,12 @@ pub struct Gateway {
     pub(crate) session: Arc<Session>,
     pub(crate) writer: KeyWriter,
     pub(crate) reader: Arc<KeyReader>,
-    pub(crate) keys: SigningKeys,
+    pub(crate) keys: SigningKeyCache,
     pub(crate) encryption_keys: EncryptionKeys,
-    pub(crate) buckets: Buckets,
-    pub(crate) documents: Documents,
-    pub(super) rules: KnownRules,
-    pub(crate) memory: Memory,
+    pub(crate) buckets: BucketCache,
+    pub(crate) documents: DocumentCache,
+    pub(super) rules: BucketRulesCache,
+    pub(crate) activity_log: ActivityLog,
     pub(crate) bucket_logs: BucketLogs,
     pub(crate) upload_memory: Arc<Budget>,
     pub(crate) md5: Arc<SharedMd5>,
@@ -51,7 +51,7 @@ pub struct Gateway {
     pub(crate) slow_reads: Arc<Budget>,
     /// The turns of strangers and links to look up an object.
     pub(super) visitor_lookups: Arc<Budget>,
-    /// The memory for bodies and answers that are held as a whole, such as XML.
+    /// The memory for bodies and responses that are held as a whole, such as XML.
     pub(crate) document_memory: Arc<Budget>,
     /// The second of the steady clock in which SlowDown was last logged.
     pub(crate) slow_down_logged_s: AtomicU64,
@@ -69,10 +69,12 @@ impl Gateway {
         let session = Session::of_gateway(om, config.address.clone(), &config.workers).await?;
         let writer = KeyWriter::new(session.clone(), datanodes.clone());
         let reader = KeyReader::new(session.clone(), datanodes);
-        let keys = SigningKeys::new(&config);
+        let keys = SigningKeyCache::new(&config);
+
         let upload_memory = Budget::new(config.body_memory_bytes);
         let download_memory = Budget::new(config.body_memory_bytes / 2);
         let document_memory = Budget::new(config.body_memory_bytes / 2);
+
         // Start at a random number, so that request ids do not repeat after a restart.
         let next_request = AtomicU64::new(wire::random::u64());
         Ok(Arc::new(Self {
@@ -85,10 +87,10 @@ impl Gateway {
             writer,
             reader,
             keys,
-            buckets: Buckets::new(),
-            documents: Documents::new(),
-            rules: KnownRules::new(),
-            memory: Memory::new(wire::clock::now_ms()),
+            buckets: BucketCache::new(),
+            documents: DocumentCache::new(),
+            rules: BucketRulesCache::new(),
+            activity_log: ActivityLog::new(wire::clock::now_ms()),
             bucket_logs: BucketLogs::new(),
             upload_memory,
             md5: Arc::default(),
@@ -104,8 +106,8 @@ impl Gateway {
 
     /// Tells the gateway how much space all datanodes have, so that it can say how that has
     /// changed.
-    pub fn remember_space(&self, space: Space) {
-        self.memory.add_space(space, wire::clock::now_ms());
+    pub fn remember_space(&self, space: ClusterSpace) {
+        self.activity_log.add_space(space, wire::clock::now_ms());
     }
 
     /// Returns a new request id.

@@ -13,8 +13,8 @@ use crate::protocol::arguments::{Argument, Arguments};
 pub(crate) struct Operation {
     /// Its name in AWS's documentation.
     pub(crate) name: &'static str,
-    /// The questions that each request asks the authorizer.
-    pub(crate) asks: &'static [Ask],
+    /// The actions that the authorizer must allow for each request.
+    pub(crate) required_actions: &'static [RequiredAction],
     /// The values of a request that the authorizer and the handler get.
     pub(crate) arguments: &'static [Argument],
     /// Whether it only begins a multipart upload or adds a part, and so creates no object.
@@ -23,8 +23,11 @@ pub(crate) struct Operation {
 
 impl Operation {
     /// Returns an operation without arguments.
-    pub(crate) const fn plain(name: &'static str, asks: &'static [Ask]) -> Self {
-        Self { name, asks, arguments: &[], is_partial: false }
+    pub(crate) const fn plain(
+        name: &'static str,
+        required_actions: &'static [RequiredAction],
+    ) -> Self {
+        Self { name, required_actions, arguments: &[], is_partial: false }
     }
 
     /// Whether the operation has this argument.
@@ -36,7 +39,7 @@ impl Operation {
 /// Something that a request can do in addition to its operation, and that needs a further
 /// permission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Effect {
+pub(crate) enum RequestEffect {
     SetsAcl,
     SetsTags,
     SetsRetention,
@@ -46,21 +49,21 @@ pub(crate) enum Effect {
     ComparesEtag,
 }
 
-/// A question to the authorizer. The names of bucket and key are added for each request, which
-/// makes an `auth::AccessQuery`.
+/// An action that the authorizer must allow. The names of bucket and key are added for each
+/// request, which makes an `auth::AccessQuery`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Ask {
+pub(crate) struct RequiredAction {
     /// The action. If the request names a version, [`Action::on_version`] takes its place.
     pub(crate) action: Action,
-    /// The kind of resource that the question is about.
-    pub(crate) about: Role,
-    /// The question is asked only of requests with this effect.
-    effect: Option<Effect>,
+    /// The kind of resource that the action is about.
+    pub(crate) resource: ResourceRole,
+    /// The action is required only of requests with this effect.
+    effect: Option<RequestEffect>,
 }
 
 /// How a request uses a resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Role {
+pub(crate) enum ResourceRole {
     /// The service as a whole.
     Service,
     /// The bucket and key that the request names.
@@ -71,33 +74,33 @@ pub(crate) enum Role {
     EachKey,
 }
 
-impl Ask {
-    /// Asks about the request's bucket and key, or about the service if the action concerns no
-    /// bucket.
+impl RequiredAction {
+    /// Requires the action on the request's bucket and key, or on the service if the action
+    /// concerns no bucket.
     pub(crate) const fn of(action: Action) -> Self {
-        let about = match action.scope() {
-            ActionScope::Service => Role::Service,
-            ActionScope::Bucket | ActionScope::Object => Role::Target,
+        let resource = match action.scope() {
+            ActionScope::Service => ResourceRole::Service,
+            ActionScope::Bucket | ActionScope::Object => ResourceRole::Target,
         };
-        Self { action, about, effect: None }
+        Self { action, resource, effect: None }
     }
 
-    /// Asks about the source of a copy.
+    /// Requires the action on the source of a copy.
     pub(crate) const fn of_source(action: Action) -> Self {
-        Self { action, about: Role::Source, effect: None }
+        Self { action, resource: ResourceRole::Source, effect: None }
     }
 
-    /// Asks about each key in the body.
+    /// Requires the action on each key in the body.
     pub(crate) const fn of_each_key(action: Action) -> Self {
-        Self { action, about: Role::EachKey, effect: None }
+        Self { action, resource: ResourceRole::EachKey, effect: None }
     }
 
-    /// Asks only if the request has this effect.
-    pub(crate) const fn only_if(self, effect: Effect) -> Self {
+    /// Requires the action only if the request has this effect.
+    pub(crate) const fn only_if(self, effect: RequestEffect) -> Self {
         Self { effect: Some(effect), ..self }
     }
 
-    /// Whether a request needs this question. `settings` can come from the source of a copy, and
+    /// Whether a request needs this action. `settings` can come from the source of a copy, and
     /// `condition` from a body.
     pub(crate) fn applies(
         &self,
@@ -106,24 +109,24 @@ impl Ask {
         condition: &WriteCondition,
     ) -> bool {
         self.effect.is_none_or(|effect| match effect {
-            Effect::SetsAcl => arguments.acl.is_some(),
-            Effect::SetsTags => !settings.tags.is_empty(),
-            Effect::SetsRetention => settings.retention.is_some(),
-            Effect::SetsLegalHold => settings.legal_hold.is_some(),
-            Effect::Bypasses => arguments.bypasses_governance,
-            Effect::ComparesEtag => {
+            RequestEffect::SetsAcl => arguments.acl.is_some(),
+            RequestEffect::SetsTags => !settings.tags.is_empty(),
+            RequestEffect::SetsRetention => settings.retention.is_some(),
+            RequestEffect::SetsLegalHold => settings.legal_hold.is_some(),
+            RequestEffect::Bypasses => arguments.bypasses_governance,
+            RequestEffect::ComparesEtag => {
                 !matches!(condition, WriteCondition::None | WriteCondition::IfAbsent)
             }
         })
     }
 
-    /// Whether the question is about the object that the request creates, and not about an existing
+    /// Whether the action is about the object that the request creates, and not about an existing
     /// one.
     pub(crate) fn is_about_new_object(&self) -> bool {
-        !matches!(self.effect, None | Some(Effect::Bypasses | Effect::ComparesEtag))
+        !matches!(self.effect, None | Some(RequestEffect::Bypasses | RequestEffect::ComparesEtag))
     }
 
-    /// Whether the question is about a multipart upload, and not about the object with its key.
+    /// Whether the action is about a multipart upload, and not about the object with its key.
     pub(crate) fn is_about_upload(&self) -> bool {
         matches!(self.action, Action::AbortMultipartUpload | Action::ListMultipartUploadParts)
     }
@@ -136,7 +139,7 @@ impl Ask {
             | Action::GetBucketOwnershipControls
             | Action::PutBucketOwnershipControls => true,
             Action::PutObjectAcl | Action::PutObjectVersionAcl => !self.is_about_new_object(),
-            _ => self.about == Role::Source,
+            _ => self.resource == ResourceRole::Source,
         }
     }
 }

@@ -35,17 +35,19 @@ use client::service::CallError;
 use quick_cache::sync::Cache;
 use tokio::time::Instant;
 use wire::checksum::Etag;
-use wire::limits::BUCKET_CURRENT;
+use wire::limits::BUCKET_CACHE_TTL;
 use wire::names::{BucketName, KeyName};
 use wire::om::{
-    Authority, BucketInfo, BucketRef, GetBucket, GetUpload, Judged, KeyInfo, LookupKey, Rejection,
-    WriteCondition,
+    Authority, BucketInfo, BucketRef, GetBucket, GetUpload, KeyInfo, LookupKey, ObservedVersion,
+    Rejection, WriteCondition,
 };
 
-use crate::access::authentication::{Caller, Signed, User, authenticate, fetch_signing_key};
+use crate::access::authentication::{
+    Caller, SignedContent, VerifiedUser, authenticate, fetch_signing_key,
+};
 use crate::access::gateway::Gateway;
-use crate::access::lookups::Lookups;
-use crate::access::operation::{Ask, Role};
+use crate::access::lookups::SharedLookups;
+use crate::access::operation::{RequiredAction, ResourceRole};
 use crate::access::request::RequestContext;
 use crate::access::rules::BucketRules;
 use crate::protocol::arguments::Argument;
@@ -57,87 +59,88 @@ const BUCKETS_MAX: usize = 100_000;
 /// Maximum number of attempts for a request if OM keeps refusing it because of outdated data. Each
 /// attempt uses newer data, so more would be needed only if somebody changed the bucket faster than
 /// the gateway can ask.
-pub(super) const DECISIONS_MAX: usize = 4;
+pub(super) const AUTHORIZATION_ATTEMPTS_MAX: usize = 4;
 
 /// The cache of bucket configurations.
-pub(crate) struct Buckets {
-    known: Cache<BucketName, KnownBucket>,
-    lookups: Lookups<(BucketName, Authority), Arc<BucketInfo>>,
+pub(crate) struct BucketCache {
+    cached: Cache<BucketName, CachedBucket>,
+    lookups: SharedLookups<(BucketName, Authority), Arc<BucketInfo>>,
 }
 
 #[derive(Debug, Clone)]
-struct KnownBucket {
+struct CachedBucket {
     info: Arc<BucketInfo>,
     /// When the gateway asked OM, which then had this configuration or a newer one.
-    asked: Instant,
+    started_at: Instant,
 }
 
-impl Buckets {
+impl BucketCache {
     pub(crate) fn new() -> Self {
-        Self { known: Cache::new(BUCKETS_MAX), lookups: Lookups::new() }
+        Self { cached: Cache::new(BUCKETS_MAX), lookups: SharedLookups::new() }
     }
 
     /// Returns the cached configuration, which may be outdated.
-    pub(crate) fn known(&self, name: &BucketName) -> Option<Arc<BucketInfo>> {
-        self.known.get(name).map(|known| known.info)
+    pub(crate) fn cached(&self, name: &BucketName) -> Option<Arc<BucketInfo>> {
+        self.cached.get(name).map(|cached| cached.info)
     }
 
     /// Removes a bucket from the cache, because it was or may have been deleted.
     pub(crate) fn forget(&self, name: &BucketName) {
-        self.known.remove(name);
+        self.cached.remove(name);
     }
 
-    /// Caches a configuration that OM returned. `asked` is the time when the call began.
-    pub(crate) fn learn(&self, info: Arc<BucketInfo>, asked: Instant) {
-        self.known.insert(info.name.clone(), KnownBucket { info, asked });
+    /// Caches a configuration that OM returned. `started_at` is the time when the call began.
+    pub(crate) fn insert(&self, info: Arc<BucketInfo>, started_at: Instant) {
+        self.cached.insert(info.name.clone(), CachedBucket { info, started_at });
     }
 
     /// Caches the configuration in a `StaleBucket` rejection. That does not say where a link leads,
     /// so a bucket with another id than the cached one must be looked up.
-    fn update(&self, info: &BucketInfo, asked: Instant) {
-        match self.known(&info.name).filter(|known| known.id == info.id) {
-            Some(known) => self.learn(
-                Arc::new(BucketInfo { source: known.source.clone(), ..info.clone() }),
-                asked,
+    fn update(&self, info: &BucketInfo, started_at: Instant) {
+        match self.cached(&info.name).filter(|cached| cached.id == info.id) {
+            Some(cached) => self.insert(
+                Arc::new(BucketInfo { source: cached.source.clone(), ..info.clone() }),
+                started_at,
             ),
             None => self.forget(&info.name),
         }
     }
 
-    /// Records that OM accepted this configuration as current in a call that began at `asked`.
-    pub(crate) fn confirm(&self, bucket: &Bucket, asked: Instant) {
-        if let Some(known) = self.known.get(&bucket.info.name)
-            && Arc::ptr_eq(&known.info, &bucket.info)
-            && known.asked < asked
+    /// Records that OM accepted this configuration as current in a call that began at `started_at`.
+    pub(crate) fn confirm(&self, bucket: &AuthorizedBucket, started_at: Instant) {
+        if let Some(cached) = self.cached.get(&bucket.info.name)
+            && Arc::ptr_eq(&cached.info, &bucket.info)
+            && cached.started_at < started_at
         {
-            self.known.insert(bucket.info.name.clone(), KnownBucket { asked, ..known });
+            self.cached.insert(bucket.info.name.clone(), CachedBucket { started_at, ..cached });
         }
     }
 }
 
 impl Gateway {
-    /// Returns a bucket's present configuration, whoever asks. For what does not depend on
-    /// permission, such as CORS.
-    pub(crate) async fn present_bucket(
+    /// Returns a bucket's present configuration, whoever asks. It is meant for decisions that do
+    /// not depend on permission, such as CORS.
+    pub(crate) async fn fetch_bucket_info(
         &self,
         name: &BucketName,
     ) -> Result<Arc<BucketInfo>, CallError> {
-        let about = (name.clone(), Authority::default());
+        let key = (name.clone(), Authority::default());
         let call = async || {
             let request = GetBucket { name: name.clone(), authority: Authority::default() };
             self.session.call(request).await.map(Arc::new)
         };
-        let answer = self.buckets.lookups.ask(&about, call).await;
-        if let Ok(info) = &answer.found {
-            self.buckets.learn(info.clone(), answer.asked);
+
+        let response = self.buckets.lookups.fetch(&key, call).await;
+        if let Ok(info) = &response.result {
+            self.buckets.insert(info.clone(), response.started_at);
         }
-        answer.found
+        response.result
     }
 }
 
 /// A bucket that the caller may use for its operation.
 #[derive(Debug, Clone)]
-pub(crate) struct Bucket {
+pub(crate) struct AuthorizedBucket {
     /// Its configuration.
     pub(crate) info: Arc<BucketInfo>,
     /// Identifies the bucket in calls to OM, together with the configuration by which permission
@@ -146,30 +149,30 @@ pub(crate) struct Bucket {
     /// Its policy, ACL and so on.
     pub(crate) rules: Arc<BucketRules>,
     /// The object that permission was decided by, if it depended on one.
-    pub(crate) judged: Option<JudgedObject>,
+    pub(crate) judged: Option<AuthorizedObject>,
     /// Whether permission depends on the object, which is not known yet.
     needs_object: bool,
 }
 
 /// The version of an object that permission was decided by.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct JudgedObject {
-    pub(crate) version: Judged,
+pub(crate) struct AuthorizedObject {
+    pub(crate) version: ObservedVersion,
     /// None if there was no object.
     pub(crate) etag: Option<Etag>,
 }
 
-impl Bucket {
+impl AuthorizedBucket {
     /// Returns the version that permission was decided by, for commands that change it.
-    pub(crate) fn judged_version(&self) -> Option<Judged> {
+    pub(crate) fn judged_version(&self) -> Option<ObservedVersion> {
         self.judged.map(|object| object.version)
     }
 }
 
 /// A resource that the authorizer is asked about.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Subject<'a> {
-    role: Role,
+pub(crate) struct AccessResource<'a> {
+    role: ResourceRole,
     pub(crate) bucket: &'a BucketName,
     key: Option<&'a str>,
     version_id: Option<&'a str>,
@@ -179,7 +182,7 @@ pub(crate) struct Subject<'a> {
 /// A key in the list of a request's body, with its version id and its condition.
 pub(crate) type ListedKey<'a> = (&'a str, Option<&'a str>, &'a WriteCondition);
 
-impl<'a> Subject<'a> {
+impl<'a> AccessResource<'a> {
     /// The source of a copy.
     pub(crate) fn source(
         bucket: &'a BucketName,
@@ -187,7 +190,7 @@ impl<'a> Subject<'a> {
         version_id: Option<&'a str>,
     ) -> Self {
         Self {
-            role: Role::Source,
+            role: ResourceRole::Source,
             bucket,
             key: Some(key),
             version_id,
@@ -197,23 +200,23 @@ impl<'a> Subject<'a> {
 
     /// A key in the list of the request's body.
     fn of_list(bucket: &'a BucketName, (key, version_id, condition): ListedKey<'a>) -> Self {
-        Self { role: Role::EachKey, bucket, key: Some(key), version_id, condition }
+        Self { role: ResourceRole::EachKey, bucket, key: Some(key), version_id, condition }
     }
 }
 
 /// Why work inside [`RequestContext::with_bucket`] ended early. After some of OM's errors the
 /// gateway decides again.
 #[derive(Debug)]
-pub(crate) enum Interrupted {
+pub(crate) enum AttemptError {
     /// A call to OM failed.
     Call(CallError),
     /// The gateway refused the request.
     Refused(S3Error),
 }
 
-impl Interrupted {
+impl AttemptError {
     /// Whether the error tells that an object does not exist.
-    fn tells_absence(&self) -> bool {
+    fn reveals_absence(&self) -> bool {
         match self {
             Self::Call(CallError::Rejected(rejection)) => {
                 matches!(
@@ -230,23 +233,23 @@ impl Interrupted {
     }
 }
 
-impl From<CallError> for Interrupted {
+impl From<CallError> for AttemptError {
     fn from(error: CallError) -> Self {
         Self::Call(error)
     }
 }
 
-impl From<S3Error> for Interrupted {
+impl From<S3Error> for AttemptError {
     fn from(error: S3Error) -> Self {
         Self::Refused(error)
     }
 }
 
-impl From<Interrupted> for S3Error {
-    fn from(interrupted: Interrupted) -> Self {
-        match interrupted {
-            Interrupted::Call(error) => error.into(),
-            Interrupted::Refused(error) => error,
+impl From<AttemptError> for S3Error {
+    fn from(failure: AttemptError) -> Self {
+        match failure {
+            AttemptError::Call(error) => error.into(),
+            AttemptError::Refused(error) => error,
         }
     }
 }
@@ -266,9 +269,9 @@ pub(super) fn object_of(info: &KeyInfo) -> ObjectAccessInfo<'_> {
 
 impl RequestContext {
     /// Returns the bucket and key that the request names.
-    pub(crate) fn target(&self) -> Result<Subject<'_>, S3Error> {
-        Ok(Subject {
-            role: Role::Target,
+    pub(crate) fn target(&self) -> Result<AccessResource<'_>, S3Error> {
+        Ok(AccessResource {
+            role: ResourceRole::Target,
             bucket: self.bucket_name()?,
             key: self.target.key.as_ref().map(|key| key.as_str()),
             version_id: self.arguments.version_id.as_deref(),
@@ -281,81 +284,103 @@ impl RequestContext {
     /// arguments, so no handler sees them.
     pub(crate) async fn authorize_early(&self) -> Result<(), S3Error> {
         self.authorize_head().await?;
-        if self.operation.asks.iter().any(Ask::needs_signature) {
+        if self.operation.required_actions.iter().any(RequiredAction::needs_signature) {
             self.user()?;
         }
         self.arguments.check()
     }
 
     async fn authorize_head(&self) -> Result<(), S3Error> {
-        let asks = self.operation.asks;
-        if asks.iter().any(|ask| ask.about == Role::Service) {
+        let required_actions = self.operation.required_actions;
+        if required_actions.iter().any(|required| required.resource == ResourceRole::Service) {
             return self.authorize_service();
         }
-        if asks.is_empty() {
+        if required_actions.is_empty() {
             return self.user().map(drop);
         }
+
         let subject = self.target()?;
-        if let Some(KnownBucket { info, .. }) = self.gateway.buckets.known.get(subject.bucket)
+        if let Some(CachedBucket { info, .. }) = self.gateway.buckets.cached.get(subject.bucket)
             && let Ok(rules) = self.gateway.rules(&info).await
-            && self.judge(subject, None, false, &rules.of_owner(&info.owner.id.0)).is_ok()
+            && self.evaluate(subject, None, false, &rules.of_owner(&info.owner.id.0)).is_ok()
         {
             return Ok(());
         }
+
         self.bucket_of(subject, false).await.map(drop)
     }
 
     /// Checks that the caller may perform the operation on the service as a whole.
     pub(crate) fn authorize_service(&self) -> Result<(), S3Error> {
-        let mut asks = self.operation.asks.iter().filter(|ask| ask.about == Role::Service);
-        asks.try_for_each(|ask| {
-            refuse_undecided(self.ask(ask, None, None, true, &AccessRules::default())?)
+        let mut required_actions = self
+            .operation
+            .required_actions
+            .iter()
+            .filter(|required| required.resource == ResourceRole::Service);
+        required_actions.try_for_each(|required| {
+            refuse_undecided(self.check_action(
+                required,
+                None,
+                None,
+                true,
+                &AccessRules::default(),
+            )?)
         })
     }
 
     /// Returns the request's bucket if the caller may perform the operation on it. This is for
     /// checks before a body is read, so the answer may still depend on the object or on the body.
     /// Calls to OM go through [`Self::with_bucket`].
-    pub(crate) async fn bucket(&self) -> Result<Bucket, S3Error> {
+    pub(crate) async fn bucket(&self) -> Result<AuthorizedBucket, S3Error> {
         self.bucket_of(self.target()?, false).await
     }
 
-    async fn bucket_of(&self, subject: Subject<'_>, is_final: bool) -> Result<Bucket, S3Error> {
-        self.permit_or_ask(subject, self.gateway.buckets.known.get(subject.bucket), is_final).await
+    async fn bucket_of(
+        &self,
+        subject: AccessResource<'_>,
+        is_final: bool,
+    ) -> Result<AuthorizedBucket, S3Error> {
+        self.authorize_or_refresh(
+            subject,
+            self.gateway.buckets.cached.get(subject.bucket),
+            is_final,
+        )
+        .await
     }
 
-    /// Like [`Self::bucket`], but the configuration is not older than [`BUCKET_CURRENT`]. This is
+    /// Like [`Self::bucket`], but the configuration is not older than [`BUCKET_CACHE_TTL`]. This is
     /// for choices that are made before the body is read and cannot be changed later.
-    pub(crate) async fn current_bucket(&self) -> Result<Bucket, S3Error> {
+    pub(crate) async fn current_bucket(&self) -> Result<AuthorizedBucket, S3Error> {
         let subject = self.target()?;
-        let known = self.gateway.buckets.known.get(subject.bucket);
-        let known = known.filter(|known| known.asked.elapsed() < BUCKET_CURRENT);
-        self.permit_or_ask(subject, known, false).await
+        let cached = self.gateway.buckets.cached.get(subject.bucket);
+        let cached = cached.filter(|cached| cached.started_at.elapsed() < BUCKET_CACHE_TTL);
+        self.authorize_or_refresh(subject, cached, false).await
     }
 
     /// Like [`Self::bucket`], but always asks OM. This is for answers that show the configuration
     /// itself.
-    pub(crate) async fn fresh_bucket(&self) -> Result<Bucket, S3Error> {
-        self.permit_or_ask(self.target()?, None, false).await
+    pub(crate) async fn fresh_bucket(&self) -> Result<AuthorizedBucket, S3Error> {
+        self.authorize_or_refresh(self.target()?, None, false).await
     }
 
     /// Decides by the cached bucket if that permits the request. Otherwise asks OM for the bucket
     /// and the user as they are now. `is_final` is set once the handler knows all that the request
     /// sets of an object.
-    async fn permit_or_ask(
+    async fn authorize_or_refresh(
         &self,
-        subject: Subject<'_>,
-        known: Option<KnownBucket>,
+        subject: AccessResource<'_>,
+        cached: Option<CachedBucket>,
         is_final: bool,
-    ) -> Result<Bucket, S3Error> {
-        if let Some(KnownBucket { info, .. }) = known
+    ) -> Result<AuthorizedBucket, S3Error> {
+        if let Some(CachedBucket { info, .. }) = cached
             && let Ok(rules) = self.gateway.rules(&info).await
-            && let Ok(bucket) = self.permit(subject, info, rules, None, is_final)
+            && let Ok(bucket) = self.authorize(subject, info, rules, None, is_final)
         {
             return Ok(bucket);
         }
+
         let (info, rules) = self.fetch_bucket_and_rules(subject.bucket).await?;
-        match self.permit(subject, info, rules, None, is_final) {
+        match self.authorize(subject, info, rules, None, is_final) {
             Ok(bucket) => Ok(bucket),
             Err(refusal) if self.is_same_user().await? => Err(refusal),
             Err(_) => Err(S3Error::access_key_moved()),
@@ -366,7 +391,7 @@ impl RequestContext {
         &self,
         name: &BucketName,
     ) -> Result<(Arc<BucketInfo>, Arc<BucketRules>), S3Error> {
-        for _ in 1..DECISIONS_MAX {
+        for _ in 1..AUTHORIZATION_ATTEMPTS_MAX {
             let info = self.fetch_bucket(name).await?;
             match self.gateway.rules(&info).await {
                 Ok(rules) => return Ok((info, rules)),
@@ -380,27 +405,29 @@ impl RequestContext {
 
     /// Whether the access key still belongs to the user for whom the request was decided.
     async fn is_same_user(&self) -> Result<bool, S3Error> {
-        let Caller::User(User { key_scope: Some(scope), identity, .. }) = &self.caller else {
+        let Caller::User(VerifiedUser { key_scope: Some(scope), identity, .. }) = &self.caller
+        else {
             return Ok(true);
         };
-        let known = fetch_signing_key(&self.gateway, scope).await?;
-        Ok(known.is_none_or(|known| known.identity.user_id == identity.user_id))
+        let cached = fetch_signing_key(&self.gateway, scope).await?;
+        Ok(cached.is_none_or(|cached| cached.identity.user_id == identity.user_id))
     }
 
     async fn fetch_bucket(&self, name: &BucketName) -> Result<Arc<BucketInfo>, S3Error> {
         let buckets = &self.gateway.buckets;
         let look_up = |authority: Authority| async move {
-            let about = (name.clone(), authority);
+            let key = (name.clone(), authority);
             let call = async || {
-                let request = GetBucket { name: name.clone(), authority: about.1.clone() };
+                let request = GetBucket { name: name.clone(), authority: key.1.clone() };
                 self.gateway.session.call(request).await.map(Arc::new)
             };
-            let answer = buckets.lookups.ask(&about, call).await;
-            answer.found.map(|info| (info, answer.asked))
+            let response = buckets.lookups.fetch(&key, call).await;
+            response.result.map(|info| (info, response.started_at))
         };
+
         match self.with_authority(look_up).await? {
-            Ok((info, asked)) => {
-                buckets.learn(info.clone(), asked);
+            Ok((info, started_at)) => {
+                buckets.insert(info.clone(), started_at);
                 Ok(info)
             }
             Err(CallError::Rejected(Rejection::NoSuchBucket)) => {
@@ -420,7 +447,7 @@ impl RequestContext {
     where
         Fut: Future<Output = Result<T, CallError>>,
     {
-        for _ in 1..DECISIONS_MAX {
+        for _ in 1..AUTHORIZATION_ATTEMPTS_MAX {
             match call(self.caller.authority()).await {
                 Err(CallError::Rejected(Rejection::StaleAccess { .. })) => {
                     self.authenticate_again().await?
@@ -433,62 +460,67 @@ impl RequestContext {
 
     /// Checks that the caller may perform the operation on `subject`, by the configuration in
     /// `info`, its `rules`, and the object if it is known.
-    fn permit(
+    fn authorize(
         &self,
-        subject: Subject<'_>,
+        subject: AccessResource<'_>,
         info: Arc<BucketInfo>,
         rules: Arc<BucketRules>,
         object: Option<ObjectAccessInfo<'_>>,
         is_final: bool,
-    ) -> Result<Bucket, S3Error> {
+    ) -> Result<AuthorizedBucket, S3Error> {
         let owner = info.owner.id.0.as_str();
-        let needs_object = self.judge(subject, object, is_final, &rules.of_owner(owner))?;
+        let needs_object = self.evaluate(subject, object, is_final, &rules.of_owner(owner))?;
+
         let expected = match subject.role {
-            Role::Source => "x-amz-source-expected-bucket-owner",
-            Role::Service | Role::Target | Role::EachKey => "x-amz-expected-bucket-owner",
+            ResourceRole::Source => "x-amz-source-expected-bucket-owner",
+            ResourceRole::Service | ResourceRole::Target | ResourceRole::EachKey => {
+                "x-amz-expected-bucket-owner"
+            }
         };
         // Compare bytes, because a value that is not text must not match either.
-        if let Some(wanted) = self.headers().get(expected)
-            && wanted.as_bytes() != owner.as_bytes()
+        if let Some(expected_owner) = self.headers().get(expected)
+            && expected_owner.as_bytes() != owner.as_bytes()
         {
             return Err(S3Error::access_denied(format!(
                 "{} belongs to {owner}, and the request allows only {} ({expected})",
                 info.name,
-                clip(&String::from_utf8_lossy(wanted.as_bytes()))
+                clip(&String::from_utf8_lossy(expected_owner.as_bytes()))
             )));
         }
+
         let reference = info.reference(self.caller.authority());
-        Ok(Bucket { info, reference, rules, judged: None, needs_object })
+        Ok(AuthorizedBucket { info, reference, rules, judged: None, needs_object })
     }
 
-    /// Asks all of the operation's questions about the subject. Returns whether the answer depends
-    /// on the object, or refuses the request.
-    fn judge(
+    /// Checks all of the operation's required actions on the subject. Returns whether the answer
+    /// depends on the object, or refuses the request.
+    fn evaluate(
         &self,
-        subject: Subject<'_>,
+        subject: AccessResource<'_>,
         object: Option<ObjectAccessInfo<'_>>,
         is_final: bool,
         rules: &AccessRules<'_>,
     ) -> Result<bool, S3Error> {
         let mut needs_object = false;
-        let told = self.told_settings();
-        let settings = told.as_deref().unwrap_or(&self.arguments.settings);
-        for ask in self.operation.asks {
-            if ask.about != subject.role
-                || !ask.applies(&self.arguments, settings, subject.condition)
+        let resolved = self.resolved_settings();
+        let settings = resolved.as_deref().unwrap_or(&self.arguments.settings);
+
+        for required in self.operation.required_actions {
+            if required.resource != subject.role
+                || !required.applies(&self.arguments, settings, subject.condition)
             {
                 continue;
             }
-            needs_object |= self.ask(ask, Some(subject), object, is_final, rules)?;
+            needs_object |= self.check_action(required, Some(subject), object, is_final, rules)?;
         }
         Ok(needs_object)
     }
 
-    /// Asks one question. Returns whether the answer depends on the object, or refuses the request.
-    fn ask(
+    /// Checks one action. Returns whether the answer depends on the object, or refuses the request.
+    fn check_action(
         &self,
-        ask: &Ask,
-        subject: Option<Subject<'_>>,
+        required: &RequiredAction,
+        subject: Option<AccessResource<'_>>,
         object: Option<ObjectAccessInfo<'_>>,
         is_final: bool,
         rules: &AccessRules<'_>,
@@ -496,22 +528,29 @@ impl RequestContext {
         let requester = self.caller.requester();
         let version_id = subject.and_then(|subject| subject.version_id);
         let object = match requester {
-            _ if !ask.is_about_new_object() => object,
+            _ if !required.is_about_new_object() => object,
             Requester::User(user) => {
                 Some(ObjectAccessInfo { owner: &user.user_id, ..ObjectAccessInfo::MISSING })
             }
             Requester::Anonymous | Requester::LogDelivery(_) => Some(ObjectAccessInfo::MISSING),
         };
-        let told = self.told_settings();
+
+        let resolved = self.resolved_settings();
         let are_settings_known = is_final || self.operation.has(Argument::Tags);
-        let question = AccessQuery {
+        let query = AccessQuery {
             requester,
-            action: if version_id.is_some() { ask.action.on_version() } else { ask.action },
+            action: if version_id.is_some() {
+                required.action.on_version()
+            } else {
+                required.action
+            },
             bucket: subject.map(|subject| subject.bucket.as_str()),
             key: subject.and_then(|subject| subject.key),
             version_id,
             object,
-            settings: told.as_deref().or(are_settings_known.then_some(&self.arguments.settings)),
+            settings: resolved
+                .as_deref()
+                .or(are_settings_known.then_some(&self.arguments.settings)),
             listing: self.arguments.listing(),
             writing: WriteArguments {
                 condition: subject.map(|subject| subject.condition),
@@ -519,37 +558,42 @@ impl RequestContext {
             },
             conditions: self.conditions(),
         };
-        let verdict = match auth::authorize(&question, rules) {
+
+        let verdict = match auth::authorize(&query, rules) {
             // The bucket has no ACLs, so the header sets none.
             AccessVerdict::Denied(VerdictReason::NoRule)
-                if ask.is_about_new_object()
-                    && ask.action == Action::PutObjectAcl
+                if required.is_about_new_object()
+                    && required.action == Action::PutObjectAcl
                     && rules.ownership == Ownership::BucketOwnerEnforced =>
             {
                 return Ok(false);
             }
-            // Who may write by the bucket's ACL may also set the ACL and the tags of the new
-            // object.
+            // A caller whom the bucket's ACL allows to write may also set the ACL and the tags of
+            // the new object.
             AccessVerdict::Denied(VerdictReason::NoRule)
-                if ask.is_about_new_object()
-                    && matches!(ask.action, Action::PutObjectAcl | Action::PutObjectTagging) =>
+                if required.is_about_new_object()
+                    && matches!(
+                        required.action,
+                        Action::PutObjectAcl | Action::PutObjectTagging
+                    ) =>
             {
-                let question = AccessQuery { action: Action::PutObject, ..question };
-                auth::authorize(&question, &AccessRules { policy: None, ..*rules })
+                let query = AccessQuery { action: Action::PutObject, ..query };
+                auth::authorize(&query, &AccessRules { policy: None, ..*rules })
             }
             verdict => verdict,
         };
+
         match verdict {
             AccessVerdict::Allowed(reason) => {
                 if matches!(reason, VerdictReason::BucketGrant(_) | VerdictReason::ObjectGrant(_)) {
-                    self.found(|log| log.needed_acl = true);
+                    self.update_log_fields(|log| log.needed_acl = true);
                 }
                 Ok(false)
             }
             // Nothing can be written to an upload that is not in progress. A repeated Complete gets
             // its first answer again.
             AccessVerdict::NeedsObject
-                if ask.action == Action::PutObject && self.is_upload_missing() =>
+                if required.action == Action::PutObject && self.is_upload_missing() =>
             {
                 Ok(false)
             }
@@ -558,15 +602,20 @@ impl RequestContext {
                 Err(S3Error::method_not_allowed(self.parts.method.as_str(), "BUCKETPOLICY"))
             }
             verdict @ AccessVerdict::Denied(_) => {
-                Err(S3Error::access_denied(auth::explain(&question, rules, verdict)))
+                Err(S3Error::access_denied(auth::explain(&query, rules, verdict)))
             }
         }
     }
 
     /// Whether the caller may learn that an object does not exist. To others it must look like one
     /// that they may not read.
-    fn may_learn_absence(&self, subject: Subject<'_>, owner: &str, rules: &BucketRules) -> bool {
-        let question = AccessQuery {
+    fn may_learn_absence(
+        &self,
+        subject: AccessResource<'_>,
+        owner: &str,
+        rules: &BucketRules,
+    ) -> bool {
+        let query = AccessQuery {
             requester: self.caller.requester(),
             action: Action::ListBucket,
             bucket: Some(subject.bucket.as_str()),
@@ -578,11 +627,12 @@ impl RequestContext {
             writing: WriteArguments::default(),
             conditions: self.conditions(),
         };
-        auth::may_learn_absence(&question, &rules.of_owner(owner))
+
+        auth::may_learn_absence(&query, &rules.of_owner(owner))
     }
 
     /// Makes the answer to a caller who may not learn that an object does not exist.
-    fn hide_absence(&self, subject: Subject<'_>) -> S3Error {
+    fn hide_absence(&self, subject: AccessResource<'_>) -> S3Error {
         let (bucket, key) = (subject.bucket, subject.key.unwrap_or_default());
         let who = self.caller.requester().name();
         let what =
@@ -592,71 +642,84 @@ impl RequestContext {
         ))
     }
 
-    /// Decides by the object what [`Self::permit`] could not decide without it. For handlers inside
-    /// [`Self::with_object_of`], which must call this before they use what they have found.
-    pub(crate) fn permit_found(
+    /// Decides by the object what [`Self::authorize`] could not decide without it. For handlers
+    /// inside [`Self::with_object_of`], which must call this before they use what they have found.
+    pub(crate) fn authorize_found_object(
         &self,
-        subject: Subject<'_>,
-        bucket: &Bucket,
+        subject: AccessResource<'_>,
+        bucket: &AuthorizedBucket,
         found: &KeyInfo,
     ) -> Result<(), S3Error> {
         if !bucket.needs_object {
             return Ok(());
         }
-        self.permit_object(subject, bucket, object_of(found))
+        self.authorize_object(subject, bucket, object_of(found))
     }
 
     /// Checks a permission that the operation needs only for this object. None: the object that the
     /// request creates.
-    pub(crate) fn permit_also(
+    pub(crate) fn authorize_extra_action(
         &self,
         action: Action,
-        subject: Subject<'_>,
-        bucket: &Bucket,
+        subject: AccessResource<'_>,
+        bucket: &AuthorizedBucket,
         found: Option<&KeyInfo>,
     ) -> Result<(), S3Error> {
         let object = found.map_or(ObjectAccessInfo::MISSING, object_of);
         let rules = bucket.rules.of_owner(&bucket.info.owner.id.0);
-        refuse_undecided(self.ask(&Ask::of(action), Some(subject), Some(object), true, &rules)?)
+        refuse_undecided(self.check_action(
+            &RequiredAction::of(action),
+            Some(subject),
+            Some(object),
+            true,
+            &rules,
+        )?)
     }
 
     /// Whether the caller may also learn this of an object.
-    pub(crate) fn may_learn(&self, action: Action, bucket: &Bucket, found: &KeyInfo) -> bool {
-        self.target()
-            .is_ok_and(|target| self.permit_also(action, target, bucket, Some(found)).is_ok())
+    pub(crate) fn may_learn(
+        &self,
+        action: Action,
+        bucket: &AuthorizedBucket,
+        found: &KeyInfo,
+    ) -> bool {
+        self.target().is_ok_and(|target| {
+            self.authorize_extra_action(action, target, bucket, Some(found)).is_ok()
+        })
     }
 
-    fn permit_object(
+    fn authorize_object(
         &self,
-        subject: Subject<'_>,
-        bucket: &Bucket,
+        subject: AccessResource<'_>,
+        bucket: &AuthorizedBucket,
         object: ObjectAccessInfo<'_>,
     ) -> Result<(), S3Error> {
         let rules = bucket.rules.of_owner(&bucket.info.owner.id.0);
-        refuse_undecided(self.judge(subject, Some(object), true, &rules)?)
+        refuse_undecided(self.evaluate(subject, Some(object), true, &rules)?)
     }
 
     /// Looks up the object or upload that the request is about, if permission depends on it, and
     /// decides.
     async fn authorize_by_object(
         &self,
-        subject: Subject<'_>,
-        mut bucket: Bucket,
-    ) -> Result<Bucket, Interrupted> {
+        subject: AccessResource<'_>,
+        mut bucket: AuthorizedBucket,
+    ) -> Result<AuthorizedBucket, AttemptError> {
         if !bucket.needs_object {
             return Ok(bucket);
         }
+
         let session = &self.gateway.session;
         let key = KeyName::new(subject.key.unwrap_or_default()).map_err(S3Error::from)?;
         let reference = bucket.reference.clone();
-        if self.operation.asks.iter().any(Ask::is_about_upload) {
+        if self.operation.required_actions.iter().any(RequiredAction::is_about_upload) {
             let request = GetUpload { bucket: reference, key, upload: self.arguments.upload };
             let owner = match session.call(request).await {
                 Ok(found) => found.initiator().id.0.clone(),
                 Err(CallError::Rejected(Rejection::NoSuchUpload)) => String::new(),
                 Err(error) => return Err(error.into()),
             };
-            self.permit_object(
+            self.authorize_object(
                 subject,
                 &bucket,
                 ObjectAccessInfo { owner: &owner, ..ObjectAccessInfo::MISSING },
@@ -666,8 +729,8 @@ impl RequestContext {
             let request = LookupKey { bucket: reference, key, layout_from: None, version };
             match session.call(request).await {
                 Ok(found) => {
-                    self.permit_object(subject, &bucket, object_of(&found.info))?;
-                    bucket.judged = Some(JudgedObject {
+                    self.authorize_object(subject, &bucket, object_of(&found.info))?;
+                    bucket.judged = Some(AuthorizedObject {
                         version: found.info.judged(),
                         etag: Some(found.info.head.etag),
                     });
@@ -675,12 +738,14 @@ impl RequestContext {
                 Err(CallError::Rejected(
                     Rejection::NoSuchKey | Rejection::NoSuchVersion | Rejection::IsDeleteMarker(_),
                 )) => {
-                    self.permit_object(subject, &bucket, ObjectAccessInfo::MISSING)?;
-                    bucket.judged = Some(JudgedObject { version: Judged::ABSENT, etag: None });
+                    self.authorize_object(subject, &bucket, ObjectAccessInfo::MISSING)?;
+                    bucket.judged =
+                        Some(AuthorizedObject { version: ObservedVersion::ABSENT, etag: None });
                 }
                 Err(error) => return Err(error.into()),
             }
         }
+
         bucket.needs_object = false;
         Ok(bucket)
     }
@@ -688,34 +753,39 @@ impl RequestContext {
     /// Checks permission for each key of an operation on many keys. Returns the
     /// bucket that was used, and for each key a refusal or the object by which it was permitted, if
     /// that mattered.
-    pub(crate) async fn permit_keys(
+    pub(crate) async fn authorize_keys(
         &self,
-        mut bucket: Bucket,
+        mut bucket: AuthorizedBucket,
         keys: &[ListedKey<'_>],
-    ) -> Result<(Bucket, Vec<Result<Option<JudgedObject>, S3Error>>), Interrupted> {
-        let mut verdicts = self.judge_keys(&mut bucket, keys).await;
+    ) -> Result<(AuthorizedBucket, Vec<Result<Option<AuthorizedObject>, S3Error>>), AttemptError>
+    {
+        let mut verdicts = self.evaluate_keys(&mut bucket, keys).await;
         if verdicts.iter().any(Result::is_err) {
             // The cached configuration may be outdated.
             bucket = self.fresh_bucket().await?;
-            verdicts = self.judge_keys(&mut bucket, keys).await;
+            verdicts = self.evaluate_keys(&mut bucket, keys).await;
             if verdicts.iter().any(Result::is_err) && !self.is_same_user().await? {
                 return Err(S3Error::access_key_moved().into());
             }
         }
+
         let mut permitted = Vec::with_capacity(keys.len());
         for (key, verdict) in keys.iter().zip(verdicts) {
             permitted.push(match verdict {
                 Err(refusal) => Err(refusal),
                 Ok(false) => Ok(None),
                 Ok(true) => {
-                    let unsettled = Bucket { needs_object: true, ..bucket.clone() };
+                    let unsettled = AuthorizedBucket { needs_object: true, ..bucket.clone() };
                     match self
-                        .authorize_by_object(Subject::of_list(&bucket.info.name, *key), unsettled)
+                        .authorize_by_object(
+                            AccessResource::of_list(&bucket.info.name, *key),
+                            unsettled,
+                        )
                         .await
                     {
                         Ok(settled) => Ok(settled.judged),
-                        Err(Interrupted::Refused(refusal)) => Err(refusal),
-                        Err(interrupted) => return Err(interrupted),
+                        Err(AttemptError::Refused(refusal)) => Err(refusal),
+                        Err(failure) => return Err(failure),
                     }
                 }
             });
@@ -723,11 +793,11 @@ impl RequestContext {
         Ok((bucket, permitted))
     }
 
-    /// Judges each key without its object. The bucket gets rules that bound the work for all keys
-    /// together.
-    async fn judge_keys(
+    /// Evaluates each key without its object. The bucket gets rules that bound the work for all
+    /// keys together.
+    async fn evaluate_keys(
         &self,
-        bucket: &mut Bucket,
+        bucket: &mut AuthorizedBucket,
         keys: &[ListedKey<'_>],
     ) -> Vec<Result<bool, S3Error>> {
         bucket.rules = bucket.rules.for_batch(keys.len());
@@ -735,7 +805,7 @@ impl RequestContext {
 
         let mut verdicts = Vec::with_capacity(keys.len());
         for key in keys {
-            verdicts.push(self.judge(Subject::of_list(name, *key), None, true, &rules));
+            verdicts.push(self.evaluate(AccessResource::of_list(name, *key), None, true, &rules));
             bucket.rules.pause().await;
         }
         verdicts
@@ -745,10 +815,10 @@ impl RequestContext {
     /// answers that the bucket or the user has changed, decides again and repeats `work`.
     pub(crate) async fn with_bucket<T, E, Fut>(
         &self,
-        work: impl Fn(Bucket) -> Fut,
+        work: impl Fn(AuthorizedBucket) -> Fut,
     ) -> Result<T, S3Error>
     where
-        E: Into<Interrupted>,
+        E: Into<AttemptError>,
         Fut: Future<Output = Result<T, E>>,
     {
         Ok(self.with_bucket_of(self.target()?, work).await?)
@@ -758,10 +828,10 @@ impl RequestContext {
     /// copy. Errors that concern the source are passed on to that call.
     pub(crate) async fn with_target<T, E, Fut>(
         &self,
-        work: impl Fn(Bucket) -> Fut,
-    ) -> Result<T, Interrupted>
+        work: impl Fn(AuthorizedBucket) -> Fut,
+    ) -> Result<T, AttemptError>
     where
-        E: Into<Interrupted>,
+        E: Into<AttemptError>,
         Fut: Future<Output = Result<T, E>>,
     {
         self.with_bucket_of(self.target()?, work).await
@@ -770,14 +840,14 @@ impl RequestContext {
     /// Like [`Self::with_bucket`], but for any resource of the request.
     pub(crate) async fn with_bucket_of<T, E, Fut>(
         &self,
-        subject: Subject<'_>,
-        work: impl Fn(Bucket) -> Fut,
-    ) -> Result<T, Interrupted>
+        subject: AccessResource<'_>,
+        work: impl Fn(AuthorizedBucket) -> Fut,
+    ) -> Result<T, AttemptError>
     where
-        E: Into<Interrupted>,
+        E: Into<AttemptError>,
         Fut: Future<Output = Result<T, E>>,
     {
-        let settled = |bucket: Bucket| async {
+        let settled = |bucket: AuthorizedBucket| async {
             let bucket = self.authorize_by_object(subject, bucket).await?;
             work(bucket).await.map_err(Into::into)
         };
@@ -785,52 +855,51 @@ impl RequestContext {
     }
 
     /// Like [`Self::with_bucket_of`], but permission may still depend on the object. `work` looks
-    /// it up and calls [`Self::permit_found`].
+    /// it up and calls [`Self::authorize_found_object`].
     pub(crate) async fn with_object_of<T, Fut>(
         &self,
-        subject: Subject<'_>,
-        work: impl Fn(Bucket) -> Fut,
-    ) -> Result<T, Interrupted>
+        subject: AccessResource<'_>,
+        work: impl Fn(AuthorizedBucket) -> Fut,
+    ) -> Result<T, AttemptError>
     where
-        Fut: Future<Output = Result<T, Interrupted>>,
+        Fut: Future<Output = Result<T, AttemptError>>,
     {
-        let mut decisions = 0;
+        let mut attempts = 0;
         loop {
-            decisions += 1;
+            attempts += 1;
             let bucket = self.bucket_of(subject, true).await?;
             let (info, rules) = (bucket.info.clone(), bucket.rules.clone());
-            let asked = Instant::now();
-            let interrupted = match work(bucket).await {
+            let started_at = Instant::now();
+
+            let failure = match work(bucket).await {
                 Ok(done) => return Ok(done),
-                Err(interrupted) => interrupted,
+                Err(failure) => failure,
             };
-            if decisions == DECISIONS_MAX
-                || !self.may_decide_again(subject.bucket, &interrupted, asked).await?
+
+            if attempts == AUTHORIZATION_ATTEMPTS_MAX
+                || !self.refresh_for_retry(subject.bucket, &failure, started_at).await?
             {
-                let is_hidden = interrupted.tells_absence()
+                let is_hidden = failure.reveals_absence()
                     && !self.may_learn_absence(subject, &info.owner.id.0, &rules);
-                return Err(if is_hidden {
-                    self.hide_absence(subject).into()
-                } else {
-                    interrupted
-                });
+                return Err(if is_hidden { self.hide_absence(subject).into() } else { failure });
             }
         }
     }
 
     /// Updates the caches from OM's error. Returns whether it makes sense to decide again.
-    async fn may_decide_again(
+    async fn refresh_for_retry(
         &self,
         name: &BucketName,
-        interrupted: &Interrupted,
-        asked: Instant,
+        failure: &AttemptError,
+        started_at: Instant,
     ) -> Result<bool, S3Error> {
-        let Interrupted::Call(CallError::Rejected(rejection)) = interrupted else {
+        let AttemptError::Call(CallError::Rejected(rejection)) = failure else {
             return Ok(false);
         };
+
         match rejection {
             Rejection::StaleBucket(info) => {
-                self.gateway.buckets.update(info, asked);
+                self.gateway.buckets.update(info, started_at);
                 Ok(info.name == *name)
             }
             Rejection::StaleAccess { .. } => {
@@ -853,9 +922,10 @@ impl RequestContext {
         if let Some(scope) = &user.key_scope {
             self.gateway.keys.forget(scope, user.access_version.load(Ordering::Acquire));
         }
+
         let signed = match &user.policy {
-            Some(policy) => Signed::Policy(policy),
-            None => Signed::Head(&self.parts, &self.target),
+            Some(policy) => SignedContent::Policy(policy),
+            None => SignedContent::Head(&self.parts, &self.target),
         };
         match authenticate(&self.gateway, self.connection.sender, signed, self.received_ms).await? {
             Caller::User(now) if now.identity.user_id == user.identity.user_id => {

@@ -10,7 +10,7 @@ use auth::{
     Action, LoggedBucket, PayloadMode, RequestProperties, SignatureInfo, UserIdentity,
     WriteArguments,
 };
-use client::http::Sender;
+use client::http::ClientOrigin;
 use client::http::tls::TlsSession;
 use http::header::{CONTENT_TYPE, REFERER, USER_AGENT};
 use http::request::Parts;
@@ -22,33 +22,34 @@ use wire::om::{
     BucketInfo, DataKeyHolder, KeySettings, StorageClass, UploadInfo, UserId, UserInfo,
 };
 
-use crate::access::authentication::{Caller, User};
+use crate::access::authentication::{Caller, VerifiedUser};
 use crate::access::gateway::Gateway;
-use crate::access::operation::{Ask, Operation};
-use crate::limits::budget::{Grant, UNCHARGED_BYTES};
+use crate::access::operation::{Operation, RequiredAction};
+use crate::limits::budget::{BudgetGrant, UNCHARGED_BYTES};
 use crate::limits::connection_slot::ConnectionSlot;
 use crate::limits::payer::Payer;
 use crate::logs::bucket_log::DeletedKey;
 use crate::protocol::arguments::{Argument, Arguments};
 use crate::protocol::error::S3Error;
 use crate::protocol::query::Query;
-use crate::protocol::target::Target;
+use crate::protocol::target::RequestTarget;
 
-/// Memory in bytes that an entry of a listing usually takes, in OM's page and in the answer
+/// Memory in bytes that an entry of a listing usually takes, in OM's page and in the response
 /// together.
 const LISTED_ENTRY_BYTES: usize = 1024;
 
 /// Writes a log. The authorizer is asked whether the target's rules permit it to the service that
 /// delivers logs.
-static DELIVERY: Operation = Operation::plain("DeliverAccessLog", &[Ask::of(Action::PutObject)]);
+static DELIVERY: Operation =
+    Operation::plain("DeliverAccessLog", &[RequiredAction::of(Action::PutObject)]);
 
 /// The connection that a request came over.
 #[derive(Clone, Default)]
-pub(crate) struct Connection {
+pub(crate) struct ConnectionInfo {
     /// The client's address. A trusted proxy reports it.
     pub(crate) address: Option<IpAddr>,
     /// Who is charged for wrong signatures.
-    pub(crate) sender: Sender,
+    pub(crate) sender: ClientOrigin,
     /// Whether the other end is a trusted proxy.
     pub(crate) is_trusted: bool,
     /// Whether the client uses TLS, either to this server or to a trusted proxy.
@@ -61,7 +62,7 @@ pub(crate) struct Connection {
     pub(crate) slot: Option<Arc<ConnectionSlot>>,
 }
 
-impl Connection {
+impl ConnectionInfo {
     /// Charges the connection to the payer of a request for `path`, and returns that payer. Fails
     /// if the payer has too many connections.
     pub(crate) fn charge(&self, caller: &Caller, path: &str) -> Result<Payer, S3Error> {
@@ -81,14 +82,14 @@ impl Connection {
                 self.address,
             ),
             Caller::LogDelivery(source) => Payer::user(&source.owner),
-            Caller::Anonymous(_) => Payer::stranger(self.address),
+            Caller::Anonymous(_) => Payer::anonymous(self.address),
         }
     }
 }
 
 /// What handlers find out about a request for the access log of its bucket.
 #[derive(Default)]
-pub(crate) struct Findings {
+pub(crate) struct RequestLogFields {
     /// The size of the object in bytes.
     pub(crate) size: Option<u64>,
     /// Whether only an ACL allowed the request.
@@ -96,23 +97,23 @@ pub(crate) struct Findings {
     /// What became of each key of DeleteObjects. Empty if the bucket has no access log.
     pub(crate) deleted: Vec<DeletedKey>,
     /// The memory for their lines.
-    pub(crate) reserved: Option<Grant>,
-    /// The memory for the request's document or listing, which also pays for the answer.
-    pub(crate) document: Option<Arc<Grant>>,
+    pub(crate) reserved: Option<BudgetGrant>,
+    /// The memory for the request's document or listing, which also pays for the response.
+    pub(crate) document: Option<Arc<BudgetGrant>>,
     /// The key of a form.
     pub(crate) form_key: Option<KeyName>,
     /// The user who signed a form, and how.
     pub(crate) form_user: Option<(Arc<UserIdentity>, SignatureInfo)>,
 }
 
-/// What permission depends on and the head of a request does not say. Its handler finds it out.
+/// Values that permission depends on but that are not in the head. The handler supplies them.
 #[derive(Default)]
-pub(crate) struct Resolved {
-    /// See [`RequestContext::sets`].
+pub(crate) struct ResolvedArguments {
+    /// See [`RequestContext::resolve_settings`].
     settings: Mutex<Option<Arc<KeySettings>>>,
-    /// See [`RequestContext::continues`].
+    /// See [`RequestContext::resolve_upload`].
     upload: OnceLock<Option<(StorageClass, Option<DataKeyHolder>)>>,
-    /// See [`RequestContext::copies_from`].
+    /// See [`RequestContext::resolve_source_bucket`].
     source_bucket: OnceLock<BucketName>,
 }
 
@@ -124,7 +125,7 @@ pub(crate) struct RequestContext {
     /// When the request's head arrived.
     pub(crate) received_ms: UnixMs,
     /// The connection it came over.
-    pub(crate) connection: Connection,
+    pub(crate) connection: ConnectionInfo,
     /// The operation that it asks for.
     pub(crate) operation: &'static Operation,
     /// Its head as it was signed. Use [`Self::headers`] to read headers.
@@ -134,7 +135,7 @@ pub(crate) struct RequestContext {
     /// Its decoded query.
     pub(crate) query: Query,
     /// The bucket and key that it names.
-    pub(crate) target: Target,
+    pub(crate) target: RequestTarget,
     /// The bucket's name, if it is valid.
     pub(crate) bucket_name: Option<BucketName>,
     /// Who sent it.
@@ -142,9 +143,9 @@ pub(crate) struct RequestContext {
     /// The values of its head that permission can depend on. Handlers must take them from here.
     pub(crate) arguments: Arguments,
     /// What its handler has told the authorizer.
-    pub(crate) resolved: Resolved,
+    pub(crate) resolved: ResolvedArguments,
     /// For the access log. Requests that stand for one another share them.
-    pub(crate) findings: Arc<Mutex<Findings>>,
+    pub(crate) log_fields: Arc<Mutex<RequestLogFields>>,
     /// See [`Self::witness`]. 0 while it is not known.
     pub(crate) witness: AtomicU64,
     /// The OM index at which the version that is read was written. 0 while it is not known. Used
@@ -156,10 +157,10 @@ impl RequestContext {
     /// Returns a request that arrives now and has neither a query nor arguments.
     pub(crate) fn new(
         gateway: Arc<Gateway>,
-        connection: Connection,
+        connection: ConnectionInfo,
         operation: &'static Operation,
         parts: Parts,
-        target: Target,
+        target: RequestTarget,
         caller: Caller,
     ) -> Self {
         Self {
@@ -174,8 +175,8 @@ impl RequestContext {
             target,
             caller,
             arguments: Arguments::default(),
-            resolved: Resolved::default(),
-            findings: Arc::default(),
+            resolved: ResolvedArguments::default(),
+            log_fields: Arc::default(),
             witness: AtomicU64::new(0),
             version_witness: AtomicU64::new(0),
         }
@@ -191,12 +192,14 @@ impl RequestContext {
                 headers.insert(name, value.clone());
             }
         }
+
         let arguments = Arguments::parse(
             self.operation.arguments,
             &headers,
             &Query::default(),
             self.received_ms,
         );
+
         Self {
             gateway: self.gateway.clone(),
             received_ms: self.received_ms,
@@ -206,12 +209,12 @@ impl RequestContext {
             merged_headers: Some(headers),
             // A form's signature does not cover the URL, and a website ignores the query.
             query: Query::default(),
-            target: Target { key: Some(key), ..self.target.clone() },
+            target: RequestTarget { key: Some(key), ..self.target.clone() },
             bucket_name: self.bucket_name.clone(),
             caller,
             arguments,
-            resolved: Resolved::default(),
-            findings: self.findings.clone(),
+            resolved: ResolvedArguments::default(),
+            log_fields: self.log_fields.clone(),
             witness: AtomicU64::new(0),
             version_witness: AtomicU64::new(0),
         }
@@ -228,16 +231,17 @@ impl RequestContext {
         let (mut parts, ()) = Request::new(()).into_parts();
         parts.method = Method::PUT;
         parts.headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
+
         let source = LoggedBucket {
             name: source.source_name().as_str().to_owned(),
             owner: source.owner.id.0.clone(),
         };
         let caller = Caller::LogDelivery(source);
         let bucket = Some(target.as_str().to_owned());
-        let target = Target { bucket, key: Some(key), is_virtual_host: false };
+        let target = RequestTarget { bucket, key: Some(key), is_virtual_host: false };
 
         // Many policies refuse requests without TLS. This one does not leave the cluster.
-        let connection = Connection { is_secure: true, ..Connection::default() };
+        let connection = ConnectionInfo { is_secure: true, ..ConnectionInfo::default() };
         Arc::new(Self::new(gateway.clone(), connection, &DELIVERY, parts, target, caller))
     }
 
@@ -290,7 +294,7 @@ impl RequestContext {
 
     /// Tells the authorizer which multipart upload the request continues, or that there is no such
     /// upload in progress.
-    pub(crate) fn continues(&self, upload: Option<&UploadInfo>) {
+    pub(crate) fn resolve_upload(&self, upload: Option<&UploadInfo>) {
         let holder = |upload: &UploadInfo| {
             upload.encryption.as_ref().map(|encryption| encryption.holder.clone())
         };
@@ -299,13 +303,13 @@ impl RequestContext {
             .get_or_init(|| upload.map(|upload| (upload.storage_class, holder(upload))));
     }
 
-    /// Whether [`Self::continues`] was told that the upload is not in progress.
+    /// Whether [`Self::resolve_upload`] was told that the upload is not in progress.
     pub(super) fn is_upload_missing(&self) -> bool {
         matches!(self.resolved.upload.get(), Some(None))
     }
 
     /// Tells the authorizer which bucket a copy reads, because the request may name a link to it.
-    pub(crate) fn copies_from(&self, bucket: &BucketInfo) {
+    pub(crate) fn resolve_source_bucket(&self, bucket: &BucketInfo) {
         if let Some(source) = &bucket.source {
             self.resolved.source_bucket.get_or_init(|| source.clone());
         }
@@ -314,19 +318,19 @@ impl RequestContext {
     /// Tells the authorizer which tags and so on the request sets by its body or by the source of a
     /// copy. Policies can refer to them, so a handler calls this before the call to OM that sets
     /// them.
-    pub(crate) fn sets(&self, settings: KeySettings) {
+    pub(crate) fn resolve_settings(&self, settings: KeySettings) {
         *self.resolved.settings.lock().unwrap_or_else(PoisonError::into_inner) =
             Some(Arc::new(settings));
     }
 
-    /// Returns what [`Self::sets`] was told last.
-    pub(super) fn told_settings(&self) -> Option<Arc<KeySettings>> {
+    /// Returns what [`Self::resolve_settings`] was last called with.
+    pub(super) fn resolved_settings(&self) -> Option<Arc<KeySettings>> {
         self.resolved.settings.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Notes something for the access log.
-    pub(crate) fn found(&self, note: impl FnOnce(&mut Findings)) {
-        note(&mut self.findings.lock().unwrap_or_else(PoisonError::into_inner));
+    pub(crate) fn update_log_fields(&self, note: impl FnOnce(&mut RequestLogFields)) {
+        note(&mut self.log_fields.lock().unwrap_or_else(PoisonError::into_inner));
     }
 
     /// Records the OM index at which the request took effect. A later call replaces the index of an
@@ -354,7 +358,7 @@ impl RequestContext {
     }
 
     /// Returns the user who signed the request. Fails for anonymous requests.
-    pub(crate) fn user(&self) -> Result<&User, S3Error> {
+    pub(crate) fn user(&self) -> Result<&VerifiedUser, S3Error> {
         match &self.caller {
             Caller::User(user) => Ok(user),
             Caller::Anonymous(_) | Caller::LogDelivery(_) => Err(S3Error::access_denied(
@@ -370,7 +374,7 @@ impl RequestContext {
 
     /// Waits until a stranger or a link may look up an object. Thousands of them can arrive at
     /// once, and the calls of users to OM must not queue behind theirs. A user needs no turn.
-    pub(crate) async fn lookup_turn(&self) -> Result<Option<Grant>, S3Error> {
+    pub(crate) async fn lookup_turn(&self) -> Result<Option<BudgetGrant>, S3Error> {
         let payer = self.payer();
         if payer.group.is_none() {
             return Ok(None);
@@ -383,13 +387,14 @@ impl RequestContext {
     pub(crate) async fn reserve_document(
         &self,
         bytes: usize,
-    ) -> Result<Option<Arc<Grant>>, S3Error> {
+    ) -> Result<Option<Arc<BudgetGrant>>, S3Error> {
         if bytes <= UNCHARGED_BYTES {
             return Ok(None);
         }
+
         let grant =
             Arc::new(self.gateway.document_memory.reserve(&self.payer(), bytes, bytes).await?);
-        self.found(|found| found.document = Some(grant.clone()));
+        self.update_log_fields(|log| log.document = Some(grant.clone()));
         Ok(Some(grant))
     }
 
@@ -397,7 +402,7 @@ impl RequestContext {
     pub(crate) async fn reserve_listing(
         &self,
         entries_max: u32,
-    ) -> Result<Option<Arc<Grant>>, S3Error> {
+    ) -> Result<Option<Arc<BudgetGrant>>, S3Error> {
         self.reserve_document(entries_max as usize * LISTED_ENTRY_BYTES).await
     }
 

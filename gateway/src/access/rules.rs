@@ -31,7 +31,7 @@ pub(crate) static OWNERSHIP: ConfigKind = ConfigKind::from_static("ownership");
 pub(crate) static PUBLIC_ACCESS_BLOCK: ConfigKind = ConfigKind::from_static("public-access-block");
 
 /// What a new bucket blocks: everything.
-pub(crate) const BLOCK_OF_NEW: PublicAccessBlock = PublicAccessBlock {
+pub(crate) const DEFAULT_ACCESS_BLOCK: PublicAccessBlock = PublicAccessBlock {
     block_public_acls: true,
     ignore_public_acls: true,
     block_public_policy: true,
@@ -55,12 +55,12 @@ pub(crate) struct BucketRules {
 }
 
 /// The rules of a bucket on which none were set.
-static RULES_OF_NEW: LazyLock<Arc<BucketRules>> = LazyLock::new(|| {
+static DEFAULT_RULES: LazyLock<Arc<BucketRules>> = LazyLock::new(|| {
     Arc::new(BucketRules {
         policy: None,
         acl: None,
         ownership: Some(Ownership::BucketOwnerEnforced),
-        block: Some(BLOCK_OF_NEW),
+        block: Some(DEFAULT_ACCESS_BLOCK),
         has_unknown_rule: false,
     })
 });
@@ -110,13 +110,13 @@ const COMPILED_SIZE: usize = 12;
 
 /// The cache of rules, by bucket, version of its configuration, and name. The name matters for a
 /// policy that names a link.
-pub(super) struct KnownRules {
-    known: ByteCache<(BucketId, u64, BucketName), Arc<BucketRules>>,
+pub(super) struct BucketRulesCache {
+    cached: ByteCache<(BucketId, u64, BucketName), Arc<BucketRules>>,
 }
 
-impl KnownRules {
+impl BucketRulesCache {
     pub(super) fn new() -> Self {
-        Self { known: ByteCache::new(CACHE_BYTES) }
+        Self { cached: ByteCache::new(CACHE_BYTES) }
     }
 }
 
@@ -127,25 +127,29 @@ impl Gateway {
         let is_rule =
             |kind: &ConfigKind| [&POLICY, &ACL, &OWNERSHIP, &PUBLIC_ACCESS_BLOCK].contains(&kind);
         if !info.settings.documents.iter().any(is_rule) {
-            return Ok(RULES_OF_NEW.clone());
+            return Ok(DEFAULT_RULES.clone());
         }
+
         let name = (info.id, info.config_version, info.name.clone());
-        if let Some(known) = self.rules.known.get(&name) {
-            return Ok(known);
+        if let Some(cached) = self.rules.cached.get(&name) {
+            return Ok(cached);
         }
+
         let (policy, acl, ownership, block) = tokio::try_join!(
             self.document(info, &POLICY),
             self.document(info, &ACL),
             self.document(info, &OWNERSHIP),
             self.document(info, &PUBLIC_ACCESS_BLOCK),
         )?;
+
         let texts = [&policy, &acl].into_iter().flatten();
         let bytes = 1024 + COMPILED_SIZE * texts.map(Bytes::len).sum::<usize>();
         let rules = Arc::new(parse(info, policy, acl, ownership, block));
         if rules.has_unknown_rule {
             tracing::error!(bucket = %info.name, "the bucket's access rules are not understood");
         }
-        self.rules.known.insert(name, rules.clone(), bytes);
+
+        self.rules.cached.insert(name, rules.clone(), bytes);
         Ok(rules)
     }
 }
@@ -172,11 +176,12 @@ fn parse(
             .inspect_err(|_| has_unknown_rule = true)
             .ok()
     });
+
     BucketRules {
         policy,
         acl: decode(acl, &mut has_unknown_rule),
-        ownership: decode(ownership, &mut has_unknown_rule).unwrap_or(RULES_OF_NEW.ownership),
-        block: decode(block, &mut has_unknown_rule).unwrap_or(RULES_OF_NEW.block),
+        ownership: decode(ownership, &mut has_unknown_rule).unwrap_or(DEFAULT_RULES.ownership),
+        block: decode(block, &mut has_unknown_rule).unwrap_or(DEFAULT_RULES.block),
         has_unknown_rule,
     }
 }

@@ -17,7 +17,7 @@ pub(crate) struct DigestPlan {
 }
 
 /// Digests in progress.
-pub(crate) struct Digests {
+pub(crate) struct BodyHasher {
     crc64: Crc,
     sha256: Option<Sha256>,
     /// The requested checksum, if it is none of the above.
@@ -46,7 +46,7 @@ impl DigestValues {
     }
 }
 
-impl Digests {
+impl BodyHasher {
     pub(crate) fn new(plan: DigestPlan) -> Self {
         let is_other = |algorithm: &_| {
             !matches!(
@@ -54,6 +54,7 @@ impl Digests {
                 ChecksumAlgorithm::Crc64Nvme | ChecksumAlgorithm::Md5 | ChecksumAlgorithm::Sha256
             )
         };
+
         Self {
             crc64: Crc::new(CrcAlgorithm::Crc64Nvme),
             sha256: (plan.sha256 || plan.algorithm == Some(ChecksumAlgorithm::Sha256))
@@ -80,6 +81,7 @@ impl Digests {
         let sha256: Option<[u8; 32]> = self.sha256.map(|sha256| sha256.finalize().into());
         let mut checksums =
             vec![Checksum::full(ChecksumAlgorithm::Crc64Nvme, self.crc64.finalize().to_be_bytes())];
+
         let asked = plan.algorithm.filter(|algorithm| *algorithm != ChecksumAlgorithm::Crc64Nvme);
         checksums.extend(asked.map(|algorithm| {
             let value = match algorithm {
@@ -89,6 +91,7 @@ impl Digests {
             };
             Checksum::full(algorithm, value.expect("a planned digest is computed"))
         }));
+
         DigestValues { length: self.length, md5, sha256, checksums }
     }
 }
@@ -101,9 +104,10 @@ mod tests {
     fn every_algorithm_gets_its_checksum() {
         for algorithm in ChecksumAlgorithm::ALL {
             let plan = DigestPlan { sha256: false, algorithm: Some(algorithm) };
-            let mut digests = Digests::new(plan);
+            let mut digests = BodyHasher::new(plan);
             digests.update(b"1234");
             digests.update(b"56789");
+
             let md5: [u8; 16] =
                 Hasher::hash(ChecksumAlgorithm::Md5, b"123456789").try_into().unwrap();
             let values = digests.finish(plan, md5);

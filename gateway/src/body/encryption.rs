@@ -76,21 +76,24 @@ impl Encryptor {
             // With room for more, the next bytes need not move those that wait.
             out.reserve(length + CHUNK_BYTES);
         }
+
         let mut start = 0;
         while !data.is_empty() {
             if out.len() == start {
                 out.extend_from_slice(&self.random);
                 out.extend_from_slice(&self.index.to_be_bytes());
             }
-            let room = start + CHUNK_BYTES - TAG_BYTES - out.len();
-            let (now, later) = data.split_at(room.min(data.len()));
+
+            let free_bytes = start + CHUNK_BYTES - TAG_BYTES - out.len();
+            let (now, later) = data.split_at(free_bytes.min(data.len()));
             out.extend_from_slice(now);
             data = later;
-            if now.len() == room {
+            if now.len() == free_bytes {
                 self.close(&mut out, start);
                 start = out.len();
             }
         }
+
         self.open = out.split_off(start);
         out.freeze()
     }
@@ -127,7 +130,7 @@ pub(super) struct Decryptor {
     /// The random bytes in the nonces of the current part.
     random: Option<[u8; RANDOM_BYTES]>,
     /// The first bytes of a segment that is not complete.
-    held: BytesMut,
+    partial: BytesMut,
 }
 
 impl Decryptor {
@@ -142,7 +145,7 @@ impl Decryptor {
             segments,
             wanted,
             random: None,
-            held: BytesMut::new(),
+            partial: BytesMut::new(),
         }
     }
 
@@ -151,7 +154,7 @@ impl Decryptor {
     pub(super) fn rewind(&mut self, position: u64) -> u64 {
         let segments = Segments::new(self.size, &self.parts, position);
         let stored = segments.stored_start();
-        (self.segments, self.wanted.start, self.held) =
+        (self.segments, self.wanted.start, self.partial) =
             (segments.peekable(), position, BytesMut::new());
         stored
     }
@@ -167,13 +170,14 @@ impl Decryptor {
 
     /// Adds stored bytes. Returns the wanted bytes of the segments that are complete.
     pub(super) fn add(&mut self, data: Bytes) -> Result<Bytes, Failure> {
-        let mut run = if self.held.is_empty() {
+        let mut run = if self.partial.is_empty() {
             // Usually nobody else has these bytes, so they can be decrypted in place.
             data.try_into_mut().unwrap_or_else(|data| BytesMut::from(&data[..]))
         } else {
-            self.held.extend_from_slice(&data);
-            std::mem::take(&mut self.held)
+            self.partial.extend_from_slice(&data);
+            std::mem::take(&mut self.partial)
         };
+
         let (mut read, mut written) = (0, 0);
         while !self.wanted.is_empty()
             && let Some(segment) = self.segments.peek().cloned()
@@ -182,19 +186,22 @@ impl Decryptor {
             if run.len() - read < length {
                 break;
             }
+
             let plain = self.open(&mut run[written..read + length], read - written, &segment)?;
             read += length;
+
             // Bytes before the range are dropped.
-            let needless =
+            let skipped =
                 (self.wanted.start.saturating_sub(segment.plain.start) as usize).min(plain);
-            run.copy_within(written + needless..written + plain, written);
-            written += plain - needless;
+            run.copy_within(written + skipped..written + plain, written);
+            written += plain - skipped;
             self.segments.next();
             self.wanted.start = segment.plain.end.min(self.wanted.end);
             // Bytes after it too.
             written -= segment.plain.end.saturating_sub(self.wanted.end) as usize;
         }
-        self.held = run.split_off(read);
+
+        self.partial = run.split_off(read);
         run.truncate(written);
         Ok(run.freeze())
     }
@@ -205,6 +212,7 @@ impl Decryptor {
         let damaged = |why| Failure::new(Status::Corrupt, format!("an encrypted segment {why}"));
         let nonce: [u8; NONCE_BYTES] =
             *run[from..].first_chunk().ok_or_else(|| damaged("is shorter than its nonce"))?;
+
         let (random, index) = nonce.split_at(RANDOM_BYTES);
         if segment.index == 0 {
             self.random = None;
@@ -215,6 +223,7 @@ impl Decryptor {
             return Err(damaged("is not in its place"));
         }
         self.random = random.try_into().ok();
+
         let nonce = Nonce::assume_unique_for_key(nonce);
         let plain = self.cipher.open_within(nonce, Aad::empty(), run, from + NONCE_BYTES..);
         Ok(plain.map_err(|_| damaged("was changed, or its key is another"))?.len())
@@ -254,6 +263,7 @@ mod tests {
         let range = stored_range(size as u64, parts, &wanted);
         let sent =
             stored.get(range.start as usize..stored.len().min(range.end as usize)).unwrap_or(&[]);
+
         let mut decryptor = Decryptor::new(&KEY, size as u64, parts.to_vec(), wanted);
         let mut all = Vec::new();
         for run in sent.chunks(run) {
@@ -261,6 +271,7 @@ mod tests {
                 &decryptor.add(Bytes::copy_from_slice(run)).map_err(|failure| failure.status)?,
             );
         }
+
         decryptor.check_end().map_err(|failure| failure.status)?;
         Ok(all)
     }
@@ -279,6 +290,7 @@ mod tests {
             stored.len() as u64,
             stored_bytes(first.len() as u64) + stored_bytes(PLAIN_BYTES)
         );
+
         let edges =
             [0, 1, PLAIN - 1, PLAIN, 2 * PLAIN + 99, first.len(), first.len() + 1, whole.len()];
         for (at, start) in edges.into_iter().enumerate() {
@@ -297,17 +309,21 @@ mod tests {
         let stored = encrypted(&body, 1 << 20);
         let outcome = |stored: Vec<u8>| read(&stored, body.len(), &[], 0..body.len(), 1 << 20);
         assert!(outcome(stored.clone()) == Ok(body.clone()));
+
         for at in [0, 9, 12, 5000, CHUNK_BYTES - 1, stored.len() - 1] {
             let mut flipped = stored.clone();
             flipped[at] ^= 1;
             assert_eq!(outcome(flipped), Err(Status::Corrupt), "a flipped bit in byte {at}");
         }
+
         let mut swapped = stored.clone();
         swapped[..2 * CHUNK_BYTES].rotate_left(CHUNK_BYTES);
         assert_eq!(outcome(swapped), Err(Status::Corrupt), "swapped segments");
+
         let of_another =
             [&stored[..CHUNK_BYTES], &encrypted(&body, 1 << 20)[CHUNK_BYTES..]].concat();
         assert_eq!(outcome(of_another), Err(Status::Corrupt), "segments of another body");
+
         for end in [stored.len() - 1, 2 * CHUNK_BYTES, 10] {
             assert_eq!(
                 outcome(stored[..end].to_vec()),

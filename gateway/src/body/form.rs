@@ -15,9 +15,9 @@ use http::header::CONTENT_TYPE;
 use memchr::memmem;
 
 use crate::access::request::RequestContext;
-use crate::body::request_body::{RequestBody, Source};
+use crate::body::request_body::{BodySource, RequestBody};
 use crate::protocol::error::S3Error;
-use crate::protocol::form::{Fields, read_disposition};
+use crate::protocol::form::{FormFields, read_disposition};
 use crate::protocol::post_policy::SizeRange;
 
 /// Maximum size in bytes of everything before the file, as on AWS. What follows the file may have
@@ -27,17 +27,17 @@ const FIELDS_BYTES_MAX: usize = 20 << 10;
 const BOUNDARY_BYTES_MAX: usize = 70;
 
 /// A form that is being read.
-pub(crate) struct Form {
+pub(crate) struct FormReader {
     body: RequestBody,
     /// What has arrived and was not returned yet.
-    held: BytesMut,
+    buffer: BytesMut,
     /// What ends each part: a line break, two hyphens and the boundary.
     delimiter: Vec<u8>,
 }
 
-impl Form {
+impl FormReader {
     /// Checks that the body is a form. Reads nothing yet.
-    pub(crate) fn open(context: &RequestContext, source: Source) -> Result<Self, S3Error> {
+    pub(crate) fn open(context: &RequestContext, source: BodySource) -> Result<Self, S3Error> {
         let content_type =
             context.parts.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
         let boundary = content_type.and_then(boundary).ok_or_else(|| {
@@ -45,41 +45,45 @@ impl Form {
                 "Bucket POST must be of the enclosure-type multipart/form-data",
             )
         })?;
+
         let body = RequestBody::open(context, source)?;
         // The first delimiter has no line break before it.
         Ok(Self {
             body,
-            held: BytesMut::from("\r\n"),
+            buffer: BytesMut::from("\r\n"),
             delimiter: format!("\r\n--{boundary}").into_bytes(),
         })
     }
 
     /// Reads the fields up to the file.
-    pub(crate) async fn fields(&mut self) -> Result<Fields, S3Error> {
-        let mut fields = Fields::default();
+    pub(crate) async fn fields(&mut self) -> Result<FormFields, S3Error> {
+        let mut fields = FormFields::default();
         let mut left = FIELDS_BYTES_MAX;
         let delimiter = self.delimiter.clone();
         self.take_until(&delimiter, &mut left).await?;
+
         loop {
             if self.take_until(b"\r\n", &mut left).await?.starts_with(b"--") {
                 let message = "POST requires exactly one file upload per request.";
                 return Err(S3Error::invalid_argument(message, "file", "0"));
             }
+
             let head = self.take_until(b"\r\n\r\n", &mut left).await?;
             let (name, file_name) = read_disposition(&head).ok_or_else(malformed)?;
             if name.eq_ignore_ascii_case("file") {
                 fields.set_file_name(file_name.as_deref())?;
                 return Ok(fields);
             }
+
             let value = self.take_until(&delimiter, &mut left).await?;
             fields.add(&name, String::from_utf8(value.into()).map_err(|_| malformed())?)?;
         }
     }
 
     /// Returns the file as a body to store. Reading it fails if its size is not allowed.
-    pub(crate) fn into_file(self, sizes: Option<SizeRange>) -> Source {
-        let file = File { form: self, sizes, received: 0, is_at_end: false };
-        Source::stream(futures_util::stream::try_unfold(file, |mut file| async {
+    pub(crate) fn into_file(self, sizes: Option<SizeRange>) -> BodySource {
+        let file = FormFile { form: self, sizes, received: 0, is_at_end: false };
+        BodySource::stream(futures_util::stream::try_unfold(file, |mut file| async {
             Ok(file.next().await?.map(|data| (data, file)))
         }))
     }
@@ -89,16 +93,17 @@ impl Form {
     async fn take_until(&mut self, pattern: &[u8], left: &mut usize) -> Result<Bytes, S3Error> {
         let mut searched = 0;
         loop {
-            if let Some(at) = memmem::find(&self.held[searched..], pattern) {
-                let taken = self.held.split_to(searched + at).freeze();
-                self.held.advance(pattern.len());
+            if let Some(at) = memmem::find(&self.buffer[searched..], pattern) {
+                let taken = self.buffer.split_to(searched + at).freeze();
+                self.buffer.advance(pattern.len());
                 *left = left.checked_sub(taken.len() + pattern.len()).ok_or_else(too_long)?;
                 return Ok(taken);
             }
-            if self.held.len() > *left {
+
+            if self.buffer.len() > *left {
                 return Err(too_long());
             }
-            searched = (self.held.len() + 1).saturating_sub(pattern.len());
+            searched = (self.buffer.len() + 1).saturating_sub(pattern.len());
             self.receive().await?;
         }
     }
@@ -106,36 +111,38 @@ impl Form {
     /// Waits for more of the body. Fails at its end.
     async fn receive(&mut self) -> Result<(), S3Error> {
         let data = self.body.next().await?.ok_or_else(malformed)?;
-        self.held.extend_from_slice(&data);
+        self.buffer.extend_from_slice(&data);
         Ok(())
     }
 }
 
 /// The file in a form.
-struct File {
-    form: Form,
+struct FormFile {
+    form: FormReader,
     sizes: Option<SizeRange>,
     received: u64,
     is_at_end: bool,
 }
 
-impl File {
+impl FormFile {
     async fn next(&mut self) -> Result<Option<Bytes>, S3Error> {
         while !self.is_at_end {
-            let Form { held, delimiter, .. } = &mut self.form;
-            let data = match memmem::find(held, delimiter) {
+            let FormReader { buffer, delimiter, .. } = &mut self.form;
+            let data = match memmem::find(buffer, delimiter) {
                 Some(at) => {
                     self.is_at_end = true;
-                    held.split_to(at)
+                    buffer.split_to(at)
                 }
                 // The end may be the beginning of the delimiter.
-                None => held.split_to((held.len() + 1).saturating_sub(delimiter.len())),
+                None => buffer.split_to((buffer.len() + 1).saturating_sub(delimiter.len())),
             };
+
             self.received += data.len() as u64;
             self.check_size()?;
             if self.is_at_end {
                 self.finish().await?;
             }
+
             if !data.is_empty() {
                 return Ok(Some(data.freeze()));
             }
@@ -162,8 +169,8 @@ impl File {
 
     /// Reads what follows the file.
     async fn finish(&mut self) -> Result<(), S3Error> {
-        let mut bytes = self.form.held.len();
-        self.form.held.clear();
+        let mut bytes = self.form.buffer.len();
+        self.form.buffer.clear();
         while bytes <= FIELDS_BYTES_MAX {
             match self.form.body.next().await? {
                 Some(data) => bytes += data.len(),

@@ -36,14 +36,14 @@ const DOCUMENT_COPIES: usize = 3;
 const FRAME_PIECES_MAX: usize = 16;
 
 /// The stream that a body is read from.
-pub(crate) enum Source {
+pub(crate) enum BodySource {
     /// A whole body. An error means that the client disconnected or sent malformed framing.
     Body(Body),
     /// The file in a form.
     Stream(BoxStream<'static, Result<Bytes, S3Error>>),
 }
 
-impl Source {
+impl BodySource {
     /// Makes a source from a body in memory.
     pub(crate) fn memory(bytes: impl Into<Body>) -> Self {
         Self::Body(bytes.into())
@@ -84,7 +84,7 @@ impl Source {
 
 /// A body that is being read.
 pub(crate) struct RequestBody {
-    source: Source,
+    source: BodySource,
     decoder: Option<ChunkDecoder>,
     /// Decoded data that `next` has not returned yet.
     ready: VecDeque<Bytes>,
@@ -92,12 +92,12 @@ pub(crate) struct RequestBody {
     length: Option<u64>,
     received: u64,
     is_done: bool,
-    pace: Pace,
+    minimum_rate: MinimumBodyRate,
 }
 
 impl RequestBody {
     /// Checks what the head says about the body. Reads nothing yet.
-    pub(crate) fn open(context: &RequestContext, source: Source) -> Result<Self, S3Error> {
+    pub(crate) fn open(context: &RequestContext, source: BodySource) -> Result<Self, S3Error> {
         let decoder = match &context.caller {
             Caller::User(user) => user.verified.chunk_decoder(context.headers())?,
             Caller::Anonymous(payload) => {
@@ -109,8 +109,9 @@ impl RequestBody {
             Some(decoder) => Some(decoder.decoded_len()),
             None => source.exact_length(),
         };
+
         let config = &context.gateway.config;
-        let pace = Pace::new(config.body_rate_min, config.body_rate_window);
+        let minimum_rate = MinimumBodyRate::new(config.body_rate_min, config.body_rate_window);
         Ok(Self {
             source,
             decoder,
@@ -119,7 +120,7 @@ impl RequestBody {
             length,
             received: 0,
             is_done: false,
-            pace,
+            minimum_rate,
         })
     }
 
@@ -139,17 +140,18 @@ impl RequestBody {
             if self.is_done {
                 return Ok(None);
             }
-            let frame = self.pace.wait(self.source.frame()).await?;
+
+            let frame = self.minimum_rate.wait(self.source.frame()).await?;
             match (frame, &mut self.decoder) {
                 (Some(frame), None) => {
                     let data = frame?;
-                    self.pace.count(data.len());
+                    self.minimum_rate.count(data.len());
                     self.received += data.len() as u64;
                     return Ok(Some(data));
                 }
                 (Some(frame), Some(decoder)) => {
                     let data = frame?;
-                    self.pace.count(data.len());
+                    self.minimum_rate.count(data.len());
                     let mut out = Vec::with_capacity(2);
                     decoder.feed(data, &mut out)?;
                     if out.len() > FRAME_PIECES_MAX {
@@ -193,7 +195,10 @@ pub(crate) fn signed_hash(payload: &PayloadMode) -> Option<&PayloadHash> {
 }
 
 /// Refuses a request with a body. For operations that do not take one.
-pub(crate) async fn refuse_body(context: &RequestContext, source: Source) -> Result<(), S3Error> {
+pub(crate) async fn refuse_body(
+    context: &RequestContext,
+    source: BodySource,
+) -> Result<(), S3Error> {
     let mut body = RequestBody::open(context, source)?;
     let is_empty = match body.length() {
         Some(length) => length == 0,
@@ -202,6 +207,7 @@ pub(crate) async fn refuse_body(context: &RequestContext, source: Source) -> Res
     if is_empty {
         return Ok(());
     }
+
     let message =
         "The request included a body. Requests of this type must not include a non-empty body.";
     Err(S3Error::invalid_request(message))
@@ -211,17 +217,17 @@ pub(crate) async fn refuse_body(context: &RequestContext, source: Source) -> Res
 /// reserved before the first byte is read, and stays reserved until the result is dropped.
 pub(crate) async fn read_whole(
     context: &RequestContext,
-    source: Source,
+    source: BodySource,
     limit: usize,
 ) -> Result<Bytes, S3Error> {
-    read_claimed(context, source, limit, checksum::Claims::of(context.headers())?).await
+    read_verified(context, source, limit, checksum::DeclaredDigests::of(context.headers())?).await
 }
 
 /// Like [`read_whole`], but for a request whose `x-amz-checksum-*` headers describe the object that
 /// Complete makes, and not the body.
-pub(crate) async fn read_unclaimed(
+pub(crate) async fn read_without_checksum(
     context: &RequestContext,
-    source: Source,
+    source: BodySource,
     limit: usize,
 ) -> Result<Bytes, S3Error> {
     let md5 = context
@@ -229,14 +235,14 @@ pub(crate) async fn read_unclaimed(
         .get("content-md5")
         .map(|value| checksum::content_md5(value.as_bytes()))
         .transpose()?;
-    read_claimed(context, source, limit, checksum::Claims { md5, checksum: None }).await
+    read_verified(context, source, limit, checksum::DeclaredDigests { md5, checksum: None }).await
 }
 
-async fn read_claimed(
+async fn read_verified(
     context: &RequestContext,
-    source: Source,
+    source: BodySource,
     limit: usize,
-    claims: checksum::Claims,
+    declared: checksum::DeclaredDigests,
 ) -> Result<Bytes, S3Error> {
     let mut body = RequestBody::open(context, source)?;
     let too_long = || {
@@ -260,13 +266,13 @@ async fn read_claimed(
     if let Some(hash) = signed_hash(context.caller.payload()) {
         hash.check(&checksum::sha256(&whole))?;
     }
-    claims.check_whole(&whole, body.trailers())?;
+    declared.check_whole(&whole, body.trailers())?;
     Ok(guarded(whole.freeze(), memory))
 }
 
 /// Enforces the minimum speed of a body: a number of bytes in every time window.
 #[derive(Debug)]
-struct Pace {
+struct MinimumBodyRate {
     bytes_per_window: u64,
     window_ns: u64,
     /// When the current window began.
@@ -274,7 +280,7 @@ struct Pace {
     bytes: u64,
 }
 
-impl Pace {
+impl MinimumBodyRate {
     fn new(bytes_per_second: u64, window: Duration) -> Self {
         Self {
             bytes_per_window: bytes_per_second.saturating_mul(window.as_millis() as u64) / 1000,
@@ -295,6 +301,7 @@ impl Pace {
         if let Some(ready) = futures_util::FutureExt::now_or_never(frame.as_mut()) {
             return Ok(ready);
         }
+
         let now = wire::clock::steady_ns();
         let started = *self.started_ns.get_or_insert(now);
         let mut left = self.window_ns.saturating_sub(now - started);
@@ -304,6 +311,7 @@ impl Pace {
             }
             (self.started_ns, self.bytes, left) = (Some(now), 0, self.window_ns);
         }
+
         match tokio::time::timeout(Duration::from_nanos(left), frame.as_mut()).await {
             Ok(frame) => Ok(frame),
             Err(_) if self.bytes < self.bytes_per_window => Err(S3Error::request_timeout()),

@@ -4,8 +4,9 @@
 //! ```text
 //!   RequestBody ---> (Encryptor) ---> KeySink (blocks on datanodes)
 //!             |`---> SharedMd5 (a thread of low priority, together with other bodies)
-//!              `---> Digests (all others)
-//!   at the end: check Content-MD5, payload hash, checksum and length, and only then make the blocks durable
+//!              `---> BodyHasher (all others)
+//!   at the end: check Content-MD5, payload hash, checksum and length,
+//!               and only then make the blocks durable
 //! ```
 //!
 //! A small body is digested in place and written in one step.
@@ -31,27 +32,27 @@ use wire::om::{CheckQuota, DataKey};
 use wire::segments::stored_bytes;
 use wire::status::Failure;
 
-use crate::access::permission::Bucket;
+use crate::access::permission::AuthorizedBucket;
 use crate::access::request::RequestContext;
-use crate::body::digest::{DigestPlan, DigestValues, Digests};
+use crate::body::digest::{BodyHasher, DigestPlan, DigestValues};
 use crate::body::encryption::Encryptor;
 use crate::body::object_reader::ObjectReader;
-use crate::body::request_body::{RequestBody, Source, signed_hash};
-use crate::limits::budget::Grant;
+use crate::body::request_body::{BodySource, RequestBody, signed_hash};
+use crate::limits::budget::BudgetGrant;
 use crate::limits::shared_md5::BodyMd5;
-use crate::protocol::checksum::{Claims, check_checksum};
+use crate::protocol::checksum::{DeclaredDigests, check_checksum};
 use crate::protocol::error::S3Error;
 
 /// Minimum size in bytes of a body whose quota is checked before it is read. For a smaller one the
 /// additional call to OM takes as long as sending the body, and the commit checks the quota anyway.
-const QUOTA_ASKED_BYTES: u64 = 1 << 20;
+const QUOTA_CHECK_BYTES_MIN: u64 = 1 << 20;
 /// Maximum size in bytes of a body that is digested and written in one step. Its MD5 takes 0.1 ms.
 const SMALL_BODY_BYTES: u64 = 64 << 10;
 /// Number of bytes of a body whose MD5 a thread computes at once. This is enough to make the cost
 /// of the hand-over small.
 const MD5_BATCH_BYTES: usize = 256 << 10;
 /// The size of a batch when memory is scarce.
-const SPARING_BATCH_BYTES: usize = CHUNK_BYTES;
+const LOW_MEMORY_BATCH_BYTES: usize = CHUNK_BYTES;
 /// A piece of a body with fewer bytes than this is copied before it waits for its MD5. It is a
 /// slice that keeps a whole buffer of the connection in memory, and a client can fill the rest of
 /// that buffer with padding.
@@ -98,9 +99,9 @@ fn body_limit(context: &RequestContext) -> u64 {
     }
 }
 
-/// What a body takes the place of, if it exists.
+/// The key or part that a body overwrites, if it exists.
 #[derive(Clone, Copy)]
-pub(crate) enum Replaced<'a> {
+pub(crate) enum OverwriteTarget<'a> {
     Key(&'a KeyName),
     /// A part of an upload, by its number.
     Part(WriteId, u32),
@@ -110,34 +111,34 @@ pub(crate) enum Replaced<'a> {
 /// for `100 Continue` need not send it. The commit checks the quota again.
 pub(crate) async fn check_quota(
     context: &RequestContext,
-    replaced: Replaced<'_>,
+    replaced: OverwriteTarget<'_>,
     bytes: u64,
 ) -> Result<(), S3Error> {
-    if bytes < QUOTA_ASKED_BYTES {
+    if bytes < QUOTA_CHECK_BYTES_MIN {
         return Ok(());
     }
 
     let (key, part) = match replaced {
-        Replaced::Key(key) => (Some(key), None),
-        Replaced::Part(upload, part) => (None, Some((upload, part))),
+        OverwriteTarget::Key(key) => (Some(key), None),
+        OverwriteTarget::Part(upload, part) => (None, Some((upload, part))),
     };
     let session = &context.gateway.session;
-    let ask = |bucket: Bucket| async move {
+    let ask = |bucket: AuthorizedBucket| async move {
         session.call(CheckQuota { bucket: bucket.reference, key: key.cloned(), bytes, part }).await
     };
     context.with_bucket(ask).await
 }
 
-/// Stores the body, encrypted if there is a `data_key`. `wanted` is the checksum algorithm of its
-/// upload, for a request that names none.
+/// Stores the body, encrypted if there is a `data_key`. `upload_algorithm` is the checksum
+/// algorithm of its upload, for a request that names none.
 pub(crate) async fn store(
     context: &RequestContext,
-    source: Source,
-    claims: &Claims,
-    wanted: Option<ChecksumAlgorithm>,
+    source: BodySource,
+    declared: &DeclaredDigests,
+    upload_algorithm: Option<ChecksumAlgorithm>,
     replication: Replication,
     data_key: Option<&DataKey>,
-    replaced: Replaced<'_>,
+    replaced: OverwriteTarget<'_>,
 ) -> Result<StoredBody, S3Error> {
     let mut body = RequestBody::open(context, source)?;
     if let Some(length) = body.length().filter(|length| *length > PUT_BYTES_MAX) {
@@ -146,26 +147,28 @@ pub(crate) async fn store(
     if let Some(length) = body.length() {
         check_quota(context, replaced, length).await?;
     }
+
     let payload = context.caller.payload();
     let plan = DigestPlan {
         sha256: signed_hash(payload).is_some(),
-        algorithm: claims.checksum.as_ref().map(|(algorithm, _)| *algorithm).or(wanted),
+        algorithm: declared.checksum.as_ref().map(|(algorithm, _)| *algorithm).or(upload_algorithm),
     };
-    let place = Place { replication, data_key };
+    let options = StorageOptions { replication, data_key };
     let (blocks, values) = match body.length() {
         Some(length) if length <= SMALL_BODY_BYTES => {
-            store_small(context, &mut body, length as usize, claims, plan, place).await?
+            store_small(context, &mut body, length as usize, declared, plan, options).await?
         }
-        length => stream(context, &mut body, length, claims, plan, place).await?,
+        length => stream(context, &mut body, length, declared, plan, options).await?,
     };
+
     let DigestValues { length: size, md5, checksums, .. } = values;
-    context.found(|log| log.size = Some(size));
+    context.update_log_fields(|log| log.size = Some(size));
     Ok(StoredBody { blocks, size, md5, checksums, algorithm: plan.algorithm })
 }
 
 /// How bytes are stored.
 #[derive(Clone, Copy)]
-struct Place<'a> {
+struct StorageOptions<'a> {
     replication: Replication,
     /// The key by which they are encrypted, if they are.
     data_key: Option<&'a DataKey>,
@@ -175,60 +178,66 @@ async fn store_small(
     context: &RequestContext,
     body: &mut RequestBody,
     length: usize,
-    claims: &Claims,
+    declared: &DeclaredDigests,
     plan: DigestPlan,
-    place: Place<'_>,
+    options: StorageOptions<'_>,
 ) -> Result<(WrittenBlocks, DigestValues), S3Error> {
-    let memory = if place.data_key.is_some() { 2 * length } else { length };
+    let memory = if options.data_key.is_some() { 2 * length } else { length };
     let _memory = context.gateway.upload_memory.reserve(&context.payer(), memory, memory).await?;
     let data = gather(body, length).await?;
-    let mut digests = Digests::new(plan);
+
+    let mut digests = BodyHasher::new(plan);
     digests.update(&data);
     let values = digests.finish(plan, Md5::digest(&data).into());
-    check_claims(context.caller.payload(), claims, &values, body)?;
-    let data = match place.data_key {
+    verify_digests(context.caller.payload(), declared, &values, body)?;
+
+    let data = match options.data_key {
         Some(data_key) => {
             let mut encryptor = Encryptor::new(data_key);
             [encryptor.add(&data), encryptor.finish()].concat().into()
         }
         None => data,
     };
-    let blocks = context.gateway.writer.write_small(place.replication, data).await?;
+    let blocks = context.gateway.writer.write_small(options.replication, data).await?;
     Ok((blocks, values))
 }
 
-/// Reserves memory for a body that is streamed, and begins to store it. `beside` is the number of
-/// bytes that the caller needs in addition.
+/// Reserves memory for a body that is streamed, and begins to store it. `extra_bytes` is the number
+/// of bytes that the caller needs in addition.
 async fn begin(
     context: &RequestContext,
     length: Option<u64>,
-    beside: usize,
-    place: Place<'_>,
-) -> Result<(Grant, Sink), S3Error> {
-    let (length, beside) = match place.data_key {
+    extra_bytes: usize,
+    options: StorageOptions<'_>,
+) -> Result<(BudgetGrant, BodySink), S3Error> {
+    let (length, extra_bytes) = match options.data_key {
         // The encryptor has one chunk before and one after encryption.
-        Some(_) => (length.map(stored_bytes), beside + 2 * CHUNK_BYTES),
-        None => (length, beside),
+        Some(_) => (length.map(stored_bytes), extra_bytes + 2 * CHUNK_BYTES),
+        None => (length, extra_bytes),
     };
+
     // Beside what the writer has, two batches are in memory for MD5: one is being hashed, and one
     // is waiting.
-    let ample = beside + 2 * MD5_BATCH_BYTES + body_memory(length);
-    let least = beside + 2 * SPARING_BATCH_BYTES + BODY_MEMORY_MIN.min(body_memory(length));
-    let memory = context.gateway.upload_memory.reserve(&context.payer(), ample, least).await?;
-    let mut blocks = context.gateway.writer.begin(place.replication, length);
-    if !memory.is_ample {
-        blocks.spare_memory();
+    let preferred = extra_bytes + 2 * MD5_BATCH_BYTES + body_memory(length);
+    let minimum =
+        extra_bytes + 2 * LOW_MEMORY_BATCH_BYTES + BODY_MEMORY_MIN.min(body_memory(length));
+    let memory =
+        context.gateway.upload_memory.reserve(&context.payer(), preferred, minimum).await?;
+
+    let mut blocks = context.gateway.writer.begin(options.replication, length);
+    if !memory.is_preferred {
+        blocks.minimize_memory();
     }
-    Ok((memory, Sink { blocks, encryptor: place.data_key.map(Encryptor::new) }))
+    Ok((memory, BodySink { blocks, encryptor: options.data_key.map(Encryptor::new) }))
 }
 
 /// Writes bytes as blocks, and encrypts them before if the object is encrypted.
-struct Sink {
+struct BodySink {
     blocks: KeySink,
     encryptor: Option<Encryptor>,
 }
 
-impl Sink {
+impl BodySink {
     async fn push(&mut self, data: Bytes) -> Result<(), Failure> {
         let data = match &mut self.encryptor {
             Some(encryptor) => encryptor.add(&data),
@@ -245,8 +254,12 @@ impl Sink {
     }
 }
 
-fn begin_md5(context: &RequestContext, memory: &Grant) -> BodyMd5 {
-    context.gateway.md5.begin(if memory.is_ample { MD5_BATCH_BYTES } else { SPARING_BATCH_BYTES })
+fn begin_md5(context: &RequestContext, memory: &BudgetGrant) -> BodyMd5 {
+    context.gateway.md5.begin(if memory.is_preferred {
+        MD5_BATCH_BYTES
+    } else {
+        LOW_MEMORY_BATCH_BYTES
+    })
 }
 
 /// Reads a whole small body. It is copied only if it arrives in several pieces.
@@ -270,15 +283,16 @@ async fn stream(
     context: &RequestContext,
     body: &mut RequestBody,
     length: Option<u64>,
-    claims: &Claims,
+    declared: &DeclaredDigests,
     plan: DigestPlan,
-    place: Place<'_>,
+    options: StorageOptions<'_>,
 ) -> Result<(WrittenBlocks, DigestValues), S3Error> {
-    let (memory, mut sink) = begin(context, length, 0, place).await?;
+    let (memory, mut sink) = begin(context, length, 0, options).await?;
     let mut md5 = begin_md5(context, &memory);
-    let mut digests = Digests::new(plan);
+    let mut digests = BodyHasher::new(plan);
     let mut received = 0;
     let mut short_pieces = Vec::new();
+
     while let Some(data) = body.next().await? {
         received += data.len() as u64;
         if received > PUT_BYTES_MAX {
@@ -303,7 +317,7 @@ async fn stream(
     }
 
     let values = digests.finish(plan, md5.finish().await?);
-    check_claims(context.caller.payload(), claims, &values, body)?;
+    verify_digests(context.caller.payload(), declared, &values, body)?;
     Ok((sink.finish().await?, values))
 }
 
@@ -319,16 +333,18 @@ pub(crate) async fn store_copy(
 ) -> Result<StoredBody, S3Error> {
     // Reserve memory for reading and writing together. Two requests that hold one reservation each
     // could wait for each other.
-    let place = Place { replication, data_key };
-    let (memory, mut sink) = begin(context, Some(length), READ_AHEAD_BYTES, place).await?;
+    let options = StorageOptions { replication, data_key };
+    let (memory, mut sink) = begin(context, Some(length), READ_AHEAD_BYTES, options).await?;
     let plan = DigestPlan { sha256: false, algorithm };
     let mut md5 = begin_md5(context, &memory);
-    let mut digests = Digests::new(plan);
+    let mut digests = BodyHasher::new(plan);
+
     while let Some(data) = bytes.next().await? {
         digests.update(&data);
         md5.add(data.clone()).await?;
         sink.push(data).await?;
     }
+
     let DigestValues { length: size, md5, checksums, .. } =
         digests.finish(plan, md5.finish().await?);
     Ok(StoredBody { blocks: sink.finish().await?, size, md5, checksums, algorithm })
@@ -336,19 +352,21 @@ pub(crate) async fn store_copy(
 
 /// Compares everything that the request claims about its body with the body, which must have been
 /// read to its end.
-fn check_claims(
+fn verify_digests(
     payload: &PayloadMode,
-    claims: &Claims,
+    declared: &DeclaredDigests,
     values: &DigestValues,
     body: &RequestBody,
 ) -> Result<(), S3Error> {
-    if let Some(claimed) = &claims.md5 {
-        claims.check_md5(claimed, &values.md5)?;
+    if let Some(claimed) = &declared.md5 {
+        declared.check_md5(claimed, &values.md5)?;
     }
+
     if let (Some(hash), Some(sha256)) = (signed_hash(payload), &values.sha256) {
         hash.check(sha256)?;
     }
-    if let Some((algorithm, claimed)) = &claims.checksum {
+
+    if let Some((algorithm, claimed)) = &declared.checksum {
         let computed = values
             .checksum(*algorithm)
             .map(|checksum| checksum.value.as_slice())

@@ -7,13 +7,13 @@ use serde_bytes::ByteBuf;
 use wire::message_pack;
 use wire::om::Acl;
 
-use crate::access::permission::Bucket;
+use crate::access::permission::AuthorizedBucket;
 use crate::access::request::RequestContext;
 use crate::access::rules::ACL;
-use crate::body::request_body::{Source, read_whole};
+use crate::body::request_body::{BodySource, read_whole};
 use crate::bucket::config;
 use crate::protocol::acl;
-use crate::protocol::response::{self, Outcome};
+use crate::protocol::response::{self, HandlerResult};
 use crate::protocol::xml::XML_BYTES_MAX;
 
 /// Returns the stored form.
@@ -22,21 +22,22 @@ pub(crate) fn document(acl: &Acl) -> ByteBuf {
 }
 
 /// GetBucketAcl.
-pub(crate) async fn get(context: &Arc<RequestContext>, _: Source) -> Outcome {
+pub(crate) async fn get(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
     let bucket = context.fresh_bucket().await?;
     let acl = bucket.rules.acl.as_ref().filter(|_| bucket.rules.has_acls());
     let users = context.gateway.users_of(acl).await?;
-    Ok(acl::answer(&bucket.info.owner, acl, &users))
+    Ok(acl::to_response(&bucket.info.owner, acl, &users))
 }
 
 /// PutBucketAcl.
-pub(crate) async fn put(context: &Arc<RequestContext>, body: Source) -> Outcome {
+pub(crate) async fn put(context: &Arc<RequestContext>, body: BodySource) -> HandlerResult {
     let bucket = context.fresh_bucket().await?;
     let body = read_whole(context, body, XML_BYTES_MAX).await?;
-    let wanted = context.acl_of_request(&body, &bucket.info.owner.id).await?;
-    let decide = move |bucket: &Bucket| {
-        bucket.rules.check_acl_change(&wanted)?;
-        let acl = wanted.of_bucket(&bucket.info.owner.id);
+    let requested = context.acl_of_request(&body, &bucket.info.owner.id).await?;
+
+    let decide = move |bucket: &AuthorizedBucket| {
+        bucket.rules.check_acl_change(&requested)?;
+        let acl = requested.of_bucket(&bucket.info.owner.id);
         bucket.rules.check_acl(acl.as_ref())?;
         Ok(acl.as_ref().map(document))
     };

@@ -13,17 +13,17 @@ use wire::om::{
 };
 use wire::version_id::VersionIdKey;
 
-use crate::access::permission::Bucket;
+use crate::access::permission::AuthorizedBucket;
 use crate::access::request::{RequestContext, detached};
 use crate::access::rules::{ACL, OWNERSHIP, PUBLIC_ACCESS_BLOCK};
-use crate::body::request_body::{Source, read_whole};
+use crate::body::request_body::{BodySource, read_whole};
 use crate::bucket::acl;
 use crate::bucket::config::tagging::TAGGING;
 use crate::bucket::config::{ownership_controls, public_access_block};
-use crate::protocol::acl::{not_with_ownership, parse_ownership};
+use crate::protocol::acl::{acl_conflicts_with_ownership, parse_ownership};
 use crate::protocol::error::{S3Error, clip};
-use crate::protocol::response::{self, Outcome};
-use crate::protocol::xml::{self, ELEMENTS_MAX, Element, XML_BYTES_MAX, XmlWriter};
+use crate::protocol::response::{self, HandlerResult};
+use crate::protocol::xml::{self, ELEMENTS_MAX, XML_BYTES_MAX, XmlElement, XmlWriter};
 
 /// The region whose buckets have no LocationConstraint. Here, an owner may also create an existing
 /// bucket again.
@@ -32,16 +32,20 @@ const CLASSIC_REGION: &str = "us-east-1";
 const FORMER_NAME: (&str, &str) = ("eu-west-1", "EU");
 
 /// CreateBucket: creates a bucket that the caller owns.
-pub(crate) async fn create_bucket(context: &Arc<RequestContext>, body: Source) -> Outcome {
+pub(crate) async fn create_bucket(
+    context: &Arc<RequestContext>,
+    body: BodySource,
+) -> HandlerResult {
     context.authorize_service()?;
     let name = context.bucket_name()?.clone();
     let owner = context.owner()?;
     let body = read_whole(context, body, XML_BYTES_MAX).await?;
     let configuration = read_configuration(&body)?;
     let location = location(context, &configuration)?;
+
     let lock = wants_lock(context)?.then(VersionIdKey::random);
-    let mut documents: Vec<_> = tags_of_new(&configuration)?.into_iter().collect();
-    documents.extend(rules_of_new(context, &owner.id).await?);
+    let mut documents: Vec<_> = new_bucket_tags(&configuration)?.into_iter().collect();
+    documents.extend(new_bucket_rules(context, &owner.id).await?);
     let is_plain = lock.is_none() && documents.is_empty();
     if context.gateway.config.new_buckets_open {
         let is_missing = |kind: &ConfigKind| documents.iter().all(|(given, _)| given != kind);
@@ -51,13 +55,14 @@ pub(crate) async fn create_bucket(context: &Arc<RequestContext>, body: Source) -
         documents.push((PUBLIC_ACCESS_BLOCK.clone(), public_access_block::document(None)));
     }
     let options = NewBucketOptions { lock, documents };
-    let work = context.clone();
-    let (name_again, id) = (name.clone(), owner.id.clone());
+
+    let task_context = context.clone();
+    let (bucket_name, id) = (name.clone(), owner.id.clone());
     let asked = Instant::now();
     let outcome = detached(async move {
         let create = |authority: Authority| {
             let (name, owner, location, options) = (&name, &owner, &location, &options);
-            let session = &work.gateway.session;
+            let session = &task_context.gateway.session;
             async move {
                 let make = |context| CreateBucket {
                     context,
@@ -70,23 +75,25 @@ pub(crate) async fn create_bucket(context: &Arc<RequestContext>, body: Source) -
                 session.command(make).await
             }
         };
-        work.with_authority(create).await
+        task_context.with_authority(create).await
     })
     .await?;
+
     match outcome {
-        Ok(info) => context.gateway.buckets.learn(Arc::new(info), asked),
+        Ok(info) => context.gateway.buckets.insert(Arc::new(info), asked),
         Err(CallError::Rejected(Rejection::BucketExists { owner })) if owner == id => {
             if context.gateway.config.region != CLASSIC_REGION || !is_plain {
                 let message = "Your previous request to create the named bucket succeeded and \
                                you already own it.";
                 return Err(S3Error::new("BucketAlreadyOwnedByYou", StatusCode::CONFLICT, message)
-                    .with("BucketName", name_again.as_str()));
+                    .with("BucketName", bucket_name.as_str()));
             }
         }
-        Err(error) => return Err(S3Error::from(error).with("BucketName", name_again.as_str())),
+        Err(error) => return Err(S3Error::from(error).with("BucketName", bucket_name.as_str())),
     }
+
     let mut response = response::empty(StatusCode::OK);
-    response::set(response.headers_mut(), LOCATION, &format!("/{name_again}"));
+    response::set(response.headers_mut(), LOCATION, &format!("/{bucket_name}"));
     Ok(response)
 }
 
@@ -113,10 +120,11 @@ fn names_region(constraint: &str, region: &str) -> bool {
 }
 
 /// Parses a CreateBucketConfiguration, which may be missing.
-fn read_configuration(body: &[u8]) -> Result<Element, S3Error> {
+fn read_configuration(body: &[u8]) -> Result<XmlElement, S3Error> {
     if body.trim_ascii().is_empty() {
-        return Ok(Element::default());
+        return Ok(XmlElement::default());
     }
+
     let root = xml::read(body, "CreateBucketConfiguration", ELEMENTS_MAX)?;
     for element in &root.children {
         match element.name.as_str() {
@@ -132,16 +140,17 @@ fn read_configuration(body: &[u8]) -> Result<Element, S3Error> {
 }
 
 /// Returns the document with the tags in a CreateBucketConfiguration, if it has any.
-fn tags_of_new(configuration: &Element) -> Result<Option<(ConfigKind, ByteBuf)>, S3Error> {
+fn new_bucket_tags(configuration: &XmlElement) -> Result<Option<(ConfigKind, ByteBuf)>, S3Error> {
     let Some(tags) = configuration.child("Tags") else { return Ok(None) };
-    let set = Element { name: "TagSet".to_owned(), ..tags.clone() };
-    let document = TAGGING.document(&Element { children: vec![set], ..Element::default() })?;
+    let set = XmlElement { name: "TagSet".to_owned(), ..tags.clone() };
+    let document =
+        TAGGING.document(&XmlElement { children: vec![set], ..XmlElement::default() })?;
     Ok(document.map(|document| (TAGGING.name.clone(), document)))
 }
 
 /// Returns the documents with the ownership controls and the ACL that the request's headers ask
 /// for.
-async fn rules_of_new(
+async fn new_bucket_rules(
     context: &RequestContext,
     owner: &UserId,
 ) -> Result<Vec<(ConfigKind, ByteBuf)>, S3Error> {
@@ -150,6 +159,7 @@ async fn rules_of_new(
     let mut ownership =
         if is_open { Ownership::ObjectWriter } else { Ownership::BucketOwnerEnforced };
     let mut documents = Vec::new();
+
     if let Some(value) = context.headers().get(HEADER) {
         let name = value.to_str().unwrap_or("").trim();
         let message = || format!("Invalid x-amz-object-ownership header: {}", clip(name));
@@ -157,10 +167,11 @@ async fn rules_of_new(
             .ok_or_else(|| S3Error::invalid_argument(message(), HEADER, ""))?;
         documents.push((OWNERSHIP.clone(), ownership_controls::document(Some(ownership))));
     }
+
     let acl = context.acl_of_headers().await?.and_then(|acl| acl.of_bucket(owner));
     let Some(acl) = acl else { return Ok(documents) };
     if ownership == Ownership::BucketOwnerEnforced {
-        return Err(not_with_ownership());
+        return Err(acl_conflicts_with_ownership());
     }
     if acl.is_public() && !is_open {
         return Err(S3Error::bad_request(
@@ -168,6 +179,7 @@ async fn rules_of_new(
             "Bucket cannot have public ACLs set with BlockPublicAccess enabled",
         ));
     }
+
     documents.push((ACL.clone(), acl::document(&acl)));
     Ok(documents)
 }
@@ -178,7 +190,7 @@ async fn rules_of_new(
 /// All buckets are in the server's region, so other regions are refused. There is one exception:
 /// unless `strict_region` is set, a client may sign for another region. If it then names that
 /// region here too, it means this server.
-fn location(context: &RequestContext, configuration: &Element) -> Result<String, S3Error> {
+fn location(context: &RequestContext, configuration: &XmlElement) -> Result<String, S3Error> {
     let region = context.gateway.config.region.as_str();
     let default = || default_location(region).to_owned();
     let Some(constraint) = configuration
@@ -188,12 +200,14 @@ fn location(context: &RequestContext, configuration: &Element) -> Result<String,
     else {
         return Ok(default());
     };
+
     if names_region(constraint, region) {
         return Ok(constraint.to_owned());
     }
     if context.caller.signed_region() == Some(constraint) {
         return Ok(default());
     }
+
     let shown = clip(constraint);
     Err(match region {
         CLASSIC_REGION => S3Error::bad_request(
@@ -215,33 +229,37 @@ fn location(context: &RequestContext, configuration: &Element) -> Result<String,
 }
 
 /// HeadBucket: checks that a bucket exists and that the caller may use it.
-pub(crate) async fn head_bucket(context: &Arc<RequestContext>, _: Source) -> Outcome {
+pub(crate) async fn head_bucket(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
     context.fresh_bucket().await?;
     Ok(response::empty(StatusCode::OK))
 }
 
 /// DeleteBucket: deletes an empty bucket, together with its unfinished uploads.
-pub(crate) async fn delete_bucket(context: &Arc<RequestContext>, _: Source) -> Outcome {
-    let work = context.clone();
+pub(crate) async fn delete_bucket(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
+    let task_context = context.clone();
     detached(async move {
-        let delete = |bucket: Bucket| {
-            let work = work.clone();
+        let delete = |bucket: AuthorizedBucket| {
+            let task_context = task_context.clone();
             async move {
                 let make = |context| DeleteBucket { context, bucket: bucket.reference.clone() };
-                work.gateway.session.command(make).await
+                task_context.gateway.session.command(make).await
             }
         };
-        work.with_bucket(delete).await?;
-        work.gateway.buckets.forget(work.bucket_name()?);
+        task_context.with_bucket(delete).await?;
+        task_context.gateway.buckets.forget(task_context.bucket_name()?);
         Ok(())
     })
     .await?;
+
     Ok(response::empty(StatusCode::NO_CONTENT))
 }
 
 /// GetBucketLocation: answers the server's region, whatever the client asked for when it created
 /// the bucket.
-pub(crate) async fn get_bucket_location(context: &Arc<RequestContext>, _: Source) -> Outcome {
+pub(crate) async fn get_bucket_location(
+    context: &Arc<RequestContext>,
+    _: BodySource,
+) -> HandlerResult {
     let bucket = context.fresh_bucket().await?;
     let region = context.gateway.config.region.as_str();
     let asked = bucket.info.location.as_str();

@@ -6,20 +6,21 @@ use wire::limits::BUCKETS_PER_OWNER_MAX;
 use wire::om::ListBuckets;
 
 use crate::access::request::RequestContext;
-use crate::body::request_body::Source;
+use crate::body::request_body::BodySource;
 use crate::protocol::error::S3Error;
 use crate::protocol::ids::{read_token, write_token};
-use crate::protocol::response::{self, Outcome};
+use crate::protocol::response::{self, HandlerResult};
 use crate::protocol::xml::XmlWriter;
 
 /// Number of buckets to request from OM in one call.
 const PAGE: u32 = 1000;
 
 /// Lists the caller's buckets.
-pub(crate) async fn list_buckets(context: &Arc<RequestContext>, _: Source) -> Outcome {
+pub(crate) async fn list_buckets(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
     context.authorize_service()?;
     let owner = context.owner()?;
-    let maximum = match context.query.get_set("max-buckets") {
+
+    let maximum = match context.query.get_non_empty("max-buckets") {
         None => BUCKETS_PER_OWNER_MAX,
         Some(text) => {
             text.parse().ok().filter(|max| (1..=BUCKETS_PER_OWNER_MAX).contains(max)).ok_or_else(
@@ -34,11 +35,11 @@ pub(crate) async fn list_buckets(context: &Arc<RequestContext>, _: Source) -> Ou
         }
     };
     let prefix = context.query.get("prefix").unwrap_or("").to_owned();
-    let mut after = match context.query.get_set("continuation-token") {
+    let mut after = match context.query.get_non_empty("continuation-token") {
         None => String::new(),
         Some(token) => read_token(token)?,
     };
-    let region = context.query.get_set("bucket-region");
+    let region = context.query.get_non_empty("bucket-region");
     let is_elsewhere = region.is_some_and(|region| region != context.gateway.config.region);
 
     let mut buckets = Vec::new();

@@ -8,35 +8,35 @@ use client::service::CallError;
 use wire::limits::LIST_ENTRIES_MAX;
 use wire::om::{KeyHead, KeyPage, ListItem, ListKeys};
 
-use crate::access::acl::Owners;
-use crate::access::permission::Bucket;
+use crate::access::acl::ObjectOwners;
+use crate::access::permission::AuthorizedBucket;
 use crate::access::request::RequestContext;
-use crate::body::request_body::Source;
+use crate::body::request_body::BodySource;
 use crate::protocol::error::S3Error;
 use crate::protocol::ids::{read_token, write_token};
-use crate::protocol::listing::{Encoding, name_parameter, place_after};
-use crate::protocol::response::{self, Outcome};
+use crate::protocol::listing::{ListingEncoding, name_parameter, resume_after};
+use crate::protocol::response::{self, HandlerResult};
 use crate::protocol::xml::XmlWriter;
 
-/// Approximate size of an entry in the answer in bytes. The buffer is allocated for all entries at
-/// once.
+/// Approximate size of an entry in the response in bytes. The buffer is allocated for all entries
+/// at once.
 pub(super) const ENTRY_BYTES: usize = 320;
 
 /// The parameters that all three operations share.
-pub(super) struct Parameters {
+pub(super) struct ListingParameters {
     pub(super) prefix: String,
     pub(super) delimiter: String,
-    pub(super) encoding: Encoding,
+    pub(super) encoding: ListingEncoding,
     pub(super) max: u32,
 }
 
-impl Parameters {
+impl ListingParameters {
     pub(super) fn of(context: &RequestContext) -> Result<Self, S3Error> {
         let (query, arguments) = (&context.query, &context.arguments);
         Ok(Self {
             prefix: arguments.prefix.clone().unwrap_or_default(),
             delimiter: arguments.delimiter.clone().unwrap_or_default(),
-            encoding: Encoding::of(query)?,
+            encoding: ListingEncoding::of(query)?,
             max: arguments.max_keys.unwrap_or(LIST_ENTRIES_MAX),
         })
     }
@@ -49,7 +49,7 @@ impl Parameters {
             xml.text("Delimiter", &self.encoding.show(&self.delimiter));
         }
         xml.number("MaxKeys", u64::from(self.max));
-        if self.encoding == Encoding::Url {
+        if self.encoding == ListingEncoding::Url {
             xml.text("EncodingType", "url");
         }
     }
@@ -68,14 +68,15 @@ impl Parameters {
 /// Gets a page from OM. Also returns the bucket's configuration.
 async fn page(
     context: &RequestContext,
-    parameters: &Parameters,
+    parameters: &ListingParameters,
     after: &str,
-) -> Result<(KeyPage, Bucket), S3Error> {
+) -> Result<(KeyPage, AuthorizedBucket), S3Error> {
     if parameters.max == 0 {
         // AWS answers an empty page that is not truncated, even if the bucket has keys.
         let bucket = context.fresh_bucket().await?;
         return Ok((KeyPage { items: Vec::new(), is_truncated: false, read_index: 0 }, bucket));
     }
+
     context
         .with_bucket(|bucket| async move {
             let request = ListKeys {
@@ -95,13 +96,13 @@ async fn page(
 async fn owners_of(
     context: &RequestContext,
     page: &KeyPage,
-    bucket: Bucket,
-) -> Result<Owners, CallError> {
+    bucket: AuthorizedBucket,
+) -> Result<ObjectOwners, CallError> {
     let owners = page.items.iter().filter_map(|item| match item {
         ListItem::Key(_, head) => Some(&head.owner),
         ListItem::Prefix(_) => None,
     });
-    Owners::find(&context.gateway, bucket, owners).await
+    ObjectOwners::find(&context.gateway, bucket, owners).await
 }
 
 fn last_name(page: &KeyPage) -> &str {
@@ -130,8 +131,8 @@ pub(super) fn write_head(xml: &mut XmlWriter, head: &KeyHead) {
 fn write_contents(
     xml: &mut XmlWriter,
     page: &KeyPage,
-    encoding: Encoding,
-    owners: Option<&Owners>,
+    encoding: ListingEncoding,
+    owners: Option<&ObjectOwners>,
 ) {
     for item in &page.items {
         let ListItem::Key(key, head) = item else { continue };
@@ -153,22 +154,25 @@ fn document(root: &str, page: &KeyPage) -> XmlWriter {
 }
 
 /// ListObjects, version 1.
-pub(crate) async fn list_objects(context: &Arc<RequestContext>, _: Source) -> Outcome {
-    if let Some(other) = context.query.get_set("list-type").filter(|version| *version != "1") {
+pub(crate) async fn list_objects(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
+    if let Some(other) = context.query.get_non_empty("list-type").filter(|version| *version != "1")
+    {
         return Err(S3Error::invalid_argument(
             "Invalid List Type specified in request",
             "list-type",
             other,
         ));
     }
-    let parameters = Parameters::of(context)?;
+
+    let parameters = ListingParameters::of(context)?;
     let _memory = context.reserve_listing(parameters.max).await?;
     let marker = name_parameter(&context.query, "marker")?;
-    let after = place_after(&marker, &parameters.prefix, &parameters.delimiter);
+    let after = resume_after(&marker, &parameters.prefix, &parameters.delimiter);
     let (page, bucket) = page(context, &parameters, after).await?;
     let owners = owners_of(context, &page, bucket).await?;
+
     let mut xml = document("ListBucketResult", &page);
-    parameters.write(&mut xml, context, &parameters.encoding.show_barely(&parameters.prefix));
+    parameters.write(&mut xml, context, &parameters.encoding.encode_minimally(&parameters.prefix));
     xml.text("Marker", &parameters.encoding.show(&marker));
     if page.is_truncated && !parameters.delimiter.is_empty() {
         xml.text("NextMarker", &parameters.encoding.show(last_name(&page)));
@@ -181,11 +185,12 @@ pub(crate) async fn list_objects(context: &Arc<RequestContext>, _: Source) -> Ou
 }
 
 /// ListObjectsV2.
-pub(crate) async fn list_objects_v2(context: &Arc<RequestContext>, _: Source) -> Outcome {
-    let parameters = Parameters::of(context)?;
+pub(crate) async fn list_objects_v2(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
+    let parameters = ListingParameters::of(context)?;
     let _memory = context.reserve_listing(parameters.max).await?;
     let token = context.query.get("continuation-token");
     let start_after = name_parameter(&context.query, "start-after")?;
+
     // The token names the end of the last page, so it takes precedence over the start of the first
     // one.
     let after = match token {
@@ -194,8 +199,10 @@ pub(crate) async fn list_objects_v2(context: &Arc<RequestContext>, _: Source) ->
     };
     let fetch_owner =
         context.query.get("fetch-owner").is_some_and(|value| value.eq_ignore_ascii_case("true"));
+
     let (page, bucket) = page(context, &parameters, &after).await?;
     let owners = if fetch_owner { Some(owners_of(context, &page, bucket).await?) } else { None };
+
     let mut xml = document("ListBucketResult", &page);
     parameters.write(&mut xml, context, &parameters.encoding.show(&parameters.prefix));
     if !start_after.is_empty() {
@@ -207,6 +214,7 @@ pub(crate) async fn list_objects_v2(context: &Arc<RequestContext>, _: Source) ->
     if page.is_truncated {
         xml.text("NextContinuationToken", &write_token(last_name(&page)));
     }
+
     xml.number("KeyCount", page.items.len() as u64);
     xml.boolean("IsTruncated", page.is_truncated);
     write_contents(&mut xml, &page, parameters.encoding, owners.as_ref());

@@ -6,35 +6,42 @@ use client::service::CallError;
 use wire::om::{ListUploads, UploadItem, UploadPage};
 
 use crate::access::request::RequestContext;
-use crate::body::request_body::Source;
+use crate::body::request_body::BodySource;
 use crate::protocol::error::S3Error;
-use crate::protocol::listing::{Encoding, name_parameter, page_size, place_after, write_upload};
-use crate::protocol::response::{self, Outcome};
+use crate::protocol::listing::{
+    ListingEncoding, name_parameter, page_size, resume_after, write_upload,
+};
+use crate::protocol::response::{self, HandlerResult};
 use crate::protocol::xml::XmlWriter;
 
 /// Lists uploads in progress by key, then by age.
-pub(crate) async fn list_multipart_uploads(context: &Arc<RequestContext>, _: Source) -> Outcome {
+pub(crate) async fn list_multipart_uploads(
+    context: &Arc<RequestContext>,
+    _: BodySource,
+) -> HandlerResult {
     let query = &context.query;
     let prefix = name_parameter(query, "prefix")?;
     let delimiter = name_parameter(query, "delimiter")?;
     let key_marker = name_parameter(query, "key-marker")?;
-    let encoding = Encoding::of(query)?;
+    let encoding = ListingEncoding::of(query)?;
     let max = page_size(query, "max-uploads")?;
     let _memory = context.reserve_listing(max).await?;
+
     // Like S3, ignore an upload marker without a key marker.
-    let upload_marker = query.get_set("upload-id-marker").filter(|_| !key_marker.is_empty());
+    let upload_marker = query.get_non_empty("upload-id-marker").filter(|_| !key_marker.is_empty());
     let upload_after = match upload_marker {
         None => None,
         Some(text) => Some(text.parse().map_err(|_| {
             S3Error::invalid_argument("Invalid uploadId marker", "upload-id-marker", text)
         })?),
     };
+
     let page = if max == 0 {
         context.fresh_bucket().await?;
         UploadPage { items: Vec::new(), is_truncated: false }
     } else {
         let (prefix, delimiter) = (&prefix, &delimiter);
-        let key_after = place_after(&key_marker, prefix, delimiter);
+        let key_after = resume_after(&key_marker, prefix, delimiter);
         context
             .with_bucket::<_, CallError, _>(|bucket| async move {
                 let request = ListUploads {
@@ -61,11 +68,12 @@ pub(crate) async fn list_multipart_uploads(context: &Arc<RequestContext>, _: Sou
     if !delimiter.is_empty() {
         xml.text("Delimiter", &encoding.show(&delimiter));
     }
-    if encoding == Encoding::Url {
+    if encoding == ListingEncoding::Url {
         xml.text("EncodingType", "url");
     }
     xml.number("MaxUploads", u64::from(max));
     xml.boolean("IsTruncated", page.is_truncated);
+
     for item in &page.items {
         if let UploadItem::Upload(upload) = item {
             xml.open("Upload");
@@ -76,6 +84,7 @@ pub(crate) async fn list_multipart_uploads(context: &Arc<RequestContext>, _: Sou
             xml.close("Upload");
         }
     }
+
     for item in &page.items {
         if let UploadItem::Prefix(prefix) = item {
             xml.open("CommonPrefixes");

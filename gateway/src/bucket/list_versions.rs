@@ -7,28 +7,32 @@ use std::sync::Arc;
 
 use wire::om::{KeyHead, ListVersions, VersionItem, VersionName, VersionPage};
 
-use crate::access::acl::Owners;
-use crate::access::permission::{Bucket, Interrupted};
+use crate::access::acl::ObjectOwners;
+use crate::access::permission::{AttemptError, AuthorizedBucket};
 use crate::access::request::RequestContext;
-use crate::body::request_body::Source;
-use crate::bucket::list_objects::{ENTRY_BYTES, Parameters, write_head};
+use crate::body::request_body::BodySource;
+use crate::bucket::list_objects::{ENTRY_BYTES, ListingParameters, write_head};
 use crate::protocol::error::S3Error;
 use crate::protocol::ids::{check_version_id, version_id, version_name};
-use crate::protocol::listing::{name_parameter, place_after};
-use crate::protocol::response::{self, Outcome};
+use crate::protocol::listing::{name_parameter, resume_after};
+use crate::protocol::response::{self, HandlerResult};
 use crate::protocol::xml::XmlWriter;
 
 /// Lists all versions of all keys. In a bucket that was never versioned, each key has the version
 /// `null`.
-pub(crate) async fn list_object_versions(context: &Arc<RequestContext>, _: Source) -> Outcome {
-    let parameters = Parameters::of(context)?;
+pub(crate) async fn list_object_versions(
+    context: &Arc<RequestContext>,
+    _: BodySource,
+) -> HandlerResult {
+    let parameters = ListingParameters::of(context)?;
     let _memory = context.reserve_listing(parameters.max).await?;
     let key_marker = name_parameter(&context.query, "key-marker")?;
-    let version_marker = context.query.get_set("version-id-marker");
+    let version_marker = context.query.get_non_empty("version-id-marker");
     if let Some(marker) = version_marker.filter(|_| key_marker.is_empty()) {
         let message = "A version-id marker cannot be specified without a key marker.";
         return Err(S3Error::invalid_argument(message, "version-id-marker", marker));
     }
+
     let (page, bucket) = page(context, &parameters, &key_marker, version_marker).await?;
     let info = bucket.info.clone();
     let owners = page.items.iter().filter_map(|item| match item {
@@ -36,12 +40,14 @@ pub(crate) async fn list_object_versions(context: &Arc<RequestContext>, _: Sourc
         VersionItem::Marker { marker, .. } => Some(&marker.owner),
         VersionItem::Prefix(_) => None,
     });
-    let owners = Owners::find(&context.gateway, bucket, owners).await?;
+    let owners = ObjectOwners::find(&context.gateway, bucket, owners).await?;
+
     let mut xml = XmlWriter::with_capacity(1024 + page.items.len() * ENTRY_BYTES);
     xml.root("ListVersionsResult");
     parameters.write(&mut xml, context, &parameters.encoding.show(&parameters.prefix));
     xml.text("KeyMarker", &parameters.encoding.show(&key_marker));
     xml.text("VersionIdMarker", version_marker.unwrap_or(""));
+
     let id = |name: VersionName| version_id(name, &info.settings);
     if page.is_truncated {
         let (name, version) = match page.items.last() {
@@ -56,6 +62,7 @@ pub(crate) async fn list_object_versions(context: &Arc<RequestContext>, _: Sourc
         }
     }
     xml.boolean("IsTruncated", page.is_truncated);
+
     for item in &page.items {
         match item {
             VersionItem::Object { key, head, is_latest } => {
@@ -78,6 +85,7 @@ pub(crate) async fn list_object_versions(context: &Arc<RequestContext>, _: Sourc
             VersionItem::Prefix(_) => {}
         }
     }
+
     for item in &page.items {
         if let VersionItem::Prefix(prefix) = item {
             xml.open("CommonPrefixes");
@@ -89,7 +97,7 @@ pub(crate) async fn list_object_versions(context: &Arc<RequestContext>, _: Sourc
     Ok(response::xml(xml))
 }
 
-fn write_object(xml: &mut XmlWriter, head: &KeyHead, owners: &Owners) {
+fn write_object(xml: &mut XmlWriter, head: &KeyHead, owners: &ObjectOwners) {
     write_head(xml, head);
     xml.owner("Owner", owners.of(&head.owner));
     xml.text("StorageClass", head.storage_class.name());
@@ -97,16 +105,17 @@ fn write_object(xml: &mut XmlWriter, head: &KeyHead, owners: &Owners) {
 
 async fn page(
     context: &RequestContext,
-    parameters: &Parameters,
+    parameters: &ListingParameters,
     key_marker: &str,
     version_marker: Option<&str>,
-) -> Result<(VersionPage, Bucket), S3Error> {
+) -> Result<(VersionPage, AuthorizedBucket), S3Error> {
     if parameters.max == 0 {
         let bucket = context.fresh_bucket().await?;
         return Ok((VersionPage { items: Vec::new(), is_truncated: false, read_index: 0 }, bucket));
     }
-    let after = place_after(key_marker, &parameters.prefix, &parameters.delimiter);
-    let list = |bucket: Bucket| async move {
+
+    let after = resume_after(key_marker, &parameters.prefix, &parameters.delimiter);
+    let list = |bucket: AuthorizedBucket| async move {
         let version = version_name(version_marker, &bucket.info.settings)?;
         let request = ListVersions {
             bucket: bucket.reference.clone(),
@@ -122,5 +131,5 @@ async fn page(
         check_version_id(version_marker, &bucket.info.settings, "version-id-marker")?;
         Ok((page, bucket))
     };
-    context.with_bucket::<_, Interrupted, _>(list).await
+    context.with_bucket::<_, AttemptError, _>(list).await
 }

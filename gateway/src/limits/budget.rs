@@ -8,10 +8,10 @@
 //! accounts, what a request's own group holds counts double. So one link or address reaches its
 //! limit while others of the account are still served.
 //!
-//! A request names two amounts. It gets the `ample` one, which makes it fast, while there is
-//! plenty. Otherwise it gets the `least` one, which it cannot do without. That is only a few chunks
-//! for a slow upload, so hundreds fit. If each got a full batch, about sixty slow clients could
-//! block everybody.
+//! A request names two amounts. It gets the `preferred` one, which makes it fast, while there is
+//! plenty. Otherwise it gets the `minimum` one, which it cannot do without. That is only a few
+//! chunks for a slow upload, so hundreds fit. If each got a full batch, about sixty slow clients
+//! could block everybody.
 //!
 //! Invariant: all grants together never exceed the budget.
 //!
@@ -29,18 +29,18 @@ use crate::limits::payer::Payer;
 use crate::protocol::error::S3Error;
 
 /// How long a request waits for memory before it fails with SlowDown.
-const MEMORY_WAIT: Duration = Duration::from_secs(30);
+const RESERVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// An account may hold this many thirds of what stays free ...
-const LEAST_PARTS: usize = 9;
+const MINIMUM_PARTS: usize = 9;
 /// ... and that of strangers this many ...
-const STRANGER_PARTS: usize = 6;
-/// ... but each gets ample amounts only up to this many thirds.
-const AMPLE_PARTS: usize = 1;
+const ANONYMOUS_PARTS: usize = 6;
+/// ... but each gets preferred amounts only up to this many thirds.
+const PREFERRED_PARTS: usize = 1;
 /// Memory that is in use already is granted up to this many thirds, so that requests which wait
 /// cannot take it first.
 const IN_USE_PARTS: usize = 12;
 const SHARE_PARTS: usize = 3;
-/// A body or an answer may hold this many bytes without a grant. They are part of the cost of its
+/// A body or a response may hold this many bytes without a grant. They are part of the cost of its
 /// connection.
 pub(crate) const UNCHARGED_BYTES: usize = 16 << 10;
 /// At this number of accounts, those without a request are removed. There are fewer connections
@@ -51,27 +51,27 @@ const ACCOUNTS_MAX: usize = 100_000;
 /// other.
 pub(crate) struct Budget {
     amount: usize,
-    state: Mutex<State>,
+    state: Mutex<BudgetState>,
     /// Notified when something was given back.
     freed: Notify,
 }
 
-struct State {
+struct BudgetState {
     free: usize,
     /// By the user of their payers.
-    accounts: HashMap<String, Accounts>,
+    accounts: HashMap<String, UserAccounts>,
 }
 
 /// The two accounts of a user.
 #[derive(Default)]
-struct Accounts {
-    own: Share,
-    groups: BTreeMap<u8, Share>,
+struct UserAccounts {
+    own: PayerShare,
+    groups: BTreeMap<u8, PayerShare>,
 }
 
 /// What one payer has.
 #[derive(Default)]
-struct Share {
+struct PayerShare {
     held: usize,
     /// Locked by the payer's first waiting request, so that only one request of each payer competes
     /// for what is freed.
@@ -79,30 +79,30 @@ struct Share {
 }
 
 /// A part of a budget. It is given back when this is dropped.
-pub(crate) struct Grant {
+pub(crate) struct BudgetGrant {
     budget: Arc<Budget>,
     pub(crate) user: String,
     group: Option<u8>,
     pub(crate) amount: usize,
-    /// Whether this is the ample amount.
-    pub(crate) is_ample: bool,
+    /// Whether this is the preferred amount.
+    pub(crate) is_preferred: bool,
 }
 
 impl Budget {
     pub(crate) fn new(amount: usize) -> Arc<Self> {
-        let state = State { free: amount, accounts: HashMap::new() };
+        let state = BudgetState { free: amount, accounts: HashMap::new() };
         Arc::new(Self { amount, state: Mutex::new(state), freed: Notify::new() })
     }
 
-    /// Reserves memory for a request: `ample` bytes, or `least` if memory is scarce. Fails after a
-    /// long wait.
+    /// Reserves memory for a request: `preferred` bytes, or `minimum` if memory is scarce. Fails
+    /// after a long wait.
     pub(crate) async fn reserve(
         self: &Arc<Self>,
         payer: &Payer,
-        ample: usize,
-        least: usize,
-    ) -> Result<Grant, S3Error> {
-        tokio::time::timeout(MEMORY_WAIT, self.wait_for(payer, ample, least))
+        preferred: usize,
+        minimum: usize,
+    ) -> Result<BudgetGrant, S3Error> {
+        tokio::time::timeout(RESERVE_TIMEOUT, self.wait_for(payer, preferred, minimum))
             .await
             .map_err(|_| S3Error::slow_down("the memory for request bodies and answers is used up"))
     }
@@ -111,12 +111,12 @@ impl Budget {
     pub(crate) async fn wait_for(
         self: &Arc<Self>,
         payer: &Payer,
-        ample: usize,
-        least: usize,
-    ) -> Grant {
+        preferred: usize,
+        minimum: usize,
+    ) -> BudgetGrant {
         let turn = self.state.lock().accounts(&payer.user).share(payer.group).turn.clone();
         if let Ok(_turn) = turn.try_lock()
-            && let Some(grant) = self.try_reserve(payer, ample, least)
+            && let Some(grant) = self.try_reserve(payer, preferred, minimum)
         {
             return grant;
         }
@@ -125,7 +125,7 @@ impl Budget {
         loop {
             let mut freed = std::pin::pin!(self.freed.notified());
             freed.as_mut().enable();
-            if let Some(grant) = self.try_reserve(payer, ample, least) {
+            if let Some(grant) = self.try_reserve(payer, preferred, minimum) {
                 return grant;
             }
             freed.await;
@@ -136,14 +136,14 @@ impl Budget {
     pub(crate) fn try_reserve(
         self: &Arc<Self>,
         payer: &Payer,
-        ample: usize,
-        least: usize,
-    ) -> Option<Grant> {
+        preferred: usize,
+        minimum: usize,
+    ) -> Option<BudgetGrant> {
         self.grant(
             payer,
-            ample,
-            least,
-            if payer.is_stranger() { STRANGER_PARTS } else { LEAST_PARTS },
+            preferred,
+            minimum,
+            if payer.is_anonymous() { ANONYMOUS_PARTS } else { MINIMUM_PARTS },
         )
     }
 
@@ -151,10 +151,10 @@ impl Budget {
     pub(crate) fn try_take(
         self: &Arc<Self>,
         user: &str,
-        ample: usize,
-        least: usize,
-    ) -> Option<Grant> {
-        self.grant(&Payer::user(user), ample, least, LEAST_PARTS)
+        preferred: usize,
+        minimum: usize,
+    ) -> Option<BudgetGrant> {
+        self.grant(&Payer::user(user), preferred, minimum, MINIMUM_PARTS)
     }
 
     /// Charges `payer` for bytes until they are dropped. Returns None if the payer holds too much.
@@ -166,10 +166,10 @@ impl Budget {
     fn grant(
         self: &Arc<Self>,
         payer: &Payer,
-        ample: usize,
-        least: usize,
+        preferred: usize,
+        minimum: usize,
         parts: usize,
-    ) -> Option<Grant> {
+    ) -> Option<BudgetGrant> {
         let mut state = self.state.lock();
         let free = state.free;
         let accounts = state.accounts(&payer.user);
@@ -184,28 +184,34 @@ impl Budget {
                 .is_some_and(|left| held + amount <= left.saturating_mul(parts) / SHARE_PARTS)
         };
 
-        let is_ample = leaves(of_account, ample, AMPLE_PARTS);
+        let is_preferred = leaves(of_account, preferred, PREFERRED_PARTS);
         // A request for more than the whole budget could never be granted.
-        let amount = if is_ample { ample } else { least.min(self.amount) };
-        // An account's only request gets its least amount if that much is free, even if it exceeds
-        // the share. But a large one must not take the last of a budget that others use.
+        let amount = if is_preferred { preferred } else { minimum.min(self.amount) };
+        // An account's only request gets its minimum amount if that much is free, even if it
+        // exceeds the share. But a large one must not take the last of a budget that others use.
         let may_exceed = free == self.amount || amount <= self.amount.div_ceil(8);
         let is_only = of_account == 0 && amount <= free && may_exceed;
-        if !is_ample && !is_only && !leaves(of_account + of_group, amount, parts) {
+        if !is_preferred && !is_only && !leaves(of_account + of_group, amount, parts) {
             return None;
         }
 
         accounts.share(payer.group).held += amount;
         state.free -= amount;
         let Payer { user, group } = payer.clone();
-        Some(Grant { budget: self.clone(), user, group, amount, is_ample: amount >= ample })
+        Some(BudgetGrant {
+            budget: self.clone(),
+            user,
+            group,
+            amount,
+            is_preferred: amount >= preferred,
+        })
     }
 }
 
-impl State {
-    fn accounts(&mut self, user: &str) -> &mut Accounts {
+impl BudgetState {
+    fn accounts(&mut self, user: &str) -> &mut UserAccounts {
         if self.accounts.len() >= ACCOUNTS_MAX {
-            let is_used = |share: &Share| share.held > 0 || Arc::strong_count(&share.turn) > 1;
+            let is_used = |share: &PayerShare| share.held > 0 || Arc::strong_count(&share.turn) > 1;
             self.accounts.retain(|_, accounts| {
                 is_used(&accounts.own) || accounts.groups.values().any(is_used)
             });
@@ -214,8 +220,8 @@ impl State {
     }
 }
 
-impl Accounts {
-    fn share(&mut self, group: Option<u8>) -> &mut Share {
+impl UserAccounts {
+    fn share(&mut self, group: Option<u8>) -> &mut PayerShare {
         match group {
             Some(group) => self.groups.entry(group).or_default(),
             None => &mut self.own,
@@ -240,7 +246,7 @@ pub(crate) fn guarded(bytes: Bytes, guard: impl Send + 'static) -> Bytes {
     Bytes::from_owner(Guarded { bytes, _guard: guard })
 }
 
-impl Grant {
+impl BudgetGrant {
     /// Whether `payer` is charged for this grant.
     pub(crate) fn is_of(&self, payer: &Payer) -> bool {
         self.group == payer.group && self.user == payer.user
@@ -252,7 +258,7 @@ impl Grant {
     }
 }
 
-impl Drop for Grant {
+impl Drop for BudgetGrant {
     fn drop(&mut self) {
         let mut state = self.budget.state.lock();
         state.free += self.amount;
@@ -270,9 +276,14 @@ mod tests {
 
     use super::*;
 
-    fn take(memory: &Arc<Budget>, user: &str, ample: usize, least: usize) -> Option<Grant> {
+    fn take(
+        memory: &Arc<Budget>,
+        user: &str,
+        preferred: usize,
+        minimum: usize,
+    ) -> Option<BudgetGrant> {
         memory
-            .reserve(&Payer::user(user), ample, least)
+            .reserve(&Payer::user(user), preferred, minimum)
             .now_or_never()
             .map(|granted| granted.ok().unwrap())
     }
@@ -280,19 +291,25 @@ mod tests {
     #[tokio::test]
     async fn who_takes_all_he_can_leaves_some_to_others() {
         let memory = Budget::new(1000);
-        let mut held: Vec<Grant> = Vec::new();
+        let mut held: Vec<BudgetGrant> = Vec::new();
         while let Some(grant) = take(&memory, "greedy", 50, 10) {
             held.push(grant);
         }
-        let ample = held.iter().filter(|grant| grant.is_ample).count();
-        assert_eq!((ample, held.len()), (5, 55), "250 bytes in large pieces, 500 in small ones");
-        assert!(take(&memory, "other", 50, 10).unwrap().is_ample);
-        let mut others: Vec<Grant> = Vec::new();
+        let preferred = held.iter().filter(|grant| grant.is_preferred).count();
+        assert_eq!(
+            (preferred, held.len()),
+            (5, 55),
+            "250 bytes in large pieces, 500 in small ones"
+        );
+        assert!(take(&memory, "other", 50, 10).unwrap().is_preferred);
+
+        let mut others: Vec<BudgetGrant> = Vec::new();
         while let Some(grant) = take(&memory, "second", 10, 10) {
             others.push(grant);
         }
         assert_eq!(others.len(), 18);
         assert!(take(&memory, "third", 10, 10).is_some());
+
         drop((held, others));
         let state = memory.state.lock();
         assert!(
@@ -300,15 +317,15 @@ mod tests {
         );
     }
 
-    fn take_all(memory: &Arc<Budget>, payer: &Payer) -> Vec<Grant> {
+    fn take_all(memory: &Arc<Budget>, payer: &Payer) -> Vec<BudgetGrant> {
         std::iter::from_fn(|| memory.try_reserve(payer, 1, 1)).collect()
     }
 
     #[test]
     fn all_strangers_share_one_part() {
         let memory = Budget::new(900);
-        let strangers = (0..=255).map(|last| Payer::stranger(Some([10, 0, 0, last].into())));
-        let held: Vec<_> = strangers.map(|stranger| take_all(&memory, &stranger)).collect();
+        let strangers = (0..=255).map(|last| Payer::anonymous(Some([10, 0, 0, last].into())));
+        let held: Vec<_> = strangers.map(|anonymous| take_all(&memory, &anonymous)).collect();
         assert_eq!((held[0].len(), held.iter().flatten().count()), (450, 600));
     }
 
@@ -334,7 +351,7 @@ mod tests {
     async fn the_only_request_of_a_user_gets_more_than_a_share() {
         let memory = Budget::new(100);
         let all = take(&memory, "one", 500, 400).unwrap();
-        assert!(!all.is_ample);
+        assert!(!all.is_preferred);
         assert!(take(&memory, "two", 1, 1).is_none(), "the budget is never exceeded");
         drop(all);
         assert!(take(&memory, "two", 1, 1).is_some());

@@ -1,41 +1,41 @@
 //! Charges each connection of the S3 port to somebody, so that nobody can take all of them.
 //!
-//! A new connection waits in the lobby, where it may be closed to make room. With its first validly
-//! signed request it leaves the lobby and is charged to that request's payer. From then on it is
-//! never closed for others. A payer who has no share left gets SlowDown instead.
+//! A new connection waits in the pending list, where it may be closed to make room. With its first
+//! validly signed request it leaves the pending list and is charged to that request's payer. From
+//! then on it is never closed for others. A payer who has no share left gets SlowDown instead.
 //!
-//! A trusted proxy's connections are never in the lobby, because the next request on them may be
-//! anybody's. Each is charged to the payer of its latest request, who may be a stranger.
+//! A trusted proxy's connections are never in the pending list, because the next request on them
+//! may be anybody's. Each is charged to the payer of its latest request, who may be a stranger.
 //!
 //! Not here: accepting connections (`server`).
 
 use std::sync::Arc;
 
-use client::http::Standing;
+use client::http::PendingSlot;
 use parking_lot::Mutex;
 
-use crate::limits::budget::{Budget, Grant};
+use crate::limits::budget::{Budget, BudgetGrant};
 use crate::limits::payer::Payer;
 use crate::protocol::error::S3Error;
 
 /// A connection's place among those of the port.
 pub(crate) struct ConnectionSlot {
     budget: Arc<Budget>,
-    /// Its place in the lobby. None for trusted proxies.
-    standing: Option<Standing>,
-    grant: Mutex<Option<Grant>>,
+    /// Its place in the pending list. None for trusted proxies.
+    pending_slot: Option<PendingSlot>,
+    grant: Mutex<Option<BudgetGrant>>,
 }
 
 impl ConnectionSlot {
-    pub(crate) fn new(budget: Arc<Budget>, standing: Option<Standing>) -> Arc<Self> {
-        Arc::new(Self { budget, standing, grant: Mutex::default() })
+    pub(crate) fn new(budget: Arc<Budget>, pending_slot: Option<PendingSlot>) -> Arc<Self> {
+        Arc::new(Self { budget, pending_slot, grant: Mutex::default() })
     }
 
     /// Charges the connection to the payer of its current request. The error closes the connection.
     pub(crate) fn charge(&self, payer: &Payer) -> Result<(), S3Error> {
         let mut grant = self.grant.lock();
         let is_charged = grant.as_ref().is_some_and(|grant| grant.is_of(payer));
-        if is_charged || (payer.is_stranger() && self.standing.is_some()) {
+        if is_charged || (payer.is_anonymous() && self.pending_slot.is_some()) {
             return Ok(());
         }
 
@@ -45,8 +45,8 @@ impl ConnectionSlot {
             S3Error::slow_down("too many connections are open").with_header("connection", "close")
         };
         *grant = Some(self.budget.try_reserve(payer, 1, 1).ok_or_else(too_many)?);
-        if let Some(standing) = &self.standing {
-            standing.prove();
+        if let Some(pending_slot) = &self.pending_slot {
+            pending_slot.mark_authenticated();
         }
         Ok(())
     }

@@ -53,7 +53,7 @@ impl Payer {
     }
 
     /// Returns the payer of a request without a valid signature.
-    pub(crate) fn stranger(address: Option<IpAddr>) -> Self {
+    pub(crate) fn anonymous(address: Option<IpAddr>) -> Self {
         Self::in_group("", address.map(network_of))
     }
 
@@ -69,7 +69,7 @@ impl Payer {
         Self { user: self.user.clone(), group: self.group.map(|_| 0) }
     }
 
-    pub(crate) fn is_stranger(&self) -> bool {
+    pub(crate) fn is_anonymous(&self) -> bool {
         self.user.is_empty()
     }
 }

@@ -27,7 +27,7 @@ use crate::protocol::error::S3Error;
 
 /// The bodies whose MD5 is being computed.
 pub(crate) struct SharedMd5 {
-    bodies: Mutex<Bodies>,
+    bodies: Mutex<Md5Streams>,
     /// One for each core.
     threads: Semaphore,
 }
@@ -39,27 +39,27 @@ impl Default for SharedMd5 {
 }
 
 #[derive(Default)]
-struct Bodies {
-    by_number: BTreeMap<u64, Body>,
+struct Md5Streams {
+    by_number: BTreeMap<u64, Md5Stream>,
     /// The last number that was given to a body or to a batch that is due.
     last: u64,
 }
 
-struct Body {
+struct Md5Stream {
     /// None while a thread hashes.
     md5: Option<Md5>,
     /// Bytes that no thread has taken yet.
     waiting: Vec<Bytes>,
     waiting_bytes: usize,
     /// Number of bytes that a thread is hashing.
-    taken_bytes: usize,
+    hashing_bytes: usize,
     /// Set if a thread must take the waiting bytes. The lowest number comes first.
     due: Option<u64>,
     /// Notified when a thread takes the waiting bytes or returns the MD5.
     changed: Arc<Notify>,
 }
 
-impl Bodies {
+impl Md5Streams {
     fn next_number(&mut self) -> u64 {
         self.last += 1;
         self.last
@@ -70,14 +70,15 @@ impl SharedMd5 {
     /// Begins the MD5 of a body, of which about two batches are in memory at most.
     pub(crate) fn begin(self: &Arc<Self>, batch_bytes: usize) -> BodyMd5 {
         let changed = Arc::new(Notify::new());
-        let body = Body {
+        let body = Md5Stream {
             md5: Some(Md5::default()),
             waiting: Vec::new(),
             waiting_bytes: 0,
-            taken_bytes: 0,
+            hashing_bytes: 0,
             due: None,
             changed: changed.clone(),
         };
+
         let mut bodies = self.bodies.lock();
         let number = bodies.next_number();
         bodies.by_number.insert(number, body);
@@ -88,15 +89,15 @@ impl SharedMd5 {
     async fn hash_due(&self) {
         // What arrives while all threads are busy is hashed together.
         let _thread = self.threads.acquire().await;
-        while let Some(group) = self.take_due() {
-            group.hash().await;
+        while let Some(batch) = self.take_due() {
+            batch.hash().await;
         }
     }
 
     /// Takes the bytes that are due, and fills the remaining lanes with the bodies of which most is
     /// waiting. Returns None if nothing is due, or if other threads hash the bodies for which
     /// something is.
-    fn take_due(&self) -> Option<Group<'_>> {
+    fn take_due(&self) -> Option<Md5Batch<'_>> {
         let mut bodies = self.bodies.lock();
         let mut ready: Vec<_> = bodies
             .by_number
@@ -107,46 +108,47 @@ impl SharedMd5 {
             (body.due.unwrap_or(u64::MAX), Reverse(body.waiting_bytes))
         });
         ready.first().filter(|(_, body)| body.due.is_some())?;
-        let mut group =
-            Group { shared: self, numbers: Vec::new(), taken: Vec::new(), hashed: Vec::new() };
+
+        let mut batch =
+            Md5Batch { shared: self, numbers: Vec::new(), hashing: Vec::new(), hashed: Vec::new() };
         for (number, body) in ready.into_iter().take(messages_at_once()) {
             let Some(md5) = body.md5.take() else { continue };
-            group.numbers.push(*number);
-            group.taken.push((md5, std::mem::take(&mut body.waiting)));
-            (body.taken_bytes, body.waiting_bytes, body.due) = (body.waiting_bytes, 0, None);
+            batch.numbers.push(*number);
+            batch.hashing.push((md5, std::mem::take(&mut body.waiting)));
+            (body.hashing_bytes, body.waiting_bytes, body.due) = (body.waiting_bytes, 0, None);
             body.changed.notify_one();
         }
-        Some(group)
+        Some(batch)
     }
 }
 
 /// Bodies that a thread hashes together. Dropping this returns their MD5s.
-struct Group<'a> {
+struct Md5Batch<'a> {
     shared: &'a SharedMd5,
     numbers: Vec<u64>,
-    taken: Vec<(Md5, Vec<Bytes>)>,
+    hashing: Vec<(Md5, Vec<Bytes>)>,
     /// The same, once a thread has hashed it.
     hashed: Vec<(Md5, Vec<Bytes>)>,
 }
 
-impl Group<'_> {
+impl Md5Batch<'_> {
     async fn hash(mut self) {
-        let mut taken = std::mem::take(&mut self.taken);
+        let mut hashing = std::mem::take(&mut self.hashing);
         let hashed = spawn_bulk(move || {
-            update_together(&mut taken);
-            taken
+            update_together(&mut hashing);
+            hashing
         });
         self.hashed = hashed.await.unwrap_or_default();
     }
 }
 
-impl Drop for Group<'_> {
+impl Drop for Md5Batch<'_> {
     fn drop(&mut self) {
         let mut bodies = self.shared.bodies.lock();
         for (position, number) in self.numbers.iter().enumerate() {
             let Some(body) = bodies.by_number.get_mut(number) else { continue };
             body.changed.notify_one();
-            body.taken_bytes = 0;
+            body.hashing_bytes = 0;
             match self.hashed.get(position) {
                 Some((md5, _)) => body.md5 = Some(md5.clone()),
                 // The thread panicked, or the server is stopping.
@@ -169,26 +171,26 @@ impl BodyMd5 {
     /// starts.
     pub(crate) async fn add(&mut self, data: Bytes) -> Result<(), S3Error> {
         let most = 2 * self.batch_bytes;
-        self.wait_until(|body| body.taken_bytes + body.waiting_bytes < most).await?;
+        self.wait_until(|body| body.hashing_bytes + body.waiting_bytes < most).await?;
         let is_whole = self.with(|body| {
             body.waiting_bytes += data.len();
             body.waiting.push(data);
             body.waiting_bytes >= self.batch_bytes && body.due.is_none()
         })?;
-        if is_whole { self.demand() } else { Ok(()) }
+        if is_whole { self.schedule() } else { Ok(()) }
     }
 
     /// Returns the MD5 of the whole body.
     pub(crate) async fn finish(self) -> Result<[u8; 16], S3Error> {
         self.wait_until(|body| body.due.is_none()).await?;
-        self.demand()?;
+        self.schedule()?;
         self.wait_until(|body| body.waiting.is_empty() && body.md5.is_some()).await?;
         let md5 = self.with(|body| body.md5.take())?;
         md5.map(Md5::finish).ok_or_else(lost)
     }
 
     /// Makes a thread hash the bytes that are waiting.
-    fn demand(&self) -> Result<(), S3Error> {
+    fn schedule(&self) -> Result<(), S3Error> {
         let order = self.shared.bodies.lock().next_number();
         let needs_thread = self.with(|body| {
             if body.waiting.is_empty() {
@@ -198,6 +200,7 @@ impl BodyMd5 {
             // A thread that hashes earlier bytes of this body looks for due ones when it is done.
             body.md5.is_some()
         })?;
+
         if needs_thread {
             let shared = self.shared.clone();
             spawn(async move { shared.hash_due().await });
@@ -205,14 +208,14 @@ impl BodyMd5 {
         Ok(())
     }
 
-    async fn wait_until(&self, is_so: impl Fn(&Body) -> bool) -> Result<(), S3Error> {
-        while !self.with(|body| is_so(body))? {
+    async fn wait_until(&self, condition: impl Fn(&Md5Stream) -> bool) -> Result<(), S3Error> {
+        while !self.with(|body| condition(body))? {
             self.changed.notified().await;
         }
         Ok(())
     }
 
-    fn with<T>(&self, change: impl FnOnce(&mut Body) -> T) -> Result<T, S3Error> {
+    fn with<T>(&self, change: impl FnOnce(&mut Md5Stream) -> T) -> Result<T, S3Error> {
         self.shared.bodies.lock().by_number.get_mut(&self.number).map(change).ok_or_else(lost)
     }
 }
@@ -254,6 +257,7 @@ mod tests {
                 assert_eq!(md5.finish().await.unwrap(), <[u8; 16]>::from(expected.finalize()));
             })
         });
+
         for body in bodies.collect::<Vec<_>>() {
             body.await.unwrap();
         }
@@ -266,15 +270,17 @@ mod tests {
         let mut slow = shared.begin(BATCH_BYTES);
         slow.add(data(1, 10)).await.unwrap();
         assert!(shared.take_due().is_none());
+
         let mut fast = shared.begin(BATCH_BYTES);
         fast.add(data(2, 500)).await.unwrap();
         // No thread is started, so that the test can take its place.
         fast.with(|body| body.due = Some(0)).unwrap();
-        let group = shared.take_due().unwrap();
-        assert_eq!(group.numbers, [fast.number, slow.number]);
+        let batch = shared.take_due().unwrap();
+        assert_eq!(batch.numbers, [fast.number, slow.number]);
+
         // Nobody has to wait for this group before a whole batch is waiting again.
         fast.add(data(3, 10)).await.unwrap();
-        group.hash().await;
+        batch.hash().await;
         drop(slow);
         let whole = [data(2, 500), data(3, 10)].concat();
         assert_eq!(fast.finish().await.unwrap(), <[u8; 16]>::from(md5::Md5::digest(whole)));

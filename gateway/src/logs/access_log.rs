@@ -34,7 +34,7 @@ const FILE_PART: u64 = 8;
 pub struct AccessLog {
     writer: NonBlocking,
     dropped: ErrorCounter,
-    told: Arc<AtomicUsize>,
+    reported_drops: Arc<AtomicUsize>,
     _guard: Arc<WorkerGuard>,
 }
 
@@ -44,7 +44,11 @@ impl AccessLog {
     /// `bytes_max` bytes.
     pub fn open(directory: &Path, days: usize, bytes_max: u64) -> io::Result<Self> {
         disk::make_private(directory)?;
-        let files = Files::begin(Kept { directory: directory.to_owned(), days, bytes_max })?;
+        let files = RotatingLogFile::begin(AccessLogRetention {
+            directory: directory.to_owned(),
+            days,
+            bytes_max,
+        })?;
         let (writer, guard) = NonBlockingBuilder::default()
             .buffered_lines_limit(LINES_MAX)
             .thread_name("access-log")
@@ -52,7 +56,7 @@ impl AccessLog {
         Ok(Self {
             dropped: writer.error_counter(),
             writer,
-            told: Arc::default(),
+            reported_drops: Arc::default(),
             _guard: Arc::new(guard),
         })
     }
@@ -64,23 +68,23 @@ impl AccessLog {
         // It takes the line or counts it as dropped.
         let _ = self.writer.clone().write_all(&line);
         let dropped = self.dropped.dropped_lines();
-        if self.told.fetch_max(dropped, Ordering::Relaxed) < dropped {
+        if self.reported_drops.fetch_max(dropped, Ordering::Relaxed) < dropped {
             tracing::warn!(dropped, "the disk of the access log is too slow: lines are missing");
         }
     }
 }
 
-/// What is kept, and where.
+/// The directory of the log, and how many days and bytes it keeps.
 #[derive(Debug, Clone)]
-struct Kept {
+struct AccessLogRetention {
     directory: PathBuf,
     days: usize,
     bytes_max: u64,
 }
 
 /// The file that gets the lines. Another one takes its place when its day is over or it is full.
-struct Files {
-    kept: Kept,
+struct RotatingLogFile {
+    retention: AccessLogRetention,
     day: String,
     file: File,
     written: u64,
@@ -101,45 +105,50 @@ fn is_ours(name: &str) -> bool {
     day.parse::<jiff::civil::Date>().is_ok() && number.parse::<u32>().is_ok()
 }
 
-impl Files {
+impl RotatingLogFile {
     /// Begins a file, and deletes old ones.
-    fn begin(kept: Kept) -> io::Result<Self> {
-        let mut names: Vec<String> = fs::read_dir(&kept.directory)?
+    fn begin(retention: AccessLogRetention) -> io::Result<Self> {
+        let mut names: Vec<String> = fs::read_dir(&retention.directory)?
             .filter_map(|entry| entry.ok()?.file_name().into_string().ok())
             .filter(|name| is_ours(name))
             .collect();
         names.sort_unstable();
+
         let day = today();
         let begin = format!("access.{day}.");
         let number = names.iter().rev().find_map(|name| {
             name.strip_prefix(&begin)?.strip_suffix(".jsonl")?.parse::<u32>().ok()
         });
+
+        // Keep the newest files that fit the limits, and leave space for the new one.
         let mut days = BTreeSet::from([begin.clone()]);
-        let mut left = kept.bytes_max - kept.bytes_max / FILE_PART;
+        let mut left = retention.bytes_max - retention.bytes_max / FILE_PART;
         for name in names.iter().rev() {
-            let path = kept.directory.join(name);
+            let path = retention.directory.join(name);
             days.insert(name.chars().take(begin.len()).collect());
             match fs::metadata(&path)?.len() {
-                size if size <= left && days.len() <= kept.days => left -= size,
+                size if size <= left && days.len() <= retention.days => left -= size,
                 _ => {
                     left = 0;
                     fs::remove_file(path)?;
                 }
             }
         }
+
         let name = format!("{begin}{:05}.jsonl", number.map_or(0, |number| number + 1));
-        let file = File::options().append(true).create(true).open(kept.directory.join(name))?;
-        Ok(Self { kept, day, file, written: 0 })
+        let file =
+            File::options().append(true).create(true).open(retention.directory.join(name))?;
+        Ok(Self { retention, day, file, written: 0 })
     }
 }
 
-impl Write for Files {
+impl Write for RotatingLogFile {
     /// Writes a line.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let is_full = self.written + line.len() as u64 > self.kept.bytes_max / FILE_PART;
+        let is_full = self.written + line.len() as u64 > self.retention.bytes_max / FILE_PART;
         if (is_full && self.written > 0) || self.day != today() {
             // If no file can be opened now, this one gets the lines until one can.
-            if let Ok(next) = Self::begin(self.kept.clone()) {
+            if let Ok(next) = Self::begin(self.retention.clone()) {
                 *self = next;
             }
         }
@@ -168,7 +177,8 @@ mod tests {
     #[test]
     fn old_files_make_room() {
         let directory = tempfile::tempdir().unwrap();
-        let kept = Kept { directory: directory.path().to_owned(), days: 3, bytes_max: 800 };
+        let retention =
+            AccessLogRetention { directory: directory.path().to_owned(), days: 3, bytes_max: 800 };
         for name in [
             "access.2001-01-01.jsonl",
             "access.2001-01-02.00000.jsonl",
@@ -178,7 +188,8 @@ mod tests {
         ] {
             fs::write(directory.path().join(name), "x").unwrap();
         }
-        let mut files = Files::begin(kept.clone()).unwrap();
+
+        let mut files = RotatingLogFile::begin(retention.clone()).unwrap();
         let today = format!("access.{}.", files.day);
         let expected = [
             "access.2001-01-01.incident.jsonl",
@@ -188,6 +199,7 @@ mod tests {
             "other",
         ];
         assert_eq!(names(directory.path()), expected);
+
         for _ in 0..100 {
             files.write_all(&[b'y'; 40]).unwrap();
         }
@@ -200,9 +212,10 @@ mod tests {
         let size = |name: &String| fs::metadata(directory.path().join(name)).unwrap().len();
         let all: u64 = kept_names.iter().filter(|name| *name != "other").map(size).sum();
         assert!((600..=800).contains(&all), "{all}");
+
         // The next start never writes into an earlier file.
         let newest = kept_names[kept_names.len() - 2].clone();
-        drop(Files::begin(kept).unwrap());
+        drop(RotatingLogFile::begin(retention).unwrap());
         assert!(
             names(directory.path()).iter().any(|name| *name > newest && name.starts_with(&today))
         );
@@ -213,13 +226,19 @@ mod tests {
         let parent = tempfile::tempdir().unwrap();
         let (directory, moved) = (parent.path().join("log"), parent.path().join("moved"));
         fs::create_dir(&directory).unwrap();
-        let mut files =
-            Files::begin(Kept { directory: directory.clone(), days: 3, bytes_max: 800 }).unwrap();
+        let mut files = RotatingLogFile::begin(AccessLogRetention {
+            directory: directory.clone(),
+            days: 3,
+            bytes_max: 800,
+        })
+        .unwrap();
+
         fs::rename(&directory, &moved).unwrap();
         for _ in 0..5 {
             files.write_all(&[b'y'; 40]).unwrap();
         }
         assert_eq!(fs::metadata(moved.join(&names(&moved)[0])).unwrap().len(), 200);
+
         fs::create_dir(&directory).unwrap();
         files.write_all(&[b'y'; 40]).unwrap();
         assert_eq!(fs::metadata(directory.join(&names(&directory)[0])).unwrap().len(), 40);
@@ -246,8 +265,10 @@ mod tests {
             access_key: None,
             address: None,
         };
+
         (0..100).for_each(|_| log.add(&request));
         drop(log);
+
         let file =
             std::fs::read_dir(directory.path().join("new")).unwrap().next().unwrap().unwrap();
         assert!(file.file_name().into_string().unwrap().starts_with("access."));

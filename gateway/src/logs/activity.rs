@@ -1,10 +1,10 @@
 //! Remembers what the gateway has done lately, for operators.
 //!
 //! * Numbers of the last hour and day, in periods. They need at most 800 KiB.
-//! * The latest requests of users, and those of strangers. Each of these two rooms, and of the two
-//!   below, needs at most 2.5 MiB.
+//! * The latest requests of users, and those of strangers. Each of these two buffers, and of the
+//!   two below, needs at most 2.5 MiB.
 //! * The latest refused requests, so that operators can ask for the reason by the request id that
-//!   the client got. These stay longer, because they have rooms of their own: again one for users
+//!   the client got. These stay longer, because they have buffers of their own: again one for users
 //!   and one for strangers, who can send any number of requests.
 //!
 //! The metrics cannot answer this: they keep only sums since the start, for a program that reads
@@ -25,22 +25,24 @@ use auth::UserIdentity;
 use http::{Method, StatusCode};
 use parking_lot::Mutex;
 use wire::clock::UnixMs;
-use wire::gateway::{Activity, AnsweredRequest, ListRequests, Period, RefusedRequest, Space, Span};
+use wire::gateway::{
+    Activity, AnsweredRequest, ClusterSpace, ListRequests, Period, RefusedRequest, Span,
+};
 use wire::names::KeyName;
 
 use crate::protocol::error::Denial;
 use crate::protocol::response::RequestId;
 
-/// Maximum number of requests in each room.
+/// Maximum number of requests in each buffer.
 const REQUESTS_MAX: usize = 4096;
-/// Maximum total length of their names and reasons in bytes, in each room. A key can have 1 KiB.
+/// Maximum total length of their names and reasons in bytes, in each buffer. A key can have 1 KiB.
 const TEXT_BYTES_MAX: usize = 1 << 20;
-/// Maximum number of requests in one answer.
+/// Maximum number of requests in one response.
 const LISTED_MAX: usize = 1000;
 
 /// What is found out about a request while it is handled.
 #[derive(Default)]
-pub(crate) struct About {
+pub(crate) struct RequestSummary {
     /// None if the request was refused before the operation was known.
     pub(crate) operation: Option<&'static str>,
     pub(crate) bucket: Option<String>,
@@ -49,11 +51,11 @@ pub(crate) struct About {
     pub(crate) user: Option<Arc<UserIdentity>>,
 }
 
-/// A request and its answer.
-pub(crate) struct Answered {
+/// A request and its response.
+pub(crate) struct CompletedRequest {
     pub(crate) id: RequestId,
     pub(crate) method: Method,
-    pub(crate) about: About,
+    pub(crate) summary: RequestSummary,
     /// The client's address.
     pub(crate) address: Option<IpAddr>,
     /// Whether the web console read something to show it on a page, and nothing went wrong here.
@@ -70,26 +72,27 @@ pub(crate) struct Answered {
     pub(crate) bytes_out: u64,
 }
 
-impl Answered {
+impl CompletedRequest {
     fn text_bytes(&self) -> usize {
-        let About { bucket, key, .. } = &self.about;
+        let RequestSummary { bucket, key, .. } = &self.summary;
         bucket.as_ref().map_or(0, String::len)
             + key.as_ref().map_or(0, |key| key.as_str().len())
             + self.denial.as_ref().map_or(0, |denial| denial.why.len())
     }
 
     fn user(&self) -> Option<&Arc<UserIdentity>> {
-        self.denial.as_ref().and_then(|denial| denial.user.as_ref()).or(self.about.user.as_ref())
+        self.denial.as_ref().and_then(|denial| denial.user.as_ref()).or(self.summary.user.as_ref())
     }
 
     fn has(&self, text: &str) -> bool {
         let has =
             |field: Option<&str>| field.is_some_and(|field| field.to_lowercase().contains(text));
-        let About { operation, bucket, key, .. } = &self.about;
+        let RequestSummary { operation, bucket, key, .. } = &self.summary;
         let path =
             [bucket.as_deref().unwrap_or_default(), key.as_ref().map_or("", |key| key.as_str())]
                 .join("/");
         let user = self.user();
+
         has(Some(&path))
             || has(*operation)
             || has(self.error)
@@ -107,9 +110,9 @@ impl Answered {
             answered_ms: self.answered_ms,
             took_us: self.took_us,
             method: self.method.to_string(),
-            operation: self.about.operation.map(str::to_owned),
-            bucket: self.about.bucket.clone(),
-            key: self.about.key.as_ref().map(|key| key.as_str().to_owned()),
+            operation: self.summary.operation.map(str::to_owned),
+            bucket: self.summary.bucket.clone(),
+            key: self.summary.key.as_ref().map(|key| key.as_str().to_owned()),
             status: self.status.as_u16(),
             error: self.error.map(str::to_owned),
             why: self.denial.as_ref().map(|denial| denial.why.clone()),
@@ -124,14 +127,14 @@ impl Answered {
 
 /// The latest requests of one sort.
 #[derive(Default)]
-struct Latest {
+struct RecentRequests {
     /// With their numbers, in order.
-    requests: VecDeque<(u64, Arc<Answered>)>,
+    requests: VecDeque<(u64, Arc<CompletedRequest>)>,
     text_bytes: usize,
 }
 
-impl Latest {
-    fn add(&mut self, number: u64, request: Arc<Answered>) {
+impl RecentRequests {
+    fn add(&mut self, number: u64, request: Arc<CompletedRequest>) {
         self.text_bytes += request.text_bytes();
         self.requests.push_back((number, request));
         while self.requests.len() > REQUESTS_MAX || self.text_bytes > TEXT_BYTES_MAX {
@@ -140,19 +143,19 @@ impl Latest {
         }
     }
 
-    fn find(&self, id: &str) -> Option<Arc<Answered>> {
+    fn find(&self, id: &str) -> Option<Arc<CompletedRequest>> {
         let mut requests = self.requests.iter().map(|(_, request)| request);
         requests.find(|request| request.id.as_str().eq_ignore_ascii_case(id)).cloned()
     }
 }
 
 /// The latest periods of one length.
-struct Periods {
+struct PeriodHistory {
     span: Span,
     periods: VecDeque<Period>,
 }
 
-impl Periods {
+impl PeriodHistory {
     fn new(span: Span) -> Self {
         Self { span, periods: VecDeque::new() }
     }
@@ -166,6 +169,7 @@ impl Periods {
         {
             start_ms = last.start_ms;
         }
+
         // Later periods exist only if the clock was set back.
         while self.periods.back().is_some_and(|period| period.start_ms > start_ms) {
             self.periods.pop_back();
@@ -173,6 +177,7 @@ impl Periods {
         if self.periods.back().is_none_or(|period| period.start_ms < start_ms) {
             self.periods.push_back(Period { start_ms, ..Period::default() });
         }
+
         let oldest_ms = start_ms.saturating_sub(self.span.period_ms() * self.span.periods() as u64);
         while self.periods.front().is_some_and(|period| period.start_ms < oldest_ms) {
             self.periods.pop_front();
@@ -182,56 +187,57 @@ impl Periods {
 }
 
 /// Everything that the gateway has done lately.
-pub(crate) struct Memory {
+pub(crate) struct ActivityLog {
     since_ms: UnixMs,
-    hour: Mutex<Periods>,
-    day: Mutex<Periods>,
+    hour: Mutex<PeriodHistory>,
+    day: Mutex<PeriodHistory>,
     /// Requests remembered so far. Several may be answered in the same millisecond.
     count: AtomicU64,
-    of_users: Mutex<Latest>,
+    of_users: Mutex<RecentRequests>,
     /// Strangers can send any number of requests, and must not hide those of users.
-    of_strangers: Mutex<Latest>,
-    refused_users: Mutex<Latest>,
-    refused_strangers: Mutex<Latest>,
+    of_anonymous: Mutex<RecentRequests>,
+    refused_users: Mutex<RecentRequests>,
+    refused_anonymous: Mutex<RecentRequests>,
 }
 
-impl Memory {
+impl ActivityLog {
     pub(crate) fn new(now_ms: UnixMs) -> Self {
-        let (of_users, of_strangers, refused_users, refused_strangers) = Default::default();
+        let (of_users, of_anonymous, refused_users, refused_anonymous) = Default::default();
         let (hour, day) =
-            (Mutex::new(Periods::new(Span::Hour)), Mutex::new(Periods::new(Span::Day)));
+            (Mutex::new(PeriodHistory::new(Span::Hour)), Mutex::new(PeriodHistory::new(Span::Day)));
         Self {
             since_ms: now_ms,
             hour,
             day,
             count: AtomicU64::new(0),
             of_users,
-            of_strangers,
+            of_anonymous,
             refused_users,
-            refused_strangers,
+            refused_anonymous,
         }
     }
 
     /// Remembers a request.
-    pub(crate) fn add(&self, request: Answered) {
+    pub(crate) fn add(&self, request: CompletedRequest) {
         if !request.is_for_page {
             for periods in [&self.hour, &self.day] {
                 count(periods.lock().at(request.answered_ms), &request);
             }
         }
+
         let request = Arc::new(request);
         let number = self.count.fetch_add(1, Ordering::Relaxed);
         if let Some(denial) = &request.denial {
             let refused =
-                if denial.user.is_some() { &self.refused_users } else { &self.refused_strangers };
+                if denial.user.is_some() { &self.refused_users } else { &self.refused_anonymous };
             refused.lock().add(number, request.clone());
         }
-        let latest = if request.user().is_some() { &self.of_users } else { &self.of_strangers };
+        let latest = if request.user().is_some() { &self.of_users } else { &self.of_anonymous };
         latest.lock().add(number, request);
     }
 
     /// Remembers how much space there is.
-    pub(crate) fn add_space(&self, space: Space, now_ms: UnixMs) {
+    pub(crate) fn add_space(&self, space: ClusterSpace, now_ms: UnixMs) {
         for periods in [&self.hour, &self.day] {
             periods.lock().at(now_ms).space = Some(space);
         }
@@ -252,10 +258,11 @@ impl Memory {
     /// Returns the latest requests that fit, the newest first.
     pub(crate) fn list(&self, filter: &ListRequests) -> Vec<AnsweredRequest> {
         // Requests that are answered meanwhile must not wait for the search.
-        let mut latest: Vec<(u64, Arc<Answered>)> =
+        let mut latest: Vec<(u64, Arc<CompletedRequest>)> =
             self.of_users.lock().requests.iter().cloned().collect();
-        latest.extend(self.of_strangers.lock().requests.iter().cloned());
+        latest.extend(self.of_anonymous.lock().requests.iter().cloned());
         latest.sort_by_key(|(number, _)| Reverse(*number));
+
         let text = filter.text.to_lowercase();
         latest
             .iter()
@@ -271,13 +278,14 @@ impl Memory {
     /// Returns why a request was refused. None if it was not, or not lately.
     pub(crate) fn explain(&self, request_id: &str) -> Option<RefusedRequest> {
         let of_user = self.refused_users.lock().find(request_id);
-        let request = of_user.or_else(|| self.refused_strangers.lock().find(request_id))?;
+        let request = of_user.or_else(|| self.refused_anonymous.lock().find(request_id))?;
         let denial = request.denial.as_ref()?;
         let user = denial.user.as_ref();
+
         Some(RefusedRequest {
             request_id: request.id.as_str().to_owned(),
             why: denial.why.clone(),
-            operation: request.about.operation.map(str::to_owned),
+            operation: request.summary.operation.map(str::to_owned),
             user: user.map(|user| user.display_name.clone()),
             user_id: user.map(|user| user.user_id.clone()),
             address: request.address,
@@ -287,12 +295,13 @@ impl Memory {
 }
 
 /// Adds a request to the numbers of its period.
-fn count(period: &mut Period, request: &Answered) {
+fn count(period: &mut Period, request: &CompletedRequest) {
     period.client_errors += u64::from(request.status.is_client_error());
     period.server_errors += u64::from(request.status.is_server_error());
     period.bytes_in += request.bytes_in;
     period.bytes_out += request.bytes_out;
-    let operation = request.about.operation.unwrap_or_default();
+
+    let operation = request.summary.operation.unwrap_or_default();
     let latencies = if operation.starts_with("List") {
         &mut period.lists
     } else if operation.starts_with("Delete") || request.method == Method::DELETE {
@@ -311,11 +320,11 @@ mod tests {
 
     const MINUTE_MS: u64 = 60_000;
 
-    fn answered(number: u64) -> Answered {
-        Answered {
+    fn completed(number: u64) -> CompletedRequest {
+        CompletedRequest {
             id: RequestId::of(number),
             method: Method::GET,
-            about: About::default(),
+            summary: RequestSummary::default(),
             address: None,
             is_for_page: false,
             answered_ms: 0,
@@ -339,39 +348,51 @@ mod tests {
 
     #[test]
     fn strangers_push_out_only_strangers() {
-        let memory = Memory::new(0);
+        let activity_log = ActivityLog::new(0);
         let user = user();
         let add = |number: u64, user: Option<&Arc<UserIdentity>>, length: usize| {
             let denial = Some(Denial { user: user.cloned(), why: "x".repeat(length) });
-            memory.add(Answered { denial, ..answered(number) });
+            activity_log.add(CompletedRequest { denial, ..completed(number) });
         };
+
         add(0, Some(&user), 10);
         (1..10_000).for_each(|number| add(number, None, 10));
-        assert_eq!(memory.refused_strangers.lock().requests.len(), REQUESTS_MAX);
-        assert!(memory.explain(RequestId::of(1).as_str()).is_none());
+        assert_eq!(activity_log.refused_anonymous.lock().requests.len(), REQUESTS_MAX);
+        assert!(activity_log.explain(RequestId::of(1).as_str()).is_none());
+
         (10_000..12_000).for_each(|number| add(number, None, 2000));
-        assert_eq!(memory.refused_strangers.lock().requests.len(), TEXT_BYTES_MAX / 2000);
-        assert!(memory.explain(&RequestId::of(11_999).as_str().to_lowercase()).is_some());
-        let of_user = memory.explain(RequestId::of(0).as_str());
+        assert_eq!(activity_log.refused_anonymous.lock().requests.len(), TEXT_BYTES_MAX / 2000);
+        assert!(activity_log.explain(&RequestId::of(11_999).as_str().to_lowercase()).is_some());
+
+        let of_user = activity_log.explain(RequestId::of(0).as_str());
         assert_eq!(of_user.and_then(|refusal| refusal.user).as_deref(), Some("ci"));
     }
 
     #[test]
     fn requests_are_found_by_text_and_status() {
-        let memory = Memory::new(0);
-        memory.add(Answered {
-            about: About {
+        let activity_log = ActivityLog::new(0);
+        activity_log.add(CompletedRequest {
+            summary: RequestSummary {
                 operation: Some("GetObject"),
                 bucket: Some("photos".to_owned()),
                 key: KeyName::new("2026/Sea.jpg").ok(),
                 user: Some(user()),
             },
-            ..answered(1)
+            ..completed(1)
         });
         let missing = StatusCode::NOT_FOUND;
-        memory.add(Answered { status: missing, error: Some("NoSuchKey"), ..answered(2) });
+        activity_log.add(CompletedRequest {
+            status: missing,
+            error: Some("NoSuchKey"),
+            ..completed(2)
+        });
         let address = Some("192.0.2.7".parse().unwrap());
-        memory.add(Answered { status: StatusCode::FORBIDDEN, address, ..answered(3) });
+        activity_log.add(CompletedRequest {
+            status: StatusCode::FORBIDDEN,
+            address,
+            ..completed(3)
+        });
+
         let find = |text: &str, status: &str, max| -> Vec<u64> {
             let filter = ListRequests {
                 text: text.to_owned(),
@@ -379,19 +400,21 @@ mod tests {
                 max,
                 ..ListRequests::default()
             };
-            let found = memory.list(&filter).into_iter();
+            let found = activity_log.list(&filter).into_iter();
             found
                 .filter_map(|request| {
                     (1..4).find(|id| RequestId::of(*id).as_str() == request.request_id)
                 })
                 .collect()
         };
+
         assert_eq!(find("", "", 10), [3, 2, 1], "the newest first");
         assert_eq!((find("", "", 1), find("", "", 0)), (vec![3], vec![]));
         assert_eq!(
             (find("", "4", 10), find("", "404", 10), find("", "5", 10)),
             (vec![3, 2], vec![2], vec![])
         );
+
         for (text, expected) in [
             ("photos/2026/sea", 1),
             ("getobj", 1),
@@ -408,27 +431,29 @@ mod tests {
 
     #[test]
     fn pages_of_the_console_are_no_news() {
-        let memory = Memory::new(0);
-        memory.add(answered(1));
-        memory.add(Answered { is_for_page: true, ..answered(2) });
+        let activity_log = ActivityLog::new(0);
+        activity_log.add(completed(1));
+        activity_log.add(CompletedRequest { is_for_page: true, ..completed(2) });
         let listed = |is_without_pages| {
-            memory
+            activity_log
                 .list(&ListRequests { max: 10, is_without_pages, ..ListRequests::default() })
                 .len()
         };
         assert_eq!((listed(false), listed(true)), (2, 1));
-        assert_eq!(memory.activity(Span::Hour).periods[0].reads.requests(), 1);
+        assert_eq!(activity_log.activity(Span::Hour).periods[0].reads.requests(), 1);
     }
 
     #[test]
     fn periods_end_with_their_span_and_follow_the_clock() {
-        let memory = Memory::new(7);
-        let space = Space { used_bytes: 1, capacity_bytes: 9 };
+        let activity_log = ActivityLog::new(7);
+        let space = ClusterSpace { used_bytes: 1, capacity_bytes: 9 };
         for minute in 0..3000 {
-            memory.add(Answered { answered_ms: minute * MINUTE_MS, ..answered(minute) });
-            memory.add_space(space, minute * MINUTE_MS);
+            activity_log
+                .add(CompletedRequest { answered_ms: minute * MINUTE_MS, ..completed(minute) });
+            activity_log.add_space(space, minute * MINUTE_MS);
         }
-        let [hour, day] = [Span::Hour, Span::Day].map(|span| memory.activity(span));
+
+        let [hour, day] = [Span::Hour, Span::Day].map(|span| activity_log.activity(span));
         assert_eq!((hour.since_ms, hour.periods.len(), day.periods.len()), (7, 61, 289));
         let before_last = &day.periods[287];
         assert_eq!((before_last.start_ms, before_last.reads.requests()), (2990 * MINUTE_MS, 5));
@@ -436,15 +461,16 @@ mod tests {
             (before_last.bytes_in, before_last.bytes_out, before_last.space),
             (5, 10, Some(space))
         );
+
         // The clock was wrong and is set back.
-        memory.add(Answered { answered_ms: 2980 * MINUTE_MS + 1, ..answered(1) });
-        let last = memory.activity(Span::Hour).periods.pop().unwrap();
+        activity_log.add(CompletedRequest { answered_ms: 2980 * MINUTE_MS + 1, ..completed(1) });
+        let last = activity_log.activity(Span::Hour).periods.pop().unwrap();
         assert_eq!((last.start_ms, last.reads.requests()), (2980 * MINUTE_MS, 2));
     }
 
     #[test]
     fn requests_are_counted_by_their_kind() {
-        let memory = Memory::new(0);
+        let activity_log = ActivityLog::new(0);
         for (operation, method, status) in [
             ("GetObject", Method::GET, 404),
             ("ListObjectsV2", Method::GET, 200),
@@ -452,11 +478,13 @@ mod tests {
             ("DeleteObjects", Method::POST, 200),
             ("AbortMultipartUpload", Method::DELETE, 204),
         ] {
-            let about = About { operation: Some(operation), ..About::default() };
+            let summary =
+                RequestSummary { operation: Some(operation), ..RequestSummary::default() };
             let status = StatusCode::from_u16(status).unwrap();
-            memory.add(Answered { about, method, status, ..answered(1) });
+            activity_log.add(CompletedRequest { summary, method, status, ..completed(1) });
         }
-        let period = memory.activity(Span::Hour).periods.pop().unwrap();
+
+        let period = activity_log.activity(Span::Hour).periods.pop().unwrap();
         let kinds = [&period.reads, &period.writes, &period.deletes, &period.lists];
         assert_eq!(kinds.map(|kind| kind.requests()), [1, 1, 2, 1]);
         assert_eq!((period.client_errors, period.server_errors), (1, 1));

@@ -24,11 +24,11 @@ use wire::ids::BucketId;
 use wire::names::BucketName;
 use wire::om::BucketInfo;
 
-use crate::limits::budget::{Budget, Grant};
+use crate::limits::budget::{Budget, BudgetGrant};
 use crate::limits::payer::Payer;
 use crate::metrics;
 use crate::protocol::error::S3Error;
-use crate::protocol::log_record::Record;
+use crate::protocol::log_record::BucketLogRecord;
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
 /// The size in bytes from which lines are delivered at once.
@@ -53,7 +53,7 @@ pub(crate) struct DeletedKey {
 }
 
 /// Lines of one bucket and day.
-pub(crate) struct Lines {
+pub(crate) struct PendingLogLines {
     pub(crate) bucket: BucketName,
     pub(crate) text: String,
     /// When the oldest of them was added.
@@ -63,12 +63,12 @@ pub(crate) struct Lines {
     /// The size in bytes of the lines that came without a reservation.
     unreserved: usize,
     /// What they use of the owner's memory.
-    memory: Option<Grant>,
+    memory: Option<BudgetGrant>,
     /// The reservations that they still use.
-    reserved: Vec<Grant>,
+    reserved: Vec<BudgetGrant>,
 }
 
-impl Lines {
+impl PendingLogLines {
     fn new(bucket: &BucketInfo, text: String) -> Self {
         Self {
             bucket: bucket.name.clone(),
@@ -99,14 +99,14 @@ impl Lines {
     }
 
     /// Counts lines that are not delivered.
-    pub(crate) fn lose(&self, reason: &'static str) {
+    pub(crate) fn count_as_lost(&self, reason: &'static str) {
         metrics::bucket_log_lines_lost(reason, self.text.lines().count());
     }
 }
 
 /// The lines of all buckets that wait.
 pub(crate) struct BucketLogs {
-    waiting: Mutex<HashMap<LogName, Lines>>,
+    waiting: Mutex<HashMap<LogName, PendingLogLines>>,
     memory: Arc<Budget>,
     reservations: Arc<Budget>,
     /// Notified when the lines of a bucket have become large.
@@ -129,10 +129,11 @@ impl BucketLogs {
         let Some(memory) = self.memory.try_take(&bucket.owner.id.0, line.len(), line.len()) else {
             return metrics::bucket_log_lines_lost("full", 1);
         };
-        let lines = Lines {
+
+        let lines = PendingLogLines {
             unreserved: line.len(),
             memory: Some(memory),
-            ..Lines::new(bucket, line.to_owned())
+            ..PendingLogLines::new(bucket, line.to_owned())
         };
         if self.insert(name, lines) {
             self.large.notify_one();
@@ -144,8 +145,9 @@ impl BucketLogs {
         &self,
         payer: &Payer,
         keys: &[DeletedKey],
-    ) -> Result<Grant, S3Error> {
-        let bytes = keys.iter().map(|deleted| Record::key_line_bytes_max(&deleted.key)).sum();
+    ) -> Result<BudgetGrant, S3Error> {
+        let bytes =
+            keys.iter().map(|deleted| BucketLogRecord::key_line_bytes_max(&deleted.key)).sum();
         self.reservations.reserve(payer, bytes, bytes).await.map_err(|_| {
             S3Error::slow_down("the bucket's access log cannot be written fast enough")
         })
@@ -157,7 +159,7 @@ impl BucketLogs {
         bucket: &BucketInfo,
         received_ms: UnixMs,
         text: String,
-        reserved: Grant,
+        reserved: BudgetGrant,
     ) {
         let name = (bucket.id, received_ms - received_ms % DAY_MS);
         let size = text.len();
@@ -166,9 +168,13 @@ impl BucketLogs {
         // make a log of its own.
         let is_small = size < LARGE_BYTES && !self.is_large(name);
         let memory = is_small.then(|| self.memory.try_take(&bucket.owner.id.0, size, 0)).flatten();
-        let lines = match memory.filter(|memory| memory.is_ample) {
-            Some(memory) => Lines { memory: Some(memory), ..Lines::new(bucket, text) },
-            None => Lines { reserved: vec![reserved], ..Lines::new(bucket, text) },
+        let lines = match memory.filter(|memory| memory.is_preferred) {
+            Some(memory) => {
+                PendingLogLines { memory: Some(memory), ..PendingLogLines::new(bucket, text) }
+            }
+            None => {
+                PendingLogLines { reserved: vec![reserved], ..PendingLogLines::new(bucket, text) }
+            }
         };
         if self.insert(name, lines) {
             self.large.notify_one();
@@ -177,7 +183,7 @@ impl BucketLogs {
 
     /// Adds lines whose delivery has failed, before those that have come since. If a bucket may not
     /// have both, the newer ones are dropped, unless some of them came with a reservation.
-    pub(crate) fn give_back(&self, name: LogName, lines: Lines) {
+    pub(crate) fn requeue(&self, name: LogName, lines: PendingLogLines) {
         let newer = self.take(name);
         self.insert(name, lines);
         if let Some(newer) = newer {
@@ -187,14 +193,14 @@ impl BucketLogs {
 
     /// Returns whether the lines of this bucket have just become large. Drops the new ones if the
     /// bucket has too many.
-    fn insert(&self, name: LogName, new: Lines) -> bool {
+    fn insert(&self, name: LogName, new: PendingLogLines) -> bool {
         let mut waiting = self.waiting.lock();
         let (before, was_large) =
             waiting.get(&name).map_or((0, false), |lines| (lines.unreserved, lines.is_large()));
         let may_drop = new.unreserved == new.text.len();
         if may_drop && before + new.unreserved > BUCKET_BYTES_MAX {
             drop(waiting);
-            new.lose("full");
+            new.count_as_lost("full");
             return false;
         }
 
@@ -210,20 +216,20 @@ impl BucketLogs {
 
     /// Returns the names of all lines that are large or have at least this size in bytes, each with
     /// the bucket's owner.
-    pub(crate) fn names(&self, least: usize) -> Vec<(LogName, String)> {
+    pub(crate) fn names(&self, minimum: usize) -> Vec<(LogName, String)> {
         let waiting = self.waiting.lock();
         let large =
-            waiting.iter().filter(|(_, lines)| lines.text.len() >= least || lines.is_large());
+            waiting.iter().filter(|(_, lines)| lines.text.len() >= minimum || lines.is_large());
         large.map(|(name, lines)| (*name, lines.owner.clone())).collect()
     }
 
     /// Returns whether these lines are to be delivered at once.
     pub(crate) fn is_large(&self, name: LogName) -> bool {
-        self.waiting.lock().get(&name).is_some_and(Lines::is_large)
+        self.waiting.lock().get(&name).is_some_and(PendingLogLines::is_large)
     }
 
     /// Takes lines out to deliver them.
-    pub(crate) fn take(&self, name: LogName) -> Option<Lines> {
+    pub(crate) fn take(&self, name: LogName) -> Option<PendingLogLines> {
         self.waiting.lock().remove(&name)
     }
 }
@@ -258,14 +264,17 @@ mod tests {
         {
             logs.add(&bucket(id, "main"), received_ms, line);
         }
+
         let mut names: Vec<LogName> = logs.names(0).into_iter().map(|(name, _)| name).collect();
         names.sort();
         assert_eq!(names, [(BucketId(1), 0), (BucketId(1), DAY_MS), (BucketId(2), 0)]);
+
         let taken = logs.take(names[0]).unwrap();
         assert_eq!(taken.text, "a\nc\n");
         assert!(logs.take(names[0]).is_none());
+
         logs.add(&bucket(1, "main"), 7, "e\n");
-        logs.give_back(names[0], taken);
+        logs.requeue(names[0], taken);
         assert_eq!(logs.take(names[0]).unwrap().text, "a\nc\ne\n");
     }
 
@@ -274,21 +283,25 @@ mod tests {
         let logs = BucketLogs::new();
         let line = "x".repeat(LARGE_BYTES / 2) + "\n";
         let add = |id, count| (0..count).for_each(|_| logs.add(&bucket(id, "main"), 0, &line));
+
         add(1, 1);
         assert!(logs.names(LARGE_BYTES).is_empty());
         add(1, 1);
         logs.large.notified().await;
         assert_eq!(logs.names(LARGE_BYTES), [((BucketId(1), 0), "main".to_owned())]);
+
         add(1, 20);
         let lines = logs.take((BucketId(1), 0)).unwrap();
         assert_eq!(lines.text.len(), 7 * line.len(), "one more would exceed {BUCKET_BYTES_MAX}");
         drop(lines);
+
         // A delivery fails while the next lines come.
         add(1, 5);
         let failed = logs.take((BucketId(1), 0)).unwrap();
         add(1, 4);
-        logs.give_back((BucketId(1), 0), failed);
+        logs.requeue((BucketId(1), 0), failed);
         assert_eq!(logs.take((BucketId(1), 0)).unwrap().text.len(), 5 * line.len());
+
         logs.add(&bucket(1, "main"), 0, "room again\n");
         assert_eq!(logs.names(0).len(), 1);
     }
@@ -299,13 +312,15 @@ mod tests {
         let line = "x".repeat(BUCKET_BYTES_MAX / 4);
         let fill = || (1..20).for_each(|id| logs.add(&bucket(id, "greedy"), 0, &line));
         fill();
-        let delivered: Vec<Lines> =
+        let delivered: Vec<PendingLogLines> =
             logs.names(0).into_iter().filter_map(|(name, _)| logs.take(name)).collect();
         assert_eq!(delivered.len() * line.len(), BYTES_MAX / 4 * 3);
+
         fill();
         assert!(logs.names(0).is_empty(), "lines that are being delivered still use memory");
         logs.add(&bucket(100, "other"), 0, &line);
         assert_eq!(logs.names(0), [((BucketId(100), 0), "other".to_owned())]);
+
         drop(delivered);
         fill();
         assert!(logs.names(0).len() > 10);

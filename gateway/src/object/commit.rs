@@ -19,14 +19,14 @@ use wire::om::{
     VersionName,
 };
 
-use crate::access::acl::NewAccess;
-use crate::access::permission::{Bucket, Interrupted};
+use crate::access::acl::NewObjectAccess;
+use crate::access::permission::{AttemptError, AuthorizedBucket};
 use crate::access::request::{RequestContext, detached};
 use crate::body::store::StoredBody;
 use crate::object::encryption::check_default;
 use crate::object::expiration::of_object;
 use crate::protocol::acl::NewAcl;
-use crate::protocol::checksum::answered;
+use crate::protocol::checksum::response_checksum;
 use crate::protocol::error::S3Error;
 use crate::protocol::ids::version_id;
 
@@ -42,13 +42,13 @@ pub(crate) struct NewKey {
 }
 
 /// A key that has been committed.
-pub(crate) struct Committed {
+pub(crate) struct CommittedObject {
     pub(crate) etag: Etag,
     pub(crate) modified_ms: UnixMs,
     /// Its version id, or `null` while versioning is suspended. None if the bucket was never
     /// versioned.
     pub(crate) version_id: Option<String>,
-    /// The checksum to show in the answer.
+    /// The checksum to show in the response.
     pub(crate) checksum: Option<Checksum>,
     /// When a lifecycle rule removes it, as `x-amz-expiration` says it.
     pub(crate) expiration: Option<String>,
@@ -56,7 +56,7 @@ pub(crate) struct Committed {
     pub(crate) encryption: Option<Encryption>,
 }
 
-/// Returns the id of a version that was just written, as [`Committed`] has it.
+/// Returns the id of a version that was just written, as [`CommittedObject`] has it.
 pub(crate) fn new_version_id(bucket: &BucketInfo, committed: &KeyCommitted) -> Option<String> {
     let is_enabled = bucket.settings.versioning.as_ref()?.is_enabled;
     let id = VersionName::Id(committed.version.at(committed.modified_ms));
@@ -69,16 +69,17 @@ pub(crate) async fn commit_object(
     context: &Arc<RequestContext>,
     body: StoredBody,
     new: NewKey,
-) -> Result<Committed, S3Error> {
+) -> Result<CommittedObject, S3Error> {
     let etag = Etag::whole(body.md5);
     let context = context.clone();
     detached(async move {
         wire::failpoint::hit("gateway_before_commit_key");
         let (key, session) = (context.key()?, &context.gateway.session);
         let (context_ref, body_ref, new) = (&context, &body, &new);
-        let work = |bucket: Bucket| async move {
+        let work = |bucket: AuthorizedBucket| async move {
             check_default(&bucket, new.attributes.encryption.is_some())?;
-            let NewAccess { owner, acl } = context_ref.access_of_new(&bucket, new.acl.as_ref())?;
+            let NewObjectAccess { owner, acl } =
+                context_ref.new_object_access(&bucket, new.acl.as_ref())?;
             let settings = KeySettings { acl, ..new.settings.clone() };
             let make = |write| CommitKey {
                 context: write,
@@ -96,24 +97,27 @@ pub(crate) async fn commit_object(
                 blocks: body_ref.blocks.entries().to_vec(),
                 settings: settings.clone(),
             };
-            let asked = Instant::now();
+
+            let started_at = Instant::now();
             let committed = session.command(make).await?;
-            context_ref.gateway.buckets.confirm(&bucket, asked);
+            context_ref.gateway.buckets.confirm(&bucket, started_at);
             let version_id = new_version_id(&bucket.info, &committed);
-            Ok::<_, Interrupted>((committed, version_id, bucket.info))
+            Ok::<_, AttemptError>((committed, version_id, bucket.info))
         };
+
         // On an error the blocks are dropped, which releases them. If OM committed them after all,
         // they are no longer on loan, so the release changes nothing.
         let (committed, version_id, bucket) = context.with_bucket(work).await?;
         context.witness(committed.version.index);
         wire::failpoint::hit("gateway_after_commit_key");
+
         let StoredBody { blocks, checksums, algorithm, size, .. } = body;
         blocks.committed();
-        let checksum = answered(checksums, algorithm);
+        let checksum = response_checksum(checksums, algorithm);
         let (tags, modified_ms) = (&new.settings.tags, committed.modified_ms);
         let expiration = of_object(&context.gateway, &bucket, key, size, tags, modified_ms).await;
         let encryption = new.attributes.encryption.clone();
-        Ok(Committed { etag, modified_ms, version_id, checksum, expiration, encryption })
+        Ok(CommittedObject { etag, modified_ms, version_id, checksum, expiration, encryption })
     })
     .await
 }

@@ -22,12 +22,12 @@ use wire::om::{
     KeySettings, LookupKey, Rejection, Retention, StorageClass, VersionName,
 };
 
-use crate::access::permission::{Bucket, Interrupted, Subject};
+use crate::access::permission::{AccessResource, AttemptError, AuthorizedBucket};
 use crate::access::request::{RequestContext, detached};
 use crate::body::object_reader::ObjectReader;
-use crate::body::request_body::{Source, refuse_body};
+use crate::body::request_body::{BodySource, refuse_body};
 use crate::body::store;
-use crate::object::commit::{Committed, NewKey, commit_object, new_version_id};
+use crate::object::commit::{CommittedObject, NewKey, commit_object, new_version_id};
 use crate::object::encryption;
 use crate::object::expiration::{EXPIRATION, of_object};
 use crate::object::get::{shown_checksum, whole_checksum};
@@ -36,12 +36,12 @@ use crate::object::version::VERSION_ID;
 use crate::protocol::acl::NewAcl;
 use crate::protocol::checksum::{self, parse_algorithm};
 use crate::protocol::copy_source::{COPY_SOURCE_HEADER, CopySource};
-use crate::protocol::encryption::{KeyOf, Wish, show as show_encryption};
+use crate::protocol::encryption::{CustomerKeyRole, RequestedEncryption, show as show_encryption};
 use crate::protocol::error::S3Error;
 use crate::protocol::headers;
 use crate::protocol::ids::{check_version_id, version_id, version_name};
-use crate::protocol::read_conditions::{COPY_SOURCE, Verdict};
-use crate::protocol::response::{self, Outcome};
+use crate::protocol::read_conditions::{COPY_SOURCE, PreconditionResult};
+use crate::protocol::response::{self, HandlerResult};
 use crate::protocol::tags::Tag;
 use crate::protocol::xml::XmlWriter;
 
@@ -49,22 +49,25 @@ use crate::protocol::xml::XmlWriter;
 const ATTEMPTS_MAX: usize = 5;
 
 /// CopyObject.
-pub(crate) async fn copy_object(context: &Arc<RequestContext>, body: Source) -> Outcome {
+pub(crate) async fn copy_object(context: &Arc<RequestContext>, body: BodySource) -> HandlerResult {
     context.key()?;
     refuse_parameters(context)?;
     let source = CopySource::of(context)?;
-    let mut wanted = Wanted::of(context)?;
-    wanted.acl = context.acl_of_headers().await?;
+    let mut parameters = CopyParameters::of(context)?;
+    parameters.acl = context.acl_of_headers().await?;
     let target = context.current_bucket().await?;
-    wanted.encryption = encryption::wish(context, &target).await?;
-    wanted.check_self_copy(context, &source)?;
-    context.check_acl(wanted.acl.as_ref()).await?;
+    parameters.encryption = encryption::for_new_object(context, &target).await?;
+    parameters.check_self_copy(context, &source)?;
+    context.check_acl(parameters.acl.as_ref()).await?;
     refuse_body(context, body).await?;
-    wanted.replication = context.gateway.config.replication_of(wanted.storage_class, &target.info);
+    parameters.replication =
+        context.gateway.config.replication_of(parameters.storage_class, &target.info);
+
     for _ in 0..ATTEMPTS_MAX {
         let (bucket, found) = read_source(context, &source, Some(0)).await?;
-        permit_tags(context, &source, &bucket, &found.info, &wanted)?;
+        authorize_tags(context, &source, &bucket, &found.info, &parameters)?;
         check_before_body(context).await?;
+
         let size = found.info.head.size;
         let too_large = || {
             S3Error::invalid_request(format!(
@@ -73,33 +76,36 @@ pub(crate) async fn copy_object(context: &Arc<RequestContext>, body: Source) -> 
             ))
         };
         // An older version can be brought back at any size, because that copies no bytes.
-        if size > PUT_BYTES_MAX && !wanted.is_in_place {
+        if size > PUT_BYTES_MAX && !parameters.is_in_place {
             return Err(too_large());
         }
-        let shared = match wanted.checksum(&found.info) {
+
+        // Share the source's blocks if possible, and copy the bytes otherwise.
+        let shared = match parameters.checksum(&found.info) {
             CopiedChecksum::OfBytes => {
-                Err(Interrupted::from(CallError::Rejected(Rejection::CannotShare)))
+                Err(AttemptError::from(CallError::Rejected(Rejection::CannotShare)))
             }
-            CopiedChecksum::Same => share(context, &source, &found.info, &wanted, None).await,
+            CopiedChecksum::Same => share(context, &source, &found.info, &parameters, None).await,
             CopiedChecksum::New(new) => {
-                share(context, &source, &found.info, &wanted, Some(new)).await
+                share(context, &source, &found.info, &parameters, Some(new)).await
             }
         };
         let copied = match shared {
             Ok(copied) => copied,
-            Err(Interrupted::Call(CallError::Rejected(Rejection::SourceChanged))) => {
+            Err(AttemptError::Call(CallError::Rejected(Rejection::SourceChanged))) => {
                 continue;
             }
-            Err(Interrupted::Call(CallError::Rejected(Rejection::CannotShare))) => {
+            Err(AttemptError::Call(CallError::Rejected(Rejection::CannotShare))) => {
                 if size > PUT_BYTES_MAX {
                     return Err(too_large());
                 }
-                copy_bytes(context, bucket.reference.clone(), found.clone(), &wanted).await?
+                copy_bytes(context, bucket.reference.clone(), found.clone(), &parameters).await?
             }
             Err(error) => return Err(error.into()),
         };
-        let mut answer = answer(&copied);
-        let headers = answer.headers_mut();
+
+        let mut response = build_response(&copied);
+        let headers = response.headers_mut();
         if let Some(version_id) = &copied.version_id {
             response::set(headers, VERSION_ID, version_id);
         }
@@ -108,28 +114,34 @@ pub(crate) async fn copy_object(context: &Arc<RequestContext>, body: Source) -> 
         }
         set_source_version(headers, &bucket, &found.info);
         show_encryption(copied.encryption.as_ref(), context.headers(), headers);
-        return Ok(answer);
+        return Ok(response);
     }
     Err(S3Error::conflict())
 }
 
 /// Checks whether the caller may read the source's tags if they are copied, and tells the
 /// authorizer what the copy gets.
-fn permit_tags(
+fn authorize_tags(
     context: &RequestContext,
     source: &CopySource,
-    bucket: &Bucket,
+    bucket: &AuthorizedBucket,
     info: &KeyInfo,
-    wanted: &Wanted,
+    parameters: &CopyParameters,
 ) -> Result<(), S3Error> {
-    let (tags, are_copied) = match &wanted.tags {
+    let (tags, are_copied) = match &parameters.tags {
         Some(tags) => (tags, false),
         None => (&info.settings.tags, !info.settings.tags.is_empty()),
     };
-    let (retention, legal_hold) = (wanted.retention, wanted.legal_hold);
-    context.sets(KeySettings { tags: tags.clone(), retention, legal_hold, acl: None });
+
+    let (retention, legal_hold) = (parameters.retention, parameters.legal_hold);
+    context.resolve_settings(KeySettings { tags: tags.clone(), retention, legal_hold, acl: None });
     if are_copied {
-        context.permit_also(Action::GetObjectTagging, source.subject(), bucket, Some(info))?;
+        context.authorize_extra_action(
+            Action::GetObjectTagging,
+            source.subject(),
+            bucket,
+            Some(info),
+        )?;
     }
     Ok(())
 }
@@ -150,12 +162,12 @@ impl CopySource {
     }
 
     /// The source, as a resource that the authorizer is asked about.
-    fn subject(&self) -> Subject<'_> {
-        Subject::source(&self.bucket, self.key.as_str(), self.version.as_deref())
+    fn subject(&self) -> AccessResource<'_> {
+        AccessResource::source(&self.bucket, self.key.as_str(), self.version.as_deref())
     }
 
     /// Says in an error of OM which key and version it is about.
-    fn refusal(&self, bucket: &Bucket, error: CallError) -> Interrupted {
+    fn refusal(&self, bucket: &AuthorizedBucket, error: CallError) -> AttemptError {
         let (key, id) = (self.key.as_str(), self.version.as_deref());
         let refusal = match error {
             CallError::Rejected(Rejection::IsDeleteMarker(_)) if id.is_some() => {
@@ -185,9 +197,9 @@ pub(crate) async fn read_source(
     context: &RequestContext,
     source: &CopySource,
     layout_from: Option<u64>,
-) -> Result<(Bucket, KeyFound), S3Error> {
+) -> Result<(AuthorizedBucket, KeyFound), S3Error> {
     let session = &context.gateway.session;
-    let look_up = |bucket: Bucket| async move {
+    let look_up = |bucket: AuthorizedBucket| async move {
         let version = version_name(source.version.as_deref(), &bucket.info.settings)?;
         let request = LookupKey {
             bucket: bucket.reference.clone(),
@@ -197,20 +209,22 @@ pub(crate) async fn read_source(
         };
         match session.call(request).await {
             Ok(found) => {
-                context.permit_found(source.subject(), &bucket, &found.info)?;
+                context.authorize_found_object(source.subject(), &bucket, &found.info)?;
                 Ok((bucket, found))
             }
             Err(error) => Err(source.refusal(&bucket, error)),
         }
     };
+
     let found = context.with_object_of(source.subject(), look_up).await;
     let (bucket, found) = found?;
-    context.copies_from(&bucket.info);
+    context.resolve_source_bucket(&bucket.info);
+
     let head = &found.info.head;
-    context.found(|log| log.size = Some(head.size));
+    context.update_log_fields(|log| log.size = Some(head.size));
     match COPY_SOURCE.decide(context.headers(), head.etag, head.modified_ms, context.received_ms) {
-        Verdict::Holds => Ok((bucket, found)),
-        Verdict::NotModified | Verdict::Failed => {
+        PreconditionResult::Holds => Ok((bucket, found)),
+        PreconditionResult::NotModified | PreconditionResult::Failed => {
             Err(S3Error::precondition_failed("x-amz-copy-source-If"))
         }
     }
@@ -222,12 +236,16 @@ pub(crate) async fn open_source(
     info: &KeyInfo,
 ) -> Result<Option<DataKey>, S3Error> {
     let encryption = info.attributes.encryption.as_ref();
-    let known = encryption::check_reader(context, encryption, KeyOf::Source)?;
+    let known = encryption::check_reader(context, encryption, CustomerKeyRole::Source)?;
     encryption::open(context, encryption, known).await
 }
 
 /// Tells which version was copied, if it has an id.
-pub(crate) fn set_source_version(headers: &mut HeaderMap, bucket: &Bucket, info: &KeyInfo) {
+pub(crate) fn set_source_version(
+    headers: &mut HeaderMap,
+    bucket: &AuthorizedBucket,
+    info: &KeyInfo,
+) {
     if let name @ VersionName::Id(_) = info.head.name() {
         let id = version_id(name, &bucket.info.settings);
         response::set(headers, HeaderName::from_static("x-amz-copy-source-version-id"), &id);
@@ -235,7 +253,7 @@ pub(crate) fn set_source_version(headers: &mut HeaderMap, bucket: &Bucket, info:
 }
 
 /// What the request asks the copy to be.
-struct Wanted {
+struct CopyParameters {
     /// None keeps the source's attributes, apart from the redirect.
     attributes: Option<KeyAttributes>,
     /// The redirect of a website. That of the source is not copied.
@@ -251,12 +269,12 @@ struct Wanted {
     /// The ACL is never copied.
     acl: Option<NewAcl>,
     /// How the request or the bucket wants the copy to be encrypted.
-    encryption: Option<Wish>,
+    encryption: Option<RequestedEncryption>,
     /// Whether the object is copied onto itself.
     is_in_place: bool,
 }
 
-impl Wanted {
+impl CopyParameters {
     fn of(context: &RequestContext) -> Result<Self, S3Error> {
         let arguments = &context.arguments;
         let given = headers::attributes(context.headers(), arguments.redirect.as_deref())?;
@@ -267,6 +285,7 @@ impl Wanted {
         let storage_class = arguments.storage_class.unwrap_or_default();
         let algorithm =
             context.header("x-amz-checksum-algorithm").map(parse_algorithm).transpose()?;
+
         Ok(Self {
             attributes,
             redirect,
@@ -302,8 +321,11 @@ impl Wanted {
             || self.tags.is_some()
             || self.encryption.is_some()
             // The copy gets a key of the cluster.
-            || context.header("x-amz-copy-source-server-side-encryption-customer-algorithm").is_some()
+            || context
+                .header("x-amz-copy-source-server-side-encryption-customer-algorithm")
+                .is_some()
             || source.version.is_some();
+
         if self.is_in_place && !changes {
             return Err(S3Error::invalid_request(
                 "This copy request is illegal because it is trying to copy an object to itself \
@@ -330,10 +352,10 @@ impl Wanted {
 
     /// Returns how the copy is to be encrypted. As on AWS, that of an encrypted object is always
     /// encrypted.
-    fn encryption_of_copy(&self, source: &KeyInfo) -> Option<Wish> {
+    fn encryption_of_copy(&self, source: &KeyInfo) -> Option<RequestedEncryption> {
         self.encryption
             .clone()
-            .or_else(|| source.attributes.encryption.as_ref().map(|_| Wish::Cluster))
+            .or_else(|| source.attributes.encryption.as_ref().map(|_| RequestedEncryption::Cluster))
     }
 
     /// Decides where the checksum of the copy comes from. It covers all bytes and uses the
@@ -342,18 +364,19 @@ impl Wanted {
     /// checksum unless the request names an algorithm.
     fn checksum(&self, info: &KeyInfo) -> CopiedChecksum {
         let source = info.head.checksum;
-        let wanted = match (self.algorithm, source) {
+        let chosen = match (self.algorithm, source) {
             (None, Some((algorithm, _))) if !self.is_in_place => algorithm,
             (None, _) => return CopiedChecksum::Same,
             (Some(algorithm), _) => algorithm,
         };
-        if source == Some((wanted, ChecksumKind::FullObject)) {
+
+        if source == Some((chosen, ChecksumKind::FullObject)) {
             return CopiedChecksum::Same;
         }
         let is_kept =
-            |kept: &&Checksum| kept.algorithm == wanted && kept.kind == ChecksumKind::FullObject;
+            |kept: &&Checksum| kept.algorithm == chosen && kept.kind == ChecksumKind::FullObject;
         let kept = info.checksums.iter().find(is_kept).cloned();
-        kept.or_else(|| whole_checksum(info, wanted))
+        kept.or_else(|| whole_checksum(info, chosen))
             .map_or(CopiedChecksum::OfBytes, CopiedChecksum::New)
     }
 }
@@ -373,15 +396,16 @@ async fn shared_encryption(
     context: &RequestContext,
     source: &CopySource,
     info: &KeyInfo,
-    wanted: &Wanted,
-) -> Result<Option<Encryption>, Interrupted> {
+    parameters: &CopyParameters,
+) -> Result<Option<Encryption>, AttemptError> {
     // An older version comes back as it was stored. This needs no key.
-    if wanted.is_restored(source) && context.arguments.encryption.is_none() {
+    if parameters.is_restored(source) && context.arguments.encryption.is_none() {
         return Ok(info.attributes.encryption.clone());
     }
-    match (open_source(context, info).await?, wanted.encryption_of_copy(info)) {
-        (Some(data_key), Some(wish)) => {
-            Ok(Some(encryption::seal(context, &wish, &data_key).await?))
+
+    match (open_source(context, info).await?, parameters.encryption_of_copy(info)) {
+        (Some(data_key), Some(requested)) => {
+            Ok(Some(encryption::seal(context, &requested, &data_key).await?))
         }
         (None, None) => Ok(None),
         _ => Err(CallError::Rejected(Rejection::CannotShare).into()),
@@ -393,34 +417,36 @@ async fn share(
     context: &Arc<RequestContext>,
     source: &CopySource,
     info: &KeyInfo,
-    wanted: &Wanted,
+    parameters: &CopyParameters,
     checksum: Option<Checksum>,
-) -> Result<Committed, Interrupted> {
-    let encryption = shared_encryption(context, source, info, wanted).await?;
-    let is_settled = encryption.is_some() || wanted.is_restored(source);
+) -> Result<CommittedObject, AttemptError> {
+    let encryption = shared_encryption(context, source, info, parameters).await?;
+    let is_settled = encryption.is_some() || parameters.is_restored(source);
     let new_checksum = checksum.clone();
     let (source, source_version) = (source.clone(), info.version);
-    let (storage_class, replication) = (wanted.storage_class, wanted.replication);
-    let mut attributes = wanted.changed_attributes(info);
+    let (storage_class, replication) = (parameters.storage_class, parameters.replication);
+    let mut attributes = parameters.changed_attributes(info);
     if encryption.is_some() {
         attributes.get_or_insert_with(|| info.attributes.clone()).encryption = encryption.clone();
     }
+
     // The tags by which permission was decided, because the source may get others meanwhile.
-    let tags = Some(wanted.tags.as_ref().unwrap_or(&info.settings.tags).clone());
-    let (retention, legal_hold) = (wanted.retention, wanted.legal_hold);
-    let acl = wanted.acl.clone();
-    let work = context.clone();
+    let tags = Some(parameters.tags.as_ref().unwrap_or(&info.settings.tags).clone());
+    let (retention, legal_hold) = (parameters.retention, parameters.legal_hold);
+    let acl = parameters.acl.clone();
+
+    let task_context = context.clone();
     let (committed, version_id, bucket) = detached(async move {
-        let context = work;
+        let context = task_context;
         let (key, session) = (context.key()?, &context.gateway.session);
         let (source, attributes, new_checksum, context_ref, tags, acl) =
             (&source, &attributes, &new_checksum, &context, &tags, &acl);
-        let from = |source_bucket: Bucket| async move {
+        let from = |source_bucket: AuthorizedBucket| async move {
             let version = version_name(source.version.as_deref(), &source_bucket.info.settings)?;
             let source_ref = &source_bucket.reference;
-            let to = |bucket: Bucket| async move {
+            let to = |bucket: AuthorizedBucket| async move {
                 encryption::check_default(&bucket, is_settled)?;
-                let access = context_ref.access_of_new(&bucket, acl.as_ref())?;
+                let access = context_ref.new_object_access(&bucket, acl.as_ref())?;
                 let make = |write| CopyKey {
                     context: write,
                     source_bucket: source_ref.clone(),
@@ -442,22 +468,24 @@ async fn share(
                         acl: access.acl.clone(),
                     },
                 };
+
                 let committed = session.command(make).await?;
                 let version_id = new_version_id(&bucket.info, &committed);
-                Ok::<_, Interrupted>((committed, version_id, bucket.info))
+                Ok::<_, AttemptError>((committed, version_id, bucket.info))
             };
             context_ref.with_target(to).await
         };
         Ok(context_ref.with_bucket_of(source.subject(), from).await)
     })
     .await??;
+
     context.witness(committed.version.index);
     let checksum = checksum.or_else(|| shown_checksum(info).cloned());
     let (tags, modified_ms) =
-        (wanted.tags.as_ref().unwrap_or(&info.settings.tags), committed.modified_ms);
+        (parameters.tags.as_ref().unwrap_or(&info.settings.tags), committed.modified_ms);
     let (key, size) = (context.key()?, info.head.size);
     let expiration = of_object(&context.gateway, &bucket, key, size, tags, modified_ms).await;
-    Ok(Committed {
+    Ok(CommittedObject {
         etag: info.head.etag,
         modified_ms,
         version_id,
@@ -472,36 +500,44 @@ async fn copy_bytes(
     context: &Arc<RequestContext>,
     source_bucket: BucketRef,
     found: KeyFound,
-    wanted: &Wanted,
-) -> Result<Committed, S3Error> {
+    parameters: &CopyParameters,
+) -> Result<CommittedObject, S3Error> {
     let info = found.info.clone();
     let size = info.head.size;
-    store::check_quota(context, store::Replaced::Key(context.key()?), size).await?;
-    let algorithm = wanted.algorithm.or(info.head.checksum.map(|(algorithm, _)| algorithm));
+    store::check_quota(context, store::OverwriteTarget::Key(context.key()?), size).await?;
+    let algorithm = parameters.algorithm.or(info.head.checksum.map(|(algorithm, _)| algorithm));
+
     let (data_key, encryption) =
-        encryption::new_key(context, wanted.encryption_of_copy(&info).as_ref()).await?.unzip();
+        encryption::new_key(context, parameters.encryption_of_copy(&info).as_ref()).await?.unzip();
     let source_key = open_source(context, &info).await?;
     let stream = ObjectReader::open(context, source_bucket, found, 0..size, source_key.as_ref());
-    let body =
-        store::store_copy(context, stream, size, algorithm, wanted.replication, data_key.as_ref())
-            .await?;
-    let attributes = wanted.changed_attributes(&info).unwrap_or(info.attributes);
+    let body = store::store_copy(
+        context,
+        stream,
+        size,
+        algorithm,
+        parameters.replication,
+        data_key.as_ref(),
+    )
+    .await?;
+
+    let attributes = parameters.changed_attributes(&info).unwrap_or(info.attributes);
     let new = NewKey {
-        storage_class: wanted.storage_class,
-        replication: wanted.replication,
+        storage_class: parameters.storage_class,
+        replication: parameters.replication,
         attributes: KeyAttributes { encryption, ..attributes },
         settings: KeySettings {
-            tags: wanted.tags.clone().unwrap_or(info.settings.tags),
-            retention: wanted.retention,
-            legal_hold: wanted.legal_hold,
+            tags: parameters.tags.clone().unwrap_or(info.settings.tags),
+            retention: parameters.retention,
+            legal_hold: parameters.legal_hold,
             acl: None,
         },
-        acl: wanted.acl.clone(),
+        acl: parameters.acl.clone(),
     };
     commit_object(context, body, new).await
 }
 
-fn answer(copied: &Committed) -> response::Response {
+fn build_response(copied: &CommittedObject) -> response::Response {
     let mut xml = XmlWriter::of("CopyObjectResult");
     xml.text("LastModified", &response::iso_date(copied.modified_ms));
     xml.text("ETag", &format!("\"{}\"", copied.etag));

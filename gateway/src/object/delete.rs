@@ -17,60 +17,64 @@ use wire::om::{
 };
 
 use crate::access::documents::LOGGING;
-use crate::access::permission::{Bucket, Interrupted, JudgedObject};
+use crate::access::permission::{AttemptError, AuthorizedBucket, AuthorizedObject};
 use crate::access::request::{RequestContext, detached};
-use crate::body::request_body::{Source, read_whole};
+use crate::body::request_body::{BodySource, read_whole};
 use crate::logs::bucket_log::DeletedKey;
 use crate::object::version::{self, VERSION_ID};
-use crate::protocol::checksum::Claims;
+use crate::protocol::checksum::DeclaredDigests;
 use crate::protocol::conditions::{NEVER, if_match};
 use crate::protocol::error::S3Error;
 use crate::protocol::ids::{check_version_id, version_id, version_name};
-use crate::protocol::response::{self, Outcome};
+use crate::protocol::response::{self, HandlerResult};
 use crate::protocol::xml::{
-    self, DELETE_XML_BYTES_MAX, ELEMENTS_PER_ENTRY_MAX, Element, XmlWriter,
+    self, DELETE_XML_BYTES_MAX, ELEMENTS_PER_ENTRY_MAX, XmlElement, XmlWriter,
 };
 
 /// DeleteObject: deletes a key, or a version of it for good. Succeeds also if there is none.
-pub(crate) async fn delete_object(context: &Arc<RequestContext>, _: Source) -> Outcome {
-    let (work, key) = (context.clone(), context.key()?.clone());
+pub(crate) async fn delete_object(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
+    let (task_context, key) = (context.clone(), context.key()?.clone());
     let (bucket, version, deleted) = detached(async move {
-        let command = |bucket: Bucket| {
-            let (work, key) = (&work, &key);
+        let command = |bucket: AuthorizedBucket| {
+            let (task_context, key) = (&task_context, &key);
             async move {
-                let name = version::named(work, &bucket)?;
-                let bypasses_governance = work.arguments.bypasses_governance;
+                let name = version::named(task_context, &bucket)?;
+                let bypasses_governance = task_context.arguments.bypasses_governance;
                 let version =
                     name.map(|name| DeletedVersion { name, bypasses_governance, judged_ms: None });
                 let judged = bucket.judged.filter(|_| name.is_none());
-                let keys = vec![(key.clone(), unchanged(&work.arguments.condition, judged))];
-                let deleted = delete(work, &bucket, keys, vec![version]).await?;
+                let keys =
+                    vec![(key.clone(), unchanged(&task_context.arguments.condition, judged))];
+
+                let deleted = delete(task_context, &bucket, keys, vec![version]).await?;
                 if let [Err(changed @ Rejection::ObjectChanged)] = deleted.outcomes.as_slice() {
                     return Err(CallError::Rejected(changed.clone()).into());
                 }
-                Ok::<_, Interrupted>((bucket, name, deleted))
+                Ok::<_, AttemptError>((bucket, name, deleted))
             }
         };
-        work.with_bucket(command).await
+        task_context.with_bucket(command).await
     })
     .await?;
+
     context.witness(deleted.index);
     let marker = deleted.markers.first().copied().flatten();
     deleted.outcomes.into_iter().next().unwrap_or(Ok(()))?;
     check_version_id(context.arguments.version_id.as_deref(), &bucket.info.settings, "versionId")?;
-    let mut answer = response::empty(StatusCode::NO_CONTENT);
-    let headers = answer.headers_mut();
+
+    let mut response = response::empty(StatusCode::NO_CONTENT);
+    let headers = response.headers_mut();
     if marker.is_some() {
         headers.insert("x-amz-delete-marker", HeaderValue::from_static("true"));
     }
     if let Some(name) = marker.or(version) {
         response::set(headers, VERSION_ID, &version_id(name, &bucket.info.settings));
     }
-    Ok(answer)
+    Ok(response)
 }
 
 /// Returns the condition of a deletion that is permitted only for the object that was judged.
-fn unchanged(condition: &WriteCondition, judged: Option<JudgedObject>) -> WriteCondition {
+fn unchanged(condition: &WriteCondition, judged: Option<AuthorizedObject>) -> WriteCondition {
     match judged {
         None => condition.clone(),
         Some(object) if condition.decide(object.etag).is_ok() => {
@@ -84,7 +88,7 @@ fn unchanged(condition: &WriteCondition, judged: Option<JudgedObject>) -> WriteC
 /// Deletes keys or versions with one command.
 async fn delete(
     context: &RequestContext,
-    bucket: &Bucket,
+    bucket: &AuthorizedBucket,
     keys: Vec<(KeyName, WriteCondition)>,
     mut versions: Vec<Option<DeletedVersion>>,
 ) -> Result<KeysDeleted, CallError> {
@@ -101,32 +105,37 @@ async fn delete(
 }
 
 /// An object that the request lists.
-struct Wanted {
+struct DeleteEntry {
     key: String,
     version: Option<String>,
     /// The key to delete and its condition, or the reason why it cannot be deleted.
-    work: Result<(KeyName, WriteCondition), S3Error>,
+    target: Result<(KeyName, WriteCondition), S3Error>,
 }
 
 /// What became of an object: the id of the delete marker that was added or deleted, if any, or an
 /// error.
-type Deleted = Result<Option<String>, S3Error>;
+type DeleteEntryResult = Result<Option<String>, S3Error>;
 
 /// DeleteObjects: deletes up to a thousand keys. Each succeeds or fails on its own.
-pub(crate) async fn delete_objects(context: &Arc<RequestContext>, body: Source) -> Outcome {
-    if !Claims::of(context.headers())?.has_digest() {
+pub(crate) async fn delete_objects(
+    context: &Arc<RequestContext>,
+    body: BodySource,
+) -> HandlerResult {
+    if !DeclaredDigests::of(context.headers())?.has_digest() {
         return Err(S3Error::invalid_request(
             "Missing required header for this request: Content-MD5 OR x-amz-checksum-*",
         ));
     }
+
     // Permission is checked for each key later. Only policies and ACLs make a difference between
     // keys. Without them, a check with any name tells whether the body is worth reading.
     let bucket = context.bucket().await?;
     if bucket.rules.policy.is_none() && !bucket.rules.has_acls() {
         let (_, verdicts) =
-            context.permit_keys(bucket, &[("any", None, &WriteCondition::None)]).await?;
+            context.authorize_keys(bucket, &[("any", None, &WriteCondition::None)]).await?;
         verdicts.into_iter().collect::<Result<Vec<_>, S3Error>>()?;
     }
+
     let body = read_whole(context, body, DELETE_XML_BYTES_MAX).await?;
     let root = xml::read(&body, "Delete", DELETE_KEYS_MAX * ELEMENTS_PER_ENTRY_MAX)?;
     let quiet = match root.child_text("Quiet").map(str::trim) {
@@ -134,10 +143,11 @@ pub(crate) async fn delete_objects(context: &Arc<RequestContext>, body: Source) 
         Some("true") => true,
         Some(_) => return Err(S3Error::malformed_xml("Quiet must be true or false")),
     };
-    let wanted = root.children_named("Object").map(wanted).collect::<Result<Vec<_>, S3Error>>()?;
+    let entries =
+        root.children_named("Object").map(parse_entry).collect::<Result<Vec<_>, S3Error>>()?;
     // A tree of many empty elements is far larger than the memory that was reserved for its text.
     drop(root);
-    if wanted.is_empty() || wanted.len() > DELETE_KEYS_MAX {
+    if entries.is_empty() || entries.len() > DELETE_KEYS_MAX {
         return Err(S3Error::malformed_xml(format!(
             "Delete must contain 1 to {DELETE_KEYS_MAX} Object elements"
         )));
@@ -145,29 +155,31 @@ pub(crate) async fn delete_objects(context: &Arc<RequestContext>, body: Source) 
 
     let bucket = context.fresh_bucket().await?;
     if bucket.info.settings.documents.contains(&LOGGING) {
-        let asked = wanted.iter().map(|wanted| DeletedKey {
-            key: wanted.key.clone(),
-            version_id: wanted.version.clone(),
+        let logged_keys = entries.iter().map(|entry| DeletedKey {
+            key: entry.key.clone(),
+            version_id: entry.version.clone(),
             outcome: None,
         });
-        let asked: Vec<DeletedKey> = asked.collect();
-        let reserved = context.gateway.bucket_logs.reserve(&context.payer(), &asked).await?;
-        context.found(|log| (log.deleted, log.reserved) = (asked, Some(reserved)));
+        let logged_keys: Vec<DeletedKey> = logged_keys.collect();
+        let reserved = context.gateway.bucket_logs.reserve(&context.payer(), &logged_keys).await?;
+        context
+            .update_log_fields(|log| (log.deleted, log.reserved) = (logged_keys, Some(reserved)));
     }
-    let mut outcomes: Vec<Deleted> = Vec::with_capacity(wanted.len());
-    for chunk in wanted.chunks(keys_per_command(&bucket)) {
+
+    let mut outcomes: Vec<DeleteEntryResult> = Vec::with_capacity(entries.len());
+    for chunk in entries.chunks(keys_per_command(&bucket)) {
         outcomes.extend(delete_chunk(context, chunk).await?);
     }
 
     let mut xml = XmlWriter::of("DeleteResult");
-    for (wanted, outcome) in wanted.iter().zip(&outcomes) {
+    for (entry, outcome) in entries.iter().zip(&outcomes) {
         if quiet && outcome.is_ok() {
             continue;
         }
         let element = if outcome.is_ok() { "Deleted" } else { "Error" };
         xml.open(element);
-        xml.echo("Key", &wanted.key);
-        if let Some(version) = &wanted.version {
+        xml.echo("Key", &entry.key);
+        if let Some(version) = &entry.version {
             xml.echo("VersionId", version);
         }
         match outcome {
@@ -184,7 +196,8 @@ pub(crate) async fn delete_objects(context: &Arc<RequestContext>, body: Source) 
         xml.close(element);
     }
     xml.close("DeleteResult");
-    context.found(|log| {
+
+    context.update_log_fields(|log| {
         for (deleted, outcome) in log.deleted.iter_mut().zip(&outcomes) {
             deleted.outcome = Some(match outcome {
                 Ok(_) => (StatusCode::NO_CONTENT, None),
@@ -192,19 +205,20 @@ pub(crate) async fn delete_objects(context: &Arc<RequestContext>, body: Source) 
             });
         }
     });
-    let mut answer = response::xml(xml);
+
+    let mut response = response::xml(xml);
     // Operators can ask why the first of them was refused.
     let refused = outcomes
         .into_iter()
         .filter_map(Result::err)
         .find(|refusal| refusal.status == StatusCode::FORBIDDEN);
     if let Some(refusal) = refused {
-        answer.extensions_mut().insert(refusal.refusing(context.caller.identity()).take_denial());
+        response.extensions_mut().insert(refusal.refusing(context.caller.identity()).take_denial());
     }
-    Ok(answer)
+    Ok(response)
 }
 
-fn keys_per_command(bucket: &Bucket) -> usize {
+fn keys_per_command(bucket: &AuthorizedBucket) -> usize {
     match bucket.info.settings.versioning {
         Some(_) => DELETE_VERSIONS_PER_COMMAND,
         None => DELETE_KEYS_PER_COMMAND,
@@ -216,50 +230,53 @@ fn keys_per_command(bucket: &Bucket) -> usize {
 /// client still learns which others are gone.
 async fn delete_chunk(
     context: &Arc<RequestContext>,
-    chunk: &[Wanted],
-) -> Result<Vec<Deleted>, S3Error> {
-    let mut outcomes: Vec<Deleted> = chunk
+    chunk: &[DeleteEntry],
+) -> Result<Vec<DeleteEntryResult>, S3Error> {
+    let mut outcomes: Vec<DeleteEntryResult> = chunk
         .iter()
-        .map(|wanted| wanted.work.as_ref().map(|_| None).map_err(Clone::clone))
+        .map(|entry| entry.target.as_ref().map(|_| None).map_err(Clone::clone))
         .collect();
-    let sound: Vec<usize> = (0..chunk.len()).filter(|&place| outcomes[place].is_ok()).collect();
+    let valid: Vec<usize> = (0..chunk.len()).filter(|&index| outcomes[index].is_ok()).collect();
     let objects: Vec<_> = chunk
         .iter()
-        .filter_map(|wanted| Some((wanted.work.as_ref().ok()?.clone(), wanted.version.clone())))
+        .filter_map(|entry| Some((entry.target.as_ref().ok()?.clone(), entry.version.clone())))
         .collect();
-    let work = context.clone();
+
+    let task_context = context.clone();
     let done = detached(async move {
-        let (work, objects) = (&work, &objects);
-        let command = |bucket: Bucket| delete_permitted(work, bucket, objects);
-        work.with_bucket(command).await
+        let (task_context, objects) = (&task_context, &objects);
+        let command = |bucket: AuthorizedBucket| delete_permitted(task_context, bucket, objects);
+        task_context.with_bucket(command).await
     })
     .await;
+
     match done {
         Ok(done) => {
-            sound.into_iter().zip(done).for_each(|(place, outcome)| outcomes[place] = outcome)
+            valid.into_iter().zip(done).for_each(|(index, outcome)| outcomes[index] = outcome)
         }
         Err(refusal) if refusal.code == "NoSuchBucket" => return Err(refusal),
-        Err(refusal) => sound.into_iter().for_each(|place| outcomes[place] = Err(refusal.clone())),
+        Err(refusal) => valid.into_iter().for_each(|index| outcomes[index] = Err(refusal.clone())),
     }
     Ok(outcomes)
 }
 
 async fn delete_permitted(
     context: &RequestContext,
-    bucket: Bucket,
+    bucket: AuthorizedBucket,
     objects: &[((KeyName, WriteCondition), Option<String>)],
-) -> Result<Vec<Deleted>, Interrupted> {
+) -> Result<Vec<DeleteEntryResult>, AttemptError> {
     let names: Vec<_> = objects
         .iter()
         .map(|((key, condition), version)| (key.as_str(), version.as_deref(), condition))
         .collect();
-    let (bucket, verdicts) = context.permit_keys(bucket, &names).await?;
+    let (bucket, verdicts) = context.authorize_keys(bucket, &names).await?;
     if objects.len() > keys_per_command(&bucket) {
         // Versioning was enabled since the request began.
         return Err(S3Error::slow_down("the bucket's versioning has changed").into());
     }
+
     let bypasses_governance = context.arguments.bypasses_governance;
-    let mut outcomes: Vec<Deleted> = Vec::with_capacity(objects.len());
+    let mut outcomes: Vec<DeleteEntryResult> = Vec::with_capacity(objects.len());
     let (mut keys, mut versions) = (Vec::new(), Vec::new());
     for (((key, condition), version), verdict) in objects.iter().zip(verdicts) {
         let named = verdict.and_then(|judged| {
@@ -278,8 +295,11 @@ async fn delete_permitted(
     if keys.is_empty() {
         return Ok(outcomes);
     }
+
     let deleted = delete(context, &bucket, keys, versions).await?;
     context.witness(deleted.index);
+
+    // OM returns outcomes only for the entries that were sent, in the same order.
     let mut markers = deleted.markers.into_iter();
     let mut done = deleted.outcomes.into_iter();
     for (outcome, ((key, _), version)) in
@@ -299,7 +319,7 @@ async fn delete_permitted(
     Ok(outcomes)
 }
 
-fn wanted(element: &Element) -> Result<Wanted, S3Error> {
+fn parse_entry(element: &XmlElement) -> Result<DeleteEntry, S3Error> {
     let key = element
         .child_text("Key")
         .filter(|key| !key.is_empty())
@@ -310,13 +330,14 @@ fn wanted(element: &Element) -> Result<Wanted, S3Error> {
         None => WriteCondition::None,
         Some(etag) => if_match(etag),
     };
-    let unbuilt =
+
+    let unsupported =
         ["LastModifiedTime", "Size"].into_iter().find(|name| element.child(name).is_some());
-    let work = match unbuilt {
+    let target = match unsupported {
         Some(name) => {
             Err(S3Error::not_implemented(&format!("the condition {name} of DeleteObjects")))
         }
         None => KeyName::new(&key).map(|key| (key, condition)).map_err(S3Error::from),
     };
-    Ok(Wanted { key, version, work })
+    Ok(DeleteEntry { key, version, target })
 }

@@ -3,7 +3,7 @@
 //! A download is in one of two modes, and changes between them as its client's speed does:
 //!
 //! * A fast download has a grant of memory. It passes on whole runs without a copy, and the
-//!   datanode reads ahead if the grant is ample.
+//!   datanode reads ahead if the grant has the preferred size.
 //! * A slow download, or one for which no memory is left, waits for a turn, reads one piece, and
 //!   passes on small copies of it while the socket takes them. Then it drops the rest of the piece
 //!   and gives up the turn. So it holds one small frame while it waits for the client, and nothing
@@ -31,7 +31,7 @@ use wire::status::{Failure, Status};
 use crate::access::gateway::Gateway;
 use crate::access::request::RequestContext;
 use crate::body::object_reader::ObjectReader;
-use crate::limits::budget::{Grant, UNCHARGED_BYTES, guarded};
+use crate::limits::budget::{BudgetGrant, UNCHARGED_BYTES, guarded};
 use crate::limits::payer::Payer;
 use crate::protocol::error::S3Error;
 use crate::protocol::response::ResponseBody;
@@ -66,8 +66,9 @@ pub(super) async fn open(
         list_memory: None,
         piece: None,
         last_frame: None,
-        speed: Speed::default(),
+        speed: ClientSpeedMeter::default(),
     };
+
     download.speed_up();
     if download.memory.is_none() {
         download.slow_down();
@@ -83,8 +84,8 @@ pub(super) async fn open(
         }));
     }
 
-    // The body is not polled while the client delays the head of the answer, so no turn may be held
-    // until then.
+    // The body is not polled while the client delays the head of the response, so no turn may be
+    // held until then.
     download.end_turn();
     let first = download.track(first);
     if download.left.is_empty() {
@@ -105,13 +106,13 @@ struct Download {
     /// The bytes that have not been passed on.
     left: Range<u64>,
     /// The memory of a fast download. None for a slow one.
-    memory: Option<Arc<Grant>>,
+    memory: Option<Arc<BudgetGrant>>,
     /// The memory for a long block list of a download that has been slow.
-    list_memory: Option<Grant>,
+    list_memory: Option<BudgetGrant>,
     /// What a slow download has read and not passed on, and its turn.
-    piece: Option<(Bytes, Grant)>,
+    piece: Option<(Bytes, BudgetGrant)>,
     last_frame: Option<SentFrame>,
-    speed: Speed,
+    speed: ClientSpeedMeter,
 }
 
 /// A frame that was passed on to the connection.
@@ -159,11 +160,13 @@ impl Download {
     fn speed_up(&mut self) {
         // Datanodes read whole chunks.
         let wanted = (self.left.end - self.left.start + 2 * CHUNK_BYTES as u64).min(self.size);
-        let [ample, least] =
+        let [preferred, minimum] =
             [READ_AHEAD_BYTES, PIECES_BYTES].map(|most| wanted.min(most as u64) as usize);
-        if let Some(memory) = self.gateway.download_memory.try_reserve(&self.payer, ample, least) {
+        if let Some(memory) =
+            self.gateway.download_memory.try_reserve(&self.payer, preferred, minimum)
+        {
             self.end_turn();
-            self.reader.stored.set_read_ahead(memory.is_ample);
+            self.reader.stored.set_read_ahead(memory.is_preferred);
             self.memory = Some(Arc::new(memory));
         }
     }
@@ -236,12 +239,12 @@ impl Download {
 
 /// Measures the speed of a client. The time that it waits for the server does not count.
 #[derive(Default)]
-struct Speed {
+struct ClientSpeedMeter {
     bytes: usize,
     took: Duration,
 }
 
-impl Speed {
+impl ClientSpeedMeter {
     /// Adds a frame. Returns whether the client is fast, or None if this measurement is not
     /// complete yet.
     fn is_fast(&mut self, bytes: usize, took: Duration) -> Option<bool> {

@@ -9,41 +9,44 @@ use wire::status::Status;
 
 use crate::access::authentication::Caller;
 use crate::access::documents::ENCRYPTION;
-use crate::access::permission::Bucket;
+use crate::access::permission::AuthorizedBucket;
 use crate::access::request::RequestContext;
 use crate::body::encryption::{open_data_key, seal_data_key};
 use crate::protocol::encryption::{
-    CustomerKey, KeyOf, Wish, customer_key, is_named, lacks_key_md5, refuse_method,
+    CustomerKey, CustomerKeyRole, RequestedEncryption, customer_key, is_named, lacks_key_md5,
+    refuse_method,
 };
 use crate::protocol::error::S3Error;
 use crate::protocol::xml::{self, ELEMENTS_MAX};
 
 /// Returns how a new object is to be encrypted: as the request says, or else as its bucket does.
-pub(crate) async fn wish(
+pub(crate) async fn for_new_object(
     context: &RequestContext,
-    bucket: &Bucket,
-) -> Result<Option<Wish>, S3Error> {
-    if let Some(wish) = context.arguments.encryption.clone() {
-        if let Wish::Customer(_) = wish {
+    bucket: &AuthorizedBucket,
+) -> Result<Option<RequestedEncryption>, S3Error> {
+    if let Some(requested) = context.arguments.encryption.clone() {
+        if let RequestedEncryption::Customer(_) = requested {
             check_connection(context)?;
         }
-        return Ok(Some(wish));
+        return Ok(Some(requested));
     }
+
     if !bucket.info.settings.documents.contains(&ENCRYPTION) {
         return Ok(None);
     }
-    let read =
-        |bucket: Bucket| async move { context.gateway.document(&bucket.info, &ENCRYPTION).await };
+    let read = |bucket: AuthorizedBucket| async move {
+        context.gateway.document(&bucket.info, &ENCRYPTION).await
+    };
     let Some(document) = context.with_bucket::<_, CallError, _>(read).await? else {
         return Ok(None);
     };
     let root = xml::read(&document, "ServerSideEncryptionConfiguration", ELEMENTS_MAX)?;
-    Wish::of_document(&root).map(Some)
+    RequestedEncryption::of_document(&root).map(Some)
 }
 
 /// Refuses to add a plain object to a bucket that got a default encryption after the bytes were
 /// stored.
-pub(crate) fn check_default(bucket: &Bucket, is_encrypted: bool) -> Result<(), S3Error> {
+pub(crate) fn check_default(bucket: &AuthorizedBucket, is_encrypted: bool) -> Result<(), S3Error> {
     if !is_encrypted && bucket.info.settings.documents.contains(&ENCRYPTION) {
         let message = "The bucket's default encryption has just been set. Please try again.";
         return Err(S3Error::unavailable(message));
@@ -77,30 +80,30 @@ fn check_caller(context: &RequestContext, holder: &DataKeyHolder) -> Result<(), 
 /// Makes a data key for a new object or upload. None if it is not to be encrypted.
 pub(crate) async fn new_key(
     context: &RequestContext,
-    wish: Option<&Wish>,
+    requested: Option<&RequestedEncryption>,
 ) -> Result<Option<(DataKey, Encryption)>, S3Error> {
-    let Some(wish) = wish else { return Ok(None) };
+    let Some(requested) = requested else { return Ok(None) };
     let data_key = DataKey(wire::random::array());
-    let encryption = seal(context, wish, &data_key).await?;
+    let encryption = seal(context, requested, &data_key).await?;
     Ok(Some((data_key, encryption)))
 }
 
-/// Seals a data key as `wish` says.
+/// Seals a data key as `requested` says.
 pub(crate) async fn seal(
     context: &RequestContext,
-    wish: &Wish,
+    requested: &RequestedEncryption,
     data_key: &DataKey,
 ) -> Result<Encryption, S3Error> {
-    let holder = wish.holder();
+    let holder = requested.holder();
     check_caller(context, &holder)?;
 
-    let key = match wish {
-        Wish::Customer(key) => {
+    let key = match requested {
+        RequestedEncryption::Customer(key) => {
             let sealed = seal_data_key(&key.0, data_key);
             return Ok(Encryption { holder, sealed });
         }
-        Wish::Cluster => CLUSTER_ENCRYPTION_KEY,
-        Wish::Named { key, .. } => key,
+        RequestedEncryption::Cluster => CLUSTER_ENCRYPTION_KEY,
+        RequestedEncryption::Named { key, .. } => key,
     };
     let sealed = context.gateway.encryption_keys.seal(key, data_key).await.map_err(refusal)?;
     Ok(Encryption { holder, sealed })
@@ -137,7 +140,7 @@ fn refusal(error: CallError) -> S3Error {
 }
 
 /// Why the customer's key in a request does not fit an object.
-enum Misfit {
+enum CustomerKeyError {
     Missing,
     Wrong,
     Needless,
@@ -146,14 +149,14 @@ enum Misfit {
 fn open_by(
     key: Option<&CustomerKey>,
     encryption: Option<&Encryption>,
-) -> Result<Option<DataKey>, Misfit> {
+) -> Result<Option<DataKey>, CustomerKeyError> {
     let sealed = match encryption {
         Some(Encryption { holder: DataKeyHolder::Customer, sealed }) => sealed,
-        _ if key.is_some() => return Err(Misfit::Needless),
+        _ if key.is_some() => return Err(CustomerKeyError::Needless),
         _ => return Ok(None),
     };
-    let key = key.ok_or(Misfit::Missing)?;
-    open_data_key(&key.0, sealed).map(Some).ok_or(Misfit::Wrong)
+    let key = key.ok_or(CustomerKeyError::Missing)?;
+    open_data_key(&key.0, sealed).map(Some).ok_or(CustomerKeyError::Wrong)
 }
 
 /// Checks that a request to read an object has the key that it needs. Returns the data key if that
@@ -161,17 +164,19 @@ fn open_by(
 pub(crate) fn check_reader(
     context: &RequestContext,
     encryption: Option<&Encryption>,
-    of: KeyOf,
+    of: CustomerKeyRole,
 ) -> Result<Option<DataKey>, S3Error> {
     if encryption.is_none() && !is_named(context.headers()) {
         return Ok(None);
     }
+
     if let Some(encryption) = encryption {
         check_caller(context, &encryption.holder)?;
     }
-    if of == KeyOf::Target {
+    if of == CustomerKeyRole::Target {
         refuse_method(context.headers())?;
     }
+
     let wrong = || {
         let why = "Requests specifying Server Side Encryption with Customer provided keys must \
                    provide the correct secret key.";
@@ -183,17 +188,19 @@ pub(crate) fn check_reader(
     if lacks_key_md5(context.headers(), of) {
         return Err(wrong());
     }
+
     let key = customer_key(context.headers(), of)?;
     if key.is_some() {
         check_connection(context)?;
     }
-    open_by(key.as_ref(), encryption).map_err(|misfit| match misfit {
-        Misfit::Wrong => wrong(),
-        Misfit::Missing => S3Error::invalid_request(
+
+    open_by(key.as_ref(), encryption).map_err(|error| match error {
+        CustomerKeyError::Wrong => wrong(),
+        CustomerKeyError::Missing => S3Error::invalid_request(
             "The object was stored using a form of Server Side Encryption. The correct \
              parameters must be provided to retrieve the object.",
         ),
-        Misfit::Needless => {
+        CustomerKeyError::Needless => {
             S3Error::invalid_request("The encryption parameters are not applicable to this object.")
         }
     })
@@ -219,7 +226,9 @@ pub(crate) fn check_completion(
     context: &RequestContext,
     upload: &UploadInfo,
 ) -> Result<(), S3Error> {
-    if upload.checksum.is_none() && customer_key(context.headers(), KeyOf::Target)?.is_none() {
+    if upload.checksum.is_none()
+        && customer_key(context.headers(), CustomerKeyRole::Target)?.is_none()
+    {
         return Ok(());
     }
     open_upload_by_customer(context, upload.encryption.as_ref()).map(drop)
@@ -229,16 +238,17 @@ fn open_upload_by_customer(
     context: &RequestContext,
     encryption: Option<&Encryption>,
 ) -> Result<Option<DataKey>, S3Error> {
-    let key = customer_key(context.headers(), KeyOf::Target)?;
+    let key = customer_key(context.headers(), CustomerKeyRole::Target)?;
     if key.is_some() {
         check_connection(context)?;
     }
-    open_by(key.as_ref(), encryption).map_err(|misfit| {
-        S3Error::invalid_request(match misfit {
-            Misfit::Wrong => {
+
+    open_by(key.as_ref(), encryption).map_err(|error| {
+        S3Error::invalid_request(match error {
+            CustomerKeyError::Wrong => {
                 "The provided encryption parameters did not match the ones used originally."
             }
-            Misfit::Missing | Misfit::Needless => {
+            CustomerKeyError::Missing | CustomerKeyError::Needless => {
                 "The multipart upload initiate requested encryption. Subsequent part requests \
                  must include the appropriate encryption parameters."
             }

@@ -2,7 +2,7 @@
 
 use http::HeaderName;
 use wire::clock::UnixMs;
-use wire::lifecycle::{Day, Subject};
+use wire::lifecycle::{Day, LifecycleSubject};
 use wire::names::KeyName;
 use wire::om::BucketInfo;
 
@@ -26,7 +26,7 @@ pub(crate) async fn of_object(
         tracing::debug!(%error, "the lifecycle rules of a bucket cannot be read");
         None
     })?;
-    let object = Subject { key: key.as_str(), size: Some(size), tags: Some(tags) };
+    let object = LifecycleSubject { key: key.as_str(), size: Some(size), tags: Some(tags) };
     let due = rules.expiry(&object, modified_ms, Day::REAL)?;
     Some(lifecycle::expiration(&rules, due))
 }

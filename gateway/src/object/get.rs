@@ -1,6 +1,6 @@
 //! GetObject, HeadObject and GetObjectAttributes.
 //!
-//! Invariant: an answer with status 200 or 206 carries exactly the bytes that it announces, or its
+//! Invariant: a response with status 200 or 206 carries exactly the bytes that it announces, or its
 //! connection breaks.
 //!
 //! Not here: sending the bytes (`download`), reading blocks and verifying their checksums (client).
@@ -25,23 +25,23 @@ use wire::om::{
 };
 
 use crate::access::authentication::Caller;
-use crate::access::permission::Bucket;
+use crate::access::permission::AuthorizedBucket;
 use crate::access::request::RequestContext;
 use crate::body::object_reader::ObjectReader;
-use crate::body::request_body::Source;
+use crate::body::request_body::BodySource;
 use crate::object::download;
 use crate::object::encryption::{self, check_reader};
 use crate::object::expiration::{EXPIRATION, of_object};
 use crate::object::version::{self, IfDeleted};
 use crate::protocol::checksum;
-use crate::protocol::encryption::{KeyOf, show as show_encryption};
+use crate::protocol::encryption::{CustomerKeyRole, show as show_encryption};
 use crate::protocol::error::S3Error;
-use crate::protocol::headers::{WEBSITE_REDIRECT, metadata_header, sent_again};
+use crate::protocol::headers::{WEBSITE_REDIRECT, metadata_header, stored_header_value};
 use crate::protocol::ids::part_number;
 use crate::protocol::lock;
 use crate::protocol::range::ByteRange;
-use crate::protocol::read_conditions::{READ, Verdict};
-use crate::protocol::response::Outcome;
+use crate::protocol::read_conditions::{PreconditionResult, READ};
+use crate::protocol::response::HandlerResult;
 use crate::protocol::response::{self, Response, set};
 use crate::protocol::xml::XmlWriter;
 
@@ -50,7 +50,7 @@ const DEFAULT_CONTENT_TYPE: &str = "binary/octet-stream";
 /// Maximum number of attempts to look up a key in witness mode. There is another attempt if a key
 /// that was absent exists a moment later.
 const LOOK_UPS_MAX: usize = 5;
-/// Query parameters that override headers of the answer.
+/// Query parameters that override headers of the response.
 const OVERRIDES: [(&str, HeaderName); 6] = [
     ("response-content-type", CONTENT_TYPE),
     ("response-content-language", CONTENT_LANGUAGE),
@@ -61,44 +61,48 @@ const OVERRIDES: [(&str, HeaderName); 6] = [
 ];
 
 /// GetObject.
-pub(crate) async fn get_object(context: &Arc<RequestContext>, _: Source) -> Outcome {
+pub(crate) async fn get_object(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
     read(context, true, |_| None).await
 }
 
 /// HeadObject.
-pub(crate) async fn head_object(context: &Arc<RequestContext>, _: Source) -> Outcome {
+pub(crate) async fn head_object(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
     read(context, false, |_| None).await
 }
 
-/// Answers with an object, or only with its headers, unless `instead` has another answer for it.
+/// Answers with an object, or only with its headers, unless `instead` has another response for it.
 pub(crate) async fn read(
     context: &RequestContext,
     has_body: bool,
     instead: fn(&KeyInfo) -> Option<Response>,
-) -> Outcome {
-    let wanted = Wanted::of(context)?;
-    let (bucket, found) = look_up(context, has_body.then(|| wanted.first_byte())).await?;
+) -> HandlerResult {
+    let requested = RequestedRange::of(context)?;
+    let (bucket, found) = look_up(context, has_body.then(|| requested.first_byte())).await?;
     let info = &found.info;
-    if let Some(answer) = instead(info) {
-        return Ok(answer);
+    if let Some(response) = instead(info) {
+        return Ok(response);
     }
-    let data_key = check_reader(context, info.attributes.encryption.as_ref(), KeyOf::Target)?;
-    if let Some(answer) = judge(context, info)? {
-        return Ok(answer);
+
+    let data_key =
+        check_reader(context, info.attributes.encryption.as_ref(), CustomerKeyRole::Target)?;
+    if let Some(response) = check_preconditions(context, info)? {
+        return Ok(response);
     }
-    let piece = wanted.resolve(info)?;
-    let mut answer = describe(context, &bucket, info, &piece)?;
-    // As on AWS, only an answer about the current version says when it expires.
+
+    let resolved = requested.resolve(info)?;
+    let mut response = describe(context, &bucket, info, &resolved)?;
+    // As on AWS, only a response about the current version says when it expires.
     if context.arguments.version_id.is_none() {
         let (key, gateway) = (context.key()?, &context.gateway);
         let (head, tags) = (&info.head, &info.settings.tags);
         let expiration =
             of_object(gateway, &bucket.info, key, head.size, tags, head.modified_ms).await;
         if let Some(expiration) = expiration {
-            set(answer.headers_mut(), EXPIRATION, &expiration);
+            set(response.headers_mut(), EXPIRATION, &expiration);
         }
     }
-    if has_body && !piece.bytes.is_empty() {
+
+    if has_body && !resolved.bytes.is_empty() {
         let data_key =
             encryption::open(context, info.attributes.encryption.as_ref(), data_key).await?;
         let size = info.head.size;
@@ -106,23 +110,27 @@ pub(crate) async fn read(
             context,
             bucket.reference,
             found,
-            piece.bytes.clone(),
+            resolved.bytes.clone(),
             data_key.as_ref(),
         );
-        *answer.body_mut() = download::open(context, reader, piece.bytes, size).await?;
+        *response.body_mut() = download::open(context, reader, resolved.bytes, size).await?;
     }
-    Ok(answer)
+    Ok(response)
 }
 
 /// GetObjectAttributes: answers only what `x-amz-object-attributes` asks for.
-pub(crate) async fn get_object_attributes(context: &Arc<RequestContext>, _: Source) -> Outcome {
-    let asked = asked_attributes(context)?;
+pub(crate) async fn get_object_attributes(
+    context: &Arc<RequestContext>,
+    _: BodySource,
+) -> HandlerResult {
+    let asked = requested_attributes(context)?;
     let (bucket, found) = look_up(context, None).await?;
     let info = &found.info;
-    check_reader(context, info.attributes.encryption.as_ref(), KeyOf::Target)?;
-    if let Some(answer) = judge(context, info)? {
-        return Ok(answer);
+    check_reader(context, info.attributes.encryption.as_ref(), CustomerKeyRole::Target)?;
+    if let Some(response) = check_preconditions(context, info)? {
+        return Ok(response);
     }
+
     let asks = |name| asked.contains(&name);
     let mut xml = XmlWriter::of("GetObjectAttributesResponse");
     if asks("ETag") {
@@ -147,16 +155,18 @@ pub(crate) async fn get_object_attributes(context: &Arc<RequestContext>, _: Sour
         xml.number("ObjectSize", info.head.size);
     }
     xml.close("GetObjectAttributesResponse");
-    let mut answer = response::xml(xml);
-    set(answer.headers_mut(), LAST_MODIFIED, &response::http_date(info.head.modified_ms));
-    version::set_version_id(answer.headers_mut(), &bucket.info, info.head.name());
-    Ok(answer)
+
+    let mut response = response::xml(xml);
+    set(response.headers_mut(), LAST_MODIFIED, &response::http_date(info.head.modified_ms));
+    version::set_version_id(response.headers_mut(), &bucket.info, info.head.name());
+    Ok(response)
 }
 
 /// Returns the names in `x-amz-object-attributes`, which may be repeated.
-fn asked_attributes(context: &RequestContext) -> Result<Vec<&'static str>, S3Error> {
+fn requested_attributes(context: &RequestContext) -> Result<Vec<&'static str>, S3Error> {
     const KNOWN: [&str; 5] = ["ETag", "Checksum", "ObjectParts", "StorageClass", "ObjectSize"];
     const HEADER: &str = "x-amz-object-attributes";
+
     let mut asked = Vec::new();
     for value in context.headers().get_all(HEADER) {
         for name in
@@ -168,6 +178,7 @@ fn asked_attributes(context: &RequestContext) -> Result<Vec<&'static str>, S3Err
             })?);
         }
     }
+
     if asked.is_empty() {
         return Err(S3Error::invalid_request(
             "The x-amz-object-attributes header must name at least one attribute.",
@@ -198,12 +209,14 @@ fn write_parts(
     let max = number("x-amz-max-parts", LIST_ENTRIES_MAX)?.min(LIST_ENTRIES_MAX);
     let count = parts_count(info);
     let last = if after < count { after.saturating_add(max).min(count) } else { 0 };
+
     xml.open("ObjectParts");
     xml.number("PartsCount", count.into());
     xml.number("PartNumberMarker", after.into());
     xml.number("NextPartNumberMarker", last.into());
     xml.number("MaxParts", max.into());
     xml.boolean("IsTruncated", after < count && last < count);
+
     for part in after + 1..=last {
         let bytes = part_bytes(&info.parts, part).unwrap_or_default();
         xml.open("Part");
@@ -218,21 +231,21 @@ fn write_parts(
     Ok(())
 }
 
-/// Looks up the version that the request means. With `layout_from`, the answer includes its blocks
-/// from that byte on.
+/// Looks up the version that the request means. With `layout_from`, the response includes its
+/// blocks from that byte on.
 async fn look_up(
     context: &RequestContext,
     layout_from: Option<u64>,
-) -> Result<(Bucket, KeyFound), S3Error> {
+) -> Result<(AuthorizedBucket, KeyFound), S3Error> {
     let (key, subject) = (context.key()?, context.target()?);
     let session = &context.gateway.session;
-    let look_up = |bucket: Bucket| async move {
+    let look_up = |bucket: AuthorizedBucket| async move {
         let version = version::named(context, &bucket)?;
         let request =
             LookupKey { bucket: bucket.reference.clone(), key: key.clone(), layout_from, version };
         match session.call(request).await {
             Ok(found) => {
-                context.permit_found(subject, &bucket, &found.info)?;
+                context.authorize_found_object(subject, &bucket, &found.info)?;
                 Ok(Some((bucket, found)))
             }
             Err(error)
@@ -246,13 +259,14 @@ async fn look_up(
             Err(error) => Err(version::refusal(context, &bucket, error, IfDeleted::NotFound)),
         }
     };
+
     let _turn = context.lookup_turn().await?;
     for _ in 0..LOOK_UPS_MAX {
         let outcome = context.with_object_of(subject, look_up).await;
         if let Some((bucket, found)) =
             outcome.map_err(|error| no_such_key(error.into(), context))?
         {
-            context.found(|log| log.size = Some(found.info.head.size));
+            context.update_log_fields(|log| log.size = Some(found.info.head.size));
             context.witness(found.read_index);
             context.version_witness.store(found.info.version.index, Ordering::Release);
             return Ok((bucket, found));
@@ -265,13 +279,14 @@ async fn look_up(
 /// does, so this lists the keys that begin with the name. Succeeds if the key exists by now.
 async fn witness_absence(
     context: &RequestContext,
-    bucket: &Bucket,
+    bucket: &AuthorizedBucket,
     key: &KeyName,
 ) -> Result<(), CallError> {
     let (prefix, nothing) = (key.as_str().to_owned(), String::new);
     let bucket = bucket.reference.clone();
     let request = ListKeys { bucket, prefix, delimiter: nothing(), after: nothing(), max: 1 };
     let page = context.gateway.session.call(request).await?;
+
     match page.items.first() {
         Some(ListItem::Key(first, _)) if first == key => Ok(()),
         _ => {
@@ -289,27 +304,36 @@ fn no_such_key(error: S3Error, context: &RequestContext) -> S3Error {
     }
 }
 
-/// Returns the answer 304, or the error 412, if a condition of the request demands it.
-fn judge(context: &RequestContext, info: &KeyInfo) -> Result<Option<Response>, S3Error> {
+/// Returns the response 304, or the error 412, if a condition of the request demands it.
+fn check_preconditions(
+    context: &RequestContext,
+    info: &KeyInfo,
+) -> Result<Option<Response>, S3Error> {
     match READ.decide(context.headers(), info.head.etag, info.head.modified_ms, context.received_ms)
     {
-        Verdict::Holds => Ok(None),
-        Verdict::Failed => Err(S3Error::precondition_failed("If-Match or If-Unmodified-Since")),
-        Verdict::NotModified => {
-            let mut answer = response::empty(StatusCode::NOT_MODIFIED);
-            set(answer.headers_mut(), ETAG, &format!("\"{}\"", info.head.etag));
-            set(answer.headers_mut(), LAST_MODIFIED, &response::http_date(info.head.modified_ms));
+        PreconditionResult::Holds => Ok(None),
+        PreconditionResult::Failed => {
+            Err(S3Error::precondition_failed("If-Match or If-Unmodified-Since"))
+        }
+        PreconditionResult::NotModified => {
+            let mut response = response::empty(StatusCode::NOT_MODIFIED);
+            set(response.headers_mut(), ETAG, &format!("\"{}\"", info.head.etag));
+            set(response.headers_mut(), LAST_MODIFIED, &response::http_date(info.head.modified_ms));
             if let Some(cache_control) = &info.attributes.cache_control {
-                set_kept(answer.headers_mut(), CACHE_CONTROL, sent_again(cache_control));
+                set_stored_header(
+                    response.headers_mut(),
+                    CACHE_CONTROL,
+                    stored_header_value(cache_control),
+                );
             }
-            Ok(Some(answer))
+            Ok(Some(response))
         }
     }
 }
 
 /// Which bytes a request asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Wanted {
+enum RequestedRange {
     Whole,
     Range(ByteRange),
     Part(u32),
@@ -317,9 +341,9 @@ enum Wanted {
 
 /// The bytes that the request gets.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Piece {
+struct ResolvedRange {
     bytes: Range<u64>,
-    /// Whether the answer is 206 with Content-Range. An empty range is answered with 200, because
+    /// Whether the response is 206 with Content-Range. An empty range is answered with 200, because
     /// Content-Range cannot express it.
     is_partial: bool,
     /// The value of `x-amz-mp-parts-count`, if the request asks for a part of a multipart object.
@@ -328,7 +352,7 @@ struct Piece {
     part: Option<u32>,
 }
 
-impl Wanted {
+impl RequestedRange {
     fn of(context: &RequestContext) -> Result<Self, S3Error> {
         let range = context.header("range").and_then(ByteRange::parse);
         let part = context.query.get("partNumber");
@@ -351,16 +375,19 @@ impl Wanted {
         }
     }
 
-    fn resolve(self, info: &KeyInfo) -> Result<Piece, S3Error> {
+    fn resolve(self, info: &KeyInfo) -> Result<ResolvedRange, S3Error> {
         let size = info.head.size;
         match self {
-            Self::Whole => {
-                Ok(Piece { bytes: 0..size, is_partial: false, parts_count: None, part: None })
-            }
+            Self::Whole => Ok(ResolvedRange {
+                bytes: 0..size,
+                is_partial: false,
+                parts_count: None,
+                part: None,
+            }),
             Self::Range(range) => match range.resolve(size) {
                 Ok(bytes) => {
                     let is_partial = !bytes.is_empty();
-                    Ok(Piece { bytes, is_partial, parts_count: None, part: None })
+                    Ok(ResolvedRange { bytes, is_partial, parts_count: None, part: None })
                 }
                 Err(_) => Err(S3Error::new(
                     "InvalidRange",
@@ -371,9 +398,12 @@ impl Wanted {
                 .with_header("content-range", format!("bytes */{size}"))),
             },
             // An object that was not uploaded in parts counts as one part.
-            Self::Part(1) if info.parts.is_empty() => {
-                Ok(Piece { bytes: 0..size, is_partial: size > 0, parts_count: None, part: None })
-            }
+            Self::Part(1) if info.parts.is_empty() => Ok(ResolvedRange {
+                bytes: 0..size,
+                is_partial: size > 0,
+                parts_count: None,
+                part: None,
+            }),
             Self::Part(number) => {
                 let bytes = part_bytes(&info.parts, number).ok_or_else(|| {
                     S3Error::new(
@@ -385,7 +415,7 @@ impl Wanted {
                     .with("ActualPartCount", parts_count(info).max(1).to_string())
                 })?;
                 let is_partial = !bytes.is_empty();
-                Ok(Piece {
+                Ok(ResolvedRange {
                     bytes,
                     is_partial,
                     parts_count: Some(parts_count(info)),
@@ -416,31 +446,34 @@ fn part_bytes(runs: &[PartRun], number: u32) -> Option<Range<u64>> {
     None
 }
 
-/// Builds the answer's status and headers.
+/// Builds the response's status and headers.
 fn describe(
     context: &RequestContext,
-    bucket: &Bucket,
+    bucket: &AuthorizedBucket,
     info: &KeyInfo,
-    piece: &Piece,
+    resolved: &ResolvedRange,
 ) -> Result<Response, S3Error> {
-    let status = if piece.is_partial { StatusCode::PARTIAL_CONTENT } else { StatusCode::OK };
-    let mut answer = response::empty(status);
-    let headers = answer.headers_mut();
+    let status = if resolved.is_partial { StatusCode::PARTIAL_CONTENT } else { StatusCode::OK };
+    let mut response = response::empty(status);
+    let headers = response.headers_mut();
     headers.reserve(16);
-    headers.insert(CONTENT_LENGTH, HeaderValue::from(piece.bytes.end - piece.bytes.start));
+    headers.insert(CONTENT_LENGTH, HeaderValue::from(resolved.bytes.end - resolved.bytes.start));
     headers.insert(ACCEPT_RANGES, HeaderValue::from_static("bytes"));
     set(headers, LAST_MODIFIED, &response::http_date(info.head.modified_ms));
     set(headers, ETAG, &format!("\"{}\"", info.head.etag));
-    if piece.is_partial {
-        let Range { start, end } = piece.bytes;
+
+    if resolved.is_partial {
+        let Range { start, end } = resolved.bytes;
         set(headers, CONTENT_RANGE, &format!("bytes {start}-{}/{}", end - 1, info.head.size));
     }
-    if let Some(count) = piece.parts_count {
+    if let Some(count) = resolved.parts_count {
         headers.insert("x-amz-mp-parts-count", HeaderValue::from(count));
     }
+
     set_attributes(headers, info);
     show_encryption(info.attributes.encryption.as_ref(), context.headers(), headers);
     version::set_version_id(headers, &bucket.info, info.head.name());
+
     let KeySettings { tags, retention, legal_hold, .. } = &info.settings;
     let may_learn = |action| context.may_learn(action, bucket, info);
     if !tags.is_empty() && may_learn(Action::GetObjectTagging) {
@@ -449,8 +482,9 @@ fn describe(
     let retention = retention.filter(|_| may_learn(Action::GetObjectRetention));
     let legal_hold = legal_hold.filter(|_| may_learn(Action::GetObjectLegalHold));
     lock::set_headers(headers, retention, legal_hold);
-    let is_whole = piece.bytes == (0..info.head.size);
-    if let Some((part, kind)) = piece.part.and_then(|part| Some((part, info.head.checksum?.1))) {
+
+    let is_whole = resolved.bytes == (0..info.head.size);
+    if let Some((part, kind)) = resolved.part.and_then(|part| Some((part, info.head.checksum?.1))) {
         // S3 shows the checksum of a part even if the request does not ask for it.
         if let Some(checksum) = part_checksum(info, part) {
             set(
@@ -468,15 +502,16 @@ fn describe(
     {
         checksum::set_headers(headers, checksum, info.head.etag.parts);
     }
+
     override_headers(context, headers)?;
-    Ok(answer)
+    Ok(response)
 }
 
 /// Sets the content headers, user metadata and storage class that were stored with the object.
 fn set_attributes(headers: &mut HeaderMap, info: &KeyInfo) {
     let attributes = &info.attributes;
     let content_type = attributes.content_type.as_deref().unwrap_or(DEFAULT_CONTENT_TYPE);
-    set_kept(headers, CONTENT_TYPE, sent_again(content_type));
+    set_stored_header(headers, CONTENT_TYPE, stored_header_value(content_type));
     for (name, value) in [
         (CACHE_CONTROL, &attributes.cache_control),
         (CONTENT_DISPOSITION, &attributes.content_disposition),
@@ -486,14 +521,16 @@ fn set_attributes(headers: &mut HeaderMap, info: &KeyInfo) {
         (WEBSITE_REDIRECT, &attributes.website_redirect),
     ] {
         if let Some(value) = value {
-            set_kept(headers, name, sent_again(value));
+            set_stored_header(headers, name, stored_header_value(value));
         }
     }
+
     for (name, value) in &attributes.user_metadata {
         if let Ok(name) = HeaderName::from_bytes(format!("x-amz-meta-{name}").as_bytes()) {
-            set_kept(headers, name, metadata_header(value));
+            set_stored_header(headers, name, metadata_header(value));
         }
     }
+
     // S3 omits the header for STANDARD.
     if info.head.storage_class != StorageClass::Standard {
         headers.insert(
@@ -505,13 +542,13 @@ fn set_attributes(headers: &mut HeaderMap, info: &KeyInfo) {
 
 /// Sets a header that was stored with the key. Does nothing if the stored text is not a valid
 /// header value.
-fn set_kept(headers: &mut HeaderMap, name: HeaderName, value: Option<HeaderValue>) {
+fn set_stored_header(headers: &mut HeaderMap, name: HeaderName, value: Option<HeaderValue>) {
     if let Some(value) = value {
         headers.insert(name, value);
     }
 }
 
-/// Returns the checksum to show in answers: the one that the client chose, or else CRC64NVME.
+/// Returns the checksum to show in responses: the one that the client chose, or else CRC64NVME.
 pub(crate) fn shown_checksum(info: &KeyInfo) -> Option<&Checksum> {
     let algorithm =
         info.head.checksum.map_or(ChecksumAlgorithm::Crc64Nvme, |(algorithm, _)| algorithm);
@@ -538,6 +575,7 @@ pub(crate) fn whole_checksum(info: &KeyInfo, algorithm: ChecksumAlgorithm) -> Op
             Some((bytes.end - bytes.start, checksum))
         })
         .collect();
+
     let parts = parts?;
     Checksum::joined(
         algorithm,
@@ -554,8 +592,9 @@ fn override_headers(context: &RequestContext, headers: &mut HeaderMap) -> Result
                 "Request specific response headers cannot be used for anonymous GET requests.",
             ));
         }
+
         // AWS encodes these headers as ISO-8859-1 too.
-        let value = sent_again(value).ok_or_else(|| {
+        let value = stored_header_value(value).ok_or_else(|| {
             let message = "Header value cannot be represented using ISO-8859-1.";
             S3Error::invalid_argument(message, parameter, value)
         })?;

@@ -6,20 +6,20 @@ use client::service::CallError;
 use wire::om::ListParts;
 
 use crate::access::request::RequestContext;
-use crate::body::request_body::Source;
+use crate::body::request_body::BodySource;
 use crate::protocol::checksum;
 use crate::protocol::error::S3Error;
-use crate::protocol::listing::{Encoding, page_size, write_upload};
-use crate::protocol::response::{self, Outcome};
+use crate::protocol::listing::{ListingEncoding, page_size, write_upload};
+use crate::protocol::response::{self, HandlerResult};
 use crate::protocol::xml::XmlWriter;
 
 /// Lists an upload's parts in numeric order.
-pub(crate) async fn list_parts(context: &Arc<RequestContext>, _: Source) -> Outcome {
+pub(crate) async fn list_parts(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
     let query = &context.query;
-    let encoding = Encoding::of(query)?;
+    let encoding = ListingEncoding::of(query)?;
     let max = page_size(query, "max-parts")?;
     let _memory = context.reserve_listing(max).await?;
-    let marker = match query.get_set("part-number-marker") {
+    let marker = match query.get_non_empty("part-number-marker") {
         None => 0,
         Some(text) => {
             text.parse::<i32>().ok().and_then(|marker| u32::try_from(marker).ok()).ok_or_else(
@@ -33,6 +33,7 @@ pub(crate) async fn list_parts(context: &Arc<RequestContext>, _: Source) -> Outc
             )?
         }
     };
+
     let key = context.key()?;
     context.bucket().await?;
     let upload = context.arguments.upload;
@@ -56,7 +57,7 @@ pub(crate) async fn list_parts(context: &Arc<RequestContext>, _: Source) -> Outc
     let mut xml = XmlWriter::of("ListPartsResult");
     xml.text("Bucket", context.bucket_text());
     xml.echo("Key", &encoding.show(key.as_str()));
-    if encoding == Encoding::Url {
+    if encoding == ListingEncoding::Url {
         xml.text("EncodingType", "url");
     }
     xml.text("UploadId", &upload.to_string());
@@ -66,7 +67,8 @@ pub(crate) async fn list_parts(context: &Arc<RequestContext>, _: Source) -> Outc
     xml.number("NextPartNumberMarker", page.parts.last().map_or(0, |last| last.part.into()));
     xml.number("MaxParts", u64::from(max));
     xml.boolean("IsTruncated", page.is_truncated);
-    let wish = page.upload.checksum.map(|(algorithm, _)| algorithm);
+
+    let upload_algorithm = page.upload.checksum.map(|(algorithm, _)| algorithm);
     for part in &page.parts {
         xml.open("Part");
         xml.number("PartNumber", u64::from(part.part));
@@ -74,7 +76,7 @@ pub(crate) async fn list_parts(context: &Arc<RequestContext>, _: Source) -> Outc
         xml.text("ETag", &format!("\"{}\"", part.etag));
         xml.number("Size", part.size);
         if let Some(checksum) =
-            part.checksums.iter().find(|checksum| Some(checksum.algorithm) == wish)
+            part.checksums.iter().find(|checksum| Some(checksum.algorithm) == upload_algorithm)
         {
             xml.text(checksum::element(checksum.algorithm), &checksum::encode(checksum));
         }

@@ -12,39 +12,42 @@ use wire::ids::WriteId;
 use wire::limits::PUT_BYTES_MAX;
 use wire::om::{CommitPart, GetUpload, UploadInfo};
 
-use crate::access::permission::Bucket;
+use crate::access::permission::AuthorizedBucket;
 use crate::access::request::{RequestContext, detached};
 use crate::body::object_reader::ObjectReader;
-use crate::body::request_body::{Source, refuse_body};
+use crate::body::request_body::{BodySource, refuse_body};
 use crate::body::store::{self, StoredBody};
 use crate::object::copy::{open_source, read_source, set_source_version};
 use crate::object::encryption::open_upload;
-use crate::protocol::checksum::{self, ClaimedValue, Claims};
+use crate::protocol::checksum::{self, DeclaredChecksum, DeclaredDigests};
 use crate::protocol::copy_source::CopySource;
 use crate::protocol::encryption::show as show_encryption;
 use crate::protocol::error::S3Error;
 use crate::protocol::ids::part_number;
 use crate::protocol::range::ByteRange;
-use crate::protocol::response::Outcome;
+use crate::protocol::response::HandlerResult;
 use crate::protocol::response::{self, set, xml};
 use crate::protocol::xml::XmlWriter;
 
 /// UploadPart.
-pub(crate) async fn upload_part(context: &Arc<RequestContext>, source: Source) -> Outcome {
+pub(crate) async fn upload_part(
+    context: &Arc<RequestContext>,
+    source: BodySource,
+) -> HandlerResult {
     let (upload_id, part) = part_of(context)?;
     store::check_length(context)?;
-    let claims = Claims::of(context.headers())?;
+    let declared = DeclaredDigests::of(context.headers())?;
     let upload = get_upload(context, upload_id).await?;
-    let asked = upload.checksum.map(|(algorithm, _)| algorithm);
-    check_algorithm(context, &claims, &upload)?;
+    let requested_algorithm = upload.checksum.map(|(algorithm, _)| algorithm);
+    check_algorithm(context, &declared, &upload)?;
     let data_key = open_upload(context, upload.encryption.as_ref()).await?;
 
-    let replaced = store::Replaced::Part(upload_id, part);
+    let replaced = store::OverwriteTarget::Part(upload_id, part);
     let body = store::store(
         context,
         source,
-        &claims,
-        asked,
+        &declared,
+        requested_algorithm,
         upload.replication,
         data_key.as_ref(),
         replaced,
@@ -53,25 +56,30 @@ pub(crate) async fn upload_part(context: &Arc<RequestContext>, source: Source) -
     let etag = Etag::whole(body.md5);
     let (checksums, algorithm) = commit_part(context.clone(), upload_id, part, body).await?;
 
-    let mut answer = response::empty(StatusCode::OK);
-    set(answer.headers_mut(), ETAG, &format!("\"{etag}\""));
-    if let Some(checksum) = checksum::answered(checksums, algorithm.or(asked)) {
-        checksum::set_headers(answer.headers_mut(), &checksum, 0);
+    let mut response = response::empty(StatusCode::OK);
+    set(response.headers_mut(), ETAG, &format!("\"{etag}\""));
+    if let Some(checksum) =
+        checksum::response_checksum(checksums, algorithm.or(requested_algorithm))
+    {
+        checksum::set_headers(response.headers_mut(), &checksum, 0);
     }
-    show_encryption(upload.encryption.as_ref(), context.headers(), answer.headers_mut());
-    Ok(answer)
+    show_encryption(upload.encryption.as_ref(), context.headers(), response.headers_mut());
+    Ok(response)
 }
 
 /// UploadPartCopy: makes a part from a range of an object. The bytes are copied, because a part
 /// needs its own MD5.
-pub(crate) async fn upload_part_copy(context: &Arc<RequestContext>, body: Source) -> Outcome {
+pub(crate) async fn upload_part_copy(
+    context: &Arc<RequestContext>,
+    body: BodySource,
+) -> HandlerResult {
     let (upload_id, part) = part_of(context)?;
     let source = CopySource::of(context)?;
     let range = context.header(SOURCE_RANGE).map(source_range).transpose()?;
     let upload = get_upload(context, upload_id).await?;
     let data_key = open_upload(context, upload.encryption.as_ref()).await?;
     refuse_body(context, body).await?;
-    let asked = upload.checksum.map(|(algorithm, _)| algorithm);
+    let requested_algorithm = upload.checksum.map(|(algorithm, _)| algorithm);
 
     let from = range.as_ref().map_or(0, |range| range.start);
     let (bucket, found) = read_source(context, &source, Some(from)).await?;
@@ -93,28 +101,37 @@ pub(crate) async fn upload_part_copy(context: &Arc<RequestContext>, body: Source
         return Err(S3Error::entity_too_large(bytes.end - bytes.start, PUT_BYTES_MAX));
     }
     let length = bytes.end - bytes.start;
-    store::check_quota(context, store::Replaced::Part(upload_id, part), length).await?;
+    store::check_quota(context, store::OverwriteTarget::Part(upload_id, part), length).await?;
+
     let info = found.info.clone();
     let source_key = open_source(context, &info).await?;
     let stream =
         ObjectReader::open(context, bucket.reference.clone(), found, bytes, source_key.as_ref());
-    let body =
-        store::store_copy(context, stream, length, asked, upload.replication, data_key.as_ref())
-            .await?;
+    let body = store::store_copy(
+        context,
+        stream,
+        length,
+        requested_algorithm,
+        upload.replication,
+        data_key.as_ref(),
+    )
+    .await?;
     let etag = Etag::whole(body.md5);
     let (checksums, _) = commit_part(context.clone(), upload_id, part, body).await?;
 
     let mut writer = XmlWriter::of("CopyPartResult");
     writer.text("LastModified", &response::iso_date(wire::clock::now_ms()));
     writer.text("ETag", &format!("\"{etag}\""));
-    if let Some(checksum) = checksums.iter().find(|checksum| Some(checksum.algorithm) == asked) {
+    if let Some(checksum) =
+        checksums.iter().find(|checksum| Some(checksum.algorithm) == requested_algorithm)
+    {
         writer.text(checksum::element(checksum.algorithm), &checksum::encode(checksum));
     }
     writer.close("CopyPartResult");
-    let mut answer = xml(writer);
-    set_source_version(answer.headers_mut(), &bucket, &info);
-    show_encryption(upload.encryption.as_ref(), context.headers(), answer.headers_mut());
-    Ok(answer)
+    let mut response = xml(writer);
+    set_source_version(response.headers_mut(), &bucket, &info);
+    show_encryption(upload.encryption.as_ref(), context.headers(), response.headers_mut());
+    Ok(response)
 }
 
 const SOURCE_RANGE: &str = "x-amz-copy-source-range";
@@ -148,16 +165,16 @@ pub(crate) async fn get_upload(
     upload: WriteId,
 ) -> Result<UploadInfo, S3Error> {
     let (key, session) = (context.key()?, &context.gateway.session);
-    let work = |bucket: Bucket| async move {
+    let work = |bucket: AuthorizedBucket| async move {
         Ok(session.call(GetUpload { bucket: bucket.reference, key: key.clone(), upload }).await?)
     };
     let found = context.with_object_of(context.target()?, work).await.map_err(S3Error::from);
     if found.as_ref().is_err_and(|refusal| refusal.code == "NoSuchUpload") {
-        context.continues(None);
+        context.resolve_upload(None);
     }
     let upload = found?;
 
-    context.continues(Some(&upload));
+    context.resolve_upload(Some(&upload));
     context.bucket().await?;
     if upload.initiator().id != context.owner()?.id {
         return Err(S3Error::access_denied("another user began this multipart upload"));
@@ -169,17 +186,20 @@ pub(crate) async fn get_upload(
 /// If the object's checksum is composite, also refuses a part without a checksum, as AWS does.
 fn check_algorithm(
     context: &RequestContext,
-    claims: &Claims,
+    declared: &DeclaredDigests,
     upload: &UploadInfo,
 ) -> Result<(), S3Error> {
-    let Some((asked, kind)) = upload.checksum else { return Ok(()) };
+    let Some((requested_algorithm, kind)) = upload.checksum else { return Ok(()) };
     // SDKs move the checksum of a presigned part into its URL.
     let is_in_query = || {
-        context.query.iter().any(|parameter| parameter.name.eq_ignore_ascii_case(asked.header()))
+        context
+            .query
+            .iter()
+            .any(|parameter| parameter.name.eq_ignore_ascii_case(requested_algorithm.header()))
     };
-    let given = match &claims.checksum {
-        Some((given, _)) if *given != asked => given.name(),
-        None | Some((_, ClaimedValue::Named))
+    let given = match &declared.checksum {
+        Some((given, _)) if *given != requested_algorithm => given.name(),
+        None | Some((_, DeclaredChecksum::Named))
             if kind == ChecksumKind::Composite && !is_in_query() =>
         {
             "null"
@@ -189,7 +209,7 @@ fn check_algorithm(
 
     Err(S3Error::invalid_request(format!(
         "Checksum Type mismatch occurred, expected checksum Type: {}, actual checksum Type: {}",
-        asked.name().to_lowercase(),
+        requested_algorithm.name().to_lowercase(),
         given.to_lowercase()
     )))
 }
@@ -204,7 +224,7 @@ async fn commit_part(
 ) -> Result<(Vec<Checksum>, Option<ChecksumAlgorithm>), S3Error> {
     detached(async move {
         let (key, body_ref, session) = (context.key()?, &body, &context.gateway.session);
-        let work = |bucket: Bucket| async move {
+        let work = |bucket: AuthorizedBucket| async move {
             let make = |write| CommitPart {
                 context: write,
                 bucket: bucket.reference.clone(),

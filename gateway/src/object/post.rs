@@ -15,17 +15,17 @@ use http::header::LOCATION;
 use http::{HeaderValue, StatusCode, Uri};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-use crate::access::authentication::{Caller, Signed, SignedPolicy, authenticate};
+use crate::access::authentication::{Caller, SignedContent, SignedPolicy, authenticate};
 use crate::access::request::RequestContext;
-use crate::body::form::Form;
-use crate::body::request_body::Source;
-use crate::object::commit::Committed;
+use crate::body::form::FormReader;
+use crate::body::request_body::BodySource;
+use crate::object::commit::CommittedObject;
 use crate::object::put;
 use crate::protocol::error::S3Error;
-use crate::protocol::form::Fields;
+use crate::protocol::form::FormFields;
 use crate::protocol::headers;
-use crate::protocol::post_policy::Policy;
-use crate::protocol::response::{self, Outcome, set};
+use crate::protocol::post_policy::PostPolicy;
+use crate::protocol::response::{self, HandlerResult, set};
 use crate::protocol::xml::XmlWriter;
 
 /// Characters of a key that are encoded in its URL.
@@ -33,15 +33,19 @@ const ENCODED: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
 
 /// PostObject.
-pub(crate) async fn post_object(context: &Arc<RequestContext>, source: Source) -> Outcome {
+pub(crate) async fn post_object(
+    context: &Arc<RequestContext>,
+    source: BodySource,
+) -> HandlerResult {
     let bucket = context.bucket_name()?;
-    let mut form = Form::open(context, source)?;
+    let mut form = FormReader::open(context, source)?;
     let fields = form.fields().await?;
     let key = fields.key()?;
+
     let caller = authenticate_form(context, &fields).await?;
     let sizes = match &caller {
         Caller::User(_) => {
-            let policy = Policy::parse(fields.get("policy").unwrap_or(""))?;
+            let policy = PostPolicy::parse(fields.get("policy").unwrap_or(""))?;
             let sizes = policy.check(&fields, bucket.as_str(), context.received_ms)?;
             // Only now is it known that the signature is not an old one.
             context.connection.charge(&caller, context.parts.uri.path())?;
@@ -50,21 +54,26 @@ pub(crate) async fn post_object(context: &Arc<RequestContext>, source: Source) -
         Caller::Anonymous(_) | Caller::LogDelivery(_) => None,
     };
     let signed = caller.identity().cloned().zip(caller.signature());
-    context.found(|log| (log.form_key, log.form_user) = (Some(key.clone()), signed));
+    context.update_log_fields(|log| (log.form_key, log.form_user) = (Some(key.clone()), signed));
+
     let put = Arc::new(context.for_key(caller, key, fields.headers()?));
     let store = async {
         put.authorize_early().await?;
-        headers::refuse_unbuilt(put.headers())?;
+        headers::refuse_unimplemented(put.headers())?;
         headers::refuse_undecodable(put.headers(), false)?;
         put::store_object(&put, form.into_file(sizes), None).await
     };
     let committed = store.await.map_err(|refusal| refusal.refusing(put.caller.identity()))?;
+
     context.witness(put.witness.load(Ordering::Acquire));
-    answer(&put, &fields, &committed)
+    build_response(&put, &fields, &committed)
 }
 
 /// Finds out who signed the form.
-async fn authenticate_form(context: &RequestContext, fields: &Fields) -> Result<Caller, S3Error> {
+async fn authenticate_form(
+    context: &RequestContext,
+    fields: &FormFields,
+) -> Result<Caller, S3Error> {
     let gateway = &context.gateway;
     let presented = auth::parse_form(|name| fields.get(name), gateway.keys.settings())?;
     let policy = match (fields.get("policy"), &presented) {
@@ -73,18 +82,28 @@ async fn authenticate_form(context: &RequestContext, fields: &Fields) -> Result<
         (None, _) => return Err(auth::AuthError::FormIncomplete { field: "Policy" }.into()),
     };
     let signed = Arc::new(SignedPolicy { presented, policy });
-    authenticate(gateway, context.connection.sender, Signed::Policy(&signed), context.received_ms)
-        .await
+    authenticate(
+        gateway,
+        context.connection.sender,
+        SignedContent::Policy(&signed),
+        context.received_ms,
+    )
+    .await
 }
 
 /// Answers in the way that the form asks for: with a redirect, a status or a document.
-fn answer(context: &RequestContext, fields: &Fields, committed: &Committed) -> Outcome {
+fn build_response(
+    context: &RequestContext,
+    fields: &FormFields,
+    committed: &CommittedObject,
+) -> HandlerResult {
     let key = context.key()?.as_str();
     let etag = format!("\"{}\"", committed.etag);
     let redirect = fields.get("success_action_redirect").or_else(|| fields.get("redirect"));
     let redirect = redirect.and_then(|url| redirect_to(url, context.bucket_text(), key, &etag));
     let location = location(context, key);
-    let mut answer = match (&redirect, fields.get("success_action_status")) {
+
+    let mut response = match (&redirect, fields.get("success_action_status")) {
         (Some(_), _) => response::empty(StatusCode::SEE_OTHER),
         (None, Some("200")) => response::empty(StatusCode::OK),
         (None, Some("201")) => {
@@ -95,19 +114,20 @@ fn answer(context: &RequestContext, fields: &Fields, committed: &Committed) -> O
             xml.echo("Key", key);
             xml.text("ETag", &etag);
             xml.close("PostResponse");
-            let mut answer = response::xml(xml);
-            *answer.status_mut() = StatusCode::CREATED;
-            answer
+            let mut response = response::xml(xml);
+            *response.status_mut() = StatusCode::CREATED;
+            response
         }
         (None, _) => response::empty(StatusCode::NO_CONTENT),
     };
-    let headers = answer.headers_mut();
+
+    let headers = response.headers_mut();
     put::describe(committed, context.headers(), headers);
     match redirect {
         Some(url) => drop(headers.insert(LOCATION, url)),
         None => set(headers, LOCATION, &location),
     }
-    Ok(answer)
+    Ok(response)
 }
 
 /// Returns the client's URL with the object's names added, or None if it is no URL of a web page.

@@ -1,7 +1,7 @@
 //! PutObject: stores an object that comes as the body of one request.
 //!
 //! ```text
-//!   check the head: key, headers, length, permission, condition    before the client gets 100 Continue
+//!   check the head: key, headers, length, permission, condition    before 100 Continue
 //!   store the body and compute its digests (`body::store`)         durable, but not visible
 //!   commit the key in a separate task (`commit`); OM decides       visible
 //!   answer 200
@@ -19,39 +19,44 @@ use http::header::ETAG;
 use http::{HeaderMap, StatusCode};
 use wire::om::{KeySettings, LookupKey, WriteCondition};
 
-use crate::access::permission::Bucket;
+use crate::access::permission::AuthorizedBucket;
 use crate::access::request::RequestContext;
-use crate::body::request_body::Source;
+use crate::body::request_body::BodySource;
 use crate::body::store;
-use crate::object::commit::{Committed, NewKey, commit_object};
+use crate::object::commit::{CommittedObject, NewKey, commit_object};
 use crate::object::encryption;
 use crate::object::expiration::EXPIRATION;
 use crate::object::get::is_no_such_key;
 use crate::object::settings::check_lock;
 use crate::object::version::VERSION_ID;
 use crate::protocol::acl::NewAcl;
-use crate::protocol::checksum::{self, Claims};
+use crate::protocol::checksum::{self, DeclaredDigests};
 use crate::protocol::encryption::show as show_encryption;
 use crate::protocol::error::S3Error;
 use crate::protocol::headers;
 use crate::protocol::ids::NULL_VERSION;
-use crate::protocol::response::Outcome;
+use crate::protocol::response::HandlerResult;
 use crate::protocol::response::{self, set};
 
 /// PutObject.
-pub(crate) async fn put_object(context: &Arc<RequestContext>, source: Source) -> Outcome {
+pub(crate) async fn put_object(context: &Arc<RequestContext>, source: BodySource) -> HandlerResult {
     context.key()?;
     refuse_parameters(context)?;
     store::check_length(context)?;
     let committed = store_object(context, source, None).await?;
-    let mut answer = response::empty(StatusCode::OK);
-    describe(&committed, context.headers(), answer.headers_mut());
-    Ok(answer)
+    let mut response = response::empty(StatusCode::OK);
+    describe(&committed, context.headers(), response.headers_mut());
+    Ok(response)
 }
 
-/// Tells the client what was stored. `asked` are the headers of its request.
-pub(crate) fn describe(committed: &Committed, asked: &HeaderMap, headers: &mut HeaderMap) {
+/// Tells the client what was stored. `request_headers` are the headers of its request.
+pub(crate) fn describe(
+    committed: &CommittedObject,
+    request_headers: &HeaderMap,
+    headers: &mut HeaderMap,
+) {
     set(headers, ETAG, &format!("\"{}\"", committed.etag));
+
     // Unlike a copy, this does not tell the version `null`.
     if let Some(version_id) = committed.version_id.as_ref().filter(|id| *id != NULL_VERSION) {
         set(headers, VERSION_ID, version_id);
@@ -62,41 +67,42 @@ pub(crate) fn describe(committed: &Committed, asked: &HeaderMap, headers: &mut H
     if let Some(expiration) = &committed.expiration {
         set(headers, EXPIRATION, expiration);
     }
-    show_encryption(committed.encryption.as_ref(), asked, headers);
+    show_encryption(committed.encryption.as_ref(), request_headers, headers);
 }
 
 /// Stores the body as the object that the request's headers describe. `acl` takes the place of the
 /// one in the headers.
 pub(crate) async fn store_object(
     context: &Arc<RequestContext>,
-    source: Source,
+    source: BodySource,
     acl: Option<NewAcl>,
-) -> Result<Committed, S3Error> {
-    let claims = Claims::of(context.headers())?;
+) -> Result<CommittedObject, S3Error> {
+    let declared = DeclaredDigests::of(context.headers())?;
     let mut attributes =
         headers::attributes(context.headers(), context.arguments.redirect.as_deref())?;
     let storage_class = context.arguments.storage_class.unwrap_or_default();
-    let settings = settings_of_new(context).await?;
+    let settings = new_object_settings(context).await?;
     let acl = match acl {
         Some(acl) => Some(acl),
         None => context.acl_of_headers().await?,
     };
+
     let bucket = check_before_body(context).await?;
     context.check_acl(acl.as_ref()).await?;
     let replication = context.gateway.config.replication_of(storage_class, &bucket.info);
-    let wish = encryption::wish(context, &bucket).await?;
-    let (data_key, encryption) = encryption::new_key(context, wish.as_ref()).await?.unzip();
+    let requested = encryption::for_new_object(context, &bucket).await?;
+    let (data_key, encryption) = encryption::new_key(context, requested.as_ref()).await?.unzip();
     attributes.encryption = encryption;
 
     let (data_key, key) = (data_key.as_ref(), context.key()?);
     let body = store::store(
         context,
         source,
-        &claims,
+        &declared,
         None,
         replication,
         data_key,
-        store::Replaced::Key(key),
+        store::OverwriteTarget::Key(key),
     )
     .await?;
 
@@ -106,7 +112,7 @@ pub(crate) async fn store_object(
 
 /// Returns the tags, retention and legal hold of a new object. Fails if the bucket cannot have
 /// them.
-pub(crate) async fn settings_of_new(context: &RequestContext) -> Result<KeySettings, S3Error> {
+pub(crate) async fn new_object_settings(context: &RequestContext) -> Result<KeySettings, S3Error> {
     let settings = &context.arguments.settings;
     if settings.retention.is_some() || settings.legal_hold.is_some() {
         check_lock(&context.fresh_bucket().await?)?;
@@ -132,13 +138,16 @@ pub(crate) fn refuse_parameters(context: &RequestContext) -> Result<(), S3Error>
 /// Refuses a write before its body is read if the caller may not write to the bucket or the
 /// condition does not hold. OM checks both again at the commit. Returns the bucket, whose
 /// configuration determines the replication of the new key.
-pub(crate) async fn check_before_body(context: &RequestContext) -> Result<Bucket, S3Error> {
+pub(crate) async fn check_before_body(
+    context: &RequestContext,
+) -> Result<AuthorizedBucket, S3Error> {
     let condition = &context.arguments.condition;
     if *condition == WriteCondition::None {
         return context.current_bucket().await;
     }
+
     let (key, session) = (context.key()?, &context.gateway.session);
-    let look_up = |bucket: Bucket| async move {
+    let look_up = |bucket: AuthorizedBucket| async move {
         let request = LookupKey {
             bucket: bucket.reference.clone(),
             key: key.clone(),

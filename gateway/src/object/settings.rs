@@ -8,36 +8,38 @@ use client::service::CallError;
 use http::StatusCode;
 use wire::om::{ChangeSettings, KeyInfo, KeySettings, LookupKey, SettingsChange};
 
-use crate::access::acl::Owners;
-use crate::access::permission::{Bucket, Interrupted};
+use crate::access::acl::ObjectOwners;
+use crate::access::permission::{AttemptError, AuthorizedBucket};
 use crate::access::request::{RequestContext, detached};
-use crate::body::request_body::{Source, read_whole};
+use crate::body::request_body::{BodySource, read_whole};
 use crate::object::version::{self, IfDeleted};
 use crate::protocol::error::S3Error;
-use crate::protocol::response::{self, Outcome, Response};
+use crate::protocol::response::{self, HandlerResult, Response};
 use crate::protocol::xml::{self, ELEMENTS_MAX, XML_BYTES_MAX, XmlWriter};
 use crate::protocol::{acl, lock, tags};
 
 /// GetObjectAcl.
-pub(crate) async fn get_acl(context: &Arc<RequestContext>, _: Source) -> Outcome {
+pub(crate) async fn get_acl(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
     let (bucket, info) = look_up(context, IfDeleted::NotFound).await?;
     let stored = &info.head.owner;
-    let owners = Owners::find(&context.gateway, bucket.clone(), std::iter::once(stored)).await?;
+    let owners =
+        ObjectOwners::find(&context.gateway, bucket.clone(), std::iter::once(stored)).await?;
     let acl = info.settings.acl.as_ref().filter(|_| bucket.rules.has_acls());
     let users = context.gateway.users_of(acl).await?;
-    Ok(shown(acl::answer(owners.of(stored), acl, &users), &bucket, &info))
+    Ok(shown(acl::to_response(owners.of(stored), acl, &users), &bucket, &info))
 }
 
 /// PutObjectAcl.
-pub(crate) async fn put_acl(context: &Arc<RequestContext>, body: Source) -> Outcome {
+pub(crate) async fn put_acl(context: &Arc<RequestContext>, body: BodySource) -> HandlerResult {
     context.fresh_bucket().await?;
     let (bucket, info) = look_up(context, IfDeleted::NotAllowed).await?;
     let owner = bucket.rules.object_owner(&info.head.owner, &bucket.info).clone();
     let body = read_whole(context, body, XML_BYTES_MAX).await?;
-    let wanted = context.acl_of_request(&body, &owner).await?;
-    let decide = move |bucket: &Bucket| {
-        bucket.rules.check_acl_change(&wanted)?;
-        let acl = wanted.of_object(&owner, &bucket.info.owner.id);
+    let requested = context.acl_of_request(&body, &owner).await?;
+
+    let decide = move |bucket: &AuthorizedBucket| {
+        bucket.rules.check_acl_change(&requested)?;
+        let acl = requested.of_object(&owner, &bucket.info.owner.id);
         bucket.rules.check_acl(acl.as_ref())?;
         Ok(SettingsChange::Acl(acl))
     };
@@ -45,7 +47,7 @@ pub(crate) async fn put_acl(context: &Arc<RequestContext>, body: Source) -> Outc
 }
 
 /// GetObjectTagging.
-pub(crate) async fn get_tagging(context: &Arc<RequestContext>, _: Source) -> Outcome {
+pub(crate) async fn get_tagging(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
     let (bucket, info) = look_up(context, IfDeleted::NotAllowed).await?;
     let mut xml = XmlWriter::of("Tagging");
     tags::write(&info.settings.tags, &mut xml);
@@ -54,7 +56,7 @@ pub(crate) async fn get_tagging(context: &Arc<RequestContext>, _: Source) -> Out
 }
 
 /// PutObjectTagging.
-pub(crate) async fn put_tagging(context: &Arc<RequestContext>, body: Source) -> Outcome {
+pub(crate) async fn put_tagging(context: &Arc<RequestContext>, body: BodySource) -> HandlerResult {
     context.bucket().await?;
     let body = read_whole(context, body, XML_BYTES_MAX).await?;
     let tags = tags::read_of_object(&xml::read(&body, "Tagging", ELEMENTS_MAX)?)?;
@@ -62,12 +64,12 @@ pub(crate) async fn put_tagging(context: &Arc<RequestContext>, body: Source) -> 
 }
 
 /// DeleteObjectTagging.
-pub(crate) async fn delete_tagging(context: &Arc<RequestContext>, _: Source) -> Outcome {
+pub(crate) async fn delete_tagging(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
     change(context, SettingsChange::Tags(Vec::new()), StatusCode::NO_CONTENT).await
 }
 
 /// GetObjectRetention.
-pub(crate) async fn get_retention(context: &Arc<RequestContext>, _: Source) -> Outcome {
+pub(crate) async fn get_retention(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
     let settings = locked_settings(context).await?;
     let retention = settings.retention.ok_or_else(no_lock)?;
     let mut xml = XmlWriter::of("Retention");
@@ -78,7 +80,10 @@ pub(crate) async fn get_retention(context: &Arc<RequestContext>, _: Source) -> O
 }
 
 /// PutObjectRetention.
-pub(crate) async fn put_retention(context: &Arc<RequestContext>, body: Source) -> Outcome {
+pub(crate) async fn put_retention(
+    context: &Arc<RequestContext>,
+    body: BodySource,
+) -> HandlerResult {
     let bucket = context.fresh_bucket().await?;
     let body = read_whole(context, body, XML_BYTES_MAX).await?;
     let retention =
@@ -90,7 +95,7 @@ pub(crate) async fn put_retention(context: &Arc<RequestContext>, body: Source) -
 }
 
 /// GetObjectLegalHold.
-pub(crate) async fn get_legal_hold(context: &Arc<RequestContext>, _: Source) -> Outcome {
+pub(crate) async fn get_legal_hold(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
     let settings = locked_settings(context).await?;
     let mut xml = XmlWriter::of("LegalHold");
     xml.text("Status", lock::hold_name(settings.legal_hold.ok_or_else(no_lock)?));
@@ -99,7 +104,10 @@ pub(crate) async fn get_legal_hold(context: &Arc<RequestContext>, _: Source) -> 
 }
 
 /// PutObjectLegalHold.
-pub(crate) async fn put_legal_hold(context: &Arc<RequestContext>, body: Source) -> Outcome {
+pub(crate) async fn put_legal_hold(
+    context: &Arc<RequestContext>,
+    body: BodySource,
+) -> HandlerResult {
     let bucket = context.fresh_bucket().await?;
     let body = read_whole(context, body, XML_BYTES_MAX).await?;
     let is_on = lock::read_legal_hold(&xml::read(&body, "LegalHold", ELEMENTS_MAX)?)?;
@@ -108,7 +116,7 @@ pub(crate) async fn put_legal_hold(context: &Arc<RequestContext>, body: Source) 
 }
 
 /// Refuses a retention or legal hold in a bucket that cannot have one. The command decides again.
-pub(crate) fn check_lock(bucket: &Bucket) -> Result<(), S3Error> {
+pub(crate) fn check_lock(bucket: &AuthorizedBucket) -> Result<(), S3Error> {
     if bucket.info.settings.lock.is_some() {
         Ok(())
     } else {
@@ -131,9 +139,9 @@ async fn locked_settings(context: &RequestContext) -> Result<KeySettings, S3Erro
 async fn look_up(
     context: &RequestContext,
     if_deleted: IfDeleted,
-) -> Result<(Bucket, KeyInfo), S3Error> {
+) -> Result<(AuthorizedBucket, KeyInfo), S3Error> {
     let (key, subject) = (context.key()?, context.target()?);
-    let look_up = |bucket: Bucket| async move {
+    let look_up = |bucket: AuthorizedBucket| async move {
         let request = LookupKey {
             bucket: bucket.reference.clone(),
             key: key.clone(),
@@ -142,12 +150,13 @@ async fn look_up(
         };
         match context.gateway.session.call(request).await {
             Ok(found) => {
-                context.permit_found(subject, &bucket, &found.info)?;
+                context.authorize_found_object(subject, &bucket, &found.info)?;
                 Ok((bucket, found.info))
             }
             Err(error) => Err(version::refusal(context, &bucket, error, if_deleted)),
         }
     };
+
     context.with_object_of(subject, look_up).await.map_err(S3Error::from).map_err(|error| {
         match error.code {
             "NoSuchKey" if error.details.is_empty() => S3Error::no_such_key(key.as_str()),
@@ -156,9 +165,9 @@ async fn look_up(
     })
 }
 
-fn shown(mut answer: Response, bucket: &Bucket, info: &KeyInfo) -> Response {
-    version::set_version_id(answer.headers_mut(), &bucket.info, info.head.name());
-    answer
+fn shown(mut response: Response, bucket: &AuthorizedBucket, info: &KeyInfo) -> Response {
+    version::set_version_id(response.headers_mut(), &bucket.info, info.head.name());
+    response
 }
 
 /// Makes a change.
@@ -166,8 +175,8 @@ async fn change(
     context: &Arc<RequestContext>,
     change: SettingsChange,
     status: StatusCode,
-) -> Outcome {
-    context.sets(match &change {
+) -> HandlerResult {
+    context.resolve_settings(match &change {
         SettingsChange::Tags(tags) => KeySettings { tags: tags.clone(), ..KeySettings::default() },
         SettingsChange::Retention { retention, .. } => {
             KeySettings { retention: *retention, ..KeySettings::default() }
@@ -184,16 +193,16 @@ async fn change(
 /// effect.
 async fn change_by(
     context: &Arc<RequestContext>,
-    decide: impl Fn(&Bucket) -> Result<SettingsChange, S3Error> + Send + Sync + 'static,
+    decide: impl Fn(&AuthorizedBucket) -> Result<SettingsChange, S3Error> + Send + Sync + 'static,
     status: StatusCode,
-) -> Outcome {
+) -> HandlerResult {
     let key = context.key()?.clone();
-    let work = context.clone();
+    let task_context = context.clone();
     let (bucket, version) = detached(async move {
-        let command = |bucket: Bucket| {
-            let (work, key, decide) = (&work, &key, &decide);
+        let command = |bucket: AuthorizedBucket| {
+            let (task_context, key, decide) = (&task_context, &key, &decide);
             async move {
-                let version = version::named(work, &bucket)?;
+                let version = version::named(task_context, &bucket)?;
                 let change = decide(&bucket)?;
                 let tells_version = matches!(change, SettingsChange::Tags(_));
                 let make = |context| ChangeSettings {
@@ -205,24 +214,29 @@ async fn change_by(
                     judged_ms: None,
                     judged: bucket.judged_version(),
                 };
-                let changed: Result<_, CallError> = work.gateway.session.command(make).await;
+
+                let changed: Result<_, CallError> =
+                    task_context.gateway.session.command(make).await;
                 match changed {
                     Ok(changed) => Ok((bucket, tells_version.then_some(changed.version))),
                     Err(error) => {
-                        Err(version::refusal(work, &bucket, error, IfDeleted::NotAllowed))
+                        Err(version::refusal(task_context, &bucket, error, IfDeleted::NotAllowed))
                     }
                 }
             }
         };
-        work.with_bucket::<_, Interrupted, _>(command).await.map_err(|error| match error.code {
-            "NoSuchKey" if error.details.is_empty() => S3Error::no_such_key(key.as_str()),
-            _ => error,
+        task_context.with_bucket::<_, AttemptError, _>(command).await.map_err(|error| {
+            match error.code {
+                "NoSuchKey" if error.details.is_empty() => S3Error::no_such_key(key.as_str()),
+                _ => error,
+            }
         })
     })
     .await?;
-    let mut answer = response::empty(status);
+
+    let mut response = response::empty(status);
     if let Some(version) = version {
-        version::set_version_id(answer.headers_mut(), &bucket.info, version);
+        version::set_version_id(response.headers_mut(), &bucket.info, version);
     }
-    Ok(answer)
+    Ok(response)
 }

@@ -16,22 +16,22 @@ use wire::om::{
     Rejection, UploadOptions,
 };
 
-use crate::access::acl::NewAccess;
-use crate::access::permission::{Bucket, Interrupted};
+use crate::access::acl::NewObjectAccess;
+use crate::access::permission::{AttemptError, AuthorizedBucket};
 use crate::access::request::{RequestContext, detached};
-use crate::body::request_body::{Source, read_unclaimed};
+use crate::body::request_body::{BodySource, read_without_checksum};
 use crate::object::encryption;
 use crate::object::expiration::{EXPIRATION, of_object};
 use crate::object::parts::get_upload;
-use crate::object::put::settings_of_new;
+use crate::object::put::new_object_settings;
 use crate::object::version::VERSION_ID;
 use crate::protocol::checksum::{self, parse_algorithm};
 use crate::protocol::encryption::show as show_encryption;
 use crate::protocol::error::{S3Error, clip};
 use crate::protocol::headers::attributes;
 use crate::protocol::ids::{part_number, version_id};
-use crate::protocol::response::{self, Outcome};
-use crate::protocol::xml::{self, ELEMENTS_PER_ENTRY_MAX, Element, XmlWriter};
+use crate::protocol::response::{self, HandlerResult};
+use crate::protocol::xml::{self, ELEMENTS_PER_ENTRY_MAX, XmlElement, XmlWriter};
 
 /// Maximum size of a CompleteMultipartUpload body in bytes. It has room for 10,000 parts with ETag,
 /// checksum and indentation.
@@ -40,7 +40,10 @@ const COMPLETE_XML_BYTES_MAX: usize = 4 << 20;
 const OBJECT_BYTES_MAX: u64 = PARTS_MAX as u64 * PUT_BYTES_MAX;
 
 /// CreateMultipartUpload: begins an upload.
-pub(crate) async fn create_multipart_upload(context: &Arc<RequestContext>, _: Source) -> Outcome {
+pub(crate) async fn create_multipart_upload(
+    context: &Arc<RequestContext>,
+    _: BodySource,
+) -> HandlerResult {
     let key = context.key()?.clone();
     let initiator = context.owner().map_err(|_| {
         let why = "Anonymous users cannot initiate multipart uploads. Please authenticate.";
@@ -48,24 +51,27 @@ pub(crate) async fn create_multipart_upload(context: &Arc<RequestContext>, _: So
     })?;
     let storage_class = context.arguments.storage_class.unwrap_or_default();
     let mut attributes = attributes(context.headers(), context.arguments.redirect.as_deref())?;
-    let settings = settings_of_new(context).await?;
+    let settings = new_object_settings(context).await?;
     let acl = context.acl_of_headers().await?;
     context.check_acl(acl.as_ref()).await?;
-    let checksum = checksum_wish(context.headers())?;
-    let wish = encryption::wish(context, &context.current_bucket().await?).await?;
+    let checksum = requested_checksum(context.headers())?;
+
+    let requested = encryption::for_new_object(context, &context.current_bucket().await?).await?;
     attributes.encryption =
-        encryption::new_key(context, wish.as_ref()).await?.map(|(_, encryption)| encryption);
+        encryption::new_key(context, requested.as_ref()).await?.map(|(_, encryption)| encryption);
     let encryption = attributes.encryption.clone();
-    let work = context.clone();
+
+    let task_context = context.clone();
     let shown = key.clone();
     let upload = detached(async move {
-        let command = |bucket: Bucket| {
-            let (work, key, initiator, attributes, settings) =
-                (&work, &key, &initiator, &attributes, &settings);
+        let command = |bucket: AuthorizedBucket| {
+            let (task_context, key, initiator, attributes, settings) =
+                (&task_context, &key, &initiator, &attributes, &settings);
             let acl = acl.as_ref();
             async move {
                 encryption::check_default(&bucket, attributes.encryption.is_some())?;
-                let NewAccess { owner, acl } = work.access_of_new(&bucket, acl)?;
+                let NewObjectAccess { owner, acl } =
+                    task_context.new_object_access(&bucket, acl)?;
                 let options = UploadOptions {
                     settings: KeySettings { acl, ..settings.clone() },
                     initiator: (owner.id != initiator.id).then(|| initiator.clone()),
@@ -76,22 +82,27 @@ pub(crate) async fn create_multipart_upload(context: &Arc<RequestContext>, _: So
                     key: key.clone(),
                     owner: owner.clone(),
                     storage_class,
-                    replication: work.gateway.config.replication_of(storage_class, &bucket.info),
+                    replication: task_context
+                        .gateway
+                        .config
+                        .replication_of(storage_class, &bucket.info),
                     attributes: attributes.clone(),
                     checksum,
                     options: options.clone(),
                 };
-                Ok(work.gateway.session.command(make).await?)
+                Ok(task_context.gateway.session.command(make).await?)
             }
         };
-        work.with_bucket::<_, Interrupted, _>(command).await
+        task_context.with_bucket::<_, AttemptError, _>(command).await
     })
     .await?;
+
     let mut xml = XmlWriter::of("InitiateMultipartUploadResult");
     xml.text("Bucket", context.bucket_text());
     xml.echo("Key", shown.as_str());
     xml.text("UploadId", &upload.to_string());
     xml.close("InitiateMultipartUploadResult");
+
     let mut response = response::xml(xml);
     if let Some((algorithm, kind)) = checksum {
         let headers = response.headers_mut();
@@ -108,7 +119,7 @@ pub(crate) async fn create_multipart_upload(context: &Arc<RequestContext>, _: So
 
 /// Reads which checksum the object should have, from `x-amz-checksum-algorithm` and
 /// `x-amz-checksum-type`.
-fn checksum_wish(
+fn requested_checksum(
     headers: &HeaderMap,
 ) -> Result<Option<(ChecksumAlgorithm, ChecksumKind)>, S3Error> {
     let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or("").trim());
@@ -122,10 +133,11 @@ fn checksum_wish(
             )),
         };
     };
+
     let kind = match (algorithm, kind) {
         (ChecksumAlgorithm::Crc64Nvme, None) => ChecksumKind::FullObject,
         (_, None) => ChecksumKind::Composite,
-        (_, Some(kind)) if !can_be(algorithm, kind) => {
+        (_, Some(kind)) if !supports_kind(algorithm, kind) => {
             let kind = kind.name();
             return Err(S3Error::invalid_request(format!(
                 "The {kind} checksum type cannot be used with the {} checksum algorithm.",
@@ -139,7 +151,7 @@ fn checksum_wish(
 
 /// Whether an object that is uploaded in parts can have such a checksum. Only CRCs of parts can be
 /// combined to that of all bytes.
-const fn can_be(algorithm: ChecksumAlgorithm, kind: ChecksumKind) -> bool {
+const fn supports_kind(algorithm: ChecksumAlgorithm, kind: ChecksumKind) -> bool {
     match kind {
         ChecksumKind::Composite => !matches!(algorithm, ChecksumAlgorithm::Crc64Nvme),
         ChecksumKind::FullObject => algorithm.crc().is_some(),
@@ -157,16 +169,18 @@ fn parse_kind(text: &str) -> Result<ChecksumKind, S3Error> {
 /// CompleteMultipartUpload: makes an object from the parts that the body lists.
 pub(crate) async fn complete_multipart_upload(
     context: &Arc<RequestContext>,
-    body: Source,
-) -> Outcome {
+    body: BodySource,
+) -> HandlerResult {
     let key = context.key()?.clone();
     // Check the bucket and the permission first, so that a refusal comes before the body is read.
     context.bucket().await?;
     let kind = stated_kind(context.headers())?;
     let mut expected = expected_checksum(context.headers(), kind)?;
     let expected_size = expected_size(context.headers())?;
-    let body = read_unclaimed(context, body, COMPLETE_XML_BYTES_MAX).await?;
+
+    let body = read_without_checksum(context, body, COMPLETE_XML_BYTES_MAX).await?;
     let parts = completed_parts(&body)?;
+
     let upload = context.arguments.upload;
     let encryption = match get_upload(context, upload).await {
         Ok(upload) => {
@@ -185,11 +199,12 @@ pub(crate) async fn complete_multipart_upload(
         Err(refusal) if refusal.code == "NoSuchUpload" => None,
         Err(refusal) => return Err(refusal),
     };
-    let work = context.clone();
+
+    let task_context = context.clone();
     let shown = key.clone();
     let (bucket, completed) = detached(async move {
-        let command = |bucket: Bucket| {
-            let (work, key, parts, expected) = (&work, &key, &parts, &expected);
+        let command = |bucket: AuthorizedBucket| {
+            let (task_context, key, parts, expected) = (&task_context, &key, &parts, &expected);
             async move {
                 let make = |context| CompleteUpload {
                     context,
@@ -197,19 +212,20 @@ pub(crate) async fn complete_multipart_upload(
                     key: key.clone(),
                     upload,
                     parts: parts.clone(),
-                    condition: work.arguments.condition.clone(),
+                    condition: task_context.arguments.condition.clone(),
                     expected: expected.clone(),
                     expected_size,
                 };
-                let completed = work.gateway.session.command(make).await?;
+                let completed = task_context.gateway.session.command(make).await?;
                 Ok((bucket, completed))
             }
         };
-        work.with_bucket::<_, CallError, _>(command).await
+        task_context.with_bucket::<_, CallError, _>(command).await
     })
     .await
     .map_err(|refusal| with_given_etag(refusal, &body))?;
     context.witness(completed.version.index);
+
     let mut xml = XmlWriter::of("CompleteMultipartUploadResult");
     xml.text("Location", &location(context));
     xml.text("Bucket", context.bucket_text());
@@ -221,29 +237,31 @@ pub(crate) async fn complete_multipart_upload(
         xml.text("ChecksumType", checksum.kind.name());
     }
     xml.close("CompleteMultipartUploadResult");
-    let mut answer = response::xml(xml);
+
+    let mut response = response::xml(xml);
     if let Some(name) = completed.version_name {
-        response::set(answer.headers_mut(), VERSION_ID, &version_id(name, &bucket.info.settings));
+        response::set(response.headers_mut(), VERSION_ID, &version_id(name, &bucket.info.settings));
     }
     if let Some(expiration) = expiration(context, &bucket, &shown, completed.version).await {
-        response::set(answer.headers_mut(), EXPIRATION, &expiration);
+        response::set(response.headers_mut(), EXPIRATION, &expiration);
     }
-    show_encryption(encryption.as_ref(), context.headers(), answer.headers_mut());
-    Ok(answer)
+    show_encryption(encryption.as_ref(), context.headers(), response.headers_mut());
+    Ok(response)
 }
 
 /// Returns when a lifecycle rule removes the new object. Its tags came with the upload, so OM is
 /// asked for them.
 async fn expiration(
     context: &RequestContext,
-    bucket: &Bucket,
+    bucket: &AuthorizedBucket,
     key: &KeyName,
     version: VersionId,
 ) -> Option<String> {
-    let Bucket { info, reference, .. } = bucket;
+    let AuthorizedBucket { info, reference, .. } = bucket;
     if !info.settings.documents.contains(&LIFECYCLE) {
         return None;
     }
+
     let request =
         LookupKey { bucket: reference.clone(), key: key.clone(), layout_from: None, version: None };
     let found = context.gateway.session.call(request).await.ok()?.info;
@@ -267,15 +285,15 @@ fn stated_kind(headers: &HeaderMap) -> Result<Option<ChecksumKind>, S3Error> {
     kind.map(|value| parse_kind(value.to_str().unwrap_or("").trim())).transpose()
 }
 
-/// Refuses a Complete request whose checksums do not fit `asked`, the algorithm and kind that its
-/// upload was created with. If the object's checksum is composite, the request must include the
-/// checksum of every part.
+/// Refuses a Complete request whose checksums do not fit `upload_checksum`, the algorithm and kind
+/// that its upload was created with. If the object's checksum is composite, the request must
+/// include the checksum of every part.
 fn check_checksums(
-    asked: Option<(ChecksumAlgorithm, ChecksumKind)>,
+    upload_checksum: Option<(ChecksumAlgorithm, ChecksumKind)>,
     stated: Option<ChecksumKind>,
     parts: &[CompletedPart],
 ) -> Result<(), S3Error> {
-    let kind = asked.map(|(_, kind)| kind);
+    let kind = upload_checksum.map(|(_, kind)| kind);
     if stated.is_some() && stated != kind {
         return Err(S3Error::invalid_request(format!(
             "The upload was created using the {} checksum mode. The complete request must use \
@@ -283,7 +301,8 @@ fn check_checksums(
             kind.map_or("null", ChecksumKind::name)
         )));
     }
-    let Some((algorithm, kind)) = asked else { return Ok(()) };
+
+    let Some((algorithm, kind)) = upload_checksum else { return Ok(()) };
     for part in parts {
         match &part.checksum {
             None if kind == ChecksumKind::Composite => {
@@ -316,7 +335,8 @@ fn with_given_etag(refusal: S3Error, body: &[u8]) -> S3Error {
     let (Some(number), "InvalidPart", Ok(root)) = (number, refusal.code, read_parts(body)) else {
         return refusal;
     };
-    let is_meant = |part: &&Element| part.child_text("PartNumber").map(str::trim) == Some(number);
+    let is_meant =
+        |part: &&XmlElement| part.child_text("PartNumber").map(str::trim) == Some(number);
     let etag = root.children_named("Part").find(is_meant).and_then(|part| part.child_text("ETag"));
     let etag = etag.map(|etag| clip(etag.trim().trim_matches('"')));
     match etag {
@@ -361,6 +381,7 @@ fn parse_checksum(
         }
         None => (text, ChecksumKind::FullObject),
     };
+
     let mut checksum = Checksum::full(algorithm, checksum::decode(algorithm, digits)?);
     checksum.kind = stated.unwrap_or(form);
     Some(checksum)
@@ -379,7 +400,7 @@ fn expected_size(headers: &HeaderMap) -> Result<Option<u64>, S3Error> {
     }
 }
 
-fn read_parts(body: &[u8]) -> Result<Element, S3Error> {
+fn read_parts(body: &[u8]) -> Result<XmlElement, S3Error> {
     xml::read(body, "CompleteMultipartUpload", PARTS_MAX as usize * ELEMENTS_PER_ENTRY_MAX)
 }
 
@@ -397,11 +418,12 @@ fn completed_parts(body: &[u8]) -> Result<Vec<CompletedPart>, S3Error> {
     Ok(parts)
 }
 
-fn completed_part(element: &Element) -> Result<CompletedPart, S3Error> {
+fn completed_part(element: &XmlElement) -> Result<CompletedPart, S3Error> {
     let part = part_number(
         element.child_text("PartNumber").ok_or_else(|| element.needs("PartNumber"))?.trim(),
     )?;
     let etag = element.child_text("ETag").ok_or_else(|| element.needs("ETag"))?;
+
     let mut checksum = None;
     for algorithm in ChecksumAlgorithm::ALL {
         let Some(text) = element.child_text(checksum::element(algorithm)) else { continue };
@@ -416,21 +438,26 @@ fn completed_part(element: &Element) -> Result<CompletedPart, S3Error> {
             return Err(element.needs("at most one checksum"));
         }
     }
+
     Ok(CompletedPart { part, etag: Etag::parse(etag), checksum })
 }
 
 /// AbortMultipartUpload: ends an upload and frees its parts.
-pub(crate) async fn abort_multipart_upload(context: &Arc<RequestContext>, _: Source) -> Outcome {
+pub(crate) async fn abort_multipart_upload(
+    context: &Arc<RequestContext>,
+    _: BodySource,
+) -> HandlerResult {
     let key = context.key()?.clone();
     if context.headers().contains_key("x-amz-if-match-initiated-time") {
         return Err(S3Error::not_implemented("the header x-amz-if-match-initiated-time"));
     }
     context.bucket().await?;
     let upload = context.arguments.upload;
-    let work = context.clone();
+
+    let task_context = context.clone();
     detached(async move {
-        let command = |bucket: Bucket| {
-            let (work, key) = (&work, &key);
+        let command = |bucket: AuthorizedBucket| {
+            let (task_context, key) = (&task_context, &key);
             async move {
                 let make = |context| AbortUpload {
                     context,
@@ -438,10 +465,10 @@ pub(crate) async fn abort_multipart_upload(context: &Arc<RequestContext>, _: Sou
                     key: key.clone(),
                     upload,
                 };
-                work.gateway.session.command(make).await
+                task_context.gateway.session.command(make).await
             }
         };
-        work.with_bucket::<_, CallError, _>(command).await
+        task_context.with_bucket::<_, CallError, _>(command).await
     })
     .await?;
     Ok(response::empty(StatusCode::NO_CONTENT))
@@ -480,7 +507,7 @@ mod tests {
                 .filter_map(|(name, value)| value.map(|value| (*name, value)))
                 .collect();
             assert_eq!(
-                checksum_wish(&headers(&given)).map_err(|error| error.code),
+                requested_checksum(&headers(&given)).map_err(|error| error.code),
                 expected,
                 "{given:?}"
             );
@@ -501,12 +528,15 @@ mod tests {
         };
         let body =
             |inner: &str| format!("<CompleteMultipartUpload>{inner}</CompleteMultipartUpload>");
+
         let read = parts(&body(&format!("{} {}", part("1"), part("10000")))).unwrap();
         assert_eq!((read.len(), read[1].part, read[0].etag.is_some()), (2, 10000, true));
+
         let odd = "<Part><ETag>x</ETag><PartNumber>1</PartNumber>\
                    <ChecksumCRC32>AAAAAA==</ChecksumCRC32></Part>";
         let read = parts(&body(odd)).unwrap();
         assert_eq!((read[0].etag, read[0].checksum.is_some()), (None, true));
+
         for (text, code) in [
             (String::new(), "MalformedXML"),
             (body(""), "MalformedXML"),

@@ -1,10 +1,10 @@
-//! The version that a request names, and how answers tell which version was meant.
+//! The version that a request names, and how responses tell which version was meant.
 
 use client::service::CallError;
 use http::{HeaderMap, HeaderName};
 use wire::om::{BucketInfo, DeleteMarker, Rejection, VersionName};
 
-use crate::access::permission::{Bucket, Interrupted};
+use crate::access::permission::{AttemptError, AuthorizedBucket};
 use crate::access::request::RequestContext;
 use crate::protocol::error::S3Error;
 use crate::protocol::ids::{check_version_id, version_id, version_name};
@@ -15,7 +15,7 @@ pub(crate) const VERSION_ID: HeaderName = HeaderName::from_static("x-amz-version
 /// Returns the version in the request's query. None: the current one.
 pub(crate) fn named(
     context: &RequestContext,
-    bucket: &Bucket,
+    bucket: &AuthorizedBucket,
 ) -> Result<Option<VersionName>, S3Error> {
     version_name(context.arguments.version_id.as_deref(), &bucket.info.settings)
 }
@@ -39,10 +39,10 @@ pub(crate) enum IfDeleted {
 /// Says in an error of OM which key and version it is about.
 pub(crate) fn refusal(
     context: &RequestContext,
-    bucket: &Bucket,
+    bucket: &AuthorizedBucket,
     error: CallError,
     if_deleted: IfDeleted,
-) -> Interrupted {
+) -> AttemptError {
     let key = context.key().map_or("", |key| key.as_str());
     match error {
         CallError::Rejected(Rejection::IsDeleteMarker(marker)) => {
@@ -63,7 +63,7 @@ pub(crate) fn refusal(
 
 fn marker_refusal(
     context: &RequestContext,
-    bucket: &Bucket,
+    bucket: &AuthorizedBucket,
     key: &str,
     marker: &DeleteMarker,
     is_named: bool,

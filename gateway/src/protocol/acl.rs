@@ -2,7 +2,7 @@
 //! XML.
 //!
 //! ```text
-//!   headers or XML --> Draft --(the caller looks its users up)--> NewAcl --(owner)--> Acl, which is stored
+//!   headers or XML --> UnresolvedAcl --(look up users)--> NewAcl --(owner)--> Acl (stored)
 //! ```
 //!
 //! The private ACL, which grants FULL_CONTROL to the owner alone, is stored as None.
@@ -17,7 +17,7 @@ use wire::om::{Acl, Grantee, Permission, UserId, UserInfo, UserName};
 
 use crate::protocol::error::S3Error;
 use crate::protocol::response::{self, Response};
-use crate::protocol::xml::{self, ELEMENTS_MAX, Element, XmlWriter};
+use crate::protocol::xml::{self, ELEMENTS_MAX, XmlElement, XmlWriter};
 
 /// Maximum number of grants in an ACL, as on AWS.
 const GRANTS_MAX: usize = 100;
@@ -49,7 +49,7 @@ pub(crate) const MACHINES_ID: &str =
 
 /// An ACL with a name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Canned {
+pub(crate) enum CannedAcl {
     Private,
     PublicRead,
     PublicReadWrite,
@@ -62,25 +62,25 @@ pub(crate) enum Canned {
     LogDeliveryWrite,
 }
 
-const CANNED: [(&str, Canned); 8] = [
-    ("private", Canned::Private),
-    ("public-read", Canned::PublicRead),
-    ("public-read-write", Canned::PublicReadWrite),
-    ("authenticated-read", Canned::AuthenticatedRead),
-    ("aws-exec-read", Canned::AwsExecRead),
-    ("bucket-owner-read", Canned::BucketOwnerRead),
-    ("bucket-owner-full-control", Canned::BucketOwnerFullControl),
-    ("log-delivery-write", Canned::LogDeliveryWrite),
+const CANNED: [(&str, CannedAcl); 8] = [
+    ("private", CannedAcl::Private),
+    ("public-read", CannedAcl::PublicRead),
+    ("public-read-write", CannedAcl::PublicReadWrite),
+    ("authenticated-read", CannedAcl::AuthenticatedRead),
+    ("aws-exec-read", CannedAcl::AwsExecRead),
+    ("bucket-owner-read", CannedAcl::BucketOwnerRead),
+    ("bucket-owner-full-control", CannedAcl::BucketOwnerFullControl),
+    ("log-delivery-write", CannedAcl::LogDeliveryWrite),
 ];
 
 /// An ACL whose users have not been looked up.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Draft {
-    Canned(Canned),
-    Grants(Vec<(Named, Permission)>),
+pub(crate) enum UnresolvedAcl {
+    Canned(CannedAcl),
+    Grants(Vec<(UnresolvedGrantee, Permission)>),
 }
 
-impl Draft {
+impl UnresolvedAcl {
     /// Returns its name if it is a canned ACL.
     pub(super) fn canned_name(&self) -> Option<&'static str> {
         CANNED.iter().find(|(_, canned)| *self == Self::Canned(*canned)).map(|(name, _)| *name)
@@ -89,13 +89,14 @@ impl Draft {
     /// Returns the grantees of each permission in the one spelling that policies see.
     pub(super) fn canonical_grants(&self) -> Vec<(Permission, String)> {
         let Self::Grants(grants) = self else { return Vec::new() };
-        let text = |named: &Named| match named {
-            Named::User(UserName::Email(email), _) => format!("emailAddress={email}"),
-            Named::User(UserName::Id(UserId(id)) | UserName::DisplayName(id), _) => {
+        let text = |named: &UnresolvedGrantee| match named {
+            UnresolvedGrantee::User(UserName::Email(email), _) => format!("emailAddress={email}"),
+            UnresolvedGrantee::User(UserName::Id(UserId(id)) | UserName::DisplayName(id), _) => {
                 format!("id={id}")
             }
-            Named::Group(group) => format!("uri={}", group_uri(group)),
+            UnresolvedGrantee::Group(group) => format!("uri={}", group_uri(group)),
         };
+
         let list = |(_, wanted): (&str, Permission)| {
             let granted = grants.iter().filter(|(_, permission)| *permission == wanted);
             let grantees: BTreeSet<String> = granted.map(|(named, _)| text(named)).collect();
@@ -107,7 +108,7 @@ impl Draft {
 
 /// A grantee as a client names it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Named {
+pub(crate) enum UnresolvedGrantee {
     Group(Grantee),
     /// A user, and the name of the argument for a refusal.
     User(UserName, &'static str),
@@ -116,7 +117,7 @@ pub(crate) enum Named {
 /// An ACL that a client wants to set.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum NewAcl {
-    Canned(Canned),
+    Canned(CannedAcl),
     Grants(Acl),
 }
 
@@ -132,30 +133,36 @@ impl NewAcl {
             Self::Grants(acl) => return Some(acl.clone()).filter(|acl| !is_private(acl, owner)),
             Self::Canned(canned) => canned,
         };
+
         let others = match canned {
-            Canned::Private => vec![],
-            Canned::PublicRead => vec![(Grantee::AllUsers, Permission::Read)],
-            Canned::PublicReadWrite => {
+            CannedAcl::Private => vec![],
+            CannedAcl::PublicRead => vec![(Grantee::AllUsers, Permission::Read)],
+            CannedAcl::PublicReadWrite => {
                 vec![(Grantee::AllUsers, Permission::Read), (Grantee::AllUsers, Permission::Write)]
             }
-            Canned::AuthenticatedRead => vec![(Grantee::AuthenticatedUsers, Permission::Read)],
-            Canned::AwsExecRead => vec![(Grantee::User(MACHINES_ID.to_owned()), Permission::Read)],
-            Canned::BucketOwnerRead | Canned::BucketOwnerFullControl if owner == bucket_owner => {
+            CannedAcl::AuthenticatedRead => vec![(Grantee::AuthenticatedUsers, Permission::Read)],
+            CannedAcl::AwsExecRead => {
+                vec![(Grantee::User(MACHINES_ID.to_owned()), Permission::Read)]
+            }
+            CannedAcl::BucketOwnerRead | CannedAcl::BucketOwnerFullControl
+                if owner == bucket_owner =>
+            {
                 vec![]
             }
-            Canned::BucketOwnerRead => {
+            CannedAcl::BucketOwnerRead => {
                 vec![(Grantee::User(bucket_owner.0.clone()), Permission::Read)]
             }
-            Canned::BucketOwnerFullControl => {
+            CannedAcl::BucketOwnerFullControl => {
                 vec![(Grantee::User(bucket_owner.0.clone()), Permission::FullControl)]
             }
-            Canned::LogDeliveryWrite => {
+            CannedAcl::LogDeliveryWrite => {
                 vec![
                     (Grantee::LogDelivery, Permission::Write),
                     (Grantee::LogDelivery, Permission::ReadAcp),
                 ]
             }
         };
+
         if others.is_empty() {
             return None;
         }
@@ -166,7 +173,10 @@ impl NewAcl {
 }
 
 fn is_private(acl: &Acl, owner: &UserId) -> bool {
-    matches!(acl.grants.as_slice(), [(Grantee::User(id), Permission::FullControl)] if *id == owner.0)
+    matches!(
+        acl.grants.as_slice(),
+        [(Grantee::User(id), Permission::FullControl)] if *id == owner.0
+    )
 }
 
 /// Whether the ACL grants nothing to anybody but this user.
@@ -175,7 +185,7 @@ pub(crate) fn is_only_for(acl: &Acl, owner: &UserId) -> bool {
 }
 
 /// Reads the ACL that the headers of a request ask for. Returns None if there is none.
-pub(super) fn of_headers(headers: &HeaderMap) -> Result<Option<Draft>, S3Error> {
+pub(super) fn of_headers(headers: &HeaderMap) -> Result<Option<UnresolvedAcl>, S3Error> {
     let mut grants = Vec::new();
     let mut has_grants = false;
     for (header, permission) in GRANT_HEADERS {
@@ -186,8 +196,9 @@ pub(super) fn of_headers(headers: &HeaderMap) -> Result<Option<Draft>, S3Error> 
             check_count(grants.len())?;
         }
     }
+
     let Some(canned) = headers.get(CANNED_HEADER) else {
-        return Ok(has_grants.then_some(Draft::Grants(grants)));
+        return Ok(has_grants.then_some(UnresolvedAcl::Grants(grants)));
     };
     let text = canned.to_str().unwrap_or("").trim();
     let Some((_, canned)) = CANNED.iter().find(|(name, _)| *name == text) else {
@@ -197,16 +208,17 @@ pub(super) fn of_headers(headers: &HeaderMap) -> Result<Option<Draft>, S3Error> 
         let message = "Specifying both Canned ACLs and Header Grants is not allowed";
         return Err(S3Error::invalid_request(message));
     }
-    Ok(Some(Draft::Canned(*canned)))
+    Ok(Some(UnresolvedAcl::Canned(*canned)))
 }
 
 /// Reads `id="..", uri="..", emailAddress=".."`. The quotes may be missing.
-fn read_grantees(header: &'static str, text: &str) -> Result<Vec<Named>, S3Error> {
+fn read_grantees(header: &'static str, text: &str) -> Result<Vec<UnresolvedGrantee>, S3Error> {
     let mut is_quoted = false;
     let pieces = text.split(|character| {
         is_quoted ^= character == '"';
         character == ',' && !is_quoted
     });
+
     let read = |piece: &str| {
         let malformed =
             || S3Error::invalid_argument("Argument format not recognized", header, piece);
@@ -215,8 +227,10 @@ fn read_grantees(header: &'static str, text: &str) -> Result<Vec<Named>, S3Error
         let value =
             value.strip_prefix('"').and_then(|value| value.strip_suffix('"')).unwrap_or(value);
         match name.trim().to_ascii_lowercase().as_str() {
-            "id" => Ok(Named::User(UserName::Id(UserId(value.to_owned())), "id")),
-            "emailaddress" => Ok(Named::User(UserName::Email(value.to_owned()), "emailAddress")),
+            "id" => Ok(UnresolvedGrantee::User(UserName::Id(UserId(value.to_owned())), "id")),
+            "emailaddress" => {
+                Ok(UnresolvedGrantee::User(UserName::Email(value.to_owned()), "emailAddress"))
+            }
             "uri" => group(value, "uri"),
             _ => Err(malformed()),
         }
@@ -224,9 +238,9 @@ fn read_grantees(header: &'static str, text: &str) -> Result<Vec<Named>, S3Error
     pieces.map(|piece| read(piece.trim())).collect()
 }
 
-fn group(uri: &str, argument: &str) -> Result<Named, S3Error> {
+fn group(uri: &str, argument: &str) -> Result<UnresolvedGrantee, S3Error> {
     match GROUPS.iter().find(|(known, _)| *known == uri) {
-        Some((_, grantee)) => Ok(Named::Group(grantee.clone())),
+        Some((_, grantee)) => Ok(UnresolvedGrantee::Group(grantee.clone())),
         None => Err(S3Error::invalid_argument("Invalid group uri", argument, uri)),
     }
 }
@@ -260,7 +274,7 @@ pub(crate) fn no_such_user(name: &UserName, argument: &str) -> S3Error {
 }
 
 /// Reads an AccessControlPolicy. Returns the owner that it names and the grants.
-pub(crate) fn read(body: &[u8]) -> Result<(UserId, Draft), S3Error> {
+pub(crate) fn read(body: &[u8]) -> Result<(UserId, UnresolvedAcl), S3Error> {
     let malformed = |refusal| S3Error { code: "MalformedACLError", ..refusal };
     let root = xml::read(body, ROOT, ELEMENTS_MAX).map_err(malformed)?;
     let owner = root.child("Owner").and_then(|owner| owner.child_text("ID"));
@@ -268,15 +282,18 @@ pub(crate) fn read(body: &[u8]) -> Result<(UserId, Draft), S3Error> {
     let list = root
         .child("AccessControlList")
         .ok_or_else(|| malformed(root.needs("AccessControlList")))?;
+
     let grants = read_grants(list).map_err(|refusal| match refusal.code {
         "MalformedXML" => malformed(refusal),
         _ => refusal,
     })?;
-    Ok((UserId(owner.trim().to_owned()), Draft::Grants(grants)))
+    Ok((UserId(owner.trim().to_owned()), UnresolvedAcl::Grants(grants)))
 }
 
 /// Reads a list of `Grant` elements.
-pub(crate) fn read_grants(list: &Element) -> Result<Vec<(Named, Permission)>, S3Error> {
+pub(crate) fn read_grants(
+    list: &XmlElement,
+) -> Result<Vec<(UnresolvedGrantee, Permission)>, S3Error> {
     check_count(list.children.len())?;
     let mut grants = Vec::with_capacity(list.children.len());
     for grant in &list.children {
@@ -286,6 +303,7 @@ pub(crate) fn read_grants(list: &Element) -> Result<Vec<(Named, Permission)>, S3
                 "each Grant needs a Permission: READ, WRITE, READ_ACP, WRITE_ACP or FULL_CONTROL",
             )
         })?;
+
         let grantee = grant.child("Grantee").ok_or_else(|| grant.needs("Grantee"))?;
         grants.push((
             read_grantee(grantee)?.ok_or_else(|| {
@@ -298,13 +316,17 @@ pub(crate) fn read_grants(list: &Element) -> Result<Vec<(Named, Permission)>, S3
 }
 
 /// Returns None if the element does not have what its type needs.
-fn read_grantee(grantee: &Element) -> Result<Option<Named>, S3Error> {
+fn read_grantee(grantee: &XmlElement) -> Result<Option<UnresolvedGrantee>, S3Error> {
     let text = |name| grantee.child_text(name).map(str::trim);
     Ok(match grantee.kind.as_deref() {
-        Some("CanonicalUser") => text("ID")
-            .map(|id| Named::User(UserName::Id(UserId(id.to_owned())), "CanonicalUser/ID")),
+        Some("CanonicalUser") => text("ID").map(|id| {
+            UnresolvedGrantee::User(UserName::Id(UserId(id.to_owned())), "CanonicalUser/ID")
+        }),
         Some("AmazonCustomerByEmail") => text("EmailAddress").map(|email| {
-            Named::User(UserName::Email(email.to_owned()), "AmazonCustomerByEmail/EmailAddress")
+            UnresolvedGrantee::User(
+                UserName::Email(email.to_owned()),
+                "AmazonCustomerByEmail/EmailAddress",
+            )
         }),
         Some("Group") => text("URI").map(|uri| group(uri, "Group/URI")).transpose()?,
         _ => None,
@@ -324,14 +346,15 @@ fn permission(name: &str) -> Option<Permission> {
 }
 
 /// Answers with an ACL. `users` has the users that it names, as far as they still exist.
-pub(crate) fn answer(owner: &UserInfo, acl: Option<&Acl>, users: &[UserInfo]) -> Response {
+pub(crate) fn to_response(owner: &UserInfo, acl: Option<&Acl>, users: &[UserInfo]) -> Response {
     let private = [(Grantee::User(owner.id.0.clone()), Permission::FullControl)];
     let mut xml = XmlWriter::of(ROOT);
     xml.owner("Owner", owner);
     xml.open("AccessControlList");
+
     for (grantee, permission) in acl.map_or(private.as_slice(), |acl| &acl.grants) {
         let Grantee::User(id) = grantee else {
-            write_grant(&mut xml, &Named::Group(grantee.clone()), *permission);
+            write_grant(&mut xml, &UnresolvedGrantee::Group(grantee.clone()), *permission);
             continue;
         };
         let user = users.iter().chain([owner]).find(|user| user.id.0 == *id);
@@ -344,16 +367,20 @@ pub(crate) fn answer(owner: &UserInfo, acl: Option<&Acl>, users: &[UserInfo]) ->
 }
 
 /// Writes a grant as the client named its grantee.
-pub(crate) fn write_grant(xml: &mut XmlWriter, grantee: &Named, permission: Permission) {
+pub(crate) fn write_grant(
+    xml: &mut XmlWriter,
+    grantee: &UnresolvedGrantee,
+    permission: Permission,
+) {
     let mut write = |kind, name, text| write(xml, kind, [Some((name, text)), None], permission);
     match grantee {
-        Named::User(UserName::Email(email), _) => {
+        UnresolvedGrantee::User(UserName::Email(email), _) => {
             write("AmazonCustomerByEmail", "EmailAddress", email.as_str())
         }
-        Named::User(UserName::Id(UserId(id)) | UserName::DisplayName(id), _) => {
+        UnresolvedGrantee::User(UserName::Id(UserId(id)) | UserName::DisplayName(id), _) => {
             write("CanonicalUser", "ID", id.as_str());
         }
-        Named::Group(group) => write("Group", "URI", group_uri(group)),
+        UnresolvedGrantee::Group(group) => write("Group", "URI", group_uri(group)),
     }
 }
 
@@ -371,6 +398,7 @@ fn write(
         xml.text(name, text);
     }
     xml.close("Grantee");
+
     let name =
         PERMISSIONS.iter().find(|(_, known)| *known == permission).map_or("", |(name, _)| name);
     xml.text("Permission", name);
@@ -395,7 +423,7 @@ pub(crate) fn parse_ownership(name: &str) -> Option<Ownership> {
 
 /// The refusal of an ACL on a bucket that has none, when the bucket is created or its ownership
 /// controls are set.
-pub(crate) fn not_with_ownership() -> S3Error {
+pub(crate) fn acl_conflicts_with_ownership() -> S3Error {
     S3Error::bad_request(
         "InvalidBucketAclWithObjectOwnership",
         "Bucket cannot have ACLs set with ObjectOwnership's BucketOwnerEnforced setting",
@@ -408,7 +436,7 @@ mod tests {
 
     use super::*;
 
-    fn of(pairs: &[(&'static str, &str)]) -> Result<Option<Draft>, (&'static str, String)> {
+    fn of(pairs: &[(&'static str, &str)]) -> Result<Option<UnresolvedAcl>, (&'static str, String)> {
         let pairs = pairs
             .iter()
             .map(|(name, value)| (HeaderName::from_static(name), value.parse().unwrap()));
@@ -416,8 +444,8 @@ mod tests {
             .map_err(|error| (error.code, error.details.last().cloned().unwrap_or_default().1))
     }
 
-    fn user(id: &str, argument: &'static str) -> Named {
-        Named::User(UserName::Id(UserId(id.to_owned())), argument)
+    fn user(id: &str, argument: &'static str) -> UnresolvedGrantee {
+        UnresolvedGrantee::User(UserName::Id(UserId(id.to_owned())), argument)
     }
 
     #[test]
@@ -425,19 +453,21 @@ mod tests {
         assert_eq!(of(&[("content-type", "x")]), Ok(None));
         assert_eq!(
             of(&[("x-amz-acl", "public-read")]),
-            Ok(Some(Draft::Canned(Canned::PublicRead)))
+            Ok(Some(UnresolvedAcl::Canned(CannedAcl::PublicRead)))
         );
+
         let read =
             r#"id="a,b", uri="http://acs.amazonaws.com/groups/global/AllUsers",emailAddress=c@d"#;
-        let email = Named::User(UserName::Email("c@d".to_owned()), "emailAddress");
+        let email = UnresolvedGrantee::User(UserName::Email("c@d".to_owned()), "emailAddress");
         let expected = vec![
             (user("a,b", "id"), Permission::Read),
-            (Named::Group(Grantee::AllUsers), Permission::Read),
+            (UnresolvedGrantee::Group(Grantee::AllUsers), Permission::Read),
             (email, Permission::Read),
             (user("e", "id"), Permission::WriteAcp),
         ];
         let given = of(&[("x-amz-grant-write-acp", "id=e"), ("x-amz-grant-read", read)]);
-        assert_eq!(given, Ok(Some(Draft::Grants(expected))));
+        assert_eq!(given, Ok(Some(UnresolvedAcl::Grants(expected))));
+
         let many = |count| vec!["id=a"; count].join(",");
         assert!(of(&[("x-amz-grant-read", &many(100))]).is_ok());
         for (pairs, code, detail) in [
@@ -465,19 +495,21 @@ mod tests {
             Some(acl.grants[1..].to_vec())
         };
         let to_owner = |permission| Some(vec![(Grantee::User("owner".to_owned()), permission)]);
+
         for (canned, expected) in [
-            (Canned::Private, None),
+            (CannedAcl::Private, None),
             (
-                Canned::AuthenticatedRead,
+                CannedAcl::AuthenticatedRead,
                 Some(vec![(Grantee::AuthenticatedUsers, Permission::Read)]),
             ),
-            (Canned::BucketOwnerRead, to_owner(Permission::Read)),
-            (Canned::BucketOwnerFullControl, to_owner(Permission::FullControl)),
+            (CannedAcl::BucketOwnerRead, to_owner(Permission::Read)),
+            (CannedAcl::BucketOwnerFullControl, to_owner(Permission::FullControl)),
         ] {
             assert_eq!(of_object(canned, &writer), expected, "{canned:?}");
         }
-        assert_eq!(of_object(Canned::BucketOwnerRead, &owner), None);
-        assert_eq!(of_object(Canned::BucketOwnerFullControl, &owner), None);
+
+        assert_eq!(of_object(CannedAcl::BucketOwnerRead, &owner), None);
+        assert_eq!(of_object(CannedAcl::BucketOwnerFullControl, &owner), None);
     }
 
     fn policy(grantee: &str, permission: &str) -> String {
@@ -496,12 +528,16 @@ mod tests {
                 "xsi:type=\"CanonicalUser\"><ID>a</ID><DisplayName>b</DisplayName>",
                 user("a", "CanonicalUser/ID"),
             ),
-            (&format!("xsi:type='Group'><URI>{all}</URI>"), Named::Group(Grantee::AllUsers)),
+            (
+                &format!("xsi:type='Group'><URI>{all}</URI>"),
+                UnresolvedGrantee::Group(Grantee::AllUsers),
+            ),
         ] {
-            let (owner, draft) = read(policy(grantee, "READ_ACP").as_bytes()).unwrap();
-            assert_eq!(draft, Draft::Grants(vec![(expected, Permission::ReadAcp)]));
+            let (owner, unresolved) = read(policy(grantee, "READ_ACP").as_bytes()).unwrap();
+            assert_eq!(unresolved, UnresolvedAcl::Grants(vec![(expected, Permission::ReadAcp)]));
             assert_eq!(owner.0, "o");
         }
+
         let user = "xsi:type=\"CanonicalUser\"><ID>a</ID>";
         for (body, code) in [
             (policy(user, "EVERYTHING"), "MalformedACLError"),
@@ -515,6 +551,7 @@ mod tests {
         ] {
             assert_eq!(read(body.as_bytes()).unwrap_err().code, code, "{body}");
         }
+
         let grant = |body: &str| {
             body[body.find("<Grant>").unwrap()..body.find("</AccessControlList>").unwrap()]
                 .to_owned()

@@ -13,7 +13,7 @@
 //!   have an effect.
 //!
 //! Not here: values that no rule can refer to, such as ranges and checksums (their handlers read
-//! them), and values in a body (see `RequestContext::sets`).
+//! them), and values in a body (see `RequestContext::resolve_settings`).
 
 use auth::{ListingArguments, WriteArguments};
 use http::HeaderMap;
@@ -21,10 +21,10 @@ use wire::clock::UnixMs;
 use wire::ids::WriteId;
 use wire::om::{DataKeyHolder, KeySettings, Permission, StorageClass, WriteCondition};
 
-use crate::protocol::acl::{self, Draft};
+use crate::protocol::acl::{self, UnresolvedAcl};
 use crate::protocol::conditions::write_condition;
 use crate::protocol::copy_source::{COPY_SOURCE_HEADER, CopySource};
-use crate::protocol::encryption::Wish;
+use crate::protocol::encryption::RequestedEncryption;
 use crate::protocol::error::S3Error;
 use crate::protocol::ids::upload_id;
 use crate::protocol::listing::{name_parameter, page_size};
@@ -74,12 +74,12 @@ pub(crate) struct Arguments {
     pub(crate) max_keys: Option<u32>,
     pub(crate) condition: WriteCondition,
     pub(crate) bypasses_governance: bool,
-    pub(crate) acl: Option<Draft>,
+    pub(crate) acl: Option<UnresolvedAcl>,
     /// The tags, retention and legal hold of a new object. Its ACL depends on its owner, who is
     /// known at the commit.
     pub(crate) settings: KeySettings,
     pub(crate) storage_class: Option<StorageClass>,
-    pub(crate) encryption: Option<Wish>,
+    pub(crate) encryption: Option<RequestedEncryption>,
     pub(crate) redirect: Option<Vec<u8>>,
     pub(crate) copy_source: Option<CopySource>,
     pub(crate) replaces_metadata: Option<bool>,
@@ -139,7 +139,8 @@ impl Arguments {
             }
             Argument::Acl => {
                 self.acl = acl::of_headers(headers)?;
-                self.grants = self.acl.as_ref().map(Draft::canonical_grants).unwrap_or_default();
+                self.grants =
+                    self.acl.as_ref().map(UnresolvedAcl::canonical_grants).unwrap_or_default();
             }
             Argument::Tags => self.settings.tags = tags::of_headers(headers)?,
             Argument::Lock => {
@@ -148,8 +149,8 @@ impl Arguments {
             }
             Argument::Class => self.storage_class = headers::storage_class(headers)?,
             Argument::Encryption => {
-                self.encryption = Wish::of_headers(headers)?;
-                self.key_holder = self.encryption.as_ref().map(Wish::holder);
+                self.encryption = RequestedEncryption::of_headers(headers)?;
+                self.key_holder = self.encryption.as_ref().map(RequestedEncryption::holder);
             }
             Argument::Redirect => self.redirect = headers::redirect(headers)?,
             Argument::CopySource => {
@@ -182,7 +183,7 @@ impl Arguments {
         WriteArguments {
             is_partial: false,
             condition: Some(&self.condition),
-            canned_acl: self.acl.as_ref().and_then(Draft::canned_name),
+            canned_acl: self.acl.as_ref().and_then(UnresolvedAcl::canned_name),
             grants: &self.grants,
             copy_source: self
                 .copy_source

@@ -19,14 +19,14 @@ use crate::protocol::error::S3Error;
 use crate::protocol::response::set;
 
 /// The prefix of all checksum headers, also those of algorithms that we do not support.
-const UNKNOWN_PREFIX: &str = "x-amz-checksum-";
+const CHECKSUM_PREFIX: &str = "x-amz-checksum-";
 /// Headers with that prefix that do not hold a checksum.
 const NOT_VALUES: [&str; 3] =
     ["x-amz-checksum-algorithm", "x-amz-checksum-type", "x-amz-checksum-mode"];
 
 /// Where the claimed checksum is.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum ClaimedValue {
+pub(crate) enum DeclaredChecksum {
     /// In the head, already decoded.
     Header(Vec<u8>),
     /// In the trailer, so it is known only at the end of the body.
@@ -37,20 +37,20 @@ pub(crate) enum ClaimedValue {
 
 /// What a request's head claims about the body.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Claims {
+pub(crate) struct DeclaredDigests {
     /// Content-MD5.
     pub(crate) md5: Option<[u8; 16]>,
     /// `x-amz-checksum-*` or `x-amz-trailer`.
-    pub(crate) checksum: Option<(ChecksumAlgorithm, ClaimedValue)>,
+    pub(crate) checksum: Option<(ChecksumAlgorithm, DeclaredChecksum)>,
 }
 
-impl Claims {
+impl DeclaredDigests {
     /// Reads and checks the headers.
     pub(crate) fn of(headers: &HeaderMap) -> Result<Self, S3Error> {
         let md5 =
             headers.get("content-md5").map(|value| content_md5(value.as_bytes())).transpose()?;
         let mut checksum = None;
-        let mut claim = |algorithm: ChecksumAlgorithm, value: ClaimedValue| match checksum
+        let mut claim = |algorithm: ChecksumAlgorithm, value: DeclaredChecksum| match checksum
             .replace((algorithm, value))
         {
             None => Ok(()),
@@ -59,16 +59,18 @@ impl Claims {
                  allowed.",
             )),
         };
+
         for (name, value) in headers {
             let name = name.as_str();
-            if !name.starts_with(UNKNOWN_PREFIX) || NOT_VALUES.contains(&name) {
+            if !name.starts_with(CHECKSUM_PREFIX) || NOT_VALUES.contains(&name) {
                 continue;
             }
             let algorithm = algorithm_of_header(name)?;
             let text = value.to_str().unwrap_or("");
             let value = decode(algorithm, text).ok_or_else(|| invalid_value(name))?;
-            claim(algorithm, ClaimedValue::Header(value))?;
+            claim(algorithm, DeclaredChecksum::Header(value))?;
         }
+
         for value in headers.get_all("x-amz-trailer") {
             for name in value
                 .to_str()
@@ -78,17 +80,18 @@ impl Claims {
                 .filter(|name| !name.is_empty())
             {
                 let name = name.to_ascii_lowercase();
-                if name.starts_with(UNKNOWN_PREFIX) {
-                    claim(algorithm_of_header(&name)?, ClaimedValue::Trailer)?;
+                if name.starts_with(CHECKSUM_PREFIX) {
+                    claim(algorithm_of_header(&name)?, DeclaredChecksum::Trailer)?;
                 }
             }
         }
+
         let named =
             headers.get("x-amz-sdk-checksum-algorithm").and_then(|value| value.to_str().ok());
         if let Some(named) = named {
             let named = parse_algorithm(named)?;
             match &checksum {
-                None => checksum = Some((named, ClaimedValue::Named)),
+                None => checksum = Some((named, DeclaredChecksum::Named)),
                 Some((algorithm, _)) if *algorithm == named => {}
                 Some(_) => {
                     return Err(S3Error::invalid_request(
@@ -97,13 +100,15 @@ impl Claims {
                 }
             }
         }
+
         Ok(Self { md5, checksum })
     }
 
     /// Whether the request has a digest of its body, which S3 requires for DeleteObjects.
     pub(crate) fn has_digest(&self) -> bool {
         let value = self.checksum.as_ref().map(|(_, value)| value);
-        self.md5.is_some() || matches!(value, Some(ClaimedValue::Header(_) | ClaimedValue::Trailer))
+        self.md5.is_some()
+            || matches!(value, Some(DeclaredChecksum::Header(_) | DeclaredChecksum::Trailer))
     }
 
     /// Checks the claims against a whole body and the trailers that followed it.
@@ -131,14 +136,14 @@ impl Claims {
 /// Compares a claimed checksum with the computed one.
 pub(crate) fn check_checksum(
     algorithm: ChecksumAlgorithm,
-    claimed: &ClaimedValue,
+    claimed: &DeclaredChecksum,
     computed: &[u8],
     trailers: &[Trailer],
 ) -> Result<(), S3Error> {
     let (place, value) = match claimed {
-        ClaimedValue::Named => return Ok(()),
-        ClaimedValue::Header(value) => ("header", value.clone()),
-        ClaimedValue::Trailer => {
+        DeclaredChecksum::Named => return Ok(()),
+        DeclaredChecksum::Header(value) => ("header", value.clone()),
+        DeclaredChecksum::Trailer => {
             let trailer = trailers.iter().find(|trailer| trailer.name == algorithm.header());
             let trailer = trailer.ok_or_else(|| {
                 S3Error::bad_request(
@@ -154,6 +159,7 @@ pub(crate) fn check_checksum(
             )
         }
     };
+
     if value == computed {
         return Ok(());
     }
@@ -166,7 +172,7 @@ pub(crate) fn check_checksum(
 }
 
 fn algorithm_of_header(name: &str) -> Result<ChecksumAlgorithm, S3Error> {
-    parse_algorithm(name.strip_prefix(UNKNOWN_PREFIX).unwrap_or(name))
+    parse_algorithm(name.strip_prefix(CHECKSUM_PREFIX).unwrap_or(name))
 }
 
 /// Parses the name of an algorithm as clients write it.
@@ -199,9 +205,9 @@ pub(crate) fn decode(algorithm: ChecksumAlgorithm, text: &str) -> Option<Vec<u8>
     STANDARD.decode(text.trim()).ok().filter(|value| value.len() == algorithm.value_bytes())
 }
 
-/// Returns the checksum to show in the answer to a write: the one of `algorithm`, or CRC64NVME
+/// Returns the checksum to show in the response to a write: the one of `algorithm`, or CRC64NVME
 /// without one, as in S3.
-pub(crate) fn answered(
+pub(crate) fn response_checksum(
     checksums: Vec<Checksum>,
     algorithm: Option<ChecksumAlgorithm>,
 ) -> Option<Checksum> {
@@ -256,35 +262,38 @@ pub(crate) fn sha256(data: &[u8]) -> [u8; 32] {
 mod tests {
     use super::*;
 
-    fn claims(headers: &[(&'static str, &'static str)]) -> Result<Claims, S3Error> {
+    fn declared(headers: &[(&'static str, &'static str)]) -> Result<DeclaredDigests, S3Error> {
         let mut map = HeaderMap::new();
         for (name, value) in headers {
             map.append(*name, value.parse().unwrap());
         }
-        Claims::of(&map)
+        DeclaredDigests::of(&map)
     }
 
     fn code(headers: &[(&'static str, &'static str)]) -> &'static str {
-        claims(headers).unwrap_err().code
+        declared(headers).unwrap_err().code
     }
 
     #[test]
     fn claims_are_read_and_refused() {
-        let found = claims(&[
+        let found = declared(&[
             ("x-amz-checksum-crc32", "AAAAAA=="),
             ("x-amz-sdk-checksum-algorithm", "CRC32"),
         ])
         .unwrap();
         assert_eq!(
             found.checksum,
-            Some((ChecksumAlgorithm::Crc32, ClaimedValue::Header(vec![0; 4])))
+            Some((ChecksumAlgorithm::Crc32, DeclaredChecksum::Header(vec![0; 4])))
         );
         assert!(found.has_digest());
-        let found = claims(&[("x-amz-trailer", "x-amz-checksum-crc64nvme")]).unwrap();
-        assert_eq!(found.checksum, Some((ChecksumAlgorithm::Crc64Nvme, ClaimedValue::Trailer)));
-        let found = claims(&[("x-amz-sdk-checksum-algorithm", "sha1")]).unwrap();
-        assert_eq!(found.checksum, Some((ChecksumAlgorithm::Sha1, ClaimedValue::Named)));
+
+        let found = declared(&[("x-amz-trailer", "x-amz-checksum-crc64nvme")]).unwrap();
+        assert_eq!(found.checksum, Some((ChecksumAlgorithm::Crc64Nvme, DeclaredChecksum::Trailer)));
+
+        let found = declared(&[("x-amz-sdk-checksum-algorithm", "sha1")]).unwrap();
+        assert_eq!(found.checksum, Some((ChecksumAlgorithm::Sha1, DeclaredChecksum::Named)));
         assert!(!found.has_digest());
+
         for md5 in ["", "YWJyYWNhZGFicmE=", "no base64"] {
             assert_eq!(code(&[("content-md5", md5)]), "InvalidDigest", "{md5}");
         }

@@ -31,6 +31,7 @@ impl CopySource {
         if text.contains('\t') || text.contains("  ") {
             return Err(refuse("Copy Source must be URL-encoded: write blanks as %20."));
         }
+
         // Split off the version before decoding, because a key may contain an encoded question
         // mark.
         let (path, version) = match text.split_once("?versionId=") {
@@ -39,6 +40,7 @@ impl CopySource {
         };
         let decoded = percent_decode_str(&path.replace('+', " ")).collect::<Vec<u8>>();
         let decoded = decoded.strip_prefix(b"/").unwrap_or(&decoded);
+
         let Some(slash) = decoded.iter().position(|byte| *byte == b'/') else {
             return Err(refuse(
                 "Copy Source must mention the source bucket and key: sourcebucket/sourcekey",
@@ -50,6 +52,7 @@ impl CopySource {
                 "Copy Source must mention the source bucket and key: sourcebucket/sourcekey",
             ));
         }
+
         let bucket =
             std::str::from_utf8(bucket).map_err(|_| refuse("The source bucket is no text."))?;
         let key = KeyName::from_bytes(key)?;
@@ -68,6 +71,7 @@ mod tests {
                 .map(|source| source.key.as_str().to_owned())
                 .map_err(|error| error.code)
         };
+
         assert_eq!(parse("bucket/key"), Ok("key".to_owned()));
         assert_eq!(parse("/bucket/a/b"), Ok("a/b".to_owned()));
         assert_eq!(parse("bucket/a%20b%2525"), Ok("a b%25".to_owned()));
@@ -79,6 +83,7 @@ mod tests {
             CopySource::parse("bucket/k?versionId=abc").unwrap().version.as_deref(),
             Some("abc")
         );
+
         for bad in ["", "bucket", "bucket/", "/", "//key"] {
             assert_eq!(parse(bad), Err("InvalidArgument"), "{bad}");
         }

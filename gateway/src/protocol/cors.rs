@@ -1,4 +1,4 @@
-//! CORS rules: which pages of other origins a browser may let read a bucket's answers.
+//! CORS rules: which pages of other origins a browser may let read a bucket's responses.
 //!
 //! Not here: where the rules are kept (`bucket::config::cors`).
 
@@ -10,18 +10,18 @@ use http::header::{
 
 use crate::protocol::error::{S3Error, clip};
 use crate::protocol::response::set;
-use crate::protocol::xml::{Element, XmlWriter};
+use crate::protocol::xml::{XmlElement, XmlWriter};
 
 /// Maximum number of rules, as on AWS.
 const RULES_MAX: usize = 100;
 /// Maximum number of headers that a preflight request may ask about, since each is compared with
 /// each pattern.
-const ASKED_HEADERS_MAX: usize = 100;
+const REQUESTED_HEADERS_MAX: usize = 100;
 const METHODS: [&str; 5] = ["GET", "PUT", "POST", "DELETE", "HEAD"];
 
 /// One rule.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Rule {
+pub(crate) struct CorsRule {
     id: Option<String>,
     headers: Vec<String>,
     methods: Vec<String>,
@@ -32,7 +32,7 @@ pub(crate) struct Rule {
 
 /// What a browser asks: may a page of `origin` send `method` with these `headers`?
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Question {
+pub(crate) struct CorsRequest {
     pub(crate) origin: String,
     pub(crate) method: String,
     /// Names in lower case.
@@ -40,7 +40,7 @@ pub(crate) struct Question {
 }
 
 /// Reads a `CORSConfiguration` element.
-pub(crate) fn read(root: &Element) -> Result<Vec<Rule>, S3Error> {
+pub(crate) fn read(root: &XmlElement) -> Result<Vec<CorsRule>, S3Error> {
     let rules = root.children_named("CORSRule").map(read_rule).collect::<Result<Vec<_>, _>>()?;
     if rules.is_empty() || rules.len() > RULES_MAX || rules.len() != root.children.len() {
         return Err(root.needs(&format!("1 to {RULES_MAX} CORSRule elements and nothing else")));
@@ -48,8 +48,8 @@ pub(crate) fn read(root: &Element) -> Result<Vec<Rule>, S3Error> {
     Ok(rules)
 }
 
-fn read_rule(element: &Element) -> Result<Rule, S3Error> {
-    let mut rule = Rule::default();
+fn read_rule(element: &XmlElement) -> Result<CorsRule, S3Error> {
+    let mut rule = CorsRule::default();
     for child in &element.children {
         let text = child.text.clone();
         match child.name.as_str() {
@@ -65,6 +65,7 @@ fn read_rule(element: &Element) -> Result<Rule, S3Error> {
             _ => return Err(child.unexpected()),
         }
     }
+
     if rule.methods.is_empty() || rule.origins.is_empty() {
         return Err(element.needs("AllowedMethod and AllowedOrigin"));
     }
@@ -74,6 +75,7 @@ fn read_rule(element: &Element) -> Result<Rule, S3Error> {
             "Found unsupported HTTP method in CORS config. Unsupported method is {method}"
         )));
     }
+
     for (name, patterns) in [("AllowedOrigin", &rule.origins), ("AllowedHeader", &rule.headers)] {
         if let Some(pattern) = patterns.iter().find(|pattern| pattern.matches('*').count() > 1) {
             let pattern = clip(pattern);
@@ -86,7 +88,7 @@ fn read_rule(element: &Element) -> Result<Rule, S3Error> {
 }
 
 /// Writes the rules as they are kept and shown.
-pub(crate) fn write(rules: &[Rule], xml: &mut XmlWriter) {
+pub(crate) fn write(rules: &[CorsRule], xml: &mut XmlWriter) {
     for rule in rules {
         xml.open("CORSRule");
         if let Some(id) = &rule.id {
@@ -107,21 +109,23 @@ pub(crate) fn write(rules: &[Rule], xml: &mut XmlWriter) {
     }
 }
 
-impl Question {
+impl CorsRequest {
     /// Sets the headers by which a browser lets the page go on. Returns whether a rule allows it.
     /// The first one counts.
-    pub(crate) fn answer(&self, rules: &[Rule], headers: &mut HeaderMap) -> bool {
+    pub(crate) fn apply_rules(&self, rules: &[CorsRule], headers: &mut HeaderMap) -> bool {
         let Some((rule, origin)) =
             rules.iter().find_map(|rule| Some((rule, self.allowed_origin(rule)?)))
         else {
             return false;
         };
+
         let is_for_everybody = origin == "*";
         let shown = if is_for_everybody { "*" } else { self.origin.as_str() };
         set(headers, ACCESS_CONTROL_ALLOW_ORIGIN, shown);
         if !is_for_everybody {
             set(headers, ACCESS_CONTROL_ALLOW_CREDENTIALS, "true");
         }
+
         set(headers, ACCESS_CONTROL_ALLOW_METHODS, &rule.methods.join(", "));
         if !self.headers.is_empty() {
             set(headers, ACCESS_CONTROL_ALLOW_HEADERS, &self.headers.join(", "));
@@ -137,8 +141,8 @@ impl Question {
     }
 
     /// Returns the pattern by which the rule allows the origin, if it allows everything else too.
-    fn allowed_origin<'r>(&self, rule: &'r Rule) -> Option<&'r str> {
-        if !rule.methods.contains(&self.method) || self.headers.len() > ASKED_HEADERS_MAX {
+    fn allowed_origin<'r>(&self, rule: &'r CorsRule) -> Option<&'r str> {
+        if !rule.methods.contains(&self.method) || self.headers.len() > REQUESTED_HEADERS_MAX {
             return None;
         }
         let origin = rule.origins.iter().find(|pattern| matcher(pattern)(&self.origin))?;
@@ -166,7 +170,7 @@ mod tests {
     use super::*;
     use crate::protocol::xml;
 
-    fn rules(inner: &str) -> Result<Vec<Rule>, &'static str> {
+    fn rules(inner: &str) -> Result<Vec<CorsRule>, &'static str> {
         let body = format!("<CORSConfiguration>{inner}</CORSConfiguration>");
         read(&xml::read(body.as_bytes(), "CORSConfiguration", 1000).unwrap())
             .map_err(|error| error.code)
@@ -179,15 +183,15 @@ mod tests {
         )
     }
 
-    fn allowed(rules: &[Rule], origin: &str, method: &str, headers: &[&str]) -> Option<String> {
-        let question = Question {
+    fn allowed(rules: &[CorsRule], origin: &str, method: &str, headers: &[&str]) -> Option<String> {
+        let cors_request = CorsRequest {
             origin: origin.to_owned(),
             method: method.to_owned(),
             headers: headers.iter().map(|name| (*name).to_owned()).collect(),
         };
-        let mut answer = HeaderMap::new();
-        let is_allowed = question.answer(rules, &mut answer);
-        is_allowed.then(|| answer[ACCESS_CONTROL_ALLOW_ORIGIN].to_str().unwrap().to_owned())
+        let mut response = HeaderMap::new();
+        let is_allowed = cors_request.apply_rules(rules, &mut response);
+        is_allowed.then(|| response[ACCESS_CONTROL_ALLOW_ORIGIN].to_str().unwrap().to_owned())
     }
 
     #[test]
@@ -197,6 +201,7 @@ mod tests {
             + &rule("http://a.example", "<AllowedMethod>PUT</AllowedMethod>")
             + &rule("*", "<AllowedHeader>etag</AllowedHeader>");
         let rules = rules(&all).unwrap();
+
         for (origin, method, headers, expected) in [
             ("foo.suffix", "GET", &[][..], Some("foo.suffix")),
             ("startend", "GET", &[], Some("startend")),
@@ -208,8 +213,8 @@ mod tests {
             ("http://b.example", "GET", &["etag"], Some("*")),
             ("http://b.example", "DELETE", &[], None),
         ] {
-            let answer = allowed(&rules, origin, method, headers);
-            assert_eq!(answer.as_deref(), expected, "{origin} {method} {headers:?}");
+            let response = allowed(&rules, origin, method, headers);
+            assert_eq!(response.as_deref(), expected, "{origin} {method} {headers:?}");
         }
     }
 
@@ -219,6 +224,7 @@ mod tests {
         let mut xml = XmlWriter::new();
         write(&rules(&all).unwrap(), &mut xml);
         assert!(String::from_utf8(xml.finish().to_vec()).unwrap().ends_with(&all));
+
         for (inner, code) in [
             (String::new(), "MalformedXML"),
             ("<CORSRule><AllowedMethod>GET</AllowedMethod></CORSRule>".to_owned(), "MalformedXML"),

@@ -17,6 +17,7 @@ pub(crate) fn decode(text: &str) -> Cow<'_, str> {
     if !text.contains("=?") {
         return text.into();
     }
+
     let mut decoded = String::with_capacity(text.len());
     let mut rest = text;
     let mut is_behind_word = false;
@@ -24,6 +25,7 @@ pub(crate) fn decode(text: &str) -> Cow<'_, str> {
         let blanks = rest.len() - rest.trim_start_matches([' ', '\t']).len();
         let (blank, after) = rest.split_at(blanks);
         let (piece, after) = after.split_at(after.find([' ', '\t']).unwrap_or(after.len()));
+
         let word = decode_word(piece);
         if !(is_behind_word && word.is_some()) {
             decoded.push_str(blank);
@@ -45,6 +47,7 @@ fn decode_word(word: &str) -> Option<String> {
         "Q" | "q" => decode_q(text)?,
         _ => return None,
     };
+
     match alphabet.to_ascii_uppercase().as_str() {
         "UTF-8" | "US-ASCII" => String::from_utf8(bytes).ok(),
         "ISO-8859-1" => Some(bytes.into_iter().map(char::from).collect()),
@@ -84,6 +87,7 @@ pub(crate) fn encode(text: &str) -> Cow<'_, str> {
     if plain <= others {
         return format!("=?UTF-8?B?{}?=", STANDARD.encode(text)).into();
     }
+
     let mut word = "=?UTF-8?Q?".to_owned();
     for byte in text.bytes() {
         match byte {
@@ -101,7 +105,7 @@ pub(crate) fn encode(text: &str) -> Cow<'_, str> {
 mod tests {
     use super::*;
 
-    /// These values were observed in answers from AWS.
+    /// These values were observed in responses from AWS.
     #[test]
     fn values_are_written_as_by_aws() {
         for (text, written) in [

@@ -10,7 +10,7 @@ use wire::om::{CLUSTER_ENCRYPTION_KEY, DataKeyHolder, Encryption};
 
 use crate::protocol::error::S3Error;
 use crate::protocol::response::set;
-use crate::protocol::xml::{Element, XmlWriter};
+use crate::protocol::xml::{XmlElement, XmlWriter};
 
 const ALGORITHM: &str = "AES256";
 const KMS: &str = "aws:kms";
@@ -33,14 +33,14 @@ impl std::fmt::Debug for CustomerKey {
 
 /// The object that a customer key is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum KeyOf {
+pub(crate) enum CustomerKeyRole {
     /// The object that the request names.
     Target,
     /// The source of a copy.
     Source,
 }
 
-impl KeyOf {
+impl CustomerKeyRole {
     /// Returns the names of the headers with the algorithm, the key and its MD5.
     const fn headers(self) -> [&'static str; 3] {
         match self {
@@ -72,11 +72,15 @@ pub(crate) fn is_named(headers: &HeaderMap) -> bool {
 }
 
 /// Returns the key that a client sent. Fails if it is incomplete.
-pub(crate) fn customer_key(headers: &HeaderMap, of: KeyOf) -> Result<Option<CustomerKey>, S3Error> {
+pub(crate) fn customer_key(
+    headers: &HeaderMap,
+    of: CustomerKeyRole,
+) -> Result<Option<CustomerKey>, S3Error> {
     let [algorithm, key, md5] = of.headers().map(|name| text(headers, name));
     if algorithm.is_none() && key.is_none() && md5.is_none() {
         return Ok(None);
     }
+
     match algorithm {
         Some(ALGORITHM) => {}
         None => {
@@ -93,6 +97,7 @@ pub(crate) fn customer_key(headers: &HeaderMap, of: KeyOf) -> Result<Option<Cust
             });
         }
     }
+
     let Some(key) = key else {
         let message = "Requests specifying Server Side Encryption with Customer provided keys \
                        must provide an appropriate secret key.";
@@ -102,6 +107,7 @@ pub(crate) fn customer_key(headers: &HeaderMap, of: KeyOf) -> Result<Option<Cust
     let (Some(key), Some(md5)) = (key, md5) else {
         return Err(invalid("The secret key was invalid for the specified algorithm.", ""));
     };
+
     if decode::<16>(md5) != Some(Md5::digest(key).into()) {
         let message =
             "The calculated MD5 hash of the key did not match the hash that was provided.";
@@ -117,14 +123,14 @@ fn decode<const LENGTH: usize>(text: &str) -> Option<[u8; LENGTH]> {
 
 /// Whether a customer key came without its MD5. AWS treats it as a wrong key when an object is
 /// read.
-pub(crate) fn lacks_key_md5(headers: &HeaderMap, of: KeyOf) -> bool {
+pub(crate) fn lacks_key_md5(headers: &HeaderMap, of: CustomerKeyRole) -> bool {
     let [algorithm, key, md5] = of.headers().map(|name| headers.contains_key(name));
     algorithm && key && !md5
 }
 
 /// How a client or bucket wants a new object to be encrypted.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Wish {
+pub(crate) enum RequestedEncryption {
     /// By the client's own key.
     Customer(CustomerKey),
     /// By the cluster.
@@ -133,13 +139,14 @@ pub(crate) enum Wish {
     Named { key: String, has_bucket_key: bool },
 }
 
-impl Wish {
+impl RequestedEncryption {
     /// Returns what the headers of a write ask for. None: nothing.
     pub(super) fn of_headers(headers: &HeaderMap) -> Result<Option<Self>, S3Error> {
         if !is_named(headers) {
             return Ok(None);
         }
-        let customer_key = customer_key(headers, KeyOf::Target)?;
+
+        let customer_key = customer_key(headers, CustomerKeyRole::Target)?;
         let (method, key) = (text(headers, SSE), text(headers, KMS_KEY));
         if customer_key.is_some() && (method.is_some() || key.is_some()) {
             let message = "Server Side Encryption with Customer provided key is incompatible \
@@ -149,6 +156,7 @@ impl Wish {
         if headers.contains_key(CONTEXT) {
             return Err(S3Error::not_implemented(&format!("the header {CONTEXT}")));
         }
+
         let has_bucket_key =
             text(headers, BUCKET_KEY).is_some_and(|value| value.eq_ignore_ascii_case("true"));
         match method {
@@ -184,7 +192,7 @@ impl Wish {
     }
 
     /// Reads a bucket's default. AWS allows only one rule.
-    pub(crate) fn of_document(root: &Element) -> Result<Self, S3Error> {
+    pub(crate) fn of_document(root: &XmlElement) -> Result<Self, S3Error> {
         let [rule] = &root.children[..] else { return Err(root.needs("one Rule")) };
         let known = ["ApplyServerSideEncryptionByDefault", "BucketKeyEnabled"];
         if rule.children.iter().any(|child| child.name == "BlockedEncryptionTypes") {
@@ -197,6 +205,7 @@ impl Wish {
                 "a Rule with only ApplyServerSideEncryptionByDefault and BucketKeyEnabled",
             ));
         }
+
         let has_bucket_key = match rule.child_text("BucketKeyEnabled").map(str::trim) {
             None | Some("false") => false,
             Some("true") => true,
@@ -204,10 +213,11 @@ impl Wish {
                 return Err(S3Error::malformed_xml("BucketKeyEnabled must be true or false"));
             }
         };
+
         let Some(default) = rule.child("ApplyServerSideEncryptionByDefault") else {
             return Ok(Self::Cluster);
         };
-        let is_alone = |parent: &Element, known: &[&str]| {
+        let is_alone = |parent: &XmlElement, known: &[&str]| {
             let count =
                 |name: &str| parent.children.iter().filter(|child| child.name == name).count();
             parent
@@ -220,6 +230,7 @@ impl Wish {
                 "each element only once, and only SSEAlgorithm and KMSMasterKeyID in its default",
             ));
         }
+
         let key = default.child_text("KMSMasterKeyID").map(str::trim).filter(|key| !key.is_empty());
         match (default.child_text("SSEAlgorithm").map(str::trim), key) {
             (Some(KMS), key) => Ok(Self::named(key, has_bucket_key)),
@@ -266,23 +277,27 @@ pub(crate) fn refuse_method(headers: &HeaderMap) -> Result<(), S3Error> {
     }
 }
 
-/// Tells a client how an object is encrypted. `asked` are the headers of its request.
-pub(crate) fn show(encryption: Option<&Encryption>, asked: &HeaderMap, answer: &mut HeaderMap) {
+/// Tells a client how an object is encrypted. `request_headers` are the headers of its request.
+pub(crate) fn show(
+    encryption: Option<&Encryption>,
+    request_headers: &HeaderMap,
+    response: &mut HeaderMap,
+) {
     let Some(encryption) = encryption else { return };
     match &encryption.holder {
         DataKeyHolder::Customer => {
             for name in [CUSTOMER_ALGORITHM, CUSTOMER_KEY_MD5] {
-                if let Some(value) = asked.get(name) {
-                    answer.insert(HeaderName::from_static(name), value.clone());
+                if let Some(value) = request_headers.get(name) {
+                    response.insert(HeaderName::from_static(name), value.clone());
                 }
             }
         }
-        DataKeyHolder::Cluster => drop(answer.insert(SSE, HeaderValue::from_static(ALGORITHM))),
+        DataKeyHolder::Cluster => drop(response.insert(SSE, HeaderValue::from_static(ALGORITHM))),
         DataKeyHolder::Named { key, has_bucket_key } => {
-            answer.insert(SSE, HeaderValue::from_static(KMS));
-            set(answer, HeaderName::from_static(KMS_KEY), key);
+            response.insert(SSE, HeaderValue::from_static(KMS));
+            set(response, HeaderName::from_static(KMS_KEY), key);
             if *has_bucket_key {
-                answer.insert(BUCKET_KEY, HeaderValue::from_static("true"));
+                response.insert(BUCKET_KEY, HeaderValue::from_static("true"));
             }
         }
     }
@@ -304,9 +319,10 @@ mod tests {
     #[test]
     fn customer_keys_are_complete_or_refused() {
         let (algorithm, key, md5) = ("-customer-algorithm", "-customer-key", "-customer-key-md5");
-        let of = |pairs: &[(&str, &str)]| customer_key(&headers(pairs), KeyOf::Target);
+        let of = |pairs: &[(&str, &str)]| customer_key(&headers(pairs), CustomerKeyRole::Target);
         assert!(of(&[(algorithm, "AES256"), (key, KEY), (md5, MD5)]).unwrap().is_some());
         assert_eq!(of(&[]), Ok(None));
+
         for (pairs, code) in [
             (&[(algorithm, "KMS"), (key, KEY), (md5, MD5)][..], "InvalidEncryptionAlgorithmError"),
             (&[(key, KEY), (md5, MD5)], "InvalidArgument"),
@@ -328,12 +344,15 @@ mod tests {
     fn methods_exclude_one_another() {
         let (algorithm, key, md5) = ("-customer-algorithm", "-customer-key", "-customer-key-md5");
         let of = |pairs: &[(&str, &str)]| {
-            Wish::of_headers(&headers(pairs)).map_err(|refusal| refusal.code)
+            RequestedEncryption::of_headers(&headers(pairs)).map_err(|refusal| refusal.code)
         };
-        let named = |key: &str| Wish::Named { key: key.to_owned(), has_bucket_key: false };
-        assert_eq!(of(&[("", "AES256")]), Ok(Some(Wish::Cluster)));
+        let named =
+            |key: &str| RequestedEncryption::Named { key: key.to_owned(), has_bucket_key: false };
+
+        assert_eq!(of(&[("", "AES256")]), Ok(Some(RequestedEncryption::Cluster)));
         assert_eq!(of(&[("", "aws:kms")]), Ok(Some(named("aws/s3"))));
         assert_eq!(of(&[("", "aws:kms"), ("-aws-kms-key-id", "k")]), Ok(Some(named("k"))));
+
         for (pairs, code) in [
             (&[("", "AES256"), ("-aws-kms-key-id", "k")][..], "InvalidArgument"),
             (&[("-aws-kms-key-id", "k")], "InvalidArgument"),
@@ -352,7 +371,7 @@ mod tests {
         let root = "ServerSideEncryptionConfiguration";
         let parse = |rules: &str| {
             let document = format!("<{root}>{rules}</{root}>");
-            Wish::of_document(&xml::read(document.as_bytes(), root, 100).unwrap())
+            RequestedEncryption::of_document(&xml::read(document.as_bytes(), root, 100).unwrap())
                 .map_err(|error| error.code)
         };
         let rule = |content: &str| {
@@ -362,19 +381,21 @@ mod tests {
                  </Rule>"
             )
         };
+
         for good in [
             rule("<SSEAlgorithm>AES256</SSEAlgorithm>"),
             rule("<SSEAlgorithm>aws:kms</SSEAlgorithm>"),
             rule("<SSEAlgorithm>aws:kms</SSEAlgorithm><KMSMasterKeyID>k</KMSMasterKeyID>"),
             "<Rule><BucketKeyEnabled>true</BucketKeyEnabled></Rule>".to_owned(),
         ] {
-            let wish = parse(&good).unwrap();
+            let requested = parse(&good).unwrap();
             let mut written = XmlWriter::new();
-            wish.write(&mut written);
+            requested.write(&mut written);
             let written = String::from_utf8(written.finish().to_vec()).unwrap();
             let written = &written[written.find("<Rule>").unwrap()..];
-            assert_eq!(parse(written), Ok(wish), "{good}");
+            assert_eq!(parse(written), Ok(requested), "{good}");
         }
+
         let aes = "<SSEAlgorithm>AES256</SSEAlgorithm>";
         for (bad, code) in [
             (String::new(), "MalformedXML"),

@@ -284,7 +284,7 @@ impl S3Error {
     }
 }
 
-/// Cuts off long text from a client, so that answers stay small.
+/// Cuts off long text from a client, so that responses stay small.
 pub(crate) fn clip(text: &str) -> String {
     const ECHO_BYTES_MAX: usize = 1024;
     let end = (0..=ECHO_BYTES_MAX.min(text.len()))
@@ -374,7 +374,7 @@ impl From<Rejection> for S3Error {
             Rejection::NoSuchKey => {
                 Self::not_found("NoSuchKey", "The specified key does not exist.")
             }
-            // The ETag is not told, because who may write may not always read.
+            // The ETag is left out, because a caller who may write may not be allowed to read.
             Rejection::PreconditionFailed { .. } => Self::new(
                 "PreconditionFailed",
                 StatusCode::PRECONDITION_FAILED,
@@ -520,7 +520,11 @@ impl From<CallError> for S3Error {
             CallError::Rejected(rejection) => rejection.into(),
             CallError::Failed(failure) => {
                 // Log the details here, because the client does not get them.
-                tracing::warn!(status = ?failure.status, message = %failure.message, "a call failed");
+                tracing::warn!(
+                    status = ?failure.status,
+                    message = %failure.message,
+                    "a call failed"
+                );
                 failure.into()
             }
         }

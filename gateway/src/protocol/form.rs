@@ -1,7 +1,7 @@
 //! The fields of a POST form, with which browsers upload objects.
 //!
-//! Most fields stand for headers of a PutObject request, so [`Fields::headers`] makes these headers
-//! and the rest of the gateway need not know forms.
+//! Most fields stand for headers of a PutObject request, so [`FormFields::headers`] makes these
+//! headers and the rest of the gateway need not know forms.
 //!
 //! Not here: reading the form (`body::form`), its policy (see `post_policy`).
 
@@ -34,14 +34,14 @@ const SIGNATURE: [&str; 4] =
 
 /// The fields before the file.
 #[derive(Debug, Default)]
-pub(crate) struct Fields {
+pub(crate) struct FormFields {
     /// Names in lower case, and values.
     named: Vec<(String, String)>,
     /// The fields that contained `${filename}`, as they were sent.
     templates: Vec<(String, String)>,
 }
 
-impl Fields {
+impl FormFields {
     /// Adds a field. Refuses a second one with the same name, since it is unclear which one would
     /// count.
     pub(crate) fn add(&mut self, name: &str, value: String) -> Result<(), S3Error> {
@@ -122,6 +122,7 @@ impl Fields {
                 }
                 _ => continue,
             };
+
             let refuse =
                 || S3Error::invalid_argument("The field is not valid.", name, &clip(&value));
             let header = HeaderName::from_bytes(name.as_bytes()).map_err(|_| refuse())?;
@@ -152,6 +153,7 @@ pub(crate) fn read_disposition(head: &[u8]) -> Option<(String, Option<String>)> 
     if !kind.trim().eq_ignore_ascii_case("form-data") {
         return None;
     }
+
     let (mut name, mut file_name, mut encoded_file_name) = (None, None, None);
     while let Some((parameter, after)) = rest.split_once('=') {
         let (value, after) = read_value(after.trim_start())?;
@@ -177,6 +179,7 @@ fn read_value(text: &str) -> Option<(String, &str)> {
         let end = text.find(';').unwrap_or(text.len());
         return Some((text[..end].trim().to_owned(), &text[end..]));
     };
+
     let mut value = String::new();
     let mut characters = quoted.char_indices().peekable();
     while let Some((at, character)) = characters.next() {
@@ -204,6 +207,7 @@ mod tests {
         };
         let named =
             |name: &str, file: Option<&str>| Some((name.to_owned(), file.map(str::to_owned)));
+
         assert_eq!(read(" form-data; name=\"key\""), named("key", None));
         assert_eq!(read("form-data;name=key;filename=a.txt"), named("key", Some("a.txt")));
         let path = r#" form-data; name="file"; filename="C:\a;b=\"c\".txt""#;
@@ -212,6 +216,7 @@ mod tests {
             read(" form-data; name=\"file\"; filename*=utf-8''%C3%A4.txt; filename=\"a\""),
             named("file", Some("ä.txt"))
         );
+
         for bad in [
             "",
             " form-data",
@@ -225,7 +230,7 @@ mod tests {
 
     #[test]
     fn fields_stand_for_headers() {
-        let mut fields = Fields::default();
+        let mut fields = FormFields::default();
         let tagging =
             "<Tagging><TagSet><Tag><Key>a b</Key><Value>+=</Value></Tag></TagSet></Tagging>";
         for (name, value) in [
@@ -241,6 +246,7 @@ mod tests {
         }
         fields.set_file_name(Some(r"C:\users\me\a.txt")).unwrap();
         assert_eq!(fields.key().unwrap().as_str(), "dir/a.txt");
+
         let headers = fields.headers().unwrap();
         let shown: Vec<_> =
             headers.iter().map(|(name, value)| (name.as_str(), value.to_str().unwrap())).collect();
@@ -253,6 +259,7 @@ mod tests {
                 ("x-amz-tagging", "a%20b=%2B%3D"),
             ]
         );
+
         assert_eq!(fields.add("Key", "again".to_owned()).unwrap_err().code, "InvalidArgument");
         fields.add("x-amz-meta-b", "a\nb".to_owned()).unwrap();
         assert_eq!(fields.headers().unwrap_err().code, "InvalidArgument");

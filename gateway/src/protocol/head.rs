@@ -60,12 +60,13 @@ const BROWSER_HEADERS: [HeaderName; 2] = [CONTENT_TYPE, CACHE_CONTROL];
 
 /// Moves the host from the request line into the `Host` header, so that the bucket is read from the
 /// text that is signed. Refuses a request that names two hosts.
-pub(crate) fn settle_host(parts: &mut Parts) -> Result<(), S3Error> {
+pub(crate) fn normalize_host(parts: &mut Parts) -> Result<(), S3Error> {
     let mut hosts = parts.headers.get_all(HOST).iter();
     let (host, second) = (hosts.next(), hosts.next());
     if second.is_some() {
         return Err(two_hosts());
     }
+
     let Some(authority) = parts.uri.authority() else { return Ok(()) };
     match host {
         Some(host) if !host.as_bytes().eq_ignore_ascii_case(authority.as_str().as_bytes()) => {
@@ -78,6 +79,7 @@ pub(crate) fn settle_host(parts: &mut Parts) -> Result<(), S3Error> {
             parts.headers.insert(HOST, host);
         }
     }
+
     let path =
         parts.uri.path_and_query().cloned().unwrap_or_else(|| PathAndQuery::from_static("/"));
     parts.uri = Uri::from(path);
@@ -104,6 +106,7 @@ pub(crate) fn with_query_headers(
         if !stands_for_header(&lower, query) {
             continue;
         }
+
         // This check includes ignored parameters. Signature Version 2 signs lines of `name:value`,
         // and a line feed in a value would hide the next line.
         let (Ok(name), Ok(value)) =
@@ -113,11 +116,13 @@ pub(crate) fn with_query_headers(
                 "This query parameter stands for a header and holds what no header may.",
             ));
         };
+
         let is_ignored =
             |name: &str| IGNORED_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
         if SIGNATURE_PARAMETERS.contains(&name.as_str()) || is_ignored(name.as_str()) {
             continue;
         }
+
         let merged = merged.get_or_insert_with(|| headers.clone());
         match merged.get(&name) {
             Some(other) if *other != value && !BROWSER_HEADERS.contains(&name) => {
@@ -160,17 +165,18 @@ mod tests {
             ("http://H:1/b/k?x=1", &["h:1"], "h:1"),
         ] {
             let mut parts = parts(uri, hosts);
-            settle_host(&mut parts).unwrap();
+            normalize_host(&mut parts).unwrap();
             assert_eq!(
                 (parts.headers[HOST].to_str().unwrap(), parts.uri.to_string().as_str()),
                 (expected, "/b/k?x=1")
             );
         }
+
         for (uri, hosts) in
             [("http://other/b/k", &["h:1"][..]), ("http://h/b/k", &["h:1"]), ("/b/k", &["h", "h"])]
         {
             assert_eq!(
-                settle_host(&mut parts(uri, hosts)).unwrap_err().code,
+                normalize_host(&mut parts(uri, hosts)).unwrap_err().code,
                 "InvalidRequest",
                 "{uri}"
             );
@@ -197,7 +203,9 @@ mod tests {
             (&b"me"[..], &b"*"[..])
         );
         assert_eq!((found.len(), found["x-amz-acl"].as_bytes()), (4, &b"private"[..]));
-        let ignored = "X-Amz-Date=x&X-Amz-Signature=x&x-amz-checksum-crc32=AAAAAA%3D%3D&x-amz-sdk-checksum-algorithm=CRC32&x-id=PutObject&\
+
+        let ignored = "X-Amz-Date=x&X-Amz-Signature=x&x-amz-checksum-crc32=AAAAAA%3D%3D&\
+                       x-amz-sdk-checksum-algorithm=CRC32&x-id=PutObject&\
                        versionId=1";
         assert_eq!(merged(&[], ignored), Ok(None));
         assert_eq!(merged(&[], "AWSAccessKeyId=x&Expires=1&Signature=x"), Ok(None));

@@ -2,7 +2,7 @@
 //! with a key.
 //!
 //! Invariant: a request is refused if one of its headers would change what is stored and we do not
-//! support it. The answer is 501 if S3 supports it, and 400 if S3 does not either.
+//! support it. The response is 501 if S3 supports it, and 400 if S3 does not either.
 //!
 //! System headers such as Content-Disposition are returned byte for byte, and user metadata as text
 //! in RFC 2047 encoded words. Both are stored as text with one character for each byte.
@@ -39,7 +39,7 @@ const OTHER_CLASSES: [&str; 8] = [
 ];
 
 /// Names or prefixes of headers that ask for features that are not implemented.
-const UNBUILT_PREFIXES: [&str; 5] = [
+const UNIMPLEMENTED_PREFIXES: [&str; 5] = [
     "x-amz-mfa",
     "x-amz-write-offset-bytes",
     "x-amz-rename-source",
@@ -49,7 +49,7 @@ const UNBUILT_PREFIXES: [&str; 5] = [
 
 /// Refuses headers that ask for features that are not implemented. Runs for every operation, before
 /// its handler.
-pub(crate) fn refuse_unbuilt(headers: &HeaderMap) -> Result<(), S3Error> {
+pub(crate) fn refuse_unimplemented(headers: &HeaderMap) -> Result<(), S3Error> {
     for (name, value) in headers {
         let name = name.as_str();
         if !name.starts_with("x-amz-") {
@@ -58,7 +58,7 @@ pub(crate) fn refuse_unbuilt(headers: &HeaderMap) -> Result<(), S3Error> {
         let text = value.to_str().unwrap_or("").trim();
         match name {
             "x-amz-storage-class" => drop(parse_storage_class(text)?),
-            _ if UNBUILT_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) => {
+            _ if UNIMPLEMENTED_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) => {
                 return Err(S3Error::not_implemented(&format!("the header {name}")));
             }
             _ => {}
@@ -93,11 +93,12 @@ pub(crate) fn attributes(
     redirect: Option<&[u8]>,
 ) -> Result<KeyAttributes, S3Error> {
     let text = |name: HeaderName| Some(joined(headers, &name)).filter(|text| !text.is_empty());
+
     let mut user_metadata = Vec::new();
     let mut bytes = 0;
     for name in headers.keys() {
         let Some(short) = name.as_str().strip_prefix(META_PREFIX) else { continue };
-        let value = kept_metadata(joined(headers, name));
+        let value = decode_metadata(joined(headers, name));
         // The stored text has one character for each byte.
         bytes += short.len() + value.chars().count();
         user_metadata.push((short.to_owned(), value));
@@ -110,6 +111,7 @@ pub(crate) fn attributes(
         .with("Size", bytes.to_string())
         .with("MaxSizeAllowed", USER_METADATA_BYTES_MAX.to_string()));
     }
+
     Ok(KeyAttributes {
         content_type: text(CONTENT_TYPE),
         cache_control: text(CACHE_CONTROL),
@@ -149,12 +151,12 @@ fn kept(value: &HeaderValue) -> String {
 
 /// Returns a stored system header, byte for byte as it was sent. Returns None if the text is not a
 /// valid header value.
-pub(crate) fn sent_again(text: &str) -> Option<HeaderValue> {
+pub(crate) fn stored_header_value(text: &str) -> Option<HeaderValue> {
     HeaderValue::from_bytes(&bytes_of_text(text)?).ok()
 }
 
 /// Decodes the encoded words of user metadata. Invalid UTF-8 is replaced, as on AWS.
-fn kept_metadata(value: String) -> String {
+fn decode_metadata(value: String) -> String {
     if value.is_ascii() && !value.contains("=?") {
         return value;
     }
@@ -201,6 +203,7 @@ pub(crate) fn refuse_undecodable(headers: &HeaderMap, is_chunked: bool) -> Resul
             .any(|coding| coding.trim_ascii().eq_ignore_ascii_case(b"aws-chunked"))
     });
     let has_length = headers.contains_key("x-amz-decoded-content-length");
+
     if claims && has_length && !is_chunked {
         return Err(S3Error::new(
             "NotImplemented",
@@ -232,11 +235,12 @@ mod tests {
             ("x-amz-rename-source", "a", "NotImplemented"),
         ] {
             assert_eq!(
-                refuse_unbuilt(&map(&[(name, value)])).unwrap_err().code,
+                refuse_unimplemented(&map(&[(name, value)])).unwrap_err().code,
                 code,
                 "{name}: {value}"
             );
         }
+
         let fine = [
             ("x-amz-storage-class", "REDUCED_REDUNDANCY"),
             ("x-amz-object-lock-mode", "GOVERNANCE"),
@@ -244,7 +248,7 @@ mod tests {
             ("x-amz-meta-x-amz-tagging", "a"),
             ("x-amz-date", "x"),
         ];
-        assert_eq!(refuse_unbuilt(&map(&fine)), Ok(()));
+        assert_eq!(refuse_unimplemented(&map(&fine)), Ok(()));
     }
 
     #[test]
@@ -259,6 +263,7 @@ mod tests {
             ("x-amz-meta-b", "1"),
             ("x-amz-meta-b", "2"),
         ]);
+
         let attributes = attributes(&headers, None).unwrap();
         assert_eq!(attributes.content_type.as_deref(), Some("text/plain"));
         assert_eq!(attributes.content_encoding.as_deref(), Some("gzip, br"));
@@ -266,11 +271,12 @@ mod tests {
         let metadata = &attributes.user_metadata;
         assert_eq!(metadata_header(&metadata[0].1).unwrap(), "=?UTF-8?Q?Hello_World=C3=A9?=");
         assert_eq!(metadata[1], ("b".to_owned(), "1,2".to_owned()));
-        let disposition = sent_again(&attributes.content_disposition.unwrap()).unwrap();
+        let disposition = stored_header_value(&attributes.content_disposition.unwrap()).unwrap();
         assert_eq!(disposition.as_bytes(), "caf\u{e9}".as_bytes());
-        assert_eq!((sent_again("\u{100}"), metadata_header("\u{100}")), (None, None));
+
+        assert_eq!((stored_header_value("\u{100}"), metadata_header("\u{100}")), (None, None));
         assert_eq!(
-            metadata_header(&kept_metadata("\u{e9}".to_owned())).unwrap(),
+            metadata_header(&decode_metadata("\u{e9}".to_owned())).unwrap(),
             "=?UTF-8?B?77+9?="
         );
         assert_eq!(metadata_header("\u{e9}").unwrap(), "=?UTF-8?B?w6k=?=");

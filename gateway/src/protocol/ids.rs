@@ -15,7 +15,7 @@ pub(crate) const NULL_VERSION: &str = "null";
 
 /// Returns the version that an id names in a bucket with these settings.
 ///
-/// A text that is no id names a version that no key has. So OM is asked in any case, and says if
+/// A malformed id names a version that no key has. So OM is asked in any case, and says if
 /// the bucket's settings are old: the id may come from another gateway that knew newer ones. Then
 /// [`check_version_id`] decides.
 pub(crate) fn version_name(
@@ -68,7 +68,7 @@ pub(crate) fn part_number(text: &str) -> Result<u32, S3Error> {
     })
 }
 
-/// Parses an upload id. A text that is none names an upload that nobody has, so that OM and the
+/// Parses an upload id. A malformed id names an upload that does not exist, so that OM and the
 /// authorizer answer it like an unknown one.
 pub(crate) fn upload_id(text: &str) -> WriteId {
     text.parse().unwrap_or_default()

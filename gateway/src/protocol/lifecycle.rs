@@ -12,15 +12,15 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use wire::clock::UnixMs;
 use wire::lifecycle::{
-    Day, Due, Expiration, Filter, FilterForm, Lifecycle, NoncurrentExpiration, Rule, Transition,
-    When,
+    Day, Expiration, Filter, FilterForm, Lifecycle, NoncurrentExpiration, Rule, RuleDue,
+    Transition, TransitionTime,
 };
 use wire::om::StorageClass;
 
 use crate::protocol::error::{S3Error, clip};
 use crate::protocol::response::{http_date, iso_date};
 use crate::protocol::tags;
-use crate::protocol::xml::{self, ELEMENTS_PER_ENTRY_MAX, Element, XmlWriter};
+use crate::protocol::xml::{self, ELEMENTS_PER_ENTRY_MAX, XmlElement, XmlWriter};
 
 /// Maximum number of rules of a bucket, as on AWS.
 const RULES_MAX: usize = 1000;
@@ -35,7 +35,10 @@ const ENCODED_IN_ID: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 
 /// Returns the only child with this name.
-fn only<'a>(element: &'a Element, name: &'static str) -> Result<Option<&'a Element>, S3Error> {
+fn only<'a>(
+    element: &'a XmlElement,
+    name: &'static str,
+) -> Result<Option<&'a XmlElement>, S3Error> {
     let mut found = element.children_named(name);
     match (found.next(), found.next()) {
         (found, None) => Ok(found),
@@ -45,7 +48,7 @@ fn only<'a>(element: &'a Element, name: &'static str) -> Result<Option<&'a Eleme
 
 /// Refuses text where elements belong, and elements where text belongs. Without this, a filter that
 /// is not understood would name the whole bucket.
-fn check_shape(element: &Element) -> Result<(), S3Error> {
+fn check_shape(element: &XmlElement) -> Result<(), S3Error> {
     const PARENTS: [&str; 9] = [
         "Rule",
         "Filter",
@@ -57,6 +60,7 @@ fn check_shape(element: &Element) -> Result<(), S3Error> {
         "Transition",
         "NoncurrentVersionTransition",
     ];
+
     match PARENTS.contains(&element.name.as_str()) {
         true if !element.text.trim().is_empty() => Err(element.needs("elements and no text")),
         true => element.children.iter().try_for_each(check_shape),
@@ -65,7 +69,7 @@ fn check_shape(element: &Element) -> Result<(), S3Error> {
 }
 
 /// Refuses an element with children that are not in this list.
-fn check_children(element: &Element, known: &[&str]) -> Result<(), S3Error> {
+fn check_children(element: &XmlElement, known: &[&str]) -> Result<(), S3Error> {
     match element.children.iter().find(|child| !known.contains(&child.name.as_str())) {
         Some(child) => {
             Err(S3Error::malformed_xml(format!("{} cannot contain {}", element.name, child.name)))
@@ -74,12 +78,12 @@ fn check_children(element: &Element, known: &[&str]) -> Result<(), S3Error> {
     }
 }
 
-fn number<T: std::str::FromStr>(element: &Element) -> Result<T, S3Error> {
+fn number<T: std::str::FromStr>(element: &XmlElement) -> Result<T, S3Error> {
     element.text.trim().parse().map_err(|_| element.needs("a whole number in its range"))
 }
 
 /// Reads a number of days. Only transitions may happen after 0 days.
-fn days(element: &Element, action: &str) -> Result<u32, S3Error> {
+fn days(element: &XmlElement, action: &str) -> Result<u32, S3Error> {
     let name = &element.name;
     let message = match number::<i32>(element)? {
         days @ 1.. => return Ok(days.unsigned_abs()),
@@ -93,7 +97,7 @@ fn days(element: &Element, action: &str) -> Result<u32, S3Error> {
 }
 
 /// Reads a date, which must be a midnight.
-fn date(element: &Element) -> Result<UnixMs, S3Error> {
+fn date(element: &XmlElement) -> Result<UnixMs, S3Error> {
     let text = element.text.trim();
     let ms =
         auth::parse_iso_time(text).or_else(|| auth::parse_iso_time(&format!("{text}T00:00:00Z")));
@@ -105,7 +109,7 @@ fn date(element: &Element) -> Result<UnixMs, S3Error> {
 }
 
 /// Reads a `LifecycleConfiguration` element. Rules without an id get one from `new_id`.
-pub(crate) fn read(root: &Element, new_id: impl Fn() -> String) -> Result<Lifecycle, S3Error> {
+pub(crate) fn read(root: &XmlElement, new_id: impl Fn() -> String) -> Result<Lifecycle, S3Error> {
     check_children(root, &["Rule"])?;
     if !(1..=RULES_MAX).contains(&root.children.len()) || !root.text.trim().is_empty() {
         return Err(root.needs(&format!("1 to {RULES_MAX} Rule elements")));
@@ -126,7 +130,7 @@ pub(crate) fn read(root: &Element, new_id: impl Fn() -> String) -> Result<Lifecy
 
 /// Adds the number and the id of a rule to a MalformedXML error. Other errors keep the exact words
 /// of AWS.
-fn naming_rule(mut refusal: S3Error, rule: &Element, number: usize) -> S3Error {
+fn naming_rule(mut refusal: S3Error, rule: &XmlElement, number: usize) -> S3Error {
     if refusal.code == "MalformedXML" {
         refusal.message += &match rule.child_text("ID").filter(|id| !id.is_empty()) {
             Some(id) => format!(" (rule {number}, ID '{}')", clip(id)),
@@ -136,7 +140,7 @@ fn naming_rule(mut refusal: S3Error, rule: &Element, number: usize) -> S3Error {
     refusal
 }
 
-fn read_rule(rule: &Element, new_id: &impl Fn() -> String) -> Result<Rule, S3Error> {
+fn read_rule(rule: &XmlElement, new_id: &impl Fn() -> String) -> Result<Rule, S3Error> {
     const KNOWN: [&str; 9] = [
         "ID",
         "Status",
@@ -148,8 +152,10 @@ fn read_rule(rule: &Element, new_id: &impl Fn() -> String) -> Result<Rule, S3Err
         "Transition",
         "NoncurrentVersionTransition",
     ];
+
     check_children(rule, &KNOWN)?;
     check_shape(rule)?;
+
     let id = match only(rule, "ID")? {
         Some(id) if id.text.chars().count() > ID_MAX => {
             let message = format!("ID length should not exceed allowed limit of {ID_MAX}");
@@ -170,6 +176,7 @@ fn read_rule(rule: &Element, new_id: &impl Fn() -> String) -> Result<Rule, S3Err
         (None, Some(filter)) => read_filter(filter)?,
         _ => return Err(rule.needs("either Filter or Prefix; an empty Filter means all objects")),
     };
+
     let expiration = only(rule, "Expiration")?.map(read_expiration).transpose()?;
     let noncurrent = only(rule, "NoncurrentVersionExpiration")?.map(read_noncurrent).transpose()?;
     let abort_upload_days =
@@ -177,7 +184,7 @@ fn read_rule(rule: &Element, new_id: &impl Fn() -> String) -> Result<Rule, S3Err
     let (current, older) =
         (read_steps(rule, "Transition")?, read_steps(rule, "NoncurrentVersionTransition")?);
     check_steps("Transition", &current, expiration.and_then(when_expired))?;
-    check_steps("NoncurrentVersionTransition", &older, noncurrent.map(When::Noncurrent))?;
+    check_steps("NoncurrentVersionTransition", &older, noncurrent.map(TransitionTime::Noncurrent))?;
     let steps = [current, older].concat();
     if expiration.is_none()
         && noncurrent.is_none()
@@ -188,6 +195,7 @@ fn read_rule(rule: &Element, new_id: &impl Fn() -> String) -> Result<Rule, S3Err
             "At least one action needs to be specified in a rule",
         ));
     }
+
     let is_about_data =
         !filter.tags.is_empty() || filter.size_above.is_some() || filter.size_below.is_some();
     let needs_no_data = [
@@ -198,17 +206,19 @@ fn read_rule(rule: &Element, new_id: &impl Fn() -> String) -> Result<Rule, S3Err
         let what = if filter.tags.is_empty() { "Object Size" } else { "Tags" };
         return Err(S3Error::invalid_request(format!("{action} cannot be specified with {what}.")));
     }
-    let transitions = steps.into_iter().map(Step::known).collect::<Result<_, _>>()?;
+
+    let transitions = steps.into_iter().map(ParsedTransition::known).collect::<Result<_, _>>()?;
     Ok(Rule { id, is_enabled, filter, expiration, noncurrent, abort_upload_days, transitions })
 }
 
-fn read_filter(filter: &Element) -> Result<Filter, S3Error> {
+fn read_filter(filter: &XmlElement) -> Result<Filter, S3Error> {
     let (form, conditions) = match filter.children.as_slice() {
         [and] if and.name == "And" && !and.children.is_empty() => (FilterForm::And, and),
         [] | [_] => (FilterForm::One, filter),
         _ => return Err(filter.needs("at most one condition; put several into And")),
     };
     check_children(conditions, &["Prefix", "Tag", "ObjectSizeGreaterThan", "ObjectSizeLessThan"])?;
+
     let mut read = Vec::new();
     for tag in conditions.children_named("Tag") {
         read.push(tags::read_one(tag)?);
@@ -217,6 +227,7 @@ fn read_filter(filter: &Element) -> Result<Filter, S3Error> {
     if keys.len() < read.len() {
         return Err(S3Error::invalid_request("Duplicate Tag Keys are not allowed."));
     }
+
     Ok(Filter {
         form,
         prefix: only(conditions, "Prefix")?.map(|prefix| prefix.text.clone()),
@@ -226,7 +237,7 @@ fn read_filter(filter: &Element) -> Result<Filter, S3Error> {
     })
 }
 
-fn read_expiration(expiration: &Element) -> Result<Expiration, S3Error> {
+fn read_expiration(expiration: &XmlElement) -> Result<Expiration, S3Error> {
     let malformed =
         || expiration.needs("one of Days, Date and ExpiredObjectDeleteMarker (true or false)");
     let [only] = expiration.children.as_slice() else { return Err(malformed()) };
@@ -240,12 +251,13 @@ fn read_expiration(expiration: &Element) -> Result<Expiration, S3Error> {
 }
 
 /// Reads when an action on versions that are not current happens.
-fn read_noncurrent(action: &Element) -> Result<NoncurrentExpiration, S3Error> {
+fn read_noncurrent(action: &XmlElement) -> Result<NoncurrentExpiration, S3Error> {
     let known = ["NoncurrentDays", "NewerNoncurrentVersions", "StorageClass"];
     let is_transition = action.name.ends_with("Transition");
     check_children(action, if is_transition { &known } else { &known[..2] })?;
     let after = only(action, "NoncurrentDays")?.ok_or_else(|| action.needs("NoncurrentDays"))?;
     let days = days(after, &action.name)?;
+
     let keep = match only(action, "NewerNoncurrentVersions")? {
         None => None,
         Some(keep) => match number::<u32>(keep)? {
@@ -259,7 +271,7 @@ fn read_noncurrent(action: &Element) -> Result<NoncurrentExpiration, S3Error> {
     Ok(NoncurrentExpiration { days, keep })
 }
 
-fn read_abort(abort: &Element) -> Result<u32, S3Error> {
+fn read_abort(abort: &XmlElement) -> Result<u32, S3Error> {
     match abort.children.as_slice() {
         [after] if after.name == "DaysAfterInitiation" => days(after, &abort.name),
         _ => Err(abort.needs("only DaysAfterInitiation")),
@@ -279,26 +291,30 @@ const COLDER_CLASSES: [(&str, u64); 6] = [
 
 /// A transition as the owner wrote it.
 #[derive(Clone, Copy)]
-struct Step {
+struct ParsedTransition {
     /// The place of its class in [`COLDER_CLASSES`].
     class: usize,
-    when: When,
+    when: TransitionTime,
 }
 
-impl Step {
-    fn read(transition: &Element) -> Result<Self, S3Error> {
+impl ParsedTransition {
+    fn read(transition: &XmlElement) -> Result<Self, S3Error> {
         let class = only(transition, "StorageClass")?.map(|class| class.text.trim());
         let class = COLDER_CLASSES.iter().position(|(name, _)| Some(*name) == class);
         let class = class.ok_or_else(|| {
             transition.needs("a StorageClass that objects can move to, such as STANDARD_IA")
         })?;
         if transition.name != "Transition" {
-            return Ok(Self { class, when: When::Noncurrent(read_noncurrent(transition)?) });
+            return Ok(Self {
+                class,
+                when: TransitionTime::Noncurrent(read_noncurrent(transition)?),
+            });
         }
+
         check_children(transition, &["Date", "Days", "StorageClass"])?;
         let when = match (only(transition, "Days")?, only(transition, "Date")?) {
-            (Some(after), None) => When::Days(days(after, &transition.name)?),
-            (None, Some(at)) => When::Date(date(at)?),
+            (Some(after), None) => TransitionTime::Days(days(after, &transition.name)?),
+            (None, Some(at)) => TransitionTime::Date(date(at)?),
             _ => return Err(transition.needs("either Days or Date")),
         };
         Ok(Self { class, when })
@@ -314,30 +330,36 @@ impl Step {
     }
 }
 
-fn read_steps(rule: &Element, name: &'static str) -> Result<Vec<Step>, S3Error> {
-    rule.children_named(name).map(Step::read).collect()
+fn read_steps(rule: &XmlElement, name: &'static str) -> Result<Vec<ParsedTransition>, S3Error> {
+    rule.children_named(name).map(ParsedTransition::read).collect()
 }
 
-const fn when_expired(expiration: Expiration) -> Option<When> {
+const fn when_expired(expiration: Expiration) -> Option<TransitionTime> {
     match expiration {
-        Expiration::Days(days) => Some(When::Days(days)),
-        Expiration::Date(at_ms) => Some(When::Date(at_ms)),
+        Expiration::Days(days) => Some(TransitionTime::Days(days)),
+        Expiration::Date(at_ms) => Some(TransitionTime::Date(at_ms)),
         Expiration::LoneMarkers(_) => None,
     }
 }
 
 /// Returns the name of the element with a time, and its value.
-fn time_of(when: When) -> (&'static str, u64) {
+fn time_of(when: TransitionTime) -> (&'static str, u64) {
     match when {
-        When::Days(days) => ("Days", days.into()),
-        When::Date(at_ms) => ("Date", at_ms),
-        When::Noncurrent(NoncurrentExpiration { days, .. }) => ("NoncurrentDays", days.into()),
+        TransitionTime::Days(days) => ("Days", days.into()),
+        TransitionTime::Date(at_ms) => ("Date", at_ms),
+        TransitionTime::Noncurrent(NoncurrentExpiration { days, .. }) => {
+            ("NoncurrentDays", days.into())
+        }
     }
 }
 
 /// Checks that the transitions of a rule lead to colder and colder classes, and that versions
 /// expire after them.
-fn check_steps(action: &str, steps: &[Step], expired: Option<When>) -> Result<(), S3Error> {
+fn check_steps(
+    action: &str,
+    steps: &[ParsedTransition],
+    expired: Option<TransitionTime>,
+) -> Result<(), S3Error> {
     let mut steps = steps.to_vec();
     steps.sort_by_key(|step| step.class);
     if steps.windows(2).any(|pair| pair[0].class == pair[1].class) {
@@ -345,6 +367,7 @@ fn check_steps(action: &str, steps: &[Step], expired: Option<When>) -> Result<()
             format!("'StorageClass' must be different for '{action}' actions in same 'Rule'");
         return Err(S3Error::invalid_request(message));
     }
+
     let Some(last) = steps.last() else { return Ok(()) };
     let (unit, last) = time_of(last.when);
     if steps.iter().map(|step| step.when).chain(expired).any(|when| time_of(when).0 != unit) {
@@ -352,6 +375,7 @@ fn check_steps(action: &str, steps: &[Step], expired: Option<When>) -> Result<()
                        lifecycle rule";
         return Err(S3Error::invalid_request(message));
     }
+
     let refuse = |message: String, time: u64| {
         let shown = if unit == "Date" { iso_date(time) } else { time.to_string() };
         Err(S3Error::invalid_argument(message, unit, &shown))
@@ -369,6 +393,7 @@ fn check_steps(action: &str, steps: &[Step], expired: Option<When>) -> Result<()
         let of = |class| format!("'{unit}' in the '{action}' action for StorageClass '{class}'");
         return refuse(format!("{} must be {distance} {}", of(colder), of(warmer)), after);
     }
+
     match expired.map(time_of) {
         Some((_, expired)) if expired <= last => {
             let expiration = action.replace("Transition", "Expiration");
@@ -402,12 +427,12 @@ pub fn read_file(text: &[u8]) -> Result<Lifecycle, String> {
 
 /// Returns the elements that stand for a field in the JSON of `aws s3api`. It has the plural of
 /// S3's names for lists.
-fn of_json(name: &str, value: &Value) -> Vec<Element> {
-    let element = Element { name: name.to_owned(), ..Element::default() };
-    let text = |text: String| vec![Element { text, ..element.clone() }];
+fn of_json(name: &str, value: &Value) -> Vec<XmlElement> {
+    let element = XmlElement { name: name.to_owned(), ..XmlElement::default() };
+    let text = |text: String| vec![XmlElement { text, ..element.clone() }];
     match value {
         // Nothing may have such a child.
-        Value::Null => vec![Element { children: vec![Element::default()], ..element }],
+        Value::Null => vec![XmlElement { children: vec![XmlElement::default()], ..element }],
         Value::String(value) => text(value.clone()),
         Value::Bool(_) | Value::Number(_) => text(value.to_string()),
         Value::Array(items) => {
@@ -416,7 +441,7 @@ fn of_json(name: &str, value: &Value) -> Vec<Element> {
         }
         Value::Object(fields) => {
             let children = fields.iter().flat_map(|(name, value)| of_json(name, value)).collect();
-            vec![Element { children, ..element }]
+            vec![XmlElement { children, ..element }]
         }
     }
 }
@@ -429,6 +454,7 @@ pub(crate) fn write(lifecycle: &Lifecycle, xml: &mut XmlWriter) {
         xml.text("ID", &rule.id);
         write_filter(&rule.filter, xml);
         xml.text("Status", if rule.is_enabled { "Enabled" } else { "Disabled" });
+
         if let Some(expiration) = rule.expiration {
             xml.open("Expiration");
             match expiration {
@@ -440,25 +466,28 @@ pub(crate) fn write(lifecycle: &Lifecycle, xml: &mut XmlWriter) {
             }
             xml.close("Expiration");
         }
+
         if let Some(noncurrent) = rule.noncurrent {
             xml.open("NoncurrentVersionExpiration");
             write_noncurrent(noncurrent, xml);
             xml.close("NoncurrentVersionExpiration");
         }
+
         for Transition { class, when } in &rule.transitions {
             let name = match when {
-                When::Noncurrent(_) => "NoncurrentVersionTransition",
-                When::Days(_) | When::Date(_) => "Transition",
+                TransitionTime::Noncurrent(_) => "NoncurrentVersionTransition",
+                TransitionTime::Days(_) | TransitionTime::Date(_) => "Transition",
             };
             xml.open(name);
             match *when {
-                When::Days(days) => xml.number("Days", days.into()),
-                When::Date(at_ms) => xml.text("Date", &iso_date(at_ms)),
-                When::Noncurrent(noncurrent) => write_noncurrent(noncurrent, xml),
+                TransitionTime::Days(days) => xml.number("Days", days.into()),
+                TransitionTime::Date(at_ms) => xml.text("Date", &iso_date(at_ms)),
+                TransitionTime::Noncurrent(noncurrent) => write_noncurrent(noncurrent, xml),
             }
             xml.text("StorageClass", class.name());
             xml.close(name);
         }
+
         if let Some(days) = rule.abort_upload_days {
             xml.open("AbortIncompleteMultipartUpload");
             xml.number("DaysAfterInitiation", days.into());
@@ -486,6 +515,7 @@ fn write_filter(filter: &Filter, xml: &mut XmlWriter) {
         FilterForm::One => &["Filter"],
         FilterForm::And => &["Filter", "And"],
     };
+
     around.iter().for_each(|name| xml.open(name));
     if let Some(prefix) = prefix {
         xml.text("Prefix", prefix);
@@ -501,7 +531,7 @@ fn write_filter(filter: &Filter, xml: &mut XmlWriter) {
 }
 
 /// Returns the value of `x-amz-expiration`.
-pub(crate) fn expiration(lifecycle: &Lifecycle, due: Due) -> String {
+pub(crate) fn expiration(lifecycle: &Lifecycle, due: RuleDue) -> String {
     let id = utf8_percent_encode(&lifecycle.rules[due.rule].id, ENCODED_IN_ID);
     format!("expiry-date=\"{}\", rule-id=\"{id}\"", http_date(due.at_ms))
 }
@@ -547,12 +577,14 @@ mod tests {
              <StorageClass>INTELLIGENT_TIERING</StorageClass></Transition>",
         ];
         let rules: String = rules.iter().map(|rule| format!("<Rule>{rule}</Rule>")).collect();
+
         let lifecycle = parsed(&rules).unwrap();
         let mut writer = XmlWriter::new();
         write(&lifecycle, &mut writer);
         let body = writer.finish();
         assert!(std::str::from_utf8(&body).unwrap().contains(&rules), "{body:?}");
         assert_eq!(Lifecycle::decode(&lifecycle.encode()), Some(lifecycle));
+
         let unnamed = parsed(&format!("<Rule><ID/><Prefix/>{ENABLED}{DAY}</Rule>")).unwrap();
         assert_eq!(unnamed.rules[0].id, "new");
     }
@@ -563,6 +595,7 @@ mod tests {
         let filter = |inner: &str| format!("<Rule><Filter>{inner}</Filter>{ENABLED}{DAY}</Rule>");
         let tag = |key| format!("<Tag><Key>{key}</Key><Value>v</Value></Tag>");
         let named = |id: &str| format!("<Rule><ID>{id}</ID><Filter/>{ENABLED}{DAY}</Rule>");
+
         for (rules, code) in [
             (String::new(), "MalformedXML"),
             (named("").repeat(RULES_MAX + 1), "MalformedXML"),
@@ -647,6 +680,7 @@ mod tests {
         let expire = |days: i32| format!("<Expiration><Days>{days}</Days></Expiration>");
         let expire_older = "<NoncurrentVersionExpiration><NoncurrentDays>5</NoncurrentDays>\
                             </NoncurrentVersionExpiration>";
+
         for (actions, code) in [
             (days("GLACIER_IR", 0) + &expire(1), None),
             (days("STANDARD_IA", 7) + &days("GLACIER_IR", 37), None),
@@ -672,18 +706,20 @@ mod tests {
             (days("GLACIER", 9) + &expire(9), Some("InvalidArgument")),
             (older("DEEP_ARCHIVE", 9), Some("NotImplemented")),
         ] {
-            let answer = parsed(&format!("<Rule><Filter/>{ENABLED}{actions}</Rule>"));
-            assert_eq!(answer.err().map(|error| error.code), code, "{actions}");
+            let response = parsed(&format!("<Rule><Filter/>{ENABLED}{actions}</Rule>"));
+            assert_eq!(response.err().map(|error| error.code), code, "{actions}");
         }
     }
 
     #[test]
     fn files_have_the_forms_that_people_have() {
-        let json = br#"{"Rules": [{"ID": "a", "Status": "Enabled", "Expiration": {"Days": 3}, "Filter": {"And": {"Prefix": "p",
-            "Tags": [{"Key": "k", "Value": "v"}]}}}], "TransitionDefaultMinimumObjectSize": "all_storage_classes_128K"}"#;
+        let json = br#"{"Rules": [{"ID": "a", "Status": "Enabled", "Expiration": {"Days": 3},
+            "Filter": {"And": {"Prefix": "p", "Tags": [{"Key": "k", "Value": "v"}]}}}],
+            "TransitionDefaultMinimumObjectSize": "all_storage_classes_128K"}"#;
         let xml = "<LifecycleConfiguration><Rule><ID>a</ID><Status>Enabled</Status><Expiration>\
                    <Days>3</Days></Expiration><Filter><And><Prefix>p</Prefix><Tag><Key>k</Key>\
                    <Value>v</Value></Tag></And></Filter></Rule></LifecycleConfiguration>";
+
         let rules = read_file(json).unwrap();
         assert_eq!(rules.rules[0].filter.tags.len(), 1);
         assert_eq!(read_file(xml.as_bytes()), Ok(rules));
@@ -696,7 +732,7 @@ mod tests {
     fn clients_hear_the_date_and_the_rule() {
         let lifecycle =
             parsed(&format!("<Rule><ID>a b\"c_1</ID><Prefix/>{ENABLED}{DAY}</Rule>")).unwrap();
-        let due = Due { at_ms: 1_356_048_000_000, rule: 0 };
+        let due = RuleDue { at_ms: 1_356_048_000_000, rule: 0 };
         let shown = "expiry-date=\"Fri, 21 Dec 2012 00:00:00 GMT\", rule-id=\"a%20b%22c_1\"";
         assert_eq!(expiration(&lifecycle, due), shown);
     }

@@ -15,21 +15,21 @@ const URL_ENCODED: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~').remove(b'/').remove(b'*');
 
 /// The characters that must be encoded so that the text survives decoding and fits into XML.
-const URL_ENCODED_BARELY: &AsciiSet = &CONTROLS.remove(b'\t').remove(b'\n').add(b'%').add(b'+');
+const URL_ENCODED_MINIMAL: &AsciiSet = &CONTROLS.remove(b'\t').remove(b'\n').add(b'%').add(b'+');
 
 /// How a listing encodes names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Encoding {
+pub(crate) enum ListingEncoding {
     /// Unchanged, as far as XML allows.
     Plain,
     /// `encoding-type=url`.
     Url,
 }
 
-impl Encoding {
+impl ListingEncoding {
     /// Reads `encoding-type` from the query.
     pub(crate) fn of(query: &Query) -> Result<Self, S3Error> {
-        match query.get_set("encoding-type") {
+        match query.get_non_empty("encoding-type") {
             None => Ok(Self::Plain),
             Some(text) if text.eq_ignore_ascii_case("url") => Ok(Self::Url),
             Some(other) => Err(S3Error::invalid_argument(
@@ -49,11 +49,11 @@ impl Encoding {
     }
 }
 
-impl Encoding {
+impl ListingEncoding {
     /// Like [`Self::show`], but encodes only what it must. This is for the prefix in ListObjects:
     /// botocore requests the encoding but does not decode the prefix, so its callers should see
     /// most prefixes unchanged.
-    pub(crate) fn show_barely(self, name: &str) -> Cow<'_, str> {
+    pub(crate) fn encode_minimally(self, name: &str) -> Cow<'_, str> {
         match self {
             Self::Plain => name.into(),
             Self::Url => {
@@ -63,7 +63,7 @@ impl Encoding {
                     match character.is_ascii() {
                         true => shown.extend(utf8_percent_encode(
                             character.encode_utf8(&mut [0; 4]),
-                            URL_ENCODED_BARELY,
+                            URL_ENCODED_MINIMAL,
                         )),
                         false => shown.push(character),
                     }
@@ -77,7 +77,7 @@ impl Encoding {
 /// Returns the maximum number of entries in a page, from `max-keys` or a similar parameter. Larger
 /// numbers are reduced to the largest page.
 pub(crate) fn page_size(query: &Query, name: &'static str) -> Result<u32, S3Error> {
-    let Some(text) = query.get_set(name) else { return Ok(LIST_ENTRIES_MAX) };
+    let Some(text) = query.get_non_empty(name) else { return Ok(LIST_ENTRIES_MAX) };
     match text.parse::<i32>() {
         Ok(number) if number >= 0 => Ok(LIST_ENTRIES_MAX.min(number.unsigned_abs())),
         Ok(_) => Err(S3Error::invalid_argument(
@@ -108,7 +108,7 @@ pub(crate) fn name_parameter(query: &Query, name: &'static str) -> Result<String
 
 /// Returns the place after which a listing continues. If the marker lies inside a common prefix,
 /// the whole prefix is skipped, as on AWS.
-pub(crate) fn place_after<'a>(marker: &'a str, prefix: &str, delimiter: &str) -> &'a str {
+pub(crate) fn resume_after<'a>(marker: &'a str, prefix: &str, delimiter: &str) -> &'a str {
     let rest = marker.strip_prefix(prefix).filter(|_| !delimiter.is_empty());
     match rest.and_then(|rest| rest.find(delimiter)) {
         Some(at) => &marker[..prefix.len() + at + delimiter.len()],
@@ -167,7 +167,7 @@ mod tests {
             ("", "a", "/", ""),
         ] {
             assert_eq!(
-                place_after(marker, prefix, delimiter),
+                resume_after(marker, prefix, delimiter),
                 place,
                 "{marker} {prefix} {delimiter}"
             );
@@ -176,11 +176,11 @@ mod tests {
 
     #[test]
     fn url_encoding_keeps_slashes() {
-        let shown = Encoding::of(&query("encoding-type=url")).unwrap();
+        let shown = ListingEncoding::of(&query("encoding-type=url")).unwrap();
         assert_eq!(shown.show("foo+1/b a\u{1}\u{e9}"), "foo%2B1/b%20a%01%C3%A9");
-        assert_eq!(shown.show_barely("a b\n%+/\u{1}\u{e9}"), "a b\n%25%2B/%01\u{e9}");
-        assert_eq!(Encoding::of(&query("encoding-type=")).unwrap().show("a b"), "a b");
-        assert!(Encoding::of(&query("encoding-type=base64")).is_err());
+        assert_eq!(shown.encode_minimally("a b\n%+/\u{1}\u{e9}"), "a b\n%25%2B/%01\u{e9}");
+        assert_eq!(ListingEncoding::of(&query("encoding-type=")).unwrap().show("a b"), "a b");
+        assert!(ListingEncoding::of(&query("encoding-type=base64")).is_err());
     }
 
     #[test]

@@ -8,7 +8,7 @@ use wire::om::{ObjectLock, Retention, RetentionMode, RetentionPeriod};
 
 use crate::protocol::error::S3Error;
 use crate::protocol::response::{iso_date_ms, set};
-use crate::protocol::xml::{Element, XmlWriter};
+use crate::protocol::xml::{XmlElement, XmlWriter};
 
 const MODE: &str = "x-amz-object-lock-mode";
 const UNTIL: &str = "x-amz-object-lock-retain-until-date";
@@ -74,6 +74,7 @@ pub(super) fn of_headers(
             "x-amz-object-lock-retain-until-date and x-amz-object-lock-mode must both be supplied";
         Err(S3Error::invalid_argument(message, name, ""))
     };
+
     let retention = match (text(MODE), text(UNTIL)) {
         (None, None) => None,
         (Some(given), until) => {
@@ -90,6 +91,7 @@ pub(super) fn of_headers(
         }
         (None, Some(_)) => return incomplete(MODE),
     };
+
     let legal_hold = match text(LEGAL_HOLD) {
         None => None,
         Some(given) => Some(hold(given).ok_or_else(|| {
@@ -119,10 +121,14 @@ pub(crate) fn set_headers(
 }
 
 /// Reads a `Retention` element. An empty one removes the retention.
-pub(crate) fn read_retention(root: &Element, now_ms: UnixMs) -> Result<Option<Retention>, S3Error> {
+pub(crate) fn read_retention(
+    root: &XmlElement,
+    now_ms: UnixMs,
+) -> Result<Option<Retention>, S3Error> {
     if root.children.is_empty() {
         return Ok(None);
     }
+
     let (Some(given), Some(until)) = (root.child_text("Mode"), root.child_text("RetainUntilDate"))
     else {
         return Err(root.needs("Mode and RetainUntilDate"));
@@ -137,15 +143,16 @@ pub(crate) fn read_retention(root: &Element, now_ms: UnixMs) -> Result<Option<Re
 }
 
 /// Reads a `LegalHold` element.
-pub(crate) fn read_legal_hold(root: &Element) -> Result<bool, S3Error> {
+pub(crate) fn read_legal_hold(root: &XmlElement) -> Result<bool, S3Error> {
     root.child_text("Status").and_then(hold).ok_or_else(|| root.needs("the Status ON or OFF"))
 }
 
 /// Reads an `ObjectLockConfiguration` element.
-pub(crate) fn read_configuration(root: &Element) -> Result<ObjectLock, S3Error> {
+pub(crate) fn read_configuration(root: &XmlElement) -> Result<ObjectLock, S3Error> {
     if root.child_text("ObjectLockEnabled") != Some("Enabled") {
         return Err(S3Error::malformed_xml("ObjectLockEnabled must be Enabled"));
     }
+
     let Some(rule) = root.child("Rule") else { return Ok(ObjectLock::default()) };
     let default = rule.child("DefaultRetention").ok_or_else(|| rule.needs("DefaultRetention"))?;
     let mode = default
@@ -212,6 +219,7 @@ mod tests {
                  <DefaultRetention>{inner}</DefaultRetention></Rule>"
             ))
         };
+
         let days = ObjectLock {
             default_retention: Some((RetentionMode::Governance, RetentionPeriod::Days(3))),
         };
@@ -220,6 +228,7 @@ mod tests {
             read("<ObjectLockEnabled>Enabled</ObjectLockEnabled>"),
             Ok(ObjectLock::default())
         );
+
         for malformed in ["", "<ObjectLockEnabled>Disabled</ObjectLockEnabled>", "<Rule/>"] {
             assert_eq!(read(malformed), Err("MalformedXML"), "{malformed}");
         }
@@ -248,11 +257,13 @@ mod tests {
         let until_ms = 4_102_444_800_000;
         let retention = Some(Retention { mode: RetentionMode::Compliance, until_ms });
         let date = "2100-01-01T00:00:00Z";
+
         assert_eq!(of(&[]), Ok((None, None)));
         assert_eq!(
             of(&[(MODE, "COMPLIANCE"), (UNTIL, date), (LEGAL_HOLD, "OFF")]),
             Ok((retention, Some(false)))
         );
+
         for bad in [
             &[(MODE, "COMPLIANCE")][..],
             &[(UNTIL, date)],

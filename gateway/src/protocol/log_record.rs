@@ -39,7 +39,7 @@ const IN_KEY: &AsciiSet =
 
 /// What a line says.
 #[derive(Debug, Clone)]
-pub(crate) struct Record {
+pub(crate) struct BucketLogRecord {
     /// The canonical id of the bucket's owner.
     pub(crate) owner: String,
     pub(crate) bucket: String,
@@ -53,7 +53,7 @@ pub(crate) struct Record {
     pub(crate) operation: String,
     pub(crate) key: Option<String>,
     /// None for a part of a request, such as the deletion of one of its keys.
-    pub(crate) head: Option<Head>,
+    pub(crate) head: Option<HttpLogFields>,
     pub(crate) status: StatusCode,
     /// S3's code of the error.
     pub(crate) error: Option<&'static str>,
@@ -72,21 +72,21 @@ pub(crate) struct Record {
 
 /// What a line says of a request as a whole.
 #[derive(Debug, Clone)]
-pub(crate) struct Head {
+pub(crate) struct HttpLogFields {
     /// Method, path, query and protocol.
     pub(crate) line: String,
     pub(crate) referer: Option<HeaderValue>,
     pub(crate) user_agent: Option<HeaderValue>,
-    /// The number of bytes that were sent of the answer's body.
+    /// The number of bytes that were sent of the response's body.
     pub(crate) sent: u64,
-    /// Milliseconds until the end of the answer.
+    /// Milliseconds until the end of the response.
     pub(crate) total_ms: u64,
-    /// Milliseconds from the end of the request to the beginning of the answer.
+    /// Milliseconds from the end of the request to the beginning of the response.
     pub(crate) turn_around_ms: Option<u64>,
 }
 
-impl Record {
-    /// Returns the maximum length in bytes of a line about this key that has no [`Head`].
+impl BucketLogRecord {
+    /// Returns the maximum length in bytes of a line about this key that has no [`HttpLogFields`].
     pub(crate) fn key_line_bytes_max(key: &str) -> usize {
         // Owner, requester, version and host are names. All other fields together are shorter than
         // two more.
@@ -104,6 +104,7 @@ impl Record {
             .key
             .as_ref()
             .map(|key| escaped(&key.as_bytes()[..key.len().min(KEY_NAME_BYTES_MAX)], IN_KEY));
+
         let quoted =
             |value: Option<&HeaderValue>| quoted(value.map_or(b"", |value| value.as_bytes()));
         let none = || "-".to_owned();
@@ -116,6 +117,7 @@ impl Record {
             None => (none(), none(), none()),
         };
         let head = self.head.as_ref();
+
         let signature = self.scheme.map(|scheme| match scheme {
             SignatureScheme::HeaderV4 | SignatureScheme::QueryV4 | SignatureScheme::FormV4 => {
                 "SigV4"
@@ -129,6 +131,7 @@ impl Record {
             SignatureScheme::QueryV4 | SignatureScheme::QueryV2 => Some("QueryString"),
             SignatureScheme::FormV4 | SignatureScheme::FormV2 => None,
         });
+
         let fields = [
             bare(&self.owner),
             bare(&self.bucket),
@@ -191,8 +194,8 @@ fn escaped(text: &[u8], set: &'static AsciiSet) -> String {
 mod tests {
     use super::*;
 
-    fn record(line: &str) -> Record {
-        Record {
+    fn record(line: &str) -> BucketLogRecord {
+        BucketLogRecord {
             owner: "main".to_owned(),
             bucket: "shop".to_owned(),
             received_ms: 1_767_322_645_678,
@@ -201,7 +204,7 @@ mod tests {
             id: RequestId::of(1),
             operation: "REST.GET.OBJECT".to_owned(),
             key: Some("a b/\"ä\n".to_owned()),
-            head: Some(Head {
+            head: Some(HttpLogFields {
                 line: line.to_owned(),
                 referer: None,
                 user_agent: Some(HeaderValue::from_static("aws-cli/2.0 (x)")),
@@ -230,7 +233,8 @@ mod tests {
              \"-\" \"aws-cli/2.0 (x)\" - ZmVycm96b25l SigV4 ECDHE-RSA-AES128-GCM-SHA256 \
              AuthHeader shop.localhost:9000 TLSv1.2 - Yes -\n"
         );
-        let part = Record {
+
+        let part = BucketLogRecord {
             operation: "BATCH.DELETE.OBJECT".to_owned(),
             requester: None,
             head: None,
@@ -254,7 +258,7 @@ mod tests {
     #[test]
     fn the_line_of_a_key_has_a_maximum_length() {
         let long = "ä".repeat(5000);
-        let record = Record {
+        let record = BucketLogRecord {
             owner: long.clone(),
             bucket: "b".repeat(63),
             requester: Some(long.clone()),
@@ -264,7 +268,7 @@ mod tests {
             head: None,
             ..record("")
         };
-        assert!(record.line().len() <= Record::key_line_bytes_max(&long));
+        assert!(record.line().len() <= BucketLogRecord::key_line_bytes_max(&long));
     }
 
     #[test]
@@ -273,6 +277,7 @@ mod tests {
         let head = record.head.as_mut().unwrap();
         head.user_agent = Some(HeaderValue::from_bytes(b"x\" - SigV4\t\\\" \xff").unwrap());
         head.referer = Some(HeaderValue::from_str(&"y".repeat(9000)).unwrap());
+
         let line = record.line();
         let pieces: Vec<&str> = line.split('"').collect();
         assert_eq!(pieces.len(), 7, "{line}");
@@ -291,8 +296,10 @@ mod tests {
             ("/b/k?Signature=a%3D HTTP/1.1", "/b/k?Signature=XXXXXXXX HTTP/1.1"),
             ("/b/k?%58-amz-Security-Token=a", "/b/k?%58-amz-Security-Token=XXXXXXXX"),
             (
-                "/b?x-amz-server-side-encryption-customer-key=a=&x-amz-server-side-encryption-customer-key-md5=b",
-                "/b?x-amz-server-side-encryption-customer-key=XXXXXXXX&x-amz-server-side-encryption-customer-key-md5=b",
+                "/b?x-amz-server-side-encryption-customer-key=a=&\
+                 x-amz-server-side-encryption-customer-key-md5=b",
+                "/b?x-amz-server-side-encryption-customer-key=XXXXXXXX&\
+                 x-amz-server-side-encryption-customer-key-md5=b",
             ),
             (
                 "https://a.test/?X-Amz-Signature=0a#top",

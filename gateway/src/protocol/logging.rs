@@ -8,20 +8,20 @@ use wire::clock::UnixMs;
 use wire::names::{BucketName, KeyName, NameError};
 use wire::om::{BucketInfo, Permission};
 
-use crate::protocol::acl::{Named, read_grants, write_grant};
+use crate::protocol::acl::{UnresolvedGrantee, read_grants, write_grant};
 use crate::protocol::error::S3Error;
-use crate::protocol::xml::{Element, XmlWriter, children};
+use crate::protocol::xml::{XmlElement, XmlWriter, children};
 
 /// Where the access logs of a bucket are written.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Logging {
+pub(crate) struct LoggingConfig {
     /// The bucket that gets the logs.
     pub(crate) target: BucketName,
     prefix: String,
     /// None if the client named no format. Then it is [`KeyFormat::Simple`].
     format: Option<KeyFormat>,
     /// Who else may read the logs.
-    pub(crate) grants: Vec<(Named, Permission)>,
+    pub(crate) grants: Vec<(UnresolvedGrantee, Permission)>,
 }
 
 /// What follows the prefix in the key of a log.
@@ -45,7 +45,7 @@ const DATE_SOURCES: [(&str, DateSource); 2] =
     [("EventTime", DateSource::Event), ("DeliveryTime", DateSource::Delivery)];
 
 /// Reads a `BucketLoggingStatus` element. Returns None if it turns the logs off.
-pub(crate) fn read(root: &Element) -> Result<Option<Logging>, S3Error> {
+pub(crate) fn read(root: &XmlElement) -> Result<Option<LoggingConfig>, S3Error> {
     let [enabled] = children(root, ["LoggingEnabled"])?;
     let Some(enabled) = enabled else { return Ok(None) };
     let [target, grants, prefix, format] = children(
@@ -55,7 +55,8 @@ pub(crate) fn read(root: &Element) -> Result<Option<Logging>, S3Error> {
     let (Some(target), Some(prefix)) = (target, prefix) else {
         return Err(enabled.needs("TargetBucket and TargetPrefix"));
     };
-    Ok(Some(Logging {
+
+    Ok(Some(LoggingConfig {
         target: BucketName::new(target.text.trim()).map_err(|_| no_target(target.text.trim()))?,
         prefix: prefix.text.clone(),
         format: format.map(read_format).transpose()?,
@@ -63,12 +64,12 @@ pub(crate) fn read(root: &Element) -> Result<Option<Logging>, S3Error> {
     }))
 }
 
-fn read_format(element: &Element) -> Result<KeyFormat, S3Error> {
+fn read_format(element: &XmlElement) -> Result<KeyFormat, S3Error> {
     match children(element, ["SimplePrefix", "PartitionedPrefix"])? {
         [Some(simple), None] if simple.children.is_empty() => Ok(KeyFormat::Simple),
         [None, Some(partitioned)] => {
             let [source] = children(partitioned, ["PartitionDateSource"])?;
-            let parse = |source: &Element| {
+            let parse = |source: &XmlElement| {
                 let found = DATE_SOURCES.iter().find(|(name, _)| *name == source.text.trim());
                 found
                     .map(|(_, source)| *source)
@@ -83,17 +84,17 @@ fn read_format(element: &Element) -> Result<KeyFormat, S3Error> {
 }
 
 /// The refusal of a bucket that cannot get logs.
-pub(crate) fn unfit(target: &str, message: &str) -> S3Error {
+pub(crate) fn invalid_target(target: &str, message: &str) -> S3Error {
     S3Error::bad_request("InvalidTargetBucketForLogging", message)
         .with("TargetBucket", crate::protocol::error::clip(target))
 }
 
 /// The refusal of a bucket that does not exist.
 pub(crate) fn no_target(target: &str) -> S3Error {
-    unfit(target, "The target bucket for logging does not exist")
+    invalid_target(target, "The target bucket for logging does not exist")
 }
 
-impl Logging {
+impl LoggingConfig {
     /// Writes the document as it is kept and shown.
     pub(crate) fn write(&self, xml: &mut XmlWriter) {
         xml.open("LoggingEnabled");
@@ -106,6 +107,7 @@ impl Logging {
             xml.close("TargetGrants");
         }
         xml.text("TargetPrefix", &self.prefix);
+
         if let Some(format) = self.format {
             xml.open("TargetObjectKeyFormat");
             match format {
@@ -140,6 +142,7 @@ impl Logging {
         };
         let time = i64::try_from(time_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
         let time = time.unwrap_or(Timestamp::MAX);
+
         let mut key = self.prefix.clone();
         if is_partitioned {
             let day = time.strftime("%Y/%m/%d");
@@ -160,7 +163,7 @@ mod tests {
 
     const ROOT: &str = "BucketLoggingStatus";
 
-    fn of(inner: &str) -> Result<Option<Logging>, &'static str> {
+    fn of(inner: &str) -> Result<Option<LoggingConfig>, &'static str> {
         let body = format!("<{ROOT}>{inner}</{ROOT}>");
         let element = xml::read(body.as_bytes(), ROOT, ELEMENTS_MAX).unwrap();
         read(&element).map_err(|error| error.code)
@@ -185,6 +188,7 @@ mod tests {
                       <Permission>READ</Permission></Grant></TargetGrants>";
         let by_day = "<PartitionedPrefix><PartitionDateSource>EventTime</PartitionDateSource>\
                       </PartitionedPrefix>";
+
         for document in [
             enabled(""),
             format("<SimplePrefix/>"),
@@ -196,6 +200,7 @@ mod tests {
             of(&document).unwrap().unwrap().write(&mut xml);
             assert_eq!(xml.finish(), document.as_bytes());
         }
+
         assert_eq!(of(""), Ok(None));
     }
 
@@ -216,6 +221,7 @@ mod tests {
         ] {
             assert_eq!(of(&document), Err("MalformedXML"), "{document}");
         }
+
         assert_eq!(
             of(&enabled("").replace("logs", "No Bucket")),
             Err("InvalidTargetBucketForLogging")
@@ -237,6 +243,7 @@ mod tests {
             settings: Default::default(),
             source: None,
         };
+
         let key = |document: &str| {
             let logging = of(document).unwrap().unwrap();
             let day_ms = 1_767_225_600_000;
@@ -246,6 +253,7 @@ mod tests {
             let inner = format!("<PartitionDateSource>{source}</PartitionDateSource>");
             format(&format!("<PartitionedPrefix>{inner}</PartitionedPrefix>"))
         };
+
         let by_event = "a/main/us-east-1/shop/2026/01/01/2026-01-01-00-00-00-00000000000000FF";
         for (document, expected) in [
             (enabled(""), "a/2026-01-02-01-02-03-00000000000000FF"),

@@ -11,7 +11,7 @@ use serde_json::Value;
 use wire::clock::UnixMs;
 
 use crate::protocol::error::{S3Error, clip};
-use crate::protocol::form::Fields;
+use crate::protocol::form::FormFields;
 
 /// Fields that need no condition. Those that begin with one of [`FREE_PREFIXES`] need none either.
 const FREE_FIELDS: [&str; 5] =
@@ -20,18 +20,18 @@ const FREE_PREFIXES: [&str; 2] = ["x-ignore-", "x-amz-checksum-"];
 
 /// A policy whose form was checked.
 #[derive(Debug)]
-pub(crate) struct Policy {
+pub(crate) struct PostPolicy {
     expires_ms: UnixMs,
-    conditions: Vec<Condition>,
+    conditions: Vec<PostCondition>,
 }
 
 #[derive(Debug)]
-enum Condition {
+enum PostCondition {
     /// About the value of a field.
     Field {
         /// Its name in lower case.
         field: String,
-        operator: Operator,
+        operator: PostOperator,
         value: String,
         /// The condition as errors show it.
         shown: String,
@@ -43,7 +43,7 @@ enum Condition {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Operator {
+enum PostOperator {
     Equals,
     StartsWith,
 }
@@ -55,17 +55,19 @@ pub(crate) struct SizeRange {
     pub(crate) max: u64,
 }
 
-impl Policy {
+impl PostPolicy {
     /// Parses the base64 text of a policy.
     pub(crate) fn parse(text: &str) -> Result<Self, S3Error> {
         let document = STANDARD.decode(text.trim()).map_err(|_| malformed("Invalid base64."))?;
         let document: Value = serde_json::from_slice(&to_strict_json(&document))
             .map_err(|_| malformed("Invalid JSON."))?;
+
         let expiration = document.get("expiration").and_then(Value::as_str);
         let expiration = expiration.ok_or_else(|| malformed("Policy missing expiration."))?;
         let time = auth::parse_iso_time(expiration);
         let time = time.filter(|_| expiration.contains('T') && expiration.ends_with('Z'));
         let time = time.ok_or_else(|| malformed("Invalid 'expiration' value."))?;
+
         let conditions = document.get("conditions").and_then(Value::as_array);
         let conditions = conditions.ok_or_else(|| malformed("Policy missing conditions."))?;
         Ok(Self {
@@ -78,24 +80,26 @@ impl Policy {
     /// policy limits them.
     pub(crate) fn check(
         &self,
-        fields: &Fields,
+        fields: &FormFields,
         bucket: &str,
         now_ms: UnixMs,
     ) -> Result<Option<SizeRange>, S3Error> {
         if self.expires_ms <= now_ms {
             return Err(refused("Policy expired."));
         }
+
         let key = fields.key_text()?;
         let value_of = |field: &str| match field {
             "bucket" => bucket,
             "key" => key,
             _ => fields.get(field).unwrap_or(""),
         };
+
         let mut sizes: Option<SizeRange> = None;
         for condition in &self.conditions {
             let failed = |shown: &str| refused(&format!("Policy Condition failed: {shown}"));
             match condition {
-                Condition::Field { field, operator, value, shown } => {
+                PostCondition::Field { field, operator, value, shown } => {
                     // As on AWS, conditions are about the values with the name of the file in them.
                     // For a field that only describes the object, the signer may also allow the
                     // very text with the variable.
@@ -106,20 +110,22 @@ impl Policy {
                         return Err(failed(shown));
                     }
                 }
-                Condition::Length(range) => {
+                PostCondition::Length(range) => {
                     let known = sizes.unwrap_or(SizeRange { min: 0, max: u64::MAX });
                     sizes = Some(SizeRange {
                         min: known.min.max(range.min),
                         max: known.max.min(range.max),
                     });
                 }
-                Condition::Never { shown } => return Err(failed(shown)),
+                PostCondition::Never { shown } => return Err(failed(shown)),
             }
         }
+
+        // The policy must mention the bucket and every field that needs a condition.
         let is_covered = |name: &str| {
             let mut conditions = self.conditions.iter();
             conditions.any(
-                |condition| matches!(condition, Condition::Field { field, .. } if field == name),
+                |condition| matches!(condition, PostCondition::Field { field, .. } if field == name),
             )
         };
         let needs_none = |name: &str| {
@@ -136,7 +142,7 @@ impl Policy {
     }
 }
 
-impl Operator {
+impl PostOperator {
     fn holds(self, field: &str, given: &str, wanted: &str) -> bool {
         match self {
             Self::Equals => given == wanted,
@@ -179,7 +185,7 @@ fn to_strict_json(document: &[u8]) -> Vec<u8> {
 }
 
 /// Reads `{"field": "value"}` or `["operator", "$field", "value"]`.
-fn read_condition(condition: &Value) -> Result<Condition, S3Error> {
+fn read_condition(condition: &Value) -> Result<PostCondition, S3Error> {
     match condition {
         Value::Object(properties) => {
             let mut properties = properties.iter();
@@ -190,7 +196,7 @@ fn read_condition(condition: &Value) -> Result<Condition, S3Error> {
                               property specified.";
                 return Err(malformed(reason));
             };
-            Ok(field_condition("eq", Operator::Equals, field, value))
+            Ok(field_condition("eq", PostOperator::Equals, field, value))
         }
         Value::Array(three) => match three.as_slice() {
             [Value::String(operator), first, second] => read_three(operator, first, second),
@@ -202,11 +208,11 @@ fn read_condition(condition: &Value) -> Result<Condition, S3Error> {
     }
 }
 
-fn read_three(operator: &str, first: &Value, second: &Value) -> Result<Condition, S3Error> {
+fn read_three(operator: &str, first: &Value, second: &Value) -> Result<PostCondition, S3Error> {
     let name = operator.to_ascii_lowercase();
     let operator = match name.as_str() {
-        "eq" => Operator::Equals,
-        "starts-with" => Operator::StartsWith,
+        "eq" => PostOperator::Equals,
+        "starts-with" => PostOperator::StartsWith,
         "content-length-range" => return read_length(first, second),
         _ => {
             return Err(malformed(&format!(
@@ -215,17 +221,18 @@ fn read_three(operator: &str, first: &Value, second: &Value) -> Result<Condition
             )));
         }
     };
+
     let (Value::String(field), Value::String(value)) = (first, second) else {
         return Err(malformed("Invalid Condition: the field and its value must be strings."));
     };
     match field.strip_prefix('$') {
         Some(field) => Ok(field_condition(&name, operator, field, value)),
-        None => Ok(Condition::Never { shown: shown(&name, field, value) }),
+        None => Ok(PostCondition::Never { shown: shown(&name, field, value) }),
     }
 }
 
-fn field_condition(name: &str, operator: Operator, field: &str, value: &str) -> Condition {
-    Condition::Field {
+fn field_condition(name: &str, operator: PostOperator, field: &str, value: &str) -> PostCondition {
+    PostCondition::Field {
         field: field.to_ascii_lowercase(),
         operator,
         value: value.to_owned(),
@@ -233,17 +240,17 @@ fn field_condition(name: &str, operator: Operator, field: &str, value: &str) -> 
     }
 }
 
-fn read_length(min: &Value, max: &Value) -> Result<Condition, S3Error> {
+fn read_length(min: &Value, max: &Value) -> Result<PostCondition, S3Error> {
     // A number may be written as a string.
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     let number = |value: &Value| text(value).parse::<i128>().ok();
     let (Some(low), Some(high)) = (number(min), number(max)) else {
-        return Ok(Condition::Never {
+        return Ok(PostCondition::Never {
             shown: shown("content-length-range", &text(min), &text(max)),
         });
     };
     match (u64::try_from(low), u64::try_from(high)) {
-        (Ok(min), Ok(max)) => Ok(Condition::Length(SizeRange { min, max })),
+        (Ok(min), Ok(max)) => Ok(PostCondition::Length(SizeRange { min, max })),
         _ => Err(malformed("Invalid Condition: a size in content-length-range is out of range.")),
     }
 }
@@ -282,12 +289,12 @@ mod tests {
     }
 
     fn check_policy(policy: &str, fields: &[(&str, &str)]) -> Result<Option<SizeRange>, String> {
-        let mut form = Fields::default();
+        let mut form = FormFields::default();
         for (name, value) in fields {
             form.add(name, (*value).to_owned()).unwrap();
         }
         form.set_file_name(Some("a.txt")).unwrap();
-        let policy = Policy::parse(&STANDARD.encode(policy));
+        let policy = PostPolicy::parse(&STANDARD.encode(policy));
         let checked = policy.and_then(|policy| policy.check(&form, "b", NOW_MS));
         checked.map_err(|refusal| format!("{} {}", refusal.status.as_u16(), refusal.message))
     }
@@ -299,6 +306,7 @@ mod tests {
         assert_eq!(check(upload, &[key]), Ok(None));
         let free = [key, ("policy", "p"), ("x-ignore-a", "1"), ("x-amz-checksum-crc32", "c")];
         assert_eq!(check(upload, &free), Ok(None));
+
         for (conditions, fields, refusal) in [
             (upload, &[key, ("acl", "private")][..], "Extra input fields: acl"),
             (
@@ -316,7 +324,8 @@ mod tests {
             (
                 r#"{"bucket": "b"}, {"X-Amz-Server-Side-Encryption-Customer-Key": "secret"}"#,
                 &[key],
-                r#"Policy Condition failed: ["eq", "$X-Amz-Server-Side-Encryption-Customer-Key", "***"]"#,
+                "Policy Condition failed: \
+                 [\"eq\", \"$X-Amz-Server-Side-Encryption-Customer-Key\", \"***\"]",
             ),
         ] {
             assert_eq!(
@@ -324,10 +333,12 @@ mod tests {
                 Err(format!("403 Invalid according to Policy: {refusal}"))
             );
         }
+
         // Names may have any case, values not.
         let mixed = r#"{"bUcKeT": "b"}, ["EQ", "$KeY", "user/a.txt"]"#;
         assert_eq!(check(mixed, &[("kEy", "user/a.txt")]), Ok(None));
         assert!(check(mixed, &[("key", "USER/a.txt")]).is_err());
+
         let images = r#"{"bucket": "b"}, {"key": "k"}, ["starts-with", "$Content-Type", "image/"]"#;
         let typed = |types| check(images, &[("key", "k"), ("Content-Type", types)]).is_ok();
         assert!(typed("image/png, image/gif") && !typed("image/png,text/html"));
@@ -356,6 +367,7 @@ mod tests {
         let with = |text: &str| check_policy(text, &[("key", "k")]).unwrap_err();
         let past = r#"{"expiration": "2026-01-01T00:00:00Z", "conditions": []}"#;
         assert_eq!(with(past), "403 Invalid according to Policy: Policy expired.");
+
         for malformed in [
             "",
             "[]",
@@ -370,7 +382,7 @@ mod tests {
         ] {
             assert!(with(malformed).starts_with("400 Invalid Policy: "), "{malformed}");
         }
-        assert_eq!(Policy::parse("%").unwrap_err().code, "InvalidPolicyDocument");
+        assert_eq!(PostPolicy::parse("%").unwrap_err().code, "InvalidPolicyDocument");
     }
 
     #[test]

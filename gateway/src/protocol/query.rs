@@ -46,6 +46,7 @@ impl Query {
                     "",
                 ));
             }
+
             let parameter = Parameter { name: decode(name)?, value: decode(value)? };
             if parameters.iter().any(|other: &Parameter| other.name == parameter.name) {
                 let message = "This query parameter may be given only once.";
@@ -65,7 +66,7 @@ impl Query {
     }
 
     /// Like [`Self::get`], but an empty value counts as absent, as for most parameters in S3.
-    pub(crate) fn get_set(&self, name: &str) -> Option<&str> {
+    pub(crate) fn get_non_empty(&self, name: &str) -> Option<&str> {
         self.get(name).filter(|value| !value.is_empty())
     }
 
@@ -98,7 +99,7 @@ mod tests {
         let query = Query::parse(Some("prefix=a%2520b+c%2B&&delete&empty=&x=1&eq=a=b")).unwrap();
         assert_eq!(query.get("prefix"), Some("a%20b c+"));
         assert_eq!(query.get("delete"), Some(""));
-        assert_eq!(query.get_set("empty"), None);
+        assert_eq!(query.get_non_empty("empty"), None);
         assert_eq!(query.get("x"), Some("1"));
         assert_eq!(query.get("eq"), Some("a=b"));
         assert!(query.has("empty") && !query.has("absent"));

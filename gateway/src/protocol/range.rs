@@ -28,6 +28,7 @@ impl ByteRange {
         if !unit.trim().eq_ignore_ascii_case("bytes") {
             return None;
         }
+
         let (first, last) = spec.trim().split_once('-')?;
         match (first.trim(), last.trim()) {
             ("", last) => number(last).map(Self::Last),
@@ -85,6 +86,7 @@ mod tests {
             resolve("bytes=18446744073709551615-18446744073709551615", 10),
             Some(Err(Unsatisfiable))
         );
+
         for ignored in [
             "",
             "bytes",

@@ -9,7 +9,7 @@ use wire::clock::UnixMs;
 
 /// The result of checking the conditions of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum PreconditionResult {
     /// The request may go on.
     Holds,
     /// 304 for GET and HEAD; 412 for a copy's source.
@@ -52,27 +52,29 @@ impl ConditionHeaders {
         etag: Etag,
         modified_ms: UnixMs,
         now_ms: UnixMs,
-    ) -> Verdict {
+    ) -> PreconditionResult {
         let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
         let modified = modified_ms / 1000;
         // Objects are dated by OM's clock, which may be ahead of this one.
         let present = modified.max(now_ms / 1000);
         let date = |name| text(name).and_then(seconds_of_date).filter(|date| *date <= present);
+
         match text(self.if_match) {
-            Some(list) if !names(list, etag) => return Verdict::Failed,
+            Some(list) if !names(list, etag) => return PreconditionResult::Failed,
             Some(_) => {}
             None if date(self.if_unmodified_since).is_some_and(|date| modified > date) => {
-                return Verdict::Failed;
+                return PreconditionResult::Failed;
             }
             None => {}
         }
+
         match text(self.if_none_match) {
-            Some(list) if names(list, etag) => Verdict::NotModified,
-            Some(_) => Verdict::Holds,
+            Some(list) if names(list, etag) => PreconditionResult::NotModified,
+            Some(_) => PreconditionResult::Holds,
             None if date(self.if_modified_since).is_some_and(|date| modified <= date) => {
-                Verdict::NotModified
+                PreconditionResult::NotModified
             }
-            None => Verdict::Holds,
+            None => PreconditionResult::Holds,
         }
     }
 }
@@ -101,7 +103,7 @@ mod tests {
     /// A minute later.
     const NOW_MS: u64 = MODIFIED_MS + 60_000;
 
-    fn decide(headers: &[(&'static str, &str)]) -> Verdict {
+    fn decide(headers: &[(&'static str, &str)]) -> PreconditionResult {
         let headers = headers.iter().map(|(name, value)| {
             (http::HeaderName::from_static(name), value.parse::<http::HeaderValue>().unwrap())
         });
@@ -116,22 +118,28 @@ mod tests {
     #[test]
     fn single_conditions() {
         let (own, other) = (format!("\"{ETAG}\""), "\"22222222222222222222222222222222\"");
-        assert_eq!(decide(&[("if-match", &own)]), Verdict::Holds);
-        assert_eq!(decide(&[("if-match", &ETAG.to_string())]), Verdict::Holds);
-        assert_eq!(decide(&[("if-match", "*")]), Verdict::Holds);
-        assert_eq!(decide(&[("if-match", other)]), Verdict::Failed);
+        assert_eq!(decide(&[("if-match", &own)]), PreconditionResult::Holds);
+        assert_eq!(decide(&[("if-match", &ETAG.to_string())]), PreconditionResult::Holds);
+        assert_eq!(decide(&[("if-match", "*")]), PreconditionResult::Holds);
+        assert_eq!(decide(&[("if-match", other)]), PreconditionResult::Failed);
+
         assert_eq!(
             decide(&[("if-none-match", &format!("{other}, W/{own}"))]),
-            Verdict::NotModified
+            PreconditionResult::NotModified
         );
-        assert_eq!(decide(&[("if-none-match", other)]), Verdict::Holds);
-        assert_eq!(decide(&[("if-modified-since", &date(0))]), Verdict::NotModified);
-        assert_eq!(decide(&[("if-modified-since", &date(-1))]), Verdict::Holds);
-        assert_eq!(decide(&[("if-unmodified-since", &date(0))]), Verdict::Holds);
-        assert_eq!(decide(&[("if-unmodified-since", &date(-1))]), Verdict::Failed);
-        assert_eq!(decide(&[("if-modified-since", "never")]), Verdict::Holds);
-        assert_eq!(decide(&[("if-modified-since", &date(60))]), Verdict::NotModified);
-        assert_eq!(decide(&[("if-modified-since", &date(61))]), Verdict::Holds, "in the future");
+        assert_eq!(decide(&[("if-none-match", other)]), PreconditionResult::Holds);
+
+        assert_eq!(decide(&[("if-modified-since", &date(0))]), PreconditionResult::NotModified);
+        assert_eq!(decide(&[("if-modified-since", &date(-1))]), PreconditionResult::Holds);
+        assert_eq!(decide(&[("if-unmodified-since", &date(0))]), PreconditionResult::Holds);
+        assert_eq!(decide(&[("if-unmodified-since", &date(-1))]), PreconditionResult::Failed);
+        assert_eq!(decide(&[("if-modified-since", "never")]), PreconditionResult::Holds);
+        assert_eq!(decide(&[("if-modified-since", &date(60))]), PreconditionResult::NotModified);
+        assert_eq!(
+            decide(&[("if-modified-since", &date(61))]),
+            PreconditionResult::Holds,
+            "in the future"
+        );
     }
 
     #[test]
@@ -139,12 +147,12 @@ mod tests {
         let own = format!("\"{ETAG}\"");
         assert_eq!(
             decide(&[("if-match", &own), ("if-unmodified-since", &date(-9))]),
-            Verdict::Holds
+            PreconditionResult::Holds
         );
         let other = "\"22222222222222222222222222222222\"";
         assert_eq!(
             decide(&[("if-none-match", other), ("if-modified-since", &date(9))]),
-            Verdict::Holds
+            PreconditionResult::Holds
         );
     }
 }

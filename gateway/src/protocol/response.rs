@@ -1,7 +1,8 @@
-//! Answers: their bodies, common headers, and errors as XML.
+//! Responses: their bodies, common headers, and errors as XML.
 //!
 //! Invariants:
-//! * Every answer carries `x-amz-request-id`, `x-amz-id-2`, `Server`, `Date` and a Content-Length.
+//! * Every response carries `x-amz-request-id`, `x-amz-id-2`, `Server`, `Date` and a
+//!   Content-Length.
 //! * If a body cannot be sent in full, the connection breaks, so the client cannot mistake it for a
 //!   complete one.
 //!
@@ -22,10 +23,10 @@ use wire::status::{Failure, Status};
 use crate::protocol::error::S3Error;
 use crate::protocol::xml::{STS_NAMESPACE, XmlWriter};
 
-/// An answer.
+/// A response.
 pub(crate) type Response = http::Response<ResponseBody>;
 /// The result of a handler.
-pub(crate) type Outcome = Result<Response, S3Error>;
+pub(crate) type HandlerResult = Result<Response, S3Error>;
 
 /// `x-amz-request-id`.
 pub(crate) const X_AMZ_REQUEST_ID: HeaderName = HeaderName::from_static("x-amz-request-id");
@@ -63,7 +64,7 @@ impl RequestId {
     }
 }
 
-/// The body of an answer.
+/// The body of a response.
 pub(crate) enum ResponseBody {
     /// The whole body is in memory. Head and body are sent with one write.
     Whole(Bytes),
@@ -100,7 +101,10 @@ impl HttpBody for ResponseBody {
                     "more bytes than the object has",
                 )))),
                 Poll::Ready(Some(Err(failure))) => {
-                    tracing::error!(%failure, "an object could not be read to its end; breaking the connection");
+                    tracing::error!(
+                        %failure,
+                        "an object could not be read to its end; breaking the connection"
+                    );
                     Poll::Ready(Some(Err(failure)))
                 }
                 Poll::Ready(None) => {
@@ -176,7 +180,7 @@ impl<F: FnOnce(u64) + Unpin> HttpBody for CountedBody<F> {
     }
 }
 
-/// An answer without a body.
+/// A response without a body.
 pub(crate) fn empty(status: StatusCode) -> Response {
     let mut response = Response::new(Bytes::new().into());
     *response.status_mut() = status;
@@ -221,7 +225,7 @@ pub(crate) fn iso_date_ms(ms: UnixMs) -> String {
     format!("{:.3}Z", time.unwrap_or(jiff::civil::DateTime::MAX))
 }
 
-/// Builds the answer for an error. `resource` is the raw path.
+/// Builds the response for an error. `resource` is the raw path.
 pub(crate) fn error(refusal: &S3Error, method: &Method, resource: &str, id: RequestId) -> Response {
     let has_body = method != Method::HEAD && refusal.status != StatusCode::NOT_MODIFIED;
     let body = match (has_body, refusal.is_of_sts) {
@@ -230,8 +234,10 @@ pub(crate) fn error(refusal: &S3Error, method: &Method, resource: &str, id: Requ
         (false, _) => Bytes::new(),
     };
     let length = body.len();
+
     let mut response = Response::new(ResponseBody::Whole(body));
     *response.status_mut() = refusal.status;
+
     let headers = response.headers_mut();
     if has_body {
         headers.insert(CONTENT_TYPE, APPLICATION_XML);
@@ -271,7 +277,7 @@ fn sts_error_body(refusal: &S3Error, id: RequestId) -> Bytes {
     xml.finish()
 }
 
-/// Adds the headers that every answer has.
+/// Adds the headers that every response has.
 pub(crate) fn stamp(headers: &mut HeaderMap, id: RequestId) {
     let digits = HeaderValue::from_str(id.as_str()).expect("hexadecimal digits are a header value");
     headers.insert(X_AMZ_REQUEST_ID, digits);

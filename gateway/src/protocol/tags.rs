@@ -8,7 +8,7 @@ use http::HeaderMap;
 
 use crate::protocol::error::{S3Error, clip};
 use crate::protocol::query::Query;
-use crate::protocol::xml::{Element, XmlWriter};
+use crate::protocol::xml::{XmlElement, XmlWriter};
 
 /// Maximum number of tags of an object, as on AWS.
 const OBJECT_TAGS_MAX: usize = 10;
@@ -23,7 +23,7 @@ const TAGGING: &str = "x-amz-tagging";
 pub(crate) type Tag = (String, String);
 
 /// Reads the tags in a `Tagging` element.
-pub(crate) fn read(root: &Element) -> Result<Vec<Tag>, S3Error> {
+pub(crate) fn read(root: &XmlElement) -> Result<Vec<Tag>, S3Error> {
     let Some(set) = root.child("TagSet") else { return Ok(Vec::new()) };
     let mut seen = BTreeSet::new();
     let mut tags = Vec::with_capacity(set.children.len());
@@ -38,7 +38,7 @@ pub(crate) fn read(root: &Element) -> Result<Vec<Tag>, S3Error> {
 }
 
 /// Reads a `Tag` element.
-pub(crate) fn read_one(tag: &Element) -> Result<Tag, S3Error> {
+pub(crate) fn read_one(tag: &XmlElement) -> Result<Tag, S3Error> {
     let (Some(key), Some(value)) = (tag.child_text("Key"), tag.child_text("Value")) else {
         return Err(tag.needs("Key and Value"));
     };
@@ -47,7 +47,7 @@ pub(crate) fn read_one(tag: &Element) -> Result<Tag, S3Error> {
 }
 
 /// Reads the tags of an object in a `Tagging` element.
-pub(crate) fn read_of_object(root: &Element) -> Result<Vec<Tag>, S3Error> {
+pub(crate) fn read_of_object(root: &XmlElement) -> Result<Vec<Tag>, S3Error> {
     let tags = read(root)?;
     check_count(&tags)?;
     Ok(tags)
@@ -80,6 +80,7 @@ pub(super) fn of_headers(headers: &HeaderMap) -> Result<Vec<Tag>, S3Error> {
     if headers.get_all(TAGGING).iter().count() > 1 {
         return Err(refuse());
     }
+
     let query = Query::parse(Some(&text)).map_err(|_| refuse())?;
     let mut tags: Vec<Tag> = query
         .iter()
@@ -87,6 +88,7 @@ pub(super) fn of_headers(headers: &HeaderMap) -> Result<Vec<Tag>, S3Error> {
         .map(|parameter| (parameter.name.clone(), parameter.value.clone()))
         .collect();
     tags.sort();
+
     if tags.iter().any(|(key, value)| check(key, value).is_err())
         || tags.windows(2).any(|two| two[0].0 == two[1].0)
     {
@@ -149,6 +151,7 @@ mod tests {
         let two = tag("team", "") + &tag("project", "a b/c");
         assert_eq!(parsed(&two).unwrap(), [kept("team", ""), kept("project", "a b/c")]);
         assert_eq!(parsed("").unwrap(), []);
+
         for (tags, code) in [
             (tag("", "x"), "InvalidTag"),
             (tag("a", "1") + &tag("a", "2"), "InvalidTag"),
@@ -173,10 +176,12 @@ mod tests {
             of_headers(&headers).map_err(|error| error.code)
         };
         let kept = |key: &str, value: &str| (key.to_owned(), value.to_owned());
+
         assert_eq!(of("foo=bar&bar").unwrap(), [kept("bar", ""), kept("foo", "bar")]);
         assert_eq!(of("a=x%20y+z").unwrap(), [kept("a", "x y z")]);
         assert_eq!(of("").unwrap(), []);
         assert_eq!(of_headers(&HeaderMap::new()).unwrap(), []);
+
         for bad in ["a=1&a=2", "key1=val1,key2=val2", "aws:x=1", "a=%zz"] {
             assert_eq!(of(bad), Err("InvalidArgument"), "{bad}");
         }

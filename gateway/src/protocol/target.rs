@@ -16,7 +16,7 @@ use crate::protocol::error::S3Error;
 /// The bucket and key that a request names. Bucket names are not checked here, because CreateBucket
 /// refuses invalid ones in another way than the other operations.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Target {
+pub(crate) struct RequestTarget {
     /// The bucket, if any.
     pub(crate) bucket: Option<String>,
     /// The key, if any.
@@ -30,9 +30,9 @@ pub(crate) struct Target {
 #[derive(Debug, Clone)]
 pub(crate) struct HostBucket(pub(crate) Option<String>);
 
-impl Target {
-    /// Reads the `Host` header and the path. `head::settle_host` has already refused a request line
-    /// with another host.
+impl RequestTarget {
+    /// Reads the `Host` header and the path. `head::normalize_host` has already refused a request
+    /// line with another host.
     pub(crate) fn of(parts: &Parts, domains: &[String]) -> Result<Self, S3Error> {
         let path = parts.uri.path();
         let path = path.strip_prefix('/').unwrap_or(path);
@@ -43,6 +43,7 @@ impl Target {
         if let Some(bucket) = host_bucket {
             return Ok(Self { bucket: Some(bucket), key: key_of(path)?, is_virtual_host: true });
         }
+
         let (bucket, key) = path.split_once('/').unwrap_or((path, ""));
         if bucket.is_empty() {
             // `/` names the service. `//key` has an empty bucket name.
@@ -51,6 +52,7 @@ impl Target {
                 _ => Err(S3Error::invalid_bucket_name("")),
             };
         }
+
         let bucket = percent_decode_str(bucket)
             .decode_utf8()
             .map_err(|_| S3Error::invalid_uri())?
@@ -124,9 +126,12 @@ mod tests {
         assert_eq!(parse_key("a%41%25").unwrap().as_str(), "aA%");
     }
 
-    fn target(uri: &str, host: &str) -> Result<Target, S3Error> {
+    fn target(uri: &str, host: &str) -> Result<RequestTarget, S3Error> {
         let request = http::Request::builder().uri(uri).header("host", host).body(()).unwrap();
-        Target::of(&request.into_parts().0, &["s3.example.com".to_owned(), "localhost".to_owned()])
+        RequestTarget::of(
+            &request.into_parts().0,
+            &["s3.example.com".to_owned(), "localhost".to_owned()],
+        )
     }
 
     fn names(uri: &str, host: &str) -> (Option<String>, Option<String>) {
@@ -174,6 +179,7 @@ mod tests {
         ] {
             assert_eq!(names("/x/k", host), some(bucket, key), "{host}");
         }
+
         assert_eq!(names("/", "b.localhost"), some("b", ""));
     }
 
@@ -198,7 +204,8 @@ mod tests {
     proptest::proptest! {
         #[test]
         fn any_key_comes_back_from_its_encoding(key in "(?s).{1,200}") {
-            let raw = percent_encoding::utf8_percent_encode(&key, percent_encoding::NON_ALPHANUMERIC);
+            let raw =
+                percent_encoding::utf8_percent_encode(&key, percent_encoding::NON_ALPHANUMERIC);
             let found = names(&format!("/bucket/{raw}"), "127.0.0.1");
             proptest::prop_assert_eq!(found, some("bucket", &key));
         }
@@ -207,7 +214,7 @@ mod tests {
         fn any_path_and_host_are_read_without_panic(path in "/[!-~]{0,60}", host in "[!-~]{0,40}") {
             let request = http::Request::builder().uri(path).header("host", host).body(());
             if let Ok(request) = request {
-                drop(Target::of(&request.into_parts().0, &["localhost".to_owned()]));
+                drop(RequestTarget::of(&request.into_parts().0, &["localhost".to_owned()]));
             }
         }
     }

@@ -12,7 +12,7 @@ use wire::names::KeyName;
 
 use crate::protocol::error::{S3Error, clip};
 use crate::protocol::response::{self, RequestId, Response, set};
-use crate::protocol::xml::{Element, XmlWriter, children};
+use crate::protocol::xml::{XmlElement, XmlWriter, children};
 
 /// Maximum number of routing rules, as on AWS.
 const RULES_MAX: usize = 50;
@@ -29,25 +29,25 @@ const IN_URL: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Website {
     /// It sends all visitors to another host.
-    Elsewhere(Rule),
+    Elsewhere(RedirectRule),
     /// It shows the bucket's objects.
-    Pages(Pages),
+    Pages(WebsitePages),
 }
 
 /// A website that shows objects.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Pages {
+pub(crate) struct WebsitePages {
     /// The name of the object that is shown for a folder, such as `index.html`.
     pub(crate) index: String,
     /// The key of the object that is shown instead of an error page.
     pub(crate) error: Option<KeyName>,
     /// The first rule that holds is used.
-    rules: Vec<Rule>,
+    rules: Vec<RedirectRule>,
 }
 
 /// Which requests are redirected, and where.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Rule {
+pub(crate) struct RedirectRule {
     prefix: Option<String>,
     error: Option<u16>,
     protocol: Option<String>,
@@ -59,7 +59,7 @@ pub(crate) struct Rule {
 
 /// What a visitor asked for.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Visit<'a> {
+pub(crate) struct WebsiteRequest<'a> {
     /// `http` or `https`.
     pub(crate) protocol: &'a str,
     /// The `Host` header.
@@ -70,11 +70,12 @@ pub(crate) struct Visit<'a> {
 }
 
 /// Reads a `WebsiteConfiguration` element.
-pub(crate) fn read(root: &Element) -> Result<Website, S3Error> {
+pub(crate) fn read(root: &XmlElement) -> Result<Website, S3Error> {
     let [index, error, elsewhere, rules] = children(
         root,
         ["IndexDocument", "ErrorDocument", "RedirectAllRequestsTo", "RoutingRules"],
     )?;
+
     if let Some(elsewhere) = elsewhere {
         if root.children.len() > 1 {
             let message =
@@ -83,12 +84,13 @@ pub(crate) fn read(root: &Element) -> Result<Website, S3Error> {
         }
         let [host, protocol] = children(elsewhere, ["HostName", "Protocol"])?;
         let host = read_host(host)?.ok_or_else(|| elsewhere.needs("HostName"))?;
-        return Ok(Website::Elsewhere(Rule {
+        return Ok(Website::Elsewhere(RedirectRule {
             host: Some(host),
             protocol: read_protocol(protocol)?,
-            ..Rule::default()
+            ..RedirectRule::default()
         }));
     }
+
     let Some(index) = index else {
         let message =
             "A value for IndexDocument Suffix must be provided if RedirectAllRequestsTo is empty";
@@ -103,17 +105,19 @@ pub(crate) fn read(root: &Element) -> Result<Website, S3Error> {
             &index,
         ));
     }
+
     let error = error.map(|error| {
         let [key] = children(error, ["Key"])?;
         let key = text(key).unwrap_or_default();
         let message = "The ErrorDocument Key is not well formed";
         KeyName::new(&key).map_err(|_| invalid(message, "ErrorDocument", &key))
     });
+
     let rules = rules.map(read_rules).transpose()?.unwrap_or_default();
-    Ok(Website::Pages(Pages { index, error: error.transpose()?, rules }))
+    Ok(Website::Pages(WebsitePages { index, error: error.transpose()?, rules }))
 }
 
-fn read_rules(element: &Element) -> Result<Vec<Rule>, S3Error> {
+fn read_rules(element: &XmlElement) -> Result<Vec<RedirectRule>, S3Error> {
     let count = element.children.len();
     if count == 0 || element.children.iter().any(|child| child.name != "RoutingRule") {
         return Err(element.needs("at least one RoutingRule and nothing else"));
@@ -127,7 +131,7 @@ fn read_rules(element: &Element) -> Result<Vec<Rule>, S3Error> {
     element.children.iter().map(read_rule).collect()
 }
 
-fn read_rule(element: &Element) -> Result<Rule, S3Error> {
+fn read_rule(element: &XmlElement) -> Result<RedirectRule, S3Error> {
     let [condition, redirect] = children(element, ["Condition", "Redirect"])?;
     let redirect = redirect.ok_or_else(|| element.needs("Redirect"))?;
     let [protocol, host, replace_prefix, replace_key, code] = children(
@@ -138,14 +142,16 @@ fn read_rule(element: &Element) -> Result<Rule, S3Error> {
         let message = "You can only define ReplaceKeyPrefix or ReplaceKey but not both.";
         return Err(S3Error::invalid_request(message));
     }
-    let mut rule = Rule {
+
+    let mut rule = RedirectRule {
         protocol: read_protocol(protocol)?,
         host: read_host(host)?,
         code: read_code(code, "redirect", "3XX except 300", |code| REDIRECT_CODES.contains(&code))?,
         replace_prefix: text(replace_prefix),
         replace_key: text(replace_key),
-        ..Rule::default()
+        ..RedirectRule::default()
     };
+
     if let Some(condition) = condition {
         let [prefix, error] =
             children(condition, ["KeyPrefixEquals", "HttpErrorCodeReturnedEquals"])?;
@@ -161,11 +167,11 @@ fn read_rule(element: &Element) -> Result<Rule, S3Error> {
     Ok(rule)
 }
 
-fn text(element: Option<&Element>) -> Option<String> {
+fn text(element: Option<&XmlElement>) -> Option<String> {
     element.map(|element| element.text.clone())
 }
 
-fn read_protocol(element: Option<&Element>) -> Result<Option<String>, S3Error> {
+fn read_protocol(element: Option<&XmlElement>) -> Result<Option<String>, S3Error> {
     match text(element) {
         Some(protocol) if protocol != "http" && protocol != "https" => {
             Err(S3Error::invalid_request(
@@ -178,7 +184,7 @@ fn read_protocol(element: Option<&Element>) -> Result<Option<String>, S3Error> {
 }
 
 /// Reads a host name. As on AWS, it may have a port and a path.
-fn read_host(element: Option<&Element>) -> Result<Option<String>, S3Error> {
+fn read_host(element: Option<&XmlElement>) -> Result<Option<String>, S3Error> {
     match text(element) {
         Some(host) if host.is_empty() || !host.bytes().all(|byte| byte.is_ascii_graphic()) => {
             Err(S3Error::invalid_request(format!("The HostName ({}) is not valid.", clip(&host))))
@@ -188,7 +194,7 @@ fn read_host(element: Option<&Element>) -> Result<Option<String>, S3Error> {
 }
 
 fn read_code(
-    element: Option<&Element>,
+    element: Option<&XmlElement>,
     kind: &str,
     valid: &str,
     is_valid: impl Fn(u16) -> bool,
@@ -217,7 +223,7 @@ pub(crate) fn write(website: &Website, xml: &mut XmlWriter) {
             "RedirectAllRequestsTo",
             &[("HostName", rule.host.as_deref()), ("Protocol", rule.protocol.as_deref())],
         ),
-        Website::Pages(Pages { index, error, rules }) => {
+        Website::Pages(WebsitePages { index, error, rules }) => {
             write_texts(xml, "IndexDocument", &[("Suffix", Some(index))]);
             if let Some(error) = error {
                 write_texts(xml, "ErrorDocument", &[("Key", Some(error.as_str()))]);
@@ -231,7 +237,7 @@ pub(crate) fn write(website: &Website, xml: &mut XmlWriter) {
     }
 }
 
-fn write_rule(rule: &Rule, xml: &mut XmlWriter) {
+fn write_rule(rule: &RedirectRule, xml: &mut XmlWriter) {
     let code = |code: Option<u16>| code.map(|code| code.to_string());
     xml.open("RoutingRule");
     if rule.prefix.is_some() || rule.error.is_some() {
@@ -244,6 +250,7 @@ fn write_rule(rule: &Rule, xml: &mut XmlWriter) {
             ],
         );
     }
+
     write_texts(
         xml,
         "Redirect",
@@ -268,26 +275,26 @@ fn write_texts(xml: &mut XmlWriter, name: &str, texts: &[(&str, Option<&str>)]) 
     xml.close(name);
 }
 
-impl Pages {
+impl WebsitePages {
     /// Returns the rule that redirects a request for this key. `error` is the status of the error
     /// that the request would get, or None before the object is looked up.
-    pub(crate) fn rule(&self, key: &str, error: Option<StatusCode>) -> Option<&Rule> {
+    pub(crate) fn rule(&self, key: &str, error: Option<StatusCode>) -> Option<&RedirectRule> {
         let error = error.map(|status| status.as_u16());
-        let holds = |rule: &&Rule| {
+        let holds = |rule: &&RedirectRule| {
             rule.error == error && rule.prefix.as_ref().is_none_or(|prefix| key.starts_with(prefix))
         };
         self.rules.iter().find(holds)
     }
 }
 
-impl Rule {
-    /// Returns the answer that redirects the visitor.
-    pub(crate) fn redirect(&self, visit: &Visit<'_>) -> Response {
+impl RedirectRule {
+    /// Returns the response that redirects the visitor.
+    pub(crate) fn redirect(&self, visit: &WebsiteRequest<'_>) -> Response {
         let code = self.code.and_then(|code| StatusCode::from_u16(code).ok());
         redirect(code.unwrap_or(StatusCode::MOVED_PERMANENTLY), &self.location(visit))
     }
 
-    fn location(&self, visit: &Visit<'_>) -> String {
+    fn location(&self, visit: &WebsiteRequest<'_>) -> String {
         let protocol = self.protocol.as_deref().unwrap_or(visit.protocol);
         let host = self.host.as_deref().unwrap_or(visit.host);
         let (begin, rest) = match (&self.replace_key, &self.replace_prefix) {
@@ -303,8 +310,8 @@ impl Rule {
     }
 }
 
-impl Visit<'_> {
-    /// Returns the answer that sends the visitor to the folder with the name of the key.
+impl WebsiteRequest<'_> {
+    /// Returns the response that sends the visitor to the folder with the name of the key.
     pub(crate) fn redirect_to_folder(&self) -> Response {
         let path = utf8_percent_encode(self.key, IN_KEY).to_string();
         // A location with two slashes at its begin would lead to another host.
@@ -325,9 +332,9 @@ fn with_query(mut location: String, query: Option<&str>) -> String {
 }
 
 fn redirect(status: StatusCode, location: &str) -> Response {
-    let mut answer = response::empty(status);
-    set(answer.headers_mut(), LOCATION, location);
-    answer
+    let mut response = response::empty(status);
+    set(response.headers_mut(), LOCATION, location);
+    response
 }
 
 /// Returns the page that shows an error. `second` is the error of the website's own error document.
@@ -342,6 +349,7 @@ pub(crate) fn error_page(
         refusal.status.as_u16(),
         refusal.status.canonical_reason().unwrap_or_default()
     );
+
     let mut html = XmlWriter::html();
     html.raw(&format!(
         "<html>\n<head><title>{title}</title></head>\n<body>\n<h1>{title}</h1>\n<ul>\n"
@@ -361,24 +369,27 @@ pub(crate) fn error_page(
         html.raw("</ul>\n");
     }
     html.raw("<hr/>\n</body>\n</html>\n");
+
     let body = if *method == Method::HEAD { Bytes::new() } else { html.finish() };
-    let mut answer = Response::new(body.into());
-    answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
-    set_error(&mut answer, refusal);
-    answer
+    let mut response = Response::new(body.into());
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
+    set_error(&mut response, refusal);
+    response
 }
 
-/// Makes a page the answer for an error. The headers name the error, because the page may be one of
-/// the website's own.
-pub(crate) fn set_error(answer: &mut Response, refusal: &S3Error) {
-    *answer.status_mut() = refusal.status;
+/// Makes a page the response for an error. The headers name the error, because the page may be one
+/// of the website's own.
+pub(crate) fn set_error(response: &mut Response, refusal: &S3Error) {
+    *response.status_mut() = refusal.status;
     if let Some(denial) = &refusal.denial {
-        answer.extensions_mut().insert(denial.as_ref().clone());
+        response.extensions_mut().insert(denial.as_ref().clone());
     }
     let names = [("x-amz-error-code", refusal.code), ("x-amz-error-message", &refusal.message)];
     let more = refusal.headers.iter().map(|(name, value)| (*name, value.as_str()));
     for (name, value) in names.into_iter().chain(more) {
-        set(answer.headers_mut(), HeaderName::from_static(name), value);
+        set(response.headers_mut(), HeaderName::from_static(name), value);
     }
 }
 
@@ -428,6 +439,7 @@ mod tests {
                 error.details.iter().map(|(_, value)| value.clone()).collect::<Vec<_>>().join(" ");
             (error.code, error.message, details)
         };
+
         let host = "<RedirectAllRequestsTo><HostName>h</HostName></RedirectAllRequestsTo>";
         for (inner, code, message, details) in [
             (
@@ -514,6 +526,7 @@ mod tests {
         ] {
             assert_eq!(refused(&inner), (code, message.to_owned(), details.to_owned()), "{inner}");
         }
+
         for inner in [
             with_rules(""),
             with_rules("<RoutingRule/>"),
@@ -533,6 +546,7 @@ mod tests {
         let redirect = "<Protocol>https</Protocol><HostName>h:1/p</HostName>\
                         <ReplaceKeyPrefixWith>a?b=</ReplaceKeyPrefixWith>\
                         <HttpRedirectCode>307</HttpRedirectCode>";
+
         for inner in [
             "<RedirectAllRequestsTo><HostName>h</HostName><Protocol>https</Protocol>\
              </RedirectAllRequestsTo>"
@@ -572,6 +586,7 @@ mod tests {
         let Website::Pages(pages) = website(&with_rules(&rules.concat())).unwrap() else {
             panic!()
         };
+
         for (key, query, error, expected) in [
             ("", None, None, None),
             ("x", None, None, None),
@@ -588,24 +603,25 @@ mod tests {
             ("resized/1", None, Some(404), Some("301 http://b.site:1/#!/resized/1")),
             ("/other.test", None, Some(404), Some("301 http://b.site:1/#!//other.test")),
         ] {
-            let visit = Visit { protocol: "http", host: "b.site:1", key, query };
+            let visit = WebsiteRequest { protocol: "http", host: "b.site:1", key, query };
             let error = error.map(|code| StatusCode::from_u16(code).unwrap());
-            let answer = pages.rule(key, error).map(|rule| shown(&rule.redirect(&visit)));
-            assert_eq!(answer.as_deref(), expected, "{key} {error:?}");
+            let response = pages.rule(key, error).map(|rule| shown(&rule.redirect(&visit)));
+            assert_eq!(response.as_deref(), expected, "{key} {error:?}");
         }
     }
 
-    fn shown(answer: &Response) -> String {
-        format!("{} {}", answer.status().as_u16(), answer.headers()[LOCATION].to_str().unwrap())
+    fn shown(response: &Response) -> String {
+        format!("{} {}", response.status().as_u16(), response.headers()[LOCATION].to_str().unwrap())
     }
 
     #[test]
     fn all_requests_can_go_elsewhere() {
         let inner = "<RedirectAllRequestsTo><HostName>www.test</HostName></RedirectAllRequestsTo>";
         let Website::Elsewhere(rule) = website(inner).unwrap() else { panic!() };
-        let visit = Visit { protocol: "https", host: "b.site", key: "a/b", query: Some("c") };
-        let answer = rule.redirect(&visit);
-        assert_eq!(shown(&answer), "301 https://www.test/a/b?c");
+        let visit =
+            WebsiteRequest { protocol: "https", host: "b.site", key: "a/b", query: Some("c") };
+        let response = rule.redirect(&visit);
+        assert_eq!(shown(&response), "301 https://www.test/a/b?c");
     }
 
     #[test]
@@ -616,7 +632,7 @@ mod tests {
             ("//other.test", "302 /%2F/other.test/"),
             ("\\other.test", "302 /%5Cother.test/"),
         ] {
-            let visit = Visit { protocol: "http", host: "h", key, query: None };
+            let visit = WebsiteRequest { protocol: "http", host: "h", key, query: None };
             assert_eq!(shown(&visit.redirect_to_folder()), expected);
         }
     }

@@ -25,7 +25,7 @@ use crate::protocol::error::S3Error;
 
 /// S3's namespace.
 pub(crate) const NAMESPACE: &str = "http://s3.amazonaws.com/doc/2006-03-01/";
-/// The namespace of the answers of STS.
+/// The namespace of the responses of STS.
 pub(crate) const STS_NAMESPACE: &str = "https://sts.amazonaws.com/doc/2011-06-15/";
 /// Maximum size of an XML body in bytes.
 pub(crate) const XML_BYTES_MAX: usize = 1 << 20;
@@ -46,20 +46,20 @@ const DEPTH_MAX: usize = 16;
 
 /// An element of a body.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub(crate) struct Element {
+pub(crate) struct XmlElement {
     /// Its name without namespace.
     pub(crate) name: String,
     /// Its text, without that of its children.
     pub(crate) text: String,
     /// Its children in order.
-    pub(crate) children: Vec<Element>,
+    pub(crate) children: Vec<XmlElement>,
     /// Its `xsi:type`. No other attribute has a meaning in S3.
     pub(crate) kind: Option<Box<str>>,
 }
 
-impl Element {
+impl XmlElement {
     /// Returns the first child with this name.
-    pub(crate) fn child(&self, name: &str) -> Option<&Element> {
+    pub(crate) fn child(&self, name: &str) -> Option<&XmlElement> {
         self.children.iter().find(|child| child.name == name)
     }
 
@@ -82,16 +82,16 @@ impl Element {
     }
 
     /// Returns all children with this name.
-    pub(crate) fn children_named(&self, name: &'static str) -> impl Iterator<Item = &Element> {
+    pub(crate) fn children_named(&self, name: &'static str) -> impl Iterator<Item = &XmlElement> {
         self.children.iter().filter(move |child| child.name == name)
     }
 }
 
 /// Returns the children with these names. Refuses all others, repeated ones and long texts.
 pub(crate) fn children<'a, const N: usize>(
-    element: &'a Element,
+    element: &'a XmlElement,
     names: [&str; N],
-) -> Result<[Option<&'a Element>; N], S3Error> {
+) -> Result<[Option<&'a XmlElement>; N], S3Error> {
     for child in &element.children {
         let name = child.name.as_str();
         if !names.contains(&name) {
@@ -108,7 +108,7 @@ pub(crate) fn children<'a, const N: usize>(
 }
 
 /// Parses a body of at most `elements_max` elements whose root element is called `root`.
-pub(crate) fn read(body: &[u8], root: &str, elements_max: usize) -> Result<Element, S3Error> {
+pub(crate) fn read(body: &[u8], root: &str, elements_max: usize) -> Result<XmlElement, S3Error> {
     let text =
         std::str::from_utf8(body).map_err(|_| S3Error::malformed_xml("the body is not UTF-8"))?;
     let text = text.trim_start_matches('\u{feff}');
@@ -118,6 +118,7 @@ pub(crate) fn read(body: &[u8], root: &str, elements_max: usize) -> Result<Eleme
              elements and no DOCTYPE"
         ))
     })?;
+
     if element.name == root {
         Ok(element)
     } else {
@@ -126,12 +127,13 @@ pub(crate) fn read(body: &[u8], root: &str, elements_max: usize) -> Result<Eleme
 }
 
 /// Returns None if the text is malformed or uses XML features that S3 does not need.
-fn parse(text: &str, elements_max: usize) -> Option<Element> {
+fn parse(text: &str, elements_max: usize) -> Option<XmlElement> {
     let mut reader = Reader::from_str(text);
     let config = reader.config_mut();
     config.expand_empty_elements = true;
     config.check_end_names = true;
-    let mut open: Vec<Element> = Vec::new();
+
+    let mut open: Vec<XmlElement> = Vec::new();
     let mut root = None;
     let mut elements = 0;
     loop {
@@ -144,6 +146,7 @@ fn parse(text: &str, elements_max: usize) -> Option<Element> {
                 {
                     return None;
                 }
+
                 let name = start.local_name().as_ref().to_owned();
                 // The check for duplicates would take time in the square of their number.
                 let mut attributes = start.attributes();
@@ -151,7 +154,7 @@ fn parse(text: &str, elements_max: usize) -> Option<Element> {
                 let kind =
                     attributes.find(|attribute| attribute.key.local_name().as_ref() == "type");
                 let kind = kind.map(|attribute| attribute.value.into());
-                open.push(Element { name, kind, ..Element::default() });
+                open.push(XmlElement { name, kind, ..XmlElement::default() });
             }
             Event::End(_) => {
                 let element = open.pop()?;
@@ -184,7 +187,7 @@ fn parse(text: &str, elements_max: usize) -> Option<Element> {
 }
 
 /// Adds text to the innermost open element. Outside the root only white space is allowed.
-fn add_text(open: &mut [Element], text: &str) -> Option<()> {
+fn add_text(open: &mut [XmlElement], text: &str) -> Option<()> {
     match open.last_mut() {
         Some(element) => element.text.push_str(text),
         None if text.trim().is_empty() => {}
@@ -259,8 +262,8 @@ impl XmlWriter {
 
     /// Writes `<name>text</name>` for text that only repeats what the client sent, such as the key
     /// in an error. Characters that XML does not allow are replaced, because a strict parser would
-    /// reject the whole answer for a reference to one. Listings do not use this: there a wrong name
-    /// is worse than an unreadable page.
+    /// reject the whole response for a reference to one. Listings do not use this: there a wrong
+    /// name is worse than an unreadable page.
     pub(crate) fn echo(&mut self, name: &str, text: &str) {
         if text.contains(|character| escape(character) == Some("") && character != '\r') {
             let shown: String = text
@@ -382,6 +385,7 @@ mod tests {
                 "{body}"
             );
         }
+
         assert!(read(b"<a>\xff</a>", "a", ELEMENTS_MAX).is_err());
     }
 
@@ -413,11 +417,16 @@ mod tests {
             let mut writer = XmlWriter::new();
             writer.text("a", &text);
             let body = writer.finish();
-            proptest::prop_assert_eq!(read(&body, "a", ELEMENTS_MAX).map(|element| element.text), Ok(text));
+            proptest::prop_assert_eq!(
+                read(&body, "a", ELEMENTS_MAX).map(|element| element.text),
+                Ok(text)
+            );
         }
 
         #[test]
-        fn any_bytes_are_read_without_panic(body in proptest::collection::vec(proptest::prelude::any::<u8>(), 0..400)) {
+        fn any_bytes_are_read_without_panic(
+            body in proptest::collection::vec(proptest::prelude::any::<u8>(), 0..400)
+        ) {
             drop(read(&body, "a", ELEMENTS_MAX));
         }
 
@@ -425,8 +434,9 @@ mod tests {
         fn anything_like_xml_is_read_without_panic(
             pieces in proptest::collection::vec(
                 proptest::sample::select(vec![
-                    "<a>", "</a>", "<a/>", "<b x='y'>", "</b>", "&lt;", "&#x41;", "&x;", "<![CDATA[", "]]>", "<!--", "-->",
-                    "<?xml version='1.0'?>", "<!DOCTYPE a>", "text", "<", ">", "&", "\u{feff}", "xmlns:s='u'", "<s:a>", "</s:a>",
+                    "<a>", "</a>", "<a/>", "<b x='y'>", "</b>", "&lt;", "&#x41;", "&x;",
+                    "<![CDATA[", "]]>", "<!--", "-->", "<?xml version='1.0'?>", "<!DOCTYPE a>",
+                    "text", "<", ">", "&", "\u{feff}", "xmlns:s='u'", "<s:a>", "</s:a>",
                 ]),
                 0..40,
             )

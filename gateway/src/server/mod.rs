@@ -27,8 +27,8 @@ use auth::SIGNED_HEADERS_MAX;
 use axum::body::{Body, HttpBody};
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
-use client::http::tls::{Stream, Tls};
-use client::http::{Lobby, Sender, Standing};
+use client::http::tls::{MaybeTlsStream, Tls};
+use client::http::{ClientOrigin, PendingConnections, PendingSlot};
 use futures_util::TryFutureExt;
 use futures_util::future::BoxFuture;
 use hyper::server::conn::http1;
@@ -42,23 +42,23 @@ use tokio_util::task::TaskTracker;
 use tower::ServiceExt;
 
 use crate::access::gateway::Gateway;
-use crate::access::request::Connection;
+use crate::access::request::ConnectionInfo;
 use crate::limits::budget::Budget;
 use crate::limits::connection_slot::ConnectionSlot;
 use crate::log_delivery;
 use crate::metrics;
 use crate::protocol::response::on_body_end;
-use crate::server::timeouts::{CHUNKED_REQUEST, IDLE, REQUEST, Timed};
+use crate::server::timeouts::{CHUNKED_REQUEST, IDLE, REQUEST, TimeoutStream};
 use crate::service;
 use crate::service::layers::HttpService;
 
 /// Connections without a signed request may be at most one in this many of `connections_max` ...
-const UNPROVEN_PART: usize = 2;
+const UNAUTHENTICATED_PART: usize = 2;
 /// ... and those from one address at most one in this many.
-const UNPROVEN_PER_ADDRESS_PART: usize = 8;
+const UNAUTHENTICATED_PER_ADDRESS_PART: usize = 8;
 /// One in this many connections is never charged to a payer, so that new ones have time to send
 /// their first request.
-const NEWCOMER_PART: usize = 8;
+const UNCHARGED_PART: usize = 8;
 /// Maximum number of connections above the limit, while those that make room for them are being
 /// closed.
 const CLOSING_MAX: usize = 32;
@@ -70,8 +70,8 @@ const HEAD_BYTES_MAX: usize = 32 << 10;
 /// How long to wait after `accept` failed, as it does while no file descriptors are left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// How long the last access logs of buckets may take at shutdown.
-const LOG_DEADLINE: Duration = Duration::from_secs(3);
-/// The answer to a connection above the limit.
+const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
+/// The response to a connection above the limit.
 const TOO_MANY: &[u8] = b"HTTP/1.1 503 Slow Down\r\ncontent-type: application/xml\r\n\
                           retry-after: 1\r\nconnection: close\r\ncontent-length: 118\r\n\r\n\
                           <Error><Code>SlowDown</Code><Message>Please reduce your request rate: \
@@ -92,8 +92,9 @@ impl Gateway {
             let stop = CancellationToken::new();
             let logs = platform::task::spawn(log_delivery::deliver(self.clone(), stop.clone()));
             let outcome = serve(self.clone(), listener, tls, shutdown).await;
+
             stop.cancel();
-            if tokio::time::timeout(LOG_DEADLINE, logs).await.is_err() {
+            if tokio::time::timeout(LOG_FLUSH_TIMEOUT, logs).await.is_err() {
                 tracing::warn!(
                     "the latest access logs of buckets could not be written before the shutdown"
                 );
@@ -105,18 +106,18 @@ impl Gateway {
 
     /// Answers an S3 request of the web console, which does not use the S3 port. It is
     /// authenticated like any other. `peer` is the address that it came from.
-    pub fn answer(
+    pub fn handle_console_request(
         self: Arc<Self>,
         mut request: Request,
         peer: IpAddr,
         is_secure: bool,
     ) -> BoxFuture<'static, Response> {
-        request.extensions_mut().insert(Connection {
+        request.extensions_mut().insert(ConnectionInfo {
             address: Some(peer),
             is_trusted: self.config.trusted_proxies.contains(peer),
             is_secure,
             is_console: true,
-            ..Connection::default()
+            ..ConnectionInfo::default()
         });
         // The gateway cannot keep the service, because the service owns the gateway.
         Box::pin(async move { service::new(self).oneshot(request).await.into_response() })
@@ -134,12 +135,15 @@ async fn serve(
     SockRef::from(&listener).listen(BACKLOG)?;
     let connections_max = gateway.config.connections_max;
     let all = Arc::new(Semaphore::new(connections_max + CLOSING_MAX));
-    let charged = Budget::new(connections_max - connections_max / NEWCOMER_PART);
-    let lobby =
-        Lobby::new(connections_max / UNPROVEN_PART, connections_max / UNPROVEN_PER_ADDRESS_PART);
+    let charged = Budget::new(connections_max - connections_max / UNCHARGED_PART);
+    let pending = PendingConnections::new(
+        connections_max / UNAUTHENTICATED_PART,
+        connections_max / UNAUTHENTICATED_PER_ADDRESS_PART,
+    );
     let service = service::new(gateway.clone());
     let tasks = TaskTracker::new();
     let abort = CancellationToken::new();
+
     loop {
         let accepted = tokio::select! {
             () = shutdown.cancelled() => break,
@@ -154,7 +158,7 @@ async fn serve(
             }
         };
 
-        if all.available_permits() <= CLOSING_MAX && !lobby.make_room() {
+        if all.available_permits() <= CLOSING_MAX && !pending.evict_one() {
             metrics::connection_refused();
             // Send this if the socket accepts it at once. Do not wait for the client.
             drop(SockRef::from(&stream).send(TOO_MANY));
@@ -166,16 +170,17 @@ async fn serve(
         };
 
         let is_trusted = gateway.config.trusted_proxies.contains(address.ip());
-        let standing = (!is_trusted).then(|| lobby.enter(address.ip()));
-        let about = Connection {
+        let pending_slot = (!is_trusted).then(|| pending.enter(address.ip()));
+        let info = ConnectionInfo {
             address: Some(address.ip()),
-            sender: Sender::default(),
+            sender: ClientOrigin::default(),
             is_trusted,
             is_secure: tls.is_some(),
             tls: None,
             is_console: false,
-            slot: Some(ConnectionSlot::new(charged.clone(), standing.clone())),
+            slot: Some(ConnectionSlot::new(charged.clone(), pending_slot.clone())),
         };
+
         // In a box, because the task would otherwise have room for it twice.
         let connection = Box::pin(serve_connection(
             gateway.clone(),
@@ -183,8 +188,9 @@ async fn serve(
             stream,
             tls.clone(),
             shutdown.clone(),
-            about,
+            info,
         ));
+
         let abort = abort.clone();
         tasks.spawn(async move {
             let _held = permit;
@@ -192,11 +198,13 @@ async fn serve(
             tokio::select! {
                 () = connection => {}
                 () = abort.cancelled() => {}
-                () = sent_away(standing) => metrics::connection_refused(),
+                () = evicted(pending_slot) => metrics::connection_refused(),
             }
             metrics::connections_changed(-1.0);
         });
     }
+
+    // Stop accepting, and give open requests time to finish.
     drop(listener);
     tasks.close();
     if tokio::time::timeout(gateway.config.shutdown_deadline, tasks.wait()).await.is_err() {
@@ -211,9 +219,9 @@ async fn serve(
 }
 
 /// Resolves when a connection without a signed request must be closed to make room for others.
-async fn sent_away(standing: Option<Standing>) {
-    match standing {
-        Some(standing) => standing.sent_away().await,
+async fn evicted(pending_slot: Option<PendingSlot>) {
+    match pending_slot {
+        Some(pending_slot) => pending_slot.evicted().await,
         None => std::future::pending().await,
     }
 }
@@ -224,14 +232,15 @@ async fn serve_connection(
     stream: TcpStream,
     tls: Option<Arc<Tls>>,
     shutdown: CancellationToken,
-    mut about: Connection,
+    mut info: ConnectionInfo,
 ) {
     if let Err(error) = stream.set_nodelay(true) {
         tracing::debug!(%error, "a connection ended before it began");
         return;
     }
+
     let stream = match tls {
-        None => Stream::Plain(stream),
+        None => MaybeTlsStream::Plain(stream),
         Some(tls) => match tls.accept(stream).await {
             Ok(stream) => stream,
             Err(error) => {
@@ -242,9 +251,9 @@ async fn serve_connection(
         },
     };
 
-    about.tls = stream.session();
+    info.tls = stream.session();
     let phase = Arc::new(AtomicU8::new(IDLE));
-    let io = TokioIo::new(Timed::new(stream, phase.clone(), &gateway.config));
+    let io = TokioIo::new(TimeoutStream::new(stream, phase.clone(), &gateway.config));
     let mut builder = http1::Builder::new();
     builder
         .max_headers(SIGNED_HEADERS_MAX)
@@ -254,7 +263,7 @@ async fn serve_connection(
     let service = service_fn(move |mut request: Request<hyper::body::Incoming>| {
         let is_chunked = request.body().size_hint().exact().is_none();
         phase.store(if is_chunked { CHUNKED_REQUEST } else { REQUEST }, Ordering::Release);
-        request.extensions_mut().insert(about.clone());
+        request.extensions_mut().insert(info.clone());
 
         let phase = phase.clone();
         let set_idle = move |_| phase.store(IDLE, Ordering::Release);

@@ -2,8 +2,8 @@
 //!
 //! hyper has only one timer for reading a head, and it also runs while a connection is idle. We
 //! need a short timeout for heads, against slow-loris attacks, and a long one for idle connections.
-//! So the timers are in the stream itself ([`Timed`]), which knows what the connection is doing.
-//! They cost an active connection only a comparison.
+//! So the timers are in the stream itself ([`TimeoutStream`]), which knows what the connection is
+//! doing. They cost an active connection only a comparison.
 //!
 //! With TLS, the timers see only decrypted data, so empty TLS records do not reset them. The
 //! handshake has its own deadline.
@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use client::http::tls::Stream;
+use client::http::tls::MaybeTlsStream;
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
@@ -48,14 +48,14 @@ pub(super) const CHUNKED_REQUEST: u8 = 3;
 
 /// A stream that fails with a timeout if its client is idle for too long, sends a head too slowly,
 /// or stops reading.
-pub(super) struct Timed {
-    stream: Stream,
+pub(super) struct TimeoutStream {
+    stream: MaybeTlsStream,
     phase: Arc<AtomicU8>,
     /// The phase that `since` belongs to.
     seen: u8,
     since: Option<Instant>,
-    reading: Timer,
-    writing: Timer,
+    reading: LazyTimer,
+    writing: LazyTimer,
     idle_timeout: Duration,
     header_timeout: Duration,
     write_timeout: Duration,
@@ -67,16 +67,20 @@ pub(super) struct Timed {
     written_quickly: usize,
 }
 
-impl Timed {
-    pub(super) fn new(stream: Stream, phase: Arc<AtomicU8>, config: &GatewayConfig) -> Self {
+impl TimeoutStream {
+    pub(super) fn new(
+        stream: MaybeTlsStream,
+        phase: Arc<AtomicU8>,
+        config: &GatewayConfig,
+    ) -> Self {
         limit_unsent(&stream, UNSENT_BYTES_MAX);
         Self {
             stream,
             phase,
             seen: IDLE,
             since: None,
-            reading: Timer::default(),
-            writing: Timer::default(),
+            reading: LazyTimer::default(),
+            writing: LazyTimer::default(),
             idle_timeout: config.idle_timeout,
             header_timeout: config.header_timeout,
             write_timeout: config.body_rate_window * WRITE_WINDOWS,
@@ -132,12 +136,13 @@ impl Timed {
         context: &mut Context<'_>,
     ) -> Poll<io::Result<T>> {
         if outcome.is_ready() {
-            // A client that still reads the end of an answer is not idle.
+            // A client that still reads the end of a response is not idle.
             if self.stuck_since.take().is_some() && self.seen == IDLE {
                 self.since = Some(Instant::now());
             }
             return outcome;
         }
+
         let since = *self.stuck_since.get_or_insert_with(Instant::now);
         if self.writing.is_past(since + self.write_timeout, context) {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
@@ -149,17 +154,18 @@ impl Timed {
 /// A timer that is reset only when it fires too early, which is cheaper than a reset for every read
 /// or write.
 #[derive(Default)]
-struct Timer {
+struct LazyTimer {
     sleep: Option<Pin<Box<Sleep>>>,
 }
 
-impl Timer {
+impl LazyTimer {
     /// Returns whether `deadline` has passed. Otherwise the task is woken when it does.
     fn is_past(&mut self, deadline: Instant, context: &mut Context<'_>) -> bool {
         let sleep = self.sleep.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(deadline)));
         if sleep.deadline() > deadline {
             sleep.as_mut().reset(deadline);
         }
+
         while sleep.as_mut().poll(context).is_ready() {
             if sleep.deadline() >= deadline {
                 return true;
@@ -170,7 +176,7 @@ impl Timer {
     }
 }
 
-impl AsyncRead for Timed {
+impl AsyncRead for TimeoutStream {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -180,6 +186,7 @@ impl AsyncRead for Timed {
         if std::mem::take(&mut this.must_yield) {
             ready!(pin!(tokio::task::yield_now()).poll(context));
         }
+
         match Pin::new(&mut this.stream).poll_read(context, buffer) {
             Poll::Pending if this.read_is_late(context) => {
                 Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
@@ -193,7 +200,7 @@ impl AsyncRead for Timed {
     }
 }
 
-impl AsyncWrite for Timed {
+impl AsyncWrite for TimeoutStream {
     fn poll_write(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -214,6 +221,7 @@ impl AsyncWrite for Timed {
             Poll::Ready(()) => Pin::new(&mut this.stream).poll_write_vectored(context, slices),
             Poll::Pending => Poll::Pending,
         };
+
         if let Poll::Ready(Ok(bytes)) = &outcome {
             this.note_written(*bytes);
         }
@@ -242,10 +250,10 @@ impl AsyncWrite for Timed {
 
 /// Sets how many bytes may wait in a socket to be sent.
 #[cfg(target_os = "linux")]
-fn limit_unsent(stream: &Stream, bytes: u32) {
+fn limit_unsent(stream: &MaybeTlsStream, bytes: u32) {
     let socket: &TcpStream = match stream {
-        Stream::Plain(socket) => socket,
-        Stream::Secure(stream) => stream.get_ref().0,
+        MaybeTlsStream::Plain(socket) => socket,
+        MaybeTlsStream::Secure(stream) => stream.get_ref().0,
     };
     if let Err(error) = SockRef::from(socket).set_tcp_notsent_lowat(bytes) {
         tracing::debug!(%error, "the unsent bytes of a connection could not be limited");
@@ -253,4 +261,4 @@ fn limit_unsent(stream: &Stream, bytes: u32) {
 }
 
 #[cfg(not(target_os = "linux"))]
-fn limit_unsent(_: &Stream, _: u32) {}
+fn limit_unsent(_: &MaybeTlsStream, _: u32) {}

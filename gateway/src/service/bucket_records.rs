@@ -14,16 +14,16 @@ use wire::om::BucketInfo;
 use crate::access::documents::LOGGING;
 use crate::access::gateway::Gateway;
 use crate::access::request::RequestContext;
-use crate::limits::budget::Grant;
-use crate::protocol::log_record::{Head, Record};
-use crate::protocol::response::{Outcome, RequestId, on_body_end};
+use crate::limits::budget::BudgetGrant;
+use crate::protocol::log_record::{BucketLogRecord, HttpLogFields};
+use crate::protocol::response::{HandlerResult, RequestId, on_body_end};
 
 /// The records of a request, with the buckets whose logs they belong to.
 #[derive(Default)]
-pub(super) struct Records {
-    of_request: Vec<(Arc<BucketInfo>, Record)>,
+pub(super) struct BucketLogRecords {
+    of_request: Vec<(Arc<BucketInfo>, BucketLogRecord)>,
     /// Those about the keys of DeleteObjects, and the memory for their lines.
-    of_keys: Option<(Arc<BucketInfo>, Vec<Record>, Grant)>,
+    of_keys: Option<(Arc<BucketInfo>, Vec<BucketLogRecord>, BudgetGrant)>,
 }
 
 /// Returns what the access logs tell of a request, which is nothing for most buckets. `operation`
@@ -31,37 +31,40 @@ pub(super) struct Records {
 pub(super) fn collect(
     context: &RequestContext,
     operation: impl FnOnce() -> String,
-    outcome: &Outcome,
-) -> Records {
+    outcome: &HandlerResult,
+) -> BucketLogRecords {
     let buckets = &context.gateway.buckets;
     let is_logged = |info: &Arc<BucketInfo>| info.settings.documents.contains(&LOGGING);
     let target =
-        context.bucket_name.as_ref().and_then(|name| buckets.known(name)).filter(is_logged);
+        context.bucket_name.as_ref().and_then(|name| buckets.cached(name)).filter(is_logged);
     let copied = context.arguments.copy_source.as_ref();
     let copied =
-        copied.and_then(|copied| Some((buckets.known(&copied.bucket).filter(is_logged)?, copied)));
+        copied.and_then(|copied| Some((buckets.cached(&copied.bucket).filter(is_logged)?, copied)));
     if target.is_none() && copied.is_none() {
-        return Records::default();
+        return BucketLogRecords::default();
     }
+
     let (status, error) = match outcome {
-        Ok(answer) => (answer.status(), None),
+        Ok(response) => (response.status(), None),
         Err(refusal) => (refusal.status, Some(refusal.code)),
     };
-    let mut findings = context.findings.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-    let reserved = findings.reserved.take();
-    let (identity, signature) = findings.form_user.take().unzip();
+    let mut log_fields =
+        context.log_fields.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+    let reserved = log_fields.reserved.take();
+    let (identity, signature) = log_fields.form_user.take().unzip();
     let requester =
         identity.as_ref().or(context.caller.identity()).map(|user| user.user_id.clone());
     let scheme =
         signature.or(context.caller.signature()).map(|signature: SignatureInfo| signature.scheme);
     let header = |name| context.parts.headers.get(name).cloned();
     let uri = context.parts.uri.path_and_query().map_or("/", |path| path.as_str());
-    let key = findings
+    let key = log_fields
         .form_key
         .as_ref()
         .or(context.target.key.as_ref())
         .map(|key| key.as_str().to_owned());
-    let of_bucket = |info: &BucketInfo| Record {
+
+    let of_bucket = |info: &BucketInfo| BucketLogRecord {
         owner: info.owner.id.0.clone(),
         bucket: info.name.as_str().to_owned(),
         received_ms: context.received_ms,
@@ -73,17 +76,18 @@ pub(super) fn collect(
         head: None,
         status,
         error,
-        size: findings.size,
+        size: log_fields.size,
         version_id: None,
         scheme,
         tls: context.connection.tls,
         host: header(HOST),
-        needed_acl: findings.needed_acl,
+        needed_acl: log_fields.needed_acl,
     };
+
     let operation = operation();
-    let mut records = Records::default();
+    let mut records = BucketLogRecords::default();
     if let Some((info, copied)) = copied {
-        let record = Record {
+        let record = BucketLogRecord {
             operation: format!("{operation}_GET"),
             key: Some(copied.key.as_str().to_owned()),
             version_id: copied.version().map(str::to_owned),
@@ -91,10 +95,11 @@ pub(super) fn collect(
         };
         records.of_request.push((info, record));
     }
+
     let Some(info) = target else { return records };
-    let of_keys = findings.deleted.iter().map(|deleted| {
+    let of_keys = log_fields.deleted.iter().map(|deleted| {
         let (status, error) = deleted.outcome.unwrap_or((status, error));
-        Record {
+        BucketLogRecord {
             operation: "BATCH.DELETE.OBJECT".to_owned(),
             key: Some(deleted.key.clone()),
             version_id: deleted.version_id.clone(),
@@ -104,7 +109,8 @@ pub(super) fn collect(
         }
     });
     records.of_keys = reserved.map(|reserved| (info.clone(), of_keys.collect(), reserved));
-    let head = Head {
+
+    let head = HttpLogFields {
         line: format!("{} {uri} {:?}", context.parts.method, context.parts.version),
         referer: header(REFERER),
         user_agent: header(USER_AGENT),
@@ -113,28 +119,30 @@ pub(super) fn collect(
         turn_around_ms: None,
     };
     let version_id = context.query.get("versionId").map(str::to_owned);
-    let record = Record { operation, key, head: Some(head), version_id, ..of_bucket(&info) };
+    let record =
+        BucketLogRecord { operation, key, head: Some(head), version_id, ..of_bucket(&info) };
     records.of_request.push((info, record));
     records
 }
 
-/// Has the records written down when the answer has been sent. `had_body` says whether the request
-/// had a body.
+/// Adds the records to the logs once the response has been sent. `had_body` says whether the
+/// request had a body.
 pub(super) fn log(
     gateway: &Arc<Gateway>,
     body: &mut Body,
-    records: Records,
+    records: BucketLogRecords,
     id: RequestId,
     started_ns: u64,
     had_body: bool,
 ) {
-    let Records { of_request: mut records, of_keys } = records;
-    let Some((_, Record { received_ms, .. })) = records.first() else { return };
+    let BucketLogRecords { of_request: mut records, of_keys } = records;
+    let Some((_, BucketLogRecord { received_ms, .. })) = records.first() else { return };
 
-    // These do not wait for the answer to be sent, or a client that does not read it could hold
+    // These do not wait for the response to be sent, or a client that does not read it could hold
     // them back.
     if let Some((bucket, of_keys, reserved)) = of_keys {
-        let text = of_keys.into_iter().map(|record| Record { id, ..record }.line()).collect();
+        let text =
+            of_keys.into_iter().map(|record| BucketLogRecord { id, ..record }.line()).collect();
         gateway.bucket_logs.add_reserved(&bucket, *received_ms, text, reserved);
     }
 

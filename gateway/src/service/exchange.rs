@@ -7,19 +7,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use axum::extract::Request;
-use client::http::Sender;
+use client::http::ClientOrigin;
 use http::{Extensions, Method, Uri};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::access::gateway::Gateway;
-use crate::access::request::{Connection, RequestContext};
+use crate::access::request::{ConnectionInfo, RequestContext};
 use crate::limits::payer::Payer;
-use crate::logs::activity::About;
+use crate::logs::activity::RequestSummary;
 use crate::protocol::error::Denial;
 use crate::protocol::response::RequestId;
 use crate::proxies::came_by_https;
 use crate::routes::Route;
-use crate::service::bucket_records::Records;
+use crate::service::bucket_records::BucketLogRecords;
 
 /// One request and its response.
 pub(crate) struct Exchange {
@@ -30,24 +30,24 @@ pub(crate) struct Exchange {
     pub(super) method: Method,
     /// The URI as the client sent it.
     pub(super) uri: Uri,
-    pub(super) connection: Connection,
+    pub(super) connection: ConnectionInfo,
     /// Whether a handler has begun to read the request's body.
     pub(super) is_body_polled: AtomicBool,
     /// Number of bytes that it has read.
     pub(super) bytes_in: AtomicU64,
-    progress: Mutex<Progress>,
+    state: Mutex<ExchangeState>,
 }
 
 /// What becomes known about a request while it is handled.
 #[derive(Default)]
-pub(super) struct Progress {
-    pub(super) about: About,
+pub(super) struct ExchangeState {
+    pub(super) summary: RequestSummary,
     /// Who is charged for the response. None until the request is authenticated.
     pub(super) payer: Option<Payer>,
     /// The S3 operation, while it runs.
     pub(super) running: Option<(Arc<RequestContext>, &'static Route)>,
     /// The records for the access logs of buckets, once the operation has ended.
-    pub(super) records: Option<Records>,
+    pub(super) records: Option<BucketLogRecords>,
     /// S3's code of the error.
     pub(super) error: Option<&'static str>,
     /// Why the request, or a part of it, was refused.
@@ -58,15 +58,17 @@ impl Exchange {
     pub(super) fn new(
         gateway: Arc<Gateway>,
         request: &Request,
-        mut connection: Connection,
+        mut connection: ConnectionInfo,
     ) -> Self {
         let peer = connection.address;
         if connection.is_trusted {
             connection.is_secure |= came_by_https(request.headers());
             connection.address = gateway.config.trusted_proxies.client_address(request.headers());
         }
-        connection.sender =
-            Sender { address: connection.address.or(peer), is_console: connection.is_console };
+        connection.sender = ClientOrigin {
+            address: connection.address.or(peer),
+            is_console: connection.is_console,
+        };
 
         Self {
             id: gateway.request_id(),
@@ -77,7 +79,7 @@ impl Exchange {
             connection,
             is_body_polled: AtomicBool::new(false),
             bytes_in: AtomicU64::new(0),
-            progress: Mutex::default(),
+            state: Mutex::default(),
         }
     }
 
@@ -86,13 +88,13 @@ impl Exchange {
         extensions.get().cloned().expect("the outermost layer has added it")
     }
 
-    pub(super) fn progress(&self) -> MutexGuard<'_, Progress> {
-        self.progress.lock()
+    pub(super) fn state(&self) -> MutexGuard<'_, ExchangeState> {
+        self.state.lock()
     }
 
     /// Returns the name of the operation for metrics and logs.
     pub(super) fn operation(&self) -> &'static str {
-        self.progress().about.operation.unwrap_or("None")
+        self.state().summary.operation.unwrap_or("None")
     }
 
     pub(super) fn elapsed_ns(&self) -> u64 {

@@ -15,27 +15,27 @@ use http::Version;
 use http::header::HOST;
 use http::request::Parts;
 
-use crate::access::authentication::{Caller, Signed, authenticate};
+use crate::access::authentication::{Caller, SignedContent, authenticate};
 use crate::access::gateway::Gateway;
 use crate::access::request::RequestContext;
-use crate::body::request_body::Source;
-use crate::limits::budget::{Grant, UNCHARGED_BYTES};
+use crate::body::request_body::BodySource;
+use crate::limits::budget::{BudgetGrant, UNCHARGED_BYTES};
 use crate::limits::payer::Payer;
 use crate::protocol::arguments::Arguments;
 use crate::protocol::error::{S3Error, clip};
 use crate::protocol::head;
 use crate::protocol::query::Query;
-use crate::protocol::target::Target;
-use crate::routes::{self, Route, Scope};
+use crate::protocol::target::RequestTarget;
+use crate::routes::{self, Route, RouteScope};
 use crate::service::exchange::Exchange;
 
 /// The bucket, key and query of a request. axum's `Path` and `Query` decode by other rules than S3.
-struct Parsed {
-    target: Target,
+struct ParsedUri {
+    target: RequestTarget,
     query: Query,
 }
 
-impl FromRequestParts<Arc<Gateway>> for Parsed {
+impl FromRequestParts<Arc<Gateway>> for ParsedUri {
     type Rejection = S3Error;
 
     async fn from_request_parts(
@@ -46,11 +46,11 @@ impl FromRequestParts<Arc<Gateway>> for Parsed {
             return Err(S3Error::invalid_request("Missing required header for this request: Host"));
         }
 
-        let target = Target::of(parts, &gateway.config.domains)?;
+        let target = RequestTarget::of(parts, &gateway.config.domains)?;
         let exchange = Exchange::of(&parts.extensions);
-        let about = &mut exchange.progress().about;
-        about.bucket = target.bucket.as_deref().map(clip);
-        about.key = target.key.clone();
+        let summary = &mut exchange.state().summary;
+        summary.bucket = target.bucket.as_deref().map(clip);
+        summary.key = target.key.clone();
 
         Ok(Self { target, query: Query::parse(parts.uri.query())? })
     }
@@ -60,21 +60,21 @@ impl FromRequestParts<Arc<Gateway>> for Parsed {
 /// an operation that the table marks `before_authentication` is anonymous.
 ///
 /// It takes the URI and the headers out of the request, so later extractors do not see them.
-pub(super) struct Authenticated {
+pub(super) struct AuthenticatedRequest {
     pub(super) exchange: Arc<Exchange>,
     pub(super) context: Arc<RequestContext>,
     pub(super) route: &'static Route,
-    _head_memory: Option<Grant>,
+    _head_memory: Option<BudgetGrant>,
 }
 
-impl FromRequestParts<Arc<Gateway>> for Authenticated {
+impl FromRequestParts<Arc<Gateway>> for AuthenticatedRequest {
     type Rejection = S3Error;
 
     async fn from_request_parts(
         parts: &mut Parts,
         gateway: &Arc<Gateway>,
     ) -> Result<Self, S3Error> {
-        let Parsed { target, query } = Parsed::from_request_parts(parts, gateway).await?;
+        let ParsedUri { target, query } = ParsedUri::from_request_parts(parts, gateway).await?;
         let exchange = Exchange::of(&parts.extensions);
         let connection = exchange.connection.clone();
         let received_ms = wire::clock::now_ms();
@@ -82,25 +82,28 @@ impl FromRequestParts<Arc<Gateway>> for Authenticated {
         // Find the operation, but keep an error back until the signature has been verified.
         let found = head::with_query_headers(&parts.headers, &query).and_then(|merged_headers| {
             let headers = merged_headers.as_ref().unwrap_or(&parts.headers);
-            Ok((routes::find(&parts.method, Scope::of(&target), &query, headers)?, merged_headers))
+            Ok((
+                routes::find(&parts.method, RouteScope::of(&target), &query, headers)?,
+                merged_headers,
+            ))
         });
         let caller = if found.as_ref().is_ok_and(|(route, _)| route.is_before_authentication) {
             Caller::Anonymous(PayloadMode::Unsigned)
         } else {
-            let signed = Signed::Head(parts, &target);
+            let signed = SignedContent::Head(parts, &target);
             authenticate(gateway, connection.sender, signed, received_ms).await?
         };
 
         // The caller pays for the connection and the head.
-        let mut progress = exchange.progress();
-        let payer = progress.payer.insert(connection.charge(&caller, parts.uri.path())?);
+        let mut state = exchange.state();
+        let payer = state.payer.insert(connection.charge(&caller, parts.uri.path())?);
         let head_memory = charge_head(gateway, payer, parts)?;
 
         let (route, merged_headers) = found?;
         let operation = &route.operation;
-        progress.about.operation = Some(operation.name);
-        progress.about.user = caller.identity().cloned();
-        drop(progress);
+        state.summary.operation = Some(operation.name);
+        state.summary.user = caller.identity().cloned();
+        drop(state);
 
         let headers = merged_headers.as_ref().unwrap_or(&parts.headers);
         let arguments = Arguments::parse(operation.arguments, headers, &query, received_ms);
@@ -117,7 +120,7 @@ impl FromRequestParts<Arc<Gateway>> for Authenticated {
 }
 
 /// The body has no limit here, because each operation has its own.
-impl<S: Sync> FromRequest<S> for Source {
+impl<S: Sync> FromRequest<S> for BodySource {
     type Rejection = Infallible;
 
     async fn from_request(request: Request, _: &S) -> Result<Self, Infallible> {
@@ -135,7 +138,11 @@ pub(super) fn take_head(parts: &mut Parts) -> Parts {
 
 /// Charges for a head with many headers or a long query, which takes much more memory than its text
 /// once it is parsed.
-fn charge_head(gateway: &Gateway, payer: &Payer, parts: &Parts) -> Result<Option<Grant>, S3Error> {
+fn charge_head(
+    gateway: &Gateway,
+    payer: &Payer,
+    parts: &Parts,
+) -> Result<Option<BudgetGrant>, S3Error> {
     /// The bytes that a header takes in the maps of a request, without its value.
     const HEADER_BYTES: usize = 256;
 

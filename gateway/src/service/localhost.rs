@@ -46,7 +46,7 @@ const CREATE_BUCKET_BYTES: std::ops::Range<usize> = "<CreateBucketConfiguration/
 
 /// Notes in the request what its host means, if that is `NAME.localhost` and does not name the
 /// bucket `NAME`.
-pub(crate) async fn settle(gateway: &Gateway, parts: &mut Parts) -> Result<(), S3Error> {
+pub(crate) async fn resolve_bucket(gateway: &Gateway, parts: &mut Parts) -> Result<(), S3Error> {
     let Some((name, "localhost")) = split_host(&parts.headers, &gateway.config.domains) else {
         return Ok(());
     };
@@ -72,11 +72,11 @@ async fn begins_with_bucket(gateway: &Gateway, name: &str) -> Result<bool, CallE
 }
 
 async fn exists(gateway: &Gateway, name: &BucketName) -> Result<bool, CallError> {
-    if gateway.buckets.known(name).is_some() {
+    if gateway.buckets.cached(name).is_some() {
         return Ok(true);
     }
     // In a box, because all requests would otherwise carry the room that this needs.
-    match Box::pin(gateway.present_bucket(name)).await {
+    match Box::pin(gateway.fetch_bucket_info(name)).await {
         Ok(_) => Ok(true),
         Err(CallError::Rejected(Rejection::NoSuchBucket)) => Ok(false),
         Err(error) => Err(error),

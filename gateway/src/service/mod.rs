@@ -26,7 +26,7 @@ use crate::access::gateway::Gateway;
 use crate::service::layers::HttpService;
 use crate::service::layers::host::{InvalidHost, WebsiteBucket};
 
-/// Returns the service. Each request must carry its `Connection` as an extension.
+/// Returns the service. Each request must carry its `ConnectionInfo` as an extension.
 ///
 /// A request passes the layers from top to bottom, and its response passes them from bottom to top.
 pub(crate) fn new(gateway: Arc<Gateway>) -> impl HttpService {

@@ -10,14 +10,14 @@ use crate::protocol::error::S3Error;
 use crate::protocol::response::{self, ResponseBody};
 
 /// The response of an operation.
-pub(super) struct Reply(pub(super) response::Response);
+pub(super) struct OperationResponse(pub(super) response::Response);
 
 /// An extension of a response whose body is large and wholly in memory. The layer `response_limit`
 /// needs it, because axum's `Body` hides whether it is streamed.
 #[derive(Clone)]
 pub(super) struct LargeBody(pub(super) Bytes);
 
-impl IntoResponse for Reply {
+impl IntoResponse for OperationResponse {
     fn into_response(self) -> Response {
         let (mut parts, body) = self.0.into_parts();
         if let ResponseBody::Whole(bytes) = &body

@@ -13,14 +13,14 @@ use http::StatusCode;
 use crate::access::authentication::Caller;
 use crate::access::gateway::Gateway;
 use crate::access::request::RequestContext;
-use crate::body::request_body::Source;
+use crate::body::request_body::BodySource;
 use crate::protocol::error::{S3Error, clip};
 use crate::protocol::headers;
-use crate::protocol::response::{self, Outcome, X_AMZ_BUCKET_REGION};
-use crate::routes::{Route, Scope};
+use crate::protocol::response::{self, HandlerResult, X_AMZ_BUCKET_REGION};
+use crate::routes::{Route, RouteScope};
 use crate::service::bucket_records;
-use crate::service::extract::Authenticated;
-use crate::service::reply::Reply;
+use crate::service::extract::AuthenticatedRequest;
+use crate::service::reply::OperationResponse;
 
 pub(super) fn router() -> Router<Arc<Gateway>> {
     Router::new()
@@ -31,30 +31,36 @@ pub(super) fn router() -> Router<Arc<Gateway>> {
 }
 
 /// Performs the operation that a request asks for, and records it for the logs.
-async fn operation(request: Authenticated, body: Source) -> Result<Reply, S3Error> {
-    let Authenticated { exchange, context, route, .. } = &request;
+async fn operation(
+    request: AuthenticatedRequest,
+    body: BodySource,
+) -> Result<OperationResponse, S3Error> {
+    let AuthenticatedRequest { exchange, context, route, .. } = &request;
 
-    exchange.progress().running = Some((context.clone(), route));
+    exchange.state().running = Some((context.clone(), route));
     let mut outcome = perform(route, context, body).await;
-    let mut progress = exchange.progress();
-    progress.running = None;
+    let mut state = exchange.state();
+    state.running = None;
 
-    context.found(|findings| {
-        if let (Some(grant), Ok(response)) = (findings.document.take(), &mut outcome) {
+    context.update_log_fields(|log_fields| {
+        if let (Some(grant), Ok(response)) = (log_fields.document.take(), &mut outcome) {
             response.extensions_mut().insert(grant);
         }
-        if let Some((user, _)) = &findings.form_user {
-            progress.about.user = Some(user.clone());
+        if let Some((user, _)) = &log_fields.form_user {
+            state.summary.user = Some(user.clone());
         }
     });
-    progress.records = Some(bucket_records::collect(context, || route.log_name(), &outcome));
+    state.records = Some(bucket_records::collect(context, || route.log_name(), &outcome));
 
-    outcome.map(Reply).map_err(|error| error.refusing(context.caller.identity()))
+    outcome.map(OperationResponse).map_err(|error| error.refusing(context.caller.identity()))
 }
 
 /// Answers MinIO's health checks, which its clients and many compose files make without signing
 /// them. The same paths can also name objects, and these take precedence.
-async fn health_check(request: Authenticated, body: Source) -> Result<Reply, S3Error> {
+async fn health_check(
+    request: AuthenticatedRequest,
+    body: BodySource,
+) -> Result<OperationResponse, S3Error> {
     let context = &request.context;
     let is_check = context.bucket_text() == "minio"
         && matches!(context.caller, Caller::Anonymous(_))
@@ -63,40 +69,42 @@ async fn health_check(request: Authenticated, body: Source) -> Result<Reply, S3E
     match operation(request, body).await {
         // OM has just said that there is no such bucket, so it works.
         Err(error) if is_check && error.code == "NoSuchBucket" => {
-            Ok(Reply(response::empty(StatusCode::OK)))
+            Ok(OperationResponse(response::empty(StatusCode::OK)))
         }
         result => result,
     }
 }
 
 /// Checks permission and the headers, then runs the handler.
-async fn perform(route: &Route, context: &Arc<RequestContext>, body: Source) -> Outcome {
+async fn perform(route: &Route, context: &Arc<RequestContext>, body: BodySource) -> HandlerResult {
     if !route.is_before_authentication {
         let refused = context.authorize_early().await;
         refused.or_else(|refusal| with_region(Err(refusal), context).map(drop))?;
     }
 
-    headers::refuse_unbuilt(context.headers())?;
+    headers::refuse_unimplemented(context.headers())?;
     headers::refuse_undecodable(context.headers(), context.caller.payload().is_chunked())?;
 
     let outcome =
         (route.handler)(context, body).await.map_err(|refusal| with_subject(refusal, context));
     let outcome = with_witness(outcome, context);
-    if route.scope == Scope::Bucket {
+    if route.scope == RouteScope::Bucket {
         return with_region(outcome, context);
     }
     outcome
 }
 
-/// Adds the witness header for tests, if it is configured. Errors have it too, if OM's answer
+/// Adds the witness header for tests, if it is configured. Errors have it too, if OM's response
 /// contained an index.
-fn with_witness(outcome: Outcome, context: &RequestContext) -> Outcome {
+fn with_witness(outcome: HandlerResult, context: &RequestContext) -> HandlerResult {
     const HEADER: &str = "x-ferrozone-witness";
     const VERSION_HEADER: &str = "x-ferrozone-version";
+
     let index = context.witness.load(Ordering::Acquire);
     if !context.gateway.config.witness || index == 0 {
         return outcome;
     }
+
     match outcome {
         Ok(mut response) => {
             let name = http::HeaderName::from_static(HEADER);
@@ -113,7 +121,7 @@ fn with_witness(outcome: Outcome, context: &RequestContext) -> Outcome {
 }
 
 /// Adds the header from which clients learn a bucket's region. Errors have it too.
-fn with_region(outcome: Outcome, context: &RequestContext) -> Outcome {
+fn with_region(outcome: HandlerResult, context: &RequestContext) -> HandlerResult {
     let region = context.gateway.config.region.as_str();
     match outcome {
         Ok(mut response) => {
@@ -125,7 +133,7 @@ fn with_region(outcome: Outcome, context: &RequestContext) -> Outcome {
 }
 
 /// Adds the name of the bucket, key or upload to an error from OM, because OM does not repeat the
-/// names in its answer.
+/// names in its response.
 fn with_subject(refusal: S3Error, context: &RequestContext) -> S3Error {
     let (name, value) = match refusal.code {
         "NoSuchBucket" => ("BucketName", context.target.bucket.clone()),
@@ -135,6 +143,7 @@ fn with_subject(refusal: S3Error, context: &RequestContext) -> S3Error {
         }
         _ => return refusal,
     };
+
     match value {
         Some(value) if !refusal.details.iter().any(|(known, _)| *known == name) => {
             refusal.with(name, value)

@@ -31,46 +31,47 @@ use wire::names::{BucketName, KeyName};
 use wire::om::KeyInfo;
 
 use crate::access::authentication::Caller;
-use crate::access::operation::{Ask, Operation};
+use crate::access::operation::{Operation, RequiredAction};
 use crate::access::request::RequestContext;
-use crate::body::request_body::Source;
+use crate::body::request_body::BodySource;
 use crate::bucket::config::cors;
-use crate::bucket::config::website::{WEBSITE, present};
+use crate::bucket::config::website::{WEBSITE, fetch_current};
 use crate::object::get;
 use crate::protocol::error::{S3Error, clip};
-use crate::protocol::headers::sent_again;
-use crate::protocol::response::{self, Outcome, RequestId, Response};
-use crate::protocol::target::{Target, key_of};
-use crate::protocol::website::{Visit, Website, error_page, set_error};
+use crate::protocol::headers::stored_header_value;
+use crate::protocol::response::{self, HandlerResult, RequestId, Response};
+use crate::protocol::target::{RequestTarget, key_of};
+use crate::protocol::website::{Website, WebsiteRequest, error_page, set_error};
 use crate::service::bucket_records;
 use crate::service::exchange::Exchange;
 use crate::service::extract::take_head;
 use crate::service::layers::host::WebsiteBucket;
-use crate::service::reply::Reply;
+use crate::service::reply::OperationResponse;
 
 /// What a visitor does, and what the authorizer is asked about each object.
-static VISIT: Operation = Operation::plain("VisitWebsite", &[Ask::of(Action::GetObject)]);
+static VISIT: Operation =
+    Operation::plain("VisitWebsite", &[RequiredAction::of(Action::GetObject)]);
 
 /// Returns the router of all websites. Every path is a key.
 pub(super) fn router() -> Router {
-    // `Visitor` refuses other methods in the form that S3 uses.
+    // `WebsiteVisitor` refuses other methods in the form that S3 uses.
     Router::new().fallback_service(any(visit).options(preflight))
 }
 
 /// The request of an anonymous visitor. It takes the URI and the headers out of the request.
-struct Visitor {
+struct WebsiteVisitor {
     exchange: Arc<Exchange>,
     context: Arc<RequestContext>,
 }
 
-impl<S: Sync> FromRequestParts<S> for Visitor {
+impl<S: Sync> FromRequestParts<S> for WebsiteVisitor {
     type Rejection = S3Error;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, S3Error> {
         let WebsiteBucket(bucket) = parts.extensions.remove().expect("it has chosen this router");
         let exchange = Exchange::of(&parts.extensions);
-        exchange.progress().about.operation = Some(VISIT.name);
-        exchange.progress().about.bucket = Some(clip(&bucket));
+        exchange.state().summary.operation = Some(VISIT.name);
+        exchange.state().summary.bucket = Some(clip(&bucket));
 
         if ![Method::GET, Method::HEAD, Method::OPTIONS].contains(&parts.method) {
             let error = S3Error::method_not_allowed(parts.method.as_str(), "OBJECT");
@@ -82,8 +83,8 @@ impl<S: Sync> FromRequestParts<S> for Visitor {
 
         let path = parts.uri.path();
         let key = key_of(path.strip_prefix('/').unwrap_or(path))?;
-        exchange.progress().about.key = key.clone();
-        let target = Target { bucket: Some(bucket), key, is_virtual_host: true };
+        exchange.state().summary.key = key.clone();
+        let target = RequestTarget { bucket: Some(bucket), key, is_virtual_host: true };
 
         let caller = Caller::Anonymous(PayloadMode::Unsigned);
         let (gateway, connection) = (exchange.gateway.clone(), exchange.connection.clone());
@@ -95,13 +96,18 @@ impl<S: Sync> FromRequestParts<S> for Visitor {
     }
 }
 
-async fn preflight(visitor: Visitor, body: Source) -> Result<Reply, S3Error> {
-    cors::preflight(&visitor.context, body).await.map(Reply)
+async fn preflight(
+    visitor: WebsiteVisitor,
+    body: BodySource,
+) -> Result<OperationResponse, S3Error> {
+    cors::preflight(&visitor.context, body).await.map(OperationResponse)
 }
 
-async fn visit(Visitor { exchange, context }: Visitor) -> Result<Reply, S3Error> {
+async fn visit(
+    WebsiteVisitor { exchange, context }: WebsiteVisitor,
+) -> Result<OperationResponse, S3Error> {
     let name = context.bucket_name()?;
-    let website = match present(&context.gateway, name).await.map_err(S3Error::from) {
+    let website = match fetch_current(&context.gateway, name).await.map_err(S3Error::from) {
         Ok(Some(website)) => website,
         Ok(None) => {
             let (code, message) = WEBSITE.missing;
@@ -115,19 +121,20 @@ async fn visit(Visitor { exchange, context }: Visitor) -> Result<Reply, S3Error>
 
     let outcome = show(&context, &website, exchange.id).await;
     let log_name = || format!("WEBSITE.{}.OBJECT", context.parts.method);
-    exchange.progress().records = Some(bucket_records::collect(&context, log_name, &outcome));
-    outcome.map(Reply)
+    exchange.state().records = Some(bucket_records::collect(&context, log_name, &outcome));
+    outcome.map(OperationResponse)
 }
 
-/// Finds the answer for the path that a visitor asked for.
-async fn show(context: &RequestContext, website: &Website, id: RequestId) -> Outcome {
+/// Finds the response for the path that a visitor asked for.
+async fn show(context: &RequestContext, website: &Website, id: RequestId) -> HandlerResult {
     let key = context.target.key.as_ref().map_or("", |key| key.as_str());
-    let visit = Visit {
+    let visit = WebsiteRequest {
         protocol: if context.connection.is_secure { "https" } else { "http" },
         host: context.header(HOST.as_str()).unwrap_or_default(),
         key,
         query: context.parts.uri.query(),
     };
+
     let pages = match website {
         Website::Elsewhere(rule) => return Ok(rule.redirect(&visit)),
         Website::Pages(pages) => pages,
@@ -135,14 +142,17 @@ async fn show(context: &RequestContext, website: &Website, id: RequestId) -> Out
     if let Some(rule) = pages.rule(key, None) {
         return Ok(rule.redirect(&visit));
     }
+
     let is_folder = key.is_empty() || key.ends_with('/');
     let page = if is_folder { format!("{key}{}", pages.index) } else { key.to_owned() };
     let has_body = context.parts.method != Method::HEAD;
     let refusal =
         match read(context, &page, context.headers().clone(), has_body, redirect_of_object).await {
-            Ok(answer) => return Ok(answer),
+            Ok(response) => return Ok(response),
             Err(refusal) => refusal,
         };
+
+    // The path may name a folder without its final slash.
     if !is_folder && [StatusCode::NOT_FOUND, StatusCode::FORBIDDEN].contains(&refusal.status) {
         let index = format!("{key}/{}", pages.index);
         match read(context, &index, unconditional(context.headers()), false, |_| None).await {
@@ -151,17 +161,19 @@ async fn show(context: &RequestContext, website: &Website, id: RequestId) -> Out
             Err(_) => {}
         }
     }
+
     if let Some(rule) = pages.rule(key, Some(refusal.status)) {
         return Ok(rule.redirect(&visit));
     }
+
     let Some(error) = pages.error.as_ref().filter(|_| refusal.status.is_client_error()) else {
         return Err(refusal);
     };
     match read(context, error.as_str(), unconditional(context.headers()), has_body, |_| None).await
     {
-        Ok(mut answer) => {
-            set_error(&mut answer, &refusal);
-            Ok(answer)
+        Ok(mut response) => {
+            set_error(&mut response, &refusal);
+            Ok(response)
         }
         Err(second) => Ok(error_page(&refusal, Some(&second), &context.parts.method, id)),
     }
@@ -174,7 +186,7 @@ async fn read(
     headers: HeaderMap,
     has_body: bool,
     instead: fn(&KeyInfo) -> Option<Response>,
-) -> Outcome {
+) -> HandlerResult {
     let caller = Caller::Anonymous(PayloadMode::Unsigned);
     let request = context.for_key(caller, KeyName::new(key)?, headers);
     get::read(&request, has_body, instead).await
@@ -182,10 +194,10 @@ async fn read(
 
 /// Returns the redirect that was stored with an object, if any.
 fn redirect_of_object(info: &KeyInfo) -> Option<Response> {
-    let location = sent_again(info.attributes.website_redirect.as_deref()?)?;
-    let mut answer = response::empty(StatusCode::MOVED_PERMANENTLY);
-    answer.headers_mut().insert(LOCATION, location);
-    Some(answer)
+    let location = stored_header_value(info.attributes.website_redirect.as_deref()?)?;
+    let mut response = response::empty(StatusCode::MOVED_PERMANENTLY);
+    response.headers_mut().insert(LOCATION, location);
+    Some(response)
 }
 
 /// Returns the headers without those that concern only the page that the visitor asked for.

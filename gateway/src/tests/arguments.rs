@@ -17,7 +17,7 @@ use crate::access::rules::POLICY;
 use crate::config::GatewayConfig;
 use crate::routes::every_row;
 use crate::tests::harness::om::TestOm;
-use crate::tests::harness::{ALT, Call, Signing, gateway_with};
+use crate::tests::harness::{ALT, Signing, TestRequest, gateway_with};
 
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 const EVERYBODY: &str = "uri=\"http://acs.amazonaws.com/groups/global/AllUsers\"";
@@ -43,15 +43,15 @@ const EXTRAS: [(&str, &str); 14] = [
 ];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum FieldLocation {
     Header,
     Query,
     /// A field of a form. Other requests have it in the query.
     Form,
 }
 
-type Field = (Place, String, String);
-type Row = (&'static str, &'static str, String, Option<&'static str>);
+type Field = (FieldLocation, String, String);
+type RouteRow = (&'static str, &'static str, String, Option<&'static str>);
 
 fn spellings(value: &str) -> Vec<String> {
     let mut all = vec![
@@ -69,23 +69,25 @@ fn spellings(value: &str) -> Vec<String> {
         value.replace("uri=", "URI = "),
         utf8_percent_encode(value, NON_ALPHANUMERIC).to_string(),
     ];
+
     all.sort();
     all.dedup();
     all
 }
 
 /// Returns the fields with one of them spelled and placed differently, or with one more.
-fn variations(plain: &[Field], places: &[Place]) -> Vec<Vec<Field>> {
+fn variations(plain: &[Field], locations: &[FieldLocation]) -> Vec<Vec<Field>> {
     let mut all = vec![plain.to_vec()];
-    for &place in places {
+    for &location in locations {
         for (at, (_, name, value)) in plain.iter().enumerate() {
-            let respelled = spellings(value).into_iter().map(|value| (place, name.clone(), value));
-            for field in respelled.chain([(place, name.to_uppercase(), value.clone())]) {
+            let respelled =
+                spellings(value).into_iter().map(|value| (location, name.clone(), value));
+            for field in respelled.chain([(location, name.to_uppercase(), value.clone())]) {
                 all.push([&plain[..at], &[field], &plain[at + 1..]].concat());
             }
         }
         for (name, value) in EXTRAS {
-            all.push([plain, &[(place, name.to_owned(), value.to_owned())]].concat());
+            all.push([plain, &[(location, name.to_owned(), value.to_owned())]].concat());
         }
     }
     all
@@ -102,7 +104,8 @@ impl Fixture {
     async fn new() -> Self {
         let (gateway, om) =
             gateway_with(GatewayConfig { new_buckets_open: true, ..Default::default() }).await;
-        let create = Call::new("PUT", "/bucket").header("x-amz-bucket-object-lock-enabled", "true");
+        let create =
+            TestRequest::new("PUT", "/bucket").header("x-amz-bucket-object-lock-enabled", "true");
         assert_eq!(create.send(&gateway).await.verdict(), "200");
         om.put_key("bucket", "source").await;
         Self { gateway, om, upload: String::new() }
@@ -110,19 +113,22 @@ impl Fixture {
 
     /// Allows everything to everybody, except what `denial` says.
     async fn set_policy(&self, denial: Option<&Value>) {
-        let all = json!({"Effect": "Allow", "Principal": "*", "Action": "s3:*", "Resource": "arn:aws:s3:::*"});
+        let all = json!({
+            "Effect": "Allow", "Principal": "*", "Action": "s3:*", "Resource": "arn:aws:s3:::*",
+        });
         let policy = json!({"Statement": Vec::from_iter([&all].into_iter().chain(denial))});
         self.om.put_document("bucket", &POLICY, policy.to_string().into_bytes()).await;
 
         // The gateway learns the policy, and shows that it understands it.
-        let location = Call::new("GET", "/bucket?location").send(&self.gateway).await;
+        let location = TestRequest::new("GET", "/bucket?location").send(&self.gateway).await;
         assert_eq!(location.verdict(), "200", "{policy}");
     }
 
     /// Makes the object or upload that a row is about.
-    async fn prepare(&mut self, (_, _, uri, _): &Row) {
+    async fn prepare(&mut self, (_, _, uri, _): &RouteRow) {
         if uri.contains("uploadId") {
-            let begun = Call::new("POST", "/bucket/key?uploads").by(ALT).send(&self.gateway).await;
+            let begun =
+                TestRequest::new("POST", "/bucket/key?uploads").by(ALT).send(&self.gateway).await;
             self.upload = begun.element("UploadId").unwrap().to_owned();
         } else if uri.contains("/key") {
             self.om.put_key("bucket", "key").await;
@@ -132,7 +138,7 @@ impl Fixture {
     /// Sends a row's request with these fields, and returns the calls that reached OM.
     async fn send(
         &self,
-        (operation, method, uri, selector): &Row,
+        (operation, method, uri, selector): &RouteRow,
         fields: &[Field],
     ) -> Vec<String> {
         let is_form = *operation == "PostObject";
@@ -145,11 +151,11 @@ impl Fixture {
             format!("--cut\r\nContent-Disposition: form-data; name=\"{name}\"\r\n\r\n{value}\r\n")
         };
         let (mut headers, mut form) = (Vec::new(), part("key", "key"));
-        for (place, name, value) in fields {
-            match place {
-                Place::Header => headers.push((name.as_str(), value.as_str())),
-                Place::Form if is_form => form += &part(name, value),
-                Place::Query | Place::Form => {
+        for (location, name, value) in fields {
+            match location {
+                FieldLocation::Header => headers.push((name.as_str(), value.as_str())),
+                FieldLocation::Form if is_form => form += &part(name, value),
+                FieldLocation::Query | FieldLocation::Form => {
                     let joint = if uri.contains('?') { '&' } else { '?' };
                     uri += &format!("{joint}{name}={}", utf8_percent_encode(value, ENCODED));
                 }
@@ -175,7 +181,7 @@ impl Fixture {
         };
         let length = body.len().to_string();
         let digest = base64::engine::general_purpose::STANDARD.encode(Md5::digest(body));
-        let call = Call { headers, ..Call::new(method, &uri) }
+        let call = TestRequest { headers, ..TestRequest::new(method, &uri) }
             .body(body.as_bytes())
             .header("content-length", &length);
         let call = match is_form {
@@ -186,8 +192,8 @@ impl Fixture {
         };
 
         self.om.take_requests();
-        let answer = call.send(&self.gateway).await;
-        assert_ne!(answer.element("Code"), Some("SignatureDoesNotMatch"), "{call:?}");
+        let response = call.send(&self.gateway).await;
+        assert_ne!(response.element("Code"), Some("SignatureDoesNotMatch"), "{call:?}");
         self.om.take_requests()
     }
 }
@@ -201,11 +207,12 @@ async fn check(
     expected: &str,
 ) {
     let denial = json!({
-        "Effect": "Deny", "Principal": "*", "Action": actions, "Resource": "arn:aws:s3:::*", "Condition": condition,
+        "Effect": "Deny", "Principal": "*", "Action": actions, "Resource": "arn:aws:s3:::*",
+        "Condition": condition,
     });
     let plain: Vec<Field> = sent
         .iter()
-        .map(|&(name, value)| (Place::Form, name.to_owned(), value.to_owned()))
+        .map(|&(name, value)| (FieldLocation::Form, name.to_owned(), value.to_owned()))
         .collect();
     let mut fixture = Fixture::new().await;
     fixture.set_policy(None).await;
@@ -219,8 +226,9 @@ async fn check(
         found.push(row.0);
 
         fixture.set_policy(Some(&denial)).await;
-        let places = [Place::Header, Place::Query, Place::Form];
-        for fields in variations(&plain, if row.0 == "PostObject" { &places } else { &places[..2] })
+        let locations = [FieldLocation::Header, FieldLocation::Query, FieldLocation::Form];
+        for fields in
+            variations(&plain, if row.0 == "PostObject" { &locations } else { &locations[..2] })
         {
             let calls = fixture.send(&row, &fields).await;
             assert_eq!(
@@ -258,6 +266,7 @@ async fn further_permissions_of_a_new_object_are_always_asked() {
         ("x-amz-object-lock-mode", "GOVERNANCE"),
         ("x-amz-object-lock-retain-until-date", "2999-01-01T00:00:00Z"),
     ];
+
     for (sent, action, trace) in [
         (&retention[..], "s3:PutObjectRetention", "mode: Governance"),
         (&[("x-amz-object-lock-legal-hold", "ON")], "s3:PutObjectLegalHold", "legal_hold: Some"),
@@ -275,6 +284,7 @@ async fn further_permissions_of_a_new_object_are_always_asked() {
 async fn a_denied_value_is_denied_in_every_spelling() {
     let with_acl = "PostObject CopyObject PutObject PutObjectAcl CreateMultipartUpload";
     let listings = "ListObjectsV2 ListObjects ListObjectVersions";
+
     for (name, value, trace, operations) in [
         ("x-amz-acl", "public-read", "AllUsers", with_acl),
         ("x-amz-grant-read", EVERYBODY, "AllUsers", with_acl),
@@ -296,7 +306,9 @@ async fn a_denied_value_is_denied_in_every_spelling() {
 
 #[tokio::test]
 async fn a_write_once_policy_lets_nothing_be_overwritten() {
-    let condition = json!({"Null": {"s3:if-none-match": "true"}, "Bool": {"s3:ObjectCreationOperation": "true"}});
+    let condition = json!({
+        "Null": {"s3:if-none-match": "true"}, "Bool": {"s3:ObjectCreationOperation": "true"},
+    });
     let overwrites = |call: &str| {
         is_one_of(call, &["CommitKey", "CopyKey", "CompleteUpload"]) && !call.contains("IfAbsent")
     };

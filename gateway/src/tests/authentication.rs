@@ -2,7 +2,9 @@
 
 use crate::config::GatewayConfig;
 use crate::routes::every_route;
-use crate::tests::harness::{ALT, Call, MAIN, Signing, gateway_over, put, verdict, with_bucket};
+use crate::tests::harness::{
+    ALT, MAIN, Signing, TestRequest, gateway_over, put, verdict, with_bucket,
+};
 
 #[tokio::test]
 async fn every_operation_in_every_mode_passes_authentication() {
@@ -15,6 +17,7 @@ async fn every_operation_in_every_mode_passes_authentication() {
         Some("STREAMING-AWS4-ECDSA-P256-SHA256-PAYLOAD"),
         Some("no mode"),
     ];
+
     let mut requests = 0;
     for (method, uri, is_signed) in every_route("/bucket", "/key") {
         // Each route gets a new gateway, because a throttled one would not look at the signatures.
@@ -24,17 +27,18 @@ async fn every_operation_in_every_mode_passes_authentication() {
             for signing in
                 [Signing::Header, Signing::Presigned, Signing::PresignedV2, Signing::None]
             {
-                let mut call = Call::new(method, &uri).signing(signing);
+                let mut call = TestRequest::new(method, &uri).signing(signing);
                 call.payload = payload;
                 for (access_key, secret) in [(call.access_key, "wrong"), ("NOBODY", "secret")] {
                     let mut call = call.clone();
                     (call.access_key, call.secret) = (access_key, secret.to_owned());
-                    let answer = call.send(&gateway).await;
-                    let status = answer.status.as_u16();
+
+                    let response = call.send(&gateway).await;
+                    let status = response.status.as_u16();
                     assert!(
                         [400, 403, 404, 405, 412, 501].contains(&status),
                         "{method} {uri} {signing:?} {payload:?}: {}",
-                        answer.verdict()
+                        response.verdict()
                     );
                     if signing == Signing::Header && payload.is_none() && is_signed {
                         assert_eq!(status, 403, "{method} {uri}");
@@ -55,6 +59,7 @@ async fn every_operation_in_every_mode_passes_authentication() {
             }
         }
     }
+
     assert!(requests > 5000, "{requests}");
 }
 
@@ -68,10 +73,11 @@ async fn nothing_can_be_added_to_a_signed_request() {
     om.put_key("bucket", "key").await;
     om.put_key("private", "bucket/key").await;
     om.take_calls();
+
     let mut requests = 0;
     for (method, uri, _) in every_route("/bucket", "/key") {
         for signing in [Signing::Header, Signing::Presigned, Signing::PresignedV2] {
-            let call = Call::new(method, &uri)
+            let call = TestRequest::new(method, &uri)
                 .signing(signing)
                 .header("x-amz-expected-bucket-owner", "main-id");
             let signed = call.request();
@@ -80,6 +86,7 @@ async fn nothing_can_be_added_to_a_signed_request() {
                 *request.uri_mut() = uri.parse().unwrap();
                 request
             };
+
             let mut changed = vec![with_uri(format!("http://private.localhost{}", signed.uri()))];
             let query = signed.uri().query().unwrap_or("");
             for pair in query.split('&').filter(|pair| !pair.is_empty()) {
@@ -92,13 +99,14 @@ async fn nothing_can_be_added_to_a_signed_request() {
                 request.headers_mut().append(name, http::HeaderValue::from_static("other"));
                 changed.push(request);
             }
+
             for request in changed {
                 let shown = format!("{method} {} {:?}", request.uri(), request.headers());
-                let answer = call.send_as(request, &gateway).await;
+                let response = call.send_as(request, &gateway).await;
                 assert!(
-                    [400, 403, 412, 501].contains(&answer.status.as_u16()),
+                    [400, 403, 412, 501].contains(&response.status.as_u16()),
                     "{shown}: {}",
-                    answer.verdict()
+                    response.verdict()
                 );
                 let reached = om.take_calls();
                 let harmless = ["GetSigningKey", "SignV2"];
@@ -110,6 +118,7 @@ async fn nothing_can_be_added_to_a_signed_request() {
             }
         }
     }
+
     assert!(requests > 1000, "{requests}");
 }
 
@@ -119,7 +128,7 @@ async fn nothing_can_be_added_to_a_signed_request() {
 async fn a_signed_value_cannot_be_taken_apart() {
     let (gateway, om) = with_bucket().await;
     om.put_key("bucket", "a").await;
-    let call = Call::new("PUT", "/bucket/k").header("x-amz-copy-source", "/bucket/a,b");
+    let call = TestRequest::new("PUT", "/bucket/k").header("x-amz-copy-source", "/bucket/a,b");
     let mut request = call.request();
     request.headers_mut().insert("x-amz-copy-source", http::HeaderValue::from_static("/bucket/a"));
     request.headers_mut().append("x-amz-copy-source", http::HeaderValue::from_static("b"));
@@ -136,6 +145,7 @@ async fn headers_in_a_signed_query_count() {
             let gateway = gateway.clone();
             async move { put(uri, b"").signing(signing).send(&gateway).await.verdict() }
         };
+
         assert_eq!(
             put("/bucket/key?x-amz-meta-who=me&x-amz-storage-class=REDUCED_REDUNDANCY").await,
             "200"
@@ -144,6 +154,7 @@ async fn headers_in_a_signed_query_count() {
         assert_eq!(commit.attributes.user_metadata, [("who".to_owned(), "me".to_owned())]);
         assert_eq!(commit.storage_class, wire::om::StorageClass::ReducedRedundancy);
         assert_eq!(put("/bucket/key?If-None-Match=%2A").await, "412 PreconditionFailed");
+
         // The JavaScript SDK adds the checksum of an empty body to every URL that it signs.
         assert_eq!(
             put("/bucket/key?x-amz-checksum-crc32=AAAAAA%3D%3D&x-amz-sdk-checksum-algorithm=CRC32")
@@ -151,6 +162,7 @@ async fn headers_in_a_signed_query_count() {
             "200"
         );
         om.take_commits();
+
         for (refused, expected) in [
             ("x-amz-acl=public-read", "400 AccessControlListNotSupported"),
             ("x-amz-grant-read=id%3Dx", "400 InvalidArgument"),
@@ -158,15 +170,16 @@ async fn headers_in_a_signed_query_count() {
             ("x-amz-mfa=1", "501 NotImplemented"),
         ] {
             let uri = format!("/bucket/key?{refused}");
-            let call = Call::new("PUT", &uri)
+            let call = TestRequest::new("PUT", &uri)
                 .header("content-length", "5")
                 .body(b"bytes")
                 .signing(signing);
             assert_eq!(call.send(&gateway).await.verdict(), expected, "{uri}");
         }
+
         // If the source of a copy is in the query, the empty body must not be stored instead.
-        let copy =
-            Call::new("PUT", "/bucket/copy?x-amz-copy-source=%2Fbucket%2Fabsent").signing(signing);
+        let copy = TestRequest::new("PUT", "/bucket/copy?x-amz-copy-source=%2Fbucket%2Fabsent")
+            .signing(signing);
         assert_eq!(copy.send(&gateway).await.verdict(), "404 NoSuchKey");
         assert!(om.take_commits().is_empty());
     }
@@ -176,40 +189,44 @@ async fn headers_in_a_signed_query_count() {
 async fn anonymous_and_strangers_are_refused() {
     let (gateway, om) = with_bucket().await;
     om.put_key("bucket", "key").await;
+
     for (method, uri, _) in every_route("/bucket", "/key") {
-        let answer = Call::new(method, &uri).signing(Signing::None).send(&gateway).await;
+        let response = TestRequest::new(method, &uri).signing(Signing::None).send(&gateway).await;
         assert!(
-            [400, 403, 412].contains(&answer.status.as_u16()),
+            [400, 403, 412].contains(&response.status.as_u16()),
             "{method} {uri}: {}",
-            answer.verdict()
+            response.verdict()
         );
-        let answer = Call::new(method, &uri).by(ALT).send(&gateway).await;
+        let response = TestRequest::new(method, &uri).by(ALT).send(&gateway).await;
         assert!(
-            !answer.status.is_success() || ["/", "/bucket"].contains(&uri.as_str()),
+            !response.status.is_success() || ["/", "/bucket"].contains(&uri.as_str()),
             "{method} {uri}"
         );
     }
+
     for (method, uri, expected) in [
         ("PUT", "/new-bucket", "403 AccessDenied"),
         ("PUT", "/absent/key", "404 NoSuchBucket"),
         ("GET", "/", "403 AccessDenied"),
     ] {
-        let answer = Call::new(method, uri).signing(Signing::None).send(&gateway).await;
-        assert_eq!(answer.verdict(), expected, "{method} {uri}");
+        let response = TestRequest::new(method, uri).signing(Signing::None).send(&gateway).await;
+        assert_eq!(response.verdict(), expected, "{method} {uri}");
     }
+
     assert_eq!(verdict(&gateway, "GET", "/bucket/key?acl").await, "200");
-    let answer = Call::new("GET", "/bucket?list-type=2").by(ALT).send(&gateway).await;
-    assert_eq!(answer.verdict(), "403 AccessDenied");
-    let answer = Call::new("PUT", "/bucket").by(ALT).send(&gateway).await;
-    assert_eq!(answer.verdict(), "409 BucketAlreadyExists");
+    let response = TestRequest::new("GET", "/bucket?list-type=2").by(ALT).send(&gateway).await;
+    assert_eq!(response.verdict(), "403 AccessDenied");
+    let response = TestRequest::new("PUT", "/bucket").by(ALT).send(&gateway).await;
+    assert_eq!(response.verdict(), "409 BucketAlreadyExists");
 }
 
 #[tokio::test]
 async fn all_ways_to_sign_work() {
     let (gateway, _) = with_bucket().await;
     for signing in [Signing::Header, Signing::Presigned, Signing::PresignedV2] {
-        let answer = Call::new("GET", "/bucket?location").signing(signing).send(&gateway).await;
-        assert_eq!(answer.verdict(), "200", "{signing:?}: {}", answer.body);
+        let response =
+            TestRequest::new("GET", "/bucket?location").signing(signing).send(&gateway).await;
+        assert_eq!(response.verdict(), "200", "{signing:?}: {}", response.body);
     }
 }
 
@@ -219,29 +236,32 @@ async fn stale_knowledge_is_decided_again() {
     assert_eq!(verdict(&gateway, "GET", "/bucket").await, "200");
     om.touch_bucket("bucket").await;
     assert_eq!(verdict(&gateway, "GET", "/bucket").await, "200");
+
     om.take_calls();
     om.touch_access_key(MAIN).await;
     assert_eq!(verdict(&gateway, "GET", "/bucket").await, "200");
     assert_eq!(om.take_calls(), ["ListKeys", "GetSigningKey", "ListKeys"]);
+
     // The permission that was cached for the former owner must not count.
     om.give_bucket("bucket", ALT).await;
     assert_eq!(verdict(&gateway, "GET", "/bucket").await, "403 AccessDenied");
-    assert_eq!(Call::new("GET", "/bucket").by(ALT).send(&gateway).await.verdict(), "200");
+    assert_eq!(TestRequest::new("GET", "/bucket").by(ALT).send(&gateway).await.verdict(), "200");
 }
 
 #[tokio::test]
 async fn a_change_of_one_user_costs_the_others_nothing() {
     let (gateway, om) = with_bucket().await;
     for user in [MAIN, ALT] {
-        assert_eq!(Call::new("GET", "/").by(user).send(&gateway).await.verdict(), "200");
+        assert_eq!(TestRequest::new("GET", "/").by(user).send(&gateway).await.verdict(), "200");
     }
+
     om.touch_access_key(ALT).await;
     om.take_calls();
     for uri in ["/", "/bucket"] {
         assert_eq!(verdict(&gateway, "GET", uri).await, "200");
     }
     assert_eq!(om.take_calls(), ["ListBuckets", "ListKeys"]);
-    assert_eq!(Call::new("GET", "/").by(ALT).send(&gateway).await.verdict(), "200");
+    assert_eq!(TestRequest::new("GET", "/").by(ALT).send(&gateway).await.verdict(), "200");
     assert_eq!(om.take_calls(), ["ListBuckets", "GetSigningKey", "ListBuckets"]);
 }
 
@@ -253,19 +273,22 @@ async fn a_removed_access_key_is_refused_at_once() {
         let (gateway, om) = with_bucket().await;
         assert_eq!(verdict(&gateway, "GET", "/bucket").await, "200");
         om.remove_access_key(MAIN).await;
-        let answer = verdict(&gateway, method, uri).await;
+        let response = verdict(&gateway, method, uri).await;
         assert!(
-            ["403", "403 InvalidAccessKeyId"].contains(&answer.as_str()),
-            "{method} {uri}: {answer}"
+            ["403", "403 InvalidAccessKeyId"].contains(&response.as_str()),
+            "{method} {uri}: {response}"
         );
-        assert_eq!(Call::new("GET", "/").by(ALT).send(&gateway).await.verdict(), "200");
+        assert_eq!(TestRequest::new("GET", "/").by(ALT).send(&gateway).await.verdict(), "200");
     }
 }
 
 #[tokio::test]
 async fn a_removed_access_key_has_no_identity() {
     let (gateway, om) = with_bucket().await;
-    let ask = Call { service: "sts", ..Call::new("POST", "/").body(b"Action=GetCallerIdentity") };
+    let ask = TestRequest {
+        service: "sts",
+        ..TestRequest::new("POST", "/").body(b"Action=GetCallerIdentity")
+    };
     assert_eq!(ask.send(&gateway).await.element("UserId"), Some("main-id"));
     om.give_access_key(MAIN, ALT).await;
     assert_eq!(ask.send(&gateway).await.element("UserId"), Some("alt-id"));
@@ -280,10 +303,12 @@ async fn a_new_owner_is_not_refused_by_what_a_gateway_remembers() {
     for gateway in [&first, &second] {
         assert_eq!(verdict(gateway, "GET", "/bucket").await, "200");
     }
+
     assert_eq!(verdict(&first, "DELETE", "/bucket").await, "204");
-    assert_eq!(Call::new("PUT", "/bucket").by(ALT).send(&first).await.verdict(), "200");
-    assert_eq!(Call::new("GET", "/bucket").by(ALT).send(&second).await.verdict(), "200");
+    assert_eq!(TestRequest::new("PUT", "/bucket").by(ALT).send(&first).await.verdict(), "200");
+    assert_eq!(TestRequest::new("GET", "/bucket").by(ALT).send(&second).await.verdict(), "200");
     assert_eq!(verdict(&second, "GET", "/bucket").await, "403 AccessDenied");
+
     // The first user's access key now belongs to the second. SDKs repeat a request after a 503.
     om.give_access_key(MAIN, ALT).await;
     assert_eq!(verdict(&second, "GET", "/bucket").await, "503 ServiceUnavailable");
@@ -294,7 +319,7 @@ async fn a_new_owner_is_not_refused_by_what_a_gateway_remembers() {
 async fn expected_bucket_owner_is_compared() {
     let (gateway, _) = with_bucket().await;
     let call = |owner: &'static str| {
-        Call::new("GET", "/bucket").header("x-amz-expected-bucket-owner", owner)
+        TestRequest::new("GET", "/bucket").header("x-amz-expected-bucket-owner", owner)
     };
     assert_eq!(call("main-id").send(&gateway).await.verdict(), "200");
     assert_eq!(call("alt-id").send(&gateway).await.verdict(), "403 AccessDenied");
@@ -307,15 +332,17 @@ async fn expected_owner_of_a_copys_source_is_compared() {
     let (gateway, om) = with_bucket().await;
     assert_eq!(verdict(&gateway, "PUT", "/other").await, "200");
     om.put_key("other", "source").await;
-    let begun = Call::new("POST", "/bucket/key?uploads").send(&gateway).await;
+    let begun = TestRequest::new("POST", "/bucket/key?uploads").send(&gateway).await;
     let part = format!("/bucket/key?partNumber=1&uploadId={}", begun.element("UploadId").unwrap());
+
     for uri in ["/bucket/key", &part] {
         let copy = |source, target| {
-            Call::new("PUT", uri)
+            TestRequest::new("PUT", uri)
                 .header("x-amz-copy-source", "other/source")
                 .header("x-amz-source-expected-bucket-owner", source)
                 .header("x-amz-expected-bucket-owner", target)
         };
+
         om.take_calls();
         assert_eq!(
             copy("alt-id", "main-id").send(&gateway).await.verdict(),

@@ -1,7 +1,9 @@
 //! Tests of buckets and their configurations.
 
 use crate::config::GatewayConfig;
-use crate::tests::harness::{ALT, Call, gateway, gateway_over, gateway_with, verdict, with_bucket};
+use crate::tests::harness::{
+    ALT, TestRequest, gateway, gateway_over, gateway_with, verdict, with_bucket,
+};
 
 #[tokio::test]
 async fn buckets_live_and_die() {
@@ -10,13 +12,16 @@ async fn buckets_live_and_die() {
     assert_eq!(verdict(&gateway, "HEAD", "/bucket/").await, "200");
     assert_eq!(verdict(&gateway, "PUT", "/Bad_Name").await, "400 InvalidBucketName");
     assert_eq!(verdict(&gateway, "GET", "/absent").await, "404 NoSuchBucket");
-    let head = Call::new("HEAD", "/absent").send(&gateway).await;
+
+    let head = TestRequest::new("HEAD", "/absent").send(&gateway).await;
     assert_eq!((head.status.as_u16(), head.body.as_str()), (404, ""));
     assert_eq!(head.headers["x-amz-bucket-region"], "us-east-1");
+
     om.put_key("bucket", "key").await;
     assert_eq!(verdict(&gateway, "DELETE", "/bucket").await, "409 BucketNotEmpty");
     assert_eq!(verdict(&gateway, "DELETE", "/bucket/key").await, "204");
     assert_eq!(verdict(&gateway, "DELETE", "/bucket/key").await, "204");
+
     assert_eq!(verdict(&gateway, "DELETE", "/bucket").await, "204");
     assert_eq!(verdict(&gateway, "DELETE", "/bucket").await, "404 NoSuchBucket");
     assert_eq!(verdict(&gateway, "GET", "/bucket").await, "404 NoSuchBucket");
@@ -28,15 +33,16 @@ async fn location_is_kept_and_region_decides_about_repeats() {
     let (gateway, _) = gateway_with(config).await;
     assert_eq!(verdict(&gateway, "PUT", "/plain").await, "200");
     assert_eq!(verdict(&gateway, "PUT", "/plain").await, "409 BucketAlreadyOwnedByYou");
-    let answer = Call::new("GET", "/plain?location").send(&gateway).await;
-    assert_eq!(answer.body.split("\">").nth(1), Some("eu-north-1</LocationConstraint>"));
+    let response = TestRequest::new("GET", "/plain?location").send(&gateway).await;
+    assert_eq!(response.body.split("\">").nth(1), Some("eu-north-1</LocationConstraint>"));
+
     let body = b"<CreateBucketConfiguration><Location/></CreateBucketConfiguration>";
     assert_eq!(
-        Call::new("PUT", "/third").body(body).send(&gateway).await.verdict(),
+        TestRequest::new("PUT", "/third").body(body).send(&gateway).await.verdict(),
         "501 NotImplemented"
     );
     assert_eq!(
-        Call::new("PUT", "/third").body(b"<Other/>").send(&gateway).await.verdict(),
+        TestRequest::new("PUT", "/third").body(b"<Other/>").send(&gateway).await.verdict(),
         "400 MalformedXML"
     );
     assert_eq!(verdict(&gateway, "GET", "/third").await, "404 NoSuchBucket");
@@ -48,24 +54,32 @@ async fn list_buckets_pages() {
     for name in ["/aaa", "/abb", "/bcc"] {
         verdict(&gateway, "PUT", name).await;
     }
-    Call::new("PUT", "/foreign").by(ALT).send(&gateway).await;
-    let all = Call::new("GET", "/").send(&gateway).await;
+    TestRequest::new("PUT", "/foreign").by(ALT).send(&gateway).await;
+
+    let all = TestRequest::new("GET", "/").send(&gateway).await;
     assert_eq!(all.elements("Name"), ["aaa", "abb", "bcc"]);
     assert_eq!((all.element("ID"), all.element("ContinuationToken")), (Some("main-id"), None));
-    let first = Call::new("GET", "/?max-buckets=2").send(&gateway).await;
+
+    let first = TestRequest::new("GET", "/?max-buckets=2").send(&gateway).await;
     let uri = format!(
         "/?max-buckets=2&continuation-token={}",
         first.element("ContinuationToken").unwrap()
     );
-    let second = Call::new("GET", &uri).send(&gateway).await;
+    let second = TestRequest::new("GET", &uri).send(&gateway).await;
     assert_eq!((second.elements("Name"), second.element("ContinuationToken")), (vec!["bcc"], None));
+
     assert_eq!(
-        Call::new("GET", "/?prefix=a").send(&gateway).await.elements("Name"),
+        TestRequest::new("GET", "/?prefix=a").send(&gateway).await.elements("Name"),
         ["aaa", "abb"]
     );
     assert!(
-        Call::new("GET", "/?bucket-region=mars").send(&gateway).await.elements("Name").is_empty()
+        TestRequest::new("GET", "/?bucket-region=mars")
+            .send(&gateway)
+            .await
+            .elements("Name")
+            .is_empty()
     );
+
     for bad in ["/?max-buckets=0", "/?max-buckets=x", "/?continuation-token=%21"] {
         assert_eq!(verdict(&gateway, "GET", bad).await, "400 InvalidArgument", "{bad}");
     }
@@ -76,23 +90,27 @@ async fn a_configuration_is_kept_answered_and_deleted() {
     let (gateway, om) = with_bucket().await;
     let tags = "<TagSet><Tag><Key>team</Key><Value>a b</Value></Tag></TagSet>";
     let body = format!("<Tagging>{tags}</Tagging>");
-    let put = Call::new("PUT", "/bucket?tagging").body(body.as_bytes());
+    let put = TestRequest::new("PUT", "/bucket?tagging").body(body.as_bytes());
     assert_eq!(put.send(&gateway).await.verdict(), "204");
+
     let second = gateway_over(&om, GatewayConfig::default()).await;
     for gateway in [&gateway, &second] {
-        assert!(Call::new("GET", "/bucket?tagging").send(gateway).await.body.contains(tags));
+        assert!(TestRequest::new("GET", "/bucket?tagging").send(gateway).await.body.contains(tags));
     }
     assert_eq!(
-        Call::new("GET", "/bucket?tagging").by(ALT).send(&gateway).await.verdict(),
+        TestRequest::new("GET", "/bucket?tagging").by(ALT).send(&gateway).await.verdict(),
         "403 AccessDenied"
     );
-    let wrong =
-        Call::new("PUT", "/bucket?tagging").body(b"<Tagging><TagSet><Tag/></TagSet></Tagging>");
+
+    let wrong = TestRequest::new("PUT", "/bucket?tagging")
+        .body(b"<Tagging><TagSet><Tag/></TagSet></Tagging>");
     assert_eq!(wrong.send(&gateway).await.verdict(), "400 MalformedXML");
+
     for _ in 0..2 {
         assert_eq!(verdict(&gateway, "DELETE", "/bucket?tagging").await, "204");
         assert_eq!(verdict(&second, "GET", "/bucket?tagging").await, "404 NoSuchTagSet");
     }
+
     // A new bucket with the same name must not get the old one's configuration.
     assert_eq!(put.send(&gateway).await.verdict(), "204");
     assert_eq!(verdict(&gateway, "DELETE", "/bucket").await, "204");
@@ -119,18 +137,20 @@ async fn buckets_are_in_the_servers_region() {
             "<CreateBucketConfiguration><LocationConstraint>{constraint}</LocationConstraint>\
              </CreateBucketConfiguration>"
         );
-        let made = Call::new("PUT", "/bucket").body(body.as_bytes()).send(&gateway).await;
+
+        let made = TestRequest::new("PUT", "/bucket").body(body.as_bytes()).send(&gateway).await;
         assert_eq!(made.verdict(), verdict, "{constraint} in {region}");
         if verdict == "200" {
-            let location = Call::new("GET", "/bucket?location").send(&gateway).await;
+            let location = TestRequest::new("GET", "/bucket?location").send(&gateway).await;
             assert!(
                 location.body.contains(&format!(">{shown}</LocationConstraint>")),
                 "{}",
                 location.body
             );
+
             // This bucket was created when every name was accepted.
             om.locate_bucket("bucket", "mars-north-9").await;
-            let location = Call::new("GET", "/bucket?location").send(&gateway).await;
+            let location = TestRequest::new("GET", "/bucket?location").send(&gateway).await;
             assert!(!location.body.contains("mars"), "{}", location.body);
         }
     }
@@ -142,20 +162,25 @@ async fn pages_of_allowed_origins_see_answers_and_errors() {
     let rules = b"<CORSConfiguration><CORSRule><AllowedMethod>GET</AllowedMethod>\
                   <AllowedOrigin>http://*.example</AllowedOrigin></CORSRule></CORSConfiguration>";
     let ask = async |method: &str, uri: &str, origin: &str| {
-        let call = Call::new(method, uri)
+        let call = TestRequest::new(method, uri)
             .header("origin", origin)
             .header("access-control-request-method", "GET");
-        let answer = call.send(&gateway).await;
-        let allowed = answer.headers.get("access-control-allow-origin");
-        (answer.status.as_u16(), allowed.map(|origin| origin.to_str().unwrap().to_owned()))
+        let response = call.send(&gateway).await;
+        let allowed = response.headers.get("access-control-allow-origin");
+        (response.status.as_u16(), allowed.map(|origin| origin.to_str().unwrap().to_owned()))
     };
+
     assert_eq!(ask("OPTIONS", "/bucket/key", "http://a.example").await, (403, None));
-    assert_eq!(Call::new("PUT", "/bucket?cors").body(rules).send(&gateway).await.verdict(), "200");
+    assert_eq!(
+        TestRequest::new("PUT", "/bucket?cors").body(rules).send(&gateway).await.verdict(),
+        "200"
+    );
     let allowed = Some("http://a.example".to_owned());
     assert_eq!(ask("OPTIONS", "/bucket/key", "http://a.example").await, (200, allowed.clone()));
     assert_eq!(ask("OPTIONS", "/bucket/key", "http://other").await, (403, None));
     assert_eq!(ask("GET", "/bucket/absent", "http://a.example").await, (404, allowed));
     assert_eq!(ask("GET", "/bucket/absent", "http://other").await, (404, None));
+
     assert_eq!(verdict(&gateway, "OPTIONS", "/bucket").await, "400 BadRequest");
     assert_eq!(verdict(&gateway, "DELETE", "/bucket?cors").await, "204");
     assert_eq!(ask("OPTIONS", "/bucket/key", "http://a.example").await, (403, None));

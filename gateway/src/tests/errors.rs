@@ -4,7 +4,7 @@ use futures_util::FutureExt;
 use wire::gateway::ListRequests;
 use wire::status::Status;
 
-use crate::tests::harness::{Call, gateway, put, verdict, with_bucket};
+use crate::tests::harness::{TestRequest, gateway, put, verdict, with_bucket};
 
 #[tokio::test]
 async fn unbuilt_things_are_refused_by_name() {
@@ -14,14 +14,17 @@ async fn unbuilt_things_are_refused_by_name() {
         ("POST", "/bucket/key?restore", "RestoreObject"),
         ("PUT", "/bucket?new-thing", "new-thing"),
     ] {
-        let answer = Call::new(method, uri).send(&gateway).await;
-        assert_eq!(answer.verdict(), "501 NotImplemented", "{method} {uri}");
-        assert!(answer.element("Message").unwrap().contains(name), "{}", answer.body);
+        let response = TestRequest::new(method, uri).send(&gateway).await;
+        assert_eq!(response.verdict(), "501 NotImplemented", "{method} {uri}");
+        assert!(response.element("Message").unwrap().contains(name), "{}", response.body);
     }
-    let answer = Call::new("PUT", "/another").header("x-amz-mfa", "x").send(&gateway).await;
-    assert_eq!(answer.verdict(), "501 NotImplemented");
+
+    let response =
+        TestRequest::new("PUT", "/another").header("x-amz-mfa", "x").send(&gateway).await;
+    assert_eq!(response.verdict(), "501 NotImplemented");
     om.take_calls();
     assert_eq!(verdict(&gateway, "HEAD", "/another").await, "404");
+
     for (uri, expected) in [
         ("/bucket?versioning", "200"),
         ("/bucket?requestPayment", "200"),
@@ -38,16 +41,19 @@ async fn unbuilt_things_are_refused_by_name() {
 #[tokio::test]
 async fn errors_carry_the_request_id_of_their_header() {
     let (gateway, _) = gateway().await;
-    let answer = Call::new("GET", "/absent/k%3C").send(&gateway).await;
-    assert_eq!(answer.element("RequestId"), answer.headers["x-amz-request-id"].to_str().ok());
-    assert_eq!(answer.element("Resource"), Some("/absent/k%3C"));
-    assert!(answer.headers.contains_key("x-amz-id-2") && answer.headers["server"] == "ferrozone");
+    let response = TestRequest::new("GET", "/absent/k%3C").send(&gateway).await;
+    assert_eq!(response.element("RequestId"), response.headers["x-amz-request-id"].to_str().ok());
+    assert_eq!(response.element("Resource"), Some("/absent/k%3C"));
+    assert!(
+        response.headers.contains_key("x-amz-id-2") && response.headers["server"] == "ferrozone"
+    );
 }
 
 #[tokio::test]
 async fn state_that_passes_is_never_an_internal_error() {
     let (gateway, om) = gateway().await;
     assert_eq!(verdict(&gateway, "PUT", "/bucket").await, "200");
+
     for (status, code) in [
         (Status::Retry, "503 SlowDown"),
         (Status::NotLeader, "503 ServiceUnavailable"),
@@ -58,23 +64,24 @@ async fn state_that_passes_is_never_an_internal_error() {
         om.fail(Some(status));
         for call in [
             put("/bucket/key", b"bytes"),
-            Call::new("GET", "/bucket/key"),
-            Call::new("DELETE", "/bucket/key"),
-            Call::new("GET", "/bucket?list-type=2"),
-            Call::new("POST", "/bucket/key?uploads"),
-            Call::new("PUT", "/other"),
+            TestRequest::new("GET", "/bucket/key"),
+            TestRequest::new("DELETE", "/bucket/key"),
+            TestRequest::new("GET", "/bucket?list-type=2"),
+            TestRequest::new("POST", "/bucket/key?uploads"),
+            TestRequest::new("PUT", "/other"),
         ] {
-            let answer = call.send(&gateway).await;
-            assert_eq!(answer.verdict(), code, "{} {}", call.method, call.uri);
-            assert_eq!(answer.headers["retry-after"], "1");
-            assert!(!answer.body.contains("/var"), "{}", answer.body);
+            let response = call.send(&gateway).await;
+            assert_eq!(response.verdict(), code, "{} {}", call.method, call.uri);
+            assert_eq!(response.headers["retry-after"], "1");
+            assert!(!response.body.contains("/var"), "{}", response.body);
         }
     }
+
     // Without datanodes, OM cannot lend block ids but answers everything else.
     om.fail(None);
     om.lends_nothing();
-    let answer = put("/bucket/key", b"bytes").send(&gateway).await;
-    assert_eq!(answer.verdict(), "503 SlowDown");
+    let response = put("/bucket/key", b"bytes").send(&gateway).await;
+    assert_eq!(response.verdict(), "503 SlowDown");
     assert_eq!(put("/bucket/empty", b"").send(&gateway).await.verdict(), "200");
 }
 
@@ -87,6 +94,6 @@ async fn a_cancelled_write_is_logged_once() {
     assert!(put("/bucket/key", b"").send(&gateway).now_or_never().is_none());
 
     let filter = ListRequests { text: "PutObject".to_owned(), max: 10, ..ListRequests::default() };
-    let logged = gateway.memory.list(&filter);
+    let logged = gateway.activity_log.list(&filter);
     assert_eq!(logged.iter().map(|request| request.status).collect::<Vec<_>>(), [499, 200]);
 }

@@ -1,7 +1,7 @@
 //! Tests of listings of objects.
 
 use crate::protocol::response::iso_date;
-use crate::tests::harness::{Call, verdict, with_bucket};
+use crate::tests::harness::{TestRequest, verdict, with_bucket};
 
 #[tokio::test]
 async fn listings_page_and_group() {
@@ -11,12 +11,14 @@ async fn listings_page_and_group() {
     }
     let list = |uri: &'static str| {
         let gateway = gateway.clone();
-        async move { Call::new("GET", uri).send(&gateway).await }
+        async move { TestRequest::new("GET", uri).send(&gateway).await }
     };
+
     let v1 = list("/bucket?delimiter=%2F&max-keys=2&encoding-type=url").await;
     assert_eq!(v1.elements("Key"), ["b"]);
     assert_eq!((v1.element("NextMarker"), v1.element("IsTruncated")), (Some("b"), Some("true")));
     assert_eq!(v1.element("CommonPrefixes"), Some("<Prefix>a/</Prefix>"));
+
     let v1 = list("/bucket?marker=b&encoding-type=url").await;
     assert_eq!(v1.elements("Key"), ["c%2Bd%20e", "z/9"]);
     assert_eq!(
@@ -25,6 +27,7 @@ async fn listings_page_and_group() {
     );
     assert_eq!(v1.element("DisplayName"), Some("main"));
     assert_eq!(v1.element("ETag"), Some(format!("&quot;{}&quot;", "ab".repeat(16)).as_str()));
+
     let v1 = list("/bucket?max-keys=0&prefix=&delimiter=").await;
     assert_eq!(
         (v1.elements("Key").len(), v1.element("IsTruncated"), v1.element("Delimiter")),
@@ -40,7 +43,7 @@ async fn listings_page_and_group() {
     let token = v2.element("NextContinuationToken").unwrap();
     let uri =
         format!("/bucket?list-type=2&start-after=zzz&fetch-owner=true&continuation-token={token}");
-    let next = Call::new("GET", &uri).send(&gateway).await;
+    let next = TestRequest::new("GET", &uri).send(&gateway).await;
     assert_eq!(next.elements("Key"), ["c+d e", "z/9"]);
     assert_eq!(
         (next.element("ContinuationToken"), next.element("ID")),
@@ -74,14 +77,15 @@ async fn listings_page_and_group() {
 async fn a_time_is_the_same_in_listings_and_headers() {
     let (gateway, om) = with_bucket().await;
     om.put_key("bucket", "key").await;
-    let head = Call::new("HEAD", "/bucket/key").send(&gateway).await;
+    let head = TestRequest::new("HEAD", "/bucket/key").send(&gateway).await;
     let modified =
         httpdate::parse_http_date(head.headers["last-modified"].to_str().unwrap()).unwrap();
     let modified_ms = modified.duration_since(std::time::UNIX_EPOCH).unwrap().as_millis() as u64;
     let expected = iso_date(modified_ms);
     assert!(expected.ends_with(".000Z"), "{expected}");
+
     for uri in ["/bucket", "/bucket?list-type=2", "/bucket?versions"] {
-        let listed = Call::new("GET", uri).send(&gateway).await;
+        let listed = TestRequest::new("GET", uri).send(&gateway).await;
         assert_eq!(listed.element("LastModified"), Some(expected.as_str()), "{uri}");
     }
 }
@@ -92,14 +96,18 @@ async fn a_marker_in_a_common_prefix_passes_over_it() {
     for key in ["f/a/1", "f/a/2", "f/b", "f/c/1"] {
         om.put_key("bucket", key).await;
     }
+
     for query in ["marker", "versions&key-marker"] {
         let uri = format!("/bucket?prefix=f%2F&delimiter=%2F&{query}=f%2Fa%2F1");
-        let page = Call::new("GET", &uri).send(&gateway).await;
+        let page = TestRequest::new("GET", &uri).send(&gateway).await;
         assert_eq!(page.elements("Key"), ["f/b"], "{query}");
         assert_eq!(page.elements("CommonPrefixes"), ["<Prefix>f/c/</Prefix>"], "{query}");
     }
+
     // ListObjectsV2 has `start-after` instead of a marker, and it does not skip a common prefix.
-    let page =
-        Call::new("GET", "/bucket?list-type=2&prefix=f%2F&delimiter=%2F&start-after=f%2Fa%2F1");
+    let page = TestRequest::new(
+        "GET",
+        "/bucket?list-type=2&prefix=f%2F&delimiter=%2F&start-after=f%2Fa%2F1",
+    );
     assert_eq!(page.send(&gateway).await.elements("CommonPrefixes").len(), 2);
 }

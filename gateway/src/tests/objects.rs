@@ -3,12 +3,12 @@
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use wire::block::Replication;
-use wire::limits::BUCKET_CURRENT;
+use wire::limits::BUCKET_CACHE_TTL;
 
 use crate::config::GatewayConfig;
 use crate::proxies::TrustedProxies;
 use crate::tests::harness::{
-    Call, gateway, gateway_with, put, read_until, serve, verdict, with_bucket,
+    TestRequest, gateway, gateway_with, put, read_until, serve, verdict, with_bucket,
 };
 use crate::tests::multipart::{begin_upload, complete_body};
 
@@ -28,14 +28,16 @@ async fn many_keys_are_deleted_each_for_itself() {
         use md5::{Digest, Md5};
         base64::engine::general_purpose::STANDARD.encode(Md5::digest(&body))
     };
-    let call = || Call::new("POST", "/bucket?delete").body(body.as_bytes());
+
+    let call = || TestRequest::new("POST", "/bucket?delete").body(body.as_bytes());
     assert_eq!(call().send(&gateway).await.verdict(), "400 InvalidRequest");
     let wrong = call().header("content-md5", "1B2M2Y8AsgTpgAmY7PhCfg==").send(&gateway).await;
     assert_eq!(wrong.verdict(), "400 BadDigest");
-    let answer = call().header("content-md5", &md5).send(&gateway).await;
-    assert_eq!(answer.status.as_u16(), 200);
-    assert_eq!(answer.elements("Deleted").len(), 151);
-    assert_eq!(answer.elements("Code"), ["NoSuchVersion", "NoSuchKey"]);
+
+    let response = call().header("content-md5", &md5).send(&gateway).await;
+    assert_eq!(response.status.as_u16(), 200);
+    assert_eq!(response.elements("Deleted").len(), 151);
+    assert_eq!(response.elements("Code"), ["NoSuchVersion", "NoSuchKey"]);
     assert_eq!(verdict(&gateway, "DELETE", "/bucket").await, "204");
 }
 
@@ -46,7 +48,7 @@ async fn another_replication_holds_for_new_keys_once_it_is_named() {
     assert_eq!(put("/bucket/key", b"").send(&gateway).await.verdict(), "200");
     om.set_replication("bucket", Replication::Three).await;
     // The operator's command waits this long before it reports that the change is in force.
-    tokio::time::sleep(BUCKET_CURRENT).await;
+    tokio::time::sleep(BUCKET_CACHE_TTL).await;
     om.take_calls();
     om.take_commits();
     for key in ["/bucket/key", "/bucket/other"] {
@@ -81,12 +83,12 @@ async fn storage_class_chooses_the_replication() {
         assert_eq!(om.take_commits()[0].replication, replication, "{bucket:?} {class:?}");
 
         let shown = class.filter(|class| *class != "STANDARD");
-        let head = Call::new("HEAD", "/bucket/key").send(&gateway).await;
+        let head = TestRequest::new("HEAD", "/bucket/key").send(&gateway).await;
         assert_eq!(
             head.headers.get("x-amz-storage-class").map(|value| value.to_str().unwrap()),
             shown
         );
-        let list = Call::new("GET", "/bucket?list-type=2").send(&gateway).await;
+        let list = TestRequest::new("GET", "/bucket?list-type=2").send(&gateway).await;
         assert_eq!(list.element("StorageClass"), Some(class.unwrap_or("STANDARD")));
     }
 }
@@ -97,6 +99,7 @@ async fn witness_is_told_only_where_it_is_configured() {
         let (gateway, _) =
             gateway_with(GatewayConfig { witness, ..GatewayConfig::default() }).await;
         assert_eq!(verdict(&gateway, "PUT", "/bucket").await, "200");
+
         let mut last = 0;
         for (method, uri, status, is_write) in [
             ("PUT", "/bucket/key", 200, true),
@@ -107,11 +110,11 @@ async fn witness_is_told_only_where_it_is_configured() {
             ("DELETE", "/bucket/key", 204, true),
             ("GET", "/bucket/key", 404, false),
         ] {
-            let call = if method == "PUT" { put(uri, b"") } else { Call::new(method, uri) };
-            let answer = call.send(&gateway).await;
-            assert_eq!(answer.status.as_u16(), status, "{method} {uri}");
+            let call = if method == "PUT" { put(uri, b"") } else { TestRequest::new(method, uri) };
+            let response = call.send(&gateway).await;
+            assert_eq!(response.status.as_u16(), status, "{method} {uri}");
             let shown =
-                answer.headers.get("x-ferrozone-witness").map(|value| value.to_str().unwrap());
+                response.headers.get("x-ferrozone-witness").map(|value| value.to_str().unwrap());
             assert_eq!(shown.is_some(), witness, "{method} {uri}");
             // Each write has its own index, and a later read has at least the same one.
             let index = shown.map_or(0, |text| text.parse().unwrap());
@@ -129,11 +132,11 @@ async fn the_end_of_an_empty_object_is_empty() {
     let (gateway, _) = with_bucket().await;
     assert_eq!(put("/bucket/empty", b"").send(&gateway).await.verdict(), "200");
     for method in ["GET", "HEAD"] {
-        let ask = |range| Call::new(method, "/bucket/empty").header("range", range);
-        let answer = ask("bytes=-1").send(&gateway).await;
-        assert_eq!((answer.status.as_u16(), answer.body.as_str()), (200, ""), "{method}");
-        assert_eq!(answer.headers["content-length"], "0");
-        assert!(!answer.headers.contains_key("content-range"));
+        let ask = |range| TestRequest::new(method, "/bucket/empty").header("range", range);
+        let response = ask("bytes=-1").send(&gateway).await;
+        assert_eq!((response.status.as_u16(), response.body.as_str()), (200, ""), "{method}");
+        assert_eq!(response.headers["content-length"], "0");
+        assert!(!response.headers.contains_key("content-range"));
         for range in ["bytes=0-", "bytes=-0"] {
             assert_eq!(ask(range).send(&gateway).await.status.as_u16(), 416, "{method} {range}");
         }
@@ -156,19 +159,26 @@ async fn text_beyond_ascii_comes_back_by_one_rule() {
             .header("cache-control", text)
             .header("x-amz-meta-a", text);
         assert_eq!(call.send(&gateway).await.verdict(), "200");
-        let head = Call::new("HEAD", "/bucket/key").send(&gateway).await;
+
+        let head = TestRequest::new("HEAD", "/bucket/key").send(&gateway).await;
         assert_eq!(head.headers["content-disposition"].as_bytes(), text.as_bytes());
         assert_eq!(head.headers["x-amz-meta-a"], word);
+
         let etag = head.headers["etag"].to_str().unwrap();
-        let unchanged =
-            Call::new("GET", "/bucket/key").header("if-none-match", etag).send(&gateway).await;
+        let unchanged = TestRequest::new("GET", "/bucket/key")
+            .header("if-none-match", etag)
+            .send(&gateway)
+            .await;
         assert_eq!(unchanged.status.as_u16(), 304);
         assert_eq!(unchanged.headers["cache-control"].as_bytes(), text.as_bytes());
     }
-    let asked = Call::new("GET", "/bucket/key?response-cache-control=%C3%A9").send(&gateway).await;
+
+    let asked =
+        TestRequest::new("GET", "/bucket/key?response-cache-control=%C3%A9").send(&gateway).await;
     assert_eq!(asked.headers["cache-control"].as_bytes(), b"\xe9");
-    let refused =
-        Call::new("GET", "/bucket/key?response-cache-control=%E2%82%AC").send(&gateway).await;
+    let refused = TestRequest::new("GET", "/bucket/key?response-cache-control=%E2%82%AC")
+        .send(&gateway)
+        .await;
     assert_eq!(refused.verdict(), "400 InvalidArgument");
 }
 
@@ -188,18 +198,21 @@ async fn the_location_of_an_object_is_the_clients_address() {
             gateway_with(GatewayConfig { trusted_proxies, ..GatewayConfig::default() }).await;
         assert_eq!(verdict(&gateway, "PUT", "/bucket").await, "200");
         let uri = begin_upload(&gateway, "/bucket/a%20b", &[]).await;
+
         let (address, shutdown, served) = serve(&gateway).await;
         let mut stream = TcpStream::connect(address).await.unwrap();
-        let request = Call::new("POST", &uri).body(complete_body("").as_bytes()).wire();
+        let request = TestRequest::new("POST", &uri).body(complete_body("").as_bytes()).wire();
         // Proxies add this header after the client has signed the request.
         let (line, rest) =
             request.split_at(request.iter().position(|byte| *byte == b'\n').unwrap() + 1);
         let added: String =
             forwarded.iter().map(|scheme| format!("X-Forwarded-Proto: {scheme}\r\n")).collect();
+
         stream.write_all(&[line, added.as_bytes(), rest].concat()).await.unwrap();
-        let answer = read_until(&mut stream, "</CompleteMultipartUploadResult>").await;
+        let response = read_until(&mut stream, "</CompleteMultipartUploadResult>").await;
         let location = format!("<Location>{scheme}://127.0.0.1:9000/bucket/a%20b</Location>");
-        assert!(answer.contains(&location), "{proxy} {forwarded:?}: {answer}");
+        assert!(response.contains(&location), "{proxy} {forwarded:?}: {response}");
+
         shutdown.cancel();
         served.await.unwrap();
     }
@@ -214,19 +227,21 @@ async fn an_unversioned_bucket_knows_one_version_id() {
             [("GET", ""), ("DELETE", ""), ("GET", "attributes&"), ("GET", "tagging&")]
         {
             let uri = format!("/bucket/key?{subresource}versionId={version}");
-            let answer = Call::new(method, &uri)
+            let response = TestRequest::new(method, &uri)
                 .header("x-amz-object-attributes", "ETag")
                 .send(&gateway)
                 .await;
-            assert_eq!(answer.verdict(), "400 InvalidArgument", "{method} {uri}");
+            assert_eq!(response.verdict(), "400 InvalidArgument", "{method} {uri}");
         }
+
         let source = format!("bucket/key?versionId={version}");
-        let copy = Call::new("PUT", "/bucket/copy")
+        let copy = TestRequest::new("PUT", "/bucket/copy")
             .header("x-amz-copy-source", &source)
             .send(&gateway)
             .await;
         assert_eq!(copy.verdict(), "400 InvalidArgument", "{source}");
     }
+
     assert_eq!(verdict(&gateway, "GET", "/bucket/key?tagging&versionId=null").await, "200");
 }
 
@@ -234,10 +249,11 @@ async fn an_unversioned_bucket_knows_one_version_id() {
 async fn a_copy_has_no_body() {
     let (gateway, om) = with_bucket().await;
     om.put_key("bucket", "source").await;
-    let begun = Call::new("POST", "/bucket/key?uploads").send(&gateway).await;
+    let begun = TestRequest::new("POST", "/bucket/key?uploads").send(&gateway).await;
     let part = format!("/bucket/key?partNumber=1&uploadId={}", begun.element("UploadId").unwrap());
+
     for uri in ["/bucket/key", &part] {
-        let copy = Call::new("PUT", uri).header("x-amz-copy-source", "bucket/source");
+        let copy = TestRequest::new("PUT", uri).header("x-amz-copy-source", "bucket/source");
         om.take_calls();
         assert_eq!(
             copy.clone().body(b"body").send(&gateway).await.verdict(),

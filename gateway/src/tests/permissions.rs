@@ -7,13 +7,13 @@ use auth::PublicAccessBlock;
 use serde_json::{Value, json};
 use wire::message_pack;
 use wire::names::{BucketName, KeyName};
-use wire::om::{Authority, DeleteKeys, Judged, LookupKey, Rejection, WriteCondition};
+use wire::om::{Authority, DeleteKeys, LookupKey, ObservedVersion, Rejection, WriteCondition};
 
 use crate::access::gateway::Gateway;
-use crate::access::rules::{ACL, BLOCK_OF_NEW, OWNERSHIP, POLICY, PUBLIC_ACCESS_BLOCK};
+use crate::access::rules::{ACL, DEFAULT_ACCESS_BLOCK, OWNERSHIP, POLICY, PUBLIC_ACCESS_BLOCK};
 use crate::routes::every_permission;
 use crate::tests::harness::om::TestOm;
-use crate::tests::harness::{ALT, Call, Signing, gateway, gateway_over};
+use crate::tests::harness::{ALT, Signing, TestRequest, gateway, gateway_over};
 
 /// Everything in the bucket.
 fn resources() -> Value {
@@ -34,7 +34,7 @@ async fn set_rules(om: &TestOm, statements: &[Value], block: PublicAccessBlock) 
 
 async fn bucket() -> (Arc<Gateway>, Arc<TestOm>) {
     let (gateway, om) = gateway().await;
-    assert_eq!(Call::new("PUT", "/bucket").send(&gateway).await.verdict(), "200");
+    assert_eq!(TestRequest::new("PUT", "/bucket").send(&gateway).await.verdict(), "200");
     (gateway, om)
 }
 
@@ -43,40 +43,46 @@ async fn every_operation_is_refused_without_its_permission() {
     let (gateway, om) = bucket().await;
     let everybody = json!("*");
     let mut refused = 0;
+
     for (method, uri, actions) in every_permission("/bucket", "/key") {
-        let all_but_one = json!({"Effect": "Allow", "Principal": "*", "NotAction": actions, "Resource": resources()});
+        let all_but_one = json!({
+            "Effect": "Allow", "Principal": "*", "NotAction": actions, "Resource": resources(),
+        });
         let denied =
             json!({"Effect": "Deny", "Principal": "*", "Action": actions, "Resource": resources()});
         let mut elsewhere = allow(&everybody, &actions);
         elsewhere["Condition"] = json!({"IpAddress": {"aws:SourceIp": "192.0.2.1"}});
         let mut to_others = allow(&json!({"AWS": "main-id"}), &actions);
         to_others["Sid"] = json!("others");
+
         for (rules, block) in [
             (vec![all_but_one], PublicAccessBlock::default()),
             (vec![allow(&everybody, &["s3:*"]), denied], PublicAccessBlock::default()),
             (vec![elsewhere], PublicAccessBlock::default()),
             (vec![to_others], PublicAccessBlock::default()),
-            (vec![allow(&everybody, &["s3:*"])], BLOCK_OF_NEW),
+            (vec![allow(&everybody, &["s3:*"])], DEFAULT_ACCESS_BLOCK),
         ] {
             set_rules(&om, &rules, block).await;
             for signing in
                 [Signing::Header, Signing::Presigned, Signing::PresignedV2, Signing::None]
             {
-                let answer = Call::new(method, &uri).by(ALT).signing(signing).send(&gateway).await;
+                let response =
+                    TestRequest::new(method, &uri).by(ALT).signing(signing).send(&gateway).await;
                 // Nobody but the owner may use the policy. AWS says so to those whom the policy
                 // lets in.
                 let expected =
-                    if answer.status == 405 && uri.ends_with("?policy") { 405 } else { 403 };
+                    if response.status == 405 && uri.ends_with("?policy") { 405 } else { 403 };
                 assert_eq!(
-                    answer.status,
+                    response.status,
                     expected,
                     "{method} {uri} {signing:?} {rules:?}: {}",
-                    answer.verdict()
+                    response.verdict()
                 );
                 refused += 1;
             }
         }
     }
+
     assert!(refused > 400, "{refused}");
 }
 
@@ -94,15 +100,17 @@ async fn every_operation_is_open_to_those_who_have_its_permission() {
             if is_upload && signing == Signing::None {
                 continue;
             }
+
             set_rules(&om, &[allow(&principal, &actions)], PublicAccessBlock::default()).await;
-            let answer = Call::new(method, &uri).by(ALT).signing(signing).send(&gateway).await;
+            let response =
+                TestRequest::new(method, &uri).by(ALT).signing(signing).send(&gateway).await;
             let needs_signature =
                 uri.ends_with("?ownershipControls") || (method == "PUT" && uri.ends_with("?acl"));
             let is_refused = needs_signature && signing == Signing::None;
             assert_eq!(
-                answer.status == 403,
+                response.status == 403,
                 is_refused,
-                "{method} {uri} {signing:?} {principal}: {answer:?}"
+                "{method} {uri} {signing:?} {principal}: {response:?}"
             );
         }
     }
@@ -116,19 +124,22 @@ async fn the_next_request_on_every_gateway_sees_a_changed_grant() {
         gateway_over(&om, Default::default()).await,
         gateway_over(&om, Default::default()).await,
     ];
+
     let block = "/bucket?publicAccessBlock";
-    assert_eq!(Call::new("DELETE", block).send(&first).await.verdict(), "204");
+    assert_eq!(TestRequest::new("DELETE", block).send(&first).await.verdict(), "204");
     let writers = "<OwnershipControls><Rule><ObjectOwnership>ObjectWriter</ObjectOwnership>\
                    </Rule></OwnershipControls>";
-    let controls = Call::new("PUT", "/bucket?ownershipControls").body(writers.as_bytes());
+    let controls = TestRequest::new("PUT", "/bucket?ownershipControls").body(writers.as_bytes());
     assert_eq!(controls.send(&first).await.verdict(), "200");
+
     let policy = |action: &str| {
         json!({"Statement": allow(&json!({"AWS": "alt-id"}), &[action])}).to_string().into_bytes()
     };
     let (may_read, may_tag) = (policy("s3:GetObject"), policy("s3:GetObjectTagging"));
-    let set = |method, body| Call::new(method, "/bucket?policy").body(body);
-    let acl = |acl| Call::new("PUT", "/bucket/key?acl").header("x-amz-acl", acl);
+    let set = |method, body| TestRequest::new(method, "/bucket?policy").body(body);
+    let acl = |acl| TestRequest::new("PUT", "/bucket/key?acl").header("x-amz-acl", acl);
     om.put_key("bucket", "key").await;
+
     for changing in &gateways {
         for (change, status, may_read, may_tag) in [
             (set("PUT", &may_read), "204", true, false),
@@ -143,8 +154,8 @@ async fn the_next_request_on_every_gateway_sees_a_changed_grant() {
                     [("/bucket/key", may_read), ("/bucket/key?tagging", may_tag)]
                 {
                     let expected = if is_allowed { "200" } else { "403 AccessDenied" };
-                    let answer = Call::new("GET", uri).by(ALT).send(gateway).await;
-                    assert_eq!(answer.verdict(), expected, "{uri} after {change:?}");
+                    let response = TestRequest::new("GET", uri).by(ALT).send(gateway).await;
+                    assert_eq!(response.verdict(), expected, "{uri} after {change:?}");
                 }
             }
         }
@@ -156,15 +167,15 @@ async fn a_rule_that_is_not_understood_denies_until_the_owner_replaces_it() {
     let (gateway, om) = bucket().await;
     om.put_key("bucket", "key").await;
     for (kind, repair) in [
-        (&POLICY, Call::new("DELETE", "/bucket?policy")),
-        (&PUBLIC_ACCESS_BLOCK, Call::new("DELETE", "/bucket?publicAccessBlock")),
-        (&OWNERSHIP, Call::new("DELETE", "/bucket?ownershipControls")),
-        (&ACL, Call::new("PUT", "/bucket?acl").header("x-amz-acl", "private")),
+        (&POLICY, TestRequest::new("DELETE", "/bucket?policy")),
+        (&PUBLIC_ACCESS_BLOCK, TestRequest::new("DELETE", "/bucket?publicAccessBlock")),
+        (&OWNERSHIP, TestRequest::new("DELETE", "/bucket?ownershipControls")),
+        (&ACL, TestRequest::new("PUT", "/bucket?acl").header("x-amz-acl", "private")),
     ] {
         om.put_document("bucket", kind, b"of a newer version".to_vec()).await;
         for method in ["GET", "DELETE"] {
             assert_eq!(
-                Call::new(method, "/bucket/key").send(&gateway).await.status,
+                TestRequest::new(method, "/bucket/key").send(&gateway).await.status,
                 403,
                 "{kind:?}"
             );
@@ -172,7 +183,11 @@ async fn a_rule_that_is_not_understood_denies_until_the_owner_replaces_it() {
         assert_eq!(repair.clone().by(ALT).send(&gateway).await.status, 403, "{kind:?}");
 
         assert!(repair.send(&gateway).await.status.is_success(), "{kind:?}");
-        assert_eq!(Call::new("GET", "/bucket/key").send(&gateway).await.status, 200, "{kind:?}");
+        assert_eq!(
+            TestRequest::new("GET", "/bucket/key").send(&gateway).await.status,
+            200,
+            "{kind:?}"
+        );
     }
 }
 
@@ -180,7 +195,7 @@ async fn a_rule_that_is_not_understood_denies_until_the_owner_replaces_it() {
 async fn open_bucket(gateway: &Arc<Gateway>, om: &TestOm, statements: &[Value]) {
     let writers = "<OwnershipControls><Rule><ObjectOwnership>ObjectWriter</ObjectOwnership>\
                    </Rule></OwnershipControls>";
-    let controls = Call::new("PUT", "/bucket?ownershipControls").body(writers.as_bytes());
+    let controls = TestRequest::new("PUT", "/bucket?ownershipControls").body(writers.as_bytes());
     assert_eq!(controls.send(gateway).await.verdict(), "200");
     set_rules(om, statements, PublicAccessBlock::default()).await;
 }
@@ -189,22 +204,26 @@ async fn open_bucket(gateway: &Arc<Gateway>, om: &TestOm, statements: &[Value]) 
 async fn only_who_began_an_upload_adds_to_it() {
     let (gateway, om) = bucket().await;
     open_bucket(&gateway, &om, &[allow(&json!("*"), &["s3:PutObject"])]).await;
-    let begun = Call::new("POST", "/bucket/report?uploads").send(&gateway).await;
+    let begun = TestRequest::new("POST", "/bucket/report?uploads").send(&gateway).await;
     let upload = begun.element("UploadId").unwrap();
     let part = format!("/bucket/report?partNumber=1&uploadId={upload}");
     let complete = format!("/bucket/report?uploadId={upload}");
     let list = b"<CompleteMultipartUpload><Part><PartNumber>1</PartNumber><ETag>x</ETag></Part>\
                  </CompleteMultipartUpload>";
+
     for signing in [Signing::Header, Signing::None] {
         for (method, uri, body) in [("PUT", &part, &b"evil"[..]), ("POST", &complete, list)] {
-            let call = Call::new(method, uri).by(ALT).signing(signing).body(body);
+            let call = TestRequest::new(method, uri).by(ALT).signing(signing).body(body);
             let length = body.len().to_string();
-            let answer = call.header("content-length", &length).send(&gateway).await;
-            assert_eq!(answer.verdict(), "403 AccessDenied", "{method} {signing:?}");
+            let response = call.header("content-length", &length).send(&gateway).await;
+            assert_eq!(response.verdict(), "403 AccessDenied", "{method} {signing:?}");
         }
     }
-    let anonymous =
-        Call::new("POST", "/bucket/report?uploads").signing(Signing::None).send(&gateway).await;
+
+    let anonymous = TestRequest::new("POST", "/bucket/report?uploads")
+        .signing(Signing::None)
+        .send(&gateway)
+        .await;
     assert_eq!(anonymous.verdict(), "403 AccessDenied");
     assert!(anonymous.element("Message").unwrap().contains("authenticate"));
 }
@@ -214,14 +233,15 @@ async fn who_may_write_learns_nothing_of_what_is_stored() {
     let (gateway, om) = bucket().await;
     let may_write = allow(&json!("*"), &["s3:PutObject", "s3:DeleteObject"]);
     set_rules(&om, &[may_write], PublicAccessBlock::default()).await;
-    let put = Call::new("PUT", "/bucket/key").by(ALT).header("content-length", "0");
+    let put = TestRequest::new("PUT", "/bucket/key").by(ALT).header("content-length", "0");
     let refused = put.clone().header("if-none-match", "*").send(&gateway).await;
     assert_eq!(refused.verdict(), "412 PreconditionFailed");
     assert!(!refused.body.contains("ETag"), "{}", refused.body);
+
     for method in ["PUT", "DELETE"] {
         for key in ["key", "missing"] {
             let uri = format!("/bucket/{key}");
-            let call = Call::new(method, &uri)
+            let call = TestRequest::new(method, &uri)
                 .by(ALT)
                 .header("content-length", "0")
                 .header("if-match", "*");
@@ -233,15 +253,17 @@ async fn who_may_write_learns_nothing_of_what_is_stored() {
 #[tokio::test]
 async fn tags_of_an_object_are_shown_to_those_who_may_read_them() {
     let (gateway, om) = bucket().await;
-    let put = Call::new("PUT", "/bucket/tagged")
+    let put = TestRequest::new("PUT", "/bucket/tagged")
         .header("content-length", "0")
         .header("x-amz-tagging", "a=b");
     assert_eq!(put.send(&gateway).await.verdict(), "200");
+
     for (actions, count) in
         [(&["s3:GetObject"][..], false), (&["s3:GetObject", "s3:GetObjectTagging"], true)]
     {
         set_rules(&om, &[allow(&json!("*"), actions)], PublicAccessBlock::default()).await;
-        let shown = Call::new("HEAD", "/bucket/tagged").signing(Signing::None).send(&gateway).await;
+        let shown =
+            TestRequest::new("HEAD", "/bucket/tagged").signing(Signing::None).send(&gateway).await;
         assert_eq!(
             (shown.status.as_u16(), shown.headers.contains_key("x-amz-tagging-count")),
             (200, count)
@@ -252,10 +274,11 @@ async fn tags_of_an_object_are_shown_to_those_who_may_read_them() {
 #[tokio::test]
 async fn a_copy_needs_permission_for_the_tags_that_it_gets() {
     let (gateway, om) = bucket().await;
-    let put = Call::new("PUT", "/bucket/tagged")
+    let put = TestRequest::new("PUT", "/bucket/tagged")
         .header("content-length", "0")
         .header("x-amz-tagging", "team=b");
     assert_eq!(put.send(&gateway).await.verdict(), "200");
+
     let read = allow(&json!("*"), &["s3:GetObject", "s3:GetObjectTagging", "s3:PutObject"]);
     for (team, expected) in
         [(None, "403 AccessDenied"), (Some("a"), "403 AccessDenied"), (Some("b"), "200")]
@@ -267,10 +290,11 @@ async fn a_copy_needs_permission_for_the_tags_that_it_gets() {
         let statements =
             if team.is_some() { vec![read.clone(), tagging] } else { vec![read.clone()] };
         set_rules(&om, &statements, PublicAccessBlock::default()).await;
+
         for condition in [None, Some(("if-none-match", "*"))] {
             let uri = format!("/bucket/copy-{team:?}-{}", condition.is_some()).replace('"', "");
             let mut copy =
-                Call::new("PUT", &uri).by(ALT).header("x-amz-copy-source", "bucket/tagged");
+                TestRequest::new("PUT", &uri).by(ALT).header("x-amz-copy-source", "bucket/tagged");
             copy.headers.extend(condition);
             assert_eq!(copy.send(&gateway).await.verdict(), expected, "{uri}");
         }
@@ -280,7 +304,8 @@ async fn a_copy_needs_permission_for_the_tags_that_it_gets() {
 #[tokio::test]
 async fn write_access_to_a_bucket_allows_no_locks() {
     let (gateway, om) = bucket().await;
-    let create = Call::new("PUT", "/locked").header("x-amz-bucket-object-lock-enabled", "true");
+    let create =
+        TestRequest::new("PUT", "/locked").header("x-amz-bucket-object-lock-enabled", "true");
     assert_eq!(create.send(&gateway).await.verdict(), "200");
     om.put_document(
         "locked",
@@ -288,13 +313,15 @@ async fn write_access_to_a_bucket_allows_no_locks() {
         message_pack::encode(&None::<PublicAccessBlock>),
     )
     .await;
+
     let writers = "<OwnershipControls><Rule><ObjectOwnership>ObjectWriter</ObjectOwnership>\
                    </Rule></OwnershipControls>";
-    let controls = Call::new("PUT", "/locked?ownershipControls").body(writers.as_bytes());
+    let controls = TestRequest::new("PUT", "/locked?ownershipControls").body(writers.as_bytes());
     assert_eq!(controls.send(&gateway).await.verdict(), "200");
-    let open = Call::new("PUT", "/locked?acl").header("x-amz-acl", "public-read-write");
+    let open = TestRequest::new("PUT", "/locked?acl").header("x-amz-acl", "public-read-write");
     assert_eq!(open.send(&gateway).await.verdict(), "200");
-    let put = Call::new("PUT", "/locked/key").by(ALT).header("content-length", "0");
+
+    let put = TestRequest::new("PUT", "/locked/key").by(ALT).header("content-length", "0");
     let tagged = put.clone().header("x-amz-tagging", "a=b").header("x-amz-acl", "public-read");
     assert_eq!(tagged.send(&gateway).await.verdict(), "200");
     let held = put.header("x-amz-object-lock-legal-hold", "ON");
@@ -305,12 +332,13 @@ async fn write_access_to_a_bucket_allows_no_locks() {
 async fn what_one_object_permits_happens_to_no_other() {
     let (gateway, om) = bucket().await;
     om.put_key("bucket", "key").await;
-    let info = gateway.present_bucket(&BucketName::new("bucket").unwrap()).await.unwrap();
+    let info = gateway.fetch_bucket_info(&BucketName::new("bucket").unwrap()).await.unwrap();
     let bucket = info.reference(Authority::default());
     let key = KeyName::new("key").unwrap();
     let look_up =
         LookupKey { bucket: bucket.clone(), key: key.clone(), layout_from: None, version: None };
     let judged = gateway.session.call(look_up).await.unwrap().info.judged();
+
     let delete = async |judged| {
         let keys = vec![(key.clone(), WriteCondition::IfUnchanged(judged))];
         let make = |context| DeleteKeys {
@@ -321,11 +349,12 @@ async fn what_one_object_permits_happens_to_no_other() {
         };
         gateway.session.command(make).await.unwrap().outcomes.remove(0)
     };
-    let retagged = Judged { changed_index: judged.changed_index + 1, ..judged };
-    for other in [Judged::ABSENT, retagged] {
+
+    let retagged = ObservedVersion { changed_index: judged.changed_index + 1, ..judged };
+    for other in [ObservedVersion::ABSENT, retagged] {
         assert_eq!(delete(other).await, Err(Rejection::ObjectChanged));
     }
     assert_eq!(delete(judged).await, Ok(()));
     assert_eq!(delete(judged).await, Err(Rejection::ObjectChanged));
-    assert_eq!(delete(Judged::ABSENT).await, Ok(()));
+    assert_eq!(delete(ObservedVersion::ABSENT).await, Ok(()));
 }

@@ -13,20 +13,25 @@ use wire::names::{BucketName, KeyName};
 use crate::access::gateway::Gateway;
 use crate::access::rules::{POLICY, PUBLIC_ACCESS_BLOCK};
 use crate::tests::harness::om::TestOm;
-use crate::tests::harness::{ALT, Answer, Call, Signing, gateway};
+use crate::tests::harness::{ALT, Signing, TestRequest, TestResponse, gateway};
 
 const RULES: &[u8] = br#"{"Statement": [
-    {"Effect": "Allow", "Principal": {"AWS": "alt-id"}, "Action": "s3:*Object", "Resource": "arn:aws:s3:::bucket/*"},
-    {"Effect": "Deny", "Principal": "*", "Action": "s3:*Object", "Resource": "arn:aws:s3:::bucket/secret/*", "Sid": "Secrets"},
-    {"Effect": "Deny", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::bucket/*",
+    {"Effect": "Allow", "Principal": {"AWS": "alt-id"}, "Action": "s3:*Object",
+     "Resource": "arn:aws:s3:::bucket/*"},
+    {"Effect": "Deny", "Principal": "*", "Action": "s3:*Object",
+     "Resource": "arn:aws:s3:::bucket/secret/*", "Sid": "Secrets"},
+    {"Effect": "Deny", "Principal": "*", "Action": "s3:GetObject",
+     "Resource": "arn:aws:s3:::bucket/*",
      "Condition": {"StringEquals": {"s3:ExistingObjectTag/state": "draft"}}},
-    {"Effect": "Allow", "Principal": "*", "Action": "s3:ListBucket", "Resource": "arn:aws:s3:::bucket",
-     "Condition": {"StringEquals": {"s3:prefix": "public/"}, "IpAddress": {"aws:SourceIp": "192.0.2.0/24"}}}
+    {"Effect": "Allow", "Principal": "*", "Action": "s3:ListBucket",
+     "Resource": "arn:aws:s3:::bucket",
+     "Condition": {"StringEquals": {"s3:prefix": "public/"},
+                   "IpAddress": {"aws:SourceIp": "192.0.2.0/24"}}}
 ]}"#;
 
 async fn bucket() -> (Arc<Gateway>, Arc<TestOm>) {
     let (gateway, om) = gateway().await;
-    assert_eq!(Call::new("PUT", "/bucket").send(&gateway).await.verdict(), "200");
+    assert_eq!(TestRequest::new("PUT", "/bucket").send(&gateway).await.verdict(), "200");
     om.put_document("bucket", &POLICY, RULES.to_vec()).await;
     let block = message_pack::encode(&Some(PublicAccessBlock::default()));
     om.put_document("bucket", &PUBLIC_ACCESS_BLOCK, block).await;
@@ -35,15 +40,16 @@ async fn bucket() -> (Arc<Gateway>, Arc<TestOm>) {
 }
 
 /// Asks by the request id that the client got.
-fn explain(gateway: &Gateway, answer: &Answer) -> Option<RefusedRequest> {
-    gateway.memory.explain(answer.headers["x-amz-request-id"].to_str().unwrap())
+fn explain(gateway: &Gateway, response: &TestResponse) -> Option<RefusedRequest> {
+    gateway.activity_log.explain(response.headers["x-amz-request-id"].to_str().unwrap())
 }
 
 #[tokio::test]
 async fn a_refusal_is_explained_to_operators_alone() {
     let (gateway, _om) = bucket().await;
-    let get = |uri: &'static str| Call::new("GET", uri).by(ALT);
+    let get = |uri: &'static str| TestRequest::new("GET", uri).by(ALT);
     let owner = ("x-amz-expected-bucket-owner", "somebody");
+
     for (call, expected) in [
         (
             get("/bucket/secret/a"),
@@ -66,21 +72,24 @@ async fn a_refusal_is_explained_to_operators_alone() {
             "no rule allows s3:ListAllMyBuckets to anonymous requests",
         ),
     ] {
-        let answer = call.send(&gateway).await;
-        assert_eq!(answer.verdict(), "403 AccessDenied", "{expected}");
-        assert_eq!(answer.element("Message"), Some("Access Denied"));
+        let response = call.send(&gateway).await;
+        assert_eq!(response.verdict(), "403 AccessDenied", "{expected}");
+        assert_eq!(response.element("Message"), Some("Access Denied"));
         assert!(
-            !answer.body.contains("Secrets") && !answer.body.contains("main-id"),
+            !response.body.contains("Secrets") && !response.body.contains("main-id"),
             "{}",
-            answer.body
+            response.body
         );
-        let refusal = explain(&gateway, &answer).unwrap();
+
+        let refusal = explain(&gateway, &response).unwrap();
         assert_eq!(refusal.why, expected);
         let user = (call.signing != Signing::None).then_some("alt");
         assert_eq!(refusal.user.as_deref(), user, "{expected}");
     }
+
     let allowed = get("/bucket/key").send(&gateway).await;
     assert_eq!((allowed.verdict().as_str(), explain(&gateway, &allowed)), ("200", None));
+
     let mut forged = get("/bucket/key");
     forged.secret = "wrong".to_owned();
     let refusal = explain(&gateway, &forged.send(&gateway).await).unwrap();
@@ -92,11 +101,12 @@ async fn a_refused_object_of_a_list_is_explained() {
     let (gateway, _om) = bucket().await;
     let body =
         b"<Delete><Object><Key>key</Key></Object><Object><Key>secret/a</Key></Object></Delete>";
-    let call = Call::new("POST", "/bucket?delete").by(ALT).body(body);
+    let call = TestRequest::new("POST", "/bucket?delete").by(ALT).body(body);
     let digest = base64::engine::general_purpose::STANDARD.encode(Md5::digest(body));
-    let answer = call.header("content-md5", &digest).send(&gateway).await;
-    assert_eq!((answer.status.as_u16(), answer.elements("Code")), (200, vec!["AccessDenied"]));
-    let refusal = explain(&gateway, &answer).unwrap();
+
+    let response = call.header("content-md5", &digest).send(&gateway).await;
+    assert_eq!((response.status.as_u16(), response.elements("Code")), (200, vec!["AccessDenied"]));
+    let refusal = explain(&gateway, &response).unwrap();
     assert_eq!(
         (refusal.user_id.as_deref(), refusal.operation.as_deref()),
         (Some("alt-id"), Some("DeleteObjects"))
@@ -108,13 +118,14 @@ async fn a_refused_object_of_a_list_is_explained() {
 async fn operators_see_each_request_without_its_signature() {
     let (gateway, _om) = bucket().await;
     let tagging = b"<Tagging><TagSet/></Tagging>";
-    let forged = Call {
+    let forged = TestRequest {
         secret: "wrong".to_owned(),
-        ..Call::new("GET", "/bucket/a%20b").signing(Signing::Presigned)
+        ..TestRequest::new("GET", "/bucket/a%20b").signing(Signing::Presigned)
     };
+
     for (call, operation, key, status, error, user, bytes_in) in [
         (
-            Call::new("PUT", "/bucket/key?tagging").body(tagging),
+            TestRequest::new("PUT", "/bucket/key?tagging").body(tagging),
             Some("PutObjectTagging"),
             "key",
             200,
@@ -123,7 +134,7 @@ async fn operators_see_each_request_without_its_signature() {
             28,
         ),
         (
-            Call::new("GET", "/bucket/c").signing(Signing::Presigned),
+            TestRequest::new("GET", "/bucket/c").signing(Signing::Presigned),
             Some("GetObject"),
             "c",
             404,
@@ -132,7 +143,7 @@ async fn operators_see_each_request_without_its_signature() {
             0,
         ),
         (
-            Call::new("GET", "/bucket/c").signing(Signing::PresignedV2).by(ALT),
+            TestRequest::new("GET", "/bucket/c").signing(Signing::PresignedV2).by(ALT),
             Some("GetObject"),
             "c",
             403,
@@ -142,17 +153,18 @@ async fn operators_see_each_request_without_its_signature() {
         ),
         (forged, None, "a b", 403, Some("SignatureDoesNotMatch"), None, 0),
     ] {
-        let answer = call.send(&gateway).await;
+        let response = call.send(&gateway).await;
         let filter = ListRequests { max: 1, ..ListRequests::default() };
-        let seen = gateway.memory.list(&filter).pop().unwrap();
-        assert_eq!(answer.headers["x-amz-request-id"], seen.request_id.as_str());
+        let seen = gateway.activity_log.list(&filter).pop().unwrap();
+
+        assert_eq!(response.headers["x-amz-request-id"], seen.request_id.as_str());
         let named = (seen.operation.as_deref(), seen.bucket.as_deref(), seen.key.as_deref());
         assert_eq!(named, (operation, Some("bucket"), Some(key)));
         assert_eq!(
             (seen.status, seen.error.as_deref(), seen.user.as_deref()),
             (status, error, user)
         );
-        assert_eq!((seen.bytes_in, seen.bytes_out), (bytes_in, answer.body.len() as u64));
+        assert_eq!((seen.bytes_in, seen.bytes_out), (bytes_in, response.body.len() as u64));
         assert_eq!(seen.why.is_some(), status == 403);
         let text = format!("{seen:?}").to_lowercase();
         assert!(!text.contains("signature=") && !text.contains("expires"), "{text}");
@@ -178,8 +190,10 @@ async fn operators_ask_what_a_user_may_do() {
     let tagging =
         b"<Tagging><TagSet><Tag><Key>state</Key><Value>draft</Value></Tag></TagSet></Tagging>";
     om.put_key("bucket", "draft").await;
-    let tagged = Call::new("PUT", "/bucket/draft?tagging").body(tagging).send(&gateway).await;
+    let tagged =
+        TestRequest::new("PUT", "/bucket/draft?tagging").body(tagging).send(&gateway).await;
     assert_eq!(tagged.verdict(), "200");
+
     for (user, action, key, is_allowed, why) in [
         (
             "alt",
@@ -213,6 +227,7 @@ async fn operators_ask_what_a_user_may_do() {
         assert_eq!(decision.is_allowed, is_allowed, "{user} {action} {key}: {}", decision.why);
         assert!(decision.why.contains(why), "{}", decision.why);
     }
+
     let from = CheckAccess {
         address: "192.0.2.7".parse().ok(),
         ..question("", "s3:ListBucket", "public/")
@@ -226,6 +241,7 @@ async fn operators_ask_what_a_user_may_do() {
 async fn senseless_questions_are_refused() {
     let (gateway, _om) = bucket().await;
     let header = |name: &str| vec![(name.to_owned(), "x".to_owned())];
+
     for (question, why) in [
         (question("nobody", "s3:GetObject", "key"), "is called nobody"),
         (question("alt", "s3:Read", "key"), "is no action"),

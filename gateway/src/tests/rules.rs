@@ -8,7 +8,7 @@ use std::sync::Arc;
 use crate::access::gateway::Gateway;
 use crate::config::GatewayConfig;
 use crate::tests::harness::om::TestOm;
-use crate::tests::harness::{Answer, Call, gateway, gateway_with};
+use crate::tests::harness::{TestRequest, TestResponse, gateway, gateway_with};
 
 const ALL_USERS: &str = r#"uri="http://acs.amazonaws.com/groups/global/AllUsers""#;
 const OWNERSHIP: &str = "x-amz-object-ownership";
@@ -27,9 +27,9 @@ async fn send(
     uri: &str,
     headers: &[(&str, &str)],
     body: &str,
-) -> Answer {
+) -> TestResponse {
     let length = body.len().to_string();
-    let mut call = Call::new(method, uri).body(body.as_bytes());
+    let mut call = TestRequest::new(method, uri).body(body.as_bytes());
     call.headers = headers.to_vec();
     call.headers.push(("content-length", &length));
     call.send(gateway).await
@@ -45,23 +45,24 @@ async fn verdict(
     send(gateway, method, uri, headers, body).await.verdict()
 }
 
-/// Returns the permissions in an answer with an ACL, each with its grantee.
-fn grants(answer: &Answer) -> Vec<(&str, &str)> {
+/// Returns the permissions in a response with an ACL, each with its grantee.
+fn grants(response: &TestResponse) -> Vec<(&str, &str)> {
     let grant = |grant: &'_ str| {
         let text = |name: &str| {
             let (_, rest) = grant.split_once(&format!("<{name}>"))?;
             let (text, _) = rest.split_once('<')?;
-            Some(answer.body.find(text).map(|at| &answer.body[at..at + text.len()]).unwrap())
+            Some(response.body.find(text).map(|at| &response.body[at..at + text.len()]).unwrap())
         };
         let grantee = text("ID").or_else(|| text("URI")?.rsplit('/').next()).unwrap();
         (grantee, text("Permission").unwrap())
     };
-    answer.elements("Grant").into_iter().map(grant).collect()
+    response.elements("Grant").into_iter().map(grant).collect()
 }
 
 fn policy(principal: &str) -> String {
     format!(
-        r#"{{"Statement": [{{"Effect":"Allow","Principal":{{"AWS":"{principal}"}},"Action":"s3:GetObject","Resource":"arn:aws:s3:::bucket/*"}}]}}"#
+        r#"{{"Statement": [{{"Effect":"Allow","Principal":{{"AWS":"{principal}"}},
+            "Action":"s3:GetObject","Resource":"arn:aws:s3:::bucket/*"}}]}}"#
     )
 }
 
@@ -102,6 +103,7 @@ async fn a_policy_comes_back_as_it_was_written() {
             body
         );
     }
+
     assert_eq!(verdict(&gateway, "DELETE", "/bucket?publicAccessBlock", &[], "").await, "204");
     assert_eq!(verdict(&gateway, "PUT", "/bucket?policy", &[], &policy("*")).await, "204");
     let status = send(&gateway, "GET", "/bucket?policyStatus", &[], "").await;
@@ -120,6 +122,7 @@ async fn new_buckets_have_the_defaults_of_aws_until_these_are_deleted() {
     assert_eq!(block.body.matches(">true<").count(), 4, "{}", block.body);
     let controls = send(&gateway, "GET", "/bucket?ownershipControls", &[], "").await;
     assert_eq!(controls.element("ObjectOwnership"), Some("BucketOwnerEnforced"));
+
     for (uri, code) in [
         ("/bucket?publicAccessBlock", "404 NoSuchPublicAccessBlockConfiguration"),
         ("/bucket?ownershipControls", "404 OwnershipControlsNotFoundError"),
@@ -129,10 +132,12 @@ async fn new_buckets_have_the_defaults_of_aws_until_these_are_deleted() {
             assert_eq!(verdict(&gateway, "GET", uri, &[], "").await, code);
         }
     }
+
     let partly = block.body.replacen("true", "false", 2);
     assert_eq!(verdict(&gateway, "PUT", "/bucket?publicAccessBlock", &[], &partly).await, "200");
     let shown = send(&gateway, "GET", "/bucket?publicAccessBlock", &[], "").await;
     assert_eq!(shown.body, partly);
+
     let writer = controls.body.replace("BucketOwnerEnforced", "ObjectWriter");
     assert_eq!(verdict(&gateway, "PUT", "/bucket?ownershipControls", &[], &writer).await, "200");
     assert_eq!(send(&gateway, "GET", "/bucket?ownershipControls", &[], "").await.body, writer);
@@ -157,6 +162,7 @@ async fn a_new_bucket_takes_no_acl_that_shares_anything() {
     ] {
         assert_eq!(verdict(&gateway, "PUT", "/bucket", headers, "").await, expected, "{headers:?}");
     }
+
     om.put_key("bucket", "key").await;
     for uri in ["/bucket?acl", "/bucket/key?acl"] {
         let shown = send(&gateway, "GET", uri, &[], "").await;
@@ -177,6 +183,7 @@ async fn a_new_bucket_takes_no_acl_that_shares_anything() {
             );
         }
     }
+
     for (acl, expected) in
         [("public-read", "400 AccessControlListNotSupported"), ("private", "200")]
     {
@@ -203,6 +210,7 @@ async fn acls_are_set_in_all_forms_and_shown() {
         let nothing = private.split_once("<Grant>").unwrap().0.to_owned()
             + "</AccessControlList></AccessControlPolicy>";
         let id_and_group = format!("id=alt-id, {ALL_USERS}");
+
         for (headers, body, expected) in [
             (&[("x-amz-acl", "public-read")][..], "", &[owner, ("AllUsers", "READ")][..]),
             (
@@ -231,6 +239,7 @@ async fn acls_are_set_in_all_forms_and_shown() {
                 .body
                 .contains("<DisplayName>main</DisplayName>")
         );
+
         let of_alt = private.replace("main-id", "alt-id");
         let of_nobody = private.replace("main-id", "nobody");
         for (headers, body, expected) in [
@@ -269,6 +278,7 @@ async fn new_objects_get_the_acl_of_their_request() {
     assert_eq!(verdict(&gateway, "PUT", "/bucket/put", public, "").await, "200");
     assert_eq!(verdict(&gateway, "PUT", "/bucket/copied", copied, "").await, "200");
     assert_eq!(verdict(&gateway, "PUT", "/bucket/private", &copied[..1], "").await, "200");
+
     for (key, expected) in [
         ("put", &[("main-id", "FULL_CONTROL"), all][..]),
         ("copied", &[all]),
@@ -277,6 +287,7 @@ async fn new_objects_get_the_acl_of_their_request() {
         let shown = send(&gateway, "GET", &format!("/bucket/{key}?acl"), &[], "").await;
         assert_eq!(grants(&shown), expected, "{key}");
     }
+
     let block = "<PublicAccessBlockConfiguration><BlockPublicAcls>true</BlockPublicAcls>\
                  </PublicAccessBlockConfiguration>";
     assert_eq!(verdict(&gateway, "PUT", "/bucket?publicAccessBlock", &[], block).await, "200");
@@ -306,12 +317,14 @@ async fn a_shared_bucket_keeps_its_acl() {
         verdict(&gateway, "GET", "/bucket?publicAccessBlock", &[], "").await,
         "404 NoSuchPublicAccessBlockConfiguration"
     );
+
     // Creating an own bucket again succeeds in this region.
     assert_eq!(verdict(&gateway, "PUT", "/bucket", &[], "").await, "200");
     let shared = &[("x-amz-acl", "public-read"), (OWNERSHIP, "BucketOwnerPreferred")];
     assert_eq!(verdict(&gateway, "PUT", "/shared", shared, "").await, "200");
     let controls = send(&gateway, "GET", "/shared?ownershipControls", &[], "").await;
     assert_eq!(controls.element("ObjectOwnership"), Some("BucketOwnerPreferred"));
+
     let enforced = controls.body.replace("BucketOwnerPreferred", "BucketOwnerEnforced");
     for (acl, expected) in
         [(None, "400 InvalidBucketAclWithObjectOwnership"), (Some("private"), "200")]

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::access::gateway::Gateway;
-use crate::tests::harness::{Answer, Call, gateway, gateway_over};
+use crate::tests::harness::{TestRequest, TestResponse, gateway, gateway_over};
 
 const ENABLED: &[u8] =
     b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
@@ -12,7 +12,7 @@ const SUSPENDED: &[u8] =
 const LOCK: &[u8] = b"<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled>\
       </ObjectLockConfiguration>";
 
-async fn send(gateway: &Arc<Gateway>, method: &str, uri: &str, body: &[u8]) -> Answer {
+async fn send(gateway: &Arc<Gateway>, method: &str, uri: &str, body: &[u8]) -> TestResponse {
     with_header(gateway, method, uri, body, ("accept", "*/*")).await
 }
 
@@ -22,15 +22,17 @@ async fn with_header(
     uri: &str,
     body: &[u8],
     (name, value): (&str, &str),
-) -> Answer {
+) -> TestResponse {
     let length = body.len().to_string();
-    let call =
-        Call::new(method, uri).header("content-length", &length).header(name, value).body(body);
+    let call = TestRequest::new(method, uri)
+        .header("content-length", &length)
+        .header(name, value)
+        .body(body);
     call.send(gateway).await
 }
 
-fn version_of(answer: &Answer) -> String {
-    answer
+fn version_of(response: &TestResponse) -> String {
+    response
         .headers
         .get("x-amz-version-id")
         .map(|id| id.to_str().unwrap().to_owned())
@@ -61,8 +63,10 @@ async fn deleted_keys_are_absent_and_come_back() {
     assert_eq!(again.verdict(), "200");
 
     let source = format!("/bucket/key?versionId={first}");
-    let restored =
-        Call::new("PUT", "/bucket/key").header("x-amz-copy-source", &source).send(&gateway).await;
+    let restored = TestRequest::new("PUT", "/bucket/key")
+        .header("x-amz-copy-source", &source)
+        .send(&gateway)
+        .await;
     assert_eq!(restored.verdict(), "200");
     assert_eq!(send(&gateway, "GET", "/bucket/key", b"").await.headers["x-amz-meta-number"], "one");
     let listed = send(&gateway, "GET", "/bucket?versions", b"").await;
@@ -121,9 +125,12 @@ async fn locks_are_refused_before_the_body_where_a_bucket_has_none() {
         assert_eq!(refused.verdict(), "400 InvalidRequest", "{uri}");
     }
     assert!(om.take_commits().is_empty());
-    let wrong = Call::new("PUT", "/locked").header("x-amz-bucket-object-lock-enabled", "yes");
+
+    let wrong =
+        TestRequest::new("PUT", "/locked").header("x-amz-bucket-object-lock-enabled", "yes");
     assert_eq!(wrong.send(&gateway).await.verdict(), "400 InvalidArgument");
-    let locked = Call::new("PUT", "/locked").header("x-amz-bucket-object-lock-enabled", "true");
+    let locked =
+        TestRequest::new("PUT", "/locked").header("x-amz-bucket-object-lock-enabled", "true");
     assert_eq!(locked.send(&gateway).await.verdict(), "200");
     assert!(send(&gateway, "GET", "/locked?versioning", b"").await.body.contains("Enabled"));
 }

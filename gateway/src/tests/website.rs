@@ -10,26 +10,26 @@ use wire::message_pack;
 use crate::access::gateway::Gateway;
 use crate::access::rules::{POLICY, PUBLIC_ACCESS_BLOCK};
 use crate::tests::harness::om::TestOm;
-use crate::tests::harness::{Answer, Call, gateway};
+use crate::tests::harness::{TestRequest, TestResponse, gateway};
 
 const WEBSITE: &str = "bucket.s3-website.localhost:9000";
 
 /// Sends a browser's request.
-async fn browse(gateway: &Arc<Gateway>, method: &str, host: &str, path: &str) -> Answer {
+async fn browse(gateway: &Arc<Gateway>, method: &str, host: &str, path: &str) -> TestResponse {
     let request =
         Request::builder().method(method).uri(path).header("host", host).body(()).unwrap();
-    Call::new(method, path).send_as(request, gateway).await
+    TestRequest::new(method, path).send_as(request, gateway).await
 }
 
 /// Makes a bucket with a website.
 async fn publish(gateway: &Arc<Gateway>, more: &str) {
-    assert_eq!(Call::new("PUT", "/bucket").send(gateway).await.verdict(), "200");
+    assert_eq!(TestRequest::new("PUT", "/bucket").send(gateway).await.verdict(), "200");
     let document = format!(
         "<WebsiteConfiguration><IndexDocument><Suffix>index.html</Suffix>\
          </IndexDocument>{more}</WebsiteConfiguration>"
     );
     let length = document.len().to_string();
-    let put = Call::new("PUT", "/bucket?website")
+    let put = TestRequest::new("PUT", "/bucket?website")
         .header("content-length", &length)
         .body(document.as_bytes());
     assert_eq!(put.send(gateway).await.verdict(), "200");
@@ -49,11 +49,12 @@ async fn open_to_all(om: &TestOm, more: &[&str]) {
     om.put_document("bucket", &POLICY, policy.to_string().into_bytes()).await;
 }
 
-/// Returns the status of an answer with its redirect or its error.
-fn shown(answer: &Answer) -> String {
-    let text = |name| answer.headers.get(name).map(|value| format!(" {}", value.to_str().unwrap()));
+/// Returns the status of a response with its redirect or its error.
+fn shown(response: &TestResponse) -> String {
+    let text =
+        |name| response.headers.get(name).map(|value| format!(" {}", value.to_str().unwrap()));
     let more = text("location").or_else(|| text("x-amz-error-code")).unwrap_or_default();
-    format!("{}{more}", answer.status.as_u16())
+    format!("{}{more}", response.status.as_u16())
 }
 
 #[tokio::test]
@@ -79,7 +80,7 @@ async fn visitors_see_pages_folders_and_errors() {
     ] {
         om.put_key("bucket", key).await;
     }
-    let moved = Call::new("PUT", "/bucket/moved")
+    let moved = TestRequest::new("PUT", "/bucket/moved")
         .header("content-length", "0")
         .header("x-amz-website-redirect-location", "https://other.test/?a=b");
     assert_eq!(moved.send(&gateway).await.verdict(), "200");
@@ -112,17 +113,18 @@ async fn visitors_see_pages_folders_and_errors() {
             ("/lost/x", lost),
         ] {
             for method in ["GET", "HEAD"] {
-                let answer = browse(&gateway, method, WEBSITE, path).await;
-                assert_eq!(shown(&answer), expected, "{method} {path}");
+                let response = browse(&gateway, method, WEBSITE, path).await;
+                assert_eq!(shown(&response), expected, "{method} {path}");
             }
         }
     }
+
     let missing = browse(&gateway, "GET", WEBSITE, "/b/").await;
     assert!(missing.body.contains("<li>Key: b/index.html</li>"), "{}", missing.body);
     let etag = &browse(&gateway, "GET", WEBSITE, "/").await.headers["etag"];
     let mut again = Request::builder().uri("/").header("host", WEBSITE).body(()).unwrap();
     again.headers_mut().insert("if-none-match", etag.clone());
-    assert_eq!(Call::new("GET", "/").send_as(again, &gateway).await.status, 304);
+    assert_eq!(TestRequest::new("GET", "/").send_as(again, &gateway).await.status, 304);
 }
 
 #[tokio::test]
@@ -138,7 +140,7 @@ async fn a_website_has_its_own_error_page() {
                     key does not exist.</li>\n<li>Key: error.html</li>\n</ul>\n<hr/>\n";
     assert!(page.body.contains(expected), "{}", page.body);
 
-    let put = Call::new("PUT", "/bucket/error.html")
+    let put = TestRequest::new("PUT", "/bucket/error.html")
         .header("content-length", "0")
         .header("content-type", "text/x-own");
     assert_eq!(put.send(&gateway).await.verdict(), "200");
@@ -147,7 +149,7 @@ async fn a_website_has_its_own_error_page() {
         // Neither condition is about the error document.
         request.headers_mut().insert("if-none-match", "*".parse().unwrap());
         request.headers_mut().insert("range", "bytes=5-6".parse().unwrap());
-        let page = Call::new("GET", path).send_as(request, &gateway).await;
+        let page = TestRequest::new("GET", path).send_as(request, &gateway).await;
         assert_eq!(
             (shown(&page).as_str(), &page.headers["content-type"]),
             (expected, &"text/x-own".parse().unwrap())
@@ -160,28 +162,30 @@ async fn a_website_is_no_way_to_the_s3_api() {
     let (gateway, om) = gateway().await;
     publish(&gateway, "").await;
     om.take_calls();
+
     for method in ["PUT", "POST", "DELETE", "PATCH"] {
-        let mut request = Call::new(method, "/key").request();
+        let mut request = TestRequest::new(method, "/key").request();
         request.headers_mut().insert("host", WEBSITE.parse().unwrap());
-        let answer = Call::new(method, "/key").send_as(request, &gateway).await;
+        let response = TestRequest::new(method, "/key").send_as(request, &gateway).await;
         assert_eq!(
-            (answer.status.as_u16(), &answer.headers["x-amz-error-code"]),
+            (response.status.as_u16(), &response.headers["x-amz-error-code"]),
             (405, &"MethodNotAllowed".parse().unwrap())
         );
         assert!(
-            answer.body.starts_with("<html>")
-                && answer.body.contains(&format!("<li>Method: {method}</li>"))
+            response.body.starts_with("<html>")
+                && response.body.contains(&format!("<li>Method: {method}</li>"))
         );
     }
     assert_eq!(om.take_calls(), [] as [&str; 0]);
+
     // A query that would select an operation of S3 selects nothing here, and the owner's signature
     // opens nothing.
     for uri in ["/?list-type=2", "/?acl", "/key?uploads"] {
-        let mut request = Call::new("GET", uri).request();
+        let mut request = TestRequest::new("GET", uri).request();
         request.headers_mut().insert("host", WEBSITE.parse().unwrap());
-        let answer = Call::new("GET", uri).send_as(request, &gateway).await;
+        let response = TestRequest::new("GET", uri).send_as(request, &gateway).await;
         assert_eq!(
-            (answer.status.as_u16(), answer.body.contains("<li>Code: AccessDenied</li>")),
+            (response.status.as_u16(), response.body.contains("<li>Code: AccessDenied</li>")),
             (403, true)
         );
     }
@@ -190,7 +194,8 @@ async fn a_website_is_no_way_to_the_s3_api() {
 #[tokio::test]
 async fn what_is_no_website_says_so() {
     let (gateway, _om) = gateway().await;
-    assert_eq!(Call::new("PUT", "/bucket").send(&gateway).await.verdict(), "200");
+    assert_eq!(TestRequest::new("PUT", "/bucket").send(&gateway).await.verdict(), "200");
+
     for (host, path, code) in [
         (WEBSITE, "/", "404 NoSuchWebsiteConfiguration"),
         ("absent.s3-website.localhost", "/a?b", "404 NoSuchBucket"),
@@ -198,20 +203,21 @@ async fn what_is_no_website_says_so() {
         (WEBSITE, "/%ff", "400 InvalidURI"),
     ] {
         for method in ["GET", "HEAD"] {
-            let answer = browse(&gateway, method, host, path).await;
+            let response = browse(&gateway, method, host, path).await;
             let shown = format!(
                 "{} {}",
-                answer.status.as_u16(),
-                answer.headers["x-amz-error-code"].to_str().unwrap()
+                response.status.as_u16(),
+                response.headers["x-amz-error-code"].to_str().unwrap()
             );
             assert_eq!(
-                (shown.as_str(), answer.body.is_empty()),
+                (shown.as_str(), response.body.is_empty()),
                 (code, method == "HEAD"),
                 "{host}{path}"
             );
-            assert_eq!(answer.headers["content-type"], "text/html; charset=utf-8");
+            assert_eq!(response.headers["content-type"], "text/html; charset=utf-8");
         }
     }
+
     let page = browse(&gateway, "GET", WEBSITE, "/").await;
     let id = page.headers["x-amz-request-id"].to_str().unwrap();
     let expected = format!(

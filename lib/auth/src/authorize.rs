@@ -1,8 +1,8 @@
 //! Decides whether a requester may perform an action on a resource.
 //!
 //! [`authorize`] is a pure function of a [`AccessQuery`], which describes the request, and the
-//! [`AccessRules`] of the bucket. Any user may create buckets and list their own. For all else the rules
-//! count in this order, as on AWS:
+//! [`AccessRules`] of the bucket. Any user may create buckets and list their own. For all else the
+//! rules count in this order, as on AWS:
 //!
 //! 1. A statement of the bucket's policy that denies the request. It counts for the bucket's owner,
 //!    too. Only the policy itself remains in the owner's hands, or a wrong one could never be

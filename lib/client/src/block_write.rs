@@ -12,11 +12,11 @@
 //!
 //! All replicas get the runs at the same speed: the slowest one holds the writer back, and none
 //! gets ahead by more than its window. A replica that has work but makes no progress for
-//! `REPLICA_PATIENCE` is pinged. If it answers, its disk is slow. Excluding it at once would cost
-//! redundancy, so it gets `LIVING_PATIENCE`. After that, or if it does not answer, it has failed,
-//! *provided that* enough other replicas make progress. If not, the writer waits for it much
-//! longer, since giving up would help nobody. Progress means that the replica takes a run or, after
-//! the last run, acknowledges the block.
+//! `REPLICA_SILENCE_TIMEOUT` is pinged. If it answers, its disk is slow. Excluding it at once would
+//! cost redundancy, so it gets `SLOW_REPLICA_TIMEOUT`. After that, or if it does not answer, it has
+//! failed, *provided that* enough other replicas make progress. If not, the writer waits for it
+//! much longer, since giving up would help nobody. Progress means that the replica takes a run or,
+//! after the last run, acknowledges the block.
 //!
 //! Invariants:
 //! * `Acknowledged` means that the block is durable on the datanode, with the length and digest
@@ -56,31 +56,31 @@ use crate::service::{ChunkStream, DatanodeService, Datanodes};
 /// Maximum number of runs that wait for one datanode.
 pub(crate) const RUNS_IN_FLIGHT_MAX: usize = 2;
 /// A replica that makes no progress for this long is pinged.
-pub(crate) const REPLICA_PATIENCE: Duration = Duration::from_millis(700);
+pub(crate) const REPLICA_SILENCE_TIMEOUT: Duration = Duration::from_millis(700);
 /// How long the answer to a ping may take. By design, a replica that gives no sign of life for a
 /// second has failed for this gateway.
-const PING_PATIENCE: Duration = Duration::from_millis(300);
+const PING_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long to wait for a replica that answers pings, if the block can do without it. A disk that
 /// is busy for a moment should not cost redundancy. But a sick disk should not cost every client
 /// three seconds either.
-const LIVING_PATIENCE: Duration = Duration::from_secs(2);
+const SLOW_REPLICA_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for a replica that the block cannot do without. That is better than an error if
 /// a disk stalls for seconds, but it must end before the client's own timeout, which is usually a
 /// minute.
-pub(crate) const LAST_PATIENCE: Duration = Duration::from_secs(10);
+pub(crate) const LAST_REPLICA_TIMEOUT: Duration = Duration::from_secs(10);
 /// If a datanode has waited this long for the next run when its write breaks off, the wait was the
 /// reason. Datanodes wait a little longer, but the last run took some time to arrive.
-const STARVED: Duration = BODY_IDLE_DEADLINE.saturating_sub(Duration::from_secs(10));
+const STARVATION_THRESHOLD: Duration = BODY_IDLE_DEADLINE.saturating_sub(Duration::from_secs(10));
 /// If a timer fires this late, this process itself was stopped. That says nothing about the
 /// datanodes.
-pub(crate) const STANDSTILL: Duration = Duration::from_millis(250);
+pub(crate) const PROCESS_PAUSE_THRESHOLD: Duration = Duration::from_millis(250);
 /// Minimum number of replicas that a block with replication THREE must keep when others are
 /// excluded.
-pub(crate) const THREE_MIN: usize = 2;
+pub(crate) const REPLICAS_MIN: usize = 2;
 
 /// The outcome of a step in writing a block.
 #[derive(Debug)]
-pub(crate) enum Verdict {
+pub(crate) enum WriteOutcome {
     /// Every remaining replica has been given the runs, or has acknowledged the block. Some may
     /// have failed.
     Reached,
@@ -96,29 +96,29 @@ pub(crate) enum Verdict {
 
 /// A block that is being written.
 pub(crate) struct BlockWrite {
-    replicas: Vec<Replica>,
+    replicas: Vec<ReplicaWrite>,
     /// How many replicas the block needs.
     needed: usize,
     /// What every receipt must say. Set when all runs have been fed.
     expected: Option<BlockReceipt>,
     /// Number of runs that every remaining replica has been given.
     fed: u64,
-    is_stuck_told: bool,
+    is_stuck_reported: bool,
     failed: Arc<FailedNodes>,
 }
 
-struct Replica {
+struct ReplicaWrite {
     datanode: DatanodeId,
     service: Option<Arc<dyn DatanodeService>>,
     feed: Option<mpsc::Sender<ChunkRun>>,
     fed: u64,
-    pace: Arc<Pace>,
-    write: Option<Write>,
-    state: State,
+    progress: Arc<ReplicaProgress>,
+    write: Option<WriteFuture>,
+    state: ReplicaWriteState,
 }
 
 #[derive(Debug)]
-enum State {
+enum ReplicaWriteState {
     Writing,
     Acknowledged,
     Refused(Failure),
@@ -126,25 +126,25 @@ enum State {
 }
 
 /// A write in progress. Dropping it stops it.
-type Write = Pin<Box<dyn Future<Output = Result<BlockReceipt, Failure>> + Send>>;
+type WriteFuture = Pin<Box<dyn Future<Output = Result<BlockReceipt, Failure>> + Send>>;
 
-impl Replica {
+impl ReplicaWrite {
     fn is_writing(&self) -> bool {
-        matches!(self.state, State::Writing)
+        matches!(self.state, ReplicaWriteState::Writing)
     }
 
     /// Whether the replica has runs to take or a block to acknowledge.
     fn is_busy(&self) -> bool {
-        self.is_writing() && (self.feed.is_none() || self.pace.is_busy())
+        self.is_writing() && (self.feed.is_none() || self.progress.is_busy())
     }
 
     /// Whether the replica is busy and has given no sign of life for so long that it must be
     /// pinged.
     fn is_silent(&self, now: Instant) -> bool {
-        self.is_busy() && self.pace.last_sign() + REPLICA_PATIENCE <= now
+        self.is_busy() && self.progress.last_activity() + REPLICA_SILENCE_TIMEOUT <= now
     }
 
-    fn end(&mut self, state: State) {
+    fn end(&mut self, state: ReplicaWriteState) {
         // Drop the write first. A write that still runs must not see its source end.
         self.write = None;
         self.feed = None;
@@ -163,20 +163,21 @@ impl BlockWrite {
     ) -> Self {
         let request =
             WriteBlock { block: lent.block, token: lent.token.clone(), length: capacity, is_exact };
-        Self::begin(datanodes, failed, lent, |datanode, pace| {
+        Self::begin(datanodes, failed, lent, |datanode, progress| {
             let (sender, receiver) = mpsc::channel(RUNS_IN_FLIGHT_MAX);
-            let ended = pace.clone();
-            let (request, body) = (request.clone(), body_of(receiver, pace));
+            let task_progress = progress.clone();
+            let (request, body) = (request.clone(), body_of(receiver, progress));
+
             // This needs its own task, so that the next run can be hashed while the datanode checks
             // this one.
             let task = platform::task::spawn(async move {
                 let outcome = datanode.write_block(request, body).await;
                 // Record the time now, because nobody may look at the outcome before the body
                 // continues.
-                ended.ended();
+                task_progress.note_ended();
                 outcome
             });
-            (Some(sender), Box::pin(Stopping(task)))
+            (Some(sender), Box::pin(WriteTask(task)))
         })
     }
 
@@ -200,58 +201,63 @@ impl BlockWrite {
         datanodes: &Datanodes,
         failed: Arc<FailedNodes>,
         lent: &LentBlock,
-        start: impl Fn(Arc<dyn DatanodeService>, Arc<Pace>) -> (Option<mpsc::Sender<ChunkRun>>, Write),
+        start: impl Fn(
+            Arc<dyn DatanodeService>,
+            Arc<ReplicaProgress>,
+        ) -> (Option<mpsc::Sender<ChunkRun>>, WriteFuture),
     ) -> Self {
         let replica = |member: &wire::block::DatanodeAddress| {
-            let pace = Arc::new(Pace::new());
+            let progress = Arc::new(ReplicaProgress::new());
             let service = datanodes.get(member);
             let at = service.as_ref().ok().cloned();
             let (feed, write, state) = match service {
                 Ok(datanode) => {
-                    let (feed, write) = start(datanode, pace.clone());
-                    (feed, Some(write), State::Writing)
+                    let (feed, write) = start(datanode, progress.clone());
+                    (feed, Some(write), ReplicaWriteState::Writing)
                 }
-                Err(failure) => (None, None, State::Failed(failure)),
+                Err(failure) => (None, None, ReplicaWriteState::Failed(failure)),
             };
-            Replica { datanode: member.id, service: at, feed, fed: 0, pace, write, state }
+            ReplicaWrite { datanode: member.id, service: at, feed, fed: 0, progress, write, state }
         };
+
         let needed = match lent.pipeline.replication {
             Replication::One => 1,
-            Replication::Three => THREE_MIN,
+            Replication::Three => REPLICAS_MIN,
         };
         Self {
             replicas: lent.pipeline.members.iter().map(replica).collect(),
             needed,
             expected: None,
             fed: 0,
-            is_stuck_told: false,
+            is_stuck_reported: false,
             failed,
         }
     }
 
     /// The datanodes that hold the block.
     pub(crate) fn acknowledged(&self) -> BTreeSet<DatanodeId> {
-        self.datanodes(|state| matches!(state, State::Acknowledged))
+        self.datanodes(|state| matches!(state, ReplicaWriteState::Acknowledged))
     }
 
     /// The datanodes that failed. A refusal is not a failure.
     pub(crate) fn failed(&self) -> BTreeSet<DatanodeId> {
-        self.datanodes(|state| matches!(state, State::Failed(_)))
+        self.datanodes(|state| matches!(state, ReplicaWriteState::Failed(_)))
     }
 
-    fn datanodes(&self, is_wanted: impl Fn(&State) -> bool) -> BTreeSet<DatanodeId> {
+    fn datanodes(&self, is_wanted: impl Fn(&ReplicaWriteState) -> bool) -> BTreeSet<DatanodeId> {
         let wanted = self.replicas.iter().filter(|replica| is_wanted(&replica.state));
         wanted.map(|replica| replica.datanode).collect()
     }
 
     /// Gives a run to every remaining replica. After `Stuck`, call this again with the same run.
-    pub(crate) async fn feed(&mut self, run: &ChunkRun) -> Verdict {
+    pub(crate) async fn feed(&mut self, run: &ChunkRun) -> WriteOutcome {
         let wanted = self.fed + 1;
         loop {
             poll_fn(|context| Poll::Ready(self.poll_writes(context))).await;
             if let Some(verdict) = self.verdict() {
                 return verdict;
             }
+
             let behind = self
                 .replicas
                 .iter_mut()
@@ -264,16 +270,17 @@ impl BlockWrite {
                 }
                 continue;
             };
+
             // Count the run before the datanode can take it.
-            replica.pace.given();
+            replica.progress.note_queued();
             match feed.try_send(run.clone()) {
                 Ok(()) => replica.fed = wanted,
                 Err(mpsc::error::TrySendError::Closed(_)) => {
                     replica.feed = None;
-                    replica.pace.renew();
+                    replica.progress.renew();
                 }
                 Err(mpsc::error::TrySendError::Full(_)) => {
-                    replica.pace.not_given();
+                    replica.progress.undo_queued();
                     let feed = feed.clone();
                     if let Some(verdict) = self.wait_or(feed.reserve().map(drop)).await {
                         return verdict;
@@ -281,27 +288,29 @@ impl BlockWrite {
                 }
             }
         }
+
         self.fed = wanted;
-        Verdict::Reached
+        WriteOutcome::Reached
     }
 
     /// Ends the block after its last run and waits for the acknowledgements. After `Stuck`, call
     /// this again.
-    pub(crate) async fn close(&mut self, length: u64, digest: BlockDigest) -> Verdict {
+    pub(crate) async fn close(&mut self, length: u64, digest: BlockDigest) -> WriteOutcome {
         if self.expected.is_none() {
             self.expected = Some(BlockReceipt { length, digest });
             for replica in &mut self.replicas {
-                replica.pace.close(replica.feed.is_some());
+                replica.progress.close(replica.feed.is_some());
                 replica.feed = None;
             }
         }
+
         loop {
             poll_fn(|context| Poll::Ready(self.poll_writes(context))).await;
             if let Some(verdict) = self.verdict() {
                 return verdict;
             }
-            if !self.replicas.iter().any(Replica::is_writing) {
-                return Verdict::Reached;
+            if !self.replicas.iter().any(ReplicaWrite::is_writing) {
+                return WriteOutcome::Reached;
             }
             if let Some(verdict) = self.wait().await {
                 return verdict;
@@ -310,97 +319,110 @@ impl BlockWrite {
     }
 
     /// Returns a verdict if a datanode refused the block or too few replicas are left.
-    fn verdict(&self) -> Option<Verdict> {
+    fn verdict(&self) -> Option<WriteOutcome> {
         let refusal = self.replicas.iter().find_map(|replica| match &replica.state {
-            State::Refused(failure) => Some(failure.clone()),
+            ReplicaWriteState::Refused(failure) => Some(failure.clone()),
             _ => None,
         });
         if let Some(failure) = refusal {
-            return Some(Verdict::Refused(failure));
+            return Some(WriteOutcome::Refused(failure));
         }
+
         let left = self
             .replicas
             .iter()
-            .filter(|replica| !matches!(replica.state, State::Failed(_)))
+            .filter(|replica| !matches!(replica.state, ReplicaWriteState::Failed(_)))
             .count();
         if left >= self.needed {
             return None;
         }
+
         let failure = self.replicas.iter().find_map(|replica| match &replica.state {
-            State::Failed(failure) => Some(failure.clone()),
+            ReplicaWriteState::Failed(failure) => Some(failure.clone()),
             _ => None,
         });
-        let nobody = || Failure::new(Status::Retry, "the pipeline has too few members");
-        Some(Verdict::Lost(failure.unwrap_or_else(nobody)))
+        let too_few = || Failure::new(Status::Retry, "the pipeline has too few members");
+        Some(WriteOutcome::Lost(failure.unwrap_or_else(too_few)))
     }
 
     /// Waits until a write has ended or a replica must be checked.
-    async fn wait(&mut self) -> Option<Verdict> {
+    async fn wait(&mut self) -> Option<WriteOutcome> {
         self.wait_or(std::future::pending()).await
     }
 
-    /// Like [`Self::wait`], but also returns when `room` resolves.
-    async fn wait_or(&mut self, room: impl Future<Output = ()>) -> Option<Verdict> {
-        let look = self.next_look();
+    /// Like [`Self::wait`], but also returns when `has_capacity` resolves.
+    async fn wait_or(&mut self, has_capacity: impl Future<Output = ()>) -> Option<WriteOutcome> {
+        let due = self.next_check();
         tokio::select! {
             biased;
-            () = poll_fn(|context| if self.poll_writes(context) { Poll::Ready(()) } else { Poll::Pending }) => {}
-            () = room => {}
-            () = sleep_until(look) => return self.look(look).await,
+            () = poll_fn(|context| {
+                if self.poll_writes(context) { Poll::Ready(()) } else { Poll::Pending }
+            }) => {}
+            () = has_capacity => {}
+            () = sleep_until(due) => return self.check_progress(due).await,
         }
         None
     }
 
     /// When the next replica must be checked for progress.
-    fn next_look(&self) -> Instant {
+    fn next_check(&self) -> Instant {
         let now = Instant::now();
-        let patience = |replica: &Replica| {
-            let pace = &replica.pace;
-            let soon = (pace.last_sign() + REPLICA_PATIENCE).min(pace.last() + LIVING_PATIENCE);
+        let check_at = |replica: &ReplicaWrite| {
+            let progress = &replica.progress;
+            let soon = (progress.last_activity() + REPLICA_SILENCE_TIMEOUT)
+                .min(progress.last() + SLOW_REPLICA_TIMEOUT);
             // A replica that is already late is checked often. Once others make progress, the block
             // can do without it.
-            if soon > now { soon } else { now + REPLICA_PATIENCE / 4 }
+            if soon > now { soon } else { now + REPLICA_SILENCE_TIMEOUT / 4 }
         };
         let busy = self.replicas.iter().filter(|replica| replica.is_busy());
-        busy.map(patience).min().unwrap_or(now + REPLICA_PATIENCE)
+        busy.map(check_at).min().unwrap_or(now + REPLICA_SILENCE_TIMEOUT)
     }
 
     /// Checks which replicas have failed. `due` is when this check should have begun.
-    async fn look(&mut self, due: Instant) -> Option<Verdict> {
-        if Instant::now().duration_since(due) > STANDSTILL {
+    async fn check_progress(&mut self, due: Instant) -> Option<WriteOutcome> {
+        if Instant::now().duration_since(due) > PROCESS_PAUSE_THRESHOLD {
             for replica in &self.replicas {
-                replica.pace.renew();
+                replica.progress.renew();
             }
             return None;
         }
-        self.ask_who_lives().await;
+
+        self.ping_silent_replicas().await;
         // Take in what the others answered in the same instant.
         tokio::task::yield_now().await;
         poll_fn(|context| Poll::Ready(self.poll_writes(context))).await;
+
         let now = Instant::now();
-        let is_over = |replica: &Replica, patience| {
-            replica.is_busy() && replica.pace.last() + patience <= now
+        let has_timed_out = |replica: &ReplicaWrite, limit| {
+            replica.is_busy() && replica.progress.last() + limit <= now
         };
-        let stands_still =
-            |replica: &Replica| replica.is_silent(now) || is_over(replica, LIVING_PATIENCE);
-        let still: BTreeSet<DatanodeId> = self
+        let is_stalled = |replica: &ReplicaWrite| {
+            replica.is_silent(now) || has_timed_out(replica, SLOW_REPLICA_TIMEOUT)
+        };
+        let stalled: BTreeSet<DatanodeId> = self
             .replicas
             .iter()
-            .filter(|replica| stands_still(replica))
+            .filter(|replica| is_stalled(replica))
             .map(|replica| replica.datanode)
             .collect();
-        let refused =
-            self.replicas.iter().any(|replica| matches!(replica.state, State::Refused(_)));
-        if still.is_empty() || refused {
+        let refused = self
+            .replicas
+            .iter()
+            .any(|replica| matches!(replica.state, ReplicaWriteState::Refused(_)));
+        if stalled.is_empty() || refused {
             return None;
         }
+
+        // Give up the stalled replicas if the block can do without them or their time is over.
         let others = self.replicas.iter().filter(|replica| {
-            !matches!(replica.state, State::Failed(_)) && !still.contains(&replica.datanode)
+            !matches!(replica.state, ReplicaWriteState::Failed(_))
+                && !stalled.contains(&replica.datanode)
         });
         let can_do_without = others.count() >= self.needed;
         for replica in &mut self.replicas {
-            if is_over(replica, LAST_PATIENCE)
-                || (can_do_without && still.contains(&replica.datanode))
+            if has_timed_out(replica, LAST_REPLICA_TIMEOUT)
+                || (can_do_without && stalled.contains(&replica.datanode))
             {
                 let failure = Failure::new(
                     Status::Retry,
@@ -409,28 +431,31 @@ impl BlockWrite {
                 fail(replica, &self.failed, failure);
             }
         }
-        if can_do_without || self.is_stuck_told {
+        if can_do_without || self.is_stuck_reported {
             return None;
         }
-        self.is_stuck_told = true;
-        for datanode in &still {
+
+        // Too few others make progress. The caller is told so only once.
+        self.is_stuck_reported = true;
+        for datanode in &stalled {
             self.failed.note(*datanode);
         }
-        Some(Verdict::Stuck(still))
+        Some(WriteOutcome::Stuck(stalled))
     }
 
     /// Pings the replicas that have been silent for too long.
-    fn ask_who_lives(&self) -> impl Future<Output = ()> + Send + use<> {
+    fn ping_silent_replicas(&self) -> impl Future<Output = ()> + Send + use<> {
         let now = Instant::now();
         let asked: Vec<_> = self
             .replicas
             .iter()
             .filter(|replica| replica.is_silent(now))
-            .filter_map(|replica| Some((replica.service.clone()?, replica.pace.clone())))
+            .filter_map(|replica| Some((replica.service.clone()?, replica.progress.clone())))
             .collect();
-        let ask = |(service, pace): (Arc<dyn DatanodeService>, Arc<Pace>)| async move {
-            if let Ok(Ok(())) = timeout(PING_PATIENCE, service.ping()).await {
-                pace.answered();
+
+        let ask = |(service, progress): (Arc<dyn DatanodeService>, Arc<ReplicaProgress>)| async move {
+            if let Ok(Ok(())) = timeout(PING_TIMEOUT, service.ping()).await {
+                progress.note_ping();
             }
         };
         join_all(asked.into_iter().map(ask)).map(drop)
@@ -445,7 +470,7 @@ impl BlockWrite {
             has_ended = true;
             match outcome {
                 Ok(receipt) if Some(receipt) == self.expected => {
-                    replica.end(State::Acknowledged);
+                    replica.end(ReplicaWriteState::Acknowledged);
                     self.failed.clear(replica.datanode);
                 }
                 Ok(_) => {
@@ -460,11 +485,15 @@ impl BlockWrite {
                         // The datanode works, but it would refuse the next block too.
                         self.failed.note(replica.datanode);
                     }
-                    replica.end(State::Refused(failure));
+                    replica.end(ReplicaWriteState::Refused(failure));
                 }
-                Err(failure) if replica.pace.was_starved() => {
-                    tracing::debug!(datanode = %replica.datanode, %failure, "a body came too slowly");
-                    replica.end(State::Refused(Failure::new(
+                Err(failure) if replica.progress.was_starved() => {
+                    tracing::debug!(
+                        datanode = %replica.datanode,
+                        %failure,
+                        "a body came too slowly"
+                    );
+                    replica.end(ReplicaWriteState::Refused(Failure::new(
                         Status::TooSlow,
                         "the body came too slowly",
                     )));
@@ -476,11 +505,11 @@ impl BlockWrite {
     }
 }
 
-fn fail(replica: &mut Replica, failed: &FailedNodes, failure: Failure) {
+fn fail(replica: &mut ReplicaWrite, failed: &FailedNodes, failure: Failure) {
     tracing::warn!(datanode = %replica.datanode, %failure, "a replica failed a write");
     metrics::write_replica_failed();
     failed.note(replica.datanode);
-    replica.end(State::Failed(failure));
+    replica.end(ReplicaWriteState::Failed(failure));
 }
 
 /// Whether the datanode works and just does not take this block. The container may be closing or
@@ -495,13 +524,13 @@ fn is_refusal(failure: &Failure) -> bool {
 
 /// When a replica last made progress, and whether it has something to do.
 #[derive(Debug)]
-struct Pace(Mutex<PaceState>);
+struct ReplicaProgress(Mutex<ReplicaProgressState>);
 
 #[derive(Debug)]
-struct PaceState {
+struct ReplicaProgressState {
     last: Instant,
     /// When it last answered a ping.
-    answered: Option<Instant>,
+    ping_at: Option<Instant>,
     /// When the write ended.
     ended: Option<Instant>,
     /// Number of runs that were given but not taken yet.
@@ -509,10 +538,16 @@ struct PaceState {
     is_closed: bool,
 }
 
-impl Pace {
+impl ReplicaProgress {
     fn new() -> Self {
-        let (last, answered, ended) = (Instant::now(), None, None);
-        Self(Mutex::new(PaceState { last, answered, ended, waiting: 0, is_closed: false }))
+        let (last, ping_at, ended) = (Instant::now(), None, None);
+        Self(Mutex::new(ReplicaProgressState {
+            last,
+            ping_at,
+            ended,
+            waiting: 0,
+            is_closed: false,
+        }))
     }
 
     fn last(&self) -> Instant {
@@ -520,20 +555,20 @@ impl Pace {
     }
 
     /// When it last made progress or answered a ping.
-    fn last_sign(&self) -> Instant {
+    fn last_activity(&self) -> Instant {
         let state = self.0.lock();
-        state.answered.map_or(state.last, |answered| answered.max(state.last))
+        state.ping_at.map_or(state.last, |ping_at| ping_at.max(state.last))
     }
 
-    fn answered(&self) {
-        self.0.lock().answered = Some(Instant::now());
+    fn note_ping(&self) {
+        self.0.lock().ping_at = Some(Instant::now());
     }
 
     fn is_busy(&self) -> bool {
         self.0.lock().waiting > 0
     }
 
-    fn given(&self) {
+    fn note_queued(&self) {
         let mut state = self.0.lock();
         if state.waiting == 0 {
             state.last = Instant::now();
@@ -541,11 +576,11 @@ impl Pace {
         state.waiting += 1;
     }
 
-    fn not_given(&self) {
+    fn undo_queued(&self) {
         self.0.lock().waiting -= 1;
     }
 
-    fn taken(&self) {
+    fn note_dequeued(&self) {
         let mut state = self.0.lock();
         state.waiting = state.waiting.saturating_sub(1);
         state.last = Instant::now();
@@ -561,7 +596,7 @@ impl Pace {
         state.is_closed = true;
     }
 
-    fn ended(&self) {
+    fn note_ended(&self) {
         self.0.lock().ended = Some(Instant::now());
     }
 
@@ -570,7 +605,9 @@ impl Pace {
     fn was_starved(&self) -> bool {
         let state = self.0.lock();
         let waited = state.ended.map(|ended| ended.saturating_duration_since(state.last));
-        state.waiting == 0 && !state.is_closed && waited.is_some_and(|waited| waited >= STARVED)
+        state.waiting == 0
+            && !state.is_closed
+            && waited.is_some_and(|waited| waited >= STARVATION_THRESHOLD)
     }
 
     fn is_closed(&self) -> bool {
@@ -584,23 +621,23 @@ impl Pace {
 
 /// The body that a datanode reads. It ends properly if the block was closed, and with an error if
 /// it was given up.
-fn body_of(receiver: mpsc::Receiver<ChunkRun>, pace: Arc<Pace>) -> ChunkStream {
-    Box::pin(stream::try_unfold((receiver, pace), |(mut receiver, pace)| async move {
+fn body_of(receiver: mpsc::Receiver<ChunkRun>, progress: Arc<ReplicaProgress>) -> ChunkStream {
+    Box::pin(stream::try_unfold((receiver, progress), |(mut receiver, progress)| async move {
         match receiver.recv().await {
             Some(run) => {
-                pace.taken();
-                Ok(Some((run, (receiver, pace))))
+                progress.note_dequeued();
+                Ok(Some((run, (receiver, progress))))
             }
-            None if pace.is_closed() => Ok(None),
+            None if progress.is_closed() => Ok(None),
             None => Err(Failure::new(Status::Retry, "the writer has given the block up")),
         }
     }))
 }
 
 /// A task that is stopped when this is dropped.
-struct Stopping(JoinHandle<Result<BlockReceipt, Failure>>);
+struct WriteTask(JoinHandle<Result<BlockReceipt, Failure>>);
 
-impl Future for Stopping {
+impl Future for WriteTask {
     type Output = Result<BlockReceipt, Failure>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
@@ -609,7 +646,7 @@ impl Future for Stopping {
     }
 }
 
-impl Drop for Stopping {
+impl Drop for WriteTask {
     fn drop(&mut self) {
         self.0.abort();
     }

@@ -22,7 +22,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use wire::ids::{ContainerId, DatanodeId, Generation};
 use wire::om::DegradeBlocks;
-use wire::scm::Degraded;
+use wire::scm::DegradeDecision;
 use wire::status::{Failure, Status};
 
 use crate::error::failure_of;
@@ -34,28 +34,28 @@ use crate::session::Session;
 const CONTAINERS_MAX: usize = 256;
 /// How long OM and SCM may take to answer, including an election. After that the block cannot be
 /// committed.
-const ANSWER_WAIT: Duration = Duration::from_secs(10);
+const DEGRADE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The `degrade` calls of a gateway and their answers.
-pub(crate) struct Degrades {
+pub(crate) struct DegradeCache {
     session: Arc<Session>,
-    known: Mutex<BTreeMap<(ContainerId, Generation), Entry>>,
+    decisions: Mutex<BTreeMap<(ContainerId, Generation), SharedDecisions>>,
 }
 
 /// The answers about one container. Locked while SCM is being asked.
-type Entry = Arc<tokio::sync::Mutex<Known>>;
+type SharedDecisions = Arc<tokio::sync::Mutex<DegradeDecisions>>;
 
 /// The sets of datanodes that SCM accepted and refused for one container.
 #[derive(Default)]
-struct Known {
+struct DegradeDecisions {
     accepted: Vec<BTreeSet<DatanodeId>>,
     refused: Vec<BTreeSet<DatanodeId>>,
 }
 
-impl Degrades {
+impl DegradeCache {
     /// Creates an empty record. OM is asked through `session`.
     pub(crate) fn new(session: Arc<Session>) -> Self {
-        Self { session, known: Mutex::default() }
+        Self { session, decisions: Mutex::default() }
     }
 
     /// Asks whether blocks of the container that are on `acknowledged`, but not on `failed`, may be
@@ -66,17 +66,24 @@ impl Degrades {
         generation: Generation,
         acknowledged: &BTreeSet<DatanodeId>,
         failed: &BTreeSet<DatanodeId>,
-    ) -> Result<Degraded, Failure> {
+    ) -> Result<DegradeDecision, Failure> {
         let entry = self.entry(container, generation);
+
         // Locked during the call, so that other writers to this container wait for the same answer.
-        let mut known = entry.lock().await;
-        if known.accepted.iter().any(|accepted| accepted.is_subset(acknowledged)) {
-            return Ok(Degraded::Accepted);
+        let mut decisions = entry.lock().await;
+        if decisions.accepted.iter().any(|accepted| accepted.is_subset(acknowledged)) {
+            return Ok(DegradeDecision::Accepted);
         }
-        if known.refused.contains(acknowledged) {
-            return Ok(Degraded::Refused);
+        if decisions.refused.contains(acknowledged) {
+            return Ok(DegradeDecision::Refused);
         }
-        tracing::warn!(%container, ?acknowledged, ?failed, "asking to leave out datanodes that did not acknowledge");
+
+        tracing::warn!(
+            %container,
+            ?acknowledged,
+            ?failed,
+            "asking to leave out datanodes that did not acknowledge"
+        );
         let request = DegradeBlocks {
             session: self.session.id(),
             container,
@@ -84,24 +91,25 @@ impl Degrades {
             acknowledged: acknowledged.iter().copied().collect(),
             failed: failed.iter().copied().collect(),
         };
-        let answer = tokio::time::timeout(ANSWER_WAIT, self.session.call(request)).await;
-        let answer = answer
+        let response = tokio::time::timeout(DEGRADE_TIMEOUT, self.session.call(request)).await;
+        let response = response
             .map_err(|_| Failure::new(Status::Retry, "no answer to degrade in time"))?
             .map_err(failure_of)?;
-        metrics::degraded(answer);
-        match answer {
-            Degraded::Accepted => known.accepted.push(acknowledged.clone()),
-            Degraded::Refused => known.refused.push(acknowledged.clone()),
+
+        metrics::degraded(response);
+        match response {
+            DegradeDecision::Accepted => decisions.accepted.push(acknowledged.clone()),
+            DegradeDecision::Refused => decisions.refused.push(acknowledged.clone()),
         }
-        Ok(answer)
+        Ok(response)
     }
 
-    fn entry(&self, container: ContainerId, generation: Generation) -> Entry {
-        let mut known = self.known.lock();
-        let entry = known.entry((container, generation)).or_default().clone();
-        while known.len() > CONTAINERS_MAX {
-            let oldest = known.keys().copied().find(|key| *key != (container, generation));
-            known.remove(&oldest.expect("more than one container is remembered"));
+    fn entry(&self, container: ContainerId, generation: Generation) -> SharedDecisions {
+        let mut decisions = self.decisions.lock();
+        let entry = decisions.entry((container, generation)).or_default().clone();
+        while decisions.len() > CONTAINERS_MAX {
+            let oldest = decisions.keys().copied().find(|key| *key != (container, generation));
+            decisions.remove(&oldest.expect("more than one container is remembered"));
         }
         entry
     }

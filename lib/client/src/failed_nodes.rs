@@ -16,20 +16,20 @@ use wire::ids::DatanodeId;
 /// The datanodes that failed recently.
 #[derive(Debug)]
 pub(crate) struct FailedNodes {
-    memory: Duration,
+    ttl: Duration,
     /// Until when each datanode is avoided. There is at most one entry per datanode.
     until: Mutex<BTreeMap<DatanodeId, Instant>>,
 }
 
 impl FailedNodes {
-    /// Creates an empty set that remembers each failure for the time `memory`.
-    pub(crate) fn new(memory: Duration) -> Self {
-        Self { memory, until: Mutex::default() }
+    /// Creates an empty set that remembers each failure for the time `ttl`.
+    pub(crate) fn new(ttl: Duration) -> Self {
+        Self { ttl, until: Mutex::default() }
     }
 
     /// Records that a datanode failed.
     pub(crate) fn note(&self, datanode: DatanodeId) {
-        let until = Instant::now() + self.memory;
+        let until = Instant::now() + self.ttl;
         if self.until.lock().insert(datanode, until).is_none() {
             tracing::info!(%datanode, "going round a datanode that failed");
         }

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!   call --> the peer that led last -- answer --------------------------------> caller
-//!              |-- "another leads: B" ----> B next; if B does not answer, through the peer that named it
+//!              |-- "another leads: B" ----> B next; if B is silent, through the peer that named it
 //!              |-- turned away, refused --> the next peer at once
 //!              |-- silent for 500 ms -----> the next peer as well; the first may still answer
 //!            all asked: a short pause, then another round, for up to 15 s
@@ -43,10 +43,10 @@ use crate::service::{CallError, OmService, ScmService};
 
 /// If a peer has not answered after this long, the next one is asked too. A commit takes a few
 /// milliseconds, and a request may lose one of the three seconds it has.
-pub const TRY_PATIENCE: Duration = Duration::from_millis(500);
+pub const HEDGE_DELAY: Duration = Duration::from_millis(500);
 /// If a try is not answered after this long, it is given up, so that the same peer can be asked
 /// over another connection. A stalled disk usually takes less time.
-pub const TRY_DEADLINE: Duration = Duration::from_secs(10);
+pub const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 /// No further try is made after this long, and the call ends with the last failure. Elections take
 /// one to two seconds.
 pub const CALL_DEADLINE: Duration = Duration::from_secs(15);
@@ -56,24 +56,24 @@ const PAUSE_FIRST: Duration = Duration::from_millis(20);
 /// callers do not ask in step.
 const PAUSE_LONGEST: Duration = Duration::from_millis(250);
 /// For this long, a peer that was silent is asked after the others.
-const SILENT_FOR: Duration = Duration::from_secs(2);
+const SILENT_PEER_TTL: Duration = Duration::from_secs(2);
 /// Maximum number of known peers. Without it, redirect hints could grow the list forever.
 const PEERS_MAX: usize = 16;
 /// For this long after a peer was named a member, it is not dropped for another one. Members are
 /// named every ten seconds.
-const NAMED_FOR: Duration = Duration::from_secs(60);
+const MEMBER_TTL: Duration = Duration::from_secs(60);
 
 /// The one call that every replica answers itself.
 const ANSWERED_BY_ALL: &str = "GetGroup";
 /// How long the leader must be reachable only through another peer before that is logged. While a
 /// cluster starts, the leader may not listen yet, although the network is fine.
-const CUT_OFF_PATIENCE: Duration = Duration::from_secs(10);
+const PARTITION_WARN_DELAY: Duration = Duration::from_secs(10);
 /// How often this is logged again while it lasts.
 const WARN_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How a call reaches the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Way {
+pub enum Routing {
     /// The peer answers the call itself.
     Direct,
     /// The peer passes the call on to the leader ([`Relay`](crate::relay::Relay)).
@@ -81,17 +81,17 @@ pub enum Way {
 }
 
 /// Returns the stub of a peer, or its service if it runs in this process.
-pub type Connector<S> = Box<dyn Fn(&HostPort, Way) -> Arc<S> + Send + Sync>;
+pub type Connector<S> = Box<dyn Fn(&HostPort, Routing) -> Arc<S> + Send + Sync>;
 
 /// A client of OM, which is a group of peers.
 pub struct OmClient {
-    peers: Peers<dyn OmService>,
+    peers: FailoverGroup<dyn OmService>,
 }
 
 impl OmClient {
     /// Creates a client of these peers.
     pub fn new(peers: Vec<(HostPort, Arc<dyn OmService>)>) -> Arc<Self> {
-        Arc::new(Self { peers: Peers::new(peers, None) })
+        Arc::new(Self { peers: FailoverGroup::new(peers, None) })
     }
 
     /// Like [`Self::new`]. `connect` makes stubs for peers that were added to the group later.
@@ -99,13 +99,13 @@ impl OmClient {
         peers: Vec<(HostPort, Arc<dyn OmService>)>,
         connect: Connector<dyn OmService>,
     ) -> Arc<Self> {
-        Arc::new(Self { peers: Peers::new(peers, Some(connect)) })
+        Arc::new(Self { peers: FailoverGroup::new(peers, Some(connect)) })
     }
 
     /// Creates a client of the only peer there is. It repeats calls while that peer is starting or
     /// busy.
     pub fn sole(om: Arc<dyn OmService>) -> Arc<Self> {
-        Arc::new(Self { peers: Peers::sole(om) })
+        Arc::new(Self { peers: FailoverGroup::sole(om) })
     }
 
     /// Adds a member that joined after the configuration was written. Has no effect without a
@@ -119,7 +119,7 @@ impl OmClient {
 impl OmService for OmClient {
     async fn handle(&self, request: OmRequest) -> Result<OmReply, CallError> {
         let name = request.name();
-        let ask = |om: Arc<dyn OmService>| -> Try<OmReply> {
+        let ask = |om: Arc<dyn OmService>| -> AttemptFuture<OmReply> {
             let request = request.clone();
             Box::pin(async move { om.handle(request).await })
         };
@@ -129,13 +129,13 @@ impl OmService for OmClient {
 
 /// A client of SCM, which is a group of peers.
 pub struct ScmClient {
-    peers: Peers<dyn ScmService>,
+    peers: FailoverGroup<dyn ScmService>,
 }
 
 impl ScmClient {
     /// Creates a client of these peers.
     pub fn new(peers: Vec<(HostPort, Arc<dyn ScmService>)>) -> Arc<Self> {
-        Arc::new(Self { peers: Peers::new(peers, None) })
+        Arc::new(Self { peers: FailoverGroup::new(peers, None) })
     }
 
     /// Like [`Self::new`]. `connect` makes stubs for peers that were added to the group later.
@@ -143,13 +143,13 @@ impl ScmClient {
         peers: Vec<(HostPort, Arc<dyn ScmService>)>,
         connect: Connector<dyn ScmService>,
     ) -> Arc<Self> {
-        Arc::new(Self { peers: Peers::new(peers, Some(connect)) })
+        Arc::new(Self { peers: FailoverGroup::new(peers, Some(connect)) })
     }
 
     /// Creates a client of the only peer there is. It repeats calls while that peer is starting or
     /// busy.
     pub fn sole(scm: Arc<dyn ScmService>) -> Arc<Self> {
-        Arc::new(Self { peers: Peers::sole(scm) })
+        Arc::new(Self { peers: FailoverGroup::sole(scm) })
     }
 
     /// Adds a member that joined after the configuration was written. Has no effect without a
@@ -163,7 +163,7 @@ impl ScmClient {
 impl ScmService for ScmClient {
     async fn handle(&self, request: ScmRequest) -> Result<ScmReply, Failure> {
         let name = request.name();
-        let ask = |scm: Arc<dyn ScmService>| -> Try<ScmReply> {
+        let ask = |scm: Arc<dyn ScmService>| -> AttemptFuture<ScmReply> {
             let request = request.clone();
             Box::pin(async move { scm.handle(request).await.map_err(CallError::Failed) })
         };
@@ -176,30 +176,30 @@ impl ScmService for ScmClient {
 }
 
 /// One try of a call at one peer.
-type Try<R> = Pin<Box<dyn Future<Output = Result<R, CallError>> + Send>>;
+type AttemptFuture<R> = Pin<Box<dyn Future<Output = Result<R, CallError>> + Send>>;
 
-struct Peers<S: ?Sized> {
-    known: Mutex<Known<S>>,
+struct FailoverGroup<S: ?Sized> {
+    table: Mutex<PeerTable<S>>,
     connect: Option<Connector<S>>,
 }
 
-struct Known<S: ?Sized> {
-    /// The peers by place, the number by which a try refers to its peer. The place of a dropped
+struct PeerTable<S: ?Sized> {
+    /// The peers by index, the number by which a try refers to its peer. The index of a dropped
     /// peer is not used again.
-    peers: BTreeMap<usize, Peer<S>>,
+    peers: BTreeMap<usize, FailoverPeer<S>>,
     next: usize,
     /// The peer that led last, or through which the leader answered. It is asked first.
     leader: Option<usize>,
     /// Since when the leader has answered only through another peer, and when to log that next.
-    cut_off: Option<CutOff>,
+    partition: Option<LeaderPartition>,
 }
 
-struct CutOff {
+struct LeaderPartition {
     since: Instant,
     warn_at: Instant,
 }
 
-struct Peer<S: ?Sized> {
+struct FailoverPeer<S: ?Sized> {
     /// None for a sole peer, to which no other peer can refer.
     address: Option<HostPort>,
     service: Arc<S>,
@@ -211,13 +211,13 @@ struct Peer<S: ?Sized> {
     named_at: Option<Instant>,
 }
 
-impl<S: ?Sized> Known<S> {
+impl<S: ?Sized> PeerTable<S> {
     fn new(peers: impl IntoIterator<Item = (Option<HostPort>, Arc<S>)>) -> Self {
-        let mut known = Self { peers: BTreeMap::new(), next: 0, leader: None, cut_off: None };
+        let mut table = Self { peers: BTreeMap::new(), next: 0, leader: None, partition: None };
         for (address, service) in peers {
-            known.add(address, service, None);
+            table.add(address, service, None);
         }
-        known
+        table
     }
 
     fn add(
@@ -226,185 +226,197 @@ impl<S: ?Sized> Known<S> {
         service: Arc<S>,
         named_at: Option<Instant>,
     ) -> usize {
-        let place = self.next;
+        let index = self.next;
         self.next += 1;
         self.peers.insert(
-            place,
-            Peer { address, service, silent_until: None, failing_since: None, named_at },
+            index,
+            FailoverPeer { address, service, silent_until: None, failing_since: None, named_at },
         );
-        place
+        index
     }
 
     /// Returns the peer at an address, and records that it was just named a member.
     fn find_named(&mut self, address: &HostPort) -> Option<usize> {
-        let (place, peer) =
+        let (index, peer) =
             self.peers.iter_mut().find(|(_, peer)| peer.address.as_ref() == Some(address))?;
         peer.named_at = Some(Instant::now());
-        Some(*place)
+        Some(*index)
     }
 
     /// Returns whether there is room for another peer. If the list is full, drops a peer that was
     /// not named a member lately: the one that has failed longest or, if none has failed, the one
     /// that was named longest ago.
-    fn make_room(&mut self) -> bool {
+    fn evict_if_full(&mut self) -> bool {
         if self.peers.len() < PEERS_MAX {
             return true;
         }
+
         let now = Instant::now();
-        let is_named =
-            |peer: &Peer<S>| peer.named_at.is_some_and(|at| now.duration_since(at) < NAMED_FOR);
+        let is_named = |peer: &FailoverPeer<S>| {
+            peer.named_at.is_some_and(|at| now.duration_since(at) < MEMBER_TTL)
+        };
         let leader = self.leader;
         let unnamed =
-            self.peers.iter().filter(|(place, peer)| leader != Some(**place) && !is_named(peer));
-        let order =
-            |peer: &Peer<S>| (peer.failing_since.is_none(), peer.failing_since, peer.named_at);
-        let Some(place) = unnamed.min_by_key(|(_, peer)| order(peer)).map(|(place, _)| *place)
+            self.peers.iter().filter(|(index, peer)| leader != Some(**index) && !is_named(peer));
+        let order = |peer: &FailoverPeer<S>| {
+            (peer.failing_since.is_none(), peer.failing_since, peer.named_at)
+        };
+        let Some(index) = unnamed.min_by_key(|(_, peer)| order(peer)).map(|(index, _)| *index)
         else {
             return false;
         };
-        if let Some(Peer { address: Some(address), .. }) = self.peers.remove(&place) {
-            tracing::info!(peer = %address, "a peer that nobody names a member any more is forgotten");
+
+        if let Some(FailoverPeer { address: Some(address), .. }) = self.peers.remove(&index) {
+            tracing::info!(
+                peer = %address,
+                "a peer that nobody names a member any more is forgotten"
+            );
         }
         true
     }
 
     /// Records that the leader answered only through the peer at `through`, and logs it if that has
     /// lasted.
-    fn note_cut_off(&mut self, through: Option<&HostPort>) {
+    fn note_partition(&mut self, through: Option<&HostPort>) {
         let now = Instant::now();
-        let cut_off =
-            self.cut_off.get_or_insert(CutOff { since: now, warn_at: now + CUT_OFF_PATIENCE });
-        if now < cut_off.warn_at {
+        let partition = self
+            .partition
+            .get_or_insert(LeaderPartition { since: now, warn_at: now + PARTITION_WARN_DELAY });
+        if now < partition.warn_at {
             return;
         }
-        cut_off.warn_at = now + WARN_INTERVAL;
+
+        partition.warn_at = now + WARN_INTERVAL;
         tracing::warn!(
             through = through.map_or("", HostPort::as_str),
-            seconds = cut_off.since.elapsed().as_secs(),
+            seconds = partition.since.elapsed().as_secs(),
             "the leader does not answer this node, only others: check the network between them"
         );
     }
 
-    fn note_alive(&mut self, place: usize) {
-        if let Some(peer) = self.peers.get_mut(&place) {
+    fn note_alive(&mut self, index: usize) {
+        if let Some(peer) = self.peers.get_mut(&index) {
             (peer.silent_until, peer.failing_since) = (None, None);
         }
     }
 }
 
-impl<S: ?Sized + Send + Sync> Peers<S> {
+impl<S: ?Sized + Send + Sync> FailoverGroup<S> {
     fn new(peers: Vec<(HostPort, Arc<S>)>, connect: Option<Connector<S>>) -> Self {
         let peers = peers.into_iter().map(|(address, service)| (Some(address), service));
-        Self { known: Mutex::new(Known::new(peers)), connect }
+        Self { table: Mutex::new(PeerTable::new(peers)), connect }
     }
 
     fn sole(service: Arc<S>) -> Self {
-        Self { known: Mutex::new(Known::new([(None, service)])), connect: None }
+        Self { table: Mutex::new(PeerTable::new([(None, service)])), connect: None }
     }
 
     /// Returns the order in which to ask: the peer that led last, then the others. Silent peers
     /// come last.
-    fn order(&self) -> VecDeque<Route> {
-        let known = self.known.lock();
+    fn order(&self) -> VecDeque<PeerRoute> {
+        let table = self.table.lock();
         let now = Instant::now();
         let is_silent =
-            |place: &usize| known.peers[place].silent_until.is_some_and(|until| until > now);
-        let mut places: Vec<usize> = known.peers.keys().copied().collect();
-        places.sort_by_key(|place| (is_silent(place), known.leader != Some(*place)));
-        places.into_iter().map(|place| (place, Way::Direct)).collect()
+            |index: &usize| table.peers[index].silent_until.is_some_and(|until| until > now);
+        let mut indexes: Vec<usize> = table.peers.keys().copied().collect();
+        indexes.sort_by_key(|index| (is_silent(index), table.leader != Some(*index)));
+        indexes.into_iter().map(|index| (index, Routing::Direct)).collect()
     }
 
     /// Returns None if the peer was dropped meanwhile, or if there is no connector for passing
     /// calls on.
-    fn service(&self, (place, way): Route) -> Option<Arc<S>> {
-        let known = self.known.lock();
-        let peer = known.peers.get(&place)?;
-        match way {
-            Way::Direct => Some(peer.service.clone()),
-            Way::Through => Some((self.connect.as_ref()?)(peer.address.as_ref()?, way)),
+    fn service(&self, (index, routing): PeerRoute) -> Option<Arc<S>> {
+        let table = self.table.lock();
+        let peer = table.peers.get(&index)?;
+        match routing {
+            Routing::Direct => Some(peer.service.clone()),
+            Routing::Through => Some((self.connect.as_ref()?)(peer.address.as_ref()?, routing)),
         }
     }
 
     fn count(&self) -> usize {
-        self.known.lock().peers.len()
+        self.table.lock().peers.len()
     }
 
-    /// Records that the leader answered, directly or through the peer at `place`.
-    fn note_leader(&self, (place, way): Route) {
-        let mut known = self.known.lock();
-        let Some(peer) = known.peers.get(&place) else { return };
+    /// Records that the leader answered, directly or through the peer at `index`.
+    fn note_leader(&self, (index, routing): PeerRoute) {
+        let mut table = self.table.lock();
+        let Some(peer) = table.peers.get(&index) else { return };
         let through = peer.address.clone();
-        match way {
-            Way::Direct => known.cut_off = None,
-            Way::Through => known.note_cut_off(through.as_ref()),
+        match routing {
+            Routing::Direct => table.partition = None,
+            Routing::Through => table.note_partition(through.as_ref()),
         }
-        known.leader = Some(place);
-        known.note_alive(place);
+
+        table.leader = Some(index);
+        table.note_alive(index);
     }
 
-    /// Returns how to reach the peer `named`, which `place` says is the leader. If `named` has just
-    /// failed to answer, the call goes through `place`, because probably only the network between
+    /// Returns how to reach the peer `named`, which `index` says is the leader. If `named` has just
+    /// failed to answer, the call goes through `index`, because probably only the network between
     /// here and `named` is cut.
-    fn route_to(&self, named: usize, place: usize, is_asked: bool) -> Route {
-        let known = self.known.lock();
+    fn route_to(&self, named: usize, index: usize, is_asked: bool) -> PeerRoute {
+        let table = self.table.lock();
         let is_silent =
-            |peer: &Peer<S>| peer.silent_until.is_some_and(|until| until > Instant::now());
+            |peer: &FailoverPeer<S>| peer.silent_until.is_some_and(|until| until > Instant::now());
         let is_cut_off =
-            |peer: &Peer<S>| peer.failing_since.is_some() && (is_asked || is_silent(peer));
-        match known.peers.get(&named).is_some_and(is_cut_off) && self.connect.is_some() {
-            true => (place, Way::Through),
-            false => (named, Way::Direct),
+            |peer: &FailoverPeer<S>| peer.failing_since.is_some() && (is_asked || is_silent(peer));
+        match table.peers.get(&named).is_some_and(is_cut_off) && self.connect.is_some() {
+            true => (index, Routing::Through),
+            false => (named, Routing::Direct),
         }
     }
 
-    /// Records that `place` does not lead. Returns the place of the peer that it named as leader,
+    /// Records that `index` does not lead. Returns the index of the peer that it named as leader,
     /// if any.
-    fn note_follower(&self, place: usize, hint: Option<&HostPort>) -> Option<usize> {
-        let mut known = self.known.lock();
-        known.note_alive(place);
-        if known.leader == Some(place) {
-            known.leader = None;
+    fn note_follower(&self, index: usize, hint: Option<&HostPort>) -> Option<usize> {
+        let mut table = self.table.lock();
+        table.note_alive(index);
+        if table.leader == Some(index) {
+            table.leader = None;
         }
+
         let hint = hint?;
-        if let Some(named) = known.find_named(hint) {
+        if let Some(named) = table.find_named(hint) {
             return Some(named);
         }
+
         let connect = self.connect.as_ref()?;
-        if !known.make_room() {
+        if !table.evict_if_full() {
             return None;
         }
         tracing::info!(peer = %hint, "a peer that is not configured here leads");
-        Some(known.add(Some(hint.clone()), connect(hint, Way::Direct), Some(Instant::now())))
+        Some(table.add(Some(hint.clone()), connect(hint, Routing::Direct), Some(Instant::now())))
     }
 
     /// Adds a member of the group if it is not known yet. It may lead when all known peers are
     /// gone.
     fn learn(&self, address: &HostPort) {
-        let mut known = self.known.lock();
+        let mut table = self.table.lock();
         let Some(connect) = self.connect.as_ref() else { return };
-        if known.find_named(address).is_some() || !known.make_room() {
+        if table.find_named(address).is_some() || !table.evict_if_full() {
             return;
         }
         tracing::info!(peer = %address, "a member that is not configured here");
-        known.add(Some(address.clone()), connect(address, Way::Direct), Some(Instant::now()));
+        table.add(Some(address.clone()), connect(address, Routing::Direct), Some(Instant::now()));
     }
 
-    /// Records that the peer at `place` answered with an error that a healthy peer never sends.
-    fn note_failed(&self, place: usize) {
-        let mut known = self.known.lock();
-        if let Some(peer) = known.peers.get_mut(&place) {
+    /// Records that the peer at `index` answered with an error that a healthy peer never sends.
+    fn note_failed(&self, index: usize) {
+        let mut table = self.table.lock();
+        if let Some(peer) = table.peers.get_mut(&index) {
             peer.failing_since.get_or_insert_with(Instant::now);
         }
     }
 
-    /// Records which peers have been silent for `TRY_PATIENCE`.
-    fn note_silent(&self, in_flight: &BTreeMap<Route, Instant>) {
+    /// Records which peers have been silent for `HEDGE_DELAY`.
+    fn note_silent(&self, in_flight: &BTreeMap<PeerRoute, Instant>) {
         let now = Instant::now();
-        let mut known = self.known.lock();
-        let is_late = |since: &Instant| now.duration_since(*since) >= TRY_PATIENCE;
-        for ((place, way), _) in in_flight.iter().filter(|(_, since)| is_late(since)) {
-            if let (Some(peer), Way::Direct) = (known.peers.get_mut(place), way) {
-                peer.silent_until = Some(now + SILENT_FOR);
+        let mut table = self.table.lock();
+        let is_late = |since: &Instant| now.duration_since(*since) >= HEDGE_DELAY;
+        for ((index, routing), _) in in_flight.iter().filter(|(_, since)| is_late(since)) {
+            if let (Some(peer), Routing::Direct) = (table.peers.get_mut(index), routing) {
+                peer.silent_until = Some(now + SILENT_PEER_TTL);
                 peer.failing_since.get_or_insert(now);
             }
         }
@@ -415,13 +427,15 @@ impl<S: ?Sized + Send + Sync> Peers<S> {
         &self,
         name: &'static str,
         is_repeatable: bool,
-        ask: impl Fn(Arc<S>) -> Try<R> + Send + Sync,
+        ask: impl Fn(Arc<S>) -> AttemptFuture<R> + Send + Sync,
     ) -> Result<R, CallError> {
         let end = Instant::now() + CALL_DEADLINE;
-        let mut call = Call::new(self.order());
-        let mut tries = FuturesUnordered::new();
+        let mut call = FailoverCall::new(self.order());
+        let mut attempts = FuturesUnordered::new();
+
         loop {
-            let may_ask = is_repeatable || tries.is_empty();
+            // Start the next attempt if one is due.
+            let may_ask = is_repeatable || attempts.is_empty();
             if may_ask && Instant::now() >= call.next_at {
                 match call.queue.pop_front() {
                     Some(route) if call.in_flight.contains_key(&route) => continue,
@@ -429,44 +443,50 @@ impl<S: ?Sized + Send + Sync> Peers<S> {
                         let Some(service) = self.service(route) else { continue };
                         call.begin(route);
                         let work = ask(service);
-                        let is_patient = !is_repeatable || self.count() == 1;
-                        tries.push(async move { (route, within(work, is_patient).await) });
+                        let has_no_timeout = !is_repeatable || self.count() == 1;
+                        attempts.push(async move {
+                            (route, with_attempt_timeout(work, has_no_timeout).await)
+                        });
                     }
-                    None if call.is_hopeless && tries.is_empty() => {
-                        return Err(call.last_word(name));
+                    None if call.is_denied_by_all && attempts.is_empty() => {
+                        return Err(call.give_up(name));
                     }
                     None => call.end_round(self.order()),
                 }
             }
-            let may_ask = is_repeatable || tries.is_empty();
+
+            // Wait for a response, for the time of the next attempt, or for the deadline.
+            let may_ask = is_repeatable || attempts.is_empty();
             tokio::select! {
                 biased;
-                Some(((place, way), outcome)) = tries.next() => {
-                    call.in_flight.remove(&(place, way));
+                Some(((index, routing), outcome)) = attempts.next() => {
+                    call.in_flight.remove(&(index, routing));
                     match outcome {
                         Ok(reply) => {
                             // A follower answers this call itself, so the answer does not show who
                             // leads.
                             if name != ANSWERED_BY_ALL {
-                                self.note_leader((place, way));
+                                self.note_leader((index, routing));
                             }
                             return Ok(reply);
                         }
                         Err(CallError::Rejected(rejection)) => {
-                            self.note_leader((place, way));
+                            self.note_leader((index, routing));
                             return Err(call.rejected(rejection));
                         }
                         Err(CallError::Failed(failure)) => {
                             if call.is_final(&failure, is_repeatable) {
                                 return Err(call.failed(failure));
                             }
+
                             if failure.status == Status::NotLeader {
-                                let named = self.note_follower(place, failure.leader.as_ref());
+                                let named = self.note_follower(index, failure.leader.as_ref());
                                 call.follow(named.map(|named| {
-                                    self.route_to(named, place, call.asked.contains(&(named, Way::Direct)))
+                                    let direct = (named, Routing::Direct);
+                                    self.route_to(named, index, call.asked.contains(&direct))
                                 }));
-                            } else if way == Way::Direct {
-                                self.note_failed(place);
+                            } else if routing == Routing::Direct {
+                                self.note_failed(index);
                             }
                             call.last = Some(failure);
                         }
@@ -477,73 +497,76 @@ impl<S: ?Sized + Send + Sync> Peers<S> {
                         self.note_silent(&call.in_flight);
                     }
                 }
-                () = sleep_until(end), if may_ask => return Err(call.last_word(name)),
+                () = sleep_until(end), if may_ask => return Err(call.give_up(name)),
             }
         }
     }
 }
 
-async fn within<R>(work: Try<R>, is_patient: bool) -> Result<R, CallError> {
-    if is_patient {
+async fn with_attempt_timeout<R>(
+    work: AttemptFuture<R>,
+    has_no_timeout: bool,
+) -> Result<R, CallError> {
+    if has_no_timeout {
         return work.await;
     }
     let late = |_| Failure::new(Status::Unknown, "a peer does not answer");
-    timeout(TRY_DEADLINE, work).await.map_err(late)?
+    timeout(ATTEMPT_TIMEOUT, work).await.map_err(late)?
 }
 
-/// The place of the peer to ask, and whether it answers itself or passes the call on.
-type Route = (usize, Way);
+/// The index of the peer to ask, and whether it answers itself or passes the call on.
+type PeerRoute = (usize, Routing);
 
 /// The state of a call.
-struct Call {
+struct FailoverCall {
     /// The peers to ask next in this round.
-    queue: VecDeque<Route>,
+    queue: VecDeque<PeerRoute>,
     /// The peers that were asked in this round.
-    asked: BTreeSet<Route>,
+    asked: BTreeSet<PeerRoute>,
     /// The peers whose answer is awaited, and since when.
-    in_flight: BTreeMap<Route, Instant>,
+    in_flight: BTreeMap<PeerRoute, Instant>,
     /// When the next peer may be asked.
     next_at: Instant,
     pause: Duration,
     /// Whether no answer in this round gave hope that waiting helps.
-    is_hopeless: bool,
+    is_denied_by_all: bool,
     /// Whether a try ended without saying if it took effect.
     may_have_happened: bool,
     last: Option<Failure>,
 }
 
-impl Call {
-    fn new(queue: VecDeque<Route>) -> Self {
+impl FailoverCall {
+    fn new(queue: VecDeque<PeerRoute>) -> Self {
         Self {
             queue,
             asked: BTreeSet::new(),
             in_flight: BTreeMap::new(),
             next_at: Instant::now(),
             pause: PAUSE_FIRST,
-            is_hopeless: true,
+            is_denied_by_all: true,
             may_have_happened: false,
             last: None,
         }
     }
 
-    fn begin(&mut self, route: Route) {
+    fn begin(&mut self, route: PeerRoute) {
         let now = Instant::now();
         self.asked.insert(route);
         self.in_flight.insert(route, now);
-        self.next_at = now + TRY_PATIENCE;
+        self.next_at = now + HEDGE_DELAY;
     }
 
-    fn end_round(&mut self, queue: VecDeque<Route>) {
+    fn end_round(&mut self, queue: VecDeque<PeerRoute>) {
         self.queue = queue;
         self.asked.clear();
-        self.is_hopeless = true;
+        self.is_denied_by_all = true;
         self.next_at = Instant::now() + jittered(self.pause);
         self.pause = (self.pause * 2).min(PAUSE_LONGEST);
     }
 
     /// Tries this route next, unless it was already tried in this round. Hints may be wrong or lead
     /// in a circle.
-    fn follow(&mut self, named: Option<Route>) {
+    fn follow(&mut self, named: Option<PeerRoute>) {
         let Some(named) = named.filter(|named| !self.asked.contains(named)) else { return };
         self.queue.retain(|route| *route != named);
         self.queue.push_front(named);
@@ -553,10 +576,10 @@ impl Call {
     fn is_final(&mut self, failure: &Failure, is_repeatable: bool) -> bool {
         self.next_at = Instant::now();
         match failure.status {
-            Status::Retry | Status::NotLeader | Status::NotReady => self.is_hopeless = false,
+            Status::Retry | Status::NotLeader | Status::NotReady => self.is_denied_by_all = false,
             Status::Unknown => {
                 self.may_have_happened = true;
-                self.is_hopeless = false;
+                self.is_denied_by_all = false;
                 return !is_repeatable;
             }
             // One peer whose clock or key is wrong does not speak for the others.
@@ -572,13 +595,13 @@ impl Call {
         false
     }
 
-    fn is_unsure(&self) -> bool {
+    fn is_outcome_unknown(&self) -> bool {
         self.may_have_happened || !self.in_flight.is_empty()
     }
 
     fn rejected(&self, rejection: Rejection) -> CallError {
         let proves_nothing = matches!(rejection, Rejection::SessionEnded | Rejection::Forgotten);
-        if proves_nothing && self.is_unsure() {
+        if proves_nothing && self.is_outcome_unknown() {
             let message =
                 format!("{rejection}, and an earlier try of the command may have had its effect");
             return Failure::new(Status::Unknown, message).into();
@@ -587,12 +610,12 @@ impl Call {
     }
 
     fn failed(&self, failure: Failure) -> CallError {
-        let status = if self.is_unsure() { Status::Unknown } else { failure.status };
+        let status = if self.is_outcome_unknown() { Status::Unknown } else { failure.status };
         Failure { status, ..failure }.into()
     }
 
     /// Returns the failure of a call that no peer answered.
-    fn last_word(&mut self, name: &str) -> CallError {
+    fn give_up(&mut self, name: &str) -> CallError {
         let silence = || Failure::new(Status::Retry, "no peer answers");
         let failure = self.last.take().unwrap_or_else(silence);
         tracing::debug!(call = name, %failure, "a call was given up");

@@ -2,9 +2,9 @@
 //! of a block, another one continues.
 //!
 //! ```text
-//!   order of a block's replicas: the one in this process, the one that served this stream last, the others
-//!   by turns; those that failed recently come last
-//!     `- no first byte or no next run for a second, or an error --> the next one, from the same byte on
+//!   order of a block's replicas: the one in this process, the one that served this stream last,
+//!   the others by turns; those that failed recently come last
+//!     `- no data for a second, or an error --> the next one, from the same byte on
 //!     `- none left --> ask OM where the container is now, once per block --> try each of those
 //!     `- none left --> the stream ends with an error
 //! ```
@@ -46,7 +46,7 @@ use wire::om::{
 };
 use wire::status::{Failure, Status};
 
-use crate::block_write::{LAST_PATIENCE, STANDSTILL};
+use crate::block_write::{LAST_REPLICA_TIMEOUT, PROCESS_PAUSE_THRESHOLD};
 use crate::error::failure_of;
 use crate::failed_nodes::FailedNodes;
 use crate::metrics;
@@ -62,16 +62,16 @@ pub const PIECES_BYTES: usize = PIECE_BYTES + PIECE_BYTES / 2;
 /// Size of a piece in bytes: two chunks.
 const PIECE_BYTES: usize = 2 * CHUNK_BYTES;
 /// If a replica sends nothing for this long, the next one is tried. The last replica gets
-/// `LAST_PATIENCE`.
-const REPLICA_PATIENCE: Duration = Duration::from_secs(1);
+/// `LAST_REPLICA_TIMEOUT`.
+const REPLICA_READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a datanode that failed a read is asked after the others, unless it serves a read
 /// before. Long enough that a stopped node delays few readers, and short enough that a restarted
 /// one is soon used again.
-const FAILED_MEMORY: Duration = Duration::from_secs(10);
+const FAILED_NODE_TTL: Duration = Duration::from_secs(10);
 
 /// A token that expires within this time is renewed before use. Clocks differ, and a replica may be
 /// slow.
-const TOKEN_LEFT_MS: u64 = 2 * CLOCK_SKEW_MS;
+const TOKEN_RENEW_MARGIN_MS: u64 = 2 * CLOCK_SKEW_MS;
 
 /// The bytes of a key, in order.
 pub type KeyStream = Pin<Box<dyn Stream<Item = Result<Bytes, Failure>> + Send>>;
@@ -86,7 +86,7 @@ pub struct KeyReader {
 impl KeyReader {
     /// Creates a reader that asks OM through `session`.
     pub fn new(session: Arc<Session>, datanodes: Arc<Datanodes>) -> Arc<Self> {
-        Arc::new(Self { session, datanodes, failed: FailedNodes::new(FAILED_MEMORY) })
+        Arc::new(Self { session, datanodes, failed: FailedNodes::new(FAILED_NODE_TTL) })
     }
 
     /// Streams the bytes `range` of a version whose block list begins with `first`. Fetches further
@@ -142,7 +142,7 @@ pub struct KeyCursor {
     end: u64,
     /// Where the pages of the block list that were read so far end.
     page_end: u64,
-    slices: VecDeque<Slice>,
+    slices: VecDeque<BlockSlice>,
     /// Maximum number of blocks to keep of a page.
     slices_max: usize,
     open: Option<OpenSlice>,
@@ -151,7 +151,7 @@ pub struct KeyCursor {
 }
 
 /// A block entry and what is needed to read it.
-struct Slice {
+struct BlockSlice {
     /// Where the block begins in the object, in bytes.
     start: u64,
     entry: BlockEntry,
@@ -167,7 +167,7 @@ struct Slice {
 }
 
 struct OpenSlice {
-    slice: Slice,
+    slice: BlockSlice,
     replica: ReplicaLocation,
     body: ChunkStream,
     /// Where the body ends in the object, in bytes. That may be before the block's end.
@@ -177,20 +177,24 @@ struct OpenSlice {
     skip: u64,
 }
 
-impl Slice {
-    fn patience(&self) -> Duration {
+impl BlockSlice {
+    fn timeout(&self) -> Duration {
         let is_last = self.replicas.is_empty() && self.is_refreshed;
-        if is_last { LAST_PATIENCE } else { REPLICA_PATIENCE }
+        if is_last { LAST_REPLICA_TIMEOUT } else { REPLICA_READ_TIMEOUT }
     }
 
     fn note(&mut self, failure: Failure) {
-        let hope = |failure: &Failure| match failure.status {
+        let recoverability = |failure: &Failure| match failure.status {
             Status::NotFound => 0,
             Status::Corrupt => 1,
             Status::Internal | Status::Denied | Status::Invalid => 2,
             _ => 3,
         };
-        if self.failure.as_ref().is_none_or(|known| hope(known) <= hope(&failure)) {
+        if self
+            .failure
+            .as_ref()
+            .is_none_or(|known| recoverability(known) <= recoverability(&failure))
+        {
             self.failure = Some(failure);
         }
     }
@@ -256,19 +260,22 @@ impl KeyCursor {
                 self.open = Some(self.open_slice(open.slice).await?);
                 continue;
             }
+
             let datanode = open.replica.datanode.id;
-            let outcome = patient(open.body.next(), open.slice.patience()).await;
+            let outcome = with_timeout(open.body.next(), open.slice.timeout()).await;
             let slice_end = (open.slice.start + open.slice.entry.length).min(self.end);
             let failure = match outcome {
                 Some(Some(Ok(run))) => {
                     self.reader.failed.clear(datanode);
                     self.last_good = Some(datanode);
+
                     let mut data = run.data;
                     let skipped = open.skip.min(data.len() as u64);
                     open.skip -= skipped;
                     drop(data.split_to(skipped as usize));
                     data.truncate((data.len() as u64).min(slice_end - self.position) as usize);
                     self.position += data.len() as u64;
+
                     if self.position < slice_end {
                         self.open = Some(open);
                     } else {
@@ -281,8 +288,10 @@ impl KeyCursor {
                 }
                 Some(Some(Err(failure))) => failure,
                 Some(None) => Failure::new(Status::Retry, "a datanode ended a block early"),
-                None => silent(datanode),
+                None => timed_out(datanode),
             };
+
+            // Continue from the same byte at the next replica.
             let OpenSlice { mut slice, body, .. } = open;
             drop(body);
             self.failed(&mut slice, datanode, failure);
@@ -291,7 +300,7 @@ impl KeyCursor {
         Ok(None)
     }
 
-    fn failed(&self, slice: &mut Slice, datanode: DatanodeId, failure: Failure) {
+    fn failed(&self, slice: &mut BlockSlice, datanode: DatanodeId, failure: Failure) {
         tracing::warn!(block = %slice.entry.block, %datanode, %failure, "a replica failed a read");
         metrics::read_replica_failed();
         // If only the replica is gone, that says nothing about its datanode.
@@ -303,7 +312,7 @@ impl KeyCursor {
 
     /// Puts the best replica first. Otherwise the order depends on the block, so that readers do
     /// not all go to the same node.
-    fn sort(&self, slice: &mut Slice) {
+    fn sort(&self, slice: &mut BlockSlice) {
         let replicas = slice.replicas.make_contiguous();
         if replicas.len() < 2 {
             return;
@@ -317,20 +326,22 @@ impl KeyCursor {
     }
 
     /// Opens the rest of a block at the first replica that answers.
-    async fn open_slice(&mut self, mut slice: Slice) -> Result<OpenSlice, Failure> {
+    async fn open_slice(&mut self, mut slice: BlockSlice) -> Result<OpenSlice, Failure> {
         loop {
             while let Some(replica) = slice.replicas.pop_front() {
                 let datanode = replica.datanode.id;
-                if ends_soon(&slice.token) {
+                if expires_soon(&slice.token) {
                     self.renew_tokens(&mut slice).await;
                 }
-                let patience = slice.patience();
+
+                let timeout = slice.timeout();
                 let offset = slice.entry.offset + (self.position - slice.start);
                 let skip = offset % CHUNK_BYTES as u64;
                 let length = (slice.entry.length - (self.position - slice.start))
                     .min(self.end - self.position)
                     .min(self.piece_bytes - skip);
-                match patient(self.open_at(&slice, replica.clone(), length), patience).await {
+
+                match with_timeout(self.open_at(&slice, replica.clone(), length), timeout).await {
                     Some(Ok(body)) => {
                         return Ok(OpenSlice {
                             slice,
@@ -346,14 +357,15 @@ impl KeyCursor {
                         slice.replicas.push_front(replica);
                     }
                     Some(Err(failure)) => self.failed(&mut slice, datanode, failure),
-                    None => self.failed(&mut slice, datanode, silent(datanode)),
+                    None => self.failed(&mut slice, datanode, timed_out(datanode)),
                 }
             }
+
             if slice.is_refreshed {
                 let block = slice.entry.block;
-                let nobody =
+                let no_replica =
                     || Failure::new(Status::Retry, format!("no replica of block {block} is known"));
-                return Err(slice.failure.unwrap_or_else(nobody));
+                return Err(slice.failure.unwrap_or_else(no_replica));
             }
             self.refresh(&mut slice).await;
         }
@@ -361,7 +373,7 @@ impl KeyCursor {
 
     fn open_at(
         &self,
-        slice: &Slice,
+        slice: &BlockSlice,
         replica: ReplicaLocation,
         length: u64,
     ) -> impl Future<Output = Result<ChunkStream, Failure>> + Send + use<> {
@@ -380,27 +392,32 @@ impl KeyCursor {
 
     /// Asks OM to renew the token of a block, and those of later blocks that expire soon. If that
     /// fails, the old token is used, and the datanode decides whether it is still valid.
-    async fn renew_tokens(&mut self, slice: &mut Slice) {
-        let is_due = |next: &&mut Slice| ends_soon(&next.token);
-        let mut due: Vec<&mut Slice> =
+    async fn renew_tokens(&mut self, slice: &mut BlockSlice) {
+        let is_due = |next: &&mut BlockSlice| expires_soon(&next.token);
+        let mut due: Vec<&mut BlockSlice> =
             self.slices.iter_mut().filter(is_due).take(LAYOUT_PAGE_ENTRIES_MAX - 1).collect();
         due.insert(0, slice);
         let blocks =
             due.iter().map(|slice| (slice.entry.block, slice.entry.block_length)).collect();
+
         match self.reader.session.call(RenewTokens { blocks }).await {
             Ok(tokens) => {
                 due.into_iter().zip(tokens).for_each(|(slice, token)| slice.token = token)
             }
             Err(error) => {
                 let failure = failure_of(error);
-                tracing::info!(block = %due[0].entry.block, %failure, "read tokens could not be renewed");
+                tracing::info!(
+                    block = %due[0].entry.block,
+                    %failure,
+                    "read tokens could not be renewed"
+                );
                 due[0].note(failure);
             }
         }
     }
 
     /// Asks OM where the block's container is now.
-    async fn refresh(&mut self, slice: &mut Slice) {
+    async fn refresh(&mut self, slice: &mut BlockSlice) {
         slice.is_refreshed = true;
         metrics::locations_refreshed();
         let container = slice.entry.block.container;
@@ -415,13 +432,14 @@ impl KeyCursor {
         }
     }
 
-    async fn next_slice(&mut self) -> Result<Slice, Failure> {
+    async fn next_slice(&mut self) -> Result<BlockSlice, Failure> {
         loop {
             while let Some(slice) = self.slices.pop_front() {
                 if slice.start + slice.entry.length > self.position {
                     return Ok(slice);
                 }
             }
+
             let request = GetLayout {
                 bucket: self.bucket.clone(),
                 write_id: self.write_id,
@@ -452,7 +470,7 @@ impl KeyCursor {
             }
 
             let replicas = replicas_of(entry.block.container, &page.locations).into();
-            self.slices.push_back(Slice {
+            self.slices.push_back(BlockSlice {
                 start,
                 entry,
                 token,
@@ -470,25 +488,25 @@ fn replicas_of(container: ContainerId, locations: &[ContainerLocation]) -> Vec<R
     location.map(|location| location.replicas.clone()).unwrap_or_default()
 }
 
-fn ends_soon(token: &BlockToken) -> bool {
-    clock::now_ms().saturating_add(TOKEN_LEFT_MS) > token.claim.expires_ms
+fn expires_soon(token: &BlockToken) -> bool {
+    clock::now_ms().saturating_add(TOKEN_RENEW_MARGIN_MS) > token.claim.expires_ms
 }
 
-fn silent(datanode: DatanodeId) -> Failure {
+fn timed_out(datanode: DatanodeId) -> Failure {
     Failure::new(Status::Retry, format!("datanode {datanode} gives nothing"))
 }
 
-/// Waits for `work`, but no longer than `patience`. If the timer fires late, this process itself
+/// Waits for `work`, but no longer than `timeout`. If the timer fires late, this process itself
 /// was stopped. That says nothing about the work, so the wait begins again.
-async fn patient<T>(work: impl Future<Output = T>, patience: Duration) -> Option<T> {
+async fn with_timeout<T>(work: impl Future<Output = T>, timeout: Duration) -> Option<T> {
     let mut work = pin!(work);
     loop {
-        let due = Instant::now() + patience;
+        let due = Instant::now() + timeout;
         tokio::select! {
             biased;
             done = &mut work => return Some(done),
             () = sleep_until(due) => {
-                if Instant::now().duration_since(due) <= STANDSTILL {
+                if Instant::now().duration_since(due) <= PROCESS_PAUSE_THRESHOLD {
                     return None;
                 }
             }

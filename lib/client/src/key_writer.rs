@@ -2,13 +2,14 @@
 //! it when it is durable.
 //!
 //! ```text
-//!   body --push--> [run of <= 256 KiB, CRC32C per 64 KiB] --> BlockWrite: write_block on each datanode
-//!                                                               |
-//!   all acknowledged ------------------------------------------>|--> block entry for commit_key
-//!   one refused ----------------> write another block --------->|    (if the bytes are still here; else 503)
-//!   one failed, bytes here -----> another block without it ---->|    (if there is a loan that avoids it)
-//!   one failed, otherwise ------> degrade: Accepted ----------->|    (if at least two acknowledged)
-//!                                          Refused -> write another block, or 503
+//!   body --push--> [run of <= 256 KiB, CRC32C per 64 KiB] --> write_block on each datanode
+//!     |
+//!     |- all acknowledged --------> block entry for commit_key
+//!     |- one refused -------------> write another block (if the bytes are still here; else 503)
+//!     |- one failed, bytes here --> another block without it (if there is a loan that avoids it)
+//!     `- one failed, otherwise ---> degrade (if at least two acknowledged)
+//!                                     |- Accepted --> block entry for commit_key
+//!                                     `- Refused ---> write another block, or 503
 //! ```
 //!
 //! A body of known length is written in blocks of at most 256 MiB. A body of unknown length is
@@ -16,7 +17,7 @@
 //! MiB, and the datanode frees the unused end of the last one. A body that fits the stream buffer
 //! is kept in memory until it is durable. Of a longer body, only the first runs of each block are
 //! kept. The caller takes this memory out of its budget (see [`body_memory`]). Where memory is
-//! scarce, it can ask for less with [`KeySink::spare_memory`].
+//! scarce, it can ask for less with [`KeySink::minimize_memory`].
 //!
 //! A block takes its whole length in its container, even if the client never sends it. So the bytes
 //! that were announced but not sent are limited for the whole gateway. Beyond that limit, a body
@@ -51,11 +52,11 @@ use wire::limits::{
     STREAM_FIRST_BLOCK_BYTES,
 };
 use wire::om::ReleaseBlocks;
-use wire::scm::Degraded;
+use wire::scm::DegradeDecision;
 use wire::status::{Failure, Status};
 
-use crate::block_write::{BlockWrite, RUNS_IN_FLIGHT_MAX, THREE_MIN, Verdict};
-use crate::degrade::Degrades;
+use crate::block_write::{BlockWrite, REPLICAS_MIN, RUNS_IN_FLIGHT_MAX, WriteOutcome};
+use crate::degrade::DegradeCache;
 use crate::failed_nodes::FailedNodes;
 use crate::loans::{LentBlock, Loans};
 use crate::metrics;
@@ -68,7 +69,7 @@ const STREAM_RUN_BYTES: usize = 4 * CHUNK_BYTES;
 /// If a body has not filled a run after this long, the whole chunks that have arrived are sent. At
 /// 1 KiB/s, the slowest speed that the gateway accepts, a full run would take longer than a
 /// datanode waits (`BODY_IDLE_DEADLINE`).
-const RUN_WAIT: Duration = Duration::from_secs(20);
+const PARTIAL_RUN_DELAY: Duration = Duration::from_secs(20);
 /// Number of runs of a longer body that are kept, so that they can be written elsewhere. A datanode
 /// refuses a block before it takes the first run, also over HTTP. By then no more runs than this
 /// can have been fed.
@@ -88,15 +89,15 @@ const BLOCKS_TRIED_MAX: u32 = 7;
 /// How long a datanode that failed a write is avoided, unless it acknowledges a block before. This
 /// is twice as long as SCM needs to notice that it is silent. It is not much longer, because
 /// meanwhile there is one node less for the next failure.
-const FAILED_MEMORY: Duration = Duration::from_secs(10);
+const FAILED_NODE_TTL: Duration = Duration::from_secs(10);
 /// How long to wait for another block after a pipeline was lost or a second block was refused. The
 /// wait doubles each time, because SCM needs a moment to open a complete pipeline. Over all tries
 /// it adds up to 2.5 seconds.
-const LOST_PAUSE: Duration = Duration::from_millis(40);
+const BACKOFF_FIRST: Duration = Duration::from_millis(40);
 
 /// The longest of these pauses.
-const LAST_PAUSE: Duration =
-    Duration::from_millis(LOST_PAUSE.as_millis() as u64 * (1 << (BLOCKS_TRIED_MAX - 2)));
+const BACKOFF_MAX: Duration =
+    Duration::from_millis(BACKOFF_FIRST.as_millis() as u64 * (1 << (BLOCKS_TRIED_MAX - 2)));
 
 /// Memory in bytes that a body of this length takes here while it is written.
 pub const fn body_memory(length: Option<u64>) -> usize {
@@ -117,7 +118,7 @@ pub const BODY_MEMORY_MIN: usize = RUNS_HELD * CHUNK_BYTES;
 pub struct KeyWriter {
     loans: Arc<Loans>,
     datanodes: Arc<Datanodes>,
-    degrades: Arc<Degrades>,
+    degrades: Arc<DegradeCache>,
     failed: Arc<FailedNodes>,
     /// Bytes that long blocks have announced, minus the bytes streamed since. An abandoned block
     /// stays in this sum until other bodies have made up for it, because its place in the container
@@ -128,12 +129,12 @@ pub struct KeyWriter {
 impl KeyWriter {
     /// Creates a writer that takes its ids from `session`.
     pub fn new(session: Arc<Session>, datanodes: Arc<Datanodes>) -> Self {
-        let failed = Arc::new(FailedNodes::new(FAILED_MEMORY));
+        let failed = Arc::new(FailedNodes::new(FAILED_NODE_TTL));
         let loans = Loans::new(session.clone(), failed.clone());
         Self {
             loans,
             datanodes,
-            degrades: Arc::new(Degrades::new(session)),
+            degrades: Arc::new(DegradeCache::new(session)),
             failed,
             unsent_bytes: Arc::default(),
         }
@@ -150,6 +151,7 @@ impl KeyWriter {
         if data.is_empty() {
             return Ok(written);
         }
+
         let lent = self.loans.take(replication).await?;
         let open = self.open_small(lent, ChunkRun::new(data), &mut written);
         self.close(open, &mut written).await?;
@@ -175,13 +177,13 @@ impl KeyWriter {
     }
 
     fn open_small(&self, lent: LentBlock, run: ChunkRun, written: &mut WrittenBlocks) -> OpenBlock {
-        written.take_in(&lent);
+        written.track(&lent);
         let write = BlockWrite::start_small(&self.datanodes, self.failed.clone(), &lent, &run);
         let length = run.data.len() as u64;
         OpenBlock {
             lent,
             capacity: length,
-            shape: Shape::Small,
+            mode: TransferMode::Small,
             length,
             crcs: run.crcs.clone(),
             fed: 1,
@@ -189,7 +191,7 @@ impl KeyWriter {
             held_max: 1,
             first_held: 0,
             write,
-            has_tried_without: false,
+            has_tried_avoiding: false,
         }
     }
 
@@ -199,14 +201,16 @@ impl KeyWriter {
         lent: LentBlock,
         wanted: u64,
         begun: u64,
-        kind: Streamed,
+        kind: StreamOptions,
         written: &mut WrittenBlocks,
     ) -> OpenBlock {
-        let Streamed { is_exact, memory } = kind;
+        let StreamOptions { is_exact, memory } = kind;
+
+        // A pipeline of two tolerates no failure, so its blocks must fit in memory.
         let pipeline = &lent.pipeline;
-        let is_frail =
-            pipeline.replication == Replication::Three && pipeline.members.len() <= THREE_MIN;
-        let is_short = is_frail && written.entries.len() < SHORT_BLOCKS_MAX;
+        let is_at_minimum =
+            pipeline.replication == Replication::Three && pipeline.members.len() <= REPLICAS_MIN;
+        let is_short = is_at_minimum && written.entries.len() < SHORT_BLOCKS_MAX;
         let kept = begun.max(memory);
         let wanted = if is_short { wanted.min(kept) } else { wanted };
         // A run at the end of a block may be as short as one chunk.
@@ -215,17 +219,19 @@ impl KeyWriter {
         } else {
             RUNS_HELD
         };
-        written.take_in(&lent);
+
+        written.track(&lent);
         // Use whole chunks, so that only the last chunk of a block can be short.
         let longest = lent.token.claim.length_max.min(BLOCK_BYTES_MAX) / CHUNK_BYTES as u64
             * CHUNK_BYTES as u64;
         let capacity = wanted.min(longest);
+
         let write =
             BlockWrite::start(&self.datanodes, self.failed.clone(), &lent, capacity, is_exact);
         OpenBlock {
             lent,
             capacity,
-            shape: Shape::Streamed(kind),
+            mode: TransferMode::Streamed(kind),
             length: 0,
             crcs: Vec::new(),
             fed: 0,
@@ -233,12 +239,12 @@ impl KeyWriter {
             held_max,
             first_held: 0,
             write,
-            has_tried_without: false,
+            has_tried_avoiding: false,
         }
     }
 
     /// Begins to write the same bytes in another block.
-    fn again(
+    fn rewrite(
         &self,
         old: OpenBlock,
         lent: LentBlock,
@@ -246,18 +252,25 @@ impl KeyWriter {
         written: &mut WrittenBlocks,
     ) -> Result<OpenBlock, Failure> {
         metrics::block_rewritten(why);
-        tracing::info!(from = %old.lent.block, to = %lent.block, why, "writing a block again elsewhere");
-        let OpenBlock { capacity, shape, length, crcs, runs, write, .. } = old;
+        tracing::info!(
+            from = %old.lent.block,
+            to = %lent.block,
+            why,
+            "writing a block again elsewhere"
+        );
+        let OpenBlock { capacity, mode, length, crcs, runs, write, .. } = old;
         // Stop the old write first. Two writes of the same bytes would take twice the memory of the
         // window.
         drop(write);
-        let mut new = match shape {
-            Shape::Small => {
+
+        let mut new = match mode {
+            TransferMode::Small => {
                 let run = runs.into_iter().next().expect("a small block has its one run");
                 return Ok(self.open_small(lent, run, written));
             }
-            Shape::Streamed(kind) => self.open(lent, capacity, length, kind, written),
+            TransferMode::Streamed(kind) => self.open(lent, capacity, length, kind, written),
         };
+
         if new.capacity < length {
             return Err(Failure::new(
                 Status::Retry,
@@ -277,21 +290,23 @@ impl KeyWriter {
         written: &mut WrittenBlocks,
     ) -> Result<OpenBlock, Failure> {
         let replication = open.lent.pipeline.replication;
-        let mut pause = LOST_PAUSE;
-        for turn in 0..BLOCKS_TRIED_MAX {
+        let mut pause = BACKOFF_FIRST;
+        for attempt in 0..BLOCKS_TRIED_MAX {
             let (lent, why) = match open.advance(closes).await {
-                Verdict::Reached => {
+                WriteOutcome::Reached => {
                     let failed = open.write.failed();
-                    match self.without(&mut open, &failed).await {
+                    match self.block_avoiding(&mut open, &failed).await {
                         Some(lent) => (lent, "failed"),
                         None => return Ok(open),
                     }
                 }
-                Verdict::Stuck(failed) => match self.without(&mut open, &failed).await {
-                    Some(lent) => (lent, "failed"),
-                    None => continue,
-                },
-                Verdict::Refused(failure) if failure.status == Status::DiskFull => {
+                WriteOutcome::Stuck(failed) => {
+                    match self.block_avoiding(&mut open, &failed).await {
+                        Some(lent) => (lent, "failed"),
+                        None => continue,
+                    }
+                }
+                WriteOutcome::Refused(failure) if failure.status == Status::DiskFull => {
                     open.check_held(&failure)?;
                     // Every other block on the same datanodes would be refused too.
                     let failed = self.failed.all();
@@ -300,14 +315,14 @@ impl KeyWriter {
                     self.loans.leave(open.lent.block.container);
                     (lent, "refused")
                 }
-                Verdict::Refused(failure) => {
+                WriteOutcome::Refused(failure) => {
                     // A datanode that has only just started, or gave up a slow body, can take the
                     // container's next block.
                     if !matches!(failure.status, Status::NotReady | Status::TooSlow) {
                         self.loans.leave(open.lent.block.container);
                     }
                     open.check_held(&failure)?;
-                    if turn > 0 {
+                    if attempt > 0 {
                         // One closing container is usual. Several mean that OM and SCM need a
                         // moment.
                         tokio::time::sleep(pause).await;
@@ -315,47 +330,52 @@ impl KeyWriter {
                     }
                     (self.loans.take(replication).await?, "refused")
                 }
-                Verdict::Lost(failure) => {
+                WriteOutcome::Lost(failure) => {
                     open.check_held(&failure)?;
                     tokio::time::sleep(pause).await;
                     pause *= 2;
-                    match self.elsewhere(&open.lent, written).await {
+                    match self.block_elsewhere(&open.lent, written).await {
                         Some(lent) => (lent, "failed"),
                         // SCM may still open another container.
-                        None if turn + 1 < BLOCKS_TRIED_MAX => continue,
-                        None => return Err(gave_up(&failure)),
+                        None if attempt + 1 < BLOCKS_TRIED_MAX => continue,
+                        None => return Err(final_failure(&failure)),
                     }
                 }
             };
-            open = self.again(open, lent, why, written)?;
+
+            open = self.rewrite(open, lent, why, written)?;
         }
-        Err(took_none())
+        Err(attempts_exhausted())
     }
 
     /// Returns a block that avoids the datanodes that failed this one, if all bytes are here and
     /// there is such a block. Tries only once per block.
-    async fn without(
+    async fn block_avoiding(
         &self,
         open: &mut OpenBlock,
         failed: &std::collections::BTreeSet<wire::ids::DatanodeId>,
     ) -> Option<LentBlock> {
-        if failed.is_empty() || open.has_tried_without || !open.is_held() {
+        if failed.is_empty() || open.has_tried_avoiding || !open.is_held() {
             return None;
         }
         // The planted bug excludes the replica at once.
         if wire::planted::degrade_by_refusal() {
             return None;
         }
-        open.has_tried_without = true;
+        open.has_tried_avoiding = true;
         self.loans.take_avoiding(open.lent.pipeline.replication, failed).await
     }
 
     /// Returns a block in another container than that of `old`, if there is one.
-    async fn elsewhere(&self, old: &LentBlock, written: &mut WrittenBlocks) -> Option<LentBlock> {
+    async fn block_elsewhere(
+        &self,
+        old: &LentBlock,
+        written: &mut WrittenBlocks,
+    ) -> Option<LentBlock> {
         self.loans.leave(old.block.container);
         let lent = self.loans.take(old.pipeline.replication).await.ok()?;
         if lent.block.container == old.block.container {
-            written.take_in(&lent);
+            written.track(&lent);
             return None;
         }
         Some(lent)
@@ -363,7 +383,7 @@ impl KeyWriter {
 
     /// Closes a block, and adds it to `written` once it may be committed.
     async fn close(&self, mut open: OpenBlock, written: &mut WrittenBlocks) -> Result<(), Failure> {
-        let mut pause = LOST_PAUSE;
+        let mut pause = BACKOFF_FIRST;
         for _ in 0..BLOCKS_TRIED_MAX {
             open = self.advance(open, true, written).await?;
             let failed = open.write.failed();
@@ -371,33 +391,43 @@ impl KeyWriter {
                 written.add(&open);
                 return Ok(());
             }
+
+            // Some replicas failed. SCM must exclude them before the block may be committed.
             let acknowledged = open.write.acknowledged();
             let container = open.lent.block.container;
             let generation = open.lent.token.claim.generation;
-            let answer = self.degrades.degrade(container, generation, &acknowledged, &failed).await;
+            let response =
+                self.degrades.degrade(container, generation, &acknowledged, &failed).await;
             // SCM closes the container whether it accepts or not.
             self.loans.leave(container);
-            let failure = match answer {
-                Ok(Degraded::Accepted) => {
+            let failure = match response {
+                Ok(DegradeDecision::Accepted) => {
                     written.add(&open);
                     return Ok(());
                 }
-                Ok(Degraded::Refused) => {
+                Ok(DegradeDecision::Refused) => {
                     Failure::new(Status::Retry, "replicas of the block were left out by others")
                 }
                 Err(failure) => failure,
             };
+
+            // They could not be excluded, so write the block elsewhere.
             open.check_held(&failure)?;
-            let mut lent = self.elsewhere(&open.lent, written).await;
-            while lent.is_none() && pause <= LAST_PAUSE {
+            let mut lent = self.block_elsewhere(&open.lent, written).await;
+            while lent.is_none() && pause <= BACKOFF_MAX {
                 // The container is closing, and SCM will open another in a moment.
                 tokio::time::sleep(pause).await;
                 pause *= 2;
-                lent = self.elsewhere(&open.lent, written).await;
+                lent = self.block_elsewhere(&open.lent, written).await;
             }
-            open = self.again(open, lent.ok_or_else(|| gave_up(&failure))?, "failed", written)?;
+            open = self.rewrite(
+                open,
+                lent.ok_or_else(|| final_failure(&failure))?,
+                "failed",
+                written,
+            )?;
         }
-        Err(took_none())
+        Err(attempts_exhausted())
     }
 }
 
@@ -428,7 +458,7 @@ pub struct KeySink {
 impl KeySink {
     /// Limits the memory of this writer to [`BODY_MEMORY_MIN`]. Must be called before the first
     /// bytes are pushed.
-    pub fn spare_memory(&mut self) {
+    pub fn minimize_memory(&mut self) {
         (self.memory, self.run_bytes) = (self.memory.min(BODY_MEMORY_MIN), CHUNK_BYTES);
     }
 
@@ -438,21 +468,25 @@ impl KeySink {
         if self.total.is_some_and(|total| self.received > total) {
             return Err(Failure::new(Status::Invalid, "the body is longer than was declared"));
         }
+
         while !data.is_empty() {
-            let room = self.run_bytes - self.buffer.len();
+            let remaining = self.run_bytes - self.buffer.len();
             if self.buffer.is_empty() && data.len() >= self.run_bytes {
                 let run = data.split_to(self.run_bytes);
                 self.push_run(run).await?;
                 self.cut_at = Instant::now();
                 continue;
             }
+
             if self.buffer.capacity() == 0 {
                 self.buffer.reserve(self.run_bytes);
             }
-            let piece = data.split_to(room.min(data.len()));
+            let piece = data.split_to(remaining.min(data.len()));
             self.buffer.extend_from_slice(&piece);
+
             let whole = self.buffer.len() / CHUNK_BYTES * CHUNK_BYTES;
-            let is_late = whole > 0 && !self.is_buffering() && self.cut_at.elapsed() >= RUN_WAIT;
+            let is_late =
+                whole > 0 && !self.is_buffering() && self.cut_at.elapsed() >= PARTIAL_RUN_DELAY;
             if self.buffer.len() == self.run_bytes {
                 let run = std::mem::take(&mut self.buffer).freeze();
                 self.push_run(run).await?;
@@ -471,6 +505,7 @@ impl KeySink {
         if self.total.is_some_and(|total| self.received < total) {
             return Err(Failure::new(Status::Invalid, "the body is shorter than was declared"));
         }
+
         let last = std::mem::take(&mut self.buffer).freeze();
         if self.is_buffering() {
             // The body fits the stream buffer, so its length is known now.
@@ -480,6 +515,7 @@ impl KeySink {
                 self.send(run).await?;
             }
         }
+
         if !last.is_empty() {
             self.send(last).await?;
         }
@@ -516,17 +552,20 @@ impl KeySink {
                 Some(open) => open,
                 None => self.next_block().await?,
             };
-            let room = open.capacity - open.length;
-            let piece = run.split_to((run.len() as u64).min(room) as usize);
+
+            let remaining = open.capacity - open.length;
+            let piece = run.split_to((run.len() as u64).min(remaining) as usize);
             self.streamed += piece.len() as u64;
             let sent = |unsent: u64| Some(unsent.saturating_sub(piece.len() as u64));
             // This cannot fail, because `sent` always returns a value.
             let _ =
                 self.writer.unsent_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, sent);
+
             open.add(ChunkRun::new(piece));
             if !open.is_full() {
                 open = self.writer.advance(open, false, &mut self.written).await?;
             }
+
             // A block that was begun again on a pipeline of two may be shorter, and so be full
             // already.
             if open.is_full() {
@@ -544,7 +583,7 @@ impl KeySink {
             (None, 0) => (STREAM_FIRST_BLOCK_BYTES, false),
             (None, _) => (STREAM_BLOCK_BYTES, false),
         };
-        let kind = Streamed { is_exact, memory: self.memory as u64 };
+        let kind = StreamOptions { is_exact, memory: self.memory as u64 };
         let lent = self.writer.loans.take(self.replication).await?;
 
         // The declared length is believed only while few announced bytes are outstanding.
@@ -564,15 +603,15 @@ impl KeySink {
 
 /// How a block's bytes are sent to its datanodes.
 #[derive(Debug, Clone, Copy)]
-enum Shape {
+enum TransferMode {
     /// All in one message.
     Small,
     /// Run by run.
-    Streamed(Streamed),
+    Streamed(StreamOptions),
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Streamed {
+struct StreamOptions {
     /// Whether the block will be exactly as long as its capacity.
     is_exact: bool,
     /// Maximum number of bytes to keep in memory.
@@ -583,7 +622,7 @@ struct Streamed {
 struct OpenBlock {
     lent: LentBlock,
     capacity: u64,
-    shape: Shape,
+    mode: TransferMode,
     length: u64,
     crcs: Vec<u32>,
     /// Number of runs fed so far.
@@ -595,7 +634,7 @@ struct OpenBlock {
     /// written elsewhere.
     held_max: usize,
     write: BlockWrite,
-    has_tried_without: bool,
+    has_tried_avoiding: bool,
 }
 
 impl OpenBlock {
@@ -615,35 +654,37 @@ impl OpenBlock {
     }
 
     fn check_held(&self, failure: &Failure) -> Result<(), Failure> {
-        if self.is_held() { Ok(()) } else { Err(gave_up(failure)) }
+        if self.is_held() { Ok(()) } else { Err(final_failure(failure)) }
     }
 
     /// Feeds the runs that are not fed yet, then closes the block if `closes`.
-    async fn advance(&mut self, closes: bool) -> Verdict {
+    async fn advance(&mut self, closes: bool) -> WriteOutcome {
         while self.fed < self.first_held + self.runs.len() {
             match self.write.feed(&self.runs[self.fed - self.first_held]).await {
-                Verdict::Reached => self.fed += 1,
+                WriteOutcome::Reached => self.fed += 1,
                 verdict => return verdict,
             }
         }
+
         if self.runs.len() > self.held_max || self.first_held > 0 {
             self.first_held += self.runs.len();
             self.runs.clear();
         }
+
         if !closes {
-            return Verdict::Reached;
+            return WriteOutcome::Reached;
         }
         let digest = BlockDigest::new(self.lent.block, self.length, &self.crcs);
         self.write.close(self.length, digest).await
     }
 }
 
-fn took_none() -> Failure {
+fn attempts_exhausted() -> Failure {
     Failure::new(Status::Retry, "datanodes took none of the blocks that were tried; try again")
 }
 
 /// The failure a client is told when the block cannot be written elsewhere.
-fn gave_up(failure: &Failure) -> Failure {
+fn final_failure(failure: &Failure) -> Failure {
     match failure.status {
         Status::DiskFull | Status::Invalid | Status::TooSlow => failure.clone(),
         _ => Failure::new(Status::Retry, format!("the block could not be kept: {failure}")),
@@ -677,7 +718,7 @@ impl WrittenBlocks {
         self.taken.retain(|(_, block)| !entries.iter().any(|entry| entry.block == *block));
     }
 
-    fn take_in(&mut self, lent: &LentBlock) {
+    fn track(&mut self, lent: &LentBlock) {
         self.taken.push((lent.session, lent.block));
     }
 
@@ -700,6 +741,7 @@ impl Drop for WrittenBlocks {
         if blocks.is_empty() || tokio::runtime::Handle::try_current().is_err() {
             return;
         }
+
         let session = self.session.clone();
         platform::task::spawn(async move {
             for blocks in blocks.chunks(usize::from(LOAN_IDS_MAX)) {

@@ -37,12 +37,12 @@ const LOW_WATER: u32 = 96;
 const AVOID_MAX: usize = 16;
 /// How long a writer waits for a loan that avoids certain datanodes. A write may take three
 /// seconds, and giving up a slow replica takes two of them. This is half of the rest.
-const AVOIDING_WAIT: Duration = Duration::from_millis(500);
+const AVOIDING_TIMEOUT: Duration = Duration::from_millis(500);
 /// If no loan avoids certain datanodes, it is this long before one is asked for again.
 const AVOIDING_PAUSE: Duration = Duration::from_secs(1);
 /// How many times one writer asks for such a loan. Other writers may use up the ids before it gets
 /// one.
-const AVOIDING_TURNS: usize = 3;
+const AVOIDING_ATTEMPTS: usize = 3;
 /// Maximum number of loans of one kind. Two are usual: one in use and one fetched ahead.
 const LOANS_MAX: usize = 16;
 
@@ -58,24 +58,24 @@ pub(crate) struct LentBlock {
 
 /// A loan that is being fetched, for all who wait for it. Returns whether it avoids the datanodes
 /// that it should.
-type Fetch = Shared<BoxFuture<'static, Result<bool, Failure>>>;
+type LoanFetch = Shared<BoxFuture<'static, Result<bool, Failure>>>;
 
 /// All loans of a gateway.
 pub(crate) struct Loans {
     session: Arc<Session>,
     failed: Arc<FailedNodes>,
-    pools: Mutex<BTreeMap<Replication, Pool>>,
+    pools: Mutex<BTreeMap<Replication, LoanPool>>,
     avoid: Mutex<VecDeque<ContainerId>>,
 }
 
 #[derive(Default)]
-struct Pool {
+struct LoanPool {
     loans: VecDeque<OpenLoan>,
     /// The loans being fetched: one that avoids datanodes that failed, and one on any datanodes.
-    avoiding: Option<Fetch>,
-    any: Option<Fetch>,
+    avoiding: Option<LoanFetch>,
+    any: Option<LoanFetch>,
     /// Datanodes that no loan could avoid, and until when that is believed.
-    fruitless: Option<(BTreeSet<DatanodeId>, Instant)>,
+    unavoidable: Option<(BTreeSet<DatanodeId>, Instant)>,
 }
 
 struct OpenLoan {
@@ -87,7 +87,7 @@ struct OpenLoan {
 }
 
 impl OpenLoan {
-    fn is_good(&self, session: SessionId, now_ms: u64) -> bool {
+    fn is_usable(&self, session: SessionId, now_ms: u64) -> bool {
         self.left() > 0 && self.session == session && now_ms.abs_diff(self.taken_ms) < LOAN_USE_MS
     }
 
@@ -122,6 +122,7 @@ impl Loans {
         {
             return Ok(block);
         }
+
         // If many datanodes failed, no pipeline may avoid them all. Then avoid only the one that
         // failed last.
         if failed.len() > 1
@@ -130,8 +131,9 @@ impl Loans {
         {
             return Ok(block);
         }
+
         loop {
-            if let Some(block) = self.take_at_hand(replication, &BTreeSet::new()) {
+            if let Some(block) = self.take_cached(replication, &BTreeSet::new()) {
                 return Ok(block);
             }
             self.fetch(replication, BTreeSet::new()).await?;
@@ -145,31 +147,34 @@ impl Loans {
         replication: Replication,
         datanodes: &BTreeSet<DatanodeId>,
     ) -> Option<LentBlock> {
-        for _ in 0..AVOIDING_TURNS {
-            if let Some(block) = self.take_at_hand(replication, datanodes) {
+        for _ in 0..AVOIDING_ATTEMPTS {
+            if let Some(block) = self.take_cached(replication, datanodes) {
                 return Some(block);
             }
-            if self.is_fruitless(replication, datanodes) {
+            if self.is_unavoidable(replication, datanodes) {
                 return None;
             }
-            let fetched = timeout(AVOIDING_WAIT, self.fetch(replication, datanodes.clone())).await;
+
+            let fetched =
+                timeout(AVOIDING_TIMEOUT, self.fetch(replication, datanodes.clone())).await;
             if !matches!(fetched, Ok(Ok(true))) {
                 break;
             }
         }
-        let block = self.take_at_hand(replication, datanodes);
+
+        let block = self.take_cached(replication, datanodes);
         if block.is_none() {
             let until = Instant::now() + AVOIDING_PAUSE;
-            self.pools.lock().entry(replication).or_default().fruitless =
+            self.pools.lock().entry(replication).or_default().unavoidable =
                 Some((datanodes.clone(), until));
         }
         block
     }
 
-    fn is_fruitless(&self, replication: Replication, datanodes: &BTreeSet<DatanodeId>) -> bool {
+    fn is_unavoidable(&self, replication: Replication, datanodes: &BTreeSet<DatanodeId>) -> bool {
         let pools = self.pools.lock();
-        let fruitless = pools.get(&replication).and_then(|pool| pool.fruitless.as_ref());
-        fruitless
+        let unavoidable = pools.get(&replication).and_then(|pool| pool.unavoidable.as_ref());
+        unavoidable
             .is_some_and(|(fewer, until)| fewer.is_subset(datanodes) && *until > Instant::now())
     }
 
@@ -185,6 +190,7 @@ impl Loans {
                 avoid.push_back(container);
             }
         }
+
         let mut left = Vec::new();
         for pool in self.pools.lock().values_mut() {
             let (leave, keep): (VecDeque<_>, _) =
@@ -195,7 +201,7 @@ impl Loans {
         self.return_loans(left);
     }
 
-    fn take_at_hand(
+    fn take_cached(
         self: &Arc<Self>,
         replication: Replication,
         datanodes: &BTreeSet<DatanodeId>,
@@ -205,12 +211,14 @@ impl Loans {
         let mut left = Vec::new();
         let mut pools = self.pools.lock();
         let pool = pools.entry(replication).or_default();
-        if !pool.loans.iter().all(|open| open.is_good(session, now_ms)) {
+
+        if !pool.loans.iter().all(|open| open.is_usable(session, now_ms)) {
             let (keep, leave): (VecDeque<_>, VecDeque<_>) =
-                pool.loans.drain(..).partition(|open| open.is_good(session, now_ms));
+                pool.loans.drain(..).partition(|open| open.is_usable(session, now_ms));
             pool.loans = keep;
             left.extend(leave);
         }
+
         let taken = pool.loans.iter_mut().find(|open| open.avoids(datanodes)).map(|open| {
             let local = LocalId(open.loan.first.0 + u64::from(open.used));
             open.used += 1;
@@ -221,6 +229,8 @@ impl Loans {
                 session,
             }
         });
+
+        // Fetch the next loan before the ids run out.
         let good = pool.loans.iter().filter(|open| open.avoids(datanodes));
         let is_low = good.map(|open| u32::from(open.left())).sum::<u32>() < LOW_WATER;
         let has_room = pool.loans.len() < LOANS_MAX / 2;
@@ -229,13 +239,18 @@ impl Loans {
             // The fetch continues in its own task.
             drop(self.fetch(replication, datanodes.clone()));
         }
+
         left.retain(|open| open.left() > 0 && open.session == session);
         self.return_loans(left);
         taken
     }
 
     /// Fetches a loan, or joins a fetch that is in progress.
-    fn fetch(self: &Arc<Self>, replication: Replication, datanodes: BTreeSet<DatanodeId>) -> Fetch {
+    fn fetch(
+        self: &Arc<Self>,
+        replication: Replication,
+        datanodes: BTreeSet<DatanodeId>,
+    ) -> LoanFetch {
         let mut pools = self.pools.lock();
         let pool = pools.entry(replication).or_default();
         let avoids = !datanodes.is_empty();
@@ -243,6 +258,7 @@ impl Loans {
         if let Some(fetch) = slot {
             return fetch.clone();
         }
+
         let loans = self.clone();
         // This needs its own task, so that the loan is not lost when a writer stops waiting for it.
         let task = platform::task::spawn(async move {
@@ -255,6 +271,7 @@ impl Loans {
             *(if avoids { &mut pool.avoiding } else { &mut pool.any }) = None;
             outcome
         });
+
         let ended = || Failure::new(Status::Retry, "the gateway is shutting down");
         let fetch =
             task.map(move |outcome| outcome.unwrap_or_else(|_| Err(ended()))).boxed().shared();
@@ -281,11 +298,13 @@ impl Loans {
                 avoid_datanodes: avoid_datanodes.clone(),
             }
         };
+
         let taken_ms = clock::now_ms();
         let loan = self.session.command(make).await.map_err(failure_of)?;
         let pipeline = Arc::new(loan.pipeline.clone());
         let session = *session.lock();
         let open = OpenLoan { loan, pipeline, session, used: 0, taken_ms };
+
         // The container may have been given up while OM answered. But if OM lends it although it
         // was asked to avoid it, there is no other.
         let container = open.loan.container;
@@ -293,6 +312,7 @@ impl Loans {
             self.return_loans(vec![open]);
             return Ok(true);
         }
+
         let avoids = open.avoids(&datanodes);
         let mut left = Vec::new();
         {

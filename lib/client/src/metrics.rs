@@ -2,7 +2,7 @@
 //! any label.
 
 use metrics::counter;
-use wire::scm::Degraded;
+use wire::scm::DegradeDecision;
 
 /// Replicas that failed while a block was written: they made no progress, or returned an error
 /// other than a refusal.
@@ -38,7 +38,7 @@ pub fn describe() {
     );
     metrics::describe_counter!(
         CALLS_REFUSED,
-        "Calls from other nodes that were not let in, by why."
+        "Calls from other nodes that were denied access, by reason."
     );
     metrics::describe_gauge!(
         PEER_CLOCK_OFF,
@@ -55,10 +55,10 @@ pub(crate) fn block_rewritten(why: &'static str) {
     counter!(BLOCKS_REWRITTEN, "why" => why).increment(1);
 }
 
-pub(crate) fn degraded(answer: Degraded) {
+pub(crate) fn degraded(answer: DegradeDecision) {
     let answer = match answer {
-        Degraded::Accepted => "accepted",
-        Degraded::Refused => "refused",
+        DegradeDecision::Accepted => "accepted",
+        DegradeDecision::Refused => "refused",
     };
     counter!(DEGRADES, "answer" => answer).increment(1);
 }

@@ -18,7 +18,7 @@ use wire::om::{OmReply, OmRequest};
 use wire::scm::{ScmReply, ScmRequest};
 use wire::status::{Failure, Status};
 
-use crate::failover::{Connector, Way};
+use crate::failover::{Connector, Routing};
 use crate::service::{CallError, OmService, ScmService};
 
 /// A replica that answers the calls it can, and forwards the others to the leader.
@@ -36,7 +36,7 @@ impl<S: ?Sized> Relay<S> {
     fn leader(&self, failure: &Failure) -> Option<Arc<S>> {
         let leader: Option<&HostPort> =
             failure.leader.as_ref().filter(|_| failure.status == Status::NotLeader);
-        leader.map(|leader| (self.connect)(leader, Way::Direct))
+        leader.map(|leader| (self.connect)(leader, Routing::Direct))
     }
 }
 

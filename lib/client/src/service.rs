@@ -149,11 +149,11 @@ pub struct Datanodes {
     local: RwLock<HashMap<DatanodeId, Arc<dyn DatanodeService>>>,
     /// One stub per datanode, with the address for which it was made. If a datanode moves, its stub
     /// is replaced.
-    remote: RwLock<HashMap<DatanodeId, Remote>>,
+    remote: RwLock<HashMap<DatanodeId, RemoteDatanode>>,
     connect: Box<DatanodeConnector>,
 }
 
-struct Remote {
+struct RemoteDatanode {
     address: Option<HostPort>,
     stub: Arc<dyn DatanodeService>,
 }
@@ -194,8 +194,9 @@ impl Datanodes {
         {
             return Ok(remote.stub.clone());
         }
+
         let stub = (self.connect)(address)?;
-        let remote = Remote { address: address.address.clone(), stub: stub.clone() };
+        let remote = RemoteDatanode { address: address.address.clone(), stub: stub.clone() };
         // This replaces the stub for a former address, so there is never more than one per
         // datanode.
         self.remote.write().insert(address.id, remote);
@@ -207,10 +208,10 @@ impl Datanodes {
 mod tests {
     use super::*;
 
-    struct Nobody;
+    struct UnreachableDatanode;
 
     #[async_trait]
-    impl DatanodeService for Nobody {
+    impl DatanodeService for UnreachableDatanode {
         async fn write_block(
             &self,
             _: WriteBlock,
@@ -243,12 +244,14 @@ mod tests {
         let seen = asked.clone();
         let datanodes = Datanodes::new(Box::new(move |address: &DatanodeAddress| {
             seen.lock().push(address.clone());
-            Ok(Arc::new(Nobody) as Arc<dyn DatanodeService>)
+            Ok(Arc::new(UnreachableDatanode) as Arc<dyn DatanodeService>)
         }));
+
         let id = DatanodeId::random();
         for port in [1, 1, 2, 2] {
             datanodes.get(&at(id, port)).expect("a stub");
         }
+
         assert_eq!(*asked.lock(), vec![at(id, 1), at(id, 2)]);
         assert_eq!(datanodes.remote.read().len(), 1);
     }
@@ -257,7 +260,7 @@ mod tests {
     fn a_datanode_of_this_process_is_never_asked_over_the_network() {
         let datanodes = Datanodes::local_only();
         let id = DatanodeId::random();
-        datanodes.insert(id, Arc::new(Nobody));
+        datanodes.insert(id, Arc::new(UnreachableDatanode));
         assert!(datanodes.is_local(id) && datanodes.get(&at(id, 1)).is_ok());
     }
 }

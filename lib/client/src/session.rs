@@ -45,18 +45,18 @@ const NOT_OPENED: SessionId = SessionId(0);
 pub struct Session {
     om: Arc<dyn OmService>,
     gateway: Option<HostPort>,
-    numbers: Mutex<Numbers>,
+    numbers: Mutex<SequenceNumbers>,
     /// Held while a session that OM has ended is replaced, so that only one caller does it.
     reopening: tokio::sync::Mutex<()>,
 }
 
-struct Numbers {
+struct SequenceNumbers {
     session: SessionId,
     next: u64,
     in_flight: BTreeSet<u64>,
 }
 
-impl Numbers {
+impl SequenceNumbers {
     fn of(session: SessionId) -> Self {
         Self { session, next: 1, in_flight: BTreeSet::new() }
     }
@@ -87,10 +87,11 @@ impl Session {
             }
             opened => opened?,
         };
-        let numbers = Mutex::new(Numbers::of(id));
+
+        let numbers = Mutex::new(SequenceNumbers::of(id));
         let session =
             Arc::new(Self { om, gateway, numbers, reopening: tokio::sync::Mutex::new(()) });
-        workers.start(&session, Renewal);
+        workers.start(&session, SessionRenewal);
         Ok(session)
     }
 
@@ -131,7 +132,7 @@ impl Session {
         &self,
         make: &impl Fn(WriteContext) -> C,
     ) -> Result<C::Reply, (CallError, SessionId)> {
-        let number = Number::take(self);
+        let number = SequenceGuard::take(self);
         let context = number.context();
         call_om(self.om.as_ref(), make(context)).await.map_err(|error| (error, context.session))
     }
@@ -143,7 +144,7 @@ impl Session {
         }
         tracing::warn!(session = %ended, "om has ended this session; opening another");
         let id = open_at(self.om.as_ref(), &self.gateway).await?;
-        *self.numbers.lock() = Numbers::of(id);
+        *self.numbers.lock() = SequenceNumbers::of(id);
         Ok(())
     }
 
@@ -153,23 +154,30 @@ impl Session {
         match timeout(CLOSE_DEADLINE, call_om(self.om.as_ref(), EndSession { session })).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
-                tracing::warn!(%session, %error, "session could not be ended; om will end it after its silence");
+                tracing::warn!(
+                    %session,
+                    %error,
+                    "session could not be ended; om will end it after its silence"
+                );
             }
             Err(_) => {
-                tracing::warn!(%session, "om was not there to end the session; it will after its silence")
+                tracing::warn!(
+                    %session,
+                    "om was not there to end the session; it will after its silence"
+                )
             }
         }
     }
 }
 
 /// A command's number. Dropping it marks the command as acknowledged, whether OM answered or not.
-struct Number<'s> {
+struct SequenceGuard<'s> {
     session: &'s Session,
     id: SessionId,
     sequence: u64,
 }
 
-impl<'s> Number<'s> {
+impl<'s> SequenceGuard<'s> {
     fn take(session: &'s Session) -> Self {
         let mut numbers = session.numbers.lock();
         let sequence = numbers.next;
@@ -186,7 +194,7 @@ impl<'s> Number<'s> {
     }
 }
 
-impl Drop for Number<'_> {
+impl Drop for SequenceGuard<'_> {
     fn drop(&mut self) {
         let mut numbers = self.session.numbers.lock();
         if numbers.session == self.id {
@@ -202,9 +210,9 @@ async fn open_at(om: &dyn OmService, gateway: &Option<HostPort>) -> Result<Sessi
 }
 
 /// Renews a session, and opens another one if OM has ended it.
-struct Renewal;
+struct SessionRenewal;
 
-impl Worker for Renewal {
+impl Worker for SessionRenewal {
     type Owner = Session;
 
     fn spec(&self, _: &Session) -> Spec {
@@ -247,7 +255,7 @@ mod tests {
 
     /// Answers the first few commands with `Unknown`, and refuses commands of the session that
     /// `ended` names.
-    struct Moody {
+    struct FlakyOm {
         unknowns: AtomicU32,
         sessions: AtomicU32,
         ended: Mutex<Option<SessionId>>,
@@ -256,7 +264,7 @@ mod tests {
     }
 
     #[async_trait]
-    impl OmService for Moody {
+    impl OmService for FlakyOm {
         async fn handle(&self, request: OmRequest) -> Result<OmReply, CallError> {
             match request {
                 OmRequest::OpenSession(_) if self.is_full.load(Ordering::SeqCst) => {
@@ -285,8 +293,8 @@ mod tests {
         }
     }
 
-    fn moody(unknowns: u32) -> Arc<Moody> {
-        Arc::new(Moody {
+    fn flaky_om(unknowns: u32) -> Arc<FlakyOm> {
+        Arc::new(FlakyOm {
             unknowns: AtomicU32::new(unknowns),
             sessions: AtomicU32::new(0),
             ended: Mutex::new(None),
@@ -301,7 +309,7 @@ mod tests {
 
     #[tokio::test]
     async fn repeats_keep_their_number_and_answers_are_acknowledged() {
-        let om = moody(2);
+        let om = flaky_om(2);
         let session = Session::open(OmClient::sole(om.clone())).await.unwrap();
         session.command(release).await.unwrap();
         session.command(release).await.unwrap();
@@ -312,7 +320,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_full_om_opens_the_session_once_it_has_room() {
-        let om = moody(0);
+        let om = flaky_om(0);
         om.is_full.store(true, Ordering::SeqCst);
         let session = Session::open(OmClient::sole(om.clone())).await.unwrap();
         // OM does not know this session.
@@ -325,7 +333,7 @@ mod tests {
 
     #[tokio::test]
     async fn ended_session_is_replaced_once() {
-        let om = moody(0);
+        let om = flaky_om(0);
         let session = Session::open(OmClient::sole(om.clone())).await.unwrap();
         *om.ended.lock() = Some(SessionId(1));
         let (first, second) = tokio::join!(session.command(release), session.command(release));

@@ -90,13 +90,14 @@ impl DatanodeService for FakeDatanode {
         if self.refuses {
             return Err(Failure::new(Status::Refused, "container 1 is closing"));
         }
+
         let mut runs = Vec::new();
         while let Some(run) = body.next().await {
             match run {
                 Ok(run) => runs.push(run),
                 Err(failure) => {
-                    if let Some(told) = self.broken.lock().take() {
-                        told.send(failure.clone()).unwrap();
+                    if let Some(failure_sender) = self.broken.lock().take() {
+                        failure_sender.send(failure.clone()).unwrap();
                     }
                     return Err(failure);
                 }
@@ -159,6 +160,7 @@ impl Server {
         let router = om_router(Arc::new(FakeOm), verifier.clone())
             .merge(scm_router(Arc::new(FakeScm), verifier.clone()))
             .merge(datanode_router(datanode, verifier));
+
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let peer = HostPort::from(listener.local_addr().unwrap());
         let (stop, stopped) = oneshot::channel();
@@ -272,10 +274,12 @@ async fn block_streams_both_ways() {
     let datanode = server.datanode();
     let sent = runs();
     let length = total(&sent);
+
     let source = body(sent.iter().cloned().map(Ok).collect());
     let receipt = datanode.write_block(write_request(length), source).await.unwrap();
     assert_eq!(receipt.length, length);
     assert_eq!(*fake.block.lock(), sent);
+
     let read: Vec<_> = datanode.read_block(read_request(1, length)).await.unwrap().collect().await;
     assert_eq!(read, sent.into_iter().map(Ok).collect::<Vec<_>>());
     let missing = datanode.read_block(read_request(2, length)).await.err().unwrap();
@@ -290,12 +294,14 @@ async fn small_block_takes_the_short_path() {
     let datanode = server.datanode();
     let small = run(3, CHUNK_BYTES + 1);
     let length = small.data.len() as u64;
+
     let receipt = datanode.write_small_block(write_request(length), small.clone()).await.unwrap();
     assert_eq!(receipt.digest, BlockDigest::new(write_request(1).block, length, &small.crcs));
     assert_eq!(
         (fake.small_writes.load(Ordering::SeqCst), fake.block.lock().clone()),
         (1, vec![small.clone()])
     );
+
     // The same block also arrives as a stream of two runs.
     let halves = [small.data.slice(..CHUNK_BYTES), small.data.slice(CHUNK_BYTES..)];
     let source = body(halves.into_iter().map(|half| Ok(ChunkRun::new(half))).collect());
@@ -304,6 +310,7 @@ async fn small_block_takes_the_short_path() {
         (fake.small_writes.load(Ordering::SeqCst), fake.block.lock().clone()),
         (2, vec![small.clone()])
     );
+
     // Runs that do not fit together, or are longer than announced, never reach the datanode.
     for (cut, announced) in [(1, length), (CHUNK_BYTES, length - 1)] {
         let pieces = [small.data.slice(..cut), small.data.slice(cut..)];
@@ -323,12 +330,14 @@ async fn damaged_chunk_is_found_on_arrival() {
     let mut sent = runs();
     sent[2].crcs[3] ^= 1;
     let length = total(&sent);
+
     let source = body(sent.iter().cloned().map(Ok).collect());
     assert_eq!(
         datanode.write_block(write_request(length), source).await.unwrap_err().status,
         Status::Retry
     );
     assert!(fake.block.lock().is_empty());
+
     // A datanode whose data does not match its CRC is damaged.
     *fake.block.lock() = sent;
     let mut read = datanode.read_block(read_request(1, length)).await.unwrap();
@@ -341,11 +350,15 @@ async fn damaged_chunk_is_found_on_arrival() {
 
 #[tokio::test]
 async fn failing_source_never_passes_for_a_complete_block() {
-    let (told, failure) = oneshot::channel();
-    let fake = Arc::new(FakeDatanode { broken: Mutex::new(Some(told)), ..FakeDatanode::default() });
+    let (failure_sender, failure) = oneshot::channel();
+    let fake = Arc::new(FakeDatanode {
+        broken: Mutex::new(Some(failure_sender)),
+        ..FakeDatanode::default()
+    });
     let server = Server::start(fake.clone()).await;
     let mut items: Vec<_> = runs().into_iter().map(Ok).collect();
     items.push(Err(Failure::new(Status::Invalid, "the client went away")));
+
     // The length is not exact, so the datanode cannot use it to find out that the body was cut
     // short.
     let request = WriteBlock { is_exact: false, ..write_request(64 << 20) };
@@ -358,8 +371,11 @@ async fn failing_source_never_passes_for_a_complete_block() {
 
 #[tokio::test]
 async fn abandoned_write_never_passes_for_a_complete_block() {
-    let (told, failure) = oneshot::channel();
-    let fake = Arc::new(FakeDatanode { broken: Mutex::new(Some(told)), ..FakeDatanode::default() });
+    let (failure_sender, failure) = oneshot::channel();
+    let fake = Arc::new(FakeDatanode {
+        broken: Mutex::new(Some(failure_sender)),
+        ..FakeDatanode::default()
+    });
     let server = Server::start(fake.clone()).await;
     let (reached, at_pause) = oneshot::channel();
     let pause = stream::once(async move {
@@ -367,10 +383,12 @@ async fn abandoned_write_never_passes_for_a_complete_block() {
         std::future::pending().await
     });
     let source = stream::iter(runs().into_iter().map(Ok)).chain(pause);
+
     let datanode = server.datanode();
     let request = WriteBlock { is_exact: false, ..write_request(64 << 20) };
     let writing =
         tokio::spawn(async move { datanode.write_block(request, Box::pin(source)).await });
+
     at_pause.await.unwrap();
     writing.abort();
     assert_eq!(failure.await.unwrap().status, Status::Retry);
@@ -416,6 +434,7 @@ fn replica() -> Vec<Result<ReplicaPiece, Failure>> {
         block_count: REPLICA_BLOCKS,
         used_bytes: CHUNK_RUN_BYTES_MAX as u64 + CHUNK_BYTES as u64 + 5,
     }];
+
     let blocks = [vec![run(1, CHUNK_RUN_BYTES_MAX), run(2, CHUNK_BYTES)], vec![run(3, 5)], vec![]];
     for (local, runs) in (1..).map(LocalId).zip(blocks) {
         let crcs: Vec<u32> = runs.iter().flat_map(|run| run.crcs.clone()).collect();
@@ -427,6 +446,7 @@ fn replica() -> Vec<Result<ReplicaPiece, Failure>> {
         });
         pieces.extend(runs.into_iter().map(ReplicaPiece::Run));
     }
+
     pieces.push(ReplicaPiece::End);
     pieces.into_iter().map(Ok).collect()
 }
@@ -460,8 +480,10 @@ async fn replica_that_is_not_what_it_says_never_comes_to_its_end() {
         };
         change(length, digest);
     };
-    type Lie<'a> = (&'a str, Status, Box<dyn Fn(&mut Vec<Result<ReplicaPiece, Failure>>) + 'a>);
-    let lies: [Lie; 9] = [
+
+    type Tampering<'a> =
+        (&'a str, Status, Box<dyn Fn(&mut Vec<Result<ReplicaPiece, Failure>>) + 'a>);
+    let tamperings: [Tampering; 9] = [
         ("digest", Status::Corrupt, Box::new(|pieces| block(pieces, &|_, digest| digest.0 ^= 1))),
         (
             "block too long",
@@ -491,10 +513,12 @@ async fn replica_that_is_not_what_it_says_never_comes_to_its_end() {
             }),
         ),
     ];
-    for (what, status, lie) in lies {
+
+    for (what, status, tamper) in tamperings {
         let mut pieces = replica();
-        lie(&mut pieces);
+        tamper(&mut pieces);
         *fake.replica.lock() = pieces;
+
         let failure = match server.datanode().fetch_replica(fetch_request(1)).await {
             Ok(arriving) => {
                 let arrived: Vec<_> = arriving.collect().await;
@@ -508,17 +532,17 @@ async fn replica_that_is_not_what_it_says_never_comes_to_its_end() {
     server.stop().await;
 }
 
-/// Answers every call with `answer`, as a program without the key would.
-async fn squatter(answer: String) -> HostPort {
+/// Answers every call with `response`, as a program without the key would.
+async fn impostor(response: String) -> HostPort {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let peer = HostPort::from(listener.local_addr().unwrap());
     tokio::spawn(async move {
         loop {
             let (mut stream, _) = listener.accept().await.unwrap();
-            let answer = answer.clone();
+            let response = response.clone();
             tokio::spawn(async move {
                 read_request_bytes(&mut stream).await;
-                stream.write_all(answer.as_bytes()).await.unwrap();
+                stream.write_all(response.as_bytes()).await.unwrap();
             });
         }
     });
@@ -527,7 +551,7 @@ async fn squatter(answer: String) -> HostPort {
 
 #[tokio::test]
 async fn program_without_the_key_cannot_answer_for_a_node() {
-    // A genuine answer, but to another call.
+    // A genuine response, but to another call.
     let server = Server::start(Arc::default()).await;
     let mut stream = TcpStream::connect(server.peer.as_str()).await.unwrap();
     stream.write_all(&captured_call().await).await.unwrap();
@@ -538,10 +562,11 @@ async fn program_without_the_key_cannot_answer_for_a_node() {
         genuine.push_str(&String::from_utf8_lossy(&piece[..read]));
     }
     assert!(genuine.starts_with("HTTP/1.1 200"));
-    // The genuine answer, and an answer without a proof.
+
+    // The genuine response, and a response without a signature.
     let bare = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n\u{0}\u{7}".to_owned();
-    for answer in [genuine, bare] {
-        let om = OmStub::new(Transport::new(key(1)), squatter(answer).await);
+    for response in [genuine, bare] {
+        let om = OmStub::new(Transport::new(key(1)), impostor(response).await);
         let Err(CallError::Failed(failure)) =
             call_om(&om, OpenSession { nonce: [0; 16], gateway: None }).await
         else {
@@ -555,11 +580,12 @@ async fn program_without_the_key_cannot_answer_for_a_node() {
 
 #[tokio::test]
 async fn clock_that_is_off_is_named_with_what_to_do() {
-    let clock = Arc::new(OffClock(CLOCK_SKEW_MS as i64 + 15_000));
+    let clock = Arc::new(OffsetClock(CLOCK_SKEW_MS as i64 + 15_000));
     let router = om_router(Arc::new(FakeOm), Verifier::with_clock(key(1), Vec::new(), clock));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let peer = HostPort::from(listener.local_addr().unwrap());
     tokio::spawn(serve(listener, None, router, std::future::pending()));
+
     let om = OmStub::new(Transport::new(key(1)), peer);
     let Err(CallError::Failed(failure)) =
         call_om(&om, OpenSession { nonce: [0; 16], gateway: None }).await
@@ -577,6 +603,7 @@ async fn idle_strangers_keep_no_node_out() {
     let server = Server::start(Arc::default()).await;
     let proven = server.om();
     call_om(&proven, OpenSession { nonce: [0; 16], gateway: None }).await.unwrap();
+
     let soon = Duration::from_secs(5);
     let mut strangers = Vec::new();
     for _ in 0..STRANGERS {
@@ -585,12 +612,14 @@ async fn idle_strangers_keep_no_node_out() {
         let connected = tokio::time::timeout(soon, TcpStream::connect(server.peer.as_str()));
         strangers.push(connected.await.expect("all places are taken").unwrap());
     }
+
     // One client is connected already, and one connects from the same address as the strangers.
     for om in [proven, server.om()] {
         let called =
             tokio::time::timeout(soon, call_om(&om, OpenSession { nonce: [1; 16], gateway: None }));
         called.await.expect("it waits behind strangers").unwrap();
     }
+
     // The oldest strangers were closed to make room.
     let mut closed = [0; 1];
     let read =
@@ -610,10 +639,11 @@ async fn leader_is_found_beside_peers_that_are_gone_hang_or_lie() {
     let mut peers = [
         HostPort::from(hanging.local_addr().unwrap()),
         HostPort::from(refusing.local_addr().unwrap()),
-        squatter("HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n".to_owned()).await,
+        impostor("HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n".to_owned()).await,
         server.peer.clone(),
     ];
     drop(refusing);
+
     let transport = Transport::new(key(1));
     for _ in 0..peers.len() {
         let stub = |peer: &HostPort| {
@@ -652,6 +682,7 @@ async fn answer_cut_short_is_not_the_end_of_a_block() {
     let fake = Arc::new(FakeDatanode::default());
     *fake.block.lock() = runs();
     let server = Server::start(fake).await;
+
     // A proxy that closes the connection cleanly after some of the runs.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let proxy = HostPort::from(listener.local_addr().unwrap());
@@ -663,6 +694,7 @@ async fn answer_cut_short_is_not_the_end_of_a_block() {
         served.write_all(&request).await.unwrap();
         tokio::io::copy(&mut served.take(3 << 20), &mut caller).await.unwrap();
     });
+
     let datanode = DatanodeStub::new(Transport::new(key(1)), proxy);
     let read: Vec<_> = datanode.read_block(read_request(1, 100)).await.unwrap().collect().await;
     assert_eq!(read.len(), 3);
@@ -673,9 +705,9 @@ async fn answer_cut_short_is_not_the_end_of_a_block() {
 }
 
 /// The machine's clock, off by a fixed time.
-struct OffClock(i64);
+struct OffsetClock(i64);
 
-impl Clock for OffClock {
+impl Clock for OffsetClock {
     fn now_ms(&self) -> u64 {
         SystemClock.now_ms().saturating_add_signed(self.0)
     }
@@ -690,7 +722,7 @@ async fn wrong_key_and_wrong_time_are_denied() {
     let server = Server::start(Arc::default()).await;
     let skew_ms = CLOCK_SKEW_MS as i64 + 10_000;
     let off = |off_ms| {
-        let clock = Arc::new(OffClock(off_ms));
+        let clock = Arc::new(OffsetClock(off_ms));
         Transport::of_node(TransportConfig { clock, ..TransportConfig::new(key(1), "gw1") })
     };
     let transports = [
@@ -699,6 +731,7 @@ async fn wrong_key_and_wrong_time_are_denied() {
         off(skew_ms),
         off(-skew_ms),
     ];
+
     for transport in transports {
         let om = OmStub::new(transport.clone(), server.peer.clone());
         let Err(CallError::Failed(denied)) =
@@ -707,6 +740,7 @@ async fn wrong_key_and_wrong_time_are_denied() {
             panic!("denied")
         };
         assert_eq!(denied.status, Status::Denied);
+
         let datanode = DatanodeStub::new(transport, server.peer.clone());
         let source = body(runs().into_iter().map(Ok).collect());
         let denied = datanode.write_block(write_request(total(&runs())), source).await.unwrap_err();
@@ -735,13 +769,13 @@ async fn read_request_bytes(stream: &mut TcpStream) -> Vec<u8> {
     }
 }
 
-/// Sends bytes to the server and returns the status of its answer.
+/// Sends bytes to the server and returns the status of its response.
 async fn raw_status(peer: &HostPort, request: &[u8]) -> u16 {
     let mut stream = TcpStream::connect(peer.as_str()).await.unwrap();
     stream.write_all(request).await.unwrap();
-    let mut answer = [0; 12];
-    stream.read_exact(&mut answer).await.unwrap();
-    std::str::from_utf8(&answer[9..]).unwrap().parse().unwrap()
+    let mut response = [0; 12];
+    stream.read_exact(&mut response).await.unwrap();
+    std::str::from_utf8(&response[9..]).unwrap().parse().unwrap()
 }
 
 /// Returns the bytes of a genuine call that has not reached its server.
@@ -752,6 +786,7 @@ async fn captured_call() -> Vec<u8> {
         tokio::spawn(
             async move { call_om(&om, OpenSession { nonce: [0; 16], gateway: None }).await },
         );
+
     let (mut stream, _) = listener.accept().await.unwrap();
     let bytes = read_request_bytes(&mut stream).await;
     drop(stream);
@@ -826,7 +861,7 @@ async fn connections_are_used_again() {
         call_om(&om, OpenSession { nonce: [0; 16], gateway: None }).await.unwrap();
     }
     let calls = (0..100).map(|_| call_om(&om, OpenSession { nonce: [0; 16], gateway: None }));
-    let answers = futures_util::future::join_all(calls).await;
-    assert!(answers.iter().all(Result::is_ok));
+    let responses = futures_util::future::join_all(calls).await;
+    assert!(responses.iter().all(Result::is_ok));
     server.stop().await;
 }

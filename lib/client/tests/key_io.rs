@@ -43,6 +43,7 @@ async fn bodies_of_all_sizes_come_back() {
                 let written = cluster.stream(One, &data, known, piece).await.unwrap();
                 let entries = written.entries().to_vec();
                 written.committed();
+
                 if known.is_some() {
                     assert_eq!(entries.len(), length.div_ceil(block), "no needless blocks");
                 }
@@ -63,12 +64,13 @@ async fn bodies_come_back_where_memory_is_scarce() {
             let data = pattern(length);
             for known in [Some(length as u64), None] {
                 let mut sink = cluster.writer.begin(replication, known);
-                sink.spare_memory();
+                sink.minimize_memory();
                 for piece in data.chunks(100_000) {
                     sink.push(data.slice_ref(piece)).await.unwrap();
                 }
                 let written = sink.finish().await.unwrap();
                 assert!(read(&cluster, written.entries(), 0, length).await == data);
+
                 // Reading in pieces gives the same bytes, here from the middle of a chunk.
                 let reader = KeyReader::new(cluster.session.clone(), cluster.datanodes.clone());
                 let page = page_of(written.entries(), &cluster.ids(), u64::MAX);
@@ -76,6 +78,7 @@ async fn bodies_come_back_where_memory_is_scarce() {
                 let range = from as u64..length as u64;
                 let mut cursor = reader.cursor(bucket(), WriteId::default(), page, range);
                 cursor.set_read_ahead(false);
+
                 let mut position = from;
                 while let Some(piece) = cursor.next().await.unwrap() {
                     assert!(piece.len() <= 2 * CHUNK_BYTES && data[position..].starts_with(&piece));
@@ -99,6 +102,7 @@ async fn refused_container_is_left_for_another() {
     cluster.nodes[0].closed.lock().insert(open);
     // The model of OM does not close containers itself.
     cluster.om.state.lock().containers.get_mut(&open).unwrap().is_open = false;
+
     for length in [100, 2 << 20] {
         let data = pattern(length);
         let (entries, _) = cluster.put(One, &data, true).await;
@@ -106,6 +110,7 @@ async fn refused_container_is_left_for_another() {
         assert!(entries.iter().all(|entry| entry.block.container != open));
         assert!(read(&cluster, &entries, 0, length).await == data);
     }
+
     assert!(cluster.om.state.lock().avoided.contains(&open));
 }
 
@@ -115,9 +120,11 @@ async fn abandoned_blocks_are_released() {
     let mut sink = cluster.writer.begin(One, Some(1 << 30));
     sink.push(pattern(BLOCK_MAX as usize + 5)).await.unwrap();
     drop(sink);
+
     let written = cluster.writer.write_small(One, Bytes::from_static(b"x")).await.unwrap();
     let kept = written.entries()[0].block;
     drop(written);
+
     while cluster.om.state.lock().released.len() < 2 {
         tokio::task::yield_now().await;
     }

@@ -18,24 +18,24 @@ use wire::status::{Failure, Status};
 const LENGTH: usize = (2 << 20) + 1234;
 
 /// Three nodes that hold one object, and a fourth that does not.
-struct Rig {
+struct ReadFixture {
     cluster: Cluster,
     entries: Vec<BlockEntry>,
     holders: Vec<usize>,
     reader: std::sync::Arc<KeyReader>,
 }
 
-async fn rig() -> Rig {
+async fn fixture() -> ReadFixture {
     let cluster = Cluster::of(4).await;
     let (outcome, _) = cluster.put(Replication::Three, &pattern(LENGTH), true).await;
     let entries = outcome.expect("all nodes are well");
     let holders = (0..4).filter(|at| cluster.nodes[*at].has(&entries[0])).collect();
     let reader = KeyReader::new(cluster.session.clone(), cluster.datanodes.clone());
-    Rig { cluster, entries, holders, reader }
+    ReadFixture { cluster, entries, holders, reader }
 }
 
-impl Rig {
-    fn holder(&self, at: usize) -> &cluster::Node {
+impl ReadFixture {
+    fn holder(&self, at: usize) -> &cluster::MemoryDatanode {
         &self.cluster.nodes[self.holders[at]]
     }
 
@@ -73,42 +73,44 @@ async fn failed_replicas_are_left_and_remembered() {
         Mode::Refuses(Status::NotFound),
         Mode::Refuses(Status::Corrupt),
     ] {
-        let rig = rig().await;
-        rig.holder(0).set(mode);
-        rig.holder(1).set(mode);
-        assert!(rig.reads_all().await < Duration::from_secs(3), "{mode:?}");
+        let fixture = fixture().await;
+        fixture.holder(0).set(mode);
+        fixture.holder(1).set(mode);
+
+        assert!(fixture.reads_all().await < Duration::from_secs(3), "{mode:?}");
         // Now the reader knows that both have failed.
-        assert!(rig.reads_all().await < Duration::from_millis(10), "{mode:?}");
+        assert!(fixture.reads_all().await < Duration::from_millis(10), "{mode:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn replica_that_came_back_serves_again() {
-    let rig = rig().await;
-    rig.holder(0).set(Mode::Dead);
-    rig.holder(1).set(Mode::Dead);
-    rig.reads_all().await;
-    rig.holder(0).set(Mode::Well);
-    rig.holder(2).set(Mode::Dead);
-    rig.reads_all().await;
+    let fixture = fixture().await;
+    fixture.holder(0).set(Mode::Dead);
+    fixture.holder(1).set(Mode::Dead);
+    fixture.reads_all().await;
+    fixture.holder(0).set(Mode::Healthy);
+    fixture.holder(2).set(Mode::Dead);
+    fixture.reads_all().await;
     tokio::time::sleep(Duration::from_secs(11)).await;
-    rig.holder(1).set(Mode::Well);
-    rig.reads_all().await;
+    fixture.holder(1).set(Mode::Healthy);
+    fixture.reads_all().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn moved_container_is_found_by_asking_once() {
-    let rig = rig().await;
-    let container = rig.entries[0].block.container;
-    let other = (0..4).find(|at| !rig.holders.contains(at)).unwrap();
-    let stranger = rig.cluster.nodes[other].id;
-    let holders: Vec<_> = rig.holders.iter().map(|at| rig.cluster.nodes[*at].id).collect();
-    rig.cluster.om.state.lock().located.insert(container, holders);
+    let fixture = fixture().await;
+    let container = fixture.entries[0].block.container;
+    let other = (0..4).find(|at| !fixture.holders.contains(at)).unwrap();
+    let stranger = fixture.cluster.nodes[other].id;
+    let holders: Vec<_> = fixture.holders.iter().map(|at| fixture.cluster.nodes[*at].id).collect();
+    fixture.cluster.om.state.lock().located.insert(container, holders);
+
     for known in [vec![stranger], vec![]] {
-        let (data, _) = rig.read(100, LENGTH, Some(known)).await;
+        let (data, _) = fixture.read(100, LENGTH, Some(known)).await;
         assert!(data.unwrap() == pattern(LENGTH)[100..]);
     }
-    assert_eq!(rig.cluster.om.state.lock().refreshes, 2);
+    assert_eq!(fixture.cluster.om.state.lock().refreshes, 2);
 }
 
 #[tokio::test(start_paused = true)]
@@ -123,31 +125,32 @@ async fn all_gone_says_what_gives_most_hope() {
         ([refuses(Status::NotFound); 3], Status::NotFound),
         ([Mode::Hangs; 3], Status::Retry),
     ] {
-        let rig = rig().await;
-        modes.iter().enumerate().for_each(|(at, mode)| rig.holder(at).set(*mode));
-        let (outcome, took) = rig.read(0, LENGTH, None).await;
+        let fixture = fixture().await;
+        modes.iter().enumerate().for_each(|(at, mode)| fixture.holder(at).set(*mode));
+
+        let (outcome, took) = fixture.read(0, LENGTH, None).await;
         assert_eq!(outcome.unwrap_err().status, expected);
         assert!(took < Duration::from_secs(5), "{took:?}");
-        assert_eq!(rig.cluster.om.state.lock().refreshes, 1);
+        assert_eq!(fixture.cluster.om.state.lock().refreshes, 1);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn last_replica_is_waited_for() {
-    let rig = rig().await;
-    let container = rig.entries[0].block.container;
-    let slow = rig.holder(0).id;
-    rig.cluster.om.state.lock().located.insert(container, vec![slow]);
-    rig.holder(0).set(Mode::Slow(Duration::from_secs(4)));
-    let (data, _) = rig.read(0, 3 * CHUNK_BYTES, Some(vec![slow])).await;
+    let fixture = fixture().await;
+    let container = fixture.entries[0].block.container;
+    let slow = fixture.holder(0).id;
+    fixture.cluster.om.state.lock().located.insert(container, vec![slow]);
+    fixture.holder(0).set(Mode::Slow(Duration::from_secs(4)));
+    let (data, _) = fixture.read(0, 3 * CHUNK_BYTES, Some(vec![slow])).await;
     assert!(data.unwrap() == pattern(LENGTH)[..3 * CHUNK_BYTES]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn stream_stays_with_the_replica_that_serves_it() {
-    let rig = rig().await;
-    rig.reads_all().await;
-    let reads: Vec<u32> = (0..3).map(|at| *rig.holder(at).reads.lock()).collect();
+    let fixture = fixture().await;
+    fixture.reads_all().await;
+    let reads: Vec<u32> = (0..3).map(|at| *fixture.holder(at).reads.lock()).collect();
     assert_eq!(reads.iter().filter(|count| **count > 0).count(), 1, "{reads:?}");
 }
 
@@ -179,22 +182,25 @@ const TOKEN_LIFE: Duration = Duration::from_millis(wire::limits::BLOCK_TOKEN_LIF
 
 /// Reads a body of three blocks with tokens that expire. The first bytes are read at once, the rest
 /// after `pause`.
-async fn read_after(pause: Duration, lives_no_more: bool) -> (Result<(), Failure>, Vec<usize>) {
+async fn read_after(pause: Duration, is_deleted: bool) -> (Result<(), Failure>, Vec<usize>) {
     let started = tokio::time::Instant::now();
     wire::world::install(Some(std::rc::Rc::new(FakeWorld {
         started,
         drawn: std::cell::Cell::new(0),
     })));
+
     let cluster = Cluster::of(3).await;
-    cluster.om.state.lock().lives_no_more = lives_no_more;
+    cluster.om.state.lock().is_deleted = is_deleted;
     let data = pattern(3 * cluster::BLOCK_MAX as usize - 5);
     let entries = cluster.put(Replication::Three, &data, true).await.0.unwrap();
     assert_eq!(entries.len(), 3);
+
     let reader = KeyReader::new(cluster.session.clone(), cluster.datanodes.clone());
     let expires_ms = STARTED_MS + TOKEN_LIFE.as_millis() as u64;
     let page = page_of(&entries, &cluster.ids(), expires_ms);
     let mut body = reader.read(bucket(), WriteId::default(), page, 0..data.len() as u64);
     let mut read = body.next().await.unwrap().unwrap().to_vec();
+
     tokio::time::sleep(pause).await;
     let mut outcome = Ok(());
     while let Some(item) = body.next().await {
@@ -203,6 +209,7 @@ async fn read_after(pause: Duration, lives_no_more: bool) -> (Result<(), Failure
             Err(failure) => outcome = Err(failure),
         }
     }
+
     assert!(read == data[..read.len()] && (read.len() == data.len()) == outcome.is_ok());
     let renewals = cluster.om.state.lock().renewals.clone();
     wire::world::install(None);
@@ -227,16 +234,16 @@ async fn blocks_that_live_no_more_end_the_download() {
 
 #[tokio::test(start_paused = true)]
 async fn datanode_that_takes_no_token_is_left_after_one_new_one() {
-    let rig = rig().await;
-    rig.holder(0).set(Mode::Refuses(Status::Denied));
-    rig.holder(1).set(Mode::Refuses(Status::Denied));
-    rig.reads_all().await;
-    assert_eq!(rig.cluster.om.state.lock().renewals, [1]);
+    let fixture = fixture().await;
+    fixture.holder(0).set(Mode::Refuses(Status::Denied));
+    fixture.holder(1).set(Mode::Refuses(Status::Denied));
+    fixture.reads_all().await;
+    assert_eq!(fixture.cluster.om.state.lock().renewals, [1]);
 }
 
 fn mode() -> impl Strategy<Value = Mode> {
     prop_oneof![
-        Just(Mode::Well),
+        Just(Mode::Healthy),
         Just(Mode::Hangs),
         (0..20usize).prop_map(Mode::HangsAfter),
         Just(Mode::Dead),
@@ -258,13 +265,13 @@ proptest! {
         length in 1..LENGTH,
     ) {
         on_paused_clock(async {
-            let rig = rig().await;
-            modes.iter().enumerate().for_each(|(at, mode)| rig.holder(at).set(*mode));
+            let fixture = fixture().await;
+            modes.iter().enumerate().for_each(|(at, mode)| fixture.holder(at).set(*mode));
             let to = (from + length).min(LENGTH);
-            let (outcome, _) = rig.read(from, to, None).await;
+            let (outcome, _) = fixture.read(from, to, None).await;
             match outcome {
                 Ok(data) => assert!(data == pattern(LENGTH)[from..to]),
-                Err(failure) => assert!(!modes.contains(&Mode::Well), "{modes:?}: {failure}"),
+                Err(failure) => assert!(!modes.contains(&Mode::Healthy), "{modes:?}: {failure}"),
             }
         });
     }

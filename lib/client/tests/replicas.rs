@@ -43,17 +43,19 @@ async fn one_of_three_gone(opens_pairs: bool) {
         Mode::DiesAfter(2),
         Mode::DiesAfter(9),
         Mode::AcksAfter(SECONDS(60)),
-        Mode::Lies,
+        Mode::WrongDigest,
         Mode::Refuses(Status::Internal),
     ] {
         for (length, is_known) in bodies() {
             let cluster = Cluster::of(3).await;
             *cluster.om.opens_pairs.lock() = opens_pairs;
             cluster.nodes[1].set(mode);
+
             let data = pattern(length);
             let (outcome, took) = cluster.put(Three, &data, is_known).await;
             outcome.unwrap_or_else(|failure| panic!("{mode:?} {length}: {failure}"));
             assert!(took < SECONDS(3), "{mode:?} {length}: {took:?}");
+
             // From now on the node is avoided, so no write waits for it again.
             let (outcome, took) = cluster.put(Three, &data, is_known).await;
             outcome.unwrap_or_else(|failure| panic!("{mode:?} {length}: {failure}"));
@@ -83,9 +85,11 @@ async fn node_that_stops_between_blocks_and_in_mid_block() {
         let mut sink = cluster.writer.begin(Three, Some(LONG as u64));
         let mut rest = data.clone();
         sink.push(rest.split_to(stop_after)).await.unwrap();
+
         cluster.nodes[2].set(Mode::Hangs);
         sink.push(rest).await.unwrap();
         let written = sink.finish().await.unwrap();
+
         cluster.check(written.entries());
         let bytes: u64 = written.entries().iter().map(|entry| entry.length).sum();
         assert_eq!(bytes, LONG as u64);
@@ -101,10 +105,12 @@ async fn long_body_in_a_pipeline_of_two_outlives_one_of_them() {
                 let cluster = Cluster::of(3).await;
                 *cluster.om.opens_pairs.lock() = true;
                 cluster.om.state.lock().out.insert(cluster.nodes[0].id);
+
                 let data = pattern(2 * LONG);
                 let mut sink = cluster.writer.begin(Three, is_known.then_some(data.len() as u64));
                 let mut rest = data.clone();
                 sink.push(rest.split_to(stop_after)).await.unwrap();
+
                 // The node that was away is back, and one of the pair fails.
                 cluster.om.state.lock().out = [cluster.nodes[2].id].into();
                 cluster.nodes[2].set(mode);
@@ -113,6 +119,7 @@ async fn long_body_in_a_pipeline_of_two_outlives_one_of_them() {
                     panic!("{mode:?} {is_known} {stop_after}: {failure}")
                 });
                 let written = sink.finish().await.unwrap();
+
                 cluster.check(written.entries());
                 let bytes: u64 = written.entries().iter().map(|entry| entry.length).sum();
                 assert_eq!(bytes, data.len() as u64);
@@ -130,14 +137,16 @@ async fn long_body_begun_again_on_two_outlives_one_of_them() {
                 let cluster = Cluster::of(3).await;
                 *cluster.om.opens_pairs.lock() = true;
                 cluster.nodes[2].set(Mode::DiesAfter(dies_after));
+
                 let data = pattern(LONG);
                 let mut sink = cluster.writer.begin(Three, is_known.then_some(data.len() as u64));
                 let mut rest = data.clone();
                 // This is in the middle of a block, if the first block is as long as it was when it
                 // began.
                 sink.push(rest.split_to(LONG / 2)).await.unwrap();
+
                 // The node is back, and one of the others fails.
-                cluster.nodes[2].set(Mode::Well);
+                cluster.nodes[2].set(Mode::Healthy);
                 cluster.om.state.lock().out = [cluster.nodes[1].id].into();
                 cluster.nodes[1].set(mode);
                 let pushed = sink.push(rest).await;
@@ -148,6 +157,7 @@ async fn long_body_begun_again_on_two_outlives_one_of_them() {
                 let written = written.unwrap_or_else(|failure| {
                     panic!("{mode:?} {is_known} {dies_after}: {failure}")
                 });
+
                 cluster.check(written.entries());
                 let bytes: u64 = written.entries().iter().map(|entry| entry.length).sum();
                 assert_eq!(bytes, data.len() as u64);
@@ -167,9 +177,11 @@ async fn body_that_is_here_goes_round_the_failed_node() {
             let member = cluster.om.state.lock().containers[&container].members[0];
             let node = cluster.nodes.iter().find(|node| node.id == member).unwrap();
             node.set(mode);
+
             let (outcome, took) = cluster.put(Three, &pattern(length), is_known).await;
             let entries = outcome.unwrap();
             assert!(took < SECONDS(3));
+
             assert_eq!(
                 cluster.degrades(),
                 0,
@@ -187,6 +199,7 @@ async fn refusal_is_no_failure() {
         for (length, is_known) in bodies() {
             let cluster = Cluster::of(3).await;
             let data = pattern(length);
+
             // One container is closing on one node.
             let (first, _) = cluster.put(Three, &pattern(SMALL), true).await;
             let closing = first.unwrap()[0].block.container;
@@ -194,6 +207,7 @@ async fn refusal_is_no_failure() {
             let (outcome, took) = cluster.put(Three, &data, is_known).await;
             assert!(outcome.unwrap().iter().all(|entry| entry.block.container != closing));
             assert!(took < SECONDS(1));
+
             // Now one node refuses every block. It is not excluded for that.
             cluster.nodes[0].set(Mode::Refuses(status));
             let (outcome, _) = cluster.put(Three, &data, is_known).await;
@@ -208,18 +222,20 @@ async fn refusal_is_no_failure() {
 async fn slowest_body_that_the_gateway_bears_is_stored() {
     for is_known in [true, false] {
         let cluster = Cluster::of(3).await;
-        cluster.nodes.iter().for_each(|node| node.set(Mode::Impatient));
+        cluster.nodes.iter().for_each(|node| node.set(Mode::TimesOut));
         let data = pattern(BUFFERED + 5 * 65_536 + 7);
         // A body of unknown length must be longer than the buffer before its first block begins.
         let head = if is_known { 0 } else { LONG };
         let declared = is_known.then_some(data.len() as u64);
         let mut sink = cluster.writer.begin(Three, declared);
         sink.push(pattern(head)).await.unwrap();
+
         let mut rest = data;
         while !rest.is_empty() {
             sink.push(rest.split_to(rest.len().min(30 << 10))).await.unwrap();
             tokio::time::sleep(SECONDS(30)).await;
         }
+
         let written = sink.finish().await.unwrap();
         cluster.check(written.entries());
         assert_eq!(cluster.degrades(), 0);
@@ -230,9 +246,10 @@ async fn slowest_body_that_the_gateway_bears_is_stored() {
 async fn body_that_stands_still_blames_nobody() {
     for length in [BUFFERED, LONG] {
         let cluster = Cluster::of(4).await;
-        cluster.nodes.iter().for_each(|node| node.set(Mode::Impatient));
+        cluster.nodes.iter().for_each(|node| node.set(Mode::TimesOut));
         let (first, _) = cluster.put(Three, &pattern(SMALL), true).await;
         let container = first.unwrap()[0].block.container;
+
         let mut sink = cluster.writer.begin(Three, Some(length as u64));
         let mut rest = pattern(length);
         sink.push(rest.split_to(length / 2)).await.unwrap();
@@ -241,12 +258,14 @@ async fn body_that_stands_still_blames_nobody() {
             Ok(()) => sink.finish().await.map(|written| cluster.check(written.entries())),
             Err(failure) => Err(failure),
         };
+
         match outcome {
             Ok(()) => assert_eq!(length, BUFFERED, "its bytes were here still"),
             Err(failure) => {
                 assert_eq!((length, failure.status), (LONG, Status::TooSlow), "{failure}")
             }
         }
+
         let entries = cluster.put(Three, &pattern(SMALL), true).await.0.unwrap();
         assert_eq!(entries[0].block.container, container, "its members are as good as before");
         assert_eq!(cluster.degrades(), 0);
@@ -258,15 +277,17 @@ async fn block_that_its_container_did_not_wait_for_blames_nobody() {
     for (length, is_known) in bodies() {
         let cluster = Cluster::of(3).await;
         cluster.nodes[0].set(Mode::RefusesAfter(1));
+
         let mut sink = cluster.writer.begin(Three, is_known.then_some(length as u64));
         let mut rest = pattern(length);
         let begun = sink.push(rest.split_to(length / 2)).await;
         tokio::time::sleep(SECONDS(60)).await;
-        cluster.nodes[0].set(Mode::Well);
+        cluster.nodes[0].set(Mode::Healthy);
         let outcome = match begun.and(sink.push(rest).await) {
             Ok(()) => sink.finish().await.map(drop),
             Err(failure) => Err(failure),
         };
+
         match outcome {
             Ok(()) => assert!(length <= BUFFERED || !is_known, "its bytes were here still"),
             Err(failure) => {
@@ -274,6 +295,7 @@ async fn block_that_its_container_did_not_wait_for_blames_nobody() {
             }
         }
         assert_eq!(cluster.degrades(), 0);
+
         // Neither that node nor the two whose writes were stopped with it are avoided.
         let entries = cluster.put(Three, &pattern(SMALL), true).await.0.unwrap();
         assert!(cluster.nodes.iter().all(|node| node.has(&entries[0])), "{length}");
@@ -287,12 +309,14 @@ async fn datanode_that_has_just_started_is_waited_for_and_never_left_out() {
         let data = pattern(length);
         let (first, _) = cluster.put(Three, &pattern(SMALL), true).await;
         let container = first.unwrap()[0].block.container;
+
         let node = cluster.nodes[1].clone();
         node.set(Mode::Refuses(Status::NotReady));
         tokio::spawn(async move {
             tokio::time::sleep(Duration::from_millis(600)).await;
-            node.set(Mode::Well);
+            node.set(Mode::Healthy);
         });
+
         let (outcome, took) = cluster.put(Three, &data, is_known).await;
         let entries = outcome.unwrap_or_else(|failure| panic!("{length}: {failure}"));
         assert!(took < SECONDS(3), "{length}: {took:?}");
@@ -317,6 +341,7 @@ async fn pipeline_of_two_that_loses_one_is_left_even_if_another_takes_a_while() 
             let (first, _) = cluster.put(Three, &pattern(SMALL), true).await;
             let container = first.unwrap()[0].block.container;
             assert_eq!(cluster.om.state.lock().containers[&container].members.len(), 2);
+
             // One member fails. OM learns only a second later that the other nodes are back.
             cluster.nodes[0].set(mode);
             let om = cluster.om.clone();
@@ -324,6 +349,7 @@ async fn pipeline_of_two_that_loses_one_is_left_even_if_another_takes_a_while() 
                 tokio::time::sleep(SECONDS(1)).await;
                 om.state.lock().out.clear();
             });
+
             let (outcome, took) = cluster.put(Three, &pattern(length), is_known).await;
             outcome.unwrap_or_else(|failure| panic!("{mode:?} {length}: {failure}"));
             assert!(took < SECONDS(3), "{mode:?} {length}: {took:?}");
@@ -339,6 +365,7 @@ async fn full_datanode_is_gone_round() {
         // OM does not know that the disk is full. Unless it is told, sooner or later it lends
         // blocks on that node.
         cluster.nodes[0].set(Mode::Refuses(Status::DiskFull));
+
         for _ in 0..4 {
             let (outcome, took) = cluster.put(Three, &data, is_known).await;
             outcome.unwrap_or_else(|failure| panic!("{length}: {failure}"));
@@ -358,7 +385,8 @@ async fn full_disks_are_told_as_such_and_at_once() {
             assert_eq!(outcome.unwrap_err().status, Status::DiskFull, "{length}");
             assert!(took < SECONDS(2), "{length}: {took:?}");
         }
-        cluster.nodes.iter().for_each(|node| node.set(Mode::Well));
+
+        cluster.nodes.iter().for_each(|node| node.set(Mode::Healthy));
         cluster.put(Three, &pattern(length), is_known).await.0.unwrap();
     }
 }
@@ -370,6 +398,7 @@ async fn refusal_beside_a_failure_still_degrades_nothing() {
     let closing = first.unwrap()[0].block.container;
     cluster.nodes[0].closed.lock().insert(closing);
     cluster.nodes[1].set(Mode::Dead);
+
     let (outcome, took) = cluster.put(Three, &pattern(SMALL), true).await;
     let entries = outcome.unwrap();
     assert!(took < SECONDS(3));
@@ -388,6 +417,7 @@ async fn slow_but_alive_is_waited_for() {
         for length in [BUFFERED, LONG] {
             let cluster = Cluster::of(3).await;
             cluster.nodes[0].set(mode);
+
             let (outcome, _) = cluster.put(Three, &pattern(length), true).await;
             let entries = outcome.unwrap();
             assert_eq!(cluster.degrades(), 0);
@@ -419,6 +449,7 @@ async fn refused_degrade_means_elsewhere_or_try_again() {
         cluster.om.state.lock().refuses_degrade = true;
         cluster.nodes[0].set(Mode::Dead);
         let data = pattern(length);
+
         let (outcome, _) = cluster.put(Three, &data, true).await;
         match outcome {
             // Meanwhile SCM knows that the node is out, and has opened a container on the other
@@ -455,6 +486,7 @@ async fn disk_that_stalls_is_waited_for_where_nothing_else_can_be_done() {
         let (outcome, _) = cluster.put(One, &pattern(length), is_known).await;
         outcome.unwrap();
     }
+
     let cluster = Cluster::of(3).await;
     cluster.nodes.iter().for_each(|node| node.set(Mode::AcksAfter(SECONDS(5))));
     let (outcome, _) = cluster.put(Three, &pattern(SMALL), true).await;
@@ -471,6 +503,7 @@ async fn one_replica_goes_to_another_node() {
             let node =
                 cluster.nodes.iter().find(|node| node.has(&first.as_ref().unwrap()[0])).unwrap();
             node.set(mode);
+
             let (outcome, took) = cluster.put(One, &pattern(length), true).await;
             outcome.unwrap_or_else(|failure| panic!("{mode:?} {length}: {failure}"));
             assert!(took < SECONDS(3));
@@ -484,12 +517,14 @@ async fn degrade_is_asked_once_for_all_writers() {
     let (first, _) = cluster.put(Three, &pattern(SMALL), true).await;
     first.unwrap();
     cluster.nodes[2].set(Mode::Hangs);
+
     let data = pattern(SMALL);
     let outcomes = join_all((0..40).map(|_| cluster.put(Three, &data, true))).await;
     for (outcome, took) in outcomes {
         outcome.unwrap();
         assert!(took < SECONDS(3), "{took:?}");
     }
+
     let state = cluster.om.state.lock();
     let containers: std::collections::BTreeSet<_> =
         state.degrades.iter().map(|(id, ..)| id).collect();
@@ -502,11 +537,13 @@ async fn degraded_container_takes_no_more() {
     cluster.nodes[2].set(Mode::Dead);
     let (outcome, _) = cluster.put(Three, &pattern(SMALL), true).await;
     let degraded = outcome.unwrap()[0].block;
-    cluster.nodes[2].set(Mode::Well);
+
+    cluster.nodes[2].set(Mode::Healthy);
     for _ in 0..5 {
         let (outcome, _) = cluster.put(Three, &pattern(SMALL), true).await;
         assert_ne!(outcome.unwrap()[0].block.container, degraded.container);
     }
+
     tokio::time::sleep(SECONDS(1)).await;
     let state = cluster.om.state.lock();
     let returned =
@@ -526,6 +563,7 @@ async fn process_that_stood_still_blames_nobody() {
     assert!(futures_util::poll!(&mut put).is_pending());
     tokio::time::sleep(Duration::from_millis(100)).await;
     assert!(futures_util::poll!(&mut put).is_pending());
+
     // This process is stopped, as by SIGSTOP.
     tokio::time::advance(SECONDS(20)).await;
     let (outcome, _) = put.await;
@@ -549,7 +587,7 @@ async fn blocks_that_were_not_committed_go_back() {
 
 fn mode() -> impl Strategy<Value = Mode> {
     prop_oneof![
-        Just(Mode::Well),
+        Just(Mode::Healthy),
         Just(Mode::Hangs),
         (0..6usize).prop_map(Mode::HangsAfter),
         Just(Mode::Dead),
@@ -558,12 +596,12 @@ fn mode() -> impl Strategy<Value = Mode> {
         (0..1500u64).prop_map(|ms| Mode::Slow(Duration::from_millis(ms))),
         Just(Mode::Refuses(Status::Refused)),
         Just(Mode::Refuses(Status::Internal)),
-        Just(Mode::Lies),
+        Just(Mode::WrongDigest),
     ]
 }
 
 #[derive(Debug, Clone)]
-struct Turn {
+struct ModeChange {
     at_ms: u64,
     node: usize,
     mode: Mode,
@@ -576,10 +614,13 @@ struct Put {
     is_known: bool,
 }
 
-fn turns() -> impl Strategy<Value = Vec<Turn>> {
-    let turn =
-        (0..8000u64, 0..5usize, mode()).prop_map(|(at_ms, node, mode)| Turn { at_ms, node, mode });
-    proptest::collection::vec(turn, 0..8)
+fn changes() -> impl Strategy<Value = Vec<ModeChange>> {
+    let change = (0..8000u64, 0..5usize, mode()).prop_map(|(at_ms, node, mode)| ModeChange {
+        at_ms,
+        node,
+        mode,
+    });
+    proptest::collection::vec(change, 0..8)
 }
 
 fn puts() -> impl Strategy<Value = Vec<Put>> {
@@ -598,16 +639,20 @@ proptest! {
     /// Whatever the nodes do, a committed block is whole on every replica that counts, also at the
     /// end.
     #[test]
-    fn committed_blocks_are_on_every_valid_replica(count in 3..6usize, turns in turns(), puts in puts()) {
+    fn committed_blocks_are_on_every_valid_replica(
+        count in 3..6usize,
+        changes in changes(),
+        puts in puts(),
+    ) {
         on_paused_clock(async {
             let cluster = Cluster::of(count).await;
             let faults = async {
-                let mut turns = turns.clone();
-                turns.sort_by_key(|turn| turn.at_ms);
+                let mut changes = changes.clone();
+                changes.sort_by_key(|change| change.at_ms);
                 let started = tokio::time::Instant::now();
-                for turn in turns {
-                    tokio::time::sleep_until(started + Duration::from_millis(turn.at_ms)).await;
-                    cluster.nodes[turn.node % count].set(turn.mode);
+                for change in changes {
+                    tokio::time::sleep_until(started + Duration::from_millis(change.at_ms)).await;
+                    cluster.nodes[change.node % count].set(change.mode);
                 }
             };
             let writes = puts.iter().map(|put| async {
@@ -615,6 +660,7 @@ proptest! {
                 let data: Bytes = pattern(put.length);
                 cluster.put(Three, &data, put.is_known).await.0
             });
+
             let ((), outcomes) = tokio::join!(faults, join_all(writes));
             for outcome in outcomes {
                 match outcome {
@@ -634,7 +680,10 @@ proptest! {
     fn one_bad_node_of_three_fails_nothing(
         node in 0..3usize,
         at_ms in 0..3000u64,
-        bad in mode().prop_filter("a failure", |mode| !matches!(mode, Mode::Refuses(Status::Refused) | Mode::Slow(_) | Mode::AcksAfter(_))),
+        bad in mode().prop_filter("a failure", |mode| !matches!(
+            mode,
+            Mode::Refuses(Status::Refused) | Mode::Slow(_) | Mode::AcksAfter(_)
+        )),
         puts in puts(),
     ) {
         on_paused_clock(async {
@@ -648,6 +697,7 @@ proptest! {
                 let data: Bytes = pattern(put.length);
                 cluster.put(Three, &data, put.is_known).await
             });
+
             let ((), outcomes) = tokio::join!(fault, join_all(writes));
             for (outcome, took) in outcomes {
                 let entries = outcome.unwrap_or_else(|failure| panic!("{bad:?}: {failure}"));

@@ -28,12 +28,12 @@ use wire::om::{OmReply, OmRequest, OpenSession};
 use wire::status::{Failure, Status};
 
 /// A certificate authority with a directory of its own.
-struct Authority {
+struct TestCa {
     dir: TempDir,
     issuer: Issuer<'static, KeyPair>,
 }
 
-impl Authority {
+impl TestCa {
     fn new() -> Self {
         let (dir, key) = (TempDir::new().unwrap(), KeyPair::generate().unwrap());
         let mut params = CertificateParams::default();
@@ -57,6 +57,7 @@ impl Authority {
             params.not_before = date_time_ymd(2001, 1, 1);
             params.not_after = date_time_ymd(2001, 2, 1);
         }
+
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
         // Files are replaced, not overwritten, as operators and their tools do it.
         for (name, text) in [("node.key", key.serialize_pem()), ("node.crt", certificate.pem())] {
@@ -79,10 +80,10 @@ fn files(dir: &Path, authority: Option<PathBuf>) -> TlsFiles {
 }
 
 #[derive(Default)]
-struct Counting(AtomicUsize);
+struct CountingOm(AtomicUsize);
 
 #[async_trait]
-impl OmService for Counting {
+impl OmService for CountingOm {
     async fn handle(&self, _: OmRequest) -> Result<OmReply, CallError> {
         self.0.fetch_add(1, Ordering::SeqCst);
         Ok(OmReply::OpenSession(SessionId(1)))
@@ -94,10 +95,10 @@ fn key() -> ClusterKey {
 }
 
 /// Starts an OM. Its address uses the name `localhost`.
-async fn start(tls: Option<Arc<Tls>>) -> (HostPort, Arc<Counting>) {
+async fn start(tls: Option<Arc<Tls>>) -> (HostPort, Arc<CountingOm>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
-    let om = Arc::new(Counting::default());
+    let om = Arc::new(CountingOm::default());
     let router = om_router(om.clone(), Verifier::new(key()));
     tokio::spawn(serve(listener, tls, router, std::future::pending()));
     (HostPort::new(&format!("localhost:{port}")).unwrap(), om)
@@ -119,7 +120,7 @@ async fn call(peer: &HostPort, tls: Option<Arc<Tls>>) -> Result<SessionId, Failu
 
 #[tokio::test]
 async fn nodes_of_one_authority_speak() {
-    let authority = Authority::new();
+    let authority = TestCa::new();
     let (_server, server) = authority.node("localhost");
     let (_caller, caller) = authority.node("gw1");
     let (peer, om) = start(Some(server)).await;
@@ -129,7 +130,7 @@ async fn nodes_of_one_authority_speak() {
 
 #[tokio::test]
 async fn strangers_are_turned_away_on_both_sides() {
-    let (authority, other) = (Authority::new(), Authority::new());
+    let (authority, other) = (TestCa::new(), TestCa::new());
     let (_server, server) = authority.node("localhost");
     let (_caller, caller) = authority.node("gw1");
     let (_stranger, stranger) = other.node("localhost");
@@ -152,6 +153,7 @@ async fn strangers_are_turned_away_on_both_sides() {
         assert_eq!(failure.status, Status::Denied, "{what}: {failure}");
         assert!(failure.message.contains("authority"), "{failure}");
     }
+
     // A caller without TLS gets no answer, and its call has no effect.
     assert!(matches!(call(&peer, None).await.unwrap_err().status, Status::Unknown | Status::Retry));
     assert_eq!(om.0.load(Ordering::SeqCst), 0);
@@ -165,6 +167,7 @@ async fn strangers_are_turned_away_on_both_sides() {
         assert_eq!(failure.status, Status::Denied, "{what}: {failure}");
         assert_eq!(om.0.load(Ordering::SeqCst), 0);
     }
+
     // A caller with TLS refuses a server without it.
     let (peer, om) = start(None).await;
     assert!(call(&peer, Some(caller)).await.is_err());
@@ -173,7 +176,7 @@ async fn strangers_are_turned_away_on_both_sides() {
 
 /// Connects like a browser or an S3 client, which knows the authority but has no certificate.
 async fn connect(
-    authority: &Authority,
+    authority: &TestCa,
     peer: &HostPort,
 ) -> std::io::Result<tokio_rustls::client::TlsStream<TcpStream>> {
     let mut roots = RootCertStore::empty();
@@ -181,29 +184,31 @@ async fn connect(
     let builder = ClientConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()));
     let builder =
         builder.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
+
     let connector = TlsConnector::from(Arc::new(builder.with_no_client_auth()));
     let stream = TcpStream::connect(peer.as_str()).await.unwrap();
     connector.connect(ServerName::try_from("localhost").unwrap(), stream).await
 }
 
-async fn ask(authority: &Authority, peer: &HostPort) -> std::io::Result<String> {
+async fn ask(authority: &TestCa, peer: &HostPort) -> std::io::Result<String> {
     let mut stream = connect(authority, peer).await?;
     stream
         .write_all(
             b"POST /om/v1 HTTP/1.1\r\nhost: x\r\nconnection: close\r\ncontent-length: 0\r\n\r\n",
         )
         .await?;
-    let mut answer = [0; 12];
-    stream.read_exact(&mut answer).await?;
-    Ok(String::from_utf8_lossy(&answer).into_owned())
+    let mut response = [0; 12];
+    stream.read_exact(&mut response).await?;
+    Ok(String::from_utf8_lossy(&response).into_owned())
 }
 
 #[tokio::test]
 async fn clients_need_a_certificate_between_hosts_only() {
-    let authority = Authority::new();
+    let authority = TestCa::new();
     let (dir, mutual) = authority.node("localhost");
     let (peer, _) = start(Some(mutual)).await;
     assert!(ask(&authority, &peer).await.is_err());
+
     let public = Tls::open(files(dir.path(), None)).unwrap();
     let (peer, _) = start(Some(public.clone())).await;
     // TLS lets the caller in, but the service then asks for the cluster key.
@@ -213,7 +218,7 @@ async fn clients_need_a_certificate_between_hosts_only() {
 
 #[tokio::test]
 async fn replaced_files_count_and_broken_ones_do_not() {
-    let (first, second) = (Authority::new(), Authority::new());
+    let (first, second) = (TestCa::new(), TestCa::new());
     let dir = TempDir::new().unwrap();
     first.sign(dir.path(), "localhost", false);
     let tls = Tls::open(files(dir.path(), None)).unwrap();
@@ -225,6 +230,7 @@ async fn replaced_files_count_and_broken_ones_do_not() {
     assert!(tls.reload().is_err());
     assert!(ask(&first, &peer).await.is_ok(), "the former stay");
     assert!(!tls.reload().unwrap(), "and are not complained of again");
+
     // The certificate does not belong to the key.
     let other = TempDir::new().unwrap();
     first.sign(other.path(), "localhost", false);
@@ -241,7 +247,7 @@ async fn replaced_files_count_and_broken_ones_do_not() {
 
 #[tokio::test]
 async fn files_that_make_no_sense_are_refused_by_name() {
-    let authority = Authority::new();
+    let authority = TestCa::new();
     let (dir, _) = authority.node("localhost");
     let absent = files(&dir.path().join("absent"), None);
     assert!(Tls::open(absent).unwrap_err().to_string().contains("node.crt"));
@@ -253,7 +259,7 @@ async fn files_that_make_no_sense_are_refused_by_name() {
 
 #[tokio::test(start_paused = true)]
 async fn handshake_that_does_not_come_is_given_up() {
-    let authority = Authority::new();
+    let authority = TestCa::new();
     let (_dir, tls) = authority.node("localhost");
     let (peer, _) = start(Some(tls)).await;
     let mut silent = TcpStream::connect(peer.as_str()).await.unwrap();

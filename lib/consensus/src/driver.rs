@@ -416,7 +416,7 @@ impl<R: Send + 'static> Driver<R> {
         self.routes.note_contact(from, self.now);
         self.clocks.note(from, head.sent_ms, wire::clock::now_ms(), self.now);
         self.routes.note_peer(head.from);
-        self.admission.note_peer(from, Admission::from_wire(head.room));
+        self.admission.note_peer(from, Admission::from_wire(head.admission));
         for mark in head.marks {
             if self.membership.contains(mark.raft_id) && mark.raft_id != self.node.raft.id {
                 self.marks.note(mark);
@@ -478,10 +478,10 @@ impl<R: Send + 'static> Driver<R> {
             to_incarnation: member.incarnation,
             marks: self.marks.to_send(self.node.raft.id),
             sent_ms: wire::clock::now_ms(),
-            room: self.admission.own().to_wire(),
-            life: self.shared.run_id,
-            question: 0,
-            answer: 0,
+            admission: self.admission.own().to_wire(),
+            run_id: self.shared.run_id,
+            probe: 0,
+            probe_response: 0,
         }
     }
 

@@ -127,17 +127,21 @@ impl<R> GroupInner<R> {
         let membership = Arc::clone(&self.shared.membership.lock());
         membership.admits(head.from.raft_id, head.from.incarnation)?;
 
-        if head.question != 0 {
+        if head.probe != 0 {
             // Respond even if its process is not verified yet. Otherwise two processes that probe
             // one another would wait forever.
             let _ = self
                 .inbox
-                .try_send(DriverInput::AnswerProbe(Box::new(head.from.clone()), head.question));
+                .try_send(DriverInput::AnswerProbe(Box::new(head.from.clone()), head.probe));
         }
 
         let recorded = membership.members.get(&head.from.raft_id).map(|member| &member.address);
-        let sender =
-            self.shared.fencing.lock().check_sender(&head.from, head.life, head.answer, recorded);
+        let sender = self.shared.fencing.lock().check_sender(
+            &head.from,
+            head.run_id,
+            head.probe_response,
+            recorded,
+        );
         match sender {
             SenderStatus::Current => Ok(()),
             SenderStatus::Unverified(probe) => {

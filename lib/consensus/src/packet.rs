@@ -61,16 +61,16 @@ pub(crate) struct PacketHead {
     pub(crate) sent_ms: u64,
     /// What the sender's disk has room for: 0 everything, 1 commands that free space, 2 nothing.
     #[serde(default)]
-    pub(crate) room: u8,
+    pub(crate) admission: u8,
     /// The run id of the sender's process, drawn when it opened the group (see `fencing`).
     #[serde(default)]
-    pub(crate) life: u64,
+    pub(crate) run_id: u64,
     /// The number of a probe, which asks which process runs at the receiver's address. 0 for none.
     #[serde(default)]
-    pub(crate) question: u64,
+    pub(crate) probe: u64,
     /// The number of the probe that this packet answers, 0 for none.
     #[serde(default)]
-    pub(crate) answer: u64,
+    pub(crate) probe_response: u64,
 }
 
 /// A packet whose head was checked.
@@ -233,10 +233,10 @@ mod tests {
             to_incarnation: Uuid::from_u128(7),
             marks: vec![StateHashMark { raft_id: 1, index: 10_000, hash: (1, 2) }],
             sent_ms: 300,
-            room: 1,
-            life: 9,
-            question: 0,
-            answer: 0,
+            admission: 1,
+            run_id: 9,
+            probe: 0,
+            probe_response: 0,
         }
     }
 

@@ -27,7 +27,7 @@ pub use self::client::{Client, Config, Response};
 pub use endpoint::{Endpoint, InvalidEndpoint};
 pub use error::{Error, TransportError};
 pub use pool::{Pool, PoolConfig};
-pub use tls::{ClientTls, Trust, TrustError, system_authorities};
+pub use tls::{ClientTls, TrustStore, TrustStoreError, system_authorities};
 
 /// An error of any type.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;

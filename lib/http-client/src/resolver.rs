@@ -19,19 +19,19 @@ use tower::Service;
 
 /// How long the addresses of a name are used without asking again. Docker containers get new
 /// addresses when they are recreated.
-const ADDRESSES_FRESH: Duration = Duration::from_secs(2);
+const ADDRESS_TTL: Duration = Duration::from_secs(2);
 /// Maximum number of remembered names. This is more than a cluster has nodes.
 const NAMES_MAX: usize = 4096;
 
 /// Looks up names, with one task per name.
 #[derive(Clone, Default)]
 pub(crate) struct Resolver {
-    names: Arc<Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<Lookup>>>>>,
+    names: Arc<Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<DnsLookup>>>>>,
 }
 
 /// The result of the last look-up of a name.
 #[derive(Default)]
-struct Lookup {
+struct DnsLookup {
     at: Option<Instant>,
     /// Addresses without a port. They are kept if a later look-up fails, since the name server may
     /// just be down too.
@@ -40,8 +40,8 @@ struct Lookup {
     failure: String,
 }
 
-impl Lookup {
-    fn answer(&self) -> io::Result<std::vec::IntoIter<SocketAddr>> {
+impl DnsLookup {
+    fn result(&self) -> io::Result<std::vec::IntoIter<SocketAddr>> {
         if self.addresses.is_empty() {
             return Err(io::Error::new(io::ErrorKind::NotFound, self.failure.clone()));
         }
@@ -50,7 +50,7 @@ impl Lookup {
 }
 
 impl Resolver {
-    fn entry(&self, name: &str) -> Arc<tokio::sync::Mutex<Lookup>> {
+    fn entry(&self, name: &str) -> Arc<tokio::sync::Mutex<DnsLookup>> {
         let mut names = self.names.lock();
         if names.len() >= NAMES_MAX {
             names.clear();
@@ -71,22 +71,22 @@ impl Service<Name> for Resolver {
     fn call(&mut self, name: Name) -> Self::Future {
         let entry = self.entry(name.as_str());
         Box::pin(async move {
-            let mut found = entry.lock_owned().await;
-            if found.at.is_some_and(|at| at.elapsed() < ADDRESSES_FRESH) {
-                return found.answer();
+            let mut lookup = entry.lock_owned().await;
+            if lookup.at.is_some_and(|at| at.elapsed() < ADDRESS_TTL) {
+                return lookup.result();
             }
 
             // This needs its own task, which holds the lock. If a caller gave up, another look-up
             // would start otherwise.
             let looked_up = tokio::spawn(async move {
                 match tokio::net::lookup_host((name.as_str(), 0)).await {
-                    Ok(addresses) => found.addresses = addresses.collect(),
+                    Ok(addresses) => lookup.addresses = addresses.collect(),
                     // A failure is remembered too. Otherwise the callers that wait would all ask
                     // again, one after the other.
-                    Err(error) => found.failure = format!("{name} is not known: {error}"),
+                    Err(error) => lookup.failure = format!("{name} is not known: {error}"),
                 }
-                found.at = Some(Instant::now());
-                found.answer()
+                lookup.at = Some(Instant::now());
+                lookup.result()
             });
             looked_up.await.map_err(io::Error::other)?
         })
@@ -107,19 +107,20 @@ mod tests {
         assert!(
             first.unwrap().next().unwrap().ip().is_loopback() && second.unwrap().next().is_some()
         );
-        let found = resolver.entry("localhost");
-        let asked = found.lock().await.at;
+
+        let lookup = resolver.entry("localhost");
+        let asked = lookup.lock().await.at;
         assert!(asked.is_some() && resolver.call(name()).await.is_ok());
-        assert_eq!(found.lock().await.at, asked);
+        assert_eq!(lookup.lock().await.at, asked);
     }
 
     #[tokio::test]
     async fn unknown_name_is_remembered_and_named() {
         let mut resolver = Resolver::default();
-        let failed = Lookup {
+        let failed = DnsLookup {
             at: Some(Instant::now()),
             failure: "om9 is not known".to_owned(),
-            ..Lookup::default()
+            ..DnsLookup::default()
         };
         *resolver.entry("om9").lock().await = failed;
         let error = resolver.call(Name::from_str("om9").unwrap()).await.unwrap_err();

@@ -61,7 +61,7 @@ pub(crate) async fn handshake(
 
 /// TLS for a client that has no certificate of its own.
 #[derive(Debug)]
-pub struct Trust {
+pub struct TrustStore {
     config: Arc<ClientConfig>,
     authority: PathBuf,
     server_name: Option<String>,
@@ -70,24 +70,27 @@ pub struct Trust {
 /// A file of authorities that cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[error("use the authority {}", .path.display())]
-pub struct TrustError {
+pub struct TrustStoreError {
     path: PathBuf,
     source: BoxError,
 }
 
-impl Trust {
+impl TrustStore {
     /// Trusts the certificates that the authorities in a PEM file have signed, and no others. They
     /// must be for `server_name` or, without one, for the host that is called.
-    pub fn open(authority: &Path, server_name: Option<String>) -> Result<Arc<Self>, TrustError> {
+    pub fn open(
+        authority: &Path,
+        server_name: Option<String>,
+    ) -> Result<Arc<Self>, TrustStoreError> {
         let authority = authority.to_owned();
         match load(&authority) {
             Ok(config) => Ok(Arc::new(Self { config: Arc::new(config), authority, server_name })),
-            Err(source) => Err(TrustError { path: authority, source }),
+            Err(source) => Err(TrustStoreError { path: authority, source }),
         }
     }
 }
 
-impl ClientTls for Trust {
+impl ClientTls for TrustStore {
     fn config(&self) -> io::Result<Arc<ClientConfig>> {
         Ok(self.config.clone())
     }

@@ -10,7 +10,7 @@ use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::response::Response;
 use axum::routing::post;
-use client::http::{Exchange, PEER_MESSAGES_PATH, PEER_SNAPSHOT_PATH, Verifier};
+use client::http::{PEER_MESSAGES_PATH, PEER_SNAPSHOT_PATH, RpcExchange, Verifier};
 use client::service::CallError;
 use consensus::{PeerEndpoint, SnapshotStream};
 use futures_util::StreamExt;
@@ -53,10 +53,11 @@ async fn receive_messages(
     Path(group): Path<String>,
     request: Request<Body>,
 ) -> Response {
-    let (exchange, body) = match Exchange::receive(&state.verifier, request, BODY_BYTES_MAX).await {
-        Ok(received) => received,
-        Err(refusal) => return refusal,
-    };
+    let (exchange, body) =
+        match RpcExchange::receive(&state.verifier, request, BODY_BYTES_MAX).await {
+            Ok(received) => received,
+            Err(refusal) => return refusal,
+        };
     let Some(batches) = split(body) else {
         return exchange.malformed("batches whose lengths disagree".to_owned());
     };
@@ -72,7 +73,7 @@ async fn receive_messages(
         }
         outcome
     };
-    exchange.answer(outcome.await.map_err(CallError::Failed))
+    exchange.respond(outcome.await.map_err(CallError::Failed))
 }
 
 async fn receive_snapshot(
@@ -80,12 +81,12 @@ async fn receive_snapshot(
     Path(group): Path<String>,
     request: Request<Body>,
 ) -> Response {
-    let (incoming, head) = match Exchange::receive_stream(&state.verifier, request).await {
+    let (incoming, head) = match RpcExchange::receive_stream(&state.verifier, request).await {
         Ok(received) => received,
         Err(refusal) => return refusal,
     };
 
-    incoming.take(|runs| async move {
+    incoming.consume(|runs| async move {
         let group = state.group(&group)?;
         let busy = |_| Failure::new(Status::Retry, "enough snapshots are being taken in");
         let _slot = state.snapshots.try_acquire().map_err(busy)?;

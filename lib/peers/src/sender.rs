@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use client::http::{PEER_MESSAGES_PATH, PEER_SNAPSHOT_PATH, Target, Transport};
+use client::http::{PEER_MESSAGES_PATH, PEER_SNAPSHOT_PATH, Transport, UploadTarget};
 use client::service::ChunkStream;
 use consensus::{PeerTransport, SnapshotStream};
 use futures_util::{StreamExt, stream};
@@ -137,7 +137,7 @@ impl PeerTransport for HttpPeers {
         body: SnapshotStream,
     ) -> Result<(), Failure> {
         let path = path_of(PEER_SNAPSHOT_PATH, group);
-        let target = Target {
+        let target = UploadTarget {
             peer: &to.address,
             method: &Method::POST,
             path: &path,

@@ -19,10 +19,10 @@ type ByteStream = Pin<Box<dyn Stream<Item = io::Result<Bytes>> + Send>>;
 pub struct Payload {
     length: u64,
     sha256: Option<String>,
-    source: Source,
+    source: PayloadSource,
 }
 
-enum Source {
+enum PayloadSource {
     Empty,
     One(Bytes),
     Chunks(Vec<Bytes>),
@@ -32,13 +32,13 @@ enum Source {
 impl Payload {
     /// Makes an empty payload.
     pub fn empty() -> Self {
-        Self { length: 0, sha256: None, source: Source::Empty }
+        Self { length: 0, sha256: None, source: PayloadSource::Empty }
     }
 
     /// Makes a payload of several chunks, which are sent one after the other without being joined.
     pub fn chunks(chunks: Vec<Bytes>) -> Self {
         let length = chunks.iter().map(|chunk| chunk.len() as u64).sum();
-        Self { length, sha256: None, source: Source::Chunks(chunks) }
+        Self { length, sha256: None, source: PayloadSource::Chunks(chunks) }
     }
 
     /// Makes a payload from a stream that must yield exactly `length` bytes. It is sent unsigned
@@ -47,7 +47,7 @@ impl Payload {
         length: u64,
         stream: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
     ) -> Self {
-        Self { length, sha256: None, source: Source::Stream(Box::pin(stream)) }
+        Self { length, sha256: None, source: PayloadSource::Stream(Box::pin(stream)) }
     }
 
     /// Sets the payload's SHA-256, so that it is not computed again.
@@ -67,33 +67,34 @@ impl Payload {
         if self.sha256.is_some() {
             return self.sha256.clone();
         }
+
         let mut hasher = Sha256::new();
         match &self.source {
-            Source::Empty => {}
-            Source::One(bytes) => hasher.update(bytes),
-            Source::Chunks(chunks) => chunks.iter().for_each(|chunk| hasher.update(chunk)),
-            Source::Stream(_) => return None,
+            PayloadSource::Empty => {}
+            PayloadSource::One(bytes) => hasher.update(bytes),
+            PayloadSource::Chunks(chunks) => chunks.iter().for_each(|chunk| hasher.update(chunk)),
+            PayloadSource::Stream(_) => return None,
         }
         Some(hex::encode(hasher.finalize()))
     }
 
     /// Returns a copy of the payload for another attempt, or `None` if it can be sent only once.
-    pub(crate) fn again(&self) -> Option<Self> {
+    pub(crate) fn try_clone(&self) -> Option<Self> {
         let source = match &self.source {
-            Source::Empty => Source::Empty,
-            Source::One(bytes) => Source::One(bytes.clone()),
-            Source::Chunks(chunks) => Source::Chunks(chunks.clone()),
-            Source::Stream(_) => return None,
+            PayloadSource::Empty => PayloadSource::Empty,
+            PayloadSource::One(bytes) => PayloadSource::One(bytes.clone()),
+            PayloadSource::Chunks(chunks) => PayloadSource::Chunks(chunks.clone()),
+            PayloadSource::Stream(_) => return None,
         };
         Some(Self { length: self.length, sha256: self.sha256.clone(), source })
     }
 
     pub(crate) fn into_body(self) -> RequestBody {
         let parts = match self.source {
-            Source::Empty => Parts::Chunks(Vec::new().into_iter()),
-            Source::One(bytes) => Parts::One(Some(bytes)),
-            Source::Chunks(chunks) => Parts::Chunks(chunks.into_iter()),
-            Source::Stream(stream) => Parts::Stream(stream),
+            PayloadSource::Empty => BodyChunks::Chunks(Vec::new().into_iter()),
+            PayloadSource::One(bytes) => BodyChunks::One(Some(bytes)),
+            PayloadSource::Chunks(chunks) => BodyChunks::Chunks(chunks.into_iter()),
+            PayloadSource::Stream(stream) => BodyChunks::Stream(stream),
         };
         RequestBody { left: self.length, parts }
     }
@@ -101,7 +102,7 @@ impl Payload {
 
 impl From<Bytes> for Payload {
     fn from(bytes: Bytes) -> Self {
-        Self { length: bytes.len() as u64, sha256: None, source: Source::One(bytes) }
+        Self { length: bytes.len() as u64, sha256: None, source: PayloadSource::One(bytes) }
     }
 }
 
@@ -120,10 +121,10 @@ impl From<&'static [u8]> for Payload {
 /// A payload that is being sent.
 pub(crate) struct RequestBody {
     left: u64,
-    parts: Parts,
+    parts: BodyChunks,
 }
 
-enum Parts {
+enum BodyChunks {
     One(Option<Bytes>),
     Chunks(std::vec::IntoIter<Bytes>),
     Stream(ByteStream),
@@ -138,13 +139,14 @@ impl Body for RequestBody {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, io::Error>>> {
         let next = match &mut self.parts {
-            Parts::One(bytes) => bytes.take().map(Ok),
-            Parts::Chunks(chunks) => chunks.next().map(Ok),
-            Parts::Stream(stream) => match stream.as_mut().poll_next(context) {
+            BodyChunks::One(bytes) => bytes.take().map(Ok),
+            BodyChunks::Chunks(chunks) => chunks.next().map(Ok),
+            BodyChunks::Stream(stream) => match stream.as_mut().poll_next(context) {
                 Poll::Ready(next) => next,
                 Poll::Pending => return Poll::Pending,
             },
         };
+
         Poll::Ready(match next {
             Some(Ok(bytes)) if bytes.len() as u64 > self.left => {
                 Some(Err(io::Error::other("body is longer than announced")))
@@ -163,7 +165,7 @@ impl Body for RequestBody {
 
     fn is_end_stream(&self) -> bool {
         // A stream is always polled to its end, to notice if it is too long.
-        self.left == 0 && !matches!(self.parts, Parts::Stream(_))
+        self.left == 0 && !matches!(self.parts, BodyChunks::Stream(_))
     }
 
     fn size_hint(&self) -> SizeHint {
@@ -192,7 +194,7 @@ mod tests {
         ]);
         assert_eq!(payload.length(), 3);
         assert_eq!(payload.sha256(), Payload::from(b"abc".as_slice()).sha256());
-        assert_eq!(collect(payload.again().unwrap()).await.unwrap(), "abc");
+        assert_eq!(collect(payload.try_clone().unwrap()).await.unwrap(), "abc");
         assert_eq!(collect(payload).await.unwrap(), "abc");
         assert_eq!(Payload::empty().sha256().unwrap(), EMPTY_SHA256);
     }
@@ -207,7 +209,7 @@ mod tests {
         assert!(
             collect(Payload::stream(2, chunk())).await.unwrap_err().to_string().contains("longer")
         );
-        assert!(Payload::stream(3, chunk()).again().is_none());
+        assert!(Payload::stream(3, chunk()).try_clone().is_none());
         assert!(Payload::stream(3, chunk()).sha256().is_none());
     }
 }

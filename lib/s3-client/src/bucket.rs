@@ -3,7 +3,7 @@
 use http::Method;
 
 use crate::body::Payload;
-use crate::client::{Call, S3Client};
+use crate::client::{S3Call, S3Client};
 use crate::error::Error;
 use crate::xml;
 
@@ -26,22 +26,22 @@ impl S3Client {
             Some(region) => Payload::from(xml::location_request(region).into_bytes()),
             None => Payload::empty(),
         };
-        self.call(Call::bucket(Method::PUT, bucket)?.payload(payload)).await.map(drop)
+        self.call(S3Call::bucket(Method::PUT, bucket)?.payload(payload)).await.map(drop)
     }
 
     /// Deletes an empty bucket.
     pub async fn delete_bucket(&self, bucket: &str) -> Result<(), Error> {
-        self.call(Call::bucket(Method::DELETE, bucket)?).await.map(drop)
+        self.call(S3Call::bucket(Method::DELETE, bucket)?).await.map(drop)
     }
 
     /// Succeeds if the bucket exists and the caller may use it.
     pub async fn head_bucket(&self, bucket: &str) -> Result<(), Error> {
-        self.call(Call::bucket(Method::HEAD, bucket)?).await.map(drop)
+        self.call(S3Call::bucket(Method::HEAD, bucket)?).await.map(drop)
     }
 
     /// Returns the caller's buckets.
     pub async fn list_buckets(&self) -> Result<Vec<BucketEntry>, Error> {
-        let call = Call { bucket: "", ..Call::bucket(Method::GET, "-")? };
+        let call = S3Call { bucket: "", ..S3Call::bucket(Method::GET, "-")? };
         let document: xml::ListAllMyBucketsResult =
             xml::read("ListAllMyBucketsResult", &self.call(call).await?)?;
         let entries = document.buckets.bucket.into_iter();

@@ -95,10 +95,10 @@ impl Config {
 /// A client of one server. Cheap to clone; clones share the connections.
 #[derive(Clone)]
 pub struct S3Client {
-    inner: Arc<Inner>,
+    inner: Arc<S3ClientInner>,
 }
 
-struct Inner {
+struct S3ClientInner {
     http: http_client::Client,
     signer: Option<Signer>,
     payload: PayloadMode,
@@ -106,7 +106,7 @@ struct Inner {
 }
 
 /// One request before it is signed.
-pub(crate) struct Call<'a> {
+pub(crate) struct S3Call<'a> {
     pub(crate) method: Method,
     pub(crate) bucket: &'a str,
     pub(crate) key: &'a str,
@@ -115,7 +115,7 @@ pub(crate) struct Call<'a> {
     pub(crate) payload: Payload,
 }
 
-impl<'a> Call<'a> {
+impl<'a> S3Call<'a> {
     pub(crate) fn bucket(method: Method, bucket: &'a str) -> Result<Self, Error> {
         if bucket.is_empty() {
             return Err(Error::Request("bucket name is empty".into()));
@@ -160,7 +160,7 @@ impl S3Client {
         };
         let http = http_client::Client::new(endpoint, settings);
         let signer = credentials.map(|credentials| Signer::new(credentials, region));
-        Self { inner: Arc::new(Inner { http, signer, payload, attempts: attempts.max(1) }) }
+        Self { inner: Arc::new(S3ClientInner { http, signer, payload, attempts: attempts.max(1) }) }
     }
 
     /// Opens `count` connections in advance. The pool connects only for a request, so this sends
@@ -204,10 +204,11 @@ impl S3Client {
         key: &str,
         lifetime: Duration,
     ) -> Result<String, Error> {
-        let call = Call::object(method.clone(), bucket, key)?;
+        let call = S3Call::object(method.clone(), bucket, key)?;
         let signer = self.inner.signer.as_ref();
         let signer =
             signer.ok_or_else(|| Error::Request("a presigned URL needs credentials".into()))?;
+
         let path = encode::path(call.bucket, call.key);
         let now_ms = wire::clock::now_ms();
         let query =
@@ -216,7 +217,7 @@ impl S3Client {
     }
 
     /// Sends a request and returns its response. An unsuccessful response is an error.
-    pub(crate) async fn send(&self, call: Call<'_>) -> Result<Response, Error> {
+    pub(crate) async fn send(&self, call: S3Call<'_>) -> Result<Response, Error> {
         let path = encode::path(call.bucket, call.key);
         let query = if call.query.is_empty() { String::new() } else { encode::query(call.query) };
         let target = if query.is_empty() { path.clone() } else { format!("{path}?{query}") };
@@ -230,7 +231,7 @@ impl S3Client {
             .with_max_times(self.inner.attempts as usize - 1)
             .build();
         loop {
-            let spare = if self.inner.attempts > 1 { payload.again() } else { None };
+            let spare = if self.inner.attempts > 1 { payload.try_clone() } else { None };
             let mut headers = call.headers.clone();
             headers.insert(HOST, self.inner.http.endpoint().authority().clone());
             if let Some(signer) = &self.inner.signer {
@@ -243,12 +244,13 @@ impl S3Client {
                     &mut headers,
                 )?;
             }
+
             let attempt = self.attempt(&call.method, &target, headers, payload).await;
             match attempt {
                 Err(error) if error.is_retryable(idempotent) => match (spare, delays.next()) {
-                    (Some(again), Some(delay)) => {
+                    (Some(copy), Some(delay)) => {
                         tokio::time::sleep(delay).await;
-                        payload = again;
+                        payload = copy;
                     }
                     _ => return Err(error),
                 },
@@ -258,7 +260,7 @@ impl S3Client {
     }
 
     /// Sends a request and returns the whole body of its response.
-    pub(crate) async fn call(&self, call: Call<'_>) -> Result<bytes::Bytes, Error> {
+    pub(crate) async fn call(&self, call: S3Call<'_>) -> Result<bytes::Bytes, Error> {
         Ok(self.send(call).await?.collect(xml::DOCUMENT_BYTES_MAX).await?)
     }
 

@@ -7,7 +7,7 @@
 use http::Method;
 use quick_xml::events::Event;
 
-use crate::client::{Call, S3Client};
+use crate::client::{S3Call, S3Client};
 use crate::error::Error;
 use crate::version::VersionEntry;
 
@@ -85,7 +85,7 @@ impl S3Client {
         let mut query = version.map(VersionEntry::query).unwrap_or_default();
         query.push((name, ""));
         let key = version.map_or("", |version| &version.key);
-        let call = Call { key, ..Call::bucket(Method::GET, bucket)? };
+        let call = S3Call { key, ..S3Call::bucket(Method::GET, bucket)? };
         Ok(String::from_utf8_lossy(&self.call(call.query(&query)).await?).into_owned())
     }
 }

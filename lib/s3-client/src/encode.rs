@@ -42,6 +42,7 @@ pub(crate) fn query(pairs: &[(&str, &str)]) -> String {
         })
         .collect();
     encoded.sort();
+
     let mut text = String::new();
     for (name, value) in &encoded {
         if !text.is_empty() {

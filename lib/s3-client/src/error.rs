@@ -80,6 +80,7 @@ impl S3Error {
         } else {
             format!("{} ({})", self.code, self.status.as_u16())
         };
+
         if !self.message.is_empty() {
             text.push_str(": ");
             text.push_str(&self.message);

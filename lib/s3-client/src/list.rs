@@ -2,7 +2,7 @@
 
 use http::{HeaderMap, Method};
 
-use crate::client::{Call, S3Client};
+use crate::client::{S3Call, S3Client};
 use crate::encode;
 use crate::error::Error;
 use crate::xml;
@@ -76,7 +76,8 @@ impl S3Client {
                 .into_iter()
                 .filter_map(|(name, value)| value.as_deref().map(|value| (name, value))),
         );
-        let mut response = self.send(Call::bucket(Method::GET, bucket)?.query(&query)).await?;
+
+        let mut response = self.send(S3Call::bucket(Method::GET, bucket)?.query(&query)).await?;
         let headers = std::mem::take(&mut response.head.headers);
         let body = response.collect(xml::DOCUMENT_BYTES_MAX).await?;
         Ok(ListPage { headers, ..page(xml::read("ListBucketResult", &body)?)? })
@@ -106,6 +107,7 @@ impl ListPages<'_> {
 fn page(document: xml::ListBucketResult) -> Result<ListPage, Error> {
     let encoded = document.encoding_type.as_deref() == Some("url");
     let name = |text: String| if encoded { encode::decode_listed(&text) } else { Ok(text) };
+
     let mut page = ListPage::default();
     for entry in document.contents {
         let key = name(entry.key)?;
@@ -119,6 +121,7 @@ fn page(document: xml::ListBucketResult) -> Result<ListPage, Error> {
     for group in document.common_prefixes {
         page.common_prefixes.push(name(group.prefix)?);
     }
+
     page.next_continuation_token = match (document.is_truncated, document.next_continuation_token) {
         (true, Some(token)) => Some(token),
         (true, None) => {

@@ -5,7 +5,7 @@ use http::{HeaderMap, Method};
 use md5::{Digest, Md5};
 
 use crate::body::Payload;
-use crate::client::{Call, S3Client};
+use crate::client::{S3Call, S3Client};
 use crate::encode;
 use crate::error::Error;
 use crate::xml;
@@ -51,9 +51,10 @@ impl S3Client {
     pub async fn unfinished_uploads(&self, bucket: &str, key: &str) -> Result<Vec<String>, Error> {
         // The first page is enough: longer keys with this prefix come after the key itself.
         let query = [("uploads", ""), ("encoding-type", "url"), ("prefix", key)];
-        let body = self.call(Call::bucket(Method::GET, bucket)?.query(&query)).await?;
+        let body = self.call(S3Call::bucket(Method::GET, bucket)?.query(&query)).await?;
         let document: xml::ListMultipartUploadsResult =
             xml::read("ListMultipartUploadsResult", &body)?;
+
         let encoded = document.encoding_type.as_deref() == Some("url");
         let mut ids = Vec::new();
         for upload in document.upload {
@@ -75,12 +76,13 @@ impl S3Client {
         loop {
             let marker = after.to_string();
             let query = [("uploadId", upload_id), ("part-number-marker", marker.as_str())];
-            let body = self.call(Call::object(Method::GET, bucket, key)?.query(&query)).await?;
+            let body = self.call(S3Call::object(Method::GET, bucket, key)?.query(&query)).await?;
             let document: xml::ListPartsResult = xml::read("ListPartsResult", &body)?;
             parts.extend(document.part.into_iter().map(|part| StoredPart {
                 part: UploadedPart { number: part.part_number, etag: part.etag },
                 size_bytes: part.size,
             }));
+
             let last = parts.last().map_or(0, |stored| stored.part.number);
             match document.is_truncated {
                 false => return Ok(parts),
@@ -100,8 +102,10 @@ impl S3Client {
         key: &str,
         headers: HeaderMap,
     ) -> Result<String, Error> {
-        let call =
-            Call { headers, ..Call::object(Method::POST, bucket, key)?.query(&[("uploads", "")]) };
+        let call = S3Call {
+            headers,
+            ..S3Call::object(Method::POST, bucket, key)?.query(&[("uploads", "")])
+        };
         let document: xml::InitiateMultipartUploadResult =
             xml::read("InitiateMultipartUploadResult", &self.call(call).await?)?;
         Ok(document.upload_id)
@@ -119,8 +123,9 @@ impl S3Client {
         let number_text = number.to_string();
         let query = [("partNumber", number_text.as_str()), ("uploadId", upload_id)];
         let response = self
-            .send(Call::object(Method::PUT, bucket, key)?.query(&query).payload(payload))
+            .send(S3Call::object(Method::PUT, bucket, key)?.query(&query).payload(payload))
             .await?;
+
         let etag = response
             .head
             .headers
@@ -155,10 +160,11 @@ impl S3Client {
     ) -> Result<String, Error> {
         let query = [("uploadId", upload_id)];
         let payload = Payload::from(xml::complete_request(parts).into_bytes());
-        let call = Call {
+        let call = S3Call {
             headers,
-            ..Call::object(Method::POST, bucket, key)?.query(&query).payload(payload)
+            ..S3Call::object(Method::POST, bucket, key)?.query(&query).payload(payload)
         };
+
         let document: xml::CompleteMultipartUploadResult =
             xml::read("CompleteMultipartUploadResult", &self.call(call).await?)?;
         Ok(document.etag)
@@ -172,7 +178,7 @@ impl S3Client {
         upload_id: &str,
     ) -> Result<(), Error> {
         let query = [("uploadId", upload_id)];
-        self.call(Call::object(Method::DELETE, bucket, key)?.query(&query)).await.map(drop)
+        self.call(S3Call::object(Method::DELETE, bucket, key)?.query(&query)).await.map(drop)
     }
 }
 

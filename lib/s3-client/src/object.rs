@@ -9,7 +9,7 @@ use http_client::Response;
 use md5::{Digest, Md5};
 
 use crate::body::Payload;
-use crate::client::{Call, S3Client};
+use crate::client::{S3Call, S3Client};
 use crate::content::ContentCheck;
 use crate::encode;
 use crate::error::Error;
@@ -132,7 +132,7 @@ impl S3Client {
         payload: Payload,
         headers: HeaderMap,
     ) -> Result<PutOutcome, Error> {
-        let call = Call { headers, ..Call::object(Method::PUT, bucket, key)?.payload(payload) };
+        let call = S3Call { headers, ..S3Call::object(Method::PUT, bucket, key)?.payload(payload) };
         let mut response = self.send(call).await?;
         let headers = std::mem::take(&mut response.head.headers);
         response.discard(DISCARD_BYTES_MAX).await?;
@@ -149,7 +149,7 @@ impl S3Client {
         key: &str,
     ) -> Result<String, Error> {
         let source = encode::path(from_bucket, from_key);
-        Ok(self.copy(&source, Call::object(Method::PUT, bucket, key)?).await?.etag)
+        Ok(self.copy(&source, S3Call::object(Method::PUT, bucket, key)?).await?.etag)
     }
 
     /// Sends a request that copies an object. `source` is the encoded path of the object, with its
@@ -157,7 +157,7 @@ impl S3Client {
     pub(crate) async fn copy(
         &self,
         source: &str,
-        mut call: Call<'_>,
+        mut call: S3Call<'_>,
     ) -> Result<CopyOutcome, Error> {
         let value = HeaderValue::from_str(source).expect("an encoded path fits a header");
         call.headers.insert(COPY_SOURCE, value);
@@ -170,7 +170,7 @@ impl S3Client {
 
     /// Starts to read an object.
     pub async fn get_object(&self, bucket: &str, key: &str) -> Result<GetObject, Error> {
-        self.get(self.with_checksum(Call::object(Method::GET, bucket, key)?)).await
+        self.get(self.with_checksum(S3Call::object(Method::GET, bucket, key)?)).await
     }
 
     /// Starts to read the bytes from `first` to `last` inclusive, or to the end if `last` is
@@ -186,8 +186,9 @@ impl S3Client {
             Some(last) => format!("bytes={first}-{last}"),
             None => format!("bytes={first}-"),
         };
-        let mut call = Call::object(Method::GET, bucket, key)?;
+        let mut call = S3Call::object(Method::GET, bucket, key)?;
         call.headers.insert(RANGE, HeaderValue::from_str(&range).expect("digits fit a header"));
+
         let object = self.get(call).await?;
         if object.response.head.status != http::StatusCode::PARTIAL_CONTENT {
             return Err(Error::Response("the server ignored the range".into()));
@@ -196,7 +197,7 @@ impl S3Client {
     }
 
     /// Sends a request for an object, and leaves its body to be read.
-    pub(crate) async fn get(&self, call: Call<'_>) -> Result<GetObject, Error> {
+    pub(crate) async fn get(&self, call: S3Call<'_>) -> Result<GetObject, Error> {
         let mut response = self.send(call).await?;
         let headers = std::mem::take(&mut response.head.headers);
         Ok(GetObject { head: ObjectHead { headers }, response })
@@ -205,12 +206,12 @@ impl S3Client {
     /// Returns the headers of an object.
     pub async fn head_object(&self, bucket: &str, key: &str) -> Result<ObjectHead, Error> {
         let response =
-            self.send(self.with_checksum(Call::object(Method::HEAD, bucket, key)?)).await?;
+            self.send(self.with_checksum(S3Call::object(Method::HEAD, bucket, key)?)).await?;
         Ok(ObjectHead { headers: response.head.headers })
     }
 
     /// Asks for the checksum of the object. Anonymous requests have no `x-amz-` header.
-    pub(crate) fn with_checksum<'a>(&self, mut call: Call<'a>) -> Call<'a> {
+    pub(crate) fn with_checksum<'a>(&self, mut call: S3Call<'a>) -> S3Call<'a> {
         if self.is_signed() {
             call.headers.insert(CHECKSUM_MODE, HeaderValue::from_static("ENABLED"));
         }
@@ -230,11 +231,11 @@ impl S3Client {
         key: &str,
         headers: HeaderMap,
     ) -> Result<HeaderMap, Error> {
-        self.delete(Call { headers, ..Call::object(Method::DELETE, bucket, key)? }).await
+        self.delete(S3Call { headers, ..S3Call::object(Method::DELETE, bucket, key)? }).await
     }
 
     /// Sends a request that deletes an object or a version. Returns the response headers.
-    pub(crate) async fn delete(&self, call: Call<'_>) -> Result<HeaderMap, Error> {
+    pub(crate) async fn delete(&self, call: S3Call<'_>) -> Result<HeaderMap, Error> {
         let mut response = self.send(call).await?;
         let headers = std::mem::take(&mut response.head.headers);
         response.discard(DISCARD_BYTES_MAX).await?;
@@ -257,13 +258,15 @@ impl S3Client {
                 objects.len()
             )));
         }
+
         let document = xml::delete_request(objects);
         let digest = STANDARD.encode(Md5::digest(document.as_bytes()));
-        let mut call = Call::bucket(Method::POST, bucket)?
+        let mut call = S3Call::bucket(Method::POST, bucket)?
             .query(&[("delete", "")])
             .payload(document.into_bytes().into());
         call.headers
             .insert(CONTENT_MD5, HeaderValue::from_str(&digest).expect("base64 fits a header"));
+
         let result: xml::DeleteResult = xml::read("DeleteResult", &self.call(call).await?)?;
         let errors = result.errors.into_iter();
         Ok(errors

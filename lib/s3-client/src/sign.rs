@@ -74,11 +74,11 @@ impl fmt::Debug for Credentials {
 pub(crate) struct Signer {
     credentials: Credentials,
     region: String,
-    current: Mutex<Option<Arc<Moment>>>,
+    current: Mutex<Option<Arc<SigningContext>>>,
 }
 
 /// Everything that depends only on the current second. The key depends only on the day.
-struct Moment {
+struct SigningContext {
     unix_s: u64,
     /// `20260101T000000Z`.
     amz_date: String,
@@ -105,8 +105,8 @@ impl Signer {
         headers: &mut HeaderMap,
     ) -> Result<(), Error> {
         debug_assert!(headers.contains_key(HOST));
-        let moment = self.moment(now_ms / 1000)?;
-        headers.insert(AMZ_DATE, moment.date_header.clone());
+        let context = self.context(now_ms / 1000)?;
+        headers.insert(AMZ_DATE, context.date_header.clone());
         headers.insert(CONTENT_SHA256, header_value(payload_sha256)?);
         if let Some(token) = &self.credentials.session_token {
             headers.insert(SECURITY_TOKEN, header_value(token)?);
@@ -115,10 +115,10 @@ impl Signer {
         let (canonical, signed_at) =
             canonical_request(method, path, query, payload_sha256, headers)?;
         let signed_headers = &canonical[signed_at..canonical.len() - payload_sha256.len() - 1];
-        let signature = moment.signature(&canonical);
+        let signature = context.signature(&canonical);
         let authorization = format!(
             "{ALGORITHM} Credential={}/{}, SignedHeaders={signed_headers}, Signature={signature}",
-            self.credentials.access_key, moment.scope
+            self.credentials.access_key, context.scope
         );
         headers.insert(AUTHORIZATION, header_value(&authorization)?);
         Ok(())
@@ -134,13 +134,14 @@ impl Signer {
         path: &str,
         lifetime: Duration,
     ) -> Result<String, Error> {
-        let moment = self.moment(now_ms / 1000)?;
-        let credential = format!("{}/{}", self.credentials.access_key, moment.scope);
+        let context = self.context(now_ms / 1000)?;
+        let credential = format!("{}/{}", self.credentials.access_key, context.scope);
         let lifetime_s = lifetime.as_secs().to_string();
+
         let mut pairs = vec![
             ("X-Amz-Algorithm", ALGORITHM),
             ("X-Amz-Credential", credential.as_str()),
-            ("X-Amz-Date", moment.amz_date.as_str()),
+            ("X-Amz-Date", context.amz_date.as_str()),
             ("X-Amz-Expires", lifetime_s.as_str()),
             ("X-Amz-SignedHeaders", HOST.as_str()),
         ];
@@ -151,22 +152,24 @@ impl Signer {
                 .map(|token| ("X-Amz-Security-Token", token.as_str())),
         );
         let query = encode::query(&pairs);
+
         let headers = HeaderMap::from_iter([(HOST, host.clone())]);
         let (canonical, _) = canonical_request(method, path, &query, UNSIGNED_PAYLOAD, &headers)?;
-        Ok(format!("{query}&X-Amz-Signature={}", moment.signature(&canonical)))
+        Ok(format!("{query}&X-Amz-Signature={}", context.signature(&canonical)))
     }
 
     /// Returns the date texts and the key for this second. They are computed only when the second
     /// or the day changes.
-    fn moment(&self, unix_s: u64) -> Result<Arc<Moment>, Error> {
+    fn context(&self, unix_s: u64) -> Result<Arc<SigningContext>, Error> {
         let mut current = self.current.lock();
-        if let Some(moment) = current.as_ref().filter(|moment| moment.unix_s == unix_s) {
-            return Ok(Arc::clone(moment));
+        if let Some(context) = current.as_ref().filter(|context| context.unix_s == unix_s) {
+            return Ok(Arc::clone(context));
         }
+
         let amz_date = amz_date(unix_s)?;
         let day = &amz_date[..8];
-        let key = match current.as_ref().filter(|moment| moment.scope.starts_with(day)) {
-            Some(moment) => moment.key.clone(),
+        let key = match current.as_ref().filter(|context| context.scope.starts_with(day)) {
+            Some(context) => context.key.clone(),
             None => {
                 let time = UNIX_EPOCH + Duration::from_secs(unix_s);
                 let key =
@@ -174,19 +177,20 @@ impl Signer {
                 Zeroizing::new(key.as_ref().to_vec())
             }
         };
-        let moment = Arc::new(Moment {
+
+        let context = Arc::new(SigningContext {
             unix_s,
             scope: format!("{day}/{}/s3/aws4_request", self.region),
             date_header: header_value(&amz_date)?,
             amz_date,
             key,
         });
-        *current = Some(Arc::clone(&moment));
-        Ok(moment)
+        *current = Some(Arc::clone(&context));
+        Ok(context)
     }
 }
 
-impl Moment {
+impl SigningContext {
     /// Returns the signature of a canonical request.
     fn signature(&self, canonical: &str) -> String {
         let digest = hex::encode(Sha256::digest(canonical.as_bytes()));
@@ -206,6 +210,7 @@ fn canonical_request(
     let mut names: Vec<&HeaderName> =
         headers.keys().filter(|name| *name != AUTHORIZATION).collect();
     names.sort_unstable_by_key(|name| name.as_str());
+
     let mut text = String::with_capacity(512 + path.len() + query.len());
     write!(text, "{method}\n{path}\n{query}\n").expect("a String takes every write");
     for name in &names {
@@ -224,6 +229,7 @@ fn canonical_request(
         text.push('\n');
     }
     text.push('\n');
+
     let signed_at = text.len();
     for (index, name) in names.iter().enumerate() {
         if index > 0 {
@@ -294,6 +300,7 @@ mod tests {
             .settings(settings)
             .build()
             .unwrap();
+
         let uri = if query.is_empty() {
             format!("http://h:9{path}")
         } else {
@@ -323,6 +330,7 @@ mod tests {
             ("POST", "b", "k", &[("uploads", "")], "q"),
             ("GET", "b", "k", &[("prefix", "a/b c"), ("encoding-type", "url")], "q"),
         ];
+
         for (method, bucket, key, pairs, kind) in cases {
             let path = encode::path(bucket, key);
             let mut headers = HeaderMap::new();
@@ -338,6 +346,7 @@ mod tests {
                     );
                 }
             }
+
             for sha256 in [EMPTY_SHA256, UNSIGNED_PAYLOAD] {
                 let expected = reference(method, &path, &query, sha256, &headers);
                 let mut signed = headers.clone();
@@ -371,6 +380,7 @@ mod tests {
                 .settings(settings)
                 .build()
                 .unwrap();
+
             let path = encode::path("b", "a b/é+//../x~");
             let uri = format!("http://h:9{path}");
             let request =
@@ -399,9 +409,9 @@ mod tests {
     #[test]
     fn key_changes_with_the_day() {
         let signer = Signer::new(Credentials::new("AKID", "secret"), "r".into());
-        let first = signer.moment(NOW_S).unwrap();
-        let same_day = signer.moment(NOW_S + 1).unwrap();
-        let next_day = signer.moment(NOW_S + 86_400).unwrap();
+        let first = signer.context(NOW_S).unwrap();
+        let same_day = signer.context(NOW_S + 1).unwrap();
+        let next_day = signer.context(NOW_S + 86_400).unwrap();
         assert_eq!(first.key, same_day.key);
         assert_ne!(first.key, next_day.key);
         assert_ne!(first.amz_date, same_day.amz_date);

@@ -5,7 +5,7 @@
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 
-use crate::client::{Call, S3Client};
+use crate::client::{S3Call, S3Client};
 use crate::encode;
 use crate::error::Error;
 use crate::object::{CopyOutcome, GetObject, ObjectHead};
@@ -51,13 +51,13 @@ pub struct VersionPages<'a> {
     bucket: &'a str,
     prefix: &'a str,
     /// Where the next page begins. `None` after the last one.
-    after: Option<Marker>,
+    after: Option<VersionMarker>,
     headers: HeaderMap,
 }
 
 /// The version at which a page ended. Empty before the first page.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-struct Marker {
+struct VersionMarker {
     key: String,
     version_id: String,
 }
@@ -65,7 +65,7 @@ struct Marker {
 impl S3Client {
     /// Returns whether a bucket keeps versions.
     pub async fn bucket_versioning(&self, bucket: &str) -> Result<Versioning, Error> {
-        let call = Call::bucket(Method::GET, bucket)?.query(&[("versioning", "")]);
+        let call = S3Call::bucket(Method::GET, bucket)?.query(&[("versioning", "")]);
         let document: xml::VersioningConfiguration =
             xml::read("VersioningConfiguration", &self.call(call).await?)?;
         match document.status.as_deref() {
@@ -93,14 +93,14 @@ impl S3Client {
         query: &[(&str, &str)],
         document: String,
     ) -> Result<(), Error> {
-        let call = Call { key, ..Call::bucket(Method::PUT, bucket)? };
+        let call = S3Call { key, ..S3Call::bucket(Method::PUT, bucket)? };
         self.call(call.query(query).payload(document.into_bytes().into())).await.map(drop)
     }
 
     /// Returns all versions and delete markers of the keys with this prefix: by key, then the
     /// newest first.
     pub fn version_pages<'a>(&'a self, bucket: &'a str, prefix: &'a str) -> VersionPages<'a> {
-        let (after, headers) = (Some(Marker::default()), HeaderMap::new());
+        let (after, headers) = (Some(VersionMarker::default()), HeaderMap::new());
         VersionPages { client: self, bucket, prefix, after, headers }
     }
 
@@ -114,8 +114,10 @@ impl S3Client {
         let part = part.map(|part| part.to_string());
         let mut query = version.query();
         query.extend(part.as_deref().map(|part| ("partNumber", part)));
-        self.get(self.with_checksum(Call::object(Method::GET, bucket, &version.key)?.query(&query)))
-            .await
+        self.get(
+            self.with_checksum(S3Call::object(Method::GET, bucket, &version.key)?.query(&query)),
+        )
+        .await
     }
 
     /// Starts to read a version.
@@ -125,7 +127,8 @@ impl S3Client {
         key: &str,
         version_id: &str,
     ) -> Result<GetObject, Error> {
-        self.get(Call::object(Method::GET, bucket, key)?.query(&[("versionId", version_id)])).await
+        self.get(S3Call::object(Method::GET, bucket, key)?.query(&[("versionId", version_id)]))
+            .await
     }
 
     /// Deletes a version for good and returns the response headers. S3 reports success even if it
@@ -136,8 +139,10 @@ impl S3Client {
         key: &str,
         version_id: &str,
     ) -> Result<HeaderMap, Error> {
-        self.delete(Call::object(Method::DELETE, bucket, key)?.query(&[("versionId", version_id)]))
-            .await
+        self.delete(
+            S3Call::object(Method::DELETE, bucket, key)?.query(&[("versionId", version_id)]),
+        )
+        .await
     }
 
     /// Returns the headers of a version.
@@ -146,7 +151,7 @@ impl S3Client {
         bucket: &str,
         version: &VersionEntry,
     ) -> Result<ObjectHead, Error> {
-        let call = Call::object(Method::HEAD, bucket, &version.key)?;
+        let call = S3Call::object(Method::HEAD, bucket, &version.key)?;
         let response = self.send(call.query(&version.query())).await?;
         Ok(ObjectHead { headers: response.head.headers })
     }
@@ -159,7 +164,7 @@ impl S3Client {
     ) -> Result<Vec<(String, String)>, Error> {
         let mut query = version.query();
         query.push(("tagging", ""));
-        let call = Call::object(Method::GET, bucket, &version.key)?.query(&query);
+        let call = S3Call::object(Method::GET, bucket, &version.key)?.query(&query);
         let document: xml::Tagging = xml::read("Tagging", &self.call(call).await?)?;
         Ok(document.tag_set.tag.into_iter().map(|tag| (tag.key, tag.value)).collect())
     }
@@ -175,7 +180,8 @@ impl S3Client {
         let path = encode::path(bucket, &version.key);
         let source =
             format!("{path}?{}", encode::query(&[("versionId", version.version_id.as_str())]));
-        let mut call = Call { headers, ..Call::object(Method::PUT, bucket, &version.key)? };
+        let mut call = S3Call { headers, ..S3Call::object(Method::PUT, bucket, &version.key)? };
+
         if !version.storage_class.is_empty() {
             let class = HeaderValue::from_str(&version.storage_class).map_err(|_| {
                 Error::Request(format!("storage class {:?}", version.storage_class))
@@ -208,11 +214,13 @@ impl VersionPages<'_> {
         let markers =
             [("key-marker", after.key.as_str()), ("version-id-marker", after.version_id.as_str())];
         query.extend(markers.into_iter().filter(|(_, value)| !value.is_empty()));
+
         let mut response =
-            self.client.send(Call::bucket(Method::GET, self.bucket)?.query(&query)).await?;
+            self.client.send(S3Call::bucket(Method::GET, self.bucket)?.query(&query)).await?;
         self.headers = std::mem::take(&mut response.head.headers);
         let body = response.collect(xml::DOCUMENT_BYTES_MAX).await?;
         let (versions, next) = page(xml::read("ListVersionsResult", &body)?)?;
+
         if next.as_ref() == Some(&after) {
             return Err(Error::Response("the listing does not advance".into()));
         }
@@ -221,9 +229,11 @@ impl VersionPages<'_> {
     }
 }
 
-fn page(document: xml::ListVersionsResult) -> Result<(Vec<VersionEntry>, Option<Marker>), Error> {
+fn page(
+    document: xml::ListVersionsResult,
+) -> Result<(Vec<VersionEntry>, Option<VersionMarker>), Error> {
     let (mut is_truncated, mut is_encoded) = (false, false);
-    let mut next = Marker::default();
+    let mut next = VersionMarker::default();
     let mut versions = Vec::new();
     for element in document.elements {
         match element {
@@ -236,12 +246,14 @@ fn page(document: xml::ListVersionsResult) -> Result<(Vec<VersionEntry>, Option<
             ListVersionsElement::Other => {}
         }
     }
+
     if is_encoded {
         next.key = encode::decode_listed(&next.key)?;
         for version in &mut versions {
             version.key = encode::decode_listed(&version.key)?;
         }
     }
+
     if is_truncated && next.key.is_empty() {
         return Err(Error::Response(
             "the listing is truncated but does not say where it continues".into(),
@@ -267,26 +279,34 @@ fn entry(version: xml::Version, is_delete_marker: bool) -> VersionEntry {
 mod tests {
     use super::*;
 
-    fn page_of(text: &str) -> Result<(Vec<VersionEntry>, Option<Marker>), Error> {
+    fn page_of(text: &str) -> Result<(Vec<VersionEntry>, Option<VersionMarker>), Error> {
         page(xml::read("ListVersionsResult", &bytes::Bytes::from(text.to_owned())).unwrap())
     }
 
     #[test]
     fn versions_and_delete_markers_keep_their_order() {
         let (versions, next) = page_of(
-            r#"<?xml version="1.0" encoding="UTF-8"?>
-            <ListVersionsResult xmlns="http://s3.amazonaws.com/doc/2006-03-01/">
-            <Name>b</Name><Prefix></Prefix><KeyMarker/><VersionIdMarker></VersionIdMarker><MaxKeys>4</MaxKeys>
-            <EncodingType>url</EncodingType><NextKeyMarker>a%20b</NextKeyMarker>
-            <NextVersionIdMarker>v1</NextVersionIdMarker><IsTruncated>true</IsTruncated>
-            <Version><Key>a</Key><VersionId>null</VersionId><IsLatest>true</IsLatest>
-            <LastModified>2026-01-01T00:00:00.000Z</LastModified><ETag>&quot;e&quot;</ETag><Size>7</Size>
-            <Owner><ID>o</ID></Owner><StorageClass>STANDARD</StorageClass></Version>
-            <DeleteMarker><Key>a%20b</Key><VersionId>v2</VersionId><IsLatest>true</IsLatest></DeleteMarker>
-            <Version><Key>a%20b</Key><VersionId>v1</VersionId><IsLatest>false</IsLatest><Size>0</Size></Version>
-            <CommonPrefixes><Prefix>c/</Prefix></CommonPrefixes></ListVersionsResult>"#,
+            "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n            \
+            <ListVersionsResult xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\">\n            \
+            <Name>b</Name><Prefix></Prefix><KeyMarker/><VersionIdMarker></VersionIdMarker>\
+            <MaxKeys>4</MaxKeys>\n            \
+            <EncodingType>url</EncodingType><NextKeyMarker>a%20b</NextKeyMarker>\n            \
+            <NextVersionIdMarker>v1</NextVersionIdMarker>\
+            <IsTruncated>true</IsTruncated>\n            \
+            <Version><Key>a</Key><VersionId>null</VersionId>\
+            <IsLatest>true</IsLatest>\n            \
+            <LastModified>2026-01-01T00:00:00.000Z</LastModified><ETag>&quot;e&quot;</ETag>\
+            <Size>7</Size>\n            \
+            <Owner><ID>o</ID></Owner>\
+            <StorageClass>STANDARD</StorageClass></Version>\n            \
+            <DeleteMarker><Key>a%20b</Key><VersionId>v2</VersionId>\
+            <IsLatest>true</IsLatest></DeleteMarker>\n            \
+            <Version><Key>a%20b</Key><VersionId>v1</VersionId><IsLatest>false</IsLatest>\
+            <Size>0</Size></Version>\n            \
+            <CommonPrefixes><Prefix>c/</Prefix></CommonPrefixes></ListVersionsResult>",
         )
         .unwrap();
+
         let ids: Vec<_> = versions
             .iter()
             .map(|version| {
@@ -295,7 +315,7 @@ mod tests {
             .collect();
         assert_eq!(ids, [("a", "null", false), ("a b", "v2", true), ("a b", "v1", false)]);
         assert_eq!((versions[0].size_bytes, versions[0].etag.as_str()), (7, "\"e\""));
-        assert_eq!(next, Some(Marker { key: "a b".into(), version_id: "v1".into() }));
+        assert_eq!(next, Some(VersionMarker { key: "a b".into(), version_id: "v1".into() }));
     }
 
     #[test]

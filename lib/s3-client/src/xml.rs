@@ -236,6 +236,7 @@ pub(crate) fn error(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Err
         .filter(|text| root_name(text).as_deref() == Some("Error"))
         .and_then(|text| quick_xml::de::from_str(text).ok())
         .unwrap_or_default();
+
     let header = || {
         headers
             .get("x-amz-request-id")
@@ -244,6 +245,7 @@ pub(crate) fn error(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Err
             .to_owned()
     };
     let request_id = if document.request_id.is_empty() { header() } else { document.request_id };
+
     Error::S3(Box::new(S3Error {
         status,
         code: document.code,
@@ -343,14 +345,20 @@ mod tests {
     #[test]
     fn listing_is_read_with_unknown_elements_and_namespace() {
         let body = Bytes::from_static(
-            br#"<?xml version="1.0" encoding="UTF-8"?>
-            <ListBucketResult xmlns="http://s3.amazonaws.com/doc/2006-03-01/"><Name>b</Name><Prefix></Prefix>
-            <IsTruncated>true</IsTruncated><NextContinuationToken>t&amp;1</NextContinuationToken>
-            <Contents><Key>a%26b</Key><LastModified>2026-01-01T00:00:00.000Z</LastModified>
-            <ETag>&quot;e&quot;</ETag><Size>7</Size><StorageClass>STANDARD</StorageClass></Contents>
-            <Contents><Key>c</Key><Size>0</Size></Contents>
-            <CommonPrefixes><Prefix>d/</Prefix></CommonPrefixes><EncodingType>url</EncodingType></ListBucketResult>"#,
+            b"<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n            \
+            <ListBucketResult xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\"><Name>b</Name>\
+            <Prefix></Prefix>\n            \
+            <IsTruncated>true</IsTruncated>\
+            <NextContinuationToken>t&amp;1</NextContinuationToken>\n            \
+            <Contents><Key>a%26b</Key>\
+            <LastModified>2026-01-01T00:00:00.000Z</LastModified>\n            \
+            <ETag>&quot;e&quot;</ETag><Size>7</Size>\
+            <StorageClass>STANDARD</StorageClass></Contents>\n            \
+            <Contents><Key>c</Key><Size>0</Size></Contents>\n            \
+            <CommonPrefixes><Prefix>d/</Prefix></CommonPrefixes>\
+            <EncodingType>url</EncodingType></ListBucketResult>",
         );
+
         let list: ListBucketResult = read("ListBucketResult", &body).unwrap();
         assert!(list.is_truncated);
         assert_eq!(list.next_continuation_token.as_deref(), Some("t&1"));
@@ -396,7 +404,10 @@ mod tests {
 
     #[test]
     fn error_document_gives_code_message_and_request() {
-        let body = br#"<?xml version="1.0"?><Error><Code>NoSuchKey</Code><Message>no &lt;such&gt; key</Message><Resource>/b/k</Resource><RequestId>R1</RequestId></Error>"#;
+        let body = b"<?xml version=\"1.0\"?><Error>\
+            <Code>NoSuchKey</Code>\
+            <Message>no &lt;such&gt; key</Message><Resource>/b/k</Resource>\
+            <RequestId>R1</RequestId></Error>";
         let error = error(StatusCode::NOT_FOUND, &HeaderMap::new(), body);
         assert!(error.is_not_found());
         assert_eq!(error.to_string(), "NoSuchKey (404): no <such> key [request R1]");

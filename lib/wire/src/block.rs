@@ -197,6 +197,7 @@ fn mac_of(claim: &BlockClaim, key: &TokenKey) -> Hmac<Sha256> {
     let mut mac =
         Hmac::<Sha256>::new_from_slice(&key.secret).expect("HMAC takes keys of any length");
     mac.update(b"ferrozone block token 1");
+
     let numbers = [
         match claim.operation {
             BlockOperation::Write => 1,
@@ -216,6 +217,7 @@ fn mac_of(claim: &BlockClaim, key: &TokenKey) -> Hmac<Sha256> {
         claim.expires_ms,
         u64::from(key.id),
     ];
+
     for number in numbers {
         mac.update(&number.to_be_bytes());
     }
@@ -251,6 +253,7 @@ mod tests {
         let block =
             |container, local| BlockId { container: ContainerId(container), local: LocalId(local) };
         assert_eq!(token.covers(BlockOperation::Write, block(5, 109), 4096), Ok(()));
+
         for (operation, block, length) in [
             (BlockOperation::Read, block(5, 100), 1),
             (BlockOperation::Write, block(6, 100), 1),

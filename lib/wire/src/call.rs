@@ -24,7 +24,7 @@ macro_rules! service_calls {
         $(#[$call_doc:meta])* trait $call:ident;
         $(#[$request_doc:meta])* enum $request:ident;
         $(#[$reply_doc:meta])* enum $reply:ident;
-        $($kind:ident $name:ident => $answer:ty,)+
+        $($kind:ident $name:ident => $output:ty,)+
     ) => {
         $(#[$request_doc])*
         #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -53,7 +53,7 @@ macro_rules! service_calls {
             /// Passes the request to the handler of its call.
             pub fn dispatch<H, E>(self, server: H) -> impl Future<Output = Result<$reply, E>> + Send
             where
-                H: Send $(+ $crate::call::Handler<$name, $answer, E>)+,
+                H: Send $(+ $crate::call::Handler<$name, $output, E>)+,
             {
                 async move {
                     match self {
@@ -67,7 +67,7 @@ macro_rules! service_calls {
         #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
         #[allow(clippy::large_enum_variant, reason = "made once and consumed at once")]
         pub enum $reply {
-            $(#[doc = concat!("Answer to [`", stringify!($name), "`].")] $name($answer),)+
+            $(#[doc = concat!("Answer to [`", stringify!($name), "`].")] $name($output),)+
         }
 
         $(#[$call_doc])*
@@ -87,11 +87,11 @@ macro_rules! service_calls {
             }
 
             impl $call for $name {
-                type Reply = $answer;
+                type Reply = $output;
 
-                fn unwrap_reply(reply: $reply) -> Option<$answer> {
+                fn unwrap_reply(reply: $reply) -> Option<$output> {
                     match reply {
-                        $reply::$name(answer) => Some(answer),
+                        $reply::$name(response) => Some(response),
                         _ => None,
                     }
                 }

@@ -241,6 +241,7 @@ impl Checksum {
             None => Some(number(value)),
             Some(before) => Some(crc_fast::checksum_combine(crc, before, number(value), size)),
         };
+
         let whole = pieces.fold(None, join)?;
         Some(Self::full(algorithm, &whole.to_be_bytes()[8 - algorithm.value_bytes()..]))
     }
@@ -316,6 +317,7 @@ mod tests {
             hasher.update(b"1234");
             hasher.update(b"56789");
             let value = hasher.finish();
+
             assert_eq!(hex::encode(&value), expected, "{algorithm:?}");
             assert_eq!(value.len(), algorithm.value_bytes());
             assert_eq!(value, Hasher::hash(algorithm, b"123456789"));

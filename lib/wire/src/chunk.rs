@@ -66,6 +66,7 @@ impl BlockDigest {
         digest.update(&block.container.0.to_le_bytes());
         digest.update(&block.local.0.to_le_bytes());
         digest.update(&length.to_le_bytes());
+
         let mut buffer = [0u8; 256];
         for crcs in chunk_crcs.chunks(64) {
             for (slot, crc) in buffer.chunks_exact_mut(4).zip(crcs) {

@@ -39,7 +39,7 @@ impl Clock for SystemClock {
 /// Returns the wall-clock time in milliseconds since the Unix epoch. For shells only.
 #[expect(clippy::disallowed_methods, reason = "the one place that reads the wall clock")]
 pub fn now_ms() -> UnixMs {
-    if let Some(now_ms) = crate::world::ask(|world| world.now_ms()) {
+    if let Some(now_ms) = crate::world::with_world(|world| world.now_ms()) {
         return now_ms;
     }
     SystemTime::now()
@@ -52,7 +52,7 @@ pub fn now_ms() -> UnixMs {
 /// never goes back. For shells only.
 #[expect(clippy::disallowed_methods, reason = "the one place that reads the steady clock")]
 pub fn steady_ns() -> u64 {
-    if let Some(steady_ns) = crate::world::ask(|world| world.steady_ns()) {
+    if let Some(steady_ns) = crate::world::with_world(|world| world.steady_ns()) {
         return steady_ns;
     }
     static ORIGIN: OnceLock<Instant> = OnceLock::new();

@@ -1,9 +1,10 @@
 //! The secret that all processes of a cluster share. A process proves that it knows the secret by
-//! an HMAC, called a proof.
+//! an HMAC, called a signature.
 //!
 //! Invariants:
-//! * A proof made for one purpose is not valid for another, because it covers the purpose. It also
-//!   covers the length of each part, so different lists of parts never have the same proof.
+//! * A signature made for one purpose is not valid for another, because it covers the purpose. It
+//!   also covers the length of each part, so different lists of parts never have the same
+//!   signature.
 //! * The secret never appears in logs.
 //!
 //! Not here: the headers of a call (`client::http::auth`), encryption of stored secrets (meta).
@@ -15,7 +16,7 @@ use sha2::{Digest, Sha256};
 
 use crate::ids::ClusterId;
 
-/// The length of the secret, of a proof and of a digest, in bytes.
+/// The length of the secret, of a signature and of a digest, in bytes.
 pub const SECRET_BYTES: usize = 32;
 
 /// The id and the secret of a cluster.
@@ -37,7 +38,7 @@ impl ClusterKey {
         &self.secret
     }
 
-    /// Returns a proof: the HMAC-SHA256 of the cluster id, `purpose` and `parts`.
+    /// Returns a signature: the HMAC-SHA256 of the cluster id, `purpose` and `parts`.
     pub fn mac(&self, purpose: &str, parts: &[&[u8]]) -> [u8; SECRET_BYTES] {
         self.keyed(purpose, parts).finalize().into_bytes().into()
     }
@@ -66,7 +67,7 @@ impl fmt::Debug for ClusterKey {
     }
 }
 
-/// Returns the SHA-256 of a message's bytes. Proofs cover this digest instead of the bytes.
+/// Returns the SHA-256 of a message's bytes. Signatures cover this digest instead of the bytes.
 pub fn body_digest(body: &[u8]) -> [u8; SECRET_BYTES] {
     Sha256::digest(body).into()
 }

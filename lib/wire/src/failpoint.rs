@@ -48,7 +48,7 @@ pub const NAMES: &[&str] = &[
 /// The environment variable that names the step.
 pub const VARIABLE: &str = "FERROZONE_FAILPOINT";
 
-struct Armed {
+struct ArmedFailpoint {
     name: String,
     countdown: AtomicU64,
 }
@@ -58,20 +58,23 @@ struct Armed {
 pub fn hit(name: &'static str) {
     debug_assert!(NAMES.contains(&name), "failpoint {name} is not listed");
     crate::world::step(name);
-    static ARMED: OnceLock<Option<Armed>> = OnceLock::new();
+    static ARMED: OnceLock<Option<ArmedFailpoint>> = OnceLock::new();
     let armed = ARMED.get_or_init(|| std::env::var(VARIABLE).ok().map(|text| parse(&text)));
     if let Some(armed) = armed {
         die_if_due(armed, name);
     }
 }
 
-fn parse(text: &str) -> Armed {
+fn parse(text: &str) -> ArmedFailpoint {
     let (name, count) = text.split_once(':').unwrap_or((text, "1"));
-    Armed { name: name.to_owned(), countdown: AtomicU64::new(count.parse().unwrap_or(1).max(1)) }
+    ArmedFailpoint {
+        name: name.to_owned(),
+        countdown: AtomicU64::new(count.parse().unwrap_or(1).max(1)),
+    }
 }
 
 #[cold]
-fn die_if_due(armed: &Armed, name: &str) {
+fn die_if_due(armed: &ArmedFailpoint, name: &str) {
     if armed.name == name && armed.countdown.fetch_sub(1, Ordering::SeqCst) == 1 {
         std::process::abort();
     }

@@ -151,12 +151,12 @@ pub struct Period {
     /// As `reads`, for listings.
     pub lists: Latencies,
     /// The space of all datanodes, if it was measured in this period.
-    pub space: Option<Space>,
+    pub space: Option<ClusterSpace>,
 }
 
 /// The space on the disks of all datanodes that work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Space {
+pub struct ClusterSpace {
     /// Bytes in use.
     pub used_bytes: u64,
     /// Bytes in all.

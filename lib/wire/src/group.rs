@@ -81,7 +81,7 @@ pub struct GroupInfo {
 impl GroupInfo {
     /// Returns whether the replica that answers is a member. If not, `members` is empty (it waits
     /// to be added) or outdated (it was removed).
-    pub fn is_of_a_member(&self) -> bool {
+    pub fn is_member(&self) -> bool {
         self.members.iter().any(|info| info.member.raft_id == self.raft_id)
     }
 }

@@ -32,6 +32,7 @@ impl HostPort {
     pub fn new(text: &str) -> Result<Self, NotAHostPort> {
         let refuse = || NotAHostPort(text.to_owned());
         let (host, port) = text.rsplit_once(':').ok_or_else(refuse)?;
+
         let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
         let is_host = match bare {
             Some(address) => address.parse::<std::net::Ipv6Addr>().is_ok(),
@@ -42,6 +43,7 @@ impl HostPort {
             }
         };
         let is_port = port.parse::<u16>().is_ok() && port.bytes().all(|byte| byte.is_ascii_digit());
+
         if is_host && is_port && text.len() <= HOST_PORT_BYTES_MAX {
             Ok(Self(text.to_owned()))
         } else {
@@ -109,6 +111,7 @@ mod tests {
         for text in ["om1:9002", "10.0.0.1:80", "[::1]:9002", "a_b.example.org:1"] {
             assert_eq!(HostPort::new(text).unwrap().to_string(), text);
         }
+
         for text in [
             "",
             "om1",
@@ -123,6 +126,7 @@ mod tests {
         ] {
             assert!(HostPort::new(text).is_err(), "{text}");
         }
+
         let address: SocketAddr = "[::1]:9002".parse().unwrap();
         assert_eq!((HostPort::from(address).host(), HostPort::from(address).port()), ("::1", 9002));
     }

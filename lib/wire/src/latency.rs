@@ -83,6 +83,7 @@ mod tests {
         }
         even.add(&odd);
         assert_eq!(even.requests(), 100_000);
+
         for (percent, micros) in [(1, 1000), (50, 50_000), (99, 99_000), (100, 100_000)] {
             let found = even.percentile(percent);
             assert!(found.abs_diff(micros) * 5 <= micros * 2, "p{percent}: {found}, not {micros}");
@@ -101,6 +102,7 @@ mod tests {
                 "{micros}: {start}..{end}"
             );
         }
+
         // A peer may send more ranges than there are.
         let mut all = Latencies::default();
         all.add(&Latencies(vec![u32::MAX; 1000]));

@@ -106,12 +106,12 @@ pub struct Transition {
     /// The new class.
     pub class: StorageClass,
     /// The time.
-    pub when: When,
+    pub when: TransitionTime,
 }
 
 /// When a [`Transition`] happens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub enum When {
+pub enum TransitionTime {
     /// A current version: so many days after it was written.
     Days(u32),
     /// A current version: at this time, which is a midnight.
@@ -122,7 +122,7 @@ pub enum When {
 
 /// How old a version is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Age {
+pub enum VersionAge {
     /// It is the current one, and was written at this time.
     Current(UnixMs),
     /// It has not been current since `since_ms`, and `newer` other ones are between it and the
@@ -137,7 +137,7 @@ pub enum Age {
 
 /// A version, or what is known of it.
 #[derive(Debug, Clone, Copy)]
-pub struct Subject<'a> {
+pub struct LifecycleSubject<'a> {
     /// Its key.
     pub key: &'a str,
     /// Its size in bytes. None for delete markers and uploads, which no rule about sizes names.
@@ -146,7 +146,7 @@ pub struct Subject<'a> {
     pub tags: Option<&'a [(String, String)]>,
 }
 
-impl<'a> Subject<'a> {
+impl<'a> LifecycleSubject<'a> {
     /// Returns a delete marker or an upload, which have neither size nor tags.
     pub const fn without_data(key: &'a str) -> Self {
         Self { key, size: None, tags: Some(&[]) }
@@ -155,10 +155,10 @@ impl<'a> Subject<'a> {
 
 /// When a rule acts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Due {
+pub struct RuleDue {
     /// The time.
     pub at_ms: UnixMs,
-    /// The place of the rule in [`Lifecycle::rules`].
+    /// The index of the rule in [`Lifecycle::rules`].
     pub rule: usize,
 }
 
@@ -194,7 +194,7 @@ impl Day {
 }
 
 impl Filter {
-    fn names(&self, subject: &Subject<'_>) -> bool {
+    fn matches(&self, subject: &LifecycleSubject<'_>) -> bool {
         let has_size = |holds: &dyn Fn(u64) -> bool| subject.size.is_some_and(holds);
         self.prefix.as_ref().is_none_or(|prefix| subject.key.starts_with(prefix.as_str()))
             && self.size_above.is_none_or(|bytes| has_size(&|size| size > bytes))
@@ -216,7 +216,12 @@ impl Lifecycle {
     }
 
     /// Returns when the current version of a key expires.
-    pub fn expiry(&self, object: &Subject<'_>, modified_ms: UnixMs, day: Day) -> Option<Due> {
+    pub fn expiry(
+        &self,
+        object: &LifecycleSubject<'_>,
+        modified_ms: UnixMs,
+        day: Day,
+    ) -> Option<RuleDue> {
         self.earliest(object, |rule| match rule.expiration? {
             Expiration::Days(days) => Some(day.later(modified_ms, days)),
             Expiration::Date(at_ms) => Some(at_ms),
@@ -225,8 +230,8 @@ impl Lifecycle {
     }
 
     /// Returns when a delete marker is removed under which no version is left.
-    pub fn marker_expiry(&self, key: &str, modified_ms: UnixMs, day: Day) -> Option<Due> {
-        self.earliest(&Subject::without_data(key), |rule| match rule.expiration? {
+    pub fn marker_expiry(&self, key: &str, modified_ms: UnixMs, day: Day) -> Option<RuleDue> {
+        self.earliest(&LifecycleSubject::without_data(key), |rule| match rule.expiration? {
             Expiration::Days(days) => Some(day.later(modified_ms, days)),
             Expiration::Date(at_ms) => Some(at_ms),
             Expiration::LoneMarkers(is_removed) => is_removed.then_some(modified_ms),
@@ -237,11 +242,11 @@ impl Lifecycle {
     /// `newer` other ones between it and the current one.
     pub fn noncurrent_expiry(
         &self,
-        version: &Subject<'_>,
+        version: &LifecycleSubject<'_>,
         since_ms: UnixMs,
         newer: u32,
         day: Day,
-    ) -> Option<Due> {
+    ) -> Option<RuleDue> {
         self.earliest(version, |rule| {
             let NoncurrentExpiration { days, keep } = rule.noncurrent?;
             (newer >= keep.unwrap_or(0)).then(|| day.later(since_ms, days))
@@ -249,8 +254,8 @@ impl Lifecycle {
     }
 
     /// Returns when an unfinished upload is aborted.
-    pub fn upload_expiry(&self, key: &str, initiated_ms: UnixMs, day: Day) -> Option<Due> {
-        self.earliest(&Subject::without_data(key), |rule| {
+    pub fn upload_expiry(&self, key: &str, initiated_ms: UnixMs, day: Day) -> Option<RuleDue> {
+        self.earliest(&LifecycleSubject::without_data(key), |rule| {
             Some(day.later(initiated_ms, rule.abort_upload_days?))
         })
     }
@@ -259,32 +264,39 @@ impl Lifecycle {
     /// several transitions are due at `now_ms`, the coldest class counts.
     pub fn transition(
         &self,
-        version: &Subject<'_>,
+        version: &LifecycleSubject<'_>,
         may_get: impl Fn(StorageClass) -> bool,
-        age: Age,
+        age: VersionAge,
         now_ms: UnixMs,
         day: Day,
-    ) -> Option<(Due, StorageClass)> {
-        let at_ms = |when: When| match (when, age) {
-            (When::Days(days), Age::Current(modified_ms)) => Some(day.later(modified_ms, days)),
-            (When::Date(at_ms), Age::Current(_)) => Some(at_ms),
+    ) -> Option<(RuleDue, StorageClass)> {
+        let at_ms = |when: TransitionTime| match (when, age) {
+            (TransitionTime::Days(days), VersionAge::Current(modified_ms)) => {
+                Some(day.later(modified_ms, days))
+            }
+            (TransitionTime::Date(at_ms), VersionAge::Current(_)) => Some(at_ms),
             (
-                When::Noncurrent(NoncurrentExpiration { days, keep }),
-                Age::Noncurrent { since_ms, newer },
+                TransitionTime::Noncurrent(NoncurrentExpiration { days, keep }),
+                VersionAge::Noncurrent { since_ms, newer },
             ) => (newer >= keep.unwrap_or(0)).then(|| day.later(since_ms, days)),
             _ => None,
         };
+
         let is_large = version.size.is_some_and(|size| size >= MOVED_BYTES_MIN);
-        let rules = self.naming(version).filter(|(_, rule)| {
+        let rules = self.matching_rules(version).filter(|(_, rule)| {
             is_large || rule.filter.size_above.is_some() || rule.filter.size_below.is_some()
         });
-        let all = rules.flat_map(|(place, rule)| {
+        let all = rules.flat_map(|(index, rule)| {
             rule.transitions.iter().filter(|transition| may_get(transition.class)).filter_map(
                 move |transition| {
-                    Some((Due { at_ms: at_ms(transition.when)?, rule: place }, transition.class))
+                    Some((
+                        RuleDue { at_ms: at_ms(transition.when)?, rule: index },
+                        transition.class,
+                    ))
                 },
             )
         });
+
         all.reduce(|first, other| {
             let (first_ms, other_ms) = (first.0.at_ms.max(now_ms), other.0.at_ms.max(now_ms));
             let is_other =
@@ -294,18 +306,25 @@ impl Lifecycle {
     }
 
     /// Of several rules with the same time, the first one counts.
-    fn earliest(&self, subject: &Subject<'_>, at: impl Fn(&Rule) -> Option<UnixMs>) -> Option<Due> {
-        self.naming(subject)
-            .filter_map(|(place, rule)| Some(Due { at_ms: at(rule)?, rule: place }))
+    fn earliest(
+        &self,
+        subject: &LifecycleSubject<'_>,
+        at: impl Fn(&Rule) -> Option<UnixMs>,
+    ) -> Option<RuleDue> {
+        self.matching_rules(subject)
+            .filter_map(|(index, rule)| Some(RuleDue { at_ms: at(rule)?, rule: index }))
             .min_by_key(|due| due.at_ms)
     }
 
-    /// Returns the enabled rules that are about a version, with their places.
-    fn naming<'a>(&'a self, subject: &'a Subject<'_>) -> impl Iterator<Item = (usize, &'a Rule)> {
+    /// Returns the enabled rules that are about a version, with their indexes.
+    fn matching_rules<'a>(
+        &'a self,
+        subject: &'a LifecycleSubject<'_>,
+    ) -> impl Iterator<Item = (usize, &'a Rule)> {
         self.rules
             .iter()
             .enumerate()
-            .filter(|(_, rule)| rule.is_enabled && rule.filter.names(subject))
+            .filter(|(_, rule)| rule.is_enabled && rule.filter.matches(subject))
     }
 
     /// Returns the longest prefix of all keys that an enabled rule can be about. None if no rule is
@@ -349,8 +368,8 @@ mod tests {
         Lifecycle { rules: rules.into(), minimum_size_varies: false }
     }
 
-    fn object<'a>(key: &'a str, tags: &'a [(String, String)]) -> Subject<'a> {
-        Subject { key, size: Some(1000), tags: Some(tags) }
+    fn object<'a>(key: &'a str, tags: &'a [(String, String)]) -> LifecycleSubject<'a> {
+        LifecycleSubject { key, size: Some(1000), tags: Some(tags) }
     }
 
     #[test]
@@ -377,10 +396,12 @@ mod tests {
             rule("logs/2014/01/", Expiration::LoneMarkers(true)),
         ]);
         let expiry = |key| rules.expiry(&object(key, &[]), JANUARY_15_MS, Day::REAL);
-        assert_eq!(expiry("logs/2013"), Some(Due { at_ms: days(365), rule: 0 }));
-        assert_eq!(expiry("logs/2014/01/x"), Some(Due { at_ms: days(30), rule: 1 }));
+
+        assert_eq!(expiry("logs/2013"), Some(RuleDue { at_ms: days(365), rule: 0 }));
+        assert_eq!(expiry("logs/2014/01/x"), Some(RuleDue { at_ms: days(30), rule: 1 }));
         assert_eq!(expiry("log"), None);
         assert_eq!(rules.prefix(), Some("logs/"));
+
         let disabled = of([Rule { is_enabled: false, ..rule("", Expiration::Days(1)) }]);
         assert_eq!(
             (disabled.expiry(&object("a", &[]), 0, Day::REAL), disabled.prefix()),
@@ -399,7 +420,8 @@ mod tests {
             size_below: Some(64_000),
         };
         let both = [tag("b", "2"), tag("c", "3"), tag("a", "1")];
-        let names = |key, size, tags| filter.names(&Subject { key, size, tags });
+        let names = |key, size, tags| filter.matches(&LifecycleSubject { key, size, tags });
+
         assert!(names("tmp/x", Some(501), Some(&both)));
         assert!(names("tmp/x", Some(501), None), "nothing is excluded by tags that are not known");
         assert!(!names("tm", Some(501), Some(&both)));
@@ -417,7 +439,7 @@ mod tests {
         let expiry =
             |newer| rules.noncurrent_expiry(&object("a", &[]), JANUARY_15_MS, newer, Day::REAL);
         assert_eq!((expiry(0), expiry(1)), (None, None));
-        assert_eq!(expiry(2), Some(Due { at_ms: JANUARY_15_MS + 11 * DAY_MS, rule: 0 }));
+        assert_eq!(expiry(2), Some(RuleDue { at_ms: JANUARY_15_MS + 11 * DAY_MS, rule: 0 }));
         assert_eq!(rules.expiry(&object("a", &[]), JANUARY_15_MS, Day::REAL), None);
     }
 
@@ -425,10 +447,11 @@ mod tests {
     fn lone_markers_go_at_once_or_with_their_age() {
         let expiry =
             |expiration| of([rule("", expiration)]).marker_expiry("a", JANUARY_15_MS, Day::REAL);
-        let at = |at_ms| Some(Due { at_ms, rule: 0 });
+        let at = |at_ms| Some(RuleDue { at_ms, rule: 0 });
         assert_eq!(expiry(Expiration::LoneMarkers(true)), at(JANUARY_15_MS));
         assert_eq!(expiry(Expiration::LoneMarkers(false)), None);
         assert_eq!(expiry(Expiration::Days(1)), at(JANUARY_15_MS + 2 * DAY_MS));
+
         let mut tagged = rule("", Expiration::Days(1));
         tagged.filter.tags = vec![("a".to_owned(), "1".to_owned())];
         assert_eq!(
@@ -448,16 +471,25 @@ mod tests {
             ..rule(prefix, Expiration::Days(1))
         };
         let rules = of([
-            moves("", vec![to(StandardIa, When::Days(10)), to(GlacierIr, When::Days(20))]),
-            moves("a", vec![to(IntelligentTiering, When::Days(10))]),
+            moves(
+                "",
+                vec![
+                    to(StandardIa, TransitionTime::Days(10)),
+                    to(GlacierIr, TransitionTime::Days(20)),
+                ],
+            ),
+            moves("a", vec![to(IntelligentTiering, TransitionTime::Days(10))]),
         ]);
+
         let next = |key, from: StorageClass, now_days: u64| {
-            let object = Subject { key, size: Some(MOVED_BYTES_MIN), tags: Some(&[]) };
+            let object = LifecycleSubject { key, size: Some(MOVED_BYTES_MIN), tags: Some(&[]) };
             let now_ms = JANUARY_15_MS + now_days * DAY_MS;
-            let (may_get, age) = (|class| from.can_move_to(class), Age::Current(JANUARY_15_MS));
+            let (may_get, age) =
+                (|class| from.can_move_to(class), VersionAge::Current(JANUARY_15_MS));
             let next = rules.transition(&object, may_get, age, now_ms, Day::REAL);
             next.map(|(due, class)| (class, (due.at_ms - JANUARY_15_MS) / DAY_MS - 1, due.rule))
         };
+
         assert_eq!(next("b", Standard, 0), Some((StandardIa, 10, 0)));
         assert_eq!(
             next("a", Standard, 0),
@@ -471,20 +503,21 @@ mod tests {
 
     #[test]
     fn small_objects_and_the_newest_versions_keep_their_class() {
-        let when = When::Noncurrent(NoncurrentExpiration { days: 0, keep: Some(1) });
+        let when = TransitionTime::Noncurrent(NoncurrentExpiration { days: 0, keep: Some(1) });
         let transitions = vec![Transition { class: StorageClass::GlacierIr, when }];
         let all = Rule { expiration: None, transitions, ..rule("", Expiration::Days(1)) };
         let mut sized = all.clone();
         sized.filter.size_above = Some(10);
         let moves = |rule: &Rule, size, age| {
-            let version = Subject { key: "a", size: Some(size), tags: Some(&[]) };
+            let version = LifecycleSubject { key: "a", size: Some(size), tags: Some(&[]) };
             of([rule.clone()]).transition(&version, |_| true, age, 0, Day::REAL).is_some()
         };
-        let noncurrent = |newer| Age::Noncurrent { since_ms: 0, newer };
+        let noncurrent = |newer| VersionAge::Noncurrent { since_ms: 0, newer };
+
         assert!(moves(&all, MOVED_BYTES_MIN, noncurrent(1)));
         assert!(
             !moves(&all, MOVED_BYTES_MIN, noncurrent(0))
-                && !moves(&all, MOVED_BYTES_MIN, Age::Current(0))
+                && !moves(&all, MOVED_BYTES_MIN, VersionAge::Current(0))
         );
         assert!(!moves(&all, MOVED_BYTES_MIN - 1, noncurrent(1)));
         assert!(
@@ -497,15 +530,16 @@ mod tests {
     fn stored_rules_stay_readable() {
         let mut rules = of([Rule { abort_upload_days: Some(7), ..rule("a", Expiration::Days(1)) }]);
         let transitions = [
-            Transition { class: StorageClass::GlacierIr, when: When::Days(1) },
+            Transition { class: StorageClass::GlacierIr, when: TransitionTime::Days(1) },
             Transition {
                 class: StorageClass::StandardIa,
-                when: When::Noncurrent(NoncurrentExpiration { days: 2, keep: None }),
+                when: TransitionTime::Noncurrent(NoncurrentExpiration { days: 2, keep: None }),
             },
         ];
         let fields = "a161c3 95a34f6e65 a161 90 c0 c0 81a44461797301 c0 07";
         let moves = "92 92a9476c6163696572497281a44461797301 \
                      92aa5374616e64617264496181aa4e6f6e63757272656e749202c0";
+
         for (transitions, stored) in [
             (vec![], format!("9291 96{fields} c2")),
             (transitions.into(), format!("9291 97{fields} {moves} c2")),
@@ -515,6 +549,7 @@ mod tests {
             assert_eq!(hex::encode(rules.encode()), stored);
             assert_eq!(Lifecycle::decode(&hex::decode(stored).unwrap()), Some(rules.clone()));
         }
+
         assert_eq!(Lifecycle::decode(b"<xml>"), None);
     }
 }

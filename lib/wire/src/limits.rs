@@ -49,7 +49,7 @@ pub const CLOCK_SKEW_MS: u64 = 30 * 1000;
 /// How long a gateway may use a bucket's configuration from its cache to decide how a new key is
 /// written. A call that changes such a setting returns only after this time, so that every
 /// gateway then uses the new one.
-pub const BUCKET_CURRENT: Duration = Duration::from_secs(1);
+pub const BUCKET_CACHE_TTL: Duration = Duration::from_secs(1);
 
 /// The maximum size of a document of a bucket's configuration in bytes. S3 allows 20 KB for a
 /// policy and 64 KB for CORS rules, and 1,000 lifecycle rules may need 500 bytes each. Two such

@@ -4,7 +4,7 @@
 //! messages that would be as much code as everything else in the crate `client`. The functions of
 //! [`Message`] are not generic, so they are compiled only once, in this crate.
 //!
-//! Not here: the encoding itself ([`crate::message_pack`]), proofs and lengths of messages
+//! Not here: the encoding itself ([`crate::message_pack`]), signatures and lengths of messages
 //! (`client::http`).
 
 use serde::{Deserialize, Serialize};
@@ -16,7 +16,7 @@ use crate::om::{OmReply, OmRequest, Rejection};
 use crate::scm::{ScmReply, ScmRequest};
 use crate::status::Failure;
 
-/// A request, an answer, or the first part of a stream.
+/// A request, a response, or the first part of a stream.
 pub trait Message: Sized {
     /// Encodes the message.
     fn encode(&self) -> Vec<u8>;
@@ -46,7 +46,7 @@ macro_rules! messages {
 
 /// The outcome of a call. This is sent between nodes, so new variants go at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Answer<T> {
+pub enum RpcResponse<T> {
     /// The reply.
     Done(T),
     /// The request cannot be carried out in the current state.
@@ -56,7 +56,8 @@ pub enum Answer<T> {
 }
 
 messages! {
-    OmRequest, ScmRequest, Answer<OmReply>, Answer<ScmReply>, GatewayRequest, Answer<GatewayReply>,
-    WriteBlock, ReadBlock, FetchReplica, Answer<BlockReceipt>,
-    (), Answer<()>, Failure,
+    OmRequest, ScmRequest, RpcResponse<OmReply>, RpcResponse<ScmReply>,
+    GatewayRequest, RpcResponse<GatewayReply>,
+    WriteBlock, ReadBlock, FetchReplica, RpcResponse<BlockReceipt>,
+    (), RpcResponse<()>, Failure,
 }

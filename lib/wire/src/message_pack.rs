@@ -2,10 +2,10 @@
 //! `rmp-serde` with its default settings.
 //!
 //! ```text
-//!   struct, tuple      an array of its fields; `#[serde(default)]` fills in missing ones at the end
-//!   variant            its name; if it has content, a map with one entry, from the name to the content
-//!   newtype            its content
-//!   None, ()           nil
+//!   struct, tuple   an array of its fields; `#[serde(default)]` fills in missing ones at the end
+//!   variant         its name; if it has content, a map of one entry from the name to the content
+//!   newtype         its content
+//!   None, ()        nil
 //! ```
 //!
 //! Everything is encoded and decoded by these functions. They use only one type of writer and one
@@ -38,7 +38,7 @@ impl std::error::Error for Error {}
 /// # Panics
 /// If `value` contains a sequence of unknown length. None of our formats does.
 pub fn encode<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(SMALL);
+    let mut bytes = Vec::with_capacity(INITIAL_CAPACITY);
     encode_to(&mut bytes, value);
     bytes
 }
@@ -91,7 +91,7 @@ impl<'de> Decoder<'de> {
 }
 
 /// The initial capacity of the buffer, in bytes. It is enough for a short message.
-const SMALL: usize = 128;
+const INITIAL_CAPACITY: usize = 128;
 
 #[cfg(test)]
 mod tests {

@@ -59,6 +59,7 @@ impl BucketName {
         {
             return refuse("it may hold lower-case letters, digits, dots and hyphens only");
         }
+
         let end_is_plain = |b: Option<&u8>| b.is_some_and(|b| b.is_ascii_alphanumeric());
         if !end_is_plain(bytes.first()) || !end_is_plain(bytes.last()) {
             return refuse("it must begin and end with a letter or digit");
@@ -66,9 +67,11 @@ impl BucketName {
         if bytes.windows(2).any(|pair| matches!(pair, b".." | b".-" | b"-.")) {
             return refuse("dots may not touch dots or hyphens");
         }
+
         if name.parse::<std::net::Ipv4Addr>().is_ok() || looks_like_ipv4(name) {
             return refuse("it must not look like an IP address");
         }
+
         let reserved_prefix =
             ["xn--", "sthree-", "amzn-s3-demo-"].iter().any(|p| name.starts_with(p));
         let reserved_suffix = ["-s3alias", "--ol-s3", ".mrap", "--x-s3", "--table-s3"]
@@ -77,6 +80,7 @@ impl BucketName {
         if reserved_prefix || reserved_suffix {
             return refuse("it has a reserved prefix or suffix");
         }
+
         Ok(Self(name.into()))
     }
 
@@ -180,6 +184,7 @@ mod tests {
         for good in ["abc", "a-b.c", "0123", "foo.bar", &"a".repeat(63)] {
             assert!(BucketName::new(good).is_ok(), "{good}");
         }
+
         for bad in [
             "",
             "ab",

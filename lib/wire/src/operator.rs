@@ -104,7 +104,7 @@ pub struct DatanodeInfo {
 /// What an operator wants to do with a datanode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum DatanodeWish {
+pub enum DatanodeChange {
     /// Copy its containers to others, so that it can be removed.
     Decommission,
     /// Let it be away for a while.
@@ -126,7 +126,7 @@ pub struct SetDatanode {
     /// The datanode.
     pub datanode: DatanodeId,
     /// The change.
-    pub wish: DatanodeWish,
+    pub wish: DatanodeChange,
     /// Do it even if data would be lost or have too few replicas.
     pub force: bool,
 }
@@ -241,7 +241,7 @@ pub struct RaiseReplication {
 
 /// The answer to [`RaiseReplication`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Raised {
+pub struct ReplicationRaised {
     /// The number of containers that were changed.
     pub containers: u64,
     /// The value of `after` for the next call. None if no containers are left.

@@ -9,7 +9,7 @@
 /// If the operating system has no random bytes. Every secret would be predictable then.
 #[expect(clippy::disallowed_methods, reason = "the one place that draws randomness")]
 pub fn fill(bytes: &mut [u8]) {
-    if crate::world::ask(|world| world.fill(bytes)).is_some() {
+    if crate::world::with_world(|world| world.fill(bytes)).is_some() {
         return;
     }
     getrandom::fill(bytes).expect("the operating system gives random bytes");

@@ -15,7 +15,7 @@ use crate::ids::{BlockId, ClusterId, ContainerId, DatanodeId, Generation, LeaseI
 use crate::operator::{
     CloseContainer, ContainerDetails, DatanodeInfo, GetContainers, GetGroup, GetRepair,
     GetScmOverview, ListContainers, ListDatanodes, ListPipelines, ListUnreadableBlocks,
-    PipelineInfo, RaiseReplication, Raised, RepairInfo, ScmOverview, SetDatanode,
+    PipelineInfo, RaiseReplication, RepairInfo, ReplicationRaised, ScmOverview, SetDatanode,
     TransferLeadership,
 };
 use crate::worker::{ListPausedWorkers, ListWorkers, NodeWorkers, PauseWorker, ReportWorkers};
@@ -92,7 +92,7 @@ pub struct LeasesSynced {
     pub is_space_short: bool,
     /// The lists of live blocks that SCM waits for. OM sends each as a [`LiveBlockList`].
     #[serde(default)]
-    pub wanted_lists: Vec<WantedBlockList>,
+    pub wanted_lists: Vec<BlockListRequest>,
 }
 
 /// OM hands over deleted blocks, after readers had enough time to finish.
@@ -128,7 +128,7 @@ pub struct DegradeContainer {
 
 /// The answer to [`DegradeContainer`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Degraded {
+pub enum DegradeDecision {
     /// All VALID replicas now have the blocks, so the blocks may be committed. The
     /// container takes no new blocks.
     Accepted,
@@ -188,7 +188,7 @@ impl CheckBlocks {
 /// SCM asks OM for live blocks of a container, which datanodes must read back before a replica is
 /// given up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WantedBlockList {
+pub struct BlockListRequest {
     /// The container.
     pub container: ContainerId,
     /// The lowest id that the list must cover. OM decides where it ends.
@@ -197,10 +197,10 @@ pub struct WantedBlockList {
     pub ticket: u64,
 }
 
-/// OM answers a [`WantedBlockList`], from a linearizable view.
+/// OM answers a [`BlockListRequest`], from a linearizable view.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LiveBlockList {
-    /// See [`WantedBlockList::ticket`].
+    /// See [`BlockListRequest::ticket`].
     pub ticket: u64,
     /// The blocks. The last list of a container covers the highest possible id.
     pub blocks: CheckBlocks,
@@ -233,10 +233,10 @@ service_calls! {
     once SyncLeases => LeasesSynced,
     once LogDeletions => (),
     read LocateContainers => Vec<ContainerLocation>,
-    once DegradeContainer => Degraded,
+    once DegradeContainer => DegradeDecision,
     once RetireContainer => (),
     read ListRetirable => Vec<ContainerId>,
-    once RegisterDatanode => Registered,
+    once RegisterDatanode => RegistrationReply,
     once Heartbeat => HeartbeatReply,
     read GetGroup => GroupInfo,
     change MembershipChange => (),
@@ -246,7 +246,7 @@ service_calls! {
     read ListContainers => Vec<ContainerDetails>,
     read GetContainers => Vec<ContainerDetails>,
     change CloseContainer => (),
-    change RaiseReplication => Raised,
+    change RaiseReplication => ReplicationRaised,
     read ListPipelines => Vec<PipelineInfo>,
     read GetRepair => RepairInfo,
     read GetScmOverview => ScmOverview,
@@ -292,7 +292,7 @@ pub struct RegisterDatanode {
 
 /// The answer to [`RegisterDatanode`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Registered {
+pub struct RegistrationReply {
     /// The keys that verify block tokens.
     pub token_keys: Vec<TokenKey>,
     /// The time between heartbeats in milliseconds.

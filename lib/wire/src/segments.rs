@@ -41,7 +41,7 @@ pub struct Segment {
     pub stored: Range<u64>,
 }
 
-/// The segments of an object, from one on.
+/// The segments of an object, beginning with a given one.
 #[derive(Debug, Clone)]
 pub struct Segments {
     /// The parts that are left. The current one is the first.
@@ -53,19 +53,22 @@ pub struct Segments {
 }
 
 impl Segments {
-    /// Returns the segments from the one on that has the byte `from` of the object. `parts` is
+    /// Returns the segments beginning with the one that has the byte `from`. `parts` is
     /// empty if the object was not uploaded in parts.
     pub fn new(size: u64, parts: &[PartRun], from: u64) -> Self {
         let whole = [PartRun { count: 1, size }];
         let parts = if parts.is_empty() { &whole } else { parts };
         let mut segments =
             Self { parts: parts.iter().copied().collect(), index: 0, plain: 0, stored: 0 };
+
+        // Skip the whole parts before `from`, then the whole segments of its part.
         while let Some(run) = segments.parts.front_mut() {
             let before = (from - segments.plain).checked_div(run.size).unwrap_or(u64::MAX);
             let before = before.min(run.count.into());
             segments.plain += before * run.size;
             segments.stored += before * stored_bytes(run.size);
             run.count -= before as u32;
+
             if run.count > 0 {
                 let index = (from - segments.plain) / PLAIN_BYTES;
                 segments.plain += index * PLAIN_BYTES;
@@ -92,6 +95,7 @@ impl Iterator for Segments {
         while self.parts.front()?.count == 0 || self.parts.front()?.size == 0 {
             self.parts.pop_front();
         }
+
         let run = self.parts.front_mut()?;
         let before = u64::from(self.index) * PLAIN_BYTES;
         let length = (run.size - before).min(PLAIN_BYTES);
@@ -100,6 +104,7 @@ impl Iterator for Segments {
             plain: self.plain..self.plain + length,
             stored: self.stored..self.stored + stored_bytes(length),
         };
+
         (self.plain, self.stored) = (segment.plain.end, segment.stored.end);
         self.index += 1;
         if before + length == run.size {
@@ -146,6 +151,7 @@ mod tests {
             (3 * (PLAIN_BYTES + 1) + 5, vec![run(3, PLAIN_BYTES + 1), run(1, 5)]),
             (2 * PLAIN_BYTES + 9, vec![run(1, 2 * PLAIN_BYTES), run(1, 9), run(1, 0)]),
         ];
+
         for (size, parts) in cases {
             let all: Vec<Segment> = Segments::new(size, &parts, 0).collect();
             let (mut plain, mut stored) = (0, 0);
@@ -155,11 +161,13 @@ mod tests {
                 assert_eq!(segment.stored.end - stored, stored_bytes(segment.plain.end - plain));
                 (plain, stored) = (segment.plain.end, segment.stored.end);
             }
+
             let whole = [run(1, size)];
             let of_parts = if parts.is_empty() { &whole[..] } else { &parts };
             let expected: u64 =
                 of_parts.iter().map(|run| u64::from(run.count) * stored_bytes(run.size)).sum();
             assert_eq!((plain, stored), (size, expected), "{parts:?}");
+
             // From any byte on, the rest is the same.
             for (at, segment) in all.iter().enumerate() {
                 for from in [segment.plain.start, segment.plain.end - 1] {

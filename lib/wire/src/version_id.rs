@@ -53,10 +53,12 @@ impl VersionIdKey {
         if id.bytes().any(|byte| byte.is_ascii_uppercase()) {
             return None;
         }
+
         let mut block = [0; 16];
         hex::decode_to_slice(id, &mut block).ok()?;
         let mut block = block.into();
         Aes128::new(&self.0.into()).decrypt_block(&mut block);
+
         let block: [u8; 16] = block.into();
         let order = VersionOrder::from_be_bytes(*block.first_chunk()?);
         (block[VersionOrder::BYTES..] == [0, 0]).then_some(order)
@@ -79,6 +81,7 @@ mod tests {
             id[..16],
             "ids are opaque"
         );
+
         let other = VersionIdKey::from_bytes([8; 16]);
         for text in
             ["", "null", &id[1..], &id.to_uppercase(), &other.encode(order), &"0".repeat(32)]

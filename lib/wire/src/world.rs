@@ -35,17 +35,17 @@ pub fn install(world: Option<Rc<dyn World>>) {
     WORLD.set(world);
 }
 
-/// Calls `question` with this thread's world. Returns None if there is none.
-pub(crate) fn ask<T>(question: impl FnOnce(&dyn World) -> T) -> Option<T> {
+/// Calls `action` with this thread's world. Returns None if there is none.
+pub(crate) fn with_world<T>(action: impl FnOnce(&dyn World) -> T) -> Option<T> {
     if !IS_INSTALLED.get() {
         return None;
     }
     // The world is cloned, because it may itself ask for the time or for random bytes.
     let world = WORLD.with_borrow(Clone::clone)?;
-    Some(question(&*world))
+    Some(action(&*world))
 }
 
 /// Tells this thread's world that the node has reached a failpoint.
 pub(crate) fn step(name: &'static str) {
-    ask(|world| world.step(name));
+    with_world(|world| world.step(name));
 }

@@ -6,10 +6,10 @@ use serde_bytes::ByteBuf;
 use wire::om::{BucketInfo, CheckQuota, GetBucket, GetBucketConfig};
 
 use super::{Handle, check_bucket};
-use crate::leases::LeaderMemory;
+use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
 use crate::state::schema::{PART, PartRow, UsageRow, part_row_key};
-use crate::state::{RowsExt, Stop, bucket, bucket_config, usage, version};
+use crate::state::{RowsExt, StateError, bucket, bucket_config, usage, version};
 
 impl Handle for GetBucket {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<BucketInfo, CallError> {
@@ -33,7 +33,7 @@ impl Handle for CheckQuota {
 }
 
 /// Checks the quota as a commit would, with the counters in the rows.
-fn check_quota(view: &ReadView, request: &CheckQuota) -> Result<(), Stop> {
+fn check_quota(view: &ReadView, request: &CheckQuota) -> Result<(), StateError> {
     let bucket = check_bucket(view, &request.bucket)?;
     let old_size = match (&request.key, request.part) {
         (Some(key), _) => version::replaced(view, &bucket, key)?.map(|old| old.head.size),
@@ -49,5 +49,5 @@ fn check_quota(view: &ReadView, request: &CheckQuota) -> Result<(), Stop> {
         bytes: request.bytes as i64 - old_size.unwrap_or(0) as i64,
         ..UsageRow::default()
     };
-    usage::check_bounds(view, &bucket, delta, |row_key| usage::read(view, row_key))
+    usage::check_quota_with(view, &bucket, delta, |row_key| usage::read(view, row_key))
 }

@@ -22,10 +22,10 @@ use wire::status::{Failure, Status};
 
 use super::Handle;
 use crate::config::OmConfig;
-use crate::leases::LeaderMemory;
+use crate::leader_memory::LeaderMemory;
 use crate::lock_clock::LockClock;
 use crate::server::Om;
-use crate::state::lifecycle::Search;
+use crate::state::lifecycle::LifecycleSearch;
 use crate::state::schema::{
     BUCKET, BucketRow, ClockRow, KEY, KeyRow, META, META_CLOCK, SearchPlace, VERSION, VersionRow,
     decode,
@@ -159,7 +159,7 @@ impl DueSearch<'_> {
             return Ok(false);
         };
 
-        let search = Search {
+        let search = LifecycleSearch {
             bucket,
             single_replica_classes: &self.config.single_replica_classes,
             rules: &rules,

@@ -13,7 +13,7 @@ use wire::om::{
 use wire::status::{Failure, Status};
 
 use super::Handle;
-use crate::leases::LeaderMemory;
+use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
 use crate::state::command::SetEncryptionKey;
 use crate::state::encryption_key;
@@ -38,25 +38,27 @@ impl Handle for SealDataKey {
             row => row?,
         };
 
-        let place = row.versions.len() - 1;
+        let index = row.versions.len() - 1;
         let sealed =
-            om.sealer().seal_data_key(&key, &row.versions[place], &data_key, wire::random::array());
-        let mut answer = (place as u32).to_be_bytes().to_vec();
-        answer.extend(sealed.ok_or_else(foreign)?);
-        Ok(ByteBuf::from(answer))
+            om.sealer().seal_data_key(&key, &row.versions[index], &data_key, wire::random::array());
+
+        // The sealed key begins with the index of the version that sealed it.
+        let mut response = (index as u32).to_be_bytes().to_vec();
+        response.extend(sealed.ok_or_else(wrong_cluster_key)?);
+        Ok(ByteBuf::from(response))
     }
 }
 
 impl Handle for OpenDataKey {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<DataKey, CallError> {
         let row = om.encryption_key(&self.key).await?;
-        let version = self.sealed.split_first_chunk().and_then(|(place, sealed)| {
-            Some((row.versions.get(u32::from_be_bytes(*place) as usize)?, sealed))
+        let version = self.sealed.split_first_chunk().and_then(|(index, sealed)| {
+            Some((row.versions.get(u32::from_be_bytes(*index) as usize)?, sealed))
         });
         let unknown =
             || Failure::new(Status::Internal, "a data key was not sealed by its encryption key");
         let (version, sealed) = version.ok_or_else(unknown)?;
-        Ok(om.sealer().open_data_key(&self.key, version, sealed).ok_or_else(foreign)?)
+        Ok(om.sealer().open_data_key(&self.key, version, sealed).ok_or_else(wrong_cluster_key)?)
     }
 }
 
@@ -98,6 +100,6 @@ impl Om {
     }
 }
 
-fn foreign() -> Failure {
+fn wrong_cluster_key() -> Failure {
     Failure::new(Status::Internal, "the encryption key is sealed under another cluster key")
 }

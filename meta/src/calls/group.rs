@@ -6,7 +6,7 @@ use wire::operator::{GetGroup, TransferLeadership};
 use wire::status::Failure;
 
 use super::Handle;
-use crate::leases::LeaderMemory;
+use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
 
 impl Handle for GetGroup {

@@ -14,9 +14,9 @@ use wire::segments::Segments;
 use wire::status::{Failure, Status};
 
 use super::{Handle, check_bucket};
-use crate::leases::LeaderMemory;
+use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
-use crate::state::{Stop, block, bucket, layout, lock, multipart, version};
+use crate::state::{StateError, block, bucket, layout, lock, multipart, version};
 
 impl Handle for CommitKey {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<KeyCommitted, CallError> {
@@ -41,7 +41,8 @@ impl Handle for DeleteKeys {
 
         if wire::planted::lock_checked_early() {
             let view = om.view().await?;
-            let bucket = check_bucket(&view, &self.bucket).map_err(|stop| om.stop_error(stop))?;
+            let bucket =
+                check_bucket(&view, &self.bucket).map_err(|error| om.state_error(error))?;
             for ((key, _), version) in self.keys.iter().zip(&self.versions) {
                 let Some(version) = version else { continue };
                 if let Ok((_, row)) =
@@ -64,8 +65,8 @@ impl Handle for DeleteKeys {
 fn is_versioned(om: &Om, bucket: &BucketName) -> Result<bool, CallError> {
     match bucket::resolve(&om.applied_view()?, bucket::s3_volume(), bucket.clone()) {
         Ok((bucket, _)) => Ok(bucket.versioning.is_some()),
-        Err(Stop::Reject(_)) => Ok(false),
-        Err(stop) => Err(om.stop_error(stop)),
+        Err(StateError::Reject(_)) => Ok(false),
+        Err(error) => Err(om.state_error(error)),
     }
 }
 
@@ -89,9 +90,9 @@ impl Handle for GetUpload {
 impl Handle for LookupKey {
     async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<KeyFound, CallError> {
         let view = om.view().await?;
-        let bucket = check_bucket(&view, &self.bucket).map_err(|stop| om.stop_error(stop))?;
+        let bucket = check_bucket(&view, &self.bucket).map_err(|error| om.state_error(error))?;
         let found = version::object(view.as_ref(), &bucket, &self.key, self.version);
-        let (_, row) = found.map_err(|stop| om.stop_error(stop))?;
+        let (_, row) = found.map_err(|error| om.state_error(error))?;
         let (info, data) = row.into_info();
 
         let page = match self.layout_from {
@@ -146,7 +147,9 @@ impl Handle for RenewTokens {
         for (id, length) in &self.blocks {
             // A freed block gets no new token, because the datanodes may delete it soon after the
             // old token has expired.
-            if !block::lives(view.as_ref(), *id, *length).map_err(|error| om.store_error(&error))? {
+            if !block::is_live(view.as_ref(), *id, *length)
+                .map_err(|error| om.store_error(&error))?
+            {
                 return Err(
                     Failure::new(Status::NotFound, format!("block {id} lives no more")).into()
                 );
@@ -167,6 +170,6 @@ impl Handle for RefreshLocations {
     ) -> Result<Vec<ContainerLocation>, CallError> {
         // Get a view first, so that a deposed leader does not answer from outdated memory.
         drop(om.view().await?);
-        Ok(memory.ask_locations(&self.containers).await?)
+        Ok(memory.fetch_locations(&self.containers).await?)
     }
 }

@@ -7,7 +7,7 @@ use wire::om::{
 };
 
 use super::{Handle, check_bucket};
-use crate::leases::LeaderMemory;
+use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
 use crate::state::{RowsExt, bucket, listing, multipart, version_listing};
 

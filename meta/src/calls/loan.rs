@@ -10,11 +10,11 @@ use client::service::CallError;
 use wire::block::Replication;
 use wire::ids::{ContainerId, DatanodeId, LeaseId, SessionId};
 use wire::om::{DegradeBlocks, EndSession, Loan, OpenSession, Rejection, RenewSession, TakeLoan};
-use wire::scm::{DegradeContainer, Degraded};
+use wire::scm::{DegradeContainer, DegradeDecision};
 use wire::status::{Failure, Status};
 
 use super::Handle;
-use crate::leases::LeaderMemory;
+use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
 use crate::state::RowsExt;
 use crate::state::schema::{SESSION, SessionRow};
@@ -22,10 +22,10 @@ use crate::state::{Lent, command, lease};
 use crate::workers;
 
 /// How long a call for a loan waits for a lease. After that the caller is told to try again.
-const LEASE_WAIT: Duration = Duration::from_secs(2);
+const LEASE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a call for a loan waits for a lease that avoids the failed datanodes. After that any
 /// lease is used.
-const AROUND_WAIT: Duration = Duration::from_secs(1);
+const AVOIDING_LEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Handle for OpenSession {
     async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<SessionId, CallError> {
@@ -54,17 +54,20 @@ impl Handle for TakeLoan {
     async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<Loan, CallError> {
         let avoid: BTreeSet<_> = self.avoid.iter().copied().collect();
         let avoid_datanodes: BTreeSet<_> = self.avoid_datanodes.iter().copied().collect();
+
+        // Prefer a lease whose pipeline avoids the datanodes that failed this gateway.
         if !avoid_datanodes.is_empty()
             && let Some(lease) =
-                om.lease_around(memory, self.replication, &avoid, &avoid_datanodes).await?
+                om.lease_avoiding(memory, self.replication, &avoid, &avoid_datanodes).await?
             && let Some(loan) = om.lend(memory, &self, lease).await?
         {
             return Ok(loan);
         }
 
+        // Otherwise take any lease, and wait for one if there is none.
         let mut changed = memory.subscribe();
         let mut has_asked = false;
-        let timeout = tokio::time::sleep(LEASE_WAIT);
+        let timeout = tokio::time::sleep(LEASE_TIMEOUT);
         tokio::pin!(timeout);
         loop {
             changed.mark_seen();
@@ -78,12 +81,13 @@ impl Handle for TakeLoan {
                 }
             }
 
-            let awaited = memory.awaited_of(self.replication);
-            if has_asked && awaited.is_some_and(|awaited| awaited.status == Status::DiskFull) {
+            let lease_error = memory.lease_error_of(self.replication);
+            if has_asked && lease_error.is_some_and(|error| error.status == Status::DiskFull) {
                 return Err(no_lease(memory, self.replication).into());
             }
+
             has_asked = true;
-            memory.want(self.replication, &avoid);
+            memory.request_leases(self.replication, &avoid);
             tokio::select! {
                 biased;
                 _ = changed.changed() => {}
@@ -97,25 +101,33 @@ impl Handle for TakeLoan {
 /// Existing loans keep their ids, because blocks that the remaining replicas acknowledged may
 /// still be committed. OM itself stores nothing about replicas.
 impl Handle for DegradeBlocks {
-    async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<Degraded, CallError> {
+    async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<DegradeDecision, CallError> {
         om.check_session(self.session).await?;
         let Self { container, generation, acknowledged, failed, .. } = self;
         let degraded =
             memory.call(DegradeContainer { container, generation, acknowledged, failed }).await?;
         memory.forget_location(container);
 
-        if degraded == Degraded::Accepted {
+        if degraded == DegradeDecision::Accepted {
             let leases = lease::all(&om.applied_view()?).map_err(|error| om.store_error(&error))?;
             let open = leases.iter().filter(|(_, row)| row.container == container && !row.is_ended);
             let leases: Vec<LeaseId> = open.map(|(id, _)| *id).collect();
             if !leases.is_empty() {
-                tracing::info!(%container, ?leases, "leases end: replicas of their container were left out");
+                tracing::info!(
+                    %container,
+                    ?leases,
+                    "leases end: replicas of their container were left out"
+                );
                 // If this command is not logged, the next comparison with SCM ends the leases.
                 if let Err(error) = om.propose(command::EndLeases { leases }).await {
-                    tracing::info!(%container, %error, "the leases of a degraded container are not ended yet");
+                    tracing::info!(
+                        %container,
+                        %error,
+                        "the leases of a degraded container are not ended yet"
+                    );
                 }
             }
-            memory.wanted.notify_one();
+            memory.keeper_wakeup.notify_one();
         }
         Ok(degraded)
     }
@@ -145,7 +157,7 @@ impl Om {
 
     /// Returns a lease whose pipeline has none of these datanodes, if there is one or SCM can grant
     /// one.
-    async fn lease_around(
+    async fn lease_avoiding(
         &self,
         memory: &LeaderMemory,
         replication: Replication,
@@ -155,11 +167,12 @@ impl Om {
         if let Some(lease) = self.choose_lease(replication, avoid, avoid_datanodes).await? {
             return Ok(Some(lease));
         }
-        if !memory.may_ask_around(replication) {
+        if !memory.may_request_avoiding_lease(replication) {
             return Ok(None);
         }
-        let asked = workers::lease_around(self, memory, replication, avoid, avoid_datanodes);
-        match tokio::time::timeout(AROUND_WAIT, asked).await {
+
+        let asked = workers::lease_avoiding(self, memory, replication, avoid, avoid_datanodes);
+        match tokio::time::timeout(AVOIDING_LEASE_TIMEOUT, asked).await {
             Ok(Ok(lease)) => Ok(lease),
             Ok(Err(failure)) => {
                 tracing::debug!(%failure, "no lease around failed datanodes");
@@ -187,11 +200,11 @@ impl Om {
 }
 
 fn no_lease(memory: &LeaderMemory, replication: Replication) -> Failure {
-    let (status, why) = match (memory.awaited_of(replication), memory.check_token_keys()) {
-        (Some(awaited), _) if awaited.status == Status::DiskFull => {
-            (Status::DiskFull, awaited.message)
+    let (status, why) = match (memory.lease_error_of(replication), memory.check_token_keys()) {
+        (Some(lease_error), _) if lease_error.status == Status::DiskFull => {
+            (Status::DiskFull, lease_error.message)
         }
-        (Some(awaited), _) => (Status::Retry, awaited.message),
+        (Some(lease_error), _) => (Status::Retry, lease_error.message),
         (None, Err(failure)) => (Status::Retry, failure.message),
         (None, Ok(())) => (Status::Retry, "scm has granted none yet".to_owned()),
     };

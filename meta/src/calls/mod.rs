@@ -25,10 +25,10 @@ use consensus::ReadView;
 use wire::call::Handler;
 use wire::om::{BucketRef, OmCall, OmReply, OmRequest};
 
-use crate::leases::LeaderMemory;
+use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
 use crate::state::command::DirectCall;
-use crate::state::{self, Bucket, RowsExt, Stop};
+use crate::state::{self, Bucket, RowsExt, StateError};
 
 /// How the leader answers a call.
 pub(crate) trait Handle: OmCall {
@@ -50,9 +50,9 @@ impl<C: DirectCall> Handle for C {
 }
 
 /// An OM during one term of its leadership.
-struct Leader<'a>(&'a Om, &'a LeaderMemory);
+struct LeaderHandler<'a>(&'a Om, &'a LeaderMemory);
 
-impl<C: Handle> Handler<C, C::Reply, CallError> for Leader<'_> {
+impl<C: Handle> Handler<C, C::Reply, CallError> for LeaderHandler<'_> {
     fn handle(self, request: C) -> impl Future<Output = Result<C::Reply, CallError>> + Send {
         request.handle(self.0, self.1)
     }
@@ -60,7 +60,7 @@ impl<C: Handle> Handler<C, C::Reply, CallError> for Leader<'_> {
 
 impl Om {
     /// Answers a call of one of OM's own workers, which is not counted as a request.
-    pub(crate) async fn answer<C: Handle>(
+    pub(crate) async fn call_internal<C: Handle>(
         &self,
         memory: &LeaderMemory,
         request: C,
@@ -79,7 +79,7 @@ impl OmService for Om {
             let info = self.group().info();
             // A replica that waits to be added, or was removed, does not know the group. The caller
             // must ask another one.
-            if info.is_of_a_member() {
+            if info.is_member() {
                 return Ok(OmReply::GetGroup(info));
             }
         }
@@ -92,7 +92,7 @@ impl OmService for Om {
             memory.touch(write_id.session);
         }
 
-        let outcome = request.dispatch(Leader(self, &memory)).await;
+        let outcome = request.dispatch(LeaderHandler(self, &memory)).await;
         match &outcome {
             Ok(_) => {}
             Err(CallError::Rejected(_)) => self.metrics().rejections.increment(1),
@@ -111,6 +111,6 @@ fn is_listed_by_followers(request: &OmRequest) -> bool {
 }
 
 /// Returns the bucket of a call, unless the gateway authorized the call with outdated data.
-fn check_bucket(view: &ReadView, bucket: &BucketRef) -> Result<Bucket, Stop> {
+fn check_bucket(view: &ReadView, bucket: &BucketRef) -> Result<Bucket, StateError> {
     state::bucket::check(view, view.current()?, bucket)
 }

@@ -22,14 +22,14 @@ use wire::worker::LIFECYCLE_WORKER;
 
 use super::Handle;
 use crate::calls::clock;
-use crate::leases::LeaderMemory;
+use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
 use crate::state::schema::{
     LOAN, SESSION, SessionRow, TABLES, UPLOAD_ORDER, USAGE, UsageRow, VOLUME, WORK, decode,
 };
 use crate::state::usage::volume_usage_key;
 use crate::state::{
-    COUNTED_MAX, RowsExt, Stop, bucket, damage, deletion, end_of, layout, namespace, version,
+    COUNTED_MAX, RowsExt, StateError, bucket, damage, deletion, end_of, layout, namespace, version,
     volume,
 };
 use crate::workers::{lifecycle_status, preview_lifecycle};
@@ -39,6 +39,7 @@ impl Handle for GetOmOverview {
         let delete_grace_ms = om.delete_grace_ms();
         let (config, lock_clock) = (om.config().clone(), om.lock_clock().clone());
         let has_peers = om.has_peers();
+
         let read = move |view: &ReadView| {
             let clock = clock::report(view, &lock_clock, has_peers)?;
             let is_clock_held = clock::awaits_confirmation(view, &config, clock)?;
@@ -104,7 +105,7 @@ impl Handle for PreviewLifecycle {
 
 impl Handle for ListDamagedRows {
     async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<DamagedRows, CallError> {
-        let known = memory.all_given_up();
+        let known = memory.damaged_rows();
         om.read_many(false, move |view| damaged_rows(view, &known, self.max.min(PAGE_MAX))).await
     }
 }
@@ -112,24 +113,31 @@ impl Handle for ListDamagedRows {
 impl Handle for DeleteDamagedKey {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<DamagedKeyDeleted, CallError> {
         let judged_ms = om.lock_clock().now_ms();
-        let look = move |view: &ReadView| {
-            damage::look(view, self.bucket, self.key, view.applied_index()?, judged_ms)
+        let diagnose = move |view: &ReadView| {
+            damage::diagnose(view, self.bucket, self.key, view.applied_index()?, judged_ms)
         };
-        let damage::Found { command, rows, kept_blocks } = om.read_many(false, look).await?;
+        let damage::KeyDamage { command, rows, kept_blocks } =
+            om.read_many(false, diagnose).await?;
         let (bucket, key) = (command.bucket.clone(), command.key.clone());
         let freed = om.propose(command).await?;
 
         let memory = om.leading()?;
         for (table, row_key) in rows {
-            memory.clear_given_up(table.name(), &row_key);
+            memory.unmark_damaged(table.name(), &row_key);
         }
-        om.metrics().damaged_rows.set(memory.given_up() as f64);
-        tracing::info!(%bucket, key = key.as_str(), freed, kept_blocks, "an operator deleted a damaged key");
+        om.metrics().damaged_rows.set(memory.damaged_count() as f64);
+        tracing::info!(
+            %bucket,
+            key = key.as_str(),
+            freed,
+            kept_blocks,
+            "an operator deleted a damaged key"
+        );
         Ok(DamagedKeyDeleted { freed_blocks: u64::from(freed), kept_blocks })
     }
 }
 
-fn where_key(view: &ReadView, request: WhereKey) -> Result<KeyBlocks, Stop> {
+fn where_key(view: &ReadView, request: WhereKey) -> Result<KeyBlocks, StateError> {
     let (found, _) = bucket::resolve(view, bucket::s3_volume(), request.bucket)?;
     let name = match request.version_id.as_deref() {
         None => None,
@@ -139,6 +147,7 @@ fn where_key(view: &ReadView, request: WhereKey) -> Result<KeyBlocks, Stop> {
             Some(VersionName::Id(order.ok_or(Rejection::NoSuchVersion)?))
         }
     };
+
     let (_, row) = version::object(view, &found, &request.key, name)?;
     let (info, data) = row.into_info();
     let page = layout::page(view, info.write_id, &data, request.from, LAYOUT_PAGE_ENTRIES_MAX)?;
@@ -146,15 +155,21 @@ fn where_key(view: &ReadView, request: WhereKey) -> Result<KeyBlocks, Stop> {
     Ok(KeyBlocks { info, start, entries })
 }
 
-fn overview(view: &ReadView, delete_grace_ms: u64, clock: ClockReport) -> Result<OmOverview, Stop> {
+fn overview(
+    view: &ReadView,
+    delete_grace_ms: u64,
+    clock: ClockReport,
+) -> Result<OmOverview, StateError> {
     let (deletion_backlog, deletion_oldest_ms) = deletion::backlog(view, COUNTED_MAX)?;
-    let (deletion_bytes, deletion_newest_ms) = deletion::to_come_free(view, COUNTED_MAX)?;
+    let (deletion_bytes, deletion_newest_ms) = deletion::backlog_bytes(view, COUNTED_MAX)?;
+
     let mut used = UsageRow::default();
     let prefix = volume_usage_key("");
     view.scan_readable(USAGE, &prefix, Some(&end_of(&prefix)), &mut |row_key, value| {
         used.add(&decode(USAGE, row_key, value)?);
         Ok(ControlFlow::Continue(()))
     })?;
+
     let mut sessions = 0;
     let mut gateways = BTreeSet::new();
     view.scan_readable(SESSION, &[], None, &mut |row_key, value| {
@@ -172,6 +187,7 @@ fn overview(view: &ReadView, delete_grace_ms: u64, clock: ClockReport) -> Result
             ControlFlow::Continue(())
         })
     })?;
+
     Ok(OmOverview {
         volumes: view.count_rows(VOLUME)?,
         buckets: bucket::count(view, COUNTED_MAX)? as u64,
@@ -194,18 +210,19 @@ fn overview(view: &ReadView, delete_grace_ms: u64, clock: ClockReport) -> Result
     })
 }
 
-/// Returns the given-up rows that are damaged themselves, not those that only need a damaged one.
+/// Returns the marked rows that are damaged themselves, not those that only need a damaged one.
 fn damaged_rows(
     view: &ReadView,
     known: &[(&'static str, Vec<u8>)],
     max: u32,
-) -> Result<DamagedRows, Stop> {
+) -> Result<DamagedRows, StateError> {
     let mut found = DamagedRows { count: 0, rows: Vec::new() };
     for (name, row_key) in known {
         let Some(table) = TABLES.iter().find(|table| table.name() == *name) else { continue };
         if !matches!(view.get(*table, row_key), Err(StoreError::Corrupt { .. })) {
             continue;
         }
+
         found.count += 1;
         if found.rows.len() < max as usize {
             let (bucket, key) = namespace::names_in(view, *table, row_key);

@@ -10,11 +10,11 @@ use wire::status::{Failure, Status};
 use zeroize::Zeroizing;
 
 use super::Handle;
-use crate::leases::LeaderMemory;
+use crate::leader_memory::LeaderMemory;
 use crate::seal;
 use crate::server::Om;
 use crate::state::command;
-use crate::state::{Current, RowsExt, Stop, access};
+use crate::state::{ClusterSettings, RowsExt, StateError, access};
 
 impl Handle for PutUser {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<(), CallError> {
@@ -30,8 +30,8 @@ impl Handle for PutUser {
                     return Ok(());
                 }
             }
-            Err(Stop::Reject(_)) => {}
-            Err(stop) => return Err(om.stop_error(stop)),
+            Err(StateError::Reject(_)) => {}
+            Err(error) => return Err(om.state_error(error)),
         }
         drop(view);
 
@@ -45,7 +45,8 @@ impl Handle for PutUser {
 
 impl Handle for RetainAccessKeys {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<(), CallError> {
-        while !om.read(|view| Ok(access::others(view, &self.access_keys)?)).await?.is_empty() {
+        while !om.read(|view| Ok(access::unlisted_keys(view, &self.access_keys)?)).await?.is_empty()
+        {
             om.propose(command::RetainAccessKeys { access_keys: self.access_keys.clone() }).await?;
         }
         Ok(())
@@ -84,7 +85,7 @@ impl Om {
         &self,
         access_key: &str,
     ) -> Result<(Zeroizing<String>, UserInfo, u64), CallError> {
-        let ((row, user), Current { access_version, .. }) =
+        let ((row, user), ClusterSettings { access_version, .. }) =
             self.read(|view| Ok((access::get(view, access_key)?, view.current()?))).await?;
         let secret = self.sealer().open(access_key, &row).ok_or_else(|| {
             Failure::new(Status::Internal, "the access key is sealed under another cluster key")

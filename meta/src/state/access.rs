@@ -16,7 +16,7 @@ use crate::state::schema::{
     ACCESS, ACCESS_KEY, ACCESS_USER, AccessKeyRow, META, META_ACCESS_VERSION, UserRow,
     access_row_key, decode,
 };
-use crate::state::{Current, RowsExt, Stop, Txn, end_of};
+use crate::state::{ClusterSettings, RowsExt, StateError, Txn, end_of};
 
 /// Maximum number of access keys that one command drops.
 const DROPPED_MAX: usize = 400;
@@ -25,10 +25,10 @@ const DROPPED_MAX: usize = 400;
 /// `access_version`.
 pub(crate) fn check(
     rows: &impl Rows,
-    current: Current,
+    current: ClusterSettings,
     access_key: &str,
     access_version: u64,
-) -> Result<(), Stop> {
+) -> Result<(), StateError> {
     let is_unchanged = match access_key {
         // An anonymous request, or a command of an older version, which named no key. Any change
         // makes the latter stale.
@@ -39,10 +39,11 @@ pub(crate) fn check(
         _ if access_version > current.access_version => false,
         _ => match get(rows, access_key) {
             Ok((key, user)) => key.access_version.max(user.access_version) <= access_version,
-            Err(Stop::Reject(_)) => false,
+            Err(StateError::Reject(_)) => false,
             Err(fault) => return Err(fault),
         },
     };
+
     if is_unchanged {
         Ok(())
     } else {
@@ -51,7 +52,10 @@ pub(crate) fn check(
 }
 
 /// Returns an access key and its user.
-pub(crate) fn get(rows: &impl Rows, access_key: &str) -> Result<(AccessKeyRow, UserRow), Stop> {
+pub(crate) fn get(
+    rows: &impl Rows,
+    access_key: &str,
+) -> Result<(AccessKeyRow, UserRow), StateError> {
     let key: AccessKeyRow = rows
         .row(ACCESS, &access_row_key(ACCESS_KEY, access_key))?
         .ok_or(Rejection::NoSuchAccessKey)?;
@@ -76,20 +80,24 @@ pub(crate) fn find_users(
     if names.iter().all(|name| matches!(name, UserName::Id(_))) {
         return Ok(found);
     }
+
+    // E-mail addresses and display names have no index, so scan all users.
     let prefix = access_row_key(ACCESS_USER, "");
-    let mut namesakes = vec![0; names.len()];
+    let mut match_counts = vec![0; names.len()];
     let mut fault = None;
     rows.scan(ACCESS, &prefix, Some(&end_of(&prefix)), &mut |row_key, value| {
         match decode::<UserRow>(ACCESS, row_key, value).map(UserRow::into_info) {
             Ok(user) => {
-                for ((name, found), namesakes) in names.iter().zip(&mut found).zip(&mut namesakes) {
+                for ((name, found), match_counts) in
+                    names.iter().zip(&mut found).zip(&mut match_counts)
+                {
                     match name {
                         UserName::Email(email) if user.email.as_ref() == Some(email) => {
                             *found = Some(user.clone());
                         }
                         UserName::DisplayName(name) if user.display_name == *name => {
-                            *namesakes += 1;
-                            *found = (*namesakes == 1).then(|| user.clone());
+                            *match_counts += 1;
+                            *found = (*match_counts == 1).then(|| user.clone());
                         }
                         _ => {}
                     }
@@ -107,23 +115,29 @@ pub(crate) fn find_users(
 
 /// Returns the row keys of the configuration's access keys that are not in `access_keys`, but not
 /// more than one command may drop.
-pub(crate) fn others(rows: &impl Rows, access_keys: &[String]) -> Result<Vec<Vec<u8>>, StoreError> {
+pub(crate) fn unlisted_keys(
+    rows: &impl Rows,
+    access_keys: &[String],
+) -> Result<Vec<Vec<u8>>, StoreError> {
     let prefix = access_row_key(ACCESS_KEY, "");
-    let mut others = Vec::new();
+    let mut unlisted_keys = Vec::new();
+
     let mut fault = None;
     rows.scan(ACCESS, &prefix, Some(&end_of(&prefix)), &mut |row_key, value| {
         let name = &row_key[prefix.len()..];
         if !access_keys.iter().any(|kept| kept.as_bytes() == name) {
             match decode::<AccessKeyRow>(ACCESS, row_key, value) {
-                Ok(row) if row.origin == KeyOrigin::Configuration => others.push(row_key.to_vec()),
+                Ok(row) if row.origin == KeyOrigin::Configuration => {
+                    unlisted_keys.push(row_key.to_vec())
+                }
                 Ok(_) => {}
                 Err(error) => fault = Some(error),
             }
         }
-        let is_done = fault.is_some() || others.len() == DROPPED_MAX;
+        let is_done = fault.is_some() || unlisted_keys.len() == DROPPED_MAX;
         if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     })?;
-    fault.map_or(Ok(others), Err)
+    fault.map_or(Ok(unlisted_keys), Err)
 }
 
 /// Creates or replaces a user and its key. Other keys of the user become stale only if the user
@@ -133,10 +147,11 @@ impl Apply for PutUser {
     // Users must be able to sign in and delete when the disk is full.
     const PRIORITY: Priority = Priority::Freeing;
 
-    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+    fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
         let access_version = raise_version(txn)?;
         let user_key = access_row_key(ACCESS_USER, &self.user.id.0);
         let known = txn.row::<UserRow>(ACCESS, &user_key)?;
+
         let row = AccessKeyRow {
             user: self.user.id.clone(),
             nonce: self.nonce,
@@ -144,6 +159,7 @@ impl Apply for PutUser {
             origin: self.origin,
             access_version,
         };
+
         if known.is_none_or(|known| known.into_info() != self.user) {
             txn.put(ACCESS, &user_key, &UserRow::new(self.user, access_version))?;
         }
@@ -157,11 +173,12 @@ impl Apply for RetainAccessKeys {
     type Output = ();
     const PRIORITY: Priority = Priority::Freeing;
 
-    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
-        let dropped = others(txn, &self.access_keys)?;
+    fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
+        let dropped = unlisted_keys(txn, &self.access_keys)?;
         if dropped.is_empty() {
             return Ok(());
         }
+
         for row_key in &dropped {
             txn.delete(ACCESS, row_key)?;
         }

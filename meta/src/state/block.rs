@@ -2,8 +2,8 @@
 //! commits or retires a version.
 //!
 //! ```text
-//!   on loan --commit--> owned(1) --copy--> owned(n) --retire--> owned(n-1) ... --retire--> freed --> deleted queue
-//!      +-----release, end of the loan------------------------------------------------------> freed
+//!   on loan --commit--> owned(1) --copy--> owned(n) --retire n times--> freed --> deleted queue
+//!      +-----release, end of the loan----------------------------------> freed
 //! ```
 //!
 //! Invariants:
@@ -52,7 +52,7 @@ pub(crate) fn own(
 }
 
 /// Whether a version or part owns the block, and the block has this length.
-pub(crate) fn lives(rows: &impl Rows, block: BlockId, length: u64) -> Result<bool, StoreError> {
+pub(crate) fn is_live(rows: &impl Rows, block: BlockId, length: u64) -> Result<bool, StoreError> {
     let row = rows.row::<BlockRow>(BLOCK, &block.to_row_key())?;
     Ok(row.is_some_and(|row| row.state == BlockState::Owned && row.length == length))
 }
@@ -71,6 +71,7 @@ pub(crate) fn share(
     else {
         return Ok(false);
     };
+
     txn.put(BLOCK, &row_key, &BlockRow { references: row.references + 1, ..row })?;
     txn.put(
         BLOCK_REF,
@@ -94,6 +95,7 @@ pub(crate) fn drop_reference(
         tracing::error!(%block, "a version names a block that is not owned");
         return Ok(());
     };
+
     if row.references == 1 || wire::planted::gc_ignores_references() {
         txn.put(
             BLOCK,
@@ -102,11 +104,13 @@ pub(crate) fn drop_reference(
         )?;
         return queue_freed(txn, block);
     }
+
     let references = row.references - 1;
     if row.owner != owner {
         txn.delete(BLOCK_REF, &block_ref_row_key(block, owner))?;
         return txn.put(BLOCK, &row_key, &BlockRow { references, ..row });
     }
+
     // The first owner is removed, so the next one takes its place in the row.
     let Some((ref_key, BlockRefRow { bucket, key })) =
         txn.rows::<BlockRefRow>(BLOCK_REF, &row_key, Some(&end_of(&row_key)), 1)?.pop()
@@ -115,6 +119,7 @@ pub(crate) fn drop_reference(
         return Ok(());
     };
     let next = ref_key.last_chunk().copied().map(WriteId::from_row_key).unwrap_or_default();
+
     txn.delete(BLOCK_REF, &ref_key)?;
     txn.put(BLOCK, &row_key, &BlockRow { references, owner: next, bucket, key: Some(key), ..row })
 }

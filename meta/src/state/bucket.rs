@@ -34,8 +34,8 @@ use crate::state::schema::{
     OWNER, UPLOAD, VERSION, Work, bucket_of_row_key, bucket_row_key, corrupt, owner_row_key,
 };
 use crate::state::{
-    Bucket, Current, RowsExt, Stop, Txn, access, after, bucket_config, end_of, upload_usage,
-    volume, work,
+    Bucket, ClusterSettings, RowsExt, StateError, Txn, access, after, bucket_config, end_of,
+    upload_usage, volume, work,
 };
 
 /// Maximum number of links that are followed one after the other.
@@ -60,7 +60,7 @@ pub(crate) fn resolve(
     rows: &impl Rows,
     volume: VolumeName,
     name: BucketName,
-) -> Result<(Bucket, BucketRow), Stop> {
+) -> Result<(Bucket, BucketRow), StateError> {
     let (mut volume, mut name) = (volume, name);
     for _ in 0..=LINKS_MAX {
         let row = row(rows, &volume, &name)?.ok_or(Rejection::NoSuchBucket)?;
@@ -79,7 +79,7 @@ pub(crate) fn resolve(
 }
 
 /// Returns the bucket with this id, unless it was deleted.
-pub(crate) fn by_id(rows: &impl Rows, id: BucketId) -> Result<Option<Bucket>, Stop> {
+pub(crate) fn by_id(rows: &impl Rows, id: BucketId) -> Result<Option<Bucket>, StateError> {
     let Some(row_key) = rows.get(BUCKET_ID, &id.to_be_bytes())? else { return Ok(None) };
     let (volume, name) = bucket_of_row_key(&row_key)
         .and_then(|(volume, name)| Some((VolumeName::new(volume).ok()?, name)))
@@ -94,7 +94,7 @@ pub(crate) fn check_link(
     volume: &VolumeName,
     name: &BucketName,
     source: &(VolumeName, BucketName),
-) -> Result<(), Stop> {
+) -> Result<(), StateError> {
     let mut next = source.clone();
     for _ in 0..LINKS_MAX {
         if (&next.0, &next.1) == (volume, name) {
@@ -112,20 +112,21 @@ pub(crate) fn check_link(
 /// Returns the bucket, if what the caller knows about it and its user is current.
 pub(crate) fn check(
     rows: &impl Rows,
-    current: Current,
+    current: ClusterSettings,
     bucket: &BucketRef,
-) -> Result<Bucket, Stop> {
+) -> Result<Bucket, StateError> {
     check_row(rows, current, bucket).map(|(bucket, _)| bucket)
 }
 
 /// Like [`check`], but also returns the bucket's row.
 pub(crate) fn check_row(
     rows: &impl Rows,
-    current: Current,
+    current: ClusterSettings,
     bucket: &BucketRef,
-) -> Result<(Bucket, BucketRow), Stop> {
+) -> Result<(Bucket, BucketRow), StateError> {
     access::check(rows, current, &bucket.access_key, bucket.access_version)?;
     let (found, row) = resolve(rows, s3_volume(), bucket.name.clone())?;
+
     let config_version = row.config_version + current.defaults.version;
     if row.id != bucket.id || config_version != bucket.config_version {
         return Err(Rejection::StaleBucket(Box::new(
@@ -139,9 +140,9 @@ pub(crate) fn check_row(
 /// Returns a bucket of volume `s3v` by its name.
 pub(crate) fn get(
     rows: &impl Rows,
-    current: Current,
+    current: ClusterSettings,
     request: &GetBucket,
-) -> Result<BucketInfo, Stop> {
+) -> Result<BucketInfo, StateError> {
     let GetBucket { name, authority } = request;
     access::check(rows, current, &authority.access_key, authority.access_version)?;
     let (found, row) = resolve(rows, s3_volume(), name.clone())?;
@@ -156,11 +157,12 @@ impl Apply for CreateBucket {
         Some(self.context)
     }
 
-    fn apply(self, txn: &mut Txn) -> Result<BucketInfo, Stop> {
+    fn apply(self, txn: &mut Txn) -> Result<BucketInfo, StateError> {
         access::check(txn, txn.current, &self.authority.access_key, self.authority.access_version)?;
         if let Some(row) = row(txn, &s3_volume(), &self.name)? {
             return Err(Rejection::BucketExists { owner: row.owner.id }.into());
         }
+
         let mut settings = BucketSettings::default();
         let NewBucketOptions { lock, documents } = self.options;
         if let Some(id_key) = lock {
@@ -171,6 +173,7 @@ impl Apply for CreateBucket {
         for (kind, document) in documents {
             bucket_config::add(txn, BucketId(txn.index), &mut settings, kind, document)?;
         }
+
         let row = BucketRow {
             id: BucketId(txn.index),
             owner: self.owner,
@@ -206,12 +209,13 @@ impl Apply for SetBucketVersioning {
         Some(self.context)
     }
 
-    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+    fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
         let (bucket, mut row) = check_row(txn, txn.current, &self.bucket)?;
         let Self { is_enabled, id_key, .. } = self;
         if !is_enabled && bucket.lock.is_some() {
             return Err(Rejection::WrongVersioning.into());
         }
+
         let versioning = Some(Versioning { is_enabled, id_key: version_id_key(txn, id_key)? });
         if row.settings.versioning != versioning {
             row.settings.versioning = versioning;
@@ -231,7 +235,7 @@ impl Apply for SetObjectLock {
         Some(self.context)
     }
 
-    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+    fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
         let (bucket, mut row) = check_row(txn, txn.current, &self.bucket)?;
         if !row.settings.is_versioning_enabled() {
             return Err(Rejection::WrongVersioning.into());
@@ -260,7 +264,7 @@ pub(crate) fn add(
     volume: &VolumeName,
     name: &BucketName,
     row: &BucketRow,
-) -> Result<(), Stop> {
+) -> Result<(), StateError> {
     if volume.as_str() == S3_VOLUME {
         let count = owned_count(txn, &row.owner.id)?;
         if count >= BUCKETS_PER_OWNER_MAX as u64 {
@@ -269,6 +273,7 @@ pub(crate) fn add(
         txn.put_bytes(OWNER, &owner_row_key(&row.owner.id, name.as_str()), &[])?;
         txn.put(OWNER, &owner_row_key(&row.owner.id, ""), &(count + 1))?;
     }
+
     volume::add_bucket(txn, volume)?;
     let row_key = bucket_row_key(volume.as_str(), name.as_str());
     if row.source.is_none() {
@@ -287,7 +292,7 @@ impl Apply for DeleteBucket {
         Some(self.context)
     }
 
-    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+    fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
         check(txn, txn.current, &self.bucket)?;
         let row = row(txn, &s3_volume(), &self.bucket.name)?.ok_or(Rejection::NoSuchBucket)?;
         remove(txn, &s3_volume(), &self.bucket.name, &row)
@@ -303,7 +308,7 @@ pub(crate) fn remove(
     volume: &VolumeName,
     name: &BucketName,
     row: &BucketRow,
-) -> Result<(), Stop> {
+) -> Result<(), StateError> {
     let prefix = row.id.to_be_bytes();
     if row.source.is_none() {
         if !is_empty_range(txn, KEY, &prefix)? || !is_empty_range(txn, VERSION, &prefix)? {
@@ -317,11 +322,13 @@ pub(crate) fn remove(
             work::queue(txn, Work::Uploads { bucket: row.id })?;
         }
     }
+
     if volume.as_str() == S3_VOLUME {
         let count = owned_count(txn, &row.owner.id)?;
         txn.delete(OWNER, &owner_row_key(&row.owner.id, name.as_str()))?;
         txn.put(OWNER, &owner_row_key(&row.owner.id, ""), &count.saturating_sub(1))?;
     }
+
     volume::remove_bucket(txn, volume)?;
     txn.delete(BUCKET, &bucket_row_key(volume.as_str(), name.as_str()))?;
     Ok(())
@@ -332,7 +339,7 @@ pub(crate) fn remove(
 impl Apply for SetDefaultReplication {
     type Output = ();
 
-    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+    fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
         let Some(name) = self.bucket else {
             let Some(replication) = self.replication else {
                 let message = "the cluster's default replication cannot be left open";
@@ -341,6 +348,7 @@ impl Apply for SetDefaultReplication {
             set_defaults(txn, replication)?;
             return Ok(());
         };
+
         let (bucket, mut row) = resolve(txn, s3_volume(), name)?;
         if row.replication != self.replication {
             row.replication = self.replication;
@@ -373,7 +381,7 @@ fn set_defaults(
 impl Apply for InitDefaults {
     type Output = ();
 
-    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+    fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
         if !txn.contains(META, META_DEFAULTS)? {
             set_defaults(txn, self.replication)?;
         }
@@ -385,14 +393,16 @@ impl Apply for InitDefaults {
 /// is gone.
 pub(crate) fn list(
     rows: &impl Rows,
-    current: Current,
+    current: ClusterSettings,
     request: &ListBuckets,
-) -> Result<BucketPage, Stop> {
+) -> Result<BucketPage, StateError> {
     access::check(rows, current, &request.authority.access_key, request.authority.access_version)?;
+
     let base = owner_row_key(&request.owner, &request.prefix);
     let names_at = owner_row_key(&request.owner, "").len();
     let behind = after(&owner_row_key(&request.owner, &request.after));
     let from = if request.after.is_empty() { base.clone() } else { behind.max(base.clone()) };
+
     let mut names = Vec::new();
     let mut is_truncated = false;
     rows.scan(OWNER, &from, Some(&end_of(&base)), &mut |row_key, _| {
@@ -408,11 +418,12 @@ pub(crate) fn list(
         names.push(name);
         ControlFlow::Continue(())
     })?;
+
     let mut buckets = Vec::with_capacity(names.len());
     for name in names {
         let own = match resolve(rows, s3_volume(), name.clone()) {
             Ok((_, row)) => Some(row),
-            Err(Stop::Reject(_)) => row(rows, &s3_volume(), &name)?,
+            Err(StateError::Reject(_)) => row(rows, &s3_volume(), &name)?,
             Err(fault) => return Err(fault),
         };
         buckets.extend(own.map(|row| row.info(name, current.defaults)));

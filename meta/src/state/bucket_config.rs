@@ -21,7 +21,7 @@ use wire::om::{
 
 use crate::state::command::{Apply, DirectCall};
 use crate::state::schema::{BUCKET_CONFIG, BucketRow, DocumentRow, document_row_key};
-use crate::state::{RowsExt, Stop, Txn, bucket};
+use crate::state::{RowsExt, StateError, Txn, bucket};
 
 /// Answers `GetBucketConfig`.
 pub(crate) fn get(
@@ -40,12 +40,13 @@ impl Apply for PutBucketConfig {
         Some(self.context)
     }
 
-    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+    fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
         let (bucket, mut row) = bucket::check_row(txn, txn.current, &self.bucket)?;
         if get(txn, bucket.id, &self.kind)?.as_ref() == Some(&self.document) {
             // The configuration keeps its version, so no gateway has to decide again.
             return Ok(());
         }
+
         add(txn, bucket.id, &mut row.settings, self.kind, self.document)?;
         bucket::put_changed(txn, &bucket, row)?;
         Ok(())
@@ -61,7 +62,7 @@ pub(crate) fn add(
     settings: &mut BucketSettings,
     kind: ConfigKind,
     document: ByteBuf,
-) -> Result<(), Stop> {
+) -> Result<(), StateError> {
     txn.put(BUCKET_CONFIG, &document_row_key(bucket, &kind), &DocumentRow { document })?;
     if let Err(at) = settings.documents.binary_search(&kind) {
         if settings.documents.len() >= BUCKET_DOCUMENTS_MAX {
@@ -82,11 +83,12 @@ impl Apply for DeleteBucketConfig {
         Some(self.context)
     }
 
-    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+    fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
         let (bucket, mut row) = bucket::check_row(txn, txn.current, &self.bucket)?;
         let Ok(at) = row.settings.documents.binary_search(&self.kind) else {
             return Ok(());
         };
+
         row.settings.documents.remove(at);
         txn.delete(BUCKET_CONFIG, &document_row_key(bucket.id, &self.kind))?;
         bucket::put_changed(txn, &bucket, row)?;

@@ -9,7 +9,7 @@ use md5::{Digest, Md5};
 use wire::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag, Hasher};
 
 /// What a part contributes: its size and its full checksums.
-pub(crate) struct PartSums<'a> {
+pub(crate) struct PartChecksums<'a> {
     pub(crate) size: u64,
     pub(crate) etag: Etag,
     pub(crate) checksums: &'a [Checksum],
@@ -31,7 +31,7 @@ pub(crate) fn etag_of(parts: impl Iterator<Item = Etag>) -> Etag {
 pub(crate) fn combine(
     algorithm: ChecksumAlgorithm,
     kind: ChecksumKind,
-    parts: &[PartSums<'_>],
+    parts: &[PartChecksums<'_>],
 ) -> Option<Checksum> {
     let values: Vec<&[u8]> =
         parts.iter().map(|part| value_of(part.checksums, algorithm)).collect::<Option<_>>()?;
@@ -79,15 +79,16 @@ mod tests {
         {
             let sums: Vec<Vec<Checksum>> =
                 pieces.iter().map(|piece| vec![full(algorithm, piece)]).collect();
-            let parts: Vec<PartSums<'_>> = pieces
+            let parts: Vec<PartChecksums<'_>> = pieces
                 .iter()
                 .zip(&sums)
-                .map(|(piece, checksums)| PartSums {
+                .map(|(piece, checksums)| PartChecksums {
                     size: piece.len() as u64,
                     etag: Etag::default(),
                     checksums,
                 })
                 .collect();
+
             assert_eq!(
                 combine(algorithm, ChecksumKind::FullObject, &parts),
                 Some(full(algorithm, &whole))
@@ -101,14 +102,15 @@ mod tests {
         for algorithm in ChecksumAlgorithm::ALL {
             let sums: Vec<Checksum> = pieces.iter().map(|piece| full(algorithm, piece)).collect();
             let joined: Vec<u8> = sums.iter().flat_map(|sum| sum.value.to_vec()).collect();
-            let parts: Vec<PartSums<'_>> = sums
+            let parts: Vec<PartChecksums<'_>> = sums
                 .iter()
-                .map(|sum| PartSums {
+                .map(|sum| PartChecksums {
                     size: 3,
                     etag: Etag::default(),
                     checksums: std::slice::from_ref(sum),
                 })
                 .collect();
+
             let composite = combine(algorithm, ChecksumKind::Composite, &parts).unwrap();
             assert_eq!(composite.value, full(algorithm, &joined).value);
         }
@@ -117,8 +119,9 @@ mod tests {
     #[test]
     fn sha_has_no_full_object_and_a_missing_part_none_at_all() {
         let sum = [full(ChecksumAlgorithm::Sha256, b"x")];
-        let with = PartSums { size: 1, etag: Etag::default(), checksums: &sum };
-        let without = PartSums { size: 1, etag: Etag::default(), checksums: &[] };
+        let with = PartChecksums { size: 1, etag: Etag::default(), checksums: &sum };
+        let without = PartChecksums { size: 1, etag: Etag::default(), checksums: &[] };
+
         assert_eq!(
             combine(
                 ChecksumAlgorithm::Sha256,

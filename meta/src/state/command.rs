@@ -34,7 +34,7 @@ use wire::operator::{
 use wire::scm::Lease;
 
 use crate::state::schema::{LifecycleRow, UsageRow};
-use crate::state::{Output, Reply, Stop, Txn};
+use crate::state::{Output, Reply, StateError, Txn};
 
 /// What the proposer of a command knows about the time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -76,7 +76,7 @@ pub(crate) trait Apply: Into<Command> {
     }
 
     /// Changes the rows. After a rejection, the changes are undone.
-    fn apply(self, txn: &mut Txn) -> Result<Self::Output, Stop>;
+    fn apply(self, txn: &mut Txn) -> Result<Self::Output, StateError>;
 }
 
 /// A call that is logged as it arrives and answered with the command's output. It needs no handler
@@ -314,7 +314,7 @@ macro_rules! commands {
                 match self { $(Self::$name(body) => body.context(),)+ }
             }
 
-            fn apply(self, txn: &mut Txn) -> Result<Reply, Stop> {
+            fn apply(self, txn: &mut Txn) -> Result<Reply, StateError> {
                 match self { $(Self::$name(body) => body.apply(txn).map(Output::into_reply),)+ }
             }
 
@@ -420,8 +420,8 @@ impl Command {
         let current = txn.current;
         match self.apply(txn) {
             Ok(reply) => Ok(reply),
-            Err(Stop::Fault(error)) => Err(error),
-            Err(Stop::Reject(rejection)) => {
+            Err(StateError::Fault(error)) => Err(error),
+            Err(StateError::Reject(rejection)) => {
                 txn.batch.rollback_entry()?;
                 txn.usage = Default::default();
                 txn.current = current;

@@ -1,7 +1,7 @@
 //! Preconditions of writes and deletes. They are decided in apply, so that only one of several
 //! competing writes succeeds.
 
-use wire::om::{Judged, Rejection, WriteCondition};
+use wire::om::{ObservedVersion, Rejection, WriteCondition};
 
 use crate::state::schema::KeyRow;
 
@@ -10,9 +10,10 @@ pub(crate) fn check(condition: &WriteCondition, current: Option<&KeyRow>) -> Res
     if let WriteCondition::IfUnchanged(judged) | WriteCondition::IfNoncurrent { judged, .. } =
         condition
     {
-        let is_unchanged = current.map_or(Judged::ABSENT, KeyRow::judged) == *judged;
+        let is_unchanged = current.map_or(ObservedVersion::ABSENT, KeyRow::judged) == *judged;
         return if is_unchanged { Ok(()) } else { Err(Rejection::ObjectChanged) };
     }
+
     if wire::planted::condition_checked_early() {
         return Ok(());
     }
@@ -34,6 +35,7 @@ mod tests {
             etags: etags.to_vec(),
             must_exist,
         };
+
         for (condition, current, expected) in [
             (WriteCondition::None, None, Ok(())),
             (WriteCondition::None, Some(here), Ok(())),

@@ -12,8 +12,8 @@ use wire::om::{CopyKey, CopyOptions, KeyCommitted, KeyHead, KeySettings, Rejecti
 
 use crate::state::command::{Apply, DirectCall};
 use crate::state::schema::{KeyRest, KeyRow, KeyState};
-use crate::state::version::{self, Cause};
-use crate::state::{Stop, Txn, block, bucket, layout, lock};
+use crate::state::version::{self, ChangeCause};
+use crate::state::{StateError, Txn, block, bucket, layout, lock};
 
 impl Apply for CopyKey {
     type Output = KeyCommitted;
@@ -22,7 +22,7 @@ impl Apply for CopyKey {
         Some(self.context)
     }
 
-    fn apply(self, txn: &mut Txn) -> Result<KeyCommitted, Stop> {
+    fn apply(self, txn: &mut Txn) -> Result<KeyCommitted, StateError> {
         let source_bucket = bucket::check(txn, txn.current, &self.source_bucket)?;
         let bucket = bucket::check(txn, txn.current, &self.bucket)?;
         let CopyOptions { checksum, version: source_name, tags, retention, legal_hold, acl } =
@@ -31,12 +31,14 @@ impl Apply for CopyKey {
         if source.rest.version != self.source_version {
             return Err(Rejection::SourceChanged.into());
         }
+
         let tags = tags.unwrap_or_else(|| source.rest.state.settings.tags.clone());
         let settings = lock::settings_of_new(
             &bucket,
             KeySettings { tags, retention, legal_hold, acl },
             txn.retention_ms,
         )?;
+
         let is_itself = source_bucket.id == bucket.id && self.source_key == self.key;
         // An older version comes back as it was stored, so that this costs no bytes.
         let is_restored =
@@ -44,7 +46,8 @@ impl Apply for CopyKey {
         let replication = if is_restored { source.rest.replication } else { self.replication };
         let version = txn.key_version(&bucket);
         let condition = self.condition.clone();
-        version::replace_current(txn, &bucket, &self.key, Cause::Copy, condition, |txn| {
+
+        version::replace_current(txn, &bucket, &self.key, ChangeCause::Copy, condition, |txn| {
             if source.rest.replication != replication && source.head.size > 0 {
                 return Err(Rejection::CannotShare.into());
             }
@@ -56,6 +59,7 @@ impl Apply for CopyKey {
             {
                 return Err(Rejection::CannotShare.into());
             }
+
             let mut row = KeyRow {
                 head: KeyHead {
                     modified_ms: txn.now_ms,
@@ -72,6 +76,7 @@ impl Apply for CopyKey {
                     ..source.rest
                 },
             };
+
             if let Some(checksum) = checksum {
                 // The parts' checksums always use the algorithm in the head.
                 if row.head.checksum.is_none_or(|(algorithm, _)| algorithm != checksum.algorithm) {
@@ -81,6 +86,8 @@ impl Apply for CopyKey {
                 row.rest.checksums.retain(|kept| kept.algorithm != checksum.algorithm);
                 row.rest.checksums.push(checksum);
             }
+
+            // Another key takes a reference to each block. Versions of one key share the write.
             if !is_itself {
                 let write_id = self.context.write_id();
                 let entries =
@@ -98,6 +105,7 @@ impl Apply for CopyKey {
             }
             Ok(Some(row))
         })?;
+
         Ok(KeyCommitted { version, modified_ms: txn.now_ms })
     }
 }

@@ -2,10 +2,12 @@
 //! deleted again.
 //!
 //! ```text
-//!   key, version    An unreadable row is dropped. Its version is lost, and the one below it may become visible.
+//!   key, version    An unreadable row is dropped. Its version is lost, and the one below it may
+//!                   become visible.
 //!   null_version    An unreadable row is written anew.
 //!   shared_write    The versions are counted anew.
-//!   block           If all of these can be read, the latest version whose blocks have an unreadable row is deleted.
+//!   block           If all of these can be read, the latest version whose blocks have an
+//!                   unreadable row is deleted.
 //! ```
 //!
 //! An unreadable row of a version no longer tells which blocks the version had. But each row of
@@ -36,7 +38,7 @@ use crate::state::schema::{
     corrupt, decode, key_row_key, upload_row_key, version_order_of, versions_prefix,
 };
 use crate::state::usage::bucket_usage_key;
-use crate::state::{Bucket, RowsExt, Stop, Txn, block, bucket, end_of, version, work};
+use crate::state::{Bucket, RowsExt, StateError, Txn, block, bucket, end_of, version, work};
 
 /// Maximum number of blocks that one command releases. Each takes two rows.
 const RELEASED_MAX: usize = 100;
@@ -44,7 +46,7 @@ const RELEASED_MAX: usize = 100;
 const COUNTS_MAX: usize = 20;
 
 /// What the leader found out about a damaged key.
-pub(crate) struct Found {
+pub(crate) struct KeyDamage {
     pub(crate) command: DropDamagedKey,
     /// The unreadable rows that the command drops or writes anew.
     pub(crate) rows: Vec<(Table, Vec<u8>)>,
@@ -54,20 +56,23 @@ pub(crate) struct Found {
 
 /// Finds out what is damaged about a key. Reads the whole `block` table if a row of a version is
 /// unreadable.
-pub(crate) fn look(
+pub(crate) fn diagnose(
     rows: &impl Rows,
     name: BucketName,
     key: KeyName,
     seen_index: u64,
     judged_ms: UnixMs,
-) -> Result<Found, Stop> {
+) -> Result<KeyDamage, StateError> {
     let (bucket, _) = bucket::resolve(rows, bucket::s3_volume(), name.clone())?;
     let row_key = key_row_key(bucket.id, key.as_bytes());
     let mut damaged = Vec::new();
+
+    // Read the visible version and all others.
     let current = unless_damaged(version::current(rows, bucket.id, &key))?;
     if current.is_none() {
         damaged.push((KEY, row_key.clone()));
     }
+
     // How many readable versions have the data of each write. Writes of lost versions are added
     // later.
     let mut writes: BTreeMap<WriteId, u64> = BTreeMap::new();
@@ -86,15 +91,18 @@ pub(crate) fn look(
         }
         Ok(ControlFlow::Continue(()))
     })?;
+
     if matches!(current, Some(None)) && !has_versions && unreadable.is_empty() {
         return Err(Rejection::NoSuchKey.into());
     }
+
     let lost = unreadable.iter().filter_map(|row_key| version_order_of(row_key)).collect();
     damaged.extend(unreadable.into_iter().map(|row_key| (VERSION, row_key)));
     let pointer = unless_damaged(rows.row::<VersionOrder>(NULL_VERSION, &row_key))?;
     if pointer.is_none() {
         damaged.push((NULL_VERSION, row_key));
     }
+
     let mut command = DropDamagedKey {
         bucket: name,
         key,
@@ -111,6 +119,8 @@ pub(crate) fn look(
             ..Default::default()
         },
     };
+
+    // Find the blocks of the lost versions, and count the bucket's usage again.
     let mut kept_blocks = 0;
     if command.is_row_damaged || !command.versions.lost.is_empty() {
         kept_blocks = find_blocks(rows, &bucket, &mut command, &mut writes)?;
@@ -120,6 +130,8 @@ pub(crate) fn look(
         command.versions.usage =
             counted.map(|counted| UsageRow { uploads: counted.uploads, ..actual }.minus(&counted));
     }
+
+    // Correct the counts of shared writes.
     let has_lock = bucket.lock.is_some();
     for (write_id, count) in writes {
         let row_key = write_id.to_row_key();
@@ -137,6 +149,8 @@ pub(crate) fn look(
             command.versions.counts.push((write_id, right));
         }
     }
+
+    // If all these rows are intact, only the row of a block can be damaged.
     if damaged.is_empty() && !command.versions.resets_null && command.versions.counts.is_empty() {
         let (name, skip) = with_damaged_block(rows, &bucket, &command.key, current.flatten())?;
         kept_blocks = skip.len() as u64;
@@ -145,7 +159,8 @@ pub(crate) fn look(
             DeletedVersion { name, bypasses_governance: false, judged_ms: Some(judged_ms) };
         command.versions = DamagedVersions { deleted: Some(deleted), ..Default::default() };
     }
-    Ok(Found { command, rows: damaged, kept_blocks })
+
+    Ok(KeyDamage { command, rows: damaged, kept_blocks })
 }
 
 /// Returns `None` for what cannot be read because a row is damaged.
@@ -178,7 +193,7 @@ fn with_damaged_block(
     bucket: &Bucket,
     key: &KeyName,
     current: Option<KeyRow>,
-) -> Result<(VersionName, Vec<BlockId>), Stop> {
+) -> Result<(VersionName, Vec<BlockId>), StateError> {
     let mut found = None;
     let mut check = |row: KeyRow| -> Result<ControlFlow<()>, StoreError> {
         let Data::Blocks(entries) = &row.rest.data else { return Ok(ControlFlow::Continue(())) };
@@ -194,6 +209,7 @@ fn with_damaged_block(
         found = Some((row.head.name(), damaged));
         Ok(ControlFlow::Break(()))
     };
+
     let step = current.map_or(Ok(ControlFlow::Continue(())), &mut check)?;
     if step.is_continue() {
         scan_versions(rows, bucket.id, key, &mut |_, row| match row {
@@ -201,13 +217,14 @@ fn with_damaged_block(
             VersionRow::Marker(_) => Ok(ControlFlow::Continue(())),
         })?;
     }
+
     let message = "nothing is damaged that keeps this key from being deleted: delete it as usual";
     found.ok_or_else(|| Rejection::Invalid(message.to_owned()).into())
 }
 
 /// The blocks of one write that name the key.
 #[derive(Default)]
-struct Named {
+struct WriteBlocks {
     own: Vec<(BlockId, BlockRow)>,
     /// How many blocks the write shares as a copy.
     shared: u64,
@@ -223,17 +240,18 @@ fn find_blocks(
     writes: &mut BTreeMap<WriteId, u64>,
 ) -> Result<u64, StoreError> {
     let (bucket, has_lock) = (bucket.id, bucket.lock.is_some());
-    let mut by_write: BTreeMap<WriteId, Named> = BTreeMap::new();
+    let mut by_write: BTreeMap<WriteId, WriteBlocks> = BTreeMap::new();
     rows.scan_readable(BLOCK, &[], None, &mut |row_key, value| {
         let row: BlockRow = decode(BLOCK, row_key, value)?;
-        let is_its = row.state == BlockState::Owned
+        let belongs_to_key = row.state == BlockState::Owned
             && row.bucket == bucket
             && row.key.as_ref().is_some_and(|key| *key == command.key);
-        if is_its && let Some(row_key) = row_key.first_chunk() {
+        if belongs_to_key && let Some(row_key) = row_key.first_chunk() {
             by_write.entry(row.owner).or_default().own.push((BlockId::from_row_key(*row_key), row));
         }
         Ok(ControlFlow::Continue(()))
     })?;
+
     // If a copy shares a block, the block's own row names the source, and a row in `block_ref`
     // names the copy.
     rows.scan_readable(BLOCK_REF, &[], None, &mut |row_key, value| {
@@ -246,6 +264,8 @@ fn find_blocks(
         }
         Ok(ControlFlow::Continue(()))
     })?;
+
+    // Leave out the writes of readable versions, and those that queued work will release.
     by_write.retain(|write_id, _| !writes.contains_key(write_id));
     let mut kept = 0;
     rows.scan_readable(WORK, &[], None, &mut |row_key, value| {
@@ -258,32 +278,37 @@ fn find_blocks(
             // Unused parts of a new object will be released, and nobody can tell which of the
             // blocks they have.
             Work::Parts { upload, .. } => {
-                kept += by_write.remove(&upload).map_or(0, |named| named.own.len() as u64);
+                kept += by_write.remove(&upload).map_or(0, |blocks| blocks.own.len() as u64);
             }
             Work::Free { .. } | Work::Uploads { .. } | Work::Session { .. } => {}
         }
         Ok(ControlFlow::Continue(()))
     })?;
-    for (write_id, Named { own, shared }) in by_write {
+
+    // The remaining writes belong to lost versions or to uploads in progress.
+    for (write_id, WriteBlocks { own, shared }) in by_write {
         let upload =
             unless_damaged(rows.row::<UploadRow>(UPLOAD, &upload_row_key(bucket, write_id)))?;
-        let is_under_way =
+        let is_in_progress =
             upload.is_none_or(|upload| upload.is_some_and(|upload| upload.completed.is_none()));
-        if is_under_way {
+        if is_in_progress {
             continue;
         }
+
         writes.insert(write_id, 0);
         command.size += own.iter().map(|(_, row)| row.length).sum::<u64>();
         if has_lock {
             kept += shared + own.len() as u64;
             continue;
         }
+
         let prefix = write_id.to_row_key();
         let has_layout = !matches!(rows.seek(LAYOUT, &prefix, Some(&end_of(&prefix))), Ok(None));
         if has_layout {
             command.layouts.push(write_id);
             continue;
         }
+
         kept += shared;
         for (block, row) in own {
             if row.references == 1 && command.release.len() < RELEASED_MAX {
@@ -301,13 +326,14 @@ impl Apply for DropDamagedKey {
     type Output = u32;
     const PRIORITY: Priority = Priority::Freeing;
 
-    fn apply(self, txn: &mut Txn) -> Result<u32, Stop> {
+    fn apply(self, txn: &mut Txn) -> Result<u32, StateError> {
         let (bucket, _) = bucket::resolve(txn, bucket::s3_volume(), self.bucket.clone())?;
         let current = match version::current(txn, bucket.id, &self.key) {
             Err(StoreError::Corrupt { .. }) if self.is_row_damaged => None,
             Ok(None) if self.is_row_damaged => return Err(Rejection::NoSuchKey.into()),
             found => found?,
         };
+
         let latest = match &current {
             None if self.is_row_damaged => None,
             None => version::latest_noncurrent(txn, bucket.id, &self.key)?.map(|order| order.index),
@@ -317,6 +343,7 @@ impl Apply for DropDamagedKey {
             let message = "the key was written anew meanwhile: nothing was deleted";
             return Err(Rejection::Invalid(message.to_owned()).into());
         }
+
         let DamagedVersions { lost, resets_null, counts, .. } = &self.versions;
         if self.is_row_damaged || *resets_null || !lost.is_empty() || !counts.is_empty() {
             drop_unreadable(txn, &bucket, &self)
@@ -332,7 +359,7 @@ fn delete_readable(
     bucket: &Bucket,
     command: &DropDamagedKey,
     current: Option<KeyRow>,
-) -> Result<u32, Stop> {
+) -> Result<u32, StateError> {
     let deleted = command.versions.deleted.or_else(|| {
         let name = current?.head.name();
         Some(DeletedVersion { name, bypasses_governance: false, judged_ms: None })
@@ -343,9 +370,11 @@ fn delete_readable(
     else {
         return Err(Rejection::NoSuchKey.into());
     };
+
     let is_shared = bucket.versioning.is_some()
         && txn.contains(SHARED_WRITE, &row.rest.write_id.to_row_key())?;
     version::remove(txn, bucket, &command.key, &deleted, WriteCondition::None, &command.skip)?;
+
     Ok(match row.rest.data {
         Data::Blocks(entries) if !is_shared => {
             entries.iter().filter(|entry| !command.skip.contains(&entry.block)).count() as u32
@@ -359,7 +388,7 @@ fn drop_unreadable(
     txn: &mut Txn<'_, '_>,
     bucket: &Bucket,
     command: &DropDamagedKey,
-) -> Result<u32, Stop> {
+) -> Result<u32, StateError> {
     let DamagedVersions { lost, usage, resets_null, null, counts, .. } = &command.versions;
     if *resets_null {
         let row_key = key_row_key(bucket.id, command.key.as_bytes());
@@ -368,6 +397,7 @@ fn drop_unreadable(
             txn.put(NULL_VERSION, &row_key, order)?;
         }
     }
+
     for (write_id, count) in counts {
         let row_key = write_id.to_row_key();
         txn.discard(SHARED_WRITE, &row_key)?;
@@ -375,6 +405,7 @@ fn drop_unreadable(
             txn.put(SHARED_WRITE, &row_key, count)?;
         }
     }
+
     if command.is_row_damaged || !lost.is_empty() {
         let delta = usage.unwrap_or(UsageRow {
             keys: -i64::from(command.is_row_damaged),
@@ -383,27 +414,30 @@ fn drop_unreadable(
         });
         version::drop_unreadable(txn, bucket, &command.key, command.is_row_damaged, lost, delta)?;
     }
+
     if bucket.lock.is_some() {
         // Nobody can tell whether the versions were locked. Their blocks stay, so that an expert
         // can bring the data back.
         return Ok(0);
     }
+
     let mut released = 0;
     for id in command.release.iter().take(RELEASED_MAX) {
         let row = txn.row::<BlockRow>(BLOCK, &id.to_row_key())?;
         // A block that was written or shared after the leader looked is kept.
-        let is_its = |row: &BlockRow| {
+        let belongs_to_key = |row: &BlockRow| {
             row.state == BlockState::Owned
                 && row.references == 1
                 && row.committed_index <= command.seen_index
                 && row.bucket == bucket.id
                 && row.key.as_ref().is_some_and(|key| *key == command.key)
         };
-        if let Some(row) = row.filter(is_its) {
+        if let Some(row) = row.filter(belongs_to_key) {
             block::drop_reference(txn, *id, row.owner)?;
             released += 1;
         }
     }
+
     for write_id in &command.layouts {
         work::queue_after_grace(txn, Work::Layout { write_id: *write_id })?;
     }

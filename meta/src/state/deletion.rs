@@ -5,7 +5,9 @@
 //! SCM in batches:
 //!
 //! ```text
-//!   BeginHandover (logged: batch number, last row) -> LogDeletions to SCM -> FinishHandover (logged: rows dropped)
+//!   BeginHandover (logged: batch number, last row)
+//!     -> LogDeletions to SCM
+//!     -> FinishHandover (logged: rows dropped)
 //! ```
 //!
 //! The rows of a batch are logged before SCM hears of it. So a repeat after a crash has the same
@@ -30,7 +32,7 @@ use crate::state::schema::{
     META_HANDOVER_BATCH, Work, decode,
 };
 use crate::state::time::Cutoff;
-use crate::state::{RowsExt, Stop, Txn, after, block, work};
+use crate::state::{RowsExt, StateError, Txn, after, block, work};
 
 /// Maximum number of blocks in a batch. The command that finishes it writes two rows for each.
 pub(crate) const HANDOVER_BLOCKS_MAX: u32 = 240;
@@ -68,6 +70,7 @@ pub(crate) fn release_blocks(
         let blocks = entries.iter().map(|entry| entry.block).collect();
         return work::queue(txn, Work::Release { write_id, blocks });
     }
+
     for entry in entries {
         block::drop_reference(txn, entry.block, write_id)?;
     }
@@ -79,18 +82,20 @@ impl Apply for BeginHandover {
     type Output = Option<HandoverRow>;
     const PRIORITY: Priority = Priority::Freeing;
 
-    fn apply(self, txn: &mut Txn) -> Result<Option<HandoverRow>, Stop> {
+    fn apply(self, txn: &mut Txn) -> Result<Option<HandoverRow>, StateError> {
         if let Some(row) = txn.row::<HandoverRow>(META, META_HANDOVER)? {
             return Ok(Some(row));
         }
+
         let count_max = self.count_max.min(HANDOVER_BLOCKS_MAX) as usize;
-        let due = rows_but(txn, None, &self.skip, count_max)?;
+        let due = rows_except(txn, None, &self.skip, count_max)?;
         let grace = Cutoff { before_ms: self.freed_before_ms, until_index: self.freed_until_index };
         let Some((last, _)) =
             due.iter().take_while(|(row_key, row)| grace.covers(row_key, row.freed_ms)).last()
         else {
             return Ok(None);
         };
+
         let batch = txn.row::<u64>(META, META_HANDOVER_BATCH)?.unwrap_or(0) + 1;
         let row = HandoverRow { batch, last: ByteBuf::from(last.clone()) };
         txn.put(META, META_HANDOVER, &row)?;
@@ -101,7 +106,7 @@ impl Apply for BeginHandover {
 
 /// Returns the rows of `deleted` before `end`. Rows that the leader found damaged are not read at
 /// all.
-fn rows_but(
+fn rows_except(
     rows: &impl Rows,
     end: Option<&[u8]>,
     skip: &[ByteBuf],
@@ -110,6 +115,7 @@ fn rows_but(
     let mut found = Vec::new();
     let mut from: Vec<u8> = Vec::new();
     let skip: BTreeSet<&[u8]> = skip.iter().map(|row_key| row_key.as_slice()).collect();
+
     for to in skip.into_iter().map(Some).chain([None]) {
         let bound = match (to, end) {
             (Some(to), Some(end)) => Some(to.min(end)),
@@ -126,7 +132,7 @@ fn end_of_batch(handover: &HandoverRow) -> Vec<u8> {
 }
 
 /// A batch as the leader reads it.
-pub(crate) struct Batch {
+pub(crate) struct HandoverBatch {
     /// Its blocks.
     pub(crate) blocks: Vec<BlockId>,
     /// Rows of `deleted` in it that cannot be read.
@@ -136,11 +142,15 @@ pub(crate) struct Batch {
 }
 
 /// Reads a batch.
-pub(crate) fn read_batch(rows: &impl Rows, handover: &HandoverRow) -> Result<Batch, StoreError> {
+pub(crate) fn read_batch(
+    rows: &impl Rows,
+    handover: &HandoverRow,
+) -> Result<HandoverBatch, StoreError> {
     let end = end_of_batch(handover);
     let readable =
         rows.readable_rows::<DeletedRow>(DELETED, &[], Some(&end), HANDOVER_BLOCKS_MAX as usize)?;
     let blocks: Vec<BlockId> = readable.rows.into_iter().map(|(_, row)| row.block).collect();
+
     let mut damaged_blocks = Vec::new();
     for block in &blocks {
         match rows.row::<BlockRow>(BLOCK, &block.to_row_key()) {
@@ -149,7 +159,7 @@ pub(crate) fn read_batch(rows: &impl Rows, handover: &HandoverRow) -> Result<Bat
             Err(error) => return Err(error),
         }
     }
-    Ok(Batch { blocks, damaged_rows: readable.damaged, damaged_blocks })
+    Ok(HandoverBatch { blocks, damaged_rows: readable.damaged, damaged_blocks })
 }
 
 /// Deletes the rows of a batch that SCM has logged, in `deleted` and in `block`. Rows that the
@@ -158,12 +168,13 @@ impl Apply for FinishHandover {
     type Output = u32;
     const PRIORITY: Priority = Priority::Freeing;
 
-    fn apply(self, txn: &mut Txn) -> Result<u32, Stop> {
+    fn apply(self, txn: &mut Txn) -> Result<u32, StateError> {
         let handover =
             txn.row::<HandoverRow>(META, META_HANDOVER)?.filter(|row| row.batch == self.batch);
         let Some(handover) = handover else { return Ok(0) };
+
         let end = end_of_batch(&handover);
-        let rows = rows_but(txn, Some(&end), &self.skip, HANDOVER_BLOCKS_MAX as usize)?;
+        let rows = rows_except(txn, Some(&end), &self.skip, HANDOVER_BLOCKS_MAX as usize)?;
         for (row_key, row) in &rows {
             let block_key = row.block.to_row_key();
             if !self.skip_blocks.contains(&row.block)
@@ -175,6 +186,7 @@ impl Apply for FinishHandover {
             }
             txn.delete(DELETED, row_key)?;
         }
+
         txn.delete(META, META_HANDOVER)?;
         Ok(rows.len() as u32)
     }
@@ -200,7 +212,7 @@ pub(crate) fn backlog(
 
 /// Returns the size of the first `count_max` freed blocks that wait, and when the newest of all was
 /// freed. For operators.
-pub(crate) fn to_come_free(
+pub(crate) fn backlog_bytes(
     rows: &impl Rows,
     count_max: usize,
 ) -> Result<(u64, Option<u64>), StoreError> {
@@ -211,6 +223,7 @@ pub(crate) fn to_come_free(
         let block = rows.row::<BlockRow>(BLOCK, &row.block.to_row_key()).ok().flatten();
         bytes = bytes.saturating_add(block.map_or(0, |block| block.length));
     }
+
     let newest = match rows.seek_back(DELETED, &[], None) {
         Ok(Some((row_key, value))) => {
             Some(decode::<DeletedRow>(DELETED, &row_key, &value)?.freed_ms)

@@ -12,7 +12,7 @@ use crate::state::command::{Apply, SetEncryptionKey};
 use crate::state::schema::{
     ACCESS, ACCESS_ENCRYPTION_KEY, EncryptionKeyRow, EncryptionKeyVersion, access_row_key,
 };
-use crate::state::{RowsExt, Stop, Txn, end_of};
+use crate::state::{RowsExt, StateError, Txn, end_of};
 
 /// Maximum number of versions of a key. They are all in one row.
 const VERSIONS_MAX: usize = 1000;
@@ -20,7 +20,7 @@ const VERSIONS_MAX: usize = 1000;
 const LISTED_MAX: usize = 10_000;
 
 /// Returns an encryption key that may be used.
-pub(crate) fn get(rows: &impl RowsExt, name: &str) -> Result<EncryptionKeyRow, Stop> {
+pub(crate) fn get(rows: &impl RowsExt, name: &str) -> Result<EncryptionKeyRow, StateError> {
     let row: Option<EncryptionKeyRow> =
         rows.row(ACCESS, &access_row_key(ACCESS_ENCRYPTION_KEY, name))?;
     match row {
@@ -44,10 +44,11 @@ pub(crate) fn list(rows: &impl RowsExt) -> Result<Vec<(String, EncryptionKeyRow)
 impl Apply for SetEncryptionKey {
     type Output = ();
 
-    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+    fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
         let row_key = access_row_key(ACCESS_ENCRYPTION_KEY, &self.key);
         let known = txn.row::<EncryptionKeyRow>(ACCESS, &row_key)?;
         let version = EncryptionKeyVersion { created_ms: txn.now_ms, sealed: self.sealed };
+
         let row = match (self.change, known) {
             (EncryptionKeyChange::Create, None) => {
                 EncryptionKeyRow { is_enabled: true, versions: vec![version] }
@@ -71,6 +72,7 @@ impl Apply for SetEncryptionKey {
                 EncryptionKeyRow { is_enabled: true, ..row }
             }
         };
+
         txn.put(ACCESS, &row_key, &row)?;
         Ok(())
     }
@@ -91,28 +93,31 @@ mod tests {
     use crate::state::Reply;
     use crate::state::command::TakeLoan;
     use crate::state::tests::{
-        Core, block_id, bucket_ref, commit_key, commit_part, entry_of, user,
+        TestState, block_id, bucket_ref, commit_key, commit_part, entry_of, user,
     };
 
-    fn change(core: &mut Core, change: EncryptionKeyChange) -> Reply {
+    fn change(core: &mut TestState, change: EncryptionKeyChange) -> Reply {
         core.apply(SetEncryptionKey { key: "a".into(), change, sealed: ByteBuf::from(vec![1]) })
     }
 
     #[test]
     fn versions_are_only_added() {
         use EncryptionKeyChange::{Create, Disable, Enable, Rotate};
-        let mut core = Core::new();
+        let mut core = TestState::new();
         let missing = Rejection::NoSuchEncryptionKey("a".into());
         assert_eq!(change(&mut core, Rotate), Reply::Rejected(missing));
+
         assert_eq!(change(&mut core, Create), Reply::Done);
         assert_eq!(
             change(&mut core, Create),
             Reply::Rejected(Rejection::EncryptionKeyExists("a".into()))
         );
         assert_eq!(change(&mut core, Rotate), Reply::Done);
+
         assert_eq!(change(&mut core, Disable), Reply::Done);
         let refused = get(&core.view(), "a");
-        assert!(matches!(refused, Err(Stop::Reject(Rejection::EncryptionKeyDisabled(_)))));
+        assert!(matches!(refused, Err(StateError::Reject(Rejection::EncryptionKeyDisabled(_)))));
+
         assert_eq!(change(&mut core, Enable), Reply::Done);
         assert_eq!(get(&core.view(), "a").unwrap().versions.len(), 2);
         assert_eq!(list(&core.view()).unwrap()[0].0, "a");
@@ -120,7 +125,7 @@ mod tests {
 
     #[test]
     fn encrypted_blocks_are_longer_and_stay_with_encrypted_keys() {
-        let mut core = Core::new();
+        let mut core = TestState::new();
         let session = core.open_session(1);
         core.add_lease(1, 1, 10);
         let bucket = bucket_ref("bucket", 3);

@@ -18,17 +18,17 @@ use wire::om::{
 use wire::segments::stored_bytes;
 
 use crate::state::command::Apply;
-use crate::state::loan::Loans;
+use crate::state::loan::LoanChanges;
 use crate::state::schema::{KeyRest, KeyRow, KeyState};
-use crate::state::version::{self, Cause};
-use crate::state::{Stop, Txn, block, bucket, layout, lock, session};
+use crate::state::version::{self, ChangeCause};
+use crate::state::{StateError, Txn, block, bucket, layout, lock, session};
 
 /// The result of taking blocks out of their loans.
-pub(crate) enum Taken {
+pub(crate) enum BlockTransfer {
     /// The blocks are taken. The changed loans are not written yet.
-    Now(Loans),
+    Pending(LoanChanges),
     /// This write committed the blocks earlier, and got this reply.
-    Earlier(KeyCommitted),
+    AlreadyCommitted(KeyCommitted),
 }
 
 /// Returns the number of bytes that the blocks of a body or part have.
@@ -44,20 +44,21 @@ pub(crate) fn take_blocks(
     write_id: WriteId,
     size: u64,
     entries: &[BlockEntry],
-) -> Result<Taken, Stop> {
+) -> Result<BlockTransfer, StateError> {
     check_entries(size, entries)?;
-    let mut loans = Loans::default();
+
+    let mut loans = LoanChanges::default();
     for entry in entries {
         if loans.take_id(rows, session, entry.block)? {
             continue;
         }
         return match session::earlier_success(rows, write_id, entry.block)? {
-            Some(reply) => Ok(Taken::Earlier(reply)),
+            Some(reply) => Ok(BlockTransfer::AlreadyCommitted(reply)),
             None if wire::planted::loan_outlives_session() => continue,
             None => Err(Rejection::NotOnLoan(entry.block).into()),
         };
     }
-    Ok(Taken::Now(loans))
+    Ok(BlockTransfer::Pending(loans))
 }
 
 fn check_entries(size: u64, entries: &[BlockEntry]) -> Result<(), Rejection> {
@@ -66,15 +67,17 @@ fn check_entries(size: u64, entries: &[BlockEntry]) -> Result<(), Rejection> {
             "more than {COMMIT_BLOCKS_MAX} blocks in one commit"
         )));
     }
+
     let mut sum = 0u64;
     for entry in entries {
-        let is_sound = entry.length > 0
+        let is_valid = entry.length > 0
             && entry.offset.checked_add(entry.length).is_some_and(|end| end <= entry.block_length);
-        if !is_sound {
+        if !is_valid {
             return Err(Rejection::Invalid(format!("block {} has a wrong extent", entry.block)));
         }
         sum = sum.saturating_add(entry.length);
     }
+
     if sum != size {
         return Err(Rejection::Invalid(format!("the blocks hold {sum} bytes, not {size}")));
     }
@@ -88,18 +91,20 @@ impl Apply for CommitKey {
         Some(self.context)
     }
 
-    fn apply(self, txn: &mut Txn) -> Result<KeyCommitted, Stop> {
+    fn apply(self, txn: &mut Txn) -> Result<KeyCommitted, StateError> {
         let bucket = bucket::check(txn, txn.current, &self.bucket)?;
         let write_id = self.context.write_id();
         let size = stored_size(self.size, self.attributes.encryption.as_ref());
         let loans = match take_blocks(txn, self.context.session, write_id, size, &self.blocks)? {
-            Taken::Now(loans) => loans,
-            Taken::Earlier(reply) => return Ok(reply),
+            BlockTransfer::Pending(loans) => loans,
+            BlockTransfer::AlreadyCommitted(reply) => return Ok(reply),
         };
+
         let version = txn.key_version(&bucket);
         let condition = self.condition.clone();
         let settings = lock::settings_of_new(&bucket, self.settings, txn.retention_ms)?;
-        version::replace_current(txn, &bucket, &self.key, Cause::Put, condition, |txn| {
+
+        version::replace_current(txn, &bucket, &self.key, ChangeCause::Put, condition, |txn| {
             loans.store(txn)?;
             block::own(txn, &self.blocks, write_id, &bucket, &self.key)?;
             let data = layout::store(txn, write_id, self.blocks.into_iter())?;
@@ -126,6 +131,7 @@ impl Apply for CommitKey {
                 },
             }))
         })?;
+
         Ok(KeyCommitted { version, modified_ms: txn.now_ms })
     }
 }
@@ -139,7 +145,7 @@ impl Apply for DeleteKeys {
         Some(self.context)
     }
 
-    fn apply(self, txn: &mut Txn) -> Result<KeysDeleted, Stop> {
+    fn apply(self, txn: &mut Txn) -> Result<KeysDeleted, StateError> {
         let (bucket, row) = bucket::check_row(txn, txn.current, &self.bucket)?;
         let count_max = if bucket.versioning.is_some() {
             DELETE_VERSIONS_PER_COMMAND
@@ -151,27 +157,30 @@ impl Apply for DeleteKeys {
                 Rejection::Invalid(format!("more than {count_max} keys in one command")).into()
             );
         }
+
         let mut outcomes = Vec::with_capacity(self.keys.len());
         let mut markers = Vec::new();
-        for (place, (key, condition)) in self.keys.iter().enumerate() {
-            let deleted = match self.versions.get(place) {
+        for (index, (key, condition)) in self.keys.iter().enumerate() {
+            let deleted = match self.versions.get(index) {
                 Some(Some(version)) => {
                     version::remove(txn, &bucket, key, version, condition.clone(), &[])
                 }
                 _ => {
-                    let cause = Cause::Delete { by: row.owner.id.clone() };
+                    let cause = ChangeCause::Delete { by: row.owner.id.clone() };
                     version::replace_current(txn, &bucket, key, cause, condition.clone(), |_| {
                         Ok(None)
                     })
                 }
             };
+
             let (outcome, marker) = match deleted {
-                Err(Stop::Reject(rejection)) => (Err(rejection), None),
+                Err(StateError::Reject(rejection)) => (Err(rejection), None),
                 deleted => (Ok(()), deleted?),
             };
             outcomes.push(outcome);
             markers.push(marker);
         }
+
         if markers.iter().all(Option::is_none) {
             markers.clear();
         }

@@ -16,7 +16,7 @@ use wire::message_pack;
 use wire::om::Rejection;
 
 use crate::state::schema::{Data, LAYOUT, decode, layout_row_key};
-use crate::state::{Stop, Txn};
+use crate::state::{StateError, Txn};
 
 /// Maximum number of `layout` rows that one command writes. An object of 5 TiB in blocks of 64 MiB
 /// needs 230.
@@ -29,9 +29,9 @@ pub(crate) fn store(
     txn: &mut Txn<'_, '_>,
     write_id: WriteId,
     entries: impl Iterator<Item = BlockEntry>,
-) -> Result<Data, Stop> {
+) -> Result<Data, StateError> {
     let mut head: Vec<BlockEntry> = Vec::with_capacity(ROW_BLOCKS_MAX);
-    let mut writer = RowWriter {
+    let mut writer = LayoutRowWriter {
         write_id,
         first_byte: 0,
         next_byte: 0,
@@ -40,6 +40,7 @@ pub(crate) fn store(
         rows: 0,
         bytes: Vec::new(),
     };
+
     for entry in entries {
         if writer.entries == 0 && head.len() < ROW_BLOCKS_MAX {
             head.push(entry);
@@ -50,6 +51,7 @@ pub(crate) fn store(
         }
         writer.push(txn, &entry)?;
     }
+
     if writer.entries > 0 {
         writer.flush(txn)?;
         return Ok(Data::Layout { entries: writer.entries });
@@ -57,7 +59,7 @@ pub(crate) fn store(
     Ok(if head.is_empty() { Data::Empty } else { Data::Blocks(head) })
 }
 
-struct RowWriter {
+struct LayoutRowWriter {
     write_id: WriteId,
     first_byte: u64,
     next_byte: u64,
@@ -69,8 +71,8 @@ struct RowWriter {
     bytes: Vec<u8>,
 }
 
-impl RowWriter {
-    fn push(&mut self, txn: &mut Txn<'_, '_>, entry: &BlockEntry) -> Result<(), Stop> {
+impl LayoutRowWriter {
+    fn push(&mut self, txn: &mut Txn<'_, '_>, entry: &BlockEntry) -> Result<(), StateError> {
         message_pack::encode_to(&mut self.bytes, entry);
         self.count += 1;
         self.entries += 1;
@@ -78,7 +80,7 @@ impl RowWriter {
         if self.bytes.len() >= LAYOUT_ROW_BYTES { self.flush(txn) } else { Ok(()) }
     }
 
-    fn flush(&mut self, txn: &mut Txn<'_, '_>) -> Result<(), Stop> {
+    fn flush(&mut self, txn: &mut Txn<'_, '_>) -> Result<(), StateError> {
         if self.count == 0 {
             return Ok(());
         }
@@ -86,8 +88,10 @@ impl RowWriter {
         if self.rows > LAYOUT_ROWS_MAX {
             return Err(Rejection::Invalid("the object has too many blocks".to_owned()).into());
         }
+
         let value = [&[ARRAY_32], self.count.to_be_bytes().as_slice(), &self.bytes].concat();
         txn.put_bytes(LAYOUT, &layout_row_key(self.write_id, self.first_byte), &value)?;
+
         self.first_byte = self.next_byte;
         self.count = 0;
         self.bytes.clear();
@@ -107,9 +111,9 @@ pub(crate) fn page(
     match data {
         Data::Empty | Data::Inline(_) => Ok(None),
         Data::Blocks(entries) => {
-            let mut page = Page { from, count_max, start: None, entries: Vec::new() };
+            let mut page = LayoutPageBuilder { from, count_max, start: None, entries: Vec::new() };
             page.take(0, entries);
-            Ok(page.found())
+            Ok(page.finish())
         }
         Data::Layout { .. } => layout_page(rows, write_id, from, count_max),
     }
@@ -132,7 +136,8 @@ pub(crate) fn layout_page(
     let Some((start_key, _)) = rows.seek_back(LAYOUT, &first, Some(&behind))? else {
         return Ok(None);
     };
-    let mut page = Page { from, count_max, start: None, entries: Vec::new() };
+
+    let mut page = LayoutPageBuilder { from, count_max, start: None, entries: Vec::new() };
     let mut fault = None;
     rows.scan(LAYOUT, &start_key, Some(&end), &mut |row_key, value| {
         match decode::<Vec<BlockEntry>>(LAYOUT, row_key, value) {
@@ -142,7 +147,7 @@ pub(crate) fn layout_page(
         let is_done = fault.is_some() || page.entries.len() >= count_max;
         if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     })?;
-    fault.map_or(Ok(page.found()), Err)
+    fault.map_or(Ok(page.finish()), Err)
 }
 
 /// Returns the first byte that a `layout` row's key names.
@@ -150,14 +155,14 @@ pub(crate) fn first_byte_of(row_key: &[u8]) -> u64 {
     row_key.last_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }
 
-struct Page {
+struct LayoutPageBuilder {
     from: u64,
     count_max: usize,
     start: Option<u64>,
     entries: Vec<BlockEntry>,
 }
 
-impl Page {
+impl LayoutPageBuilder {
     fn take(&mut self, mut at: u64, entries: &[BlockEntry]) {
         for entry in entries {
             let next = at + entry.length;
@@ -169,7 +174,7 @@ impl Page {
         }
     }
 
-    fn found(self) -> Option<(u64, Vec<BlockEntry>)> {
+    fn finish(self) -> Option<(u64, Vec<BlockEntry>)> {
         self.start.map(|start| (start, self.entries))
     }
 }

@@ -7,7 +7,7 @@
 //! good, so that ids of a late grant are never lent and SCM may delete the replicas. Reports of
 //! datanodes play no part in this decision.
 //!
-//! Not here: talking to SCM (see `leases` and `workers`).
+//! Not here: talking to SCM (see `leader_memory` and `workers`).
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -18,7 +18,7 @@ use wire::ids::{ContainerId, DatanodeId, LeaseId};
 
 use crate::state::command::{AddLease, Apply, DropLeases, EndLeases, RetireContainer};
 use crate::state::schema::{BLOCK, LEASE, LOAN, LeaseRow, RETIRED, RetiredRow, decode};
-use crate::state::{RowsExt, Stop, Txn, end_of};
+use crate::state::{RowsExt, StateError, Txn, end_of};
 
 /// Maximum number of leases that are read. OM holds only a few.
 const LEASES_SEEN_MAX: usize = 4096;
@@ -27,7 +27,7 @@ const LEASES_SEEN_MAX: usize = 4096;
 impl Apply for AddLease {
     type Output = ();
 
-    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+    fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
         let Self { lease } = self;
         let row_key = lease.id.to_be_bytes();
         if txn.row::<LeaseRow>(LEASE, &row_key)?.is_none() {
@@ -53,7 +53,7 @@ impl Apply for EndLeases {
     type Output = ();
     const PRIORITY: Priority = Priority::Freeing;
 
-    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+    fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
         for lease in &self.leases {
             let row_key = lease.to_be_bytes();
             if let Some(row) = txn.row::<LeaseRow>(LEASE, &row_key)?
@@ -71,7 +71,7 @@ impl Apply for DropLeases {
     type Output = ();
     const PRIORITY: Priority = Priority::Freeing;
 
-    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+    fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
         for lease in &self.leases {
             let row_key = lease.to_be_bytes();
             if txn.row::<LeaseRow>(LEASE, &row_key)?.is_some_and(|row| row.is_ended) {
@@ -97,6 +97,7 @@ pub(crate) fn is_retirable(rows: &impl Rows, container: ContainerId) -> Result<b
     {
         return Ok(false);
     }
+
     let mut has_lease = Ok(false);
     // This scan is short, because there are only a few leases per replication type.
     rows.scan(LEASE, &[], None, &mut |row_key, value| {
@@ -115,7 +116,7 @@ impl Apply for RetireContainer {
     type Output = bool;
     const PRIORITY: Priority = Priority::Freeing;
 
-    fn apply(self, txn: &mut Txn) -> Result<bool, Stop> {
+    fn apply(self, txn: &mut Txn) -> Result<bool, StateError> {
         let Self { container } = self;
         if is_retired(txn, container)? {
             return Ok(true);
@@ -123,6 +124,7 @@ impl Apply for RetireContainer {
         if !is_retirable(txn, container)? {
             return Ok(false);
         }
+
         let retired_ms = txn.now_ms;
         txn.put(RETIRED, &container.to_be_bytes(), &RetiredRow { retired_ms })?;
         Ok(true)
@@ -159,6 +161,7 @@ pub(crate) fn choose(
         })
         .map(|(id, row)| (row.pipeline.members.len(), *id))
         .collect();
+
     // Prefer the pipelines with the most members. A container that starts with fewer replicas
     // survives fewer failures.
     let most = good.iter().map(|(members, _)| *members).max()?;

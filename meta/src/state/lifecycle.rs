@@ -10,7 +10,7 @@
 //! Only the rows that begin with the common prefix of all rules are read, and most of them only as
 //! far as their head.
 //!
-//! A damaged row is passed over. Nothing below it is found too early: fewer versions are counted
+//! A damaged row is skipped. Nothing below it is found too early: fewer versions are counted
 //! than there are, and a delete marker above it stays, because its removal needs the damaged row.
 //!
 //! Not here: what the rules say ([`wire::lifecycle`]), removing what was found (the worker).
@@ -20,9 +20,11 @@ use std::ops::ControlFlow;
 use consensus::{Priority, Rows, StoreError, Table};
 use wire::clock::UnixMs;
 use wire::ids::{BucketId, VersionOrder, WriteId};
-use wire::lifecycle::{Age, Day, Due, Expiration, Lifecycle, Subject};
+use wire::lifecycle::{Day, Expiration, Lifecycle, LifecycleSubject, RuleDue, VersionAge};
 use wire::names::KeyName;
-use wire::om::{DeleteMarker, Judged, KeySettings, StorageClass, VersionName, WriteCondition};
+use wire::om::{
+    DeleteMarker, KeySettings, ObservedVersion, StorageClass, VersionName, WriteCondition,
+};
 use wire::operator::PauseLifecycle;
 
 use crate::state::command::{Apply, DirectCall, MoveVersions, NoteLifecycle, VersionMove};
@@ -31,47 +33,49 @@ use crate::state::schema::{
     KEY, KeyRow, META, META_LIFECYCLE, META_LIFECYCLE_PAUSED, SearchPlace, UPLOAD, UPLOAD_ORDER,
     UploadRow, VERSION, VersionRow, VersionsAbove, corrupt, escape, upload_row_key,
 };
-use crate::state::version::{self, Place};
-use crate::state::{Bucket, RowsExt, Stop, Txn, after, bucket, condition, end_of};
+use crate::state::version::{self, VersionLocation};
+use crate::state::{Bucket, RowsExt, StateError, Txn, after, bucket, condition, end_of};
 
 /// The tables in the order in which they are read.
 const TABLES: [Table; 3] = [KEY, VERSION, UPLOAD_ORDER];
 
 /// Returns the key at which a search continues, for operators.
-pub(crate) fn key_at(place: &SearchPlace) -> Option<String> {
-    let name = place.from.get(size_of::<u64>()..)?;
-    let name = if place.table == 0 { name.to_vec() } else { unescaped(name)? };
+pub(crate) fn key_at(cursor: &SearchPlace) -> Option<String> {
+    let name = cursor.from.get(size_of::<u64>()..)?;
+    let name = if cursor.table == 0 { name.to_vec() } else { unescaped(name)? };
     Some(String::from_utf8_lossy(&name).into_owned())
 }
 
-/// Something that a rule removes or moves.
+/// A removal or transition that a rule asks for.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Found {
+pub(crate) struct LifecycleAction {
     pub(crate) key: KeyName,
-    pub(crate) thing: Thing,
+    pub(crate) target: LifecycleTarget,
     /// Its size in bytes. That of an upload is not known.
     pub(crate) size: u64,
-    pub(crate) due: Due,
+    pub(crate) due: RuleDue,
     /// The storage class to which the rule moves it. None if the rule removes it.
     pub(crate) class: Option<StorageClass>,
 }
 
-impl Found {
+impl LifecycleAction {
     /// Returns the condition of a command that names this.
     pub(crate) const fn condition(&self) -> WriteCondition {
-        match self.thing {
-            Thing::Current(judged) => WriteCondition::IfUnchanged(judged),
-            Thing::Noncurrent(_, judged, newer) => WriteCondition::IfNoncurrent { judged, newer },
+        match self.target {
+            LifecycleTarget::Current(judged) => WriteCondition::IfUnchanged(judged),
+            LifecycleTarget::Noncurrent(_, judged, newer) => {
+                WriteCondition::IfNoncurrent { judged, newer }
+            }
             // While versioning is suspended, a new object can have the marker's name by now.
-            Thing::LoneMarker(_) => WriteCondition::IfUnchanged(Judged::ABSENT),
-            Thing::Upload(_) => WriteCondition::None,
+            LifecycleTarget::LoneMarker(_) => WriteCondition::IfUnchanged(ObservedVersion::ABSENT),
+            LifecycleTarget::Upload(_) => WriteCondition::None,
         }
     }
 
     /// Returns the part of a command that moves it. None if the rule removes it.
     pub(crate) fn to_move(&self) -> Option<VersionMove> {
-        let version = match self.thing {
-            Thing::Noncurrent(name, ..) => Some(name),
+        let version = match self.target {
+            LifecycleTarget::Noncurrent(name, ..) => Some(name),
             _ => None,
         };
         Some(VersionMove {
@@ -85,11 +89,11 @@ impl Found {
 
 /// What a rule removes or moves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Thing {
+pub(crate) enum LifecycleTarget {
     /// The current version of the key.
-    Current(Judged),
+    Current(ObservedVersion),
     /// A version that is not current, and how many newer ones the rule keeps.
-    Noncurrent(VersionName, Judged, u32),
+    Noncurrent(VersionName, ObservedVersion, u32),
     /// A delete marker without other versions.
     LoneMarker(VersionName),
     /// An unfinished upload.
@@ -97,7 +101,7 @@ pub(crate) enum Thing {
 }
 
 /// A search for everything that is removed or moved until some time.
-pub(crate) struct Search<'r> {
+pub(crate) struct LifecycleSearch<'r> {
     pub(crate) bucket: BucketId,
     /// See `OmConfig::single_replica_classes`.
     pub(crate) single_replica_classes: &'r [StorageClass],
@@ -107,47 +111,47 @@ pub(crate) struct Search<'r> {
     pub(crate) until_ms: UnixMs,
     /// Maximum number of rows in a page. At least 2.
     pub(crate) rows_max: usize,
-    /// Maximum number of things in a page.
+    /// Maximum number of actions in a page.
     pub(crate) found_max: usize,
 }
 
-/// What a page has.
+/// The result of reading one page.
 #[derive(Default)]
-pub(crate) struct Page {
-    pub(crate) found: Vec<Found>,
+pub(crate) struct LifecyclePage {
+    pub(crate) found: Vec<LifecycleAction>,
     pub(crate) rows: usize,
     pub(crate) damaged: Vec<(Table, Vec<u8>)>,
     /// Where the next page begins. None at the end of the bucket.
     pub(crate) next: Option<SearchPlace>,
 }
 
-impl Search<'_> {
+impl LifecycleSearch<'_> {
     /// Reads the next page.
     pub(crate) fn page(
         &self,
         rows: &impl Rows,
-        mut place: SearchPlace,
-    ) -> Result<Page, StoreError> {
-        let mut page = Page::default();
-        while let Some(table) = TABLES.get(usize::from(place.table)) {
-            if let Some((from, end)) = self.range(*table, &place) {
-                place.from = from.into();
-                let is_over = match *table {
-                    VERSION => self.read_versions(rows, &mut place, &end, &mut page)?,
-                    table => self.read_table(rows, table, &mut place, &end, &mut page)?,
+        mut cursor: SearchPlace,
+    ) -> Result<LifecyclePage, StoreError> {
+        let mut page = LifecyclePage::default();
+        while let Some(table) = TABLES.get(usize::from(cursor.table)) {
+            if let Some((from, end)) = self.range(*table, &cursor) {
+                cursor.from = from.into();
+                let is_finished = match *table {
+                    VERSION => self.read_versions(rows, &mut cursor, &end, &mut page)?,
+                    table => self.read_table(rows, table, &mut cursor, &end, &mut page)?,
                 };
-                if !is_over {
-                    page.next = Some(place);
+                if !is_finished {
+                    page.next = Some(cursor);
                     return Ok(page);
                 }
             }
-            place = SearchPlace { table: place.table + 1, ..SearchPlace::default() };
+            cursor = SearchPlace { table: cursor.table + 1, ..SearchPlace::default() };
         }
         Ok(page)
     }
 
-    /// Returns the rows of a table that rules can be about. None if they are about none.
-    fn range(&self, table: Table, place: &SearchPlace) -> Option<(Vec<u8>, Vec<u8>)> {
+    /// Returns the range of a table's rows to which rules can apply, if there is one.
+    fn range(&self, table: Table, cursor: &SearchPlace) -> Option<(Vec<u8>, Vec<u8>)> {
         let is_concerned = |rule: &wire::lifecycle::Rule| match (table, rule.expiration) {
             (KEY | VERSION, _) if !rule.transitions.is_empty() => true,
             (KEY, Some(Expiration::LoneMarkers(_)) | None) => false,
@@ -157,35 +161,43 @@ impl Search<'_> {
         };
         let mut enabled = self.rules.rules.iter().filter(|rule| rule.is_enabled);
         let prefix = self.rules.prefix().filter(|_| enabled.any(is_concerned))?;
+
         let mut first = self.bucket.to_be_bytes().to_vec();
         match table {
             KEY => first.extend_from_slice(prefix.as_bytes()),
             _ => escape(prefix.as_bytes(), &mut first),
         }
         let end = end_of(&first);
-        Some((first.max(place.from.to_vec()), end))
+        Some((first.max(cursor.from.to_vec()), end))
     }
 
-    fn is_full(&self, page: &Page) -> bool {
+    fn is_full(&self, page: &LifecyclePage) -> bool {
         page.rows >= self.rows_max || page.found.len() >= self.found_max
     }
 
-    fn add(&self, page: &mut Page, name: &[u8], thing: Thing, size: u64, due: Option<Due>) {
+    fn add(
+        &self,
+        page: &mut LifecyclePage,
+        name: &[u8],
+        target: LifecycleTarget,
+        size: u64,
+        due: Option<RuleDue>,
+    ) {
         if let Some(due) = due.filter(|due| due.at_ms <= self.until_ms)
             && let Ok(key) = KeyName::from_bytes(name)
         {
-            page.found.push(Found { key, thing, size, due, class: None });
+            page.found.push(LifecycleAction { key, target, size, due, class: None });
         }
     }
 
     /// Returns to which storage class a version is moved, unless it expires before.
     fn transition(
         &self,
-        version: &Subject<'_>,
+        version: &LifecycleSubject<'_>,
         from: StorageClass,
-        age: Age,
-        expiry: Option<Due>,
-    ) -> Option<(Due, StorageClass)> {
+        age: VersionAge,
+        expiry: Option<RuleDue>,
+    ) -> Option<(RuleDue, StorageClass)> {
         let is_single = |class| self.single_replica_classes.contains(&class);
         let may_get = |class| from.can_move_to(class) && (!is_single(from) || is_single(class));
         let (due, class) = self.rules.transition(version, may_get, age, self.now_ms, self.day)?;
@@ -196,80 +208,84 @@ impl Search<'_> {
 
     fn add_move(
         &self,
-        page: &mut Page,
+        page: &mut LifecyclePage,
         name: &[u8],
-        thing: Thing,
+        target: LifecycleTarget,
         size: u64,
-        transition: Option<(Due, StorageClass)>,
+        transition: Option<(RuleDue, StorageClass)>,
     ) {
         if let Some((due, class)) = transition
             && let Ok(key) = KeyName::from_bytes(name)
         {
-            page.found.push(Found { key, thing, size, due, class: Some(class) });
+            page.found.push(LifecycleAction { key, target, size, due, class: Some(class) });
         }
     }
 
-    /// Reads current versions or uploads. Returns whether the table is over.
+    /// Reads current versions or uploads. Returns whether it reached the end of the table.
     fn read_table(
         &self,
         rows: &impl Rows,
         table: Table,
-        place: &mut SearchPlace,
+        cursor: &mut SearchPlace,
         end: &[u8],
-        page: &mut Page,
+        page: &mut LifecyclePage,
     ) -> Result<bool, StoreError> {
-        let from = place.from.to_vec();
-        let mut is_over = true;
+        let from = cursor.from.to_vec();
+        let mut is_finished = true;
+
         let damaged = rows.scan_readable(table, &from, Some(end), &mut |row_key, value| {
             page.rows += 1;
             match table {
-                KEY => self.judge_current(row_key, value, page)?,
-                _ => self.judge_upload(rows, row_key, value, page)?,
+                KEY => self.evaluate_current(row_key, value, page)?,
+                _ => self.evaluate_upload(rows, row_key, value, page)?,
             }
             if self.is_full(page) {
-                is_over = false;
-                place.from = after(row_key).into();
+                is_finished = false;
+                cursor.from = after(row_key).into();
                 return Ok(ControlFlow::Break(()));
             }
             Ok(ControlFlow::Continue(()))
         })?;
+
         page.damaged.extend(damaged.into_iter().map(|row_key| (table, row_key)));
-        Ok(is_over)
+        Ok(is_finished)
     }
 
-    fn judge_current(
+    fn evaluate_current(
         &self,
         row_key: &[u8],
         value: &[u8],
-        page: &mut Page,
+        page: &mut LifecyclePage,
     ) -> Result<(), StoreError> {
         let name = &row_key[size_of::<u64>()..];
         let Ok(key) = std::str::from_utf8(name) else { return Ok(()) };
         let head = KeyRow::decode_head(row_key, value)?;
-        let judge = |tags| {
-            let object = Subject { key, size: Some(head.size), tags };
+
+        let evaluate = |tags| {
+            let object = LifecycleSubject { key, size: Some(head.size), tags };
             let expiry = self.rules.expiry(&object, head.modified_ms, self.day);
-            let age = Age::Current(head.modified_ms);
+            let age = VersionAge::Current(head.modified_ms);
             let transition = self.transition(&object, head.storage_class, age, expiry);
             (expiry.filter(|due| due.at_ms <= self.until_ms), transition)
         };
+
         // The tags are further back in the row.
-        if judge(None) != (None, None) {
+        if evaluate(None) != (None, None) {
             let row = KeyRow::decode(row_key, value)?;
-            let (expiry, transition) = judge(Some(&row.rest.state.settings.tags));
-            let thing = Thing::Current(row.judged());
-            self.add_move(page, name, thing, head.size, transition);
-            self.add(page, name, thing, head.size, expiry);
+            let (expiry, transition) = evaluate(Some(&row.rest.state.settings.tags));
+            let target = LifecycleTarget::Current(row.judged());
+            self.add_move(page, name, target, head.size, transition);
+            self.add(page, name, target, head.size, expiry);
         }
         Ok(())
     }
 
-    fn judge_upload(
+    fn evaluate_upload(
         &self,
         rows: &impl Rows,
         row_key: &[u8],
         value: &[u8],
-        page: &mut Page,
+        page: &mut LifecyclePage,
     ) -> Result<(), StoreError> {
         let id = value.first_chunk().ok_or_else(|| corrupt(UPLOAD_ORDER, row_key))?;
         let upload = WriteId::from_row_key(*id);
@@ -281,38 +297,41 @@ impl Search<'_> {
             }
             row => row?,
         };
+
         if let Some(row) = row.filter(|row| row.completed.is_none()) {
             let due = self.rules.upload_expiry(row.key.as_str(), row.initiated_ms, self.day);
-            self.add(page, row.key.as_bytes(), Thing::Upload(upload), 0, due);
+            self.add(page, row.key.as_bytes(), LifecycleTarget::Upload(upload), 0, due);
         }
         Ok(())
     }
 
-    /// Reads versions that are not current. Returns whether the table is over.
+    /// Reads versions that are not current. Returns whether it reached the end of the table.
     fn read_versions(
         &self,
         rows: &impl Rows,
-        place: &mut SearchPlace,
+        cursor: &mut SearchPlace,
         end: &[u8],
-        page: &mut Page,
+        page: &mut LifecyclePage,
     ) -> Result<bool, StoreError> {
-        let from = place.from.to_vec();
-        let mut above = place.above.take().unwrap_or_default();
+        let from = cursor.from.to_vec();
+        let mut above = cursor.above.take().unwrap_or_default();
         // The newest version of a key, if that is a delete marker and nothing older was read yet.
         let mut marker: Option<(Vec<u8>, DeleteMarker)> = None;
-        let mut is_over = true;
+        let mut is_finished = true;
+
         let damaged = rows.scan_readable(VERSION, &from, Some(end), &mut |row_key, value| {
             page.rows += 1;
             let row = VersionRow::decode(row_key, value)?;
             let prefix = &row_key[..row_key.len().saturating_sub(VersionOrder::BYTES)];
             if above.prefix.as_slice() != prefix {
                 if let Some((row_key, marker)) = marker.take() {
-                    self.judge_lone_marker(&row_key, &marker, page);
+                    self.evaluate_lone_marker(&row_key, &marker, page);
                 }
                 let modified_ms = current_since(rows, prefix)?;
                 above =
                     VersionsAbove { prefix: prefix.to_vec().into(), modified_ms, noncurrent: 0 };
             }
+
             marker = None;
             let is_newest = above.modified_ms.is_none();
             let modified_ms = match &row {
@@ -323,50 +342,58 @@ impl Search<'_> {
                 VersionRow::Marker(newest) if is_newest => {
                     marker = Some((row_key.to_vec(), newest))
                 }
-                row => self.judge_noncurrent(row_key, row, &mut above, page),
+                row => self.evaluate_noncurrent(row_key, row, &mut above, page),
             }
             above.modified_ms = Some(modified_ms);
+
             if self.is_full(page) {
-                is_over = false;
+                is_finished = false;
                 // Whether the marker is alone is decided when it is read again with what follows.
-                *place = match marker.take() {
+                *cursor = match marker.take() {
                     Some((row_key, _)) => {
-                        SearchPlace { from: row_key.into(), above: None, ..*place }
+                        SearchPlace { from: row_key.into(), above: None, ..*cursor }
                     }
                     None => SearchPlace {
                         from: after(row_key).into(),
                         above: Some(above.clone()),
-                        ..*place
+                        ..*cursor
                     },
                 };
                 return Ok(ControlFlow::Break(()));
             }
             Ok(ControlFlow::Continue(()))
         })?;
+
         if let Some((row_key, marker)) = marker {
-            self.judge_lone_marker(&row_key, &marker, page);
+            self.evaluate_lone_marker(&row_key, &marker, page);
         }
         page.damaged.extend(damaged.into_iter().map(|row_key| (VERSION, row_key)));
-        Ok(is_over)
+        Ok(is_finished)
     }
 
-    fn judge_lone_marker(&self, row_key: &[u8], marker: &DeleteMarker, page: &mut Page) {
+    fn evaluate_lone_marker(
+        &self,
+        row_key: &[u8],
+        marker: &DeleteMarker,
+        page: &mut LifecyclePage,
+    ) {
         let Some(name) = name_of(row_key) else { return };
         let Ok(key) = std::str::from_utf8(&name) else { return };
         let due = self.rules.marker_expiry(key, marker.modified_ms, self.day);
-        self.add(page, &name, Thing::LoneMarker(marker.name()), 0, due);
+        self.add(page, &name, LifecycleTarget::LoneMarker(marker.name()), 0, due);
     }
 
     /// Judges a version that is older than another one of its key.
-    fn judge_noncurrent(
+    fn evaluate_noncurrent(
         &self,
         row_key: &[u8],
         row: VersionRow,
         above: &mut VersionsAbove,
-        page: &mut Page,
+        page: &mut LifecyclePage,
     ) {
         let Some(name) = name_of(row_key) else { return };
         let Ok(key) = std::str::from_utf8(&name) else { return };
+
         let newer = above.noncurrent;
         let version = row.name();
         let (subject, judged, since_ms, kept_until_ms) = match &row {
@@ -374,32 +401,37 @@ impl Search<'_> {
                 above.noncurrent = newer.saturating_add(1);
                 let settings = &row.rest.state.settings;
                 let subject =
-                    Subject { key, size: Some(row.head.size), tags: Some(&settings.tags) };
+                    LifecycleSubject { key, size: Some(row.head.size), tags: Some(&settings.tags) };
                 (subject, row.judged(), row.rest.state.noncurrent_ms, kept_until(settings))
             }
-            VersionRow::Marker(_) => (Subject::without_data(key), Judged::ABSENT, None, 0),
+            VersionRow::Marker(_) => {
+                (LifecycleSubject::without_data(key), ObservedVersion::ABSENT, None, 0)
+            }
         };
+
         let Some(since_ms) = since_ms.or(above.modified_ms) else { return };
         let due = self.rules.noncurrent_expiry(&subject, since_ms, newer, self.day);
-        let due = due.map(|due| Due { at_ms: due.at_ms.max(kept_until_ms), ..due });
+        let due = due.map(|due| RuleDue { at_ms: due.at_ms.max(kept_until_ms), ..due });
+
         if let VersionRow::Object(row) = &row {
-            let age = Age::Noncurrent { since_ms, newer };
+            let age = VersionAge::Noncurrent { since_ms, newer };
             let transition = self.transition(&subject, row.head.storage_class, age, due);
             // Whether enough newer versions are left matters only for deletions.
             self.add_move(
                 page,
                 &name,
-                Thing::Noncurrent(version, judged, 0),
+                LifecycleTarget::Noncurrent(version, judged, 0),
                 row.head.size,
                 transition,
             );
         }
+
         let noncurrent = due.and_then(|due| self.rules.rules[due.rule].noncurrent);
         let keep = noncurrent.and_then(|noncurrent| noncurrent.keep).unwrap_or(0);
         self.add(
             page,
             &name,
-            Thing::Noncurrent(version, judged, keep),
+            LifecycleTarget::Noncurrent(version, judged, keep),
             subject.size.unwrap_or(0),
             due,
         );
@@ -437,7 +469,7 @@ impl Apply for NoteLifecycle {
     type Output = ();
     const PRIORITY: Priority = Priority::Freeing;
 
-    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+    fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
         txn.put(META, META_LIFECYCLE, &self.progress)?;
         Ok(())
     }
@@ -447,7 +479,7 @@ impl Apply for PauseLifecycle {
     type Output = ();
     const PRIORITY: Priority = Priority::Freeing;
 
-    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+    fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
         if self.is_paused {
             txn.put(META, META_LIFECYCLE_PAUSED, &1u64)?;
         } else {
@@ -463,12 +495,12 @@ impl DirectCall for PauseLifecycle {}
 impl Apply for MoveVersions {
     type Output = Vec<bool>;
 
-    fn apply(self, txn: &mut Txn) -> Result<Vec<bool>, Stop> {
+    fn apply(self, txn: &mut Txn) -> Result<Vec<bool>, StateError> {
         let bucket = bucket::check(txn, txn.current, &self.bucket)?;
         let mut moved = Vec::with_capacity(self.moves.len());
         for version in &self.moves {
             moved.push(match move_version(txn, &bucket, version) {
-                Err(Stop::Reject(_)) => false,
+                Err(StateError::Reject(_)) => false,
                 is_moved => is_moved?,
             });
         }
@@ -480,19 +512,20 @@ fn move_version(
     txn: &mut Txn<'_, '_>,
     bucket: &Bucket,
     command: &VersionMove,
-) -> Result<bool, Stop> {
+) -> Result<bool, StateError> {
     let VersionMove { key, version, condition, class } = command;
     let found = match version {
         Some(name) => version::find_if(txn, bucket, key, *name, condition.clone())?,
         None => {
             let row = version::current(txn, bucket.id, key)?;
             condition::check(condition, row.as_ref())?;
-            row.map(|row| (Place::Current, VersionRow::Object(row)))
+            row.map(|row| (VersionLocation::Current, VersionRow::Object(row)))
         }
     };
-    let Some((place, VersionRow::Object(mut row))) = found else { return Ok(false) };
+
+    let Some((location, VersionRow::Object(mut row))) = found else { return Ok(false) };
     row.head.storage_class = *class;
     row.rest.state.changed_index = txn.index;
-    version::put_back(txn, bucket.id, key, place, row)?;
+    version::put_back(txn, bucket.id, key, location, row)?;
     Ok(true)
 }

@@ -45,9 +45,9 @@ fn find(haystack: &[u8], needle: &[u8]) -> Option<usize> {
 }
 
 /// Where one scan of a page ended.
-enum Step {
+enum ScanEnd {
     /// After a common prefix, because everything under it must be skipped.
-    Past(Vec<u8>),
+    AfterPrefix(Vec<u8>),
     /// At the first row that did not fit into the page.
     Truncated,
     /// At the end of the range.
@@ -65,32 +65,36 @@ pub(crate) fn list_keys(
     if max == 0 {
         return Ok(page);
     }
+
     let base = bucket.to_be_bytes();
     let (prefix, delimiter) = (request.prefix.as_bytes(), request.delimiter.as_bytes());
     let end = end_of(&[&base, prefix].concat());
     let mut from =
         [&base, start_name(prefix, delimiter, request.after.as_bytes()).as_slice()].concat();
+
     loop {
         let step = scan_page(rows, KEY, &from, &end, &mut |row_key, value| {
             if page.items.len() == max {
-                return Ok(Some(Step::Truncated));
+                return Ok(Some(ScanEnd::Truncated));
             }
+
             let name = &row_key[base.len()..];
             if let Some(common) = common_prefix(name, prefix, delimiter) {
                 page.items.push(ListItem::Prefix(text_of(KEY, row_key, common)?));
-                return Ok(Some(Step::Past(common.to_vec())));
+                return Ok(Some(ScanEnd::AfterPrefix(common.to_vec())));
             }
             let key = KeyName::from_bytes(name).map_err(|_| corrupt(KEY, row_key))?;
             page.items.push(ListItem::Key(key, KeyRow::decode_head(row_key, value)?));
             Ok(None)
         })?;
+
         match step {
-            Step::Past(common) => from = end_of(&[base.as_slice(), &common].concat()),
-            Step::Truncated => {
+            ScanEnd::AfterPrefix(common) => from = end_of(&[base.as_slice(), &common].concat()),
+            ScanEnd::Truncated => {
                 page.is_truncated = true;
                 return Ok(page);
             }
-            Step::Done => return Ok(page),
+            ScanEnd::Done => return Ok(page),
         }
     }
 }
@@ -110,7 +114,7 @@ pub(super) fn start_name(prefix: &[u8], delimiter: &[u8], after: &[u8]) -> Vec<u
 }
 
 /// Adds a row to the page. If it returns a step, the scan ends.
-type VisitRow<'a> = dyn FnMut(&[u8], &[u8]) -> Result<Option<Step>, StoreError> + 'a;
+type VisitRow<'a> = dyn FnMut(&[u8], &[u8]) -> Result<Option<ScanEnd>, StoreError> + 'a;
 
 fn scan_page(
     rows: &impl Rows,
@@ -118,8 +122,8 @@ fn scan_page(
     from: &[u8],
     end: &[u8],
     visit: &mut VisitRow<'_>,
-) -> Result<Step, StoreError> {
-    let mut outcome = Ok(Step::Done);
+) -> Result<ScanEnd, StoreError> {
+    let mut outcome = Ok(ScanEnd::Done);
     rows.scan(table, from, Some(end), &mut |row_key, value| match visit(row_key, value) {
         Ok(None) => ControlFlow::Continue(()),
         Ok(Some(step)) => {
@@ -150,38 +154,44 @@ pub(crate) fn list_uploads(
     if max == 0 {
         return Ok(page);
     }
+
     let base = bucket.to_be_bytes();
     let (prefix, delimiter) = (request.prefix.as_bytes(), request.delimiter.as_bytes());
     let prefix_key = escaped(&base, prefix);
     let end = end_of(&prefix_key);
     let mut from = first_upload(rows, bucket, request)?.max(prefix_key);
+
     let mut found: Vec<(usize, WriteId)> = Vec::new();
     loop {
         let step = scan_page(rows, UPLOAD_ORDER, &from, &end, &mut |row_key, value| {
             if page.items.len() + found.len() == max {
-                return Ok(Some(Step::Truncated));
+                return Ok(Some(ScanEnd::Truncated));
             }
+
             let name =
                 unescaped(&row_key[base.len()..]).ok_or_else(|| corrupt(UPLOAD_ORDER, row_key))?;
             if let Some(common) = common_prefix(&name, prefix, delimiter) {
                 page.items.push(UploadItem::Prefix(text_of(UPLOAD_ORDER, row_key, common)?));
-                return Ok(Some(Step::Past(common.to_vec())));
+                return Ok(Some(ScanEnd::AfterPrefix(common.to_vec())));
             }
+
             let id = value.first_chunk().ok_or_else(|| corrupt(UPLOAD_ORDER, row_key))?;
             // The uploads are read after the scan. Remember how many prefixes come before each of
             // them.
             found.push((page.items.len(), WriteId::from_row_key(*id)));
             Ok(None)
         })?;
+
         match step {
-            Step::Past(common) => from = end_of(&escaped(&base, &common)),
-            Step::Truncated => {
+            ScanEnd::AfterPrefix(common) => from = end_of(&escaped(&base, &common)),
+            ScanEnd::Truncated => {
                 page.is_truncated = true;
                 break;
             }
-            Step::Done => break,
+            ScanEnd::Done => break,
         }
     }
+
     page.items = with_uploads(rows, bucket, page.items, found)?;
     Ok(page)
 }
@@ -196,6 +206,7 @@ fn with_uploads(
     let mut items = Vec::with_capacity(prefixes.len() + found.len());
     let mut prefixes = prefixes.into_iter();
     let mut passed = 0;
+
     for (before, upload) in found {
         items.extend(prefixes.by_ref().take(before - passed));
         passed = before;
@@ -218,6 +229,7 @@ fn first_upload(
     if after.is_empty() {
         return Ok(base.to_vec());
     }
+
     let (prefix, delimiter) = (request.prefix.as_bytes(), request.delimiter.as_bytes());
     if common_prefix(after, prefix, delimiter) == Some(after) {
         return Ok(end_of(&escaped(&base, after)));
@@ -226,6 +238,7 @@ fn first_upload(
         // Start after all uploads of that key, but before any longer key.
         return Ok(end_of(&[escaped(&base, after).as_slice(), &ESCAPE_END].concat()));
     };
+
     let row = rows.row::<UploadRow>(UPLOAD, &upload_row_key(bucket, upload))?;
     // The upload may be gone by now. It was created after its session was opened, so starting at
     // the index of the session may list some uploads again, but skips none.

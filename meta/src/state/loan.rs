@@ -20,7 +20,7 @@ use wire::om::{Rejection, ReleaseBlocks, WriteContext};
 
 use crate::state::command::{Apply, DirectCall, ExpireLoans, TakeLoan};
 use crate::state::schema::{LEASE, LOAN, LOAN_SESSION, LeaseRow, LoanRow, Work, decode, pair};
-use crate::state::{Lent, RowsExt, Stop, Txn, block, work};
+use crate::state::{Lent, RowsExt, StateError, Txn, block, work};
 
 /// Up to this many released ids are freed by the command itself. More are queued.
 const FREED_AT_ONCE_MAX: usize = 32;
@@ -35,18 +35,20 @@ impl Apply for TakeLoan {
         Some(self.context)
     }
 
-    fn apply(self, txn: &mut Txn) -> Result<Option<Lent>, Stop> {
+    fn apply(self, txn: &mut Txn) -> Result<Option<Lent>, StateError> {
         let lease_key = self.lease.to_be_bytes();
         let Some(mut lease) =
             txn.row::<LeaseRow>(LEASE, &lease_key)?.filter(|lease| lease.left() > 0)
         else {
             return Ok(None);
         };
+
         let wanted = self.count.clamp(1, LOAN_IDS_MAX);
         let count = u64::from(wanted).min(lease.left()) as u16;
         let first = LocalId(lease.first.0 + lease.used);
         lease.used += u64::from(count);
         lease.is_ended = lease.used == lease.count;
+
         let lent = Lent {
             id: LoanId(txn.index),
             container: lease.container,
@@ -63,6 +65,7 @@ impl Apply for TakeLoan {
             count,
             left: full_bits(count),
         };
+
         txn.put(LEASE, &lease_key, &lease)?;
         txn.put(LOAN, &pair(lent.container.0, first.0), &row)?;
         txn.put_bytes(
@@ -84,11 +87,11 @@ fn full_bits(count: u16) -> ByteBuf {
 
 /// The loans that a command changes. Each is read once and written once.
 #[derive(Default)]
-pub(crate) struct Loans {
+pub(crate) struct LoanChanges {
     by_first: BTreeMap<(ContainerId, LocalId), (LoanRow, bool)>,
 }
 
-impl Loans {
+impl LoanChanges {
     /// Takes an id out of its loan. Returns false if it is not on loan to `session`.
     pub(crate) fn take_id(
         &mut self,
@@ -115,6 +118,7 @@ impl Loans {
             }
             self.by_first.insert(first, (row, false));
         }
+
         let Some((first, (row, is_changed))) = self.by_first.range_mut(..=key).next_back() else {
             return Ok(false);
         };
@@ -123,6 +127,7 @@ impl Loans {
         if row.session != session || row.left[distance / 8] & mask == 0 {
             return Ok(false);
         }
+
         row.left[distance / 8] &= !mask;
         *is_changed = true;
         Ok(true)
@@ -169,15 +174,16 @@ impl Apply for ReleaseBlocks {
         Some(self.context)
     }
 
-    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+    fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
         if self.blocks.len() > usize::from(LOAN_IDS_MAX) {
             return Err(Rejection::Invalid(format!(
                 "more than {LOAN_IDS_MAX} blocks in one release"
             ))
             .into());
         }
+
         let session = self.context.session;
-        let mut loans = Loans::default();
+        let mut loans = LoanChanges::default();
         let mut released = Vec::new();
         for block in &self.blocks {
             if loans.take_id(txn, session, *block)? {
@@ -188,12 +194,14 @@ impl Apply for ReleaseBlocks {
         if let Some(loan) = self.loan {
             end_by_id(txn, session, loan)?;
         }
+
         if released.len() <= FREED_AT_ONCE_MAX {
             for block in released {
                 block::free_lent(txn, block)?;
             }
             return Ok(());
         }
+
         let mut by_container: BTreeMap<ContainerId, Vec<LocalId>> = BTreeMap::new();
         for block in released {
             by_container.entry(block.container).or_default().push(block.local);
@@ -259,7 +267,7 @@ impl Apply for ExpireLoans {
     type Output = u32;
     const PRIORITY: Priority = Priority::Freeing;
 
-    fn apply(self, txn: &mut Txn) -> Result<u32, Stop> {
+    fn apply(self, txn: &mut Txn) -> Result<u32, StateError> {
         let mut ended = 0;
         for (container, first) in self.loans.iter().take(LOANS_ENDED_MAX) {
             if let Some(row) = txn.row::<LoanRow>(LOAN, &pair(container.0, first.0))?

@@ -66,6 +66,7 @@ pub(crate) fn settings_of_new(
         let is_locked = settings.retention.is_some() || settings.legal_hold.is_some();
         return if is_locked { Err(Rejection::NoObjectLock) } else { Ok(settings) };
     };
+
     let default = lock
         .default_retention
         .map(|(mode, period)| Retention { mode, until_ms: now_ms.saturating_add(period.to_ms()) });

@@ -8,7 +8,7 @@ use wire::limits::COMMAND_ROWS_MAX;
 use crate::state::command::Command;
 use crate::state::schema::{ClockRow, META, META_CLOCK, TABLES, encode};
 use crate::state::usage::UsageDeltas;
-use crate::state::{Current, Reply, RowsExt, Txn, restored, session, usage};
+use crate::state::{ClusterSettings, Reply, RowsExt, Txn, restored, session, usage};
 
 /// OM's state machine. Its fields are copies of rows, and changes that `finish_batch` writes to
 /// rows.
@@ -16,7 +16,7 @@ use crate::state::{Current, Reply, RowsExt, Txn, restored, session, usage};
 pub(crate) struct OmState {
     clock: ClockRow,
     clock_is_dirty: bool,
-    current: Current,
+    current: ClusterSettings,
     usage: UsageDeltas,
 }
 

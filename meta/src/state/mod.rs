@@ -71,22 +71,22 @@ pub(crate) use self::reply::{Lent, Output, Reply};
 use crate::state::schema::{DefaultsRow, META, META_ACCESS_VERSION, META_DEFAULTS, decode, encode};
 use crate::state::usage::UsageDeltas;
 
-/// Why a command or call was stopped.
+/// Why a command or call failed.
 #[derive(Debug)]
-pub(crate) enum Stop {
+pub(crate) enum StateError {
     /// The request does not fit the state. The caller is told why.
     Reject(Rejection),
     /// Rows could not be read, so there is no answer.
     Fault(StoreError),
 }
 
-impl From<Rejection> for Stop {
+impl From<Rejection> for StateError {
     fn from(rejection: Rejection) -> Self {
         Self::Reject(rejection)
     }
 }
 
-impl From<StoreError> for Stop {
+impl From<StoreError> for StateError {
     fn from(error: StoreError) -> Self {
         Self::Fault(error)
     }
@@ -95,10 +95,10 @@ impl From<StoreError> for Stop {
 /// Counts for operators stop at this number.
 pub(crate) const COUNTED_MAX: usize = 10_000;
 /// Maximum number of damaged rows that one scan skips.
-pub(crate) const DAMAGED_PASSED_MAX: usize = 240;
+pub(crate) const DAMAGED_SKIPPED_MAX: usize = 240;
 
 /// The result of a read that skips damaged rows.
-pub(crate) struct Readable<T> {
+pub(crate) struct ReadableRows<T> {
     /// (row key, decoded row).
     pub(crate) rows: Vec<(Vec<u8>, T)>,
     /// Row keys of the damaged rows in between.
@@ -136,7 +136,7 @@ impl Bucket {
 
 /// What every call is checked against, and the defaults of buckets.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Current {
+pub(crate) struct ClusterSettings {
     /// Counts changes of users and access keys.
     pub(crate) access_version: u64,
     /// The cluster's defaults.
@@ -170,6 +170,7 @@ pub(crate) trait RowsExt: Rows {
         if count_max == 0 {
             return Ok(rows);
         }
+
         self.scan(table, from, to, &mut |row_key, value| {
             match decode(table, row_key, value) {
                 Ok(row) => rows.push((row_key.to_vec(), row)),
@@ -184,7 +185,7 @@ pub(crate) trait RowsExt: Rows {
     }
 
     /// Calls `visit` for the readable rows of `[from, to)` until it breaks. Returns the keys of the
-    /// damaged rows. Fails if there are more than [`DAMAGED_PASSED_MAX`]. This is only for reads,
+    /// damaged rows. Fails if there are more than [`DAMAGED_SKIPPED_MAX`]. This is only for reads,
     /// never for apply.
     fn scan_readable(
         &self,
@@ -205,10 +206,11 @@ pub(crate) trait RowsExt: Rows {
                         ControlFlow::Break(())
                     }
                 });
+
             match scanned.and(fault.map_or(Ok(()), Err)) {
                 Ok(()) => return Ok(damaged),
                 Err(StoreError::Corrupt { table: at, row_key })
-                    if at == table.name() && damaged.len() < DAMAGED_PASSED_MAX =>
+                    if at == table.name() && damaged.len() < DAMAGED_SKIPPED_MAX =>
                 {
                     from = after(&row_key);
                     damaged.push(row_key);
@@ -225,7 +227,7 @@ pub(crate) trait RowsExt: Rows {
         from: &[u8],
         to: Option<&[u8]>,
         count_max: usize,
-    ) -> Result<Readable<T>, StoreError> {
+    ) -> Result<ReadableRows<T>, StoreError> {
         let mut rows: Vec<(Vec<u8>, T)> = Vec::new();
         let damaged = self.scan_readable(table, from, to, &mut |row_key, value| {
             rows.push((row_key.to_vec(), decode(table, row_key, value)?));
@@ -235,9 +237,10 @@ pub(crate) trait RowsExt: Rows {
                 ControlFlow::Continue(())
             })
         })?;
+
         let next =
             rows.last().filter(|_| rows.len() >= count_max).map(|(row_key, _)| after(row_key));
-        Ok(Readable { rows, damaged, next })
+        Ok(ReadableRows { rows, damaged, next })
     }
 
     /// Counts the readable rows of a table, up to `COUNTED_MAX`.
@@ -255,8 +258,8 @@ pub(crate) trait RowsExt: Rows {
     }
 
     /// Returns what every call is checked against.
-    fn current(&self) -> Result<Current, StoreError> {
-        Ok(Current {
+    fn current(&self) -> Result<ClusterSettings, StoreError> {
+        Ok(ClusterSettings {
             access_version: self.row(META, META_ACCESS_VERSION)?.unwrap_or(0),
             defaults: self.row(META, META_DEFAULTS)?.unwrap_or_default(),
         })
@@ -277,10 +280,10 @@ pub(crate) struct Txn<'a, 'b> {
     pub(crate) retention_ms: UnixMs,
     /// The latest time of any command.
     order_ms: UnixMs,
-    /// Whether a version of this program logged it that did not count uploads.
+    /// Whether it was logged by an earlier version of this program, which did not count uploads.
     is_legacy: bool,
     /// What calls are checked against.
-    pub(crate) current: Current,
+    pub(crate) current: ClusterSettings,
     /// Changes of the counters by earlier commands that are not written to their rows yet.
     pub(crate) pending: &'a UsageDeltas,
     /// Changes of the counters, kept only if the command succeeds.

@@ -31,17 +31,17 @@ use wire::om::{
     ListParts, PartPage, PartRun, Rejection, UploadCompleted, VersionName, WriteContext,
 };
 
-use crate::state::checksum::{PartSums, combine, etag_of, value_of};
+use crate::state::checksum::{PartChecksums, combine, etag_of, value_of};
 use crate::state::command::{Apply, CountUploads, DirectCall, ExpireUploads};
-use crate::state::key::Taken;
+use crate::state::key::BlockTransfer;
 use crate::state::schema::{
     KeyRest, KeyRow, KeyState, PART, PartRow, UPLOAD, UPLOAD_DONE, UPLOAD_ORDER, UploadDoneRow,
     UploadRow, Work, decode, part_row_key, upload_order_row_key, upload_row_key,
 };
-use crate::state::version::{self, Cause};
+use crate::state::version::{self, ChangeCause};
 use crate::state::{
-    Bucket, RowsExt, Stop, Txn, block, bucket, deletion, end_of, key, layout, lock, upload_usage,
-    work,
+    Bucket, RowsExt, StateError, Txn, block, bucket, deletion, end_of, key, layout, lock,
+    upload_usage, work,
 };
 
 /// Maximum number of completed uploads that one command forgets. Each takes two rows.
@@ -53,7 +53,7 @@ fn any(
     bucket: BucketId,
     key: &KeyName,
     upload: WriteId,
-) -> Result<UploadRow, Stop> {
+) -> Result<UploadRow, StateError> {
     let row = rows.row::<UploadRow>(UPLOAD, &upload_row_key(bucket, upload))?;
     Ok(row.filter(|row| row.key == *key).ok_or(Rejection::NoSuchUpload)?)
 }
@@ -64,7 +64,7 @@ pub(crate) fn get(
     bucket: BucketId,
     key: &KeyName,
     upload: WriteId,
-) -> Result<UploadRow, Stop> {
+) -> Result<UploadRow, StateError> {
     let row = any(rows, bucket, key, upload)?;
     if row.completed.is_some() { Err(Rejection::NoSuchUpload.into()) } else { Ok(row) }
 }
@@ -76,7 +76,7 @@ impl Apply for CreateUpload {
         Some(self.context)
     }
 
-    fn apply(self, txn: &mut Txn) -> Result<WriteId, Stop> {
+    fn apply(self, txn: &mut Txn) -> Result<WriteId, StateError> {
         let bucket = bucket::check(txn, txn.current, &self.bucket)?;
         // Refuse what Complete would refuse. The default retention is added then.
         lock::settings_of_new(&bucket, self.options.settings.clone(), txn.retention_ms)?;
@@ -99,6 +99,7 @@ impl Apply for CreateUpload {
             completed: None,
             options: self.options,
         };
+
         txn.put(UPLOAD, &upload_row_key(bucket.id, upload), &row)?;
         let order_key = upload_order_row_key(bucket.id, row.key.as_bytes(), txn.index);
         txn.put_bytes(UPLOAD_ORDER, &order_key, &upload.to_row_key())?;
@@ -120,7 +121,7 @@ impl Apply for CountUploads {
     type Output = u32;
     const PRIORITY: Priority = Priority::Freeing;
 
-    fn apply(self, txn: &mut Txn) -> Result<u32, Stop> {
+    fn apply(self, txn: &mut Txn) -> Result<u32, StateError> {
         let mut counted = 0;
         for (bucket, upload) in self.uploads.iter().copied().take(upload_usage::UPLOADS_COUNTED_MAX)
         {
@@ -143,26 +144,29 @@ impl Apply for CommitPart {
         Some(self.context)
     }
 
-    fn apply(self, txn: &mut Txn) -> Result<KeyCommitted, Stop> {
+    fn apply(self, txn: &mut Txn) -> Result<KeyCommitted, StateError> {
         let bucket = bucket::check(txn, txn.current, &self.bucket)?;
         if !(1..=PARTS_MAX).contains(&self.part) {
             return Err(
                 Rejection::Invalid(format!("part numbers run from 1 to {PARTS_MAX}")).into()
             );
         }
+
         let upload = get(txn, bucket.id, &self.key, self.upload)?;
         let session = self.context.session;
         let size = key::stored_size(self.size, upload.attributes.encryption.as_ref());
         let loans = match key::take_blocks(txn, session, self.upload, size, &self.blocks)? {
-            Taken::Now(loans) => loans,
-            Taken::Earlier(reply) => return Ok(reply),
+            BlockTransfer::Pending(loans) => loans,
+            BlockTransfer::AlreadyCommitted(reply) => return Ok(reply),
         };
+
         let row_key = part_row_key(self.upload, self.part);
         let old = txn.row::<PartRow>(PART, &row_key)?;
         let old_size = old.as_ref().map_or(0, |old| old.size);
         upload_usage::replace_part(txn, &bucket, self.upload, old_size, self.size)?;
         loans.store(txn)?;
         block::own(txn, &self.blocks, self.upload, &bucket, &self.key)?;
+
         let row = PartRow {
             size: self.size,
             etag: self.etag,
@@ -174,6 +178,7 @@ impl Apply for CommitPart {
         if let Some(old) = old {
             deletion::release_blocks(txn, self.upload, &old.blocks)?;
         }
+
         Ok(KeyCommitted { version: txn.key_version(&bucket), modified_ms: txn.now_ms })
     }
 }
@@ -187,7 +192,7 @@ impl Apply for CompleteUpload {
         Some(self.context)
     }
 
-    fn apply(self, txn: &mut Txn) -> Result<UploadCompleted, Stop> {
+    fn apply(self, txn: &mut Txn) -> Result<UploadCompleted, StateError> {
         let bucket = bucket::check(txn, txn.current, &self.bucket)?;
         let upload = any(txn, bucket.id, &self.key, self.upload)?;
         if let Some(completed) = upload.completed {
@@ -197,11 +202,16 @@ impl Apply for CompleteUpload {
                 Err(Rejection::NoSuchUpload.into())
             };
         }
+
         let parts = chosen_parts(txn, &self)?;
         check_sizes(&parts)?;
-        let sums: Vec<PartSums<'_>> = parts
+        let sums: Vec<PartChecksums<'_>> = parts
             .iter()
-            .map(|(_, row)| PartSums { size: row.size, etag: row.etag, checksums: &row.checksums })
+            .map(|(_, row)| PartChecksums {
+                size: row.size,
+                etag: row.etag,
+                checksums: &row.checksums,
+            })
             .collect();
         let size = parts.iter().map(|(_, row)| row.size).sum();
         check_expected(&self, size, &sums)?;
@@ -219,6 +229,7 @@ impl Apply for CompleteUpload {
                 .is_versioning_enabled()
                 .then(|| VersionName::Id(version.at(txn.now_ms))),
         };
+
         let settings =
             lock::settings_of_new(&bucket, upload.options.settings.clone(), txn.retention_ms)?;
         upload_usage::end(txn, &bucket, self.upload)?;
@@ -226,7 +237,7 @@ impl Apply for CompleteUpload {
             txn,
             &bucket,
             &self.key,
-            Cause::Complete,
+            ChangeCause::Complete,
             self.condition.clone(),
             |txn| {
                 let blocks = parts.iter().flat_map(|(_, row)| row.blocks.iter().copied());
@@ -255,6 +266,7 @@ impl Apply for CompleteUpload {
                 }))
             },
         )?;
+
         let used = number_runs(parts.iter().map(|(part, _)| *part));
         work::queue(txn, Work::Parts { upload: self.upload, used })?;
         finish(txn, bucket.id, self.upload, upload, completed.clone())?;
@@ -278,6 +290,7 @@ fn is_repeat(command: &CompleteUpload, completed: &UploadCompleted) -> bool {
                 && expected.value != known.value
         })
     };
+
     etags.is_some_and(|etags| etag_of(etags.into_iter()) == completed.etag)
         && command.expected_size.is_none_or(|size| size == completed.size)
         && !completed.checksum.as_ref().is_some_and(denies)
@@ -311,28 +324,33 @@ fn finish(
 }
 
 /// Returns the rows of the parts that Complete names, in order.
-fn chosen_parts(rows: &impl Rows, command: &CompleteUpload) -> Result<Vec<(u32, PartRow)>, Stop> {
+fn chosen_parts(
+    rows: &impl Rows,
+    command: &CompleteUpload,
+) -> Result<Vec<(u32, PartRow)>, StateError> {
     let (Some(first), Some(last)) = (command.parts.first(), command.parts.last()) else {
         return Err(Rejection::Invalid("no part is named".to_owned()).into());
     };
     if !command.parts.is_sorted_by(|a, b| a.part <= b.part) {
         return Err(Rejection::InvalidPartOrder.into());
     }
+
     let from = part_row_key(command.upload, first.part);
     let to = part_row_key(command.upload, last.part.saturating_add(1));
     let mut wanted = named_parts(&command.parts).peekable();
     let mut chosen = Vec::with_capacity(command.parts.len());
-    let mut stop = None;
+    let mut error = None;
     rows.scan(PART, &from, Some(&to), &mut |row_key, value| {
         match choose(&mut wanted, row_key, value) {
             Ok(None) => {}
             Ok(Some(part)) => chosen.push(part),
-            Err(reason) => stop = Some(reason),
+            Err(reason) => error = Some(reason),
         }
-        if stop.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        if error.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     })?;
-    if let Some(stop) = stop {
-        return Err(stop);
+
+    if let Some(error) = error {
+        return Err(error);
     }
     match wanted.next() {
         Some(missing) => Err(Rejection::InvalidPart { part: missing.part, actual: None }.into()),
@@ -344,7 +362,7 @@ fn choose<'a>(
     wanted: &mut Peekable<impl Iterator<Item = &'a CompletedPart>>,
     row_key: &[u8],
     value: &[u8],
-) -> Result<Option<(u32, PartRow)>, Stop> {
+) -> Result<Option<(u32, PartRow)>, StateError> {
     let part = row_key.last_chunk().map_or(0, |bytes| u32::from_be_bytes(*bytes));
     let Some(named) = wanted.peek() else { return Ok(None) };
     if named.part > part {
@@ -353,6 +371,7 @@ fn choose<'a>(
     if named.part < part {
         return Err(Rejection::InvalidPart { part: named.part, actual: None }.into());
     }
+
     let row: PartRow = decode(PART, row_key, value)?;
     if named.etag != Some(row.etag) {
         return Err(Rejection::InvalidPart { part, actual: Some(row.etag) }.into());
@@ -362,6 +381,7 @@ fn choose<'a>(
     {
         return Err(Rejection::InvalidPart { part, actual: Some(row.etag) }.into());
     }
+
     wanted.next();
     Ok(Some((part, row)))
 }
@@ -379,11 +399,12 @@ fn check_sizes(parts: &[(u32, PartRow)]) -> Result<(), Rejection> {
 fn check_expected(
     command: &CompleteUpload,
     size: u64,
-    sums: &[PartSums<'_>],
+    sums: &[PartChecksums<'_>],
 ) -> Result<(), Rejection> {
     if let Some(declared) = command.expected_size.filter(|declared| *declared != size) {
         return Err(Rejection::SizeMismatch { declared, actual: size });
     }
+
     let Some(expected) = &command.expected else { return Ok(()) };
     let algorithm = expected.algorithm;
     let Some(computed) = combine(algorithm, expected.kind, sums) else {
@@ -408,7 +429,7 @@ fn printed(checksum: &Checksum, parts: usize) -> String {
 /// every part has one.
 fn object_checksums(
     asked: Option<(ChecksumAlgorithm, ChecksumKind)>,
-    sums: &[PartSums<'_>],
+    sums: &[PartChecksums<'_>],
 ) -> Vec<Checksum> {
     let always = (ChecksumAlgorithm::Crc64Nvme, ChecksumKind::FullObject);
     let mut checksums: Vec<Checksum> =
@@ -423,7 +444,7 @@ fn object_checksums(
 /// missing or they take too much space.
 fn part_checksums(
     asked: Option<(ChecksumAlgorithm, ChecksumKind)>,
-    sums: &[PartSums<'_>],
+    sums: &[PartChecksums<'_>],
 ) -> ByteBuf {
     let values = asked.map(|(algorithm, _)| {
         let values: Option<Vec<&[u8]>> =
@@ -473,7 +494,7 @@ impl Apply for AbortUpload {
         Some(self.context)
     }
 
-    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+    fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
         let bucket = bucket::check(txn, txn.current, &self.bucket)?;
         let row = get(txn, bucket.id, &self.key, self.upload)?;
         upload_usage::end(txn, &bucket, self.upload)?;
@@ -505,7 +526,7 @@ impl Apply for ExpireUploads {
     type Output = u32;
     const PRIORITY: Priority = Priority::Freeing;
 
-    fn apply(self, txn: &mut Txn) -> Result<u32, Stop> {
+    fn apply(self, txn: &mut Txn) -> Result<u32, StateError> {
         let mut expired = 0;
         for row_key in self.rows.iter().take(UPLOADS_EXPIRED_MAX) {
             let done = txn.row::<UploadDoneRow>(UPLOAD_DONE, row_key)?;
@@ -513,6 +534,7 @@ impl Apply for ExpireUploads {
             else {
                 continue;
             };
+
             txn.delete(UPLOAD, &upload_row_key(done.bucket, done.upload))?;
             txn.delete(UPLOAD_DONE, row_key)?;
             expired += 1;
@@ -525,12 +547,13 @@ pub(crate) fn list_parts(
     rows: &impl Rows,
     bucket: BucketId,
     request: &ListParts,
-) -> Result<PartPage, Stop> {
+) -> Result<PartPage, StateError> {
     let upload = get(rows, bucket, &request.key, request.upload)?;
     let from = part_row_key(request.upload, request.after.saturating_add(1));
     let end = end_of(&request.upload.to_row_key());
     let max = request.max as usize;
     let found = rows.rows::<PartRow>(PART, &from, Some(&end), max.saturating_add(1))?;
+
     let is_truncated = max > 0 && found.len() > max;
     let parts = found.into_iter().take(max).map(|(row_key, row)| {
         row.info(row_key.last_chunk().map_or(0, |bytes| u32::from_be_bytes(*bytes)))

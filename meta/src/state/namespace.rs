@@ -25,16 +25,16 @@ use crate::state::schema::{
     access_row_key, bucket_of_row_key, bucket_row_key, corrupt, decode,
 };
 use crate::state::usage::{self, bucket_usage_key};
-use crate::state::{RowsExt, Stop, Txn, after, bucket, end_of, listing, volume};
+use crate::state::{RowsExt, StateError, Txn, after, bucket, end_of, listing, volume};
 
 /// Maximum number of further owners of a block that are shown. Any number of copies can share a
 /// block.
-const OWNERS_SHOWN_MAX: usize = 16;
+const OWNERS_LISTED_MAX: usize = 16;
 
 impl Apply for CreateNamespaceBucket {
     type Output = ();
 
-    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+    fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
         let Self { volume, name, owner, quota, source } = self;
         if !volume::exists(txn, &volume)? {
             return Err(Rejection::NoSuchVolume.into());
@@ -47,6 +47,7 @@ impl Apply for CreateNamespaceBucket {
                 Err(Rejection::BucketExists { owner: row.owner.id }.into())
             };
         }
+
         if let Some(source) = &source {
             if quota != Quota::default() {
                 return Err(
@@ -55,6 +56,7 @@ impl Apply for CreateNamespaceBucket {
             }
             bucket::check_link(txn, &volume, &name, source)?;
         }
+
         let row = BucketRow {
             id: BucketId(txn.index),
             owner: user(txn, owner)?,
@@ -88,7 +90,7 @@ fn user(rows: &impl Rows, id: UserId) -> Result<UserInfo, StoreError> {
 impl Apply for SetBucketQuota {
     type Output = ();
 
-    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+    fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
         let (found, row) = bucket::resolve(txn, self.volume, self.name)?;
         let row_key = bucket_row_key(found.volume.as_str(), found.name.as_str());
         txn.put(BUCKET, &row_key, &BucketRow { quota: self.quota, ..row })?;
@@ -102,7 +104,7 @@ impl Apply for DeleteNamespaceBucket {
     type Output = ();
     const PRIORITY: Priority = Priority::Freeing;
 
-    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+    fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
         let row = bucket::row(txn, &self.volume, &self.name)?.ok_or(Rejection::NoSuchBucket)?;
         bucket::remove(txn, &self.volume, &self.name, &row)
     }
@@ -115,10 +117,11 @@ impl DirectCall for DeleteNamespaceBucket {}
 pub(crate) fn list(
     rows: &impl Rows,
     request: &ListNamespaceBuckets,
-) -> Result<Vec<NamespaceBucket>, Stop> {
+) -> Result<Vec<NamespaceBucket>, StateError> {
     if !volume::exists(rows, &request.volume)? {
         return Err(Rejection::NoSuchVolume.into());
     }
+
     let prefix = bucket_row_key(request.volume.as_str(), "");
     let from = match request.after.as_str() {
         "" => prefix.clone(),
@@ -126,25 +129,27 @@ pub(crate) fn list(
     };
     let found =
         rows.rows::<BucketRow>(BUCKET, &from, Some(&end_of(&prefix)), request.max as usize)?;
+
     let mut buckets = Vec::with_capacity(found.len());
     for (row_key, row) in found {
         let (_, name) = bucket_of_row_key(&row_key).ok_or_else(|| corrupt(BUCKET, &row_key))?;
-        buckets.push(shown(rows, &request.volume, name, row)?);
+        buckets.push(describe(rows, &request.volume, name, row)?);
     }
     Ok(buckets)
 }
 
-fn shown(
+fn describe(
     rows: &impl Rows,
     volume: &VolumeName,
     name: BucketName,
     row: BucketRow,
-) -> Result<NamespaceBucket, Stop> {
+) -> Result<NamespaceBucket, StateError> {
     let source = match bucket::resolve(rows, volume.clone(), name.clone()) {
         Ok((_, source)) => source,
-        Err(Stop::Reject(_)) => row.clone(),
+        Err(StateError::Reject(_)) => row.clone(),
         Err(fault) => return Err(fault),
     };
+
     let used = usage::read(rows, &bucket_usage_key(source.id))?;
     let hidden = HiddenUsage {
         noncurrent: used.versions.noncurrent.max(0) as u64,
@@ -153,6 +158,7 @@ fn shown(
         uploads: used.uploads.count.max(0) as u64,
         upload_bytes: used.uploads.bytes.max(0) as u64,
     };
+
     Ok(NamespaceBucket {
         volume: volume.as_str().to_owned(),
         name,
@@ -178,6 +184,7 @@ pub(crate) fn container_keys(
     let Some(first) = behind.0.checked_add(1).filter(|_| max > 0) else { return Ok(page) };
     let from = BlockId { container, local: LocalId(first) }.to_row_key();
     let end = end_of(&container.to_be_bytes());
+
     let mut found: Vec<(LocalId, BlockRow)> = Vec::new();
     let mut fault = None;
     rows.scan(BLOCK, &from, Some(&end), &mut |row_key, value| {
@@ -195,12 +202,13 @@ pub(crate) fn container_keys(
     if let Some(error) = fault {
         return Err(error);
     }
+
     for (local, row) in found {
         if page.blocks.len() >= max as usize {
             page.is_truncated = true;
             break;
         }
-        show_block(rows, container, local, row, &mut page.blocks)?;
+        push_owners(rows, container, local, row, &mut page.blocks)?;
     }
     Ok(page)
 }
@@ -218,8 +226,9 @@ pub(crate) fn keys_of(rows: &impl Rows, blocks: &[BlockId]) -> Result<Vec<KeyOfB
             row => row?.filter(|row| row.state == BlockState::Owned),
         };
         let Some(row) = row else { continue };
+
         let mut owners = Vec::new();
-        show_block(rows, block.container, block.local, row, &mut owners)?;
+        push_owners(rows, block.container, block.local, row, &mut owners)?;
         let named = owners.into_iter().map(|owner| KeyOfBlock {
             block: *block,
             bucket: owner.bucket,
@@ -241,6 +250,7 @@ pub(crate) fn names_in(
         let id = row_key.first_chunk().map(|id| BucketId(u64::from_be_bytes(*id)))?;
         name_of(rows, id).ok().flatten()
     };
+
     match table {
         KEY => {
             let key = row_key.get(8..).map(|key| String::from_utf8_lossy(key).into_owned());
@@ -260,7 +270,7 @@ pub(crate) fn names_in(
     }
 }
 
-fn show_block(
+fn push_owners(
     rows: &impl Rows,
     container: ContainerId,
     local: LocalId,
@@ -268,7 +278,7 @@ fn show_block(
     out: &mut Vec<ContainerKey>,
 ) -> Result<(), StoreError> {
     let is_freed = row.state == BlockState::Freed;
-    let shown = |write_id, bucket: Option<String>, key: Option<KeyName>| ContainerKey {
+    let describe = |write_id, bucket: Option<String>, key: Option<KeyName>| ContainerKey {
         local,
         length: row.length,
         is_freed,
@@ -276,16 +286,17 @@ fn show_block(
         bucket,
         key: key.map(String::from),
     };
-    out.push(shown(row.owner, name_of(rows, row.bucket)?, row.key.clone()));
+
+    out.push(describe(row.owner, name_of(rows, row.bucket)?, row.key.clone()));
     if row.references > 1 {
         let prefix = BlockId { container, local }.to_row_key();
         let end = end_of(&prefix);
         for (row_key, other) in
-            rows.rows::<BlockRefRow>(BLOCK_REF, &prefix, Some(&end), OWNERS_SHOWN_MAX)?
+            rows.rows::<BlockRefRow>(BLOCK_REF, &prefix, Some(&end), OWNERS_LISTED_MAX)?
         {
             let write_id =
                 row_key.last_chunk().copied().map(WriteId::from_row_key).unwrap_or_default();
-            out.push(shown(write_id, name_of(rows, other.bucket)?, Some(other.key)));
+            out.push(describe(write_id, name_of(rows, other.bucket)?, Some(other.key)));
         }
     }
     Ok(())

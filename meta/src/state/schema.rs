@@ -25,9 +25,9 @@ use wire::ids::{
 use wire::message_pack;
 use wire::names::{BucketName, KeyName, VolumeName};
 use wire::om::{
-    BucketInfo, BucketSettings, ConfigKind, DeleteMarker, Judged, KeyAttributes, KeyHead, KeyInfo,
-    KeyOrigin, KeySettings, PartInfo, PartRun, StorageClass, UploadCompleted, UploadInfo,
-    UploadOptions, UserId, UserInfo, VersionName,
+    BucketInfo, BucketSettings, ConfigKind, DeleteMarker, KeyAttributes, KeyHead, KeyInfo,
+    KeyOrigin, KeySettings, ObservedVersion, PartInfo, PartRun, StorageClass, UploadCompleted,
+    UploadInfo, UploadOptions, UserId, UserInfo, VersionName,
 };
 use wire::operator::{LifecycleCounts, Quota};
 
@@ -411,9 +411,9 @@ pub(crate) struct KeyRow {
 }
 
 impl KeyRow {
-    /// Returns what a command names that was decided by this row.
-    pub(crate) fn judged(&self) -> Judged {
-        Judged { version: self.rest.version, changed_index: self.rest.state.changed_index }
+    /// Returns the identity of this row, by which a command checks that it has not changed.
+    pub(crate) fn judged(&self) -> ObservedVersion {
+        ObservedVersion { version: self.rest.version, changed_index: self.rest.state.changed_index }
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
@@ -450,6 +450,7 @@ impl KeyRow {
             part_checksums,
             state,
         } = self.rest;
+
         (
             KeyInfo {
                 version,

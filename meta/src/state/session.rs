@@ -21,7 +21,7 @@ use crate::state::command::{Apply, Command, EndSession, OpenSession};
 use crate::state::schema::{
     BLOCK, BlockRow, REQUEST, SESSION, SESSION_NONCE, SessionRow, Work, pair,
 };
-use crate::state::{Reply, RowsExt, Stop, Txn, work};
+use crate::state::{Reply, RowsExt, StateError, Txn, work};
 
 /// Replies are dropped when this many are acknowledged, so that the session's row is written only
 /// once per step.
@@ -35,7 +35,7 @@ impl Apply for OpenSession {
     // A gateway cannot delete anything without a session.
     const PRIORITY: Priority = Priority::Freeing;
 
-    fn apply(self, txn: &mut Txn) -> Result<SessionId, Stop> {
+    fn apply(self, txn: &mut Txn) -> Result<SessionId, StateError> {
         let same = match txn.row::<SessionId>(SESSION_NONCE, &self.nonce)? {
             Some(session) => {
                 txn.row::<SessionRow>(SESSION, &session.to_be_bytes())?.map(|row| (session, row))
@@ -45,6 +45,7 @@ impl Apply for OpenSession {
         if let Some((session, _)) = same.filter(|(_, row)| !row.is_ended) {
             return Ok(session);
         }
+
         let session = SessionId(txn.index);
         let row = SessionRow {
             nonce: self.nonce,
@@ -81,7 +82,7 @@ impl Apply for EndSession {
     type Output = ();
     const PRIORITY: Priority = Priority::Freeing;
 
-    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+    fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
         let Self { session } = self;
         if let Some(row) = txn.row::<SessionRow>(SESSION, &session.to_be_bytes())?
             && !row.is_ended
@@ -157,12 +158,14 @@ fn drop_replies(
     if acknowledged < row.low_water + ACKNOWLEDGE_STEP {
         return Ok(());
     }
+
     let from = pair(context.session.0, row.low_water);
     let to = pair(context.session.0, acknowledged);
     let dropped = row_keys(txn, &from, &to, REPLIES_DROPPED_MAX)?;
     for row_key in &dropped {
         txn.delete(REQUEST, row_key)?;
     }
+
     let low_water = match dropped.last() {
         Some(last) if dropped.len() == REPLIES_DROPPED_MAX => sequence_of(last) + 1,
         _ => acknowledged,

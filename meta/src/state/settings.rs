@@ -5,7 +5,7 @@
 use wire::om::{ChangeSettings, Rejection, SettingsChange, SettingsChanged, WriteContext};
 
 use crate::state::command::Apply;
-use crate::state::{Stop, Txn, bucket, lock, version};
+use crate::state::{StateError, Txn, bucket, lock, version};
 
 impl Apply for ChangeSettings {
     type Output = SettingsChanged;
@@ -14,18 +14,20 @@ impl Apply for ChangeSettings {
         Some(self.context)
     }
 
-    fn apply(self, txn: &mut Txn) -> Result<SettingsChanged, Stop> {
+    fn apply(self, txn: &mut Txn) -> Result<SettingsChanged, StateError> {
         let bucket = bucket::check(txn, txn.current, &self.bucket)?;
-        let (place, mut row) = version::object(txn, &bucket, &self.key, self.version)?;
+        let (location, mut row) = version::object(txn, &bucket, &self.key, self.version)?;
         if self.judged.is_some_and(|judged| judged != row.judged()) {
             return Err(Rejection::ObjectChanged.into());
         }
+
         let settings = &mut row.rest.state.settings;
         if bucket.lock.is_none()
             && !matches!(self.change, SettingsChange::Tags(_) | SettingsChange::Acl(_))
         {
             return Err(Rejection::NoObjectLock.into());
         }
+
         match self.change {
             SettingsChange::Tags(tags) => settings.tags = tags,
             SettingsChange::Retention { retention, bypasses_governance } => {
@@ -36,9 +38,10 @@ impl Apply for ChangeSettings {
             SettingsChange::LegalHold(is_on) => settings.legal_hold = Some(is_on),
             SettingsChange::Acl(acl) => settings.acl = acl,
         }
+
         row.rest.state.changed_index = txn.index;
         let version = row.head.name();
-        version::put_back(txn, bucket.id, &self.key, place, row)?;
+        version::put_back(txn, bucket.id, &self.key, location, row)?;
         Ok(SettingsChanged { version })
     }
 }

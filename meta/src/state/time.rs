@@ -15,7 +15,7 @@ use wire::operator::ConfirmTime;
 
 use crate::state::command::{Apply, Stamp};
 use crate::state::schema::{ClockRow, Times};
-use crate::state::{Stop, Txn};
+use crate::state::{StateError, Txn};
 
 impl Default for ClockRow {
     fn default() -> Self {
@@ -69,7 +69,7 @@ impl Apply for ConfirmTime {
     type Output = ();
     const PRIORITY: Priority = Priority::Freeing;
 
-    fn apply(self, _: &mut Txn) -> Result<(), Stop> {
+    fn apply(self, _: &mut Txn) -> Result<(), StateError> {
         Ok(())
     }
 }

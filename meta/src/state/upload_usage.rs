@@ -14,7 +14,7 @@ use consensus::{Rows, StoreError};
 use wire::ids::WriteId;
 
 use crate::state::schema::{PART, PartRow, USAGE, UsageRow, decode};
-use crate::state::{Bucket, RowsExt, Stop, Txn, end_of, usage};
+use crate::state::{Bucket, RowsExt, StateError, Txn, end_of, usage};
 
 /// Maximum number of uploads that one command counts. It reads up to 10,000 parts for each.
 pub(crate) const UPLOADS_COUNTED_MAX: usize = 16;
@@ -30,7 +30,7 @@ pub(super) fn begin(
     bucket: &Bucket,
     upload: WriteId,
     is_exempt: bool,
-) -> Result<(), Stop> {
+) -> Result<(), StateError> {
     if txn.is_legacy {
         return Ok(());
     }
@@ -51,7 +51,7 @@ pub(super) fn replace_part(
     upload: WriteId,
     old_size: u64,
     size: u64,
-) -> Result<(), Stop> {
+) -> Result<(), StateError> {
     let row_key = upload_usage_key(upload);
     let Some(mut share) = txn.row::<UsageRow>(USAGE, &row_key)? else {
         return usage::check_quota(txn, bucket, UsageRow::of_uploads(0, size as i64));

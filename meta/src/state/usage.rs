@@ -18,7 +18,7 @@ use wire::om::{QuotaUnit, Rejection};
 use wire::operator::Quota;
 
 use crate::state::schema::{USAGE, UsageRow, decode, encode};
-use crate::state::{Bucket, RowsExt, Stop, Txn, volume};
+use crate::state::{Bucket, RowsExt, StateError, Txn, volume};
 
 /// Changes by row key of `usage`.
 #[derive(Debug, Default)]
@@ -74,35 +74,36 @@ pub(crate) fn check_quota(
     txn: &Txn<'_, '_>,
     bucket: &Bucket,
     mut delta: UsageRow,
-) -> Result<(), Stop> {
+) -> Result<(), StateError> {
     if !txn.usage.deltas.is_empty() {
         delta.add(&txn.usage.of(&bucket_usage_key(bucket.id)));
     }
-    check_bounds(txn, bucket, delta, |row_key| before_command(txn, row_key))
+    check_quota_with(txn, bucket, delta, |row_key| before_command(txn, row_key))
 }
 
 /// Like [`check_quota`], but gets the counters from `current`, by their row keys.
-pub(crate) fn check_bounds(
+pub(crate) fn check_quota_with(
     rows: &impl Rows,
     bucket: &Bucket,
     delta: UsageRow,
     current: impl Fn(&[u8]) -> Result<UsageRow, StoreError>,
-) -> Result<(), Stop> {
+) -> Result<(), StateError> {
     if delta.charged_bytes() <= 0 && delta.charged_keys() <= 0 {
         return Ok(());
     }
+
     let volume_bytes = volume::quota(rows, &bucket.volume)?.bytes;
     if bucket.quota != Quota::default() {
         let of = || format!("bucket {}", bucket.name);
         let now = current(&bucket_usage_key(bucket.id))?;
-        check_bound(
+        check_limit(
             of,
             QuotaUnit::Bytes,
             bucket.quota.bytes,
             now.charged_bytes(),
             delta.charged_bytes(),
         )?;
-        check_bound(
+        check_limit(
             of,
             QuotaUnit::Keys,
             bucket.quota.count,
@@ -110,10 +111,11 @@ pub(crate) fn check_bounds(
             delta.charged_keys(),
         )?;
     }
+
     if volume_bytes.is_some() {
         let now = current(&volume_usage_key(bucket.volume.as_str()))?;
         let of = || format!("volume {}", bucket.volume);
-        check_bound(
+        check_limit(
             of,
             QuotaUnit::Bytes,
             volume_bytes,
@@ -131,7 +133,7 @@ pub(super) fn before_command(txn: &Txn<'_, '_>, row_key: &[u8]) -> Result<UsageR
     Ok(row)
 }
 
-fn check_bound(
+fn check_limit(
     of: impl Fn() -> String,
     unit: QuotaUnit,
     limit: Option<u64>,
@@ -157,6 +159,7 @@ fn add_to_row(
         None => UsageRow::default(),
     };
     row.add(delta);
+
     if row == UsageRow::default() {
         return batch.delete(USAGE, row_key).map(|_| ());
     }

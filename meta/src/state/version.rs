@@ -1,7 +1,7 @@
 //! The versions of a key, and the functions that add and remove them.
 //!
 //! ```text
-//!   put     key: v3     version: -          never versioned: the new version takes the place of the old one
+//!   put     key: v3     version: -          never versioned: the new version replaces the old one
 //!   put     key: v3     version: v2 v1      enabled: the old version stays
 //!   delete  key: -      version: M v3 v2 v1 a delete marker hides them
 //!   remove M            version: v2 v1      the newest object is visible again: key: v3
@@ -15,7 +15,8 @@
 //!   `version` is a delete marker.
 //! * At most one version of a key has the id `null`. If it is in `version`, `null_version` says
 //!   where.
-//! * A readable object version disappears only through [`GivenUp`], which asks the object lock.
+//! * A readable object version disappears only through [`RemovableVersion`], which asks the object
+//!   lock.
 //! * Several versions of one key may have the data of one write. `shared_write` counts them, and
 //!   the last one releases it.
 //!
@@ -36,11 +37,11 @@ use crate::state::schema::{
     Data, KEY, KeyRow, NULL_VERSION, SHARED_WRITE, UsageRow, VERSION, VersionRow, VersionUsage,
     corrupt, key_row_key, version_order_of, version_row_key, versions_prefix,
 };
-use crate::state::{Bucket, RowsExt, Stop, Txn, condition, deletion, end_of, lock, usage};
+use crate::state::{Bucket, RowsExt, StateError, Txn, condition, deletion, end_of, lock, usage};
 
 /// Why the current version of a key changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Cause {
+pub(crate) enum ChangeCause {
     /// An object was put.
     Put,
     /// An object was copied.
@@ -79,7 +80,7 @@ pub(crate) fn replaced(
 
 /// Where the row of a version is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum VersionLocation {
     /// In `key`.
     Current,
     /// In `version`.
@@ -92,22 +93,24 @@ pub(crate) fn find(
     bucket: BucketId,
     key: &KeyName,
     name: VersionName,
-) -> Result<Option<(Place, VersionRow)>, StoreError> {
+) -> Result<Option<(VersionLocation, VersionRow)>, StoreError> {
     if let Some(row) = current(rows, bucket, key)?
         && row.head.name() == name
     {
-        return Ok(Some((Place::Current, VersionRow::Object(row))));
+        return Ok(Some((VersionLocation::Current, VersionRow::Object(row))));
     }
+
     let order = match name {
         VersionName::Id(order) => Some(order),
         VersionName::Null => rows.row(NULL_VERSION, &key_row_key(bucket, key.as_bytes()))?,
     };
     let Some(order) = order else { return Ok(None) };
+
     let row_key = version_row_key(bucket, key.as_bytes(), order);
     let Some(value) = rows.get(VERSION, &row_key)? else { return Ok(None) };
     // An id can have the place of the version `null`, which has no id.
     let row = Some(VersionRow::decode(&row_key, &value)?).filter(|row| row.name() == name);
-    Ok(row.map(|row| (Place::Noncurrent(order), row)))
+    Ok(row.map(|row| (VersionLocation::Noncurrent(order), row)))
 }
 
 /// Finds the object that a request means: the named version, or else the visible one.
@@ -119,19 +122,20 @@ pub(crate) fn object(
     bucket: &Bucket,
     key: &KeyName,
     name: Option<VersionName>,
-) -> Result<(Place, KeyRow), Stop> {
+) -> Result<(VersionLocation, KeyRow), StateError> {
     let found = match name {
         Some(name) => find(rows, bucket.id, key, name)?.ok_or(Rejection::NoSuchVersion)?,
         None => match current(rows, bucket.id, key)? {
-            Some(row) => return Ok((Place::Current, row)),
+            Some(row) => return Ok((VersionLocation::Current, row)),
             None if bucket.versioning.is_none() => return Err(Rejection::NoSuchKey.into()),
             None => newest_noncurrent(rows, bucket.id, key)?
-                .map(|(order, row)| (Place::Noncurrent(order), row))
+                .map(|(order, row)| (VersionLocation::Noncurrent(order), row))
                 .ok_or(Rejection::NoSuchKey)?,
         },
     };
+
     match found {
-        (place, VersionRow::Object(row)) => Ok((place, row)),
+        (location, VersionRow::Object(row)) => Ok((location, row)),
         (_, VersionRow::Marker(marker)) => Err(Rejection::IsDeleteMarker(marker).into()),
     }
 }
@@ -165,9 +169,9 @@ fn newest_noncurrent(
 }
 
 /// An object version that may be deleted for good.
-struct GivenUp(KeyRow);
+struct RemovableVersion(KeyRow);
 
-impl GivenUp {
+impl RemovableVersion {
     /// Fails if the object lock protects the version.
     fn check(row: KeyRow, now_ms: UnixMs, bypasses_governance: bool) -> Result<Self, Rejection> {
         lock::check_removal(&row.rest.state.settings, now_ms, bypasses_governance)?;
@@ -184,7 +188,7 @@ impl GivenUp {
     }
 }
 
-/// Notes that a version has the data of `write_id` no longer. Returns whether it was the last one.
+/// Notes that a version no longer has the data of `write_id`. Returns whether it was the last one.
 fn release_write(
     txn: &mut Txn<'_, '_>,
     bucket: &Bucket,
@@ -193,6 +197,7 @@ fn release_write(
     if bucket.versioning.is_none() {
         return Ok(true);
     }
+
     let row_key = write_id.to_row_key();
     match txn.row::<u64>(SHARED_WRITE, &row_key)? {
         None => return Ok(true),
@@ -221,12 +226,13 @@ pub(crate) fn replace_current(
     txn: &mut Txn<'_, '_>,
     bucket: &Bucket,
     key: &KeyName,
-    cause: Cause,
+    cause: ChangeCause,
     condition: WriteCondition,
-    build: impl FnOnce(&mut Txn<'_, '_>) -> Result<Option<KeyRow>, Stop>,
-) -> Result<Option<VersionName>, Stop> {
+    build: impl FnOnce(&mut Txn<'_, '_>) -> Result<Option<KeyRow>, StateError>,
+) -> Result<Option<VersionName>, StateError> {
     let old = current(txn, bucket.id, key)?;
     condition::check(&condition, old.as_ref())?;
+
     let new = build(txn)?;
     match (bucket.versioning, new) {
         (None, new) => replace_only(txn, bucket, key, old, new).map(|()| None),
@@ -234,7 +240,8 @@ pub(crate) fn replace_current(
             add_version(txn, bucket, key, versioning, old, NewVersion::Object(new)).map(|_| None)
         }
         (Some(versioning), None) => {
-            let by = if let Cause::Delete { by } = cause { by } else { UserId(String::new()) };
+            let by =
+                if let ChangeCause::Delete { by } = cause { by } else { UserId(String::new()) };
             add_version(txn, bucket, key, versioning, old, NewVersion::Marker { by }).map(Some)
         }
     }
@@ -247,30 +254,33 @@ fn replace_only(
     key: &KeyName,
     old: Option<KeyRow>,
     new: Option<KeyRow>,
-) -> Result<(), Stop> {
+) -> Result<(), StateError> {
     let mut delta = new.as_ref().map(|new| current_usage(new, 1)).unwrap_or_default();
     if let Some(old) = &old {
         delta.add(&current_usage(old, -1));
     }
     count(txn, bucket, delta)?;
+
     // A copy onto itself keeps its data.
     let is_kept =
         |old: &KeyRow| new.as_ref().is_some_and(|new| new.rest.write_id == old.rest.write_id);
-    let is_there = old.is_some();
-    let given_up = match old.filter(|old| !is_kept(old)) {
-        Some(old) => Some(GivenUp::check(old, txn.now_ms, false)?),
+    let existed = old.is_some();
+    let removable = match old.filter(|old| !is_kept(old)) {
+        Some(old) => Some(RemovableVersion::check(old, txn.now_ms, false)?),
         None => None,
     };
+
     let row_key = key_row_key(bucket.id, key.as_bytes());
     match &new {
         Some(new) => txn.put_bytes(KEY, &row_key, &new.encode())?,
-        None if is_there => {
+        None if existed => {
             txn.delete(KEY, &row_key)?;
         }
         None => {}
     }
-    if let Some(given_up) = given_up {
-        given_up.release(txn, bucket)?;
+
+    if let Some(removable) = removable {
+        removable.release(txn, bucket)?;
     }
     Ok(())
 }
@@ -290,31 +300,33 @@ fn add_version(
     versioning: Versioning,
     old: Option<KeyRow>,
     new: NewVersion,
-) -> Result<VersionName, Stop> {
+) -> Result<VersionName, StateError> {
     let row_key = key_row_key(bucket.id, key.as_bytes());
     let was_visible = old.is_some();
     let mut delta = old.as_ref().map(|old| current_usage(old, -1)).unwrap_or_default();
+
     // While versioning is suspended, the new version gets the id `null` and replaces the version
     // that has it.
     let (old, null) = match old {
         _ if versioning.is_enabled => (old, None),
         Some(old) if old.head.version.is_none() => {
-            (None, Some((Place::Current, VersionRow::Object(old))))
+            (None, Some((VersionLocation::Current, VersionRow::Object(old))))
         }
         old => (old, find(txn, bucket.id, key, VersionName::Null)?),
     };
-    let (place, null) = null.unzip();
-    let given_up = match null {
-        Some(VersionRow::Object(row)) => Some(GivenUp::check(row, txn.now_ms, false)?),
+    let (location, null) = null.unzip();
+    let removable = match null {
+        Some(VersionRow::Object(row)) => Some(RemovableVersion::check(row, txn.now_ms, false)?),
         Some(VersionRow::Marker(_)) | None => None,
     };
-    if let Some(Place::Noncurrent(order)) = place {
-        delta.add(&match &given_up {
-            Some(GivenUp(row)) => noncurrent_usage(row, -1),
+    if let Some(VersionLocation::Noncurrent(order)) = location {
+        delta.add(&match &removable {
+            Some(RemovableVersion(row)) => noncurrent_usage(row, -1),
             None => marker_usage(-1),
         });
         remove_noncurrent(txn, bucket.id, key, order, VersionName::Null)?;
     }
+
     if let Some(mut old) = old
         && (versioning.is_enabled || !wire::planted::suspended_drops_version())
     {
@@ -322,6 +334,7 @@ fn add_version(
         delta.add(&noncurrent_usage(&old, 1));
         put_noncurrent(txn, bucket.id, key, old.order(), VersionRow::Object(old))?;
     }
+
     let name = match new {
         NewVersion::Object(mut new) => {
             new.head.version = versioning.is_enabled.then_some(new.rest.version);
@@ -352,9 +365,10 @@ fn add_version(
             name
         }
     };
+
     count(txn, bucket, delta)?;
-    if let Some(given_up) = given_up {
-        given_up.release(txn, bucket)?;
+    if let Some(removable) = removable {
+        removable.release(txn, bucket)?;
     }
     Ok(name)
 }
@@ -366,19 +380,20 @@ pub(crate) fn find_if(
     key: &KeyName,
     name: VersionName,
     condition: WriteCondition,
-) -> Result<Option<(Place, VersionRow)>, Stop> {
-    let Some((place, row)) = find(rows, bucket.id, key, name)? else { return Ok(None) };
+) -> Result<Option<(VersionLocation, VersionRow)>, StateError> {
+    let Some((location, row)) = find(rows, bucket.id, key, name)? else { return Ok(None) };
     let object = match &row {
         VersionRow::Object(row) => Some(row),
         VersionRow::Marker(_) => None,
     };
+
     condition::check(&condition, object)?;
     if let WriteCondition::IfNoncurrent { newer, .. } = condition
-        && !is_surplus(rows, bucket, key, place, newer)?
+        && !is_surplus(rows, bucket, key, location, newer)?
     {
         return Err(Rejection::ObjectChanged.into());
     }
-    Ok(Some((place, row)))
+    Ok(Some((location, row)))
 }
 
 /// Deletes a version for good, but keeps the blocks `kept`. Returns its name if it was a delete
@@ -390,79 +405,87 @@ pub(crate) fn remove(
     version: &DeletedVersion,
     condition: WriteCondition,
     kept: &[BlockId],
-) -> Result<Option<VersionName>, Stop> {
-    let Some((place, row)) = find_if(txn, bucket, key, version.name, condition)? else {
+) -> Result<Option<VersionName>, StateError> {
+    let Some((location, row)) = find_if(txn, bucket, key, version.name, condition)? else {
         return Ok(None);
     };
-    let (delta, given_up, marker) = match row {
+
+    let (delta, removable, marker) = match row {
         VersionRow::Marker(marker) => (marker_usage(-1), None, Some(marker.name())),
         VersionRow::Object(mut row) => {
             if let Data::Blocks(entries) = &mut row.rest.data {
                 entries.retain(|entry| !kept.contains(&entry.block));
             }
-            let delta = match place {
-                Place::Current => current_usage(&row, -1),
-                Place::Noncurrent(_) => noncurrent_usage(&row, -1),
+            let delta = match location {
+                VersionLocation::Current => current_usage(&row, -1),
+                VersionLocation::Noncurrent(_) => noncurrent_usage(&row, -1),
             };
             let now_ms = lock::time(txn.now_ms, version.judged_ms);
-            (delta, Some(GivenUp::check(row, now_ms, version.bypasses_governance)?), None)
+            (delta, Some(RemovableVersion::check(row, now_ms, version.bypasses_governance)?), None)
         }
     };
-    match place {
-        Place::Current => {
+
+    match location {
+        VersionLocation::Current => {
             txn.delete(KEY, &key_row_key(bucket.id, key.as_bytes()))?;
         }
-        Place::Noncurrent(order) => remove_noncurrent(txn, bucket.id, key, order, version.name)?,
+        VersionLocation::Noncurrent(order) => {
+            remove_noncurrent(txn, bucket.id, key, order, version.name)?
+        }
     }
+
     count(txn, bucket, delta)?;
-    if let Some(given_up) = given_up {
-        given_up.release(txn, bucket)?;
+    if let Some(removable) = removable {
+        removable.release(txn, bucket)?;
     }
-    if place == Place::Current || marker.is_some() {
-        uncover(txn, bucket, key)?;
+
+    if location == VersionLocation::Current || marker.is_some() {
+        promote_newest(txn, bucket, key)?;
     }
     Ok(marker)
 }
 
-/// Maximum number of delete markers that are passed over to count newer objects. A version below
+/// Maximum number of delete markers that are skipped to count newer objects. A version below
 /// more of them stays until a rule has removed some of the markers.
-const MARKERS_PASSED_MAX: u32 = 256;
+const MARKERS_SKIPPED_MAX: u32 = 256;
 
-/// Whether a version is not the newest one, and at least `wanted` newer objects are not current
+/// Whether a version is not the newest one, and at least `newer_min` newer objects are not current
 /// either.
 fn is_surplus(
     rows: &impl Rows,
     bucket: &Bucket,
     key: &KeyName,
-    place: Place,
-    wanted: u32,
+    location: VersionLocation,
+    newer_min: u32,
 ) -> Result<bool, StoreError> {
-    let Place::Noncurrent(order) = place else { return Ok(false) };
+    let VersionLocation::Noncurrent(order) = location else { return Ok(false) };
     let has_current = rows.contains(KEY, &key_row_key(bucket.id, key.as_bytes()))?;
     if !has_current && latest_noncurrent(rows, bucket.id, key)? == Some(order) {
         return Ok(false);
     }
+
     let (first, end) = (
         versions_prefix(bucket.id, key.as_bytes()),
         version_row_key(bucket.id, key.as_bytes(), order),
     );
     let (mut objects, mut markers, mut damage) = (0, 0, None);
-    if wanted > 0 {
+    if newer_min > 0 {
         rows.scan(VERSION, &first, Some(&end), &mut |row_key, value| {
             match VersionRow::decode(row_key, value) {
                 Ok(VersionRow::Object(_)) => objects += 1,
                 Ok(VersionRow::Marker(_)) => markers += 1,
                 Err(error) => damage = Some(error),
             }
-            let is_over = objects == wanted || markers == MARKERS_PASSED_MAX || damage.is_some();
-            if is_over { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            let is_finished =
+                objects == newer_min || markers == MARKERS_SKIPPED_MAX || damage.is_some();
+            if is_finished { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
     }
-    damage.map_or(Ok(objects >= wanted), Err)
+    damage.map_or(Ok(objects >= newer_min), Err)
 }
 
 /// Makes the newest version of a key visible if it is an object and no other one is visible.
-fn uncover(txn: &mut Txn<'_, '_>, bucket: &Bucket, key: &KeyName) -> Result<(), Stop> {
+fn promote_newest(txn: &mut Txn<'_, '_>, bucket: &Bucket, key: &KeyName) -> Result<(), StateError> {
     let row_key = key_row_key(bucket.id, key.as_bytes());
     if bucket.versioning.is_none()
         || txn.contains(KEY, &row_key)?
@@ -472,6 +495,7 @@ fn uncover(txn: &mut Txn<'_, '_>, bucket: &Bucket, key: &KeyName) -> Result<(), 
     }
     let Some((order, row)) = newest_noncurrent(txn, bucket.id, key)? else { return Ok(()) };
     let VersionRow::Object(mut row) = row else { return Ok(()) };
+
     let mut delta = noncurrent_usage(&row, -1);
     remove_noncurrent(txn, bucket.id, key, order, row.head.name())?;
     row.rest.state.noncurrent_ms = None;
@@ -489,7 +513,7 @@ pub(crate) fn drop_unreadable(
     has_current: bool,
     noncurrent: &[VersionOrder],
     delta: UsageRow,
-) -> Result<(), Stop> {
+) -> Result<(), StateError> {
     count(txn, bucket, delta)?;
     if has_current {
         txn.discard(KEY, &key_row_key(bucket.id, key.as_bytes()))?;
@@ -497,7 +521,7 @@ pub(crate) fn drop_unreadable(
     for order in noncurrent {
         txn.discard(VERSION, &version_row_key(bucket.id, key.as_bytes(), *order))?;
     }
-    uncover(txn, bucket, key)
+    promote_newest(txn, bucket, key)
 }
 
 /// Writes back a version whose settings were changed.
@@ -505,12 +529,14 @@ pub(crate) fn put_back(
     txn: &mut Txn<'_, '_>,
     bucket: BucketId,
     key: &KeyName,
-    place: Place,
+    location: VersionLocation,
     row: KeyRow,
 ) -> Result<(), StoreError> {
-    match place {
-        Place::Current => txn.put_bytes(KEY, &key_row_key(bucket, key.as_bytes()), &row.encode()),
-        Place::Noncurrent(order) => {
+    match location {
+        VersionLocation::Current => {
+            txn.put_bytes(KEY, &key_row_key(bucket, key.as_bytes()), &row.encode())
+        }
+        VersionLocation::Noncurrent(order) => {
             let row_key = version_row_key(bucket, key.as_bytes(), order);
             txn.put_bytes(VERSION, &row_key, &VersionRow::Object(row).encode())
         }
@@ -545,7 +571,7 @@ fn remove_noncurrent(
 }
 
 /// Changes the counters. Fails if a quota does not allow it.
-fn count(txn: &mut Txn<'_, '_>, bucket: &Bucket, delta: UsageRow) -> Result<(), Stop> {
+fn count(txn: &mut Txn<'_, '_>, bucket: &Bucket, delta: UsageRow) -> Result<(), StateError> {
     if delta != UsageRow::default() {
         usage::check_quota(txn, bucket, delta)?;
         txn.usage.add(bucket, delta);
@@ -560,6 +586,7 @@ pub(crate) fn count_readable(rows: &impl Rows, bucket: BucketId) -> Result<Usage
         sum.add(&current_usage(&KeyRow::decode(row_key, value)?, 1));
         Ok(ControlFlow::Continue(()))
     })?;
+
     rows.scan_readable(VERSION, &from, Some(&end_of(&from)), &mut |row_key, value| {
         sum.add(&match VersionRow::decode(row_key, value)? {
             VersionRow::Object(row) => noncurrent_usage(&row, 1),

@@ -24,7 +24,7 @@ use crate::state::{Bucket, RowsExt, after, end_of, version};
 const ROWS_MAX: usize = 256;
 
 /// Reads the versions in one table, in order.
-struct Cursor<'r, R> {
+struct VersionCursor<'r, R> {
     rows: &'r R,
     table: Table,
     /// The length of the bucket id, with which all row keys begin.
@@ -35,13 +35,13 @@ struct Cursor<'r, R> {
     read: VecDeque<(Vec<u8>, VersionHead)>,
     /// How many rows to read next.
     step: usize,
-    is_over: bool,
+    is_finished: bool,
 }
 
-impl<R: Rows> Cursor<'_, R> {
+impl<R: Rows> VersionCursor<'_, R> {
     /// Returns the key of the next version. None at the end.
     fn name(&mut self) -> Result<Option<&[u8]>, StoreError> {
-        if self.read.is_empty() && !self.is_over {
+        if self.read.is_empty() && !self.is_finished {
             self.fill()?;
         }
         Ok(self.read.front().map(|(name, _)| name.as_slice()))
@@ -66,7 +66,8 @@ impl<R: Rows> Cursor<'_, R> {
                 ControlFlow::Continue(())
             }
         })?;
-        self.is_over = count < self.step;
+
+        self.is_finished = count < self.step;
         self.step = (2 * self.step).min(ROWS_MAX);
         fault.map_or(Ok(()), Err)
     }
@@ -100,47 +101,58 @@ fn version_of(
 }
 
 /// Where the two cursors begin, and the key of which newer versions come before.
-struct Start {
+struct ListingStart {
     current: Vec<u8>,
     noncurrent: Vec<u8>,
     begun: Option<Vec<u8>>,
 }
 
-fn start(rows: &impl Rows, bucket: &Bucket, request: &ListVersions) -> Result<Start, StoreError> {
+fn start(
+    rows: &impl Rows,
+    bucket: &Bucket,
+    request: &ListVersions,
+) -> Result<ListingStart, StoreError> {
     let base = bucket.id.to_be_bytes();
     let key = request.key_after.as_bytes();
     let first = start_name(request.prefix.as_bytes(), request.delimiter.as_bytes(), key);
-    let behind_key = Start {
+    let behind_key = ListingStart {
         current: [&base, first.as_slice()].concat(),
         noncurrent: escaped(&base, &first),
         begun: None,
     };
+
     let Some(name) = request.version_after.filter(|_| !key.is_empty()) else {
         return Ok(behind_key);
     };
     let Ok(key_name) = KeyName::from_bytes(key) else { return Ok(behind_key) };
+
     let versions = versions_prefix(bucket.id, key);
     let current = key_row_key(bucket.id, key);
     let visible = version::current(rows, bucket.id, &key_name)?;
-    let place = match name {
+    let marker_order = match name {
         VersionName::Id(order) => Some(order),
         VersionName::Null if visible.as_ref().is_some_and(|row| row.head.name() == name) => {
             visible.as_ref().map(KeyRow::order)
         }
         VersionName::Null => rows.row(NULL_VERSION, &current)?,
     };
-    let Some(place) = place else {
+    let Some(marker_order) = marker_order else {
         // It was deleted since the last page. Better list some versions again than leave one out.
-        return Ok(Start { current, noncurrent: versions, begun: None });
+        return Ok(ListingStart { current, noncurrent: versions, begun: None });
     };
-    let noncurrent = after(&version_row_key(bucket.id, key, place));
-    if visible.is_some_and(|row| row.order() < place) {
+
+    let noncurrent = after(&version_row_key(bucket.id, key, marker_order));
+    if visible.is_some_and(|row| row.order() < marker_order) {
         // All newer versions were deleted since the last page.
-        return Ok(Start { current, noncurrent, begun: None });
+        return Ok(ListingStart { current, noncurrent, begun: None });
     }
     let is_begun = rows.contains(KEY, &current)?
         || rows.seek(VERSION, &versions, Some(&noncurrent))?.is_some();
-    Ok(Start { current: behind_key.current, noncurrent, begun: is_begun.then(|| key.to_vec()) })
+    Ok(ListingStart {
+        current: behind_key.current,
+        noncurrent,
+        begun: is_begun.then(|| key.to_vec()),
+    })
 }
 
 /// Answers `ListVersions`.
@@ -154,10 +166,11 @@ pub(crate) fn list(
     if max == 0 {
         return Ok(page);
     }
+
     let base = bucket.id.to_be_bytes();
     let (prefix, delimiter) = (request.prefix.as_bytes(), request.delimiter.as_bytes());
-    let Start { current, noncurrent, mut begun } = start(rows, bucket, request)?;
-    let cursor = |table, from: Vec<u8>, first: Vec<u8>| Cursor {
+    let ListingStart { current, noncurrent, mut begun } = start(rows, bucket, request)?;
+    let cursor = |table, from: Vec<u8>, first: Vec<u8>| VersionCursor {
         rows,
         table,
         base: base.len(),
@@ -165,8 +178,9 @@ pub(crate) fn list(
         end: end_of(&first),
         read: VecDeque::new(),
         step: if delimiter.is_empty() { ROWS_MAX.min(max + 1) } else { 2 },
-        is_over: false,
+        is_finished: false,
     };
+
     let mut current = cursor(KEY, current, [&base, prefix].concat());
     let mut noncurrent = cursor(VERSION, noncurrent, escaped(&base, prefix));
     loop {
@@ -176,10 +190,12 @@ pub(crate) fn list(
             (Some(current), Some(noncurrent)) => current <= noncurrent,
             (current, _) => current.is_some(),
         };
+
         if page.items.len() == max {
             page.is_truncated = true;
             return Ok(page);
         }
+
         let from = if is_current { &mut current.read } else { &mut noncurrent.read };
         let Some((name, head)) = from.pop_front() else { return Ok(page) };
         if let Some(common) = common_prefix(&name, prefix, delimiter) {
@@ -188,6 +204,7 @@ pub(crate) fn list(
             noncurrent.skip(common, end_of(&escaped(&base, common)));
             continue;
         }
+
         let key = KeyName::from_bytes(&name).map_err(|_| corrupt(VERSION, &name))?;
         let is_latest = begun.as_ref() != Some(&name);
         begun = Some(name);

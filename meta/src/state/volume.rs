@@ -17,7 +17,7 @@ use wire::operator::{CreateVolume, DeleteVolume, ListVolumes, Quota, SetVolume, 
 use crate::state::command::{Apply, DirectCall};
 use crate::state::schema::{VOLUME, VOLUME_OWNER, VolumeRow, owner_row_key};
 use crate::state::usage::{self, volume_usage_key};
-use crate::state::{RowsExt, Stop, Txn, after, end_of};
+use crate::state::{RowsExt, StateError, Txn, after, end_of};
 
 /// Returns a volume's row. Before its first bucket, `s3v` counts as a volume without an owner and
 /// quotas.
@@ -43,7 +43,7 @@ fn put(txn: &mut Txn<'_, '_>, name: &VolumeName, row: VolumeRow) -> Result<(), S
 }
 
 /// Counts a new bucket. Fails if the volume does not exist or its quota allows no more buckets.
-pub(crate) fn add_bucket(txn: &mut Txn<'_, '_>, name: &VolumeName) -> Result<(), Stop> {
+pub(crate) fn add_bucket(txn: &mut Txn<'_, '_>, name: &VolumeName) -> Result<(), StateError> {
     let row = get(txn, name)?.ok_or(Rejection::NoSuchVolume)?;
     let wanted = row.buckets + 1;
     if let Some(limit) = row.quota.count.filter(|limit| wanted > *limit) {
@@ -68,7 +68,7 @@ pub(crate) fn exists(rows: &impl Rows, name: &VolumeName) -> Result<bool, StoreE
 impl Apply for CreateVolume {
     type Output = ();
 
-    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+    fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
         let Self { name, owner, quota } = self;
         if let Some(row) = get(txn, &name)? {
             let is_same = row.owner == owner && row.quota == quota;
@@ -87,7 +87,7 @@ impl DirectCall for CreateVolume {}
 impl Apply for SetVolume {
     type Output = ();
 
-    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+    fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
         let Self { name, owner, quota } = self;
         let mut row = get(txn, &name)?.ok_or(Rejection::NoSuchVolume)?;
         if let Some(owner) = owner.filter(|owner| *owner != row.owner) {
@@ -107,7 +107,7 @@ impl Apply for DeleteVolume {
     type Output = ();
     const PRIORITY: Priority = Priority::Freeing;
 
-    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+    fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
         let name = &self.name;
         if name.as_str() == S3_VOLUME {
             return Err(Rejection::Invalid(format!("volume {S3_VOLUME} cannot be deleted")).into());
@@ -116,6 +116,7 @@ impl Apply for DeleteVolume {
         if row.buckets > 0 {
             return Err(Rejection::VolumeNotEmpty.into());
         }
+
         txn.delete(VOLUME_OWNER, &owner_row_key(&row.owner, name.as_str()))?;
         txn.delete(VOLUME, name.as_str().as_bytes())?;
         Ok(())
@@ -135,6 +136,7 @@ pub(crate) fn list(rows: &impl Rows, request: &ListVolumes) -> Result<Vec<Volume
         name => after(&[prefix.as_slice(), name.as_bytes()].concat()),
     };
     let end = (!prefix.is_empty()).then(|| end_of(&prefix));
+
     let mut names: Vec<VolumeName> = Vec::new();
     if request.max > 0 {
         rows.scan(table, &from, end.as_deref(), &mut |row_key, _| {
@@ -147,6 +149,7 @@ pub(crate) fn list(rows: &impl Rows, request: &ListVolumes) -> Result<Vec<Volume
             }
         })?;
     }
+
     let mut volumes = Vec::with_capacity(names.len());
     for name in names {
         if let Some(row) = get(rows, &name)? {

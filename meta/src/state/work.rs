@@ -23,7 +23,8 @@ use crate::state::schema::{
 use crate::state::time::Cutoff;
 use crate::state::upload_usage::upload_usage_key;
 use crate::state::{
-    RowsExt, Stop, Txn, after, block, deletion, end_of, layout, lease, loan, multipart, session,
+    RowsExt, StateError, Txn, after, block, deletion, end_of, layout, lease, loan, multipart,
+    session,
 };
 
 /// Maximum number of blocks that one step frees. Each takes two rows.
@@ -51,17 +52,20 @@ fn queue_in(txn: &mut Txn<'_, '_>, queue: u8, work: Work) -> Result<(), StoreErr
     txn.put(WORK, &row_key, &row)
 }
 
-/// Returns the row key of the next work that is due and was not given up.
+/// Returns the row key of the next work that is due and is not marked as damaged.
 pub(crate) fn next_due(
     rows: &impl Rows,
     grace: Cutoff,
-    is_given_up: &dyn Fn(&[u8]) -> bool,
+    is_marked_damaged: &dyn Fn(&[u8]) -> bool,
 ) -> Result<Option<Vec<u8>>, StoreError> {
-    if let Some((row_key, _)) = next_of(rows, &[WORK_NOW], Some(&[WORK_AFTER_GRACE]), is_given_up)?
+    if let Some((row_key, _)) =
+        next_of(rows, &[WORK_NOW], Some(&[WORK_AFTER_GRACE]), is_marked_damaged)?
     {
         return Ok(Some(row_key));
     }
-    let Some((row_key, value)) = next_of(rows, &[WORK_AFTER_GRACE], None, is_given_up)? else {
+
+    let Some((row_key, value)) = next_of(rows, &[WORK_AFTER_GRACE], None, is_marked_damaged)?
+    else {
         return Ok(None);
     };
     let row: WorkRow = decode(WORK, &row_key, &value)?;
@@ -72,13 +76,13 @@ fn next_of(
     rows: &impl Rows,
     from: &[u8],
     to: Option<&[u8]>,
-    is_given_up: &dyn Fn(&[u8]) -> bool,
+    is_marked_damaged: &dyn Fn(&[u8]) -> bool,
 ) -> Result<Option<Row>, StoreError> {
     let mut from = from.to_vec();
     loop {
         match rows.seek(WORK, &from, to) {
-            Ok(Some((row_key, _))) if is_given_up(&row_key) => from = after(&row_key),
-            Err(StoreError::Corrupt { row_key, .. }) if is_given_up(&row_key) => {
+            Ok(Some((row_key, _))) if is_marked_damaged(&row_key) => from = after(&row_key),
+            Err(StoreError::Corrupt { row_key, .. }) if is_marked_damaged(&row_key) => {
                 from = after(&row_key)
             }
             outcome => return outcome,
@@ -91,7 +95,7 @@ impl Apply for WorkOff {
     type Output = u32;
     const PRIORITY: Priority = Priority::Freeing;
 
-    fn apply(self, txn: &mut Txn) -> Result<u32, Stop> {
+    fn apply(self, txn: &mut Txn) -> Result<u32, StateError> {
         let Some(row) = txn.row::<WorkRow>(WORK, &self.row_key)? else { return Ok(0) };
         let left = match row.work {
             Work::Release { write_id, blocks } => release(txn, write_id, blocks)?,
@@ -101,6 +105,7 @@ impl Apply for WorkOff {
             Work::Uploads { bucket } => drop_uploads(txn, bucket)?,
             Work::Session { session } => reclaim_session(txn, session)?,
         };
+
         match left {
             Some(work) => {
                 txn.put(WORK, &self.row_key, &WorkRow { queued_ms: row.queued_ms, work })?
@@ -132,10 +137,12 @@ fn release_layout(txn: &mut Txn<'_, '_>, write_id: WriteId) -> Result<Option<Wor
     let end = end_of(&prefix);
     let Some((row_key, value)) = txn.seek(LAYOUT, &prefix, Some(&end))? else { return Ok(None) };
     let mut entries: Vec<BlockEntry> = decode(LAYOUT, &row_key, &value)?;
+
     let rest = entries.split_off(entries.len().min(STEP_BLOCKS_MAX));
     for entry in &entries {
         block::drop_reference(txn, entry.block, write_id)?;
     }
+
     txn.delete(LAYOUT, &row_key)?;
     if !rest.is_empty() {
         let first_byte =
@@ -156,6 +163,7 @@ fn free(
     if lease::is_retired(txn, container)? {
         return Ok(None);
     }
+
     let mut budget = STEP_BLOCKS_MAX;
     let mut rest = Vec::new();
     for (first, count) in runs {
@@ -186,6 +194,7 @@ fn drop_parts(
         if txn.rows_written() > 0 && txn.rows_written() + cost > STEP_PART_ROWS_MAX {
             return Ok(Some(Work::Parts { upload, used }));
         }
+
         txn.delete(PART, &row_key)?;
         if !is_used {
             deletion::release_blocks(txn, upload, &row.blocks)?;
@@ -217,6 +226,7 @@ fn reclaim_session(txn: &mut Txn<'_, '_>, session: SessionId) -> Result<Option<W
         let is_full = loans.len() == LOANS_ENDED_MAX;
         if is_full { std::ops::ControlFlow::Break(()) } else { std::ops::ControlFlow::Continue(()) }
     })?;
+
     if !loans.is_empty() {
         for loan_key in loans {
             let row =
@@ -226,6 +236,7 @@ fn reclaim_session(txn: &mut Txn<'_, '_>, session: SessionId) -> Result<Option<W
         }
         return Ok(Some(Work::Session { session }));
     }
+
     let replies = session::row_keys(txn, &pair(session.0, 0), &end, STEP_ROWS_MAX)?;
     for row_key in &replies {
         txn.delete(crate::state::schema::REQUEST, row_key)?;
@@ -233,6 +244,7 @@ fn reclaim_session(txn: &mut Txn<'_, '_>, session: SessionId) -> Result<Option<W
     if replies.len() == STEP_ROWS_MAX {
         return Ok(Some(Work::Session { session }));
     }
+
     session::forget(txn, session)?;
     Ok(None)
 }

@@ -23,12 +23,12 @@ use platform::task;
 use platform::worker::{Progress, Spec, Worker};
 use wire::clock;
 use wire::ids::{BlockId, LocalId};
-use wire::scm::{CHECKED_BLOCKS_MAX, CheckBlocks, LiveBlockList, WantedBlockList};
+use wire::scm::{BlockListRequest, CHECKED_BLOCKS_MAX, CheckBlocks, LiveBlockList};
 use wire::status::{Failure, Status};
 
 use super::spec;
 use crate::error::failure_of;
-use crate::leases::LeaderMemory;
+use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
 use crate::state::after;
 use crate::state::schema::{BLOCK, BlockRow, BlockState, TABLES, decode};
@@ -47,7 +47,7 @@ const PAUSE_MS: u64 = 24 * 3600 * 1000;
 
 /// Where the inspection continues.
 #[derive(Debug, Clone, Default)]
-struct Place {
+struct InspectionCursor {
     table: usize,
     from: Vec<u8>,
     /// Not before this time, in steady milliseconds.
@@ -56,19 +56,19 @@ struct Place {
 
 /// What one turn has read.
 #[derive(Default)]
-struct Page {
+struct InspectionPage {
     damaged: Vec<(Table, Vec<u8>)>,
     /// Lists of live blocks, each with the row key at which it begins.
     checks: Vec<(Vec<u8>, CheckBlocks)>,
     rows: usize,
     /// None at the end of the last table.
-    next: Option<Place>,
+    next: Option<InspectionCursor>,
 }
 
 /// Reads one page of rows in each turn.
 #[derive(Default)]
 pub(super) struct Inspection {
-    next: Place,
+    next: InspectionCursor,
 }
 
 impl Worker for Inspection {
@@ -82,13 +82,13 @@ impl Worker for Inspection {
         let memory = &*om.leading()?;
 
         let now_ms = clock::steady_ns() / 1_000_000;
-        let place = self.next.clone();
-        if now_ms < place.not_before_ms {
+        let cursor = self.next.clone();
+        if now_ms < cursor.not_before_ms {
             return Ok(Progress::done(0));
         }
 
         let view = om.applied_view()?;
-        let read = task::spawn_blocking(move || read_page(&view, place)).await;
+        let read = task::spawn_blocking(move || read_page(&view, cursor)).await;
         let page = read.map_err(|_| Failure::new(Status::Internal, "a read has died"))?;
         let page = page.map_err(|error| om.fault(&error))?;
         if !om.has_peers() {
@@ -101,12 +101,15 @@ impl Worker for Inspection {
             if let Err(failure) = memory.call(check).await {
                 // SCM is unavailable or busy. The next turn makes this list again.
                 tracing::debug!(%failure, "scm takes no list of live blocks");
-                self.next = Place { table: BLOCK.index(), from, not_before_ms: 0 };
+                self.next = InspectionCursor { table: BLOCK.index(), from, not_before_ms: 0 };
                 return Ok(Progress::done(0));
             }
         }
 
-        let rest = Place { not_before_ms: now_ms.saturating_add(PAUSE_MS), ..Place::default() };
+        let rest = InspectionCursor {
+            not_before_ms: now_ms.saturating_add(PAUSE_MS),
+            ..InspectionCursor::default()
+        };
         let has_more = page.next.is_some();
         self.next = page.next.unwrap_or(rest);
         Ok(Progress { has_more, ..Progress::done(page.rows as u64) })
@@ -129,9 +132,9 @@ impl Worker for BlockLists {
         let wanted_lists = std::mem::take(&mut *memory.wanted_lists.lock());
 
         let mut result = Ok(Progress::done(wanted_lists.len() as u64));
-        for wanted in wanted_lists {
+        for request in wanted_lists {
             // SCM asks again for a list that was not sent.
-            if let Err(failure) = send_list(om, &memory, wanted).await {
+            if let Err(failure) = send_list(om, &memory, request).await {
                 result = Err(failure);
             }
         }
@@ -139,17 +142,21 @@ impl Worker for BlockLists {
     }
 }
 
-async fn send_list(om: &Om, memory: &LeaderMemory, wanted: WantedBlockList) -> Result<(), Failure> {
+async fn send_list(
+    om: &Om,
+    memory: &LeaderMemory,
+    request: BlockListRequest,
+) -> Result<(), Failure> {
     // The view is linearizable, because SCM may give up the last copy of a block that the list
     // leaves out.
     let blocks =
-        om.read_many(false, move |view| Ok(list_live(view, wanted)?)).await.map_err(failure_of)?;
-    memory.call(LiveBlockList { ticket: wanted.ticket, blocks }).await
+        om.read_many(false, move |view| Ok(list_live(view, request)?)).await.map_err(failure_of)?;
+    memory.call(LiveBlockList { ticket: request.ticket, blocks }).await
 }
 
 /// Returns the next live blocks of one container. A block with a damaged row counts as live.
-fn list_live(rows: &impl Rows, wanted: WantedBlockList) -> Result<CheckBlocks, StoreError> {
-    let WantedBlockList { container, first, .. } = wanted;
+fn list_live(rows: &impl Rows, request: BlockListRequest) -> Result<CheckBlocks, StoreError> {
+    let BlockListRequest { container, first, .. } = request;
     let mut list = CheckBlocks { container, first, last: LocalId(u64::MAX), live: Vec::new() };
     let [from, to] = [first, list.last].map(|local| BlockId { container, local }.to_row_key());
 
@@ -196,37 +203,38 @@ fn push_live(list: &mut CheckBlocks, local: LocalId) {
     }
 }
 
-fn read_page(view: &ReadView, mut place: Place) -> Result<Page, StoreError> {
-    let mut page = Page::default();
-    while let Some(table) = TABLES.get(place.table) {
-        let from = std::mem::take(&mut place.from);
+fn read_page(view: &ReadView, mut cursor: InspectionCursor) -> Result<InspectionPage, StoreError> {
+    let mut page = InspectionPage::default();
+    while let Some(table) = TABLES.get(cursor.table) {
+        let from = std::mem::take(&mut cursor.from);
         let mut live = (*table == BLOCK).then(|| LiveBlocks::begin(&from));
         let scanned = view.scan(*table, &from, None, &mut |row_key, value| {
             page.rows += 1;
-            place.from = after(row_key);
+            cursor.from = after(row_key);
             if let Some(live) = &mut live {
                 live.take(row_key, value);
             }
             if page.rows < ROWS_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
-        let is_over = match scanned {
+        let is_finished = match scanned {
             Ok(()) => page.rows < ROWS_MAX,
             Err(StoreError::Corrupt { row_key, .. }) => {
-                place.from = after(&row_key);
+                cursor.from = after(&row_key);
                 page.rows += 1;
                 page.damaged.push((*table, row_key));
                 false
             }
             Err(error) => return Err(error),
         };
+
         if let Some(live) = live {
-            page.checks.extend(live.end(is_over));
+            page.checks.extend(live.end(is_finished));
         }
-        if is_over {
-            place = Place { table: place.table + 1, ..Place::default() };
+        if is_finished {
+            cursor = InspectionCursor { table: cursor.table + 1, ..InspectionCursor::default() };
         }
         if page.rows >= ROWS_MAX {
-            page.next = Some(place);
+            page.next = Some(cursor);
             break;
         }
     }
@@ -255,6 +263,7 @@ impl LiveBlocks {
             return;
         };
         let block = BlockId::from_row_key(*id);
+
         let is_other =
             self.open.as_ref().is_some_and(|(_, open)| open.container != block.container);
         if is_other {
@@ -262,6 +271,7 @@ impl LiveBlocks {
         } else if self.count >= CHECKED_BLOCKS_MAX {
             self.close(LocalId(block.local.0.saturating_sub(1)));
         }
+
         let (_, open) = self.open.get_or_insert_with(|| {
             // Within a container, a list begins where the last one ended.
             let last =
@@ -283,6 +293,7 @@ impl LiveBlocks {
             };
             (row_key.to_vec(), check)
         });
+
         open.last = block.local;
         if row.state != BlockState::Owned {
             return;
@@ -298,9 +309,9 @@ impl LiveBlocks {
 
     /// Returns the lists. The last one extends to the end of its container only if no row can
     /// follow.
-    fn end(mut self, is_over: bool) -> Vec<(Vec<u8>, CheckBlocks)> {
+    fn end(mut self, is_finished: bool) -> Vec<(Vec<u8>, CheckBlocks)> {
         let last = self.open.as_ref().map_or(LocalId(0), |(_, open)| open.last);
-        self.close(if is_over { LocalId(u64::MAX) } else { last });
+        self.close(if is_finished { LocalId(u64::MAX) } else { last });
         self.done
     }
 }
@@ -351,9 +362,9 @@ mod tests {
         store.corrupt_row(BLOCK, &row_key(2, 3));
 
         let list = |first| {
-            let wanted =
-                WantedBlockList { container: ContainerId(2), first: LocalId(first), ticket: 1 };
-            list_live(&store.view(), wanted).unwrap()
+            let request =
+                BlockListRequest { container: ContainerId(2), first: LocalId(first), ticket: 1 };
+            list_live(&store.view(), request).unwrap()
         };
         assert_eq!(list(0), check(2, 0, 4, &[(1, 1), (3, 2)]));
         assert_eq!(list(5), check(2, 5, u64::MAX, &[(7, 1)]));
@@ -364,21 +375,23 @@ mod tests {
     fn lists_cover_their_containers_without_a_gap() {
         let rows =
             [(1, 5, true), (1, 6, true), (1, 7, false), (1, 9, true), (2, 4, false), (3, 1, true)];
-        let list = |begun: &[u8], rows: &[(u64, u64, bool)], is_over| {
+        let list = |begun: &[u8], rows: &[(u64, u64, bool)], is_finished| {
             let mut live = LiveBlocks::begin(begun);
             for (container, local, is_live) in rows {
                 let id = BlockId { container: ContainerId(*container), local: LocalId(*local) };
                 let state = if *is_live { BlockState::Owned } else { BlockState::Freed };
                 live.take(&id.to_row_key(), &encode(&row(state)));
             }
-            live.end(is_over).into_iter().map(|(_, check)| check).collect::<Vec<_>>()
+            live.end(is_finished).into_iter().map(|(_, check)| check).collect::<Vec<_>>()
         };
+
         let whole = [
             check(1, 0, u64::MAX, &[(5, 2), (9, 1)]),
             check(2, 0, u64::MAX, &[]),
             check(3, 0, u64::MAX, &[(1, 1)]),
         ];
         assert_eq!(list(&[], &rows, true), whole);
+
         // Read in two turns.
         assert_eq!(list(&[], &rows[..2], false), [check(1, 0, 6, &[(5, 2)])]);
         let begun = after(&BlockId { container: ContainerId(1), local: LocalId(6) }.to_row_key());

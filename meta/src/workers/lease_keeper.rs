@@ -20,7 +20,7 @@ use wire::status::Failure;
 
 use super::spec;
 use crate::error::failure_of;
-use crate::leases::LeaderMemory;
+use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
 use crate::state::command::{AddLease, DropLeases, EndLeases, InitDefaults};
 use crate::state::schema::{LeaseRow, META, META_DEFAULTS};
@@ -46,16 +46,18 @@ impl Worker for LeaseKeeper {
         let memory = &*self.0;
         let _leasing = memory.leasing.lock().await;
         learn_defaults(om, memory).await?;
+
         let synced = sync(om, memory).await;
-        memory.set_awaited(None, synced.as_ref().err().cloned());
+        memory.set_lease_error(None, synced.as_ref().err().cloned());
         let topped_up = top_up_all(om, memory).await;
+
         let leases = publish(om, memory)?;
         om.metrics().leases.set(leases.iter().filter(|(_, row)| row.left() > 0).count() as f64);
         Ok(Progress::done(synced? + topped_up?))
     }
 
     fn wake_signal(&self) -> Option<&Notify> {
-        Some(&self.0.wanted)
+        Some(&self.0.keeper_wakeup)
     }
 }
 
@@ -66,6 +68,7 @@ async fn learn_defaults(om: &Om, memory: &LeaderMemory) -> Result<(), Failure> {
     let is_named = view.contains(META, META_DEFAULTS).map_err(|error| om.fault(&error))?;
     let current = view.current().map_err(|error| om.fault(&error))?;
     drop(view);
+
     let mut replication = current.defaults.replication;
     if !is_named {
         replication = om.config().default_replication;
@@ -94,15 +97,18 @@ async fn sync(om: &Om, memory: &LeaderMemory) -> Result<u64, Failure> {
     let held = of_state(false);
     let mut returned = of_state(true);
     returned.truncate(LEASES_AT_ONCE_MAX);
+
     let synced = memory.call(SyncLeases { held, ended: returned.clone() }).await?;
     memory.set_token_keys(synced.token_keys);
     memory.set_space_short(synced.is_space_short);
     *memory.wanted_lists.lock() = synced.wanted_lists;
+
     let mut done = 0;
     if !returned.is_empty() {
         done += returned.len() as u64;
         om.propose(DropLeases { leases: returned }).await.map_err(failure_of)?;
     }
+
     let mut end = synced.end;
     end.truncate(LEASES_AT_ONCE_MAX);
     if !end.is_empty() {
@@ -110,6 +116,7 @@ async fn sync(om: &Om, memory: &LeaderMemory) -> Result<u64, Failure> {
         tracing::info!(leases = ?end, "leases end: their containers have left OPEN");
         om.propose(EndLeases { leases: end }).await.map_err(failure_of)?;
     }
+
     if !synced.unknown_to_om.is_empty() {
         // SCM granted these leases, but its answer was lost before they were logged. Return them.
         // They have no rows, so there is nothing to log.
@@ -125,7 +132,7 @@ async fn top_up_all(om: &Om, memory: &LeaderMemory) -> Result<u64, Failure> {
     let mut failed = None;
     for replication in replications {
         let topped_up = top_up(om, memory, replication, &avoid).await;
-        memory.set_awaited(Some(replication), topped_up.as_ref().err().cloned());
+        memory.set_lease_error(Some(replication), topped_up.as_ref().err().cloned());
         match topped_up {
             Ok(count) => done += count,
             Err(failure) => failed = Some(failure),
@@ -147,6 +154,7 @@ async fn top_up(
         })
         .map(|(_, row)| row.left())
         .sum();
+
     if left >= IDS_LOW {
         return Ok(0);
     }
@@ -169,6 +177,7 @@ async fn grant(
         avoid_datanodes: avoid_datanodes.iter().copied().collect(),
     };
     let lease = memory.call(grant).await?;
+
     let id = lease.id;
     tracing::info!(lease = %id, container = %lease.container, count = lease.count, "lease granted");
     om.propose(AddLease { lease }).await.map_err(failure_of)?;
@@ -178,7 +187,7 @@ async fn grant(
 
 /// Returns a lease that avoids datanodes that just failed a gateway. It is an existing one or one
 /// that SCM grants. None if SCM has none either.
-pub(crate) async fn lease_around(
+pub(crate) async fn lease_avoiding(
     om: &Om,
     memory: &LeaderMemory,
     replication: Replication,
@@ -190,17 +199,19 @@ pub(crate) async fn lease_around(
         let filter = lease::LeaseFilter { replication, avoid, avoid_datanodes };
         lease::choose(leases, &filter, wire::random::u64())
     };
+
     // Another gateway may have met the same failure a moment ago and got a lease.
     if let Some(lease) = choose(&leases(om)?) {
         return Ok(Some(lease));
     }
-    if !memory.may_ask_around(replication) {
+    if !memory.may_request_avoiding_lease(replication) {
         return Ok(None);
     }
+
     let granted = grant(om, memory, replication, avoid, avoid_datanodes).await;
     let chosen = choose(&publish(om, memory)?);
     if chosen.is_none() {
-        memory.pause_around(replication);
+        memory.pause_avoiding_leases(replication);
     }
     granted.map(|_| chosen)
 }

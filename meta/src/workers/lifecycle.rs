@@ -2,20 +2,21 @@
 //! class.
 //!
 //! ```text
-//!   choose a bucket -> read a page (`state::lifecycle`) -> DeleteKeys, AbortUpload, MoveVersions -> rest -> the next page
+//!   choose a bucket -> read a page (`state::lifecycle`)
+//!     -> DeleteKeys, AbortUpload, MoveVersions -> pause -> the next page
 //! ```
 //!
-//! A bucket is looked through after each midnight, since all times of rules are midnights, and
+//! A bucket is scanned after each midnight, since all times of rules are midnights, and
 //! after each change of its configuration.
 //!
 //! Invariants:
 //! * It removes by the same commands as clients, and each names what was judged: the configuration
 //!   of the bucket, the version with its tags and lock, and how many newer ones a rule keeps. If
-//!   one of these has changed, OM refuses, and the next look judges anew.
+//!   one of these has changed, OM refuses, and the next scan judges anew.
 //! * A clock that jumped forward removes nothing early: versions are judged by the time that ends
 //!   object locks.
 //! * It uses at most a quarter of the time of OM's log. While there are other requests it takes
-//!   small steps with long rests, so that nobody waits for it, unless the datanodes are nearly
+//!   small steps with long pauses, so that nobody waits for it, unless the datanodes are nearly
 //!   full.
 //!
 //! It stores its progress every ten seconds, so the next leader continues there. Steps that are
@@ -53,54 +54,56 @@ use super::reclaim::propose;
 use super::{check_clock, queue_progress, spec};
 use crate::config::OmConfig;
 use crate::error::failure_of;
-use crate::leases::LeaderMemory;
+use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
 use crate::state::command::{MoveVersions, NoteLifecycle, OpenSession, VersionMove};
-use crate::state::lifecycle::{Found, Page, Search, Thing, key_at};
+use crate::state::lifecycle::{
+    LifecycleAction, LifecyclePage, LifecycleSearch, LifecycleTarget, key_at,
+};
 use crate::state::schema::{
     BUCKET, LifecycleRow, META, META_LIFECYCLE, META_LIFECYCLE_PAUSED, SearchPlace,
     bucket_of_row_key, bucket_row_key,
 };
-use crate::state::{RowsExt, Stop, bucket, bucket_config, end_of, usage};
+use crate::state::{RowsExt, StateError, bucket, bucket_config, end_of, usage};
 
 /// Maximum number of rows in a page. Reading them takes some ten milliseconds.
 const ROWS_MAX: usize = 20_000;
-/// Maximum number of things that one turn removes or moves.
-const FOUND_MAX: usize = 1024;
+/// Maximum number of removals and transitions in one turn.
+const ACTIONS_MAX: usize = 1024;
 /// Milliseconds between two pages that removed little. A shorter day shortens it.
 const PAGE_INTERVAL_MS: u64 = 1000;
 /// How often the worker looks for buckets that wait. A shorter day shortens it.
-const LOOK_INTERVAL_MS: u64 = 60_000;
+const SCAN_INTERVAL_MS: u64 = 60_000;
 /// How often the progress is stored.
-const NOTE_INTERVAL_MS: u64 = 10_000;
-/// The rest after a command, as a multiple of its duration.
-const REST: u32 = 3;
+const SAVE_INTERVAL_MS: u64 = 10_000;
+/// The pause after a command, as a multiple of its duration.
+const IDLE_PAUSE_FACTOR: u32 = 3;
 /// The same while there are other requests.
-const REST_BESIDE_OTHERS: u32 = 8;
+const BUSY_PAUSE_FACTOR: u32 = 8;
 /// Maximum number of versions that a command removes or moves while there are other requests,
 /// because they wait for it.
-const STEP_BESIDE_OTHERS: usize = 16;
-/// The longest rest. A command can take long because a disk or a peer hangs.
-const REST_MAX: Duration = Duration::from_secs(10);
+const BUSY_STEP_MAX: usize = 16;
+/// The longest pause. A command can take long because a disk or a peer hangs.
+const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// Maximum number of examples for each rule in a preview.
 const EXAMPLES_MAX: usize = 3;
 
 /// What the worker remembers during a term.
 #[derive(Default)]
-pub(crate) struct Memory {
+pub(crate) struct LifecycleMemory {
     /// Its progress. None until it was read from the state.
     progress: Option<LifecycleRow>,
     /// When the progress was last stored, in steady milliseconds.
-    noted_ms: u64,
+    saved_ms: u64,
     /// Whether what was stored is out of date.
     is_changed: bool,
-    /// The buckets that were looked through: the version of their configuration, and when they are
+    /// The buckets that were scanned: the version of their configuration, and when they are
     /// due again.
     finished: BTreeMap<BucketId, (u64, UnixMs)>,
-    /// The bucket that is being looked through: its entry in `finished` once that is done.
+    /// The bucket that is being scanned: its entry in `finished` once that is done.
     begun: Option<(BucketId, (u64, UnixMs))>,
     /// When to look for buckets again, in steady milliseconds.
-    look_ms: u64,
+    next_scan_ms: u64,
     /// How many rows of the present bucket were read in this term, and since when in steady
     /// milliseconds.
     read: (u64, u64),
@@ -108,7 +111,7 @@ pub(crate) struct Memory {
     session: Option<(SessionId, u64)>,
 }
 
-impl Memory {
+impl LifecycleMemory {
     fn progress(&self, view: &ReadView) -> Result<LifecycleRow, StoreError> {
         match &self.progress {
             Some(progress) => Ok(progress.clone()),
@@ -116,8 +119,8 @@ impl Memory {
         }
     }
 
-    /// Whether a bucket must be looked through now.
-    fn waits(&self, bucket: &BucketInfo, now_ms: UnixMs, day: Day) -> bool {
+    /// Whether a bucket must be scanned now.
+    fn is_due(&self, bucket: &BucketInfo, now_ms: UnixMs, day: Day) -> bool {
         self.finished.get(&bucket.id).is_none_or(|(version, again_ms)| {
             let is_clock_set_back = *again_ms > day.later(now_ms, 0);
             *version != bucket.config_version || *again_ms <= now_ms || is_clock_set_back
@@ -131,7 +134,7 @@ fn steady_ms() -> u64 {
 
 /// Returns the buckets of S3 with rules, in the order of their names. Links are followed, so a
 /// bucket may be there twice.
-fn ruled(view: &ReadView) -> Result<Vec<BucketInfo>, StoreError> {
+fn buckets_with_rules(view: &ReadView) -> Result<Vec<BucketInfo>, StoreError> {
     let defaults = view.current()?.defaults;
     let first = bucket_row_key(S3_VOLUME, "");
     let mut names = Vec::new();
@@ -139,17 +142,18 @@ fn ruled(view: &ReadView) -> Result<Vec<BucketInfo>, StoreError> {
         names.extend(bucket_of_row_key(row_key).map(|(_, name)| name));
         Ok(ControlFlow::Continue(()))
     })?;
-    let mut ruled = Vec::new();
+
+    let mut buckets_with_rules = Vec::new();
     for name in names {
         match bucket::resolve(view, bucket::s3_volume(), name.clone()) {
             Ok((_, row)) if row.settings.documents.contains(&LIFECYCLE) => {
-                ruled.push(row.info(name, defaults))
+                buckets_with_rules.push(row.info(name, defaults))
             }
-            Ok(_) | Err(Stop::Reject(_) | Stop::Fault(StoreError::Corrupt { .. })) => {}
-            Err(Stop::Fault(error)) => return Err(error),
+            Ok(_) | Err(StateError::Reject(_) | StateError::Fault(StoreError::Corrupt { .. })) => {}
+            Err(StateError::Fault(error)) => return Err(error),
         }
     }
-    Ok(ruled)
+    Ok(buckets_with_rules)
 }
 
 /// Returns those of the buckets with rules that wait, the present one first, and where to continue
@@ -157,27 +161,32 @@ fn ruled(view: &ReadView) -> Result<Vec<BucketInfo>, StoreError> {
 fn waiting(
     om: &Om,
     memory: &LeaderMemory,
-    ruled: Vec<BucketInfo>,
+    buckets_with_rules: Vec<BucketInfo>,
     stored: Option<LifecycleRow>,
 ) -> (Vec<BucketInfo>, SearchPlace) {
     let mut memory = memory.lifecycle.lock();
     let progress = memory.progress.take().or(stored).unwrap_or_default();
     let now_ms = om.lock_clock().now_ms();
-    let mut waiting = ruled;
+    let mut waiting = buckets_with_rules;
+
     let ids: BTreeSet<BucketId> = waiting.iter().map(|bucket| bucket.id).collect();
     memory.finished.retain(|id, _| ids.contains(id));
-    waiting.retain(|bucket| memory.waits(bucket, now_ms, om.config().lifecycle_day));
+    waiting.retain(|bucket| memory.is_due(bucket, now_ms, om.config().lifecycle_day));
     if waiting.is_empty() {
-        memory.look_ms = steady_ms() + LOOK_INTERVAL_MS.min(om.config().lifecycle_day.ms() / 10);
+        memory.next_scan_ms =
+            steady_ms() + SCAN_INTERVAL_MS.min(om.config().lifecycle_day.ms() / 10);
     }
-    let is_over = progress.place.is_none();
+
+    // Continue after the last bucket that was scanned, and wrap around.
+    let is_finished = progress.place.is_none();
     let is_done = |bucket: &BucketInfo| match &progress.bucket {
-        Some(last) if is_over => bucket.name <= *last,
+        Some(last) if is_finished => bucket.name <= *last,
         Some(last) => bucket.name < *last,
         None => false,
     };
     let done = waiting.partition_point(is_done);
     waiting.rotate_left(done);
+
     let id = waiting.first().map(|bucket| bucket.id);
     let place = progress.place.clone().filter(|(of, _)| Some(*of) == id).map(|(_, place)| place);
     memory.progress = Some(progress);
@@ -193,7 +202,7 @@ fn read_died() -> Failure {
     Failure::new(Status::Internal, "a read has died")
 }
 
-/// Looks through the buckets that wait, as far as one turn goes.
+/// Scans the buckets that are due, as far as one turn goes.
 pub(super) struct LifecycleWorker;
 
 impl Worker for LifecycleWorker {
@@ -208,22 +217,24 @@ impl Worker for LifecycleWorker {
         check_clock(om)?;
         let memory = &*om.leading()?;
 
-        if steady_ms() < memory.lifecycle.lock().look_ms || is_paused(om)? {
+        if steady_ms() < memory.lifecycle.lock().next_scan_ms || is_paused(om)? {
             return Ok(Progress::done(0));
         }
 
         let view = om.applied_view()?;
-        let look = move || Ok::<_, StoreError>((ruled(&view)?, view.row(META, META_LIFECYCLE)?));
-        let looked = task::spawn_blocking(look).await.map_err(|_| read_died())?;
-        let (ruled, stored) = looked.map_err(|error| om.fault(&error))?;
-        let (waiting, mut place) = waiting(om, memory, ruled, stored);
+        let load = move || {
+            Ok::<_, StoreError>((buckets_with_rules(&view)?, view.row(META, META_LIFECYCLE)?))
+        };
+        let loaded = task::spawn_blocking(load).await.map_err(|_| read_died())?;
+        let (buckets_with_rules, stored) = loaded.map_err(|error| om.fault(&error))?;
+        let (waiting, mut place) = waiting(om, memory, buckets_with_rules, stored);
 
         let (mut rows, mut removed) = (0, 0);
         for bucket in waiting {
-            let page = expire_in(om, memory, &bucket, std::mem::take(&mut place)).await?;
+            let page = process_page(om, memory, &bucket, std::mem::take(&mut place)).await?;
             rows += page.0;
             removed += page.1;
-            if rows >= ROWS_MAX || removed >= FOUND_MAX as u64 {
+            if rows >= ROWS_MAX || removed >= ACTIONS_MAX as u64 {
                 break;
             }
         }
@@ -240,7 +251,7 @@ impl Worker for LifecycleWorker {
 
 /// Does what is due in the next page of a bucket. Returns how many rows it has read, and how much
 /// it has done.
-async fn expire_in(
+async fn process_page(
     om: &Om,
     memory: &LeaderMemory,
     info: &BucketInfo,
@@ -250,13 +261,14 @@ async fn expire_in(
     {
         let mut memory = memory.lifecycle.lock();
         if memory.begun.is_none_or(|(id, _)| id != info.id) {
-            // What a former leader has looked at is looked at again later: its rules may have been
-            // others.
+            // Rows that a former leader has scanned are scanned again later, because the rules
+            // may have changed since.
             let version = if place == SearchPlace::default() { info.config_version } else { 0 };
             memory.begun = Some((info.id, (version, day.later(until_ms, 0))));
             memory.read = (0, steady_ms());
         }
     }
+
     let (view, from) = (om.applied_view()?, place.clone());
     let (bucket, single_replica_classes) = (info.id, om.config().single_replica_classes.clone());
     let read = task::spawn_blocking(move || {
@@ -264,8 +276,8 @@ async fn expire_in(
         let Some(rules) = document.and_then(|document| Lifecycle::decode(&document)) else {
             return Ok(None);
         };
-        let (now_ms, rows_max, found_max) = (until_ms, ROWS_MAX, FOUND_MAX);
-        let search = Search {
+        let (now_ms, rows_max, found_max) = (until_ms, ROWS_MAX, ACTIONS_MAX);
+        let search = LifecycleSearch {
             bucket,
             single_replica_classes: &single_replica_classes,
             rules: &rules,
@@ -277,6 +289,7 @@ async fn expire_in(
         };
         search.page(&view, place).map(Some)
     });
+
     let page = read.await.map_err(|_| read_died())?;
     let page = match page {
         // The other buckets must not wait for this one.
@@ -286,14 +299,18 @@ async fn expire_in(
         }
         page => page.map_err(|error| om.fault(&error))?,
     };
-    let Page { found, rows, damaged, next } = page.unwrap_or_else(|| {
-        tracing::error!(bucket = %info.name, "the lifecycle rules of a bucket cannot be read, so nothing is removed");
-        Page::default()
+    let LifecyclePage { found, rows, damaged, next } = page.unwrap_or_else(|| {
+        tracing::error!(
+            bucket = %info.name,
+            "the lifecycle rules of a bucket cannot be read, so nothing is removed"
+        );
+        LifecyclePage::default()
     });
     for (table, row_key) in damaged {
         om.count_damaged(memory, table, &[row_key]);
     }
-    let done = act(om, memory, info, found).await?;
+
+    let done = run_actions(om, memory, info, found).await?;
     memory.lifecycle.lock().read.0 += rows as u64;
     // The rest of a page that an operator has interrupted is for later.
     let next = if is_paused(om)? { Some(from) } else { next };
@@ -312,27 +329,29 @@ async fn advance(
     let progress = {
         let mut memory = memory.lifecycle.lock();
         let mut progress = memory.progress.take().unwrap_or_default();
-        let is_over = next.is_none();
+        let is_finished = next.is_none();
         progress.bucket = Some(info.name.clone());
         progress.place = next.map(|place| (info.id, place));
         progress.removed.add(done);
         memory.progress = Some(progress.clone());
-        if is_over && let Some((id, finished)) = memory.begun.take() {
+        if is_finished && let Some((id, finished)) = memory.begun.take() {
             memory.finished.insert(id, finished);
         }
+
         memory.is_changed |= done.total() > 0;
-        // A short look that does nothing is not worth a command.
-        let is_worth_it = if is_over {
+        // A short scan that does nothing is not worth a command.
+        let should_save = if is_finished {
             memory.is_changed
         } else {
-            steady_ms() >= memory.noted_ms + NOTE_INTERVAL_MS
+            steady_ms() >= memory.saved_ms + SAVE_INTERVAL_MS
         };
-        if !is_worth_it {
+        if !should_save {
             return Ok(());
         }
-        memory.noted_ms = steady_ms();
+
+        memory.saved_ms = steady_ms();
         // The end of a bucket replaces a place inside it.
-        memory.is_changed = !is_over;
+        memory.is_changed = !is_finished;
         progress
     };
     propose(om, NoteLifecycle { progress }).await?;
@@ -340,35 +359,39 @@ async fn advance(
 }
 
 /// Removes or moves what was found in a bucket. Returns how much that was.
-async fn act(
+async fn run_actions(
     om: &Om,
     memory: &LeaderMemory,
     info: &BucketInfo,
-    found: Vec<Found>,
+    found: Vec<LifecycleAction>,
 ) -> Result<LifecycleCounts, Failure> {
     let mut counts = LifecycleCounts::default();
-    let (moves, removals): (Vec<Found>, Vec<Found>) =
+    let (moves, removals): (Vec<LifecycleAction>, Vec<LifecycleAction>) =
         found.into_iter().partition(|found| found.class.is_some());
-    let (uploads, versions): (Vec<Found>, Vec<Found>) =
-        removals.into_iter().partition(|found| matches!(found.thing, Thing::Upload(_)));
+    let (uploads, versions): (Vec<LifecycleAction>, Vec<LifecycleAction>) =
+        removals.into_iter().partition(|found| matches!(found.target, LifecycleTarget::Upload(_)));
+
     let is_versioned = info.settings.versioning.is_some();
-    let is_freeing = |found: &Found| {
-        found.class.is_none() && !(is_versioned && matches!(found.thing, Thing::Current(_)))
+    let is_freeing = |found: &LifecycleAction| {
+        found.class.is_none()
+            && !(is_versioned && matches!(found.target, LifecycleTarget::Current(_)))
     };
     let step = if is_versioned { DELETE_VERSIONS_PER_COMMAND } else { DELETE_KEYS_PER_COMMAND };
     let mut left = [(versions.as_slice(), step), (uploads.as_slice(), 1), (moves.as_slice(), step)];
-    let (mut is_alone, mut requests) = (false, om.requests());
-    while let Some((things, most)) = left.iter_mut().find(|(things, _)| !things.is_empty()) {
+
+    let (mut is_unthrottled, mut requests) = (false, om.requests());
+    while let Some((actions, step_max)) = left.iter_mut().find(|(actions, _)| !actions.is_empty()) {
         if is_paused(om)? {
             break;
         }
-        let most = if is_alone { *most } else { STEP_BESIDE_OTHERS.min(*most) };
-        let (step, later) = things.split_at(most.min(things.len()));
-        *things = later;
+        let step_max = if is_unthrottled { *step_max } else { BUSY_STEP_MAX.min(*step_max) };
+        let (step, later) = actions.split_at(step_max.min(actions.len()));
+        *actions = later;
+
         let begun_ns = clock::steady_ns();
         match take_step(om, memory, info, step).await {
             Ok(done) => count(&mut counts, done),
-            // The next look judges by the present rules.
+            // The next scan judges by the present rules.
             Err(CallError::Rejected(Rejection::StaleBucket(_) | Rejection::NoSuchBucket)) => break,
             Err(CallError::Rejected(Rejection::DamagedRow)) if step.len() > 1 => {
                 // One of them needs a damaged row. Take the others.
@@ -386,37 +409,44 @@ async fn act(
                 if failure.status == Status::DiskFull && !step.iter().any(is_freeing) => {}
             Err(error) => return Err(failure_of(error)),
         }
-        let rest = if is_alone { REST } else { REST_BESIDE_OTHERS };
-        let rest = Duration::from_nanos(clock::steady_ns() - begun_ns) * rest;
-        tokio::time::sleep(rest.min(REST_MAX)).await;
+
+        // Pause in proportion to the command's duration, so that requests get most of the log.
+        let pause = if is_unthrottled { IDLE_PAUSE_FACTOR } else { BUSY_PAUSE_FACTOR };
+        let pause = Duration::from_nanos(clock::steady_ns() - begun_ns) * pause;
+        tokio::time::sleep(pause.min(PAUSE_MAX)).await;
         let requests_now = om.requests();
-        is_alone = requests_now == requests || memory.is_space_short();
+        is_unthrottled = requests_now == requests || memory.is_space_short();
         requests = requests_now;
     }
+
     om.metrics().count_lifecycle(&counts);
     if counts.total() > 0 {
-        tracing::info!(bucket = %info.name, ?counts, "lifecycle rules have removed or moved what was due");
+        tracing::info!(
+            bucket = %info.name,
+            ?counts,
+            "lifecycle rules have removed or moved what was due"
+        );
     }
     Ok(counts)
 }
 
-fn count<'f>(counts: &mut LifecycleCounts, found: impl IntoIterator<Item = &'f Found>) {
-    for Found { thing, size, class, .. } in found {
-        match thing {
+fn count<'f>(counts: &mut LifecycleCounts, found: impl IntoIterator<Item = &'f LifecycleAction>) {
+    for LifecycleAction { target, size, class, .. } in found {
+        match target {
             _ if class.is_some() => {
                 counts.moved += 1;
                 counts.moved_bytes += size;
             }
-            Thing::Current(_) => {
+            LifecycleTarget::Current(_) => {
                 counts.objects += 1;
                 counts.object_bytes += size;
             }
-            Thing::Noncurrent(..) => {
+            LifecycleTarget::Noncurrent(..) => {
                 counts.noncurrent += 1;
                 counts.noncurrent_bytes += size;
             }
-            Thing::LoneMarker(_) => counts.lone_markers += 1,
-            Thing::Upload(_) => counts.uploads += 1,
+            LifecycleTarget::LoneMarker(_) => counts.lone_markers += 1,
+            LifecycleTarget::Upload(_) => counts.uploads += 1,
         }
     }
 }
@@ -427,10 +457,10 @@ async fn take_step<'f>(
     om: &Om,
     memory: &LeaderMemory,
     info: &BucketInfo,
-    step: &'f [Found],
-) -> Result<Vec<&'f Found>, CallError> {
+    step: &'f [LifecycleAction],
+) -> Result<Vec<&'f LifecycleAction>, CallError> {
     let bucket = info.reference(Authority::default());
-    let moves: Vec<VersionMove> = step.iter().filter_map(Found::to_move).collect();
+    let moves: Vec<VersionMove> = step.iter().filter_map(LifecycleAction::to_move).collect();
     if !moves.is_empty() {
         let moved = om.propose(MoveVersions { bucket, moves }).await?;
         return Ok(step
@@ -440,26 +470,30 @@ async fn take_step<'f>(
             .map(|(found, _)| found)
             .collect());
     }
+
     let context = next_context(om, memory).await?;
-    if let [Found { key, thing: Thing::Upload(upload), .. }] = step {
+    if let [LifecycleAction { key, target: LifecycleTarget::Upload(upload), .. }] = step {
         let abort = AbortUpload { context, bucket, key: key.clone(), upload: *upload };
         check_session(memory, om.propose(abort).await)?;
         return Ok(step.iter().collect());
     }
-    let version = |found: &Found| match found.thing {
-        Thing::Noncurrent(name, ..) | Thing::LoneMarker(name) => {
+
+    let version = |found: &LifecycleAction| match found.target {
+        LifecycleTarget::Noncurrent(name, ..) | LifecycleTarget::LoneMarker(name) => {
             Some(DeletedVersion { name, bypasses_governance: false, judged_ms: None })
         }
-        Thing::Current(_) | Thing::Upload(_) => None,
+        LifecycleTarget::Current(_) | LifecycleTarget::Upload(_) => None,
     };
     let keys = step.iter().map(|found| (found.key.clone(), found.condition())).collect();
     let mut versions: Vec<_> = step.iter().map(version).collect();
     if versions.iter().all(Option::is_none) {
         versions.clear();
     }
+
     let deletion = DeleteKeys { context, bucket, keys, versions };
-    let KeysDeleted { outcomes, .. } = check_session(memory, om.answer(memory, deletion).await)?;
-    // A version that has changed or is locked is judged again by the next look.
+    let KeysDeleted { outcomes, .. } =
+        check_session(memory, om.call_internal(memory, deletion).await)?;
+    // A version that has changed or is locked is judged again by the next scan.
     Ok(step
         .iter()
         .zip(outcomes)
@@ -468,13 +502,13 @@ async fn take_step<'f>(
         .collect())
 }
 
-/// Passes an answer on, and forgets the worker's session if it has ended.
-fn check_session<T>(memory: &LeaderMemory, answer: Result<T, CallError>) -> Result<T, CallError> {
-    if matches!(answer, Err(CallError::Rejected(Rejection::SessionEnded))) {
+/// Passes a result on, and forgets the worker's session if it has ended.
+fn check_session<T>(memory: &LeaderMemory, result: Result<T, CallError>) -> Result<T, CallError> {
+    if matches!(result, Err(CallError::Rejected(Rejection::SessionEnded))) {
         memory.lifecycle.lock().session = None;
         return Err(Failure::new(Status::Retry, "the lifecycle worker opens a new session").into());
     }
-    answer
+    result
 }
 
 /// Returns the context of the worker's next command. Opens a session for the first one.
@@ -496,25 +530,29 @@ pub(crate) fn status(
     view: &ReadView,
 ) -> Result<LifecycleStatus, StoreError> {
     let now_ms = om.lock_clock().now_ms();
-    let ruled = ruled(view)?;
+    let buckets_with_rules = buckets_with_rules(view)?;
     let memory = memory.lifecycle.lock();
     let progress = memory.progress(view)?;
+
     let (mut waiting, mut versions) = (0, 0);
-    for bucket in
-        ruled.iter().filter(|bucket| memory.waits(bucket, now_ms, om.config().lifecycle_day))
+    for bucket in buckets_with_rules
+        .iter()
+        .filter(|bucket| memory.is_due(bucket, now_ms, om.config().lifecycle_day))
     {
         let usage = usage::read(view, &usage::bucket_usage_key(bucket.id))?;
         waiting += 1;
         versions += (usage.objects() + usage.versions.markers).max(0) as u64;
     }
+
     let (read, since_ms) = memory.read;
     let is_under_way = progress.place.is_some();
     let versions_left = versions.saturating_sub(if is_under_way { read } else { 0 });
     let elapsed_ms = steady_ms().saturating_sub(since_ms);
-    let again = ruled.iter().filter_map(|bucket| memory.finished.get(&bucket.id));
+    let again = buckets_with_rules.iter().filter_map(|bucket| memory.finished.get(&bucket.id));
+
     Ok(LifecycleStatus {
         removed: progress.removed,
-        buckets: ruled.len() as u64,
+        buckets: buckets_with_rules.len() as u64,
         waiting,
         bucket: progress.bucket.filter(|_| is_under_way),
         key: progress.place.and_then(|(_, place)| key_at(&place)),
@@ -535,10 +573,10 @@ pub(crate) fn preview(
     request: PreviewLifecycle,
     config: &OmConfig,
     now_ms: UnixMs,
-) -> Result<LifecyclePreview, Stop> {
+) -> Result<LifecyclePreview, StateError> {
     let day = config.lifecycle_day;
     let (found, row) = bucket::resolve(view, bucket::s3_volume(), request.bucket)?;
-    let invalid = |message: &str| Stop::from(Rejection::Invalid(message.to_owned()));
+    let invalid = |message: &str| StateError::from(Rejection::Invalid(message.to_owned()));
     let rules = match request.rules {
         Some(rules) => rules,
         None => match bucket_config::get(view, row.id, &LIFECYCLE)? {
@@ -547,6 +585,7 @@ pub(crate) fn preview(
             None => return Err(invalid("the bucket has no lifecycle rules")),
         },
     };
+
     let place = match request.from {
         None => SearchPlace::default(),
         Some(from) => STANDARD
@@ -555,7 +594,7 @@ pub(crate) fn preview(
             .and_then(|bytes| wire::message_pack::decode(&bytes).ok())
             .ok_or_else(|| invalid("no page begins there"))?,
     };
-    let search = Search {
+    let search = LifecycleSearch {
         bucket: found.id,
         single_replica_classes: &config.single_replica_classes,
         rules: &rules,
@@ -566,6 +605,7 @@ pub(crate) fn preview(
         found_max: ROWS_MAX,
     };
     let page = search.page(view, place)?;
+
     let mut previews: Vec<RulePreview> = rules
         .rules
         .iter()
@@ -578,15 +618,17 @@ pub(crate) fn preview(
         if is_now {
             count(&mut preview.now, [found]);
         }
+
         let is_full = preview.examples.len() >= EXAMPLES_MAX;
         if is_full && (!is_now || preview.examples.iter().all(|example| example.due_ms <= now_ms)) {
             continue;
         }
-        let kind = match found.thing {
-            Thing::Current(_) => "object",
-            Thing::Noncurrent(..) => "noncurrent version",
-            Thing::LoneMarker(_) => "delete marker",
-            Thing::Upload(_) => "upload",
+
+        let kind = match found.target {
+            LifecycleTarget::Current(_) => "object",
+            LifecycleTarget::Noncurrent(..) => "noncurrent version",
+            LifecycleTarget::LoneMarker(_) => "delete marker",
+            LifecycleTarget::Upload(_) => "upload",
         };
         let example = LifecycleExample {
             key: found.key.as_str().to_owned(),
@@ -594,10 +636,12 @@ pub(crate) fn preview(
             due_ms: found.due.at_ms,
             class: found.class.map(|class| class.name().to_owned()),
         };
+
         let at = preview.examples.partition_point(|other| other.due_ms <= now_ms || !is_now);
         preview.examples.insert(at, example);
         preview.examples.truncate(EXAMPLES_MAX);
     }
+
     Ok(LifecyclePreview {
         rules: previews,
         is_versioned: found.versioning.is_some_and(|versioning| versioning.is_enabled),

@@ -29,12 +29,12 @@ use platform::worker::{Progress, Spec};
 use tokio::task::JoinHandle;
 use wire::status::{Failure, Status};
 
-use crate::leases::LeaderMemory;
+use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
 
-pub(crate) use lease_keeper::lease_around;
+pub(crate) use lease_keeper::lease_avoiding;
 pub(crate) use lifecycle::{
-    Memory as LifecycleMemory, preview as preview_lifecycle, status as lifecycle_status,
+    LifecycleMemory, preview as preview_lifecycle, status as lifecycle_status,
 };
 
 /// The longest pause before a failed turn is repeated.
@@ -52,7 +52,7 @@ pub(crate) fn start(om: &Arc<Om>, memory: Arc<LeaderMemory>) -> Vec<JoinHandle<(
         workers.start(om, reclaim::SessionExpiry),
         workers.start(om, reclaim::LoanExpiry::default()),
         workers.start(om, reclaim::WorkQueue::default()),
-        workers.start(om, reclaim::Deletion::default()),
+        workers.start(om, reclaim::DeletionHandover::default()),
         workers.start(om, reclaim::UploadExpiry::default()),
         workers.start(om, upload_count::UploadCount::default()),
         workers.start(om, retire::ContainerRetirement::default()),

@@ -21,7 +21,7 @@ use wire::status::Failure;
 use super::age::AgeLog;
 use super::{BACKLOG_COUNTED_MAX, STEPS_MAX, check_clock, queue_progress, spec};
 use crate::error::failure_of;
-use crate::leases::LeaderMemory;
+use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
 use crate::state::command::{
     Apply, BeginHandover, EndSession, ExpireLoans, ExpireUploads, FinishHandover, WorkOff,
@@ -49,10 +49,14 @@ pub(super) async fn propose<C: Apply>(om: &Om, command: C) -> Result<Option<C::O
 }
 
 /// Skips a row for this term, because its command fails on a damaged row.
-fn give_up(om: &Om, memory: &LeaderMemory, table: Table, row_key: &[u8]) {
-    if memory.give_up(table.name(), row_key) {
-        om.metrics().damaged_rows.set(memory.given_up() as f64);
-        tracing::error!(table = table.name(), row_key = ?row_key, "a worker passes over a damaged row");
+fn mark_damaged(om: &Om, memory: &LeaderMemory, table: Table, row_key: &[u8]) {
+    if memory.mark_damaged(table.name(), row_key) {
+        om.metrics().damaged_rows.set(memory.damaged_count() as f64);
+        tracing::error!(
+            table = table.name(),
+            row_key = ?row_key,
+            "a worker passes over a damaged row"
+        );
     }
 }
 
@@ -105,13 +109,13 @@ impl Worker for SessionExpiry {
 
         let mut done = 0;
         for session in memory.silent_sessions(&sessions, om.config().session_silence_ms) {
-            if memory.is_given_up(SESSION.name(), &session.to_be_bytes()) {
+            if memory.is_marked_damaged(SESSION.name(), &session.to_be_bytes()) {
                 continue;
             }
             tracing::info!(%session, "session was silent for too long and ends");
             match propose(om, EndSession { session }).await? {
                 Some(_) => done += 1,
-                None => give_up(om, memory, SESSION, &session.to_be_bytes()),
+                None => mark_damaged(om, memory, SESSION, &session.to_be_bytes()),
             }
         }
         Ok(Progress::done(done))
@@ -143,15 +147,17 @@ impl Worker for LoanExpiry {
                 om.applied_view()?.readable_rows::<LoanRow>(LOAN, &from, None, ROWS_SEEN_MAX);
             let page = page.map_err(|error| om.fault(&error))?;
             om.count_damaged(memory, LOAN, &page.damaged);
+
             let old = page.rows.iter().filter(|(row_key, row)| {
                 cutoff.covers(&row.id.to_be_bytes(), row.taken_ms)
-                    && !memory.is_given_up(LOAN.name(), row_key)
+                    && !memory.is_marked_damaged(LOAN.name(), row_key)
             });
             let taken_before_ms = old.clone().map(|(_, row)| row.taken_ms + 1).max().unwrap_or(0);
             let old: Vec<_> = old.map(|(row_key, _)| first_of(row_key)).collect();
             for loans in old.chunks(LOANS_ENDED_MAX) {
                 done += end_loans(om, memory, loans, taken_before_ms).await?;
             }
+
             let Some(next) = page.next else { return Ok(Progress::done(done)) };
             from = next;
         }
@@ -168,12 +174,13 @@ async fn end_loans(
     {
         return Ok(u64::from(count));
     }
+
     // One of them needs a damaged row. Find it, and end the others.
     let mut done = 0;
     for loan in loans {
         match propose(om, ExpireLoans { loans: vec![*loan], taken_before_ms }).await? {
             Some(count) => done += u64::from(count),
-            None => give_up(om, memory, LOAN, &pair(loan.0.0, loan.1.0)),
+            None => mark_damaged(om, memory, LOAN, &pair(loan.0.0, loan.1.0)),
         }
     }
     Ok(done)
@@ -198,8 +205,8 @@ impl Worker for WorkQueue {
         let mut done = 0;
         for _ in 0..STEPS_MAX {
             let grace = past_grace(om, &mut self.ages)?;
-            let is_given_up = |row_key: &[u8]| memory.is_given_up(WORK.name(), row_key);
-            let row_key = match work::next_due(&om.applied_view()?, grace, &is_given_up) {
+            let is_marked_damaged = |row_key: &[u8]| memory.is_marked_damaged(WORK.name(), row_key);
+            let row_key = match work::next_due(&om.applied_view()?, grace, &is_marked_damaged) {
                 Ok(Some(row_key)) => row_key,
                 Ok(None) => break,
                 Err(consensus::StoreError::Corrupt { row_key, .. }) => {
@@ -208,9 +215,10 @@ impl Worker for WorkQueue {
                 }
                 Err(error) => return Err(om.fault(&error)),
             };
+
             match propose(om, WorkOff { row_key: row_key.clone().into() }).await? {
                 Some(count) => done += u64::from(count),
-                None => give_up(om, memory, WORK, &row_key),
+                None => mark_damaged(om, memory, WORK, &row_key),
             }
         }
         Ok(queue_progress(done))
@@ -219,11 +227,11 @@ impl Worker for WorkQueue {
 
 /// Hands freed blocks to SCM after the delete grace, then drops their rows.
 #[derive(Default)]
-pub(super) struct Deletion {
+pub(super) struct DeletionHandover {
     ages: AgeLog,
 }
 
-impl Worker for Deletion {
+impl Worker for DeletionHandover {
     type Owner = Om;
 
     fn spec(&self, om: &Om) -> Spec {
@@ -242,6 +250,7 @@ impl Worker for Deletion {
             drop(view);
             let Some(damaged) = due else { break };
             om.count_damaged(memory, DELETED, &damaged);
+
             let skip = damaged.into_iter().map(ByteBuf::from).collect();
             let begin = BeginHandover {
                 freed_before_ms: grace.before_ms,
@@ -268,13 +277,16 @@ async fn hand_over_batch(
     let view = om.view().await.map_err(failure_of)?;
     let batch = deletion::read_batch(view.as_ref(), handover).map_err(|error| om.fault(&error))?;
     drop(view);
+
     om.count_damaged(memory, DELETED, &batch.damaged_rows);
     let block_rows: Vec<Vec<u8>> =
         batch.damaged_blocks.iter().map(|block| block.to_row_key().to_vec()).collect();
     om.count_damaged(memory, crate::state::schema::BLOCK, &block_rows);
+
     let blocks: Vec<BlockId> = batch.blocks;
     memory.call(LogDeletions { batch: handover.batch, blocks }).await?;
     wire::failpoint::hit("meta_deletion_handed_over");
+
     let finish = FinishHandover {
         batch: handover.batch,
         skip: batch.damaged_rows.into_iter().map(ByteBuf::from).collect(),
@@ -317,7 +329,7 @@ impl Worker for UploadExpiry {
 
             let old = page.rows.iter().filter(|(row_key, row)| {
                 cutoff.covers(row_key, row.completed_ms)
-                    && !memory.is_given_up(UPLOAD_DONE.name(), row_key)
+                    && !memory.is_marked_damaged(UPLOAD_DONE.name(), row_key)
             });
             let completed_before_ms =
                 old.clone().map(|(_, row)| row.completed_ms + 1).max().unwrap_or(0);
@@ -349,13 +361,14 @@ async fn forget_uploads(
     {
         return Ok(u64::from(count));
     }
+
     let mut done = 0;
     for row_key in rows {
         match propose(om, ExpireUploads { rows: vec![row_key.clone()], completed_before_ms })
             .await?
         {
             Some(count) => done += u64::from(count),
-            None => give_up(om, memory, UPLOAD_DONE, &row_key),
+            None => mark_damaged(om, memory, UPLOAD_DONE, &row_key),
         }
     }
     Ok(done)

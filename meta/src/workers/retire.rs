@@ -16,7 +16,7 @@ use wire::scm::{self, ListRetirable};
 use wire::status::Failure;
 
 use super::spec;
-use crate::leases::LeaderMemory;
+use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
 use crate::state::command::RetireContainer;
 use crate::state::lease;
@@ -58,6 +58,7 @@ impl Worker for ContainerRetirement {
                     Err(failure) => failed = Some(failure),
                 }
             }
+
             match candidates.last() {
                 Some(last) if candidates.len() >= CANDIDATES_MAX as usize && *last > after => {
                     self.after = *last;
@@ -84,6 +85,7 @@ async fn retire_one(
     if retired != Some(true) {
         return Ok(false);
     }
+
     memory.call(scm::RetireContainer { container }).await?;
     tracing::info!(%container, "container is empty and goes");
     Ok(true)

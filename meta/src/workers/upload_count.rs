@@ -1,4 +1,4 @@
-//! Has the uploads counted that an earlier version began, so that quotas cover them. It looks once
+//! Counts the uploads that an earlier version began, so that quotas cover them. It looks once
 //! per term.
 //!
 //! Not here: the counting (see `state::upload_usage`).

@@ -27,18 +27,18 @@ use wire::om::{
     KeyAttributes, KeyCommitted, Loan, LookupKey, OmCall, OpenSession, StorageClass, TakeLoan,
     UserId, UserInfo, WriteCondition, WriteContext,
 };
-use wire::scm::{CheckBlocks, Degraded, Lease, LeasesSynced, ScmReply, ScmRequest};
+use wire::scm::{CheckBlocks, DegradeDecision, Lease, LeasesSynced, ScmReply, ScmRequest};
 use wire::status::{Failure, Status};
 
 /// An SCM that grants what it is asked for.
 #[derive(Default)]
 pub(crate) struct FakeScm {
-    pub(crate) state: Mutex<FakeState>,
+    pub(crate) state: Mutex<FakeScmState>,
     pub(crate) is_down: AtomicBool,
 }
 
 #[derive(Default)]
-pub(crate) struct FakeState {
+pub(crate) struct FakeScmState {
     pub(crate) leases: Vec<Lease>,
     pub(crate) returned: BTreeSet<LeaseId>,
     pub(crate) closed: BTreeSet<ContainerId>,
@@ -64,10 +64,10 @@ pub(crate) struct FakeState {
     pub(crate) checked: Vec<CheckBlocks>,
     /// How many of the next calls of LogDeletions or RetireContainer fail. Deletions are logged all
     /// the same.
-    pub(crate) lost_answers: u32,
+    pub(crate) lost_replies: u32,
 }
 
-impl FakeState {
+impl FakeScmState {
     fn member(&self, avoid: &[DatanodeId]) -> DatanodeId {
         let good = self.datanodes.iter().find(|datanode| !avoid.contains(datanode));
         good.or_else(|| self.datanodes.first()).copied().unwrap_or_default()
@@ -80,6 +80,7 @@ impl ScmService for FakeScm {
         if self.is_down.load(Ordering::SeqCst) {
             return Err(Failure::new(Status::Retry, "no datanode is ready"));
         }
+
         let mut state = self.state.lock();
         match request {
             ScmRequest::GrantLease(_) if state.is_full => {
@@ -128,8 +129,8 @@ impl ScmService for FakeScm {
                     state.last_batch = request.batch;
                     state.deleted.extend(request.blocks);
                 }
-                if state.lost_answers > 0 {
-                    state.lost_answers -= 1;
+                if state.lost_replies > 0 {
+                    state.lost_replies -= 1;
                     return Err(Failure::new(Status::Unknown, "the answer was lost"));
                 }
                 Ok(ScmReply::LogDeletions(()))
@@ -142,10 +143,10 @@ impl ScmService for FakeScm {
             }
             ScmRequest::DegradeContainer(request) => {
                 if request.acknowledged.is_empty() {
-                    return Ok(ScmReply::DegradeContainer(Degraded::Refused));
+                    return Ok(ScmReply::DegradeContainer(DegradeDecision::Refused));
                 }
                 state.degraded.push(request.container);
-                Ok(ScmReply::DegradeContainer(Degraded::Accepted))
+                Ok(ScmReply::DegradeContainer(DegradeDecision::Accepted))
             }
             ScmRequest::ListRetirable(request) => {
                 let closed = state.closed.iter().filter(|id| **id > request.after);
@@ -153,8 +154,8 @@ impl ScmService for FakeScm {
                 Ok(ScmReply::ListRetirable(left.take(request.max as usize).collect()))
             }
             ScmRequest::RetireContainer(request) => {
-                if state.lost_answers > 0 {
-                    state.lost_answers -= 1;
+                if state.lost_replies > 0 {
+                    state.lost_replies -= 1;
                     return Err(Failure::new(Status::Unknown, "the call was lost"));
                 }
                 state.retired.insert(request.container);
@@ -183,7 +184,7 @@ pub(crate) fn config(dir: &TempDir) -> OmConfig {
 }
 
 /// A service with one session.
-pub(crate) struct Rig {
+pub(crate) struct OmFixture {
     pub(crate) om: Arc<Om>,
     pub(crate) session: SessionId,
     pub(crate) sequence: u64,
@@ -193,7 +194,7 @@ pub(crate) fn user(name: &str) -> UserInfo {
     UserInfo { id: UserId(name.to_owned()), display_name: name.to_owned(), email: None }
 }
 
-impl Rig {
+impl OmFixture {
     pub(crate) async fn open(dir: &TempDir, scm: Arc<FakeScm>) -> Self {
         Self::open_with(config(dir), scm).await
     }

@@ -223,6 +223,7 @@ pub(super) fn check_keys(prefix: &str, table: &toml::Table) -> anyhow::Result<()
         let path = if prefix.is_empty() { name.clone() } else { format!("{prefix}.{name}") };
         let inside = format!("{path}.");
         let is_section = KEYS.iter().any(|(key, _)| key.starts_with(&inside));
+
         match value {
             toml::Value::Table(table) if is_section => check_keys(&path, table)?,
             toml::Value::Array(items) if is_section => {

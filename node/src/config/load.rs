@@ -28,6 +28,7 @@ impl Config {
             }
             None => toml::Table::new(),
         };
+
         let data_dir_is_given = table.contains_key("data_dir");
         for (name, value) in environment {
             let Some(path) =
@@ -38,6 +39,7 @@ impl Config {
             set(&mut table, &path.to_lowercase(), &value)
                 .with_context(|| format!("environment variable {name}"))?;
         }
+
         let mut config: Self = toml::Value::Table(table).try_into().context("configuration")?;
         if let Some(dir) = file.and_then(Path::parent) {
             config.resolve_paths(dir, data_dir_is_given);
@@ -52,6 +54,7 @@ impl Config {
         if data_dir_is_given {
             self.data_dir = dir.join(&self.data_dir);
         }
+
         let single = [
             &mut self.cluster.key_file,
             &mut self.cluster.marker_dir,
@@ -84,16 +87,18 @@ fn set(table: &mut toml::Table, path: &str, value: &str) -> anyhow::Result<()> {
     {
         bail!("unknown key `{dotted}`; did you mean `{}`?", nearest(&dotted));
     }
+
     let (section, name) = dotted.split_once('.').expect("the prefix test asked for a section");
     let section = table.entry(section).or_insert_with(|| toml::Value::Table(toml::Table::new()));
     let section = section.as_table_mut().context("is not a section")?;
+
     // A number, boolean or list reads as TOML. Anything else is text, and so is a number if the key
     // takes only text.
     let parsed = toml::from_str::<toml::Table>(&format!("value = {value}")).ok();
     let parsed = parsed.and_then(|mut table| table.remove("value"));
     let text = toml::Value::String(value.to_owned());
     let value = match parsed {
-        Some(parsed) if takes(&dotted, &parsed) || !takes(&dotted, &text) => parsed,
+        Some(parsed) if accepts(&dotted, &parsed) || !accepts(&dotted, &text) => parsed,
         _ => text,
     };
     section.insert(name.to_owned(), value);
@@ -101,7 +106,7 @@ fn set(table: &mut toml::Table, path: &str, value: &str) -> anyhow::Result<()> {
 }
 
 /// Returns whether a key takes values of this type.
-fn takes(dotted: &str, value: &toml::Value) -> bool {
+fn accepts(dotted: &str, value: &toml::Value) -> bool {
     let nested = dotted.rsplit('.').fold(value.clone(), |value, name| {
         toml::Value::Table(toml::Table::from_iter([(name.to_owned(), value)]))
     });

@@ -21,7 +21,7 @@ pub use sections::{
     Admin, ClusterFiles, Config, Console, Datanode, Internal, Node, Om, Replicas, S3, Scm,
     Transport, User, Vault,
 };
-pub use topology::{Group, GroupPlace, MetaNode, Role};
+pub use topology::{Group, GroupMembership, MetaNode, Role};
 pub use units::{Size, Span};
 
 #[cfg(test)]
@@ -70,6 +70,7 @@ mod tests {
         ] {
             option.clone_from(&path);
         }
+
         config.cluster.id = Some(ClusterId::default());
         config.internal.advertise = Some(HostPort::new("a:1").unwrap());
         config.console.address = Some(config.s3.address);
@@ -91,6 +92,7 @@ mod tests {
             secret_key: "s".into(),
         };
         config.users.push(user);
+
         let table = toml::Table::try_from(&config).unwrap();
         let mut seen = Vec::new();
         for (name, value) in &table {
@@ -106,6 +108,7 @@ mod tests {
                 _ => seen.push(name.clone()),
             }
         }
+
         let mut documented: Vec<String> = KEYS.iter().map(|(key, _)| (*key).to_owned()).collect();
         documented.sort();
         seen.sort();
@@ -143,6 +146,7 @@ mod tests {
             ("FERROZONE_SCM__CONTAINER_SIZE", "16MiB"),
             ("FERROZONE_ROOT_USER", "not a key"),
         ];
+
         let config = load(text, &environment).unwrap();
         assert_eq!(config.om.delete_grace.0, Duration::from_secs(7200));
         assert_eq!((config.s3.region.as_str(), config.s3.strict_region), ("env", true));
@@ -159,9 +163,11 @@ mod tests {
             ("FERROZONE_S3__CONNECTIONS_MAX", "17"),
         ];
         let config = load("", &environment).unwrap();
+
         assert_eq!((config.node.name.as_str(), config.node.rack.as_str()), ("17", "true"));
         assert!(config.om_dir().ends_with("0x10"));
         assert_eq!((config.s3.region.as_str(), config.s3.connections_max), ("quoted", 17));
+
         let error =
             format!("{:#}", load("", &[("FERROZONE_S3__CONNECTIONS_MAX", "-1")]).unwrap_err());
         assert!(error.contains("-1"), "{error}");
@@ -181,6 +187,7 @@ mod tests {
             }));
             config.check_lifecycle_day().map_err(|error| error.to_string())
         };
+
         assert_eq!(check(["a", "a"], false), Ok(()));
         assert_eq!(check(["a", "b"], true), Ok(()));
         assert!(

@@ -93,9 +93,9 @@ pub enum Group {
     Scm,
 }
 
-/// This node's place in a group.
+/// This node's membership of a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct GroupPlace {
+pub struct GroupMembership {
     /// This node's replica.
     pub member: Member,
     /// The first voters, with which a fresh directory starts. Empty for a replica that joins later.
@@ -128,6 +128,7 @@ impl Config {
         if let Some(entry) = self.meta.iter().find(|entry| entry.name == self.node.name) {
             return Ok(Some(entry.address.clone()));
         }
+
         let address = self.internal.address;
         if address.ip().is_unspecified() || address.port() == 0 {
             bail!("set internal.advertise: other nodes cannot connect to {address}");
@@ -135,20 +136,22 @@ impl Config {
         Ok(Some(address.into()))
     }
 
-    /// Returns this node's place in a group. `None` if it has no replica of it or is a single
+    /// Returns this node's membership of a group. `None` if it has no replica of it or is a single
     /// server.
-    pub fn place(&self, group: Group) -> anyhow::Result<Option<GroupPlace>> {
+    pub fn membership(&self, group: Group) -> anyhow::Result<Option<GroupMembership>> {
         let (name, role, raft_id, join, incarnation) = match group {
             Group::Om => ("om", Role::Om, self.om.raft_id, self.om.join, self.om.incarnation),
             Group::Scm => ("scm", Role::Scm, self.scm.raft_id, self.scm.join, self.scm.incarnation),
         };
         let node = &self.node.name;
+
         if !self.is_cluster() {
             if join {
                 bail!("{name}.join is set, but no [[meta]] entry says whom to join");
             }
             return Ok(None);
         }
+
         let own = self.meta.iter().find(|entry| entry.name == *node);
         if !self.has_role(role) {
             if own.is_some() {
@@ -156,10 +159,13 @@ impl Config {
             }
             return Ok(None);
         }
+
         if join {
             let address = self.advertised()?.context("a node of a cluster has an address")?;
-            return self.joining_place(name, raft_id, incarnation, address).map(Some);
+            return self.joining_membership(name, raft_id, incarnation, address).map(Some);
         }
+
+        // A node that does not join is one of the first voters, and must match its entry.
         let Some(own) = own else {
             let known: Vec<&str> = self.meta.iter().map(|entry| entry.name.as_str()).collect();
             bail!(
@@ -180,17 +186,18 @@ impl Config {
                 own.address
             );
         }
+
         let voters = self.meta.iter().map(MetaNode::member).collect();
-        Ok(Some(GroupPlace { member: own.member(), voters, is_joining: false }))
+        Ok(Some(GroupMembership { member: own.member(), voters, is_joining: false }))
     }
 
-    fn joining_place(
+    fn joining_membership(
         &self,
         name: &str,
         raft_id: Option<u64>,
         incarnation: Option<Uuid>,
         address: HostPort,
-    ) -> anyhow::Result<GroupPlace> {
+    ) -> anyhow::Result<GroupMembership> {
         let (Some(raft_id), Some(incarnation)) = (raft_id, incarnation) else {
             bail!(
                 "{name}.join needs {name}.raft_id and {name}.incarnation; `ferrozone cluster \
@@ -200,19 +207,21 @@ impl Config {
         if raft_id == 0 {
             bail!("{name}.raft_id must be at least 1");
         }
-        let taken = self
+
+        let duplicate = self
             .meta
             .iter()
             .find(|entry| entry.raft_id == raft_id || entry.incarnation == incarnation);
-        if let Some(entry) = taken {
+        if let Some(entry) = duplicate {
             bail!(
                 "{name}.raft_id {raft_id} or its incarnation is that of {} in [[meta]]; a node \
                  that joins needs new ones",
                 entry.name
             );
         }
+
         let member = Member { raft_id, incarnation, node: self.node.name.clone(), address };
-        Ok(GroupPlace { member, voters: Vec::new(), is_joining: true })
+        Ok(GroupMembership { member, voters: Vec::new(), is_joining: true })
     }
 
     /// Refuses cluster settings that contradict one another.
@@ -224,6 +233,7 @@ impl Config {
         if self.node.name.is_empty() {
             bail!("node.name must not be empty");
         }
+
         if !self.is_cluster() {
             if matches!(self.om.replication, Replicas::Three) {
                 bail!(
@@ -242,9 +252,10 @@ impl Config {
                 }
             }
         }
+
         self.check_meta_nodes()?;
         for group in [Group::Om, Group::Scm] {
-            self.place(group)?;
+            self.membership(group)?;
         }
         if self.is_cluster() {
             if self.internal.address.port() == 0 {
@@ -252,6 +263,7 @@ impl Config {
             }
             self.advertised()?;
         }
+
         for (section, certificate, key) in [
             ("s3", &self.s3.certificate, &self.s3.key),
             ("admin", &self.admin.certificate, &self.admin.key),
@@ -275,6 +287,7 @@ impl Config {
             if entry.raft_id == 0 {
                 bail!("[[meta]] {}: raft_id must be at least 1", entry.name);
             }
+
             for other in &seen {
                 let twice = [
                     ("name", entry.name == other.name),
@@ -290,6 +303,7 @@ impl Config {
                     );
                 }
             }
+
             seen.push(entry);
         }
         Ok(())
@@ -312,6 +326,7 @@ impl Config {
             ("cluster.key_file", &self.cluster.key_file),
             ("cluster.credentials_file", &self.cluster.credentials_file),
         ];
+
         let given = |(key, file): (&'static str, &'_ Option<std::path::PathBuf>)| {
             file.clone().map(|file| (key, file))
         };
@@ -367,18 +382,24 @@ incarnation = "00000000-0000-0000-0000-000000000002"
     #[test]
     fn first_voter_takes_its_place_from_its_entry() {
         let config = load(CLUSTER).unwrap();
-        let place = config.place(Group::Om).unwrap().unwrap();
-        assert_eq!((place.member.raft_id, place.voters.len(), place.is_joining), (1, 2, false));
-        assert_eq!(place.member.address.as_str(), "m1:9002");
-        assert_eq!(load("").unwrap().place(Group::Om).unwrap(), None);
+        let membership = config.membership(Group::Om).unwrap().unwrap();
+        assert_eq!(
+            (membership.member.raft_id, membership.voters.len(), membership.is_joining),
+            (1, 2, false)
+        );
+        assert_eq!(membership.member.address.as_str(), "m1:9002");
+        assert_eq!(load("").unwrap().membership(Group::Om).unwrap(), None);
     }
 
     #[test]
     fn joining_node_brings_its_own_place() {
         let text =
             CLUSTER.replace("name = \"m1\"\n[internal]\naddress = \"0.0.0.0:9002\"", JOINING);
-        let place = load(&text).unwrap().place(Group::Scm).unwrap().unwrap();
-        assert_eq!((place.member.raft_id, place.voters.len(), place.is_joining), (4, 0, true));
+        let membership = load(&text).unwrap().membership(Group::Scm).unwrap().unwrap();
+        assert_eq!(
+            (membership.member.raft_id, membership.voters.len(), membership.is_joining),
+            (4, 0, true)
+        );
     }
 
     const JOINING: &str = r#"name = "m4"
@@ -398,6 +419,7 @@ incarnation = "00000000-0000-0000-0000-000000000004""#;
         let without_entry = CLUSTER.replacen("\"m1\"", "\"m7\"", 1);
         let joining =
             CLUSTER.replace("name = \"m1\"\n[internal]\naddress = \"0.0.0.0:9002\"", JOINING);
+
         for (text, part) in [
             (CLUSTER.replace("raft_id = 2", "raft_id = 1"), "(m1 and m2) have one raft_id"),
             (CLUSTER.replace("\"m2\"", "\"m1\""), "have one name"),
@@ -446,12 +468,15 @@ incarnation = "00000000-0000-0000-0000-000000000004""#;
             let error = format!("{:#}", config.check_files().unwrap_err());
             assert!(error.contains(part), "{error}");
         };
+
         refused("c.pem, which does not exist");
+
         std::fs::write(dir.path().join("c.pem"), "").unwrap();
         let key = dir.path().join("k.pem");
         std::fs::write(&key, "").unwrap();
         std::fs::set_permissions(&key, std::fs::Permissions::from_mode(0o644)).unwrap();
         refused("chmod 600");
+
         std::fs::set_permissions(&key, std::fs::Permissions::from_mode(0o600)).unwrap();
         config.check_files().unwrap();
     }

@@ -57,6 +57,7 @@ impl FromStr for Span {
         let refuse = || format!("{text:?} is no span of time; write 500ms, 10s, 5m, 1h or 7d");
         let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
         let number: u64 = digits.trim().parse().map_err(|_| refuse())?;
+
         let unit_ms = match text[digits.len()..].trim() {
             "ms" => 1,
             "s" => 1000,

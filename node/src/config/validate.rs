@@ -13,6 +13,7 @@ impl Config {
     /// Refuses settings that would not work, and says why.
     pub(super) fn check(&self) -> anyhow::Result<()> {
         self.check_cluster()?;
+
         if self.scm.dead_after.0 <= self.scm.stale_after.0 {
             bail!("scm.dead_after must be longer than scm.stale_after");
         }
@@ -28,6 +29,7 @@ impl Config {
         if self.scm.copies_max == 0 {
             bail!("scm.copies_max must be at least 1, or nothing is ever repaired");
         }
+
         const CONTAINER_MIN: u64 = 4 << 20;
         if !(CONTAINER_MIN..=16 << 30).contains(&self.scm.container_size.0) {
             bail!(
@@ -41,6 +43,7 @@ impl Config {
         if self.scm.open_containers == 0 || self.s3.connections_max == 0 {
             bail!("scm.open_containers and s3.connections_max must be at least 1");
         }
+
         self.check_lifecycle_day()?;
         self.trusted_proxies()?;
         self.single_replica_classes()?;
@@ -49,6 +52,7 @@ impl Config {
         if self.s3.body_memory.0 < 8 << 20 {
             bail!("s3.body_memory must be at least 8MiB");
         }
+
         let mut access_keys = BTreeSet::new();
         for user in &self.users {
             if user.access_key.len() < 3 || user.secret_key.len() < 8 {
@@ -71,6 +75,7 @@ impl Config {
                 String::from(day)
             );
         }
+
         let hosts: BTreeSet<&str> = self.meta.iter().map(|meta| meta.address.host()).collect();
         if day.as_ms() < whole_ms && hosts.len() > 1 && !self.om.lifecycle_day_in_cluster {
             bail!(

@@ -40,7 +40,7 @@ pub struct DatanodeConfig {
     /// Then it is broken off, so that one slow client does not keep other clients' blocks from
     /// being sealed and repaired. Half an hour is enough for a whole block at 1.2 Mbit/s: a
     /// container also closes when it is full, and then nothing is wrong.
-    pub closing_patience_ms: u64,
+    pub closing_timeout_ms: u64,
     /// Milliseconds between two updates of the index with new blocks, off the write path.
     pub index_flush_ms: u64,
     /// Milliseconds between two checkpoints of the index. This limits what must be read again after
@@ -65,7 +65,7 @@ impl DatanodeConfig {
             index_cache_bytes: 16 << 20,
             open_files_max: 512,
             copies_max: 2,
-            closing_patience_ms: 30 * 60 * 1000,
+            closing_timeout_ms: 30 * 60 * 1000,
             index_flush_ms: 200,
             index_checkpoint_ms: 5000,
             workers: Arc::default(),

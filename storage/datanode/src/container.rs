@@ -12,8 +12,8 @@
 //! no reader uses.
 //!
 //! The extent of a long block begins as a hole and gets disk space as its bytes arrive
-//! ([`Reservation::back`]). So a client cannot fill the disk by announcing bytes that it never
-//! sends.
+//! ([`ExtentReservation::allocate_range`]). So a client cannot fill the disk by announcing bytes
+//! that it never sends.
 //!
 //! Lock order: `growth` before `state`, and the disk's index writer before `state`.
 //!
@@ -33,7 +33,7 @@ use parking_lot::Mutex;
 use wire::ids::{BlockId, ContainerId, Generation, LocalId};
 use wire::scm::{ReplicaCondition, ReplicaReport, UNREADABLE_BLOCKS_MAX};
 
-use crate::deletion::Deletion;
+use crate::deletion::BlockDeletion;
 use crate::disk::Disk;
 use crate::error::BlockError;
 use crate::extent::{ContainerHeader, ExtentHeader, PAGE_BYTES};
@@ -58,7 +58,7 @@ pub(crate) struct Container {
     pub(crate) disk: Arc<Disk>,
     file: Mutex<Option<Arc<dyn BlockFile>>>,
     pub(crate) growth: Mutex<()>,
-    pub(crate) state: Mutex<State>,
+    pub(crate) state: Mutex<ContainerInner>,
     /// Whether the container has been closing for so long that writes still waiting for bytes must
     /// end.
     is_cut_short: platform::watch::Sender<bool>,
@@ -66,7 +66,7 @@ pub(crate) struct Container {
 
 /// The mutable state of a container.
 #[derive(Debug, Default)]
-pub(crate) struct State {
+pub(crate) struct ContainerInner {
     pub(crate) next_offset: u64,
     pub(crate) zeroed_end: u64,
     pub(crate) allocated_end: u64,
@@ -116,7 +116,7 @@ pub(crate) struct State {
     pub(crate) pins: HashMap<LocalId, u32>,
 }
 
-impl State {
+impl ContainerInner {
     fn refusal(&self) -> Option<&'static str> {
         match self {
             Self { is_dropped: true, .. } => Some("its replica here is dropped"),
@@ -141,9 +141,9 @@ impl State {
 }
 
 /// The outcome of beginning a write.
-pub(crate) enum Begin {
+pub(crate) enum WriteAdmission {
     /// Space was allocated.
-    Reserved(Reservation),
+    Reserved(ExtentReservation),
     /// The block is durable already. This may be a repeated request.
     Exists(Extent),
     /// The file must grow first, which may block. Ask again from a blocking thread.
@@ -156,7 +156,7 @@ impl Container {
         layout: &'static dyn ContainerLayout,
         disk: Arc<Disk>,
         file: Arc<dyn BlockFile>,
-        state: State,
+        state: ContainerInner,
     ) -> Self {
         Self {
             header,
@@ -183,12 +183,14 @@ impl Container {
         if let Some(file) = &*slot {
             return Ok(file.clone());
         }
+
         let opened = self.disk.io.open(&file_name(self.id()), OpenMode::Existing);
         // The file of a dropped replica is gone, or another replica's file has its name. The disk
         // is fine.
         if self.state.lock().is_dropped {
             return Err(BlockError::NoContainer(self.id()));
         }
+
         let file = opened.map_err(|error| self.disk.io_failed("open a container", error))?;
         *slot = Some(file.clone());
         drop(slot);
@@ -213,7 +215,10 @@ impl Container {
     pub(crate) fn cut_short(&self) {
         if self.is_cut_short.send_if_modified(|is_cut_short| !std::mem::replace(is_cut_short, true))
         {
-            tracing::info!(container = %self.id(), "closing for too long: breaking off blocks that are still arriving");
+            tracing::info!(
+                container = %self.id(),
+                "closing for too long: breaking off blocks that are still arriving"
+            );
         }
     }
 
@@ -229,22 +234,25 @@ impl Container {
         reserved: u64,
         is_exact: bool,
         may_block: bool,
-    ) -> Result<Begin, BlockError> {
+    ) -> Result<WriteAdmission, BlockError> {
         self.disk.check(self.id())?;
+
+        // Claim the id, so that no other write can take it.
         {
             let mut state = self.state.lock();
             if state.deleted.contains(&local) {
                 return Err(BlockError::Refused(self.id(), "the block was deleted"));
             }
             if let Some(extent) = state.recent.get(&local) {
-                return Ok(Begin::Exists(*extent));
+                return Ok(WriteAdmission::Exists(*extent));
             }
             if !state.writing.insert(local) {
                 return Err(BlockError::Busy(self.block(local)));
             }
         }
+
         let begun = self.begin_claimed(local, reserved, is_exact, may_block);
-        if !matches!(begun, Ok(Begin::Reserved(_))) {
+        if !matches!(begun, Ok(WriteAdmission::Reserved(_))) {
             self.state.lock().writing.remove(&local);
         }
         begun
@@ -256,23 +264,24 @@ impl Container {
         reserved: u64,
         is_exact: bool,
         may_block: bool,
-    ) -> Result<Begin, BlockError> {
+    ) -> Result<WriteAdmission, BlockError> {
         // After the look in `recent`: a block enters the index before it leaves `recent`, so one of
         // them finds it.
         let existing = self.disk.index.block(self.id(), local);
         if let Some(extent) = existing.map_err(|error| BlockError::Index(error.to_string()))? {
-            return Ok(Begin::Exists(extent));
+            return Ok(WriteAdmission::Exists(extent));
         }
         if let Some(why) = self.state.lock().refusal() {
             return Err(BlockError::Refused(self.id(), why));
         }
+
         let size = self.layout.extent_bytes(reserved);
         let is_sparse = reserved > UPFRONT_BYTES_MAX;
         let allocated = match is_sparse {
             true => may_block.then(|| self.allocate_sparse(local, size)).transpose()?,
             false => self.allocate(local, size, may_block)?.map(|offset| (offset, offset + size)),
         };
-        let Some((offset, backed_end)) = allocated else { return Ok(Begin::MustWait) };
+        let Some((offset, backed_end)) = allocated else { return Ok(WriteAdmission::MustWait) };
 
         let header = ExtentHeader {
             block: self.block(local),
@@ -281,7 +290,7 @@ impl Container {
             reserved,
             is_exact,
         };
-        let mut reservation = Reservation {
+        let mut reservation = ExtentReservation {
             container: self.clone(),
             header,
             offset,
@@ -292,7 +301,7 @@ impl Container {
         if is_sparse {
             reservation.release_surplus()?;
         }
-        Ok(Begin::Reserved(reservation))
+        Ok(WriteAdmission::Reserved(reservation))
     }
 
     /// Like [`Self::allocate`], but makes the file longer without taking disk space. Also returns
@@ -311,7 +320,7 @@ impl Container {
         };
 
         // Refuse a block that cannot fit now, while its writer can still choose another datanode.
-        if !self.disk.has_room(lacking)? {
+        if !self.disk.has_space(lacking)? {
             return Err(BlockError::DiskFull);
         }
 
@@ -341,6 +350,7 @@ impl Container {
         size: u64,
         may_block: bool,
     ) -> Result<Option<u64>, BlockError> {
+        // Fast path: the extent fits into the zero-filled part of the file.
         {
             let mut state = self.state.lock();
             self.check_fit(&mut state, size)?;
@@ -354,6 +364,8 @@ impl Container {
                 return Ok(Some(offset));
             }
         }
+
+        // Space beyond that part is taken only under the growth lock.
         let growth = if may_block { Some(self.growth.lock()) } else { self.growth.try_lock() };
         let Some(_growth) = growth else { return Ok(None) };
         let needed = {
@@ -370,6 +382,7 @@ impl Container {
             }
             state.next_offset + size
         };
+
         self.grow(needed)?;
         let mut state = self.state.lock();
         // Others may have taken space below `zeroed_end` meanwhile, so the end is checked again.
@@ -382,6 +395,7 @@ impl Container {
             self.grow(needed + self.disk.growth_step())?;
             state = self.state.lock();
         }
+
         self.check_fit(&mut state, size)?;
         if state.next_offset + size > state.allocated_end {
             return Err(BlockError::Busy(self.block(local)));
@@ -391,7 +405,7 @@ impl Container {
 
     /// Refuses a block that does not fit and marks the container as full. The first block always
     /// fits; otherwise a container smaller than one block would refuse forever.
-    fn check_fit(&self, state: &mut State, size: u64) -> Result<(), BlockError> {
+    fn check_fit(&self, state: &mut ContainerInner, size: u64) -> Result<(), BlockError> {
         if let Some(why) = state.refusal() {
             return Err(BlockError::Refused(self.id(), why));
         }
@@ -410,12 +424,13 @@ impl Container {
         if end <= from {
             return Ok(());
         }
+
         let step = self.disk.growth_step();
         let file = self.file()?;
         // Grow by a whole step if there is room. Else by just what is needed, so that a few last
         // blocks still fit.
         for target in [end.next_multiple_of(step), end] {
-            if !self.disk.has_room(target - from)? {
+            if !self.disk.has_space(target - from)? {
                 continue;
             }
             match file.allocate(from, target - from) {
@@ -436,6 +451,7 @@ impl Container {
     pub(crate) fn prepare(self: &Arc<Self>) -> Result<(), BlockError> {
         let mut is_dirty = false;
         let file = self.file()?;
+
         loop {
             let _growth = self.growth.lock();
             let (from, is_wanted) = {
@@ -451,6 +467,7 @@ impl Container {
             if to > self.state.lock().allocated_end && self.grow(to).is_err() {
                 break;
             }
+
             if let Err(error) = write_zeros(&*file, from, to - from) {
                 return Err(self.disk.io_failed("prepare a container", error));
             }
@@ -458,6 +475,7 @@ impl Container {
             self.state.lock().zeroed_end = to;
             is_dirty = true;
         }
+
         if is_dirty {
             self.disk.sync("sync a prepared container", self.id(), || file.sync_data())?;
         }
@@ -465,7 +483,7 @@ impl Container {
     }
 
     /// Looks up where `local` lies and keeps it from being punched while the returned value lives.
-    pub(crate) fn pin(self: &Arc<Self>, local: LocalId) -> Result<Pinned, BlockError> {
+    pub(crate) fn pin(self: &Arc<Self>, local: LocalId) -> Result<PinnedBlock, BlockError> {
         self.disk.check(self.id())?;
         let recent = {
             let mut state = self.state.lock();
@@ -475,9 +493,10 @@ impl Container {
             *state.pins.entry(local).or_insert(0) += 1;
             state.recent.get(&local).copied()
         };
+
         // Pinned before the look-up, so that a deletion that commits after the look-up finds the
         // pin.
-        let mut pinned = Pinned { container: self.clone(), local, extent: NOWHERE };
+        let mut pinned = PinnedBlock { container: self.clone(), local, extent: EMPTY_EXTENT };
         pinned.extent = match recent {
             Some(extent) => extent,
             None => match self.disk.index.block(self.id(), local) {
@@ -489,7 +508,7 @@ impl Container {
                     return Err(error);
                 }
                 Err(error) => {
-                    self.found_damaged_block(local, "a row of the index is corrupt");
+                    self.record_damaged_block(local, "a row of the index is corrupt");
                     tracing::error!(block = %self.block(local), %error, "cannot look up a block");
                     return Err(BlockError::Corrupt(self.block(local), "its index row is damaged"));
                 }
@@ -504,37 +523,39 @@ impl Container {
         self: &Arc<Self>,
         local: LocalId,
         extent: Extent,
-    ) -> Result<Pinned, BlockError> {
+    ) -> Result<PinnedBlock, BlockError> {
         self.disk.check(self.id())?;
+
         let mut state = self.state.lock();
         if state.is_dropped {
             return Err(BlockError::NoContainer(self.id()));
         }
         *state.pins.entry(local).or_insert(0) += 1;
-        Ok(Pinned { container: self.clone(), local, extent })
+        Ok(PinnedBlock { container: self.clone(), local, extent })
     }
 
     /// Marks the replica as unhealthy and reports it to SCM.
-    pub(crate) fn found_damage(self: &Arc<Self>, what: &str) {
-        let is_news = !std::mem::replace(&mut self.state.lock().is_damaged, true);
-        if is_news {
+    pub(crate) fn record_damage(self: &Arc<Self>, what: &str) {
+        let is_new = !std::mem::replace(&mut self.state.lock().is_damaged, true);
+        if is_new {
             tracing::error!(container = %self.id(), what, "container replica is damaged");
         }
         self.disk.mark_dirty(self);
     }
 
     /// Records damage to one block and reports the block to SCM.
-    pub(crate) fn found_damaged_block(self: &Arc<Self>, local: LocalId, what: &str) {
-        let (is_news, is_named) = {
+    pub(crate) fn record_damaged_block(self: &Arc<Self>, local: LocalId, what: &str) {
+        let (is_new, is_named) = {
             let mut state = self.state.lock();
-            let has_room = state.damaged_blocks.len() < UNREADABLE_BLOCKS_MAX;
-            let is_news = has_room && state.damaged_blocks.insert(local);
-            (is_news, state.damaged_blocks.contains(&local))
+            let has_space = state.damaged_blocks.len() < UNREADABLE_BLOCKS_MAX;
+            let is_new = has_space && state.damaged_blocks.insert(local);
+            (is_new, state.damaged_blocks.contains(&local))
         };
+
         if !is_named {
-            return self.found_damage(what);
+            return self.record_damage(what);
         }
-        if is_news {
+        if is_new {
             tracing::error!(block = %self.block(local), what, "container replica is damaged");
         }
         self.disk.mark_dirty(self);
@@ -555,6 +576,7 @@ impl Container {
             state.missing_blocks.extend(missing.into_iter().take(room));
             state.missing_blocks != before
         };
+
         if has_changed {
             self.disk.mark_dirty(self);
         }
@@ -569,6 +591,7 @@ impl Container {
             state.missing_blocks.retain(|local| !is_forgotten(*local));
             state.damaged_blocks.len() + state.missing_blocks.len() < count
         };
+
         if has_changed {
             self.disk.mark_dirty(self);
         }
@@ -578,14 +601,18 @@ impl Container {
     /// disk still works.
     pub(crate) fn read_failed(self: &Arc<Self>, error: std::io::Error) -> BlockError {
         if !is_process_error(&error) {
-            self.found_damage("its file cannot be read everywhere");
+            self.record_damage("its file cannot be read everywhere");
         }
         self.disk.read_failed("read a container", error)
     }
 
     /// Returns the row that the index should have once `deletion` is done. The caller holds the
     /// index writer.
-    pub(crate) fn row(&self, state: &State, deletion: Option<&Deletion<'_>>) -> ContainerRow {
+    pub(crate) fn row(
+        &self,
+        state: &ContainerInner,
+        deletion: Option<&BlockDeletion<'_>>,
+    ) -> ContainerRow {
         let mut row = ContainerRow {
             generation: self.header.generation,
             replication: self.header.replication,
@@ -602,6 +629,7 @@ impl Container {
             missing_blocks: state.missing_blocks.clone(),
             is_damaged: state.is_damaged,
         };
+
         if let Some(deletion) = deletion {
             let bytes: u64 = deletion.removed.iter().map(|(_, extent)| extent.length).sum();
             let suspect: u64 =
@@ -619,12 +647,13 @@ impl Container {
     pub(crate) fn collect(
         &self,
         batch: &mut IndexBatch,
-        deletion: Option<&Deletion<'_>>,
+        deletion: Option<&BlockDeletion<'_>>,
     ) -> Vec<LocalId> {
         let state = self.state.lock();
         if state.is_dropped {
             return Vec::new();
         }
+
         let locals: Vec<LocalId> = state.recent.keys().copied().collect();
         batch
             .put_blocks
@@ -635,11 +664,12 @@ impl Container {
 
     /// Updates the state after a commit of what [`Self::collect`] returned. The caller holds the
     /// index writer.
-    pub(crate) fn collected(&self, locals: &[LocalId], deletion: Option<&Deletion<'_>>) {
+    pub(crate) fn collected(&self, locals: &[LocalId], deletion: Option<&BlockDeletion<'_>>) {
         let mut state = self.state.lock();
         for local in locals {
             state.recent.remove(local);
         }
+
         let Some(deletion) = deletion else { return };
         // Blocks may have been settled since that row was made, so the numbers are computed again.
         let row = self.row(&state, Some(deletion));
@@ -685,10 +715,10 @@ impl Container {
 /// The generation that SCM opens containers with. Copies have higher ones.
 pub(crate) const FIRST_GENERATION: Generation = Generation(1);
 
-const NOWHERE: Extent =
+const EMPTY_EXTENT: Extent =
     Extent { offset: 0, size: 0, length: 0, digest: wire::chunk::BlockDigest(0) };
 
-fn take(state: &mut State, local: LocalId, size: u64) -> u64 {
+fn take(state: &mut ContainerInner, local: LocalId, size: u64) -> u64 {
     let offset = state.next_offset;
     state.next_offset += size;
     state.zeroed_end = state.zeroed_end.max(state.next_offset);
@@ -711,7 +741,7 @@ pub(crate) fn container_of(name: &str) -> Option<ContainerId> {
 
 /// Space allocated to one write. Dropping this before the write is durable undoes the write and
 /// punches its bytes.
-pub(crate) struct Reservation {
+pub(crate) struct ExtentReservation {
     pub(crate) container: Arc<Container>,
     pub(crate) header: ExtentHeader,
     pub(crate) offset: u64,
@@ -721,7 +751,7 @@ pub(crate) struct Reservation {
     is_settled: bool,
 }
 
-impl Reservation {
+impl ExtentReservation {
     pub(crate) fn local(&self) -> LocalId {
         self.header.block.local
     }
@@ -743,7 +773,7 @@ impl Reservation {
 
     /// Takes disk space for a range of the file that is about to be written, and for some bytes
     /// after it. Ranges must come in ascending order. The disk's reserve stays free.
-    pub(crate) fn back(&mut self, range: Range<u64>) -> Result<(), BlockError> {
+    pub(crate) fn allocate_range(&mut self, range: Range<u64>) -> Result<(), BlockError> {
         if range.end <= self.backed_end {
             return Ok(());
         }
@@ -757,7 +787,7 @@ impl Reservation {
         // reserve.
         let file = self.container.file()?;
         let _growth = self.container.growth.lock();
-        if !disk.has_room(to - from)? {
+        if !disk.has_space(to - from)? {
             return Err(BlockError::DiskFull);
         }
         let reserved = file.reserve(from, to - from);
@@ -774,6 +804,7 @@ impl Reservation {
             drop(state);
             return Err(BlockError::Refused(container.id(), "the block was deleted meanwhile"));
         }
+
         self.is_settled = true;
         state.in_flight.remove(&self.offset);
         state.writing.remove(&self.local());
@@ -781,12 +812,13 @@ impl Reservation {
         state.used_bytes += extent.length;
         state.block_count += 1;
         drop(state);
+
         container.disk.mark_dirty(&container);
         Ok(())
     }
 }
 
-impl Drop for Reservation {
+impl Drop for ExtentReservation {
     fn drop(&mut self) {
         if self.is_settled {
             return;
@@ -796,8 +828,13 @@ impl Drop for Reservation {
             && let Ok(file) = self.container.file()
             && let Err(error) = file.punch(self.offset, self.size)
         {
-            tracing::warn!(block = %self.header.block, %error, "cannot punch the extent of a write that failed");
+            tracing::warn!(
+                block = %self.header.block,
+                %error,
+                "cannot punch the extent of a write that failed"
+            );
         }
+
         let mut state = self.container.state.lock();
         state.in_flight.remove(&self.offset);
         state.writing.remove(&self.local());
@@ -807,13 +844,13 @@ impl Drop for Reservation {
 }
 
 /// A block that is not punched while this lives.
-pub(crate) struct Pinned {
+pub(crate) struct PinnedBlock {
     pub(crate) container: Arc<Container>,
     pub(crate) local: LocalId,
     pub(crate) extent: Extent,
 }
 
-impl Drop for Pinned {
+impl Drop for PinnedBlock {
     fn drop(&mut self) {
         let mut state = self.container.state.lock();
         if let Some(count) = state.pins.get_mut(&self.local) {

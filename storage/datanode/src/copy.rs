@@ -40,7 +40,7 @@ use wire::limits::BLOCK_BYTES_MAX;
 use wire::scm::{ReplicaCondition, ReplicaReport};
 use wire::status::{Failure, Status};
 
-use crate::container::{Container, State, file_name};
+use crate::container::{Container, ContainerInner, file_name};
 use crate::disk::Disk;
 use crate::error::BlockError;
 use crate::extent::{
@@ -50,17 +50,17 @@ use crate::extent::{
 use crate::index::{Extent, IndexBatch};
 use crate::layout::{ContainerLayout, LAYOUT_CURRENT, layout};
 use crate::metrics;
-use crate::node::Node;
+use crate::node::DatanodeInner;
 use crate::recovery::read_whole;
 use crate::write::check_run;
 
 /// Suffix of the file name of a copy that is not verified yet.
 pub(crate) const COPY_SUFFIX: &str = ".copy";
 /// Maximum number of copies remembered: running, waiting and failed ones. SCM repeats orders that
-/// found no place.
+/// did not fit.
 const COPIES_MAX: usize = 64;
 /// A copy fails if its source sends nothing for this long.
-const SILENCE: Duration = Duration::from_secs(30);
+const SOURCE_TIMEOUT: Duration = Duration::from_secs(30);
 /// An order for a copy that failed less than this long ago is ignored: SCM sent it before it knew
 /// of the failure.
 const RETRY_NS: u64 = 10 * 1_000_000_000;
@@ -69,7 +69,7 @@ const THROTTLE_SLICE: Duration = Duration::from_millis(500);
 /// Number of received bytes to gather before they are written.
 const WRITE_BYTES: usize = 1 << 20;
 /// Number of bytes between two progress reports to SCM while a copy is read back.
-const TELL_BYTES: u64 = 8 << 20;
+const PROGRESS_REPORT_BYTES: u64 = 8 << 20;
 /// Maximum number of block rows per commit when a copy is entered into the index.
 const ROWS_PER_COMMIT: usize = 4096;
 /// Maximum number of bytes an extent takes beyond its data and chunk list: header, trailer and
@@ -78,7 +78,7 @@ const EXTENT_EXTRA_BYTES: u64 = 64 + 64 + 4 + PAGE_BYTES;
 
 /// An order of SCM to copy a replica.
 #[derive(Debug, Clone)]
-pub(crate) struct Order {
+pub(crate) struct CopyOrder {
     pub(crate) container: ContainerId,
     /// The generation the copy will have.
     pub(crate) generation: Generation,
@@ -90,14 +90,14 @@ pub(crate) struct Order {
 }
 
 /// All copies that are waiting, running or failed.
-pub(crate) struct Copies {
-    copies: Mutex<BTreeMap<ContainerId, Copy>>,
-    places: Arc<Semaphore>,
+pub(crate) struct CopyRegistry {
+    copies: Mutex<BTreeMap<ContainerId, CopyState>>,
+    slots: Arc<Semaphore>,
 }
 
 /// The state of one copy, with the report that SCM gets.
 #[derive(Debug, Clone)]
-struct Copy {
+struct CopyState {
     report: ReplicaReport,
     is_cancelled: bool,
     /// The copy's current share of the bandwidth; 0 for no limit. SCM sends a new one when other
@@ -109,21 +109,21 @@ struct Copy {
 
 /// What to do with an order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Taken {
+pub(crate) enum CopyAdmission {
     /// Start the copy.
     Begin,
     /// Nothing: the copy is running or has just failed, and its report says so, or there are too
     /// many copies.
-    Known,
+    Ignore,
 }
 
-impl Copies {
-    pub(crate) fn new(places: usize) -> Self {
-        Self { copies: Mutex::default(), places: Arc::new(Semaphore::new(places.max(1))) }
+impl CopyRegistry {
+    pub(crate) fn new(slots: usize) -> Self {
+        Self { copies: Mutex::default(), slots: Arc::new(Semaphore::new(slots.max(1))) }
     }
 
     /// Enters an order into the list.
-    pub(crate) fn take(&self, order: &Order, now_ns: u64) -> Taken {
+    pub(crate) fn admit(&self, order: &CopyOrder, now_ns: u64) -> CopyAdmission {
         let mut copies = self.copies.lock();
         if let Some(copy) = copies.get_mut(&order.container) {
             let is_running = copy.failed_at_ns.is_none();
@@ -136,14 +136,15 @@ impl Copies {
             }
             let is_fresh = copy.failed_at_ns.is_some_and(|at| now_ns.saturating_sub(at) < RETRY_NS);
             if is_running || (is_fresh && copy.report.generation == order.generation) {
-                return Taken::Known;
+                return CopyAdmission::Ignore;
             }
         } else if copies.len() >= COPIES_MAX {
             let failed =
                 copies.iter().find(|(_, copy)| copy.failed_at_ns.is_some()).map(|(id, _)| *id);
-            let Some(failed) = failed else { return Taken::Known };
+            let Some(failed) = failed else { return CopyAdmission::Ignore };
             copies.remove(&failed);
         }
+
         let report = ReplicaReport {
             container: order.container,
             generation: order.generation,
@@ -159,14 +160,14 @@ impl Copies {
             unreadable: Vec::new(),
         };
         let bytes_per_second = order.bytes_per_second;
-        let copy = Copy { report, is_cancelled: false, bytes_per_second, failed_at_ns: None };
+        let copy = CopyState { report, is_cancelled: false, bytes_per_second, failed_at_ns: None };
         copies.insert(order.container, copy);
-        Taken::Begin
+        CopyAdmission::Begin
     }
 
     /// Cancels the container's copy if its generation is at most `generation`. Returns whether none
     /// is left running.
-    pub(crate) fn give_up(&self, container: ContainerId, generation: Generation) -> bool {
+    pub(crate) fn cancel(&self, container: ContainerId, generation: Generation) -> bool {
         let mut copies = self.copies.lock();
         match copies.get_mut(&container) {
             Some(copy) if copy.report.generation > generation => true,
@@ -211,14 +212,14 @@ impl Copies {
         }
     }
 
-    fn change(&self, container: ContainerId, change: impl FnOnce(&mut Copy)) {
+    fn change(&self, container: ContainerId, change: impl FnOnce(&mut CopyState)) {
         if let Some(copy) = self.copies.lock().get_mut(&container) {
             change(copy);
         }
     }
 
     /// Reports progress to SCM, which gives up copies that make none.
-    fn tell(&self, node: &Node, container: ContainerId, received_bytes: u64) {
+    fn report_progress(&self, node: &DatanodeInner, container: ContainerId, received_bytes: u64) {
         self.change(container, |copy| {
             copy.report.condition = ReplicaCondition::Copying { received_bytes }
         });
@@ -230,19 +231,26 @@ impl Copies {
     }
 }
 
-/// Carries out an order that [`Copies::take`] accepted.
-pub(crate) async fn run(node: Arc<Node>, datanodes: Arc<Datanodes>, order: Order) {
+/// Carries out an order that [`CopyRegistry::admit`] accepted.
+pub(crate) async fn run(node: Arc<DatanodeInner>, datanodes: Arc<Datanodes>, order: CopyOrder) {
     let container = order.container;
-    let places = node.copies.places.clone();
+    let slots = node.copies.slots.clone();
     // The semaphore is never closed.
-    let Ok(_place) = places.acquire_owned().await else { return };
+    let Ok(_slot) = slots.acquire_owned().await else { return };
+
     let begun_ns = wire::clock::steady_ns();
     let outcome = receive(&node, &datanodes, &order, begun_ns).await;
     match outcome {
         Ok(bytes) => {
             let elapsed_ms = (wire::clock::steady_ns() - begun_ns) / 1_000_000;
             metrics::copy_done(bytes);
-            tracing::info!(%container, source = %order.source.id, bytes, elapsed_ms, "replica copied and verified");
+            tracing::info!(
+                %container,
+                source = %order.source.id,
+                bytes,
+                elapsed_ms,
+                "replica copied and verified"
+            );
         }
         Err(_) if node.copies.check(container).is_err() => {
             tracing::info!(%container, "a copy that is no longer wanted was given up");
@@ -257,14 +265,15 @@ pub(crate) async fn run(node: Arc<Node>, datanodes: Arc<Datanodes>, order: Order
             });
         }
     }
+
     node.changes.add(container);
     node.changes.urgent.notify_one();
 }
 
 async fn receive(
-    node: &Arc<Node>,
+    node: &Arc<DatanodeInner>,
     datanodes: &Datanodes,
-    order: &Order,
+    order: &CopyOrder,
     begun_ns: u64,
 ) -> Result<u64, BlockError> {
     node.copies.check(order.container)?;
@@ -274,18 +283,22 @@ async fn receive(
         generation: order.source_generation,
         token: order.token.clone(),
     };
-    let fetched = tokio::time::timeout(SILENCE, source.fetch_replica(request)).await;
-    let mut pieces = fetched.map_err(|_| silent())?.map_err(BlockError::Stream)?;
+    let fetched = tokio::time::timeout(SOURCE_TIMEOUT, source.fetch_replica(request)).await;
+    let mut pieces = fetched.map_err(|_| source_timed_out())?.map_err(BlockError::Stream)?;
+
     let ReplicaPiece::Head { replication, deletion_done, block_count, used_bytes } =
         next(&mut pieces).await?
     else {
         return Err(BlockError::Invalid("a replica begins with its head"));
     };
-    let head = Head { replication, deletion_done, block_count, used_bytes };
-    let (house, wanted) = (node.clone(), order.clone());
-    let created = task::spawn_blocking(move || CopyFile::create(house, &wanted, head));
+    let head = SourceSummary { replication, deletion_done, block_count, used_bytes };
+
+    let (task_node, task_order) = (node.clone(), order.clone());
+    let created = task::spawn_blocking(move || CopyFile::create(task_node, &task_order, head));
     let mut copy = created.await.map_err(|_| BlockError::Stopping)??;
-    let mut pace = Pace { bytes_per_second: order.bytes_per_second, since_ns: begun_ns, bytes: 0 };
+
+    let mut throttle =
+        CopyThrottle { bytes_per_second: order.bytes_per_second, since_ns: begun_ns, bytes: 0 };
     while copy.take(next(&mut pieces).await?)? {
         if copy.buffer.len() < WRITE_BYTES {
             continue;
@@ -293,9 +306,10 @@ async fn receive(
         node.copies.check(order.container)?;
         let written = task::spawn_blocking(move || copy.write_pages().map(|()| copy));
         copy = written.await.map_err(|_| BlockError::Stopping)??;
-        node.copies.tell(node, order.container, copy.received);
-        pace.keep(&node.copies, order.container, copy.received).await?;
+        node.copies.report_progress(node, order.container, copy.received);
+        throttle.wait(&node.copies, order.container, copy.received).await?;
     }
+
     drop(pieces);
     let bytes = copy.received;
     let finished = task::spawn_blocking(move || copy.finish());
@@ -303,30 +317,32 @@ async fn receive(
     Ok(bytes)
 }
 
-fn silent() -> BlockError {
+fn source_timed_out() -> BlockError {
     BlockError::Stream(Failure::new(Status::Retry, "the source of a copy is silent"))
 }
 
 async fn next(pieces: &mut ReplicaStream) -> Result<ReplicaPiece, BlockError> {
-    let piece = tokio::time::timeout(SILENCE, pieces.next()).await.map_err(|_| silent())?;
+    let piece = tokio::time::timeout(SOURCE_TIMEOUT, pieces.next())
+        .await
+        .map_err(|_| source_timed_out())?;
     let early = || Err(Failure::new(Status::Retry, "the source of a copy ended early"));
     piece.unwrap_or_else(early).map_err(BlockError::Stream)
 }
 
 /// Keeps a copy within its share of the bandwidth, measured since that share last changed.
-struct Pace {
+struct CopyThrottle {
     bytes_per_second: u64,
     since_ns: u64,
     /// Bytes that had been received by then.
     bytes: u64,
 }
 
-impl Pace {
+impl CopyThrottle {
     /// Waits until the bandwidth limit allows `bytes` to have been received. Fails if the copy is
     /// cancelled meanwhile.
-    async fn keep(
+    async fn wait(
         &mut self,
-        copies: &Copies,
+        copies: &CopyRegistry,
         container: ContainerId,
         bytes: u64,
     ) -> Result<(), BlockError> {
@@ -339,6 +355,7 @@ impl Pace {
             if share == 0 {
                 return Ok(());
             }
+
             let due_ns = u128::from(bytes - self.bytes) * 1_000_000_000 / u128::from(share);
             let elapsed_ns = u128::from(now_ns.saturating_sub(self.since_ns));
             let Some(wait_ns) = due_ns.checked_sub(elapsed_ns).filter(|wait| *wait > 0) else {
@@ -352,7 +369,7 @@ impl Pace {
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Head {
+struct SourceSummary {
     replication: Replication,
     deletion_done: u64,
     block_count: u64,
@@ -362,23 +379,23 @@ struct Head {
 /// The file of a copy that is not verified yet. Dropping this removes the file unless it has its
 /// final name.
 struct CopyFile {
-    node: Arc<Node>,
+    node: Arc<DatanodeInner>,
     disk: Arc<Disk>,
     file: Arc<dyn BlockFile>,
     header: ContainerHeader,
     layout: &'static dyn ContainerLayout,
-    head: Head,
+    head: SourceSummary,
     /// Where the next write goes. `buffer` holds the bytes for it.
     position: u64,
     buffer: Vec<u8>,
     received: u64,
-    current: Option<Incoming>,
+    current: Option<IncomingBlock>,
     extents: Vec<(LocalId, Extent)>,
     is_named: bool,
 }
 
 /// A block that is arriving.
-struct Incoming {
+struct IncomingBlock {
     header: ExtentHeader,
     offset: u64,
     length: u64,
@@ -392,7 +409,11 @@ fn copy_name(container: ContainerId) -> String {
 
 impl CopyFile {
     /// Creates the file and allocates space for the whole replica.
-    fn create(node: Arc<Node>, order: &Order, head: Head) -> Result<Self, BlockError> {
+    fn create(
+        node: Arc<DatanodeInner>,
+        order: &CopyOrder,
+        head: SourceSummary,
+    ) -> Result<Self, BlockError> {
         let header = ContainerHeader {
             layout: LAYOUT_CURRENT,
             container: order.container,
@@ -404,20 +425,23 @@ impl CopyFile {
             salt: Salt(wire::random::array()),
         };
         let layout = layout(header.layout).expect("new containers have the current layout");
-        let room = head
+
+        let needed_bytes = head
             .block_count
             .checked_mul(EXTENT_EXTRA_BYTES)
             .and_then(|extra| extra.checked_add(head.used_bytes + head.used_bytes / (16 << 10)))
             .and_then(|bytes| bytes.checked_add(layout.first_extent()))
             .ok_or(BlockError::Invalid("a replica is not as large as that"))?;
         let disk = node.emptiest_disk()?;
-        if !disk.has_room(room)? {
+        if !disk.has_space(needed_bytes)? {
             return Err(BlockError::DiskFull);
         }
+
         node.copies.change(order.container, |copy| {
             copy.report.disk = disk.io.name();
             copy.report.replication = head.replication;
         });
+
         let failed = |error| disk.io_failed("make a copy", error);
         let file = disk.io.open(&copy_name(order.container), OpenMode::Fresh).map_err(failed)?;
         let copy = Self {
@@ -434,9 +458,10 @@ impl CopyFile {
             disk: disk.clone(),
             node,
         };
+
         // From here on, dropping `copy` removes the file. Allocating first makes a full disk fail
         // early.
-        file.allocate(0, room.next_multiple_of(PAGE_BYTES)).map_err(failed)?;
+        file.allocate(0, needed_bytes.next_multiple_of(PAGE_BYTES)).map_err(failed)?;
         file.write_at(0, &[&header.encode()]).map_err(failed)?;
         Ok(copy)
     }
@@ -495,6 +520,7 @@ impl CopyFile {
         if !is_next {
             return Err(BlockError::Invalid("a block of the replica does not follow"));
         }
+
         let header = ExtentHeader {
             block: BlockId { container: self.id(), local },
             generation: self.header.generation,
@@ -508,12 +534,13 @@ impl CopyFile {
             offset,
             &self.header.salt,
         ));
-        self.current = Some(Incoming { header, offset, length, digest, crcs: Vec::new() });
+        self.current = Some(IncomingBlock { header, offset, length, digest, crcs: Vec::new() });
         Ok(())
     }
 
     fn end_block(&mut self) -> Result<(), BlockError> {
-        let Some(Incoming { header, offset, length, digest, crcs }) = self.current.take() else {
+        let Some(IncomingBlock { header, offset, length, digest, crcs }) = self.current.take()
+        else {
             return Ok(());
         };
         if BlockDigest::new(header.block, length, &crcs) != digest {
@@ -522,6 +549,7 @@ impl CopyFile {
                 "it arrived with other checksums than its digest's",
             ));
         }
+
         let size = self.layout.extent_bytes(length);
         let trailer = ExtentTrailer {
             block: header.block,
@@ -532,6 +560,7 @@ impl CopyFile {
         };
         let mut tail = encode_crcs(&crcs);
         tail.extend_from_slice(&self.layout.encode_trailer(&trailer, offset, &self.header.salt));
+
         let end = (offset + size - self.position) as usize;
         self.buffer.resize(end - tail.len(), 0);
         self.buffer.extend_from_slice(&tail);
@@ -560,9 +589,11 @@ impl CopyFile {
         self.file.set_length(end).map_err(failed)?;
         self.sync()?;
         wire::failpoint::hit("datanode_copy_synced");
+
         if !wire::planted::copy_without_verify() {
             self.verify()?;
         }
+
         let seal = encode_seal(&self.header, end, self.head.deletion_done);
         self.file.write_at(PAGE_BYTES, &[&seal]).map_err(failed)?;
         self.sync()?;
@@ -572,6 +603,7 @@ impl CopyFile {
             return Err(BlockError::Damaged(id, "the seal of the copy is not what was written"));
         }
         wire::failpoint::hit("datanode_copy_sealed");
+
         self.install(end)
     }
 
@@ -600,11 +632,13 @@ impl CopyFile {
         if page != self.header.encode() {
             return Err(BlockError::Damaged(id, "the header of the copy is not what was written"));
         }
-        let (mut read_back, mut told) = (0, 0);
+
+        let (mut read_back, mut reported) = (0, 0);
         for (number, (local, extent)) in self.extents.iter().enumerate() {
             if number % 256 == 0 {
                 self.node.copies.check(id)?;
             }
+
             let block = BlockId { container: id, local: *local };
             let bytes = self.read_back(extent.offset, self.layout.header_bytes())?;
             let header = self.layout.decode_header(&bytes, extent.offset, &self.header.salt);
@@ -617,6 +651,7 @@ impl CopyFile {
                     "its copy was not read back as it was written",
                 ));
             };
+
             let whole = read_whole(&*self.file, &self.header, self.layout, &header, extent.offset)
                 .map_err(|error| self.disk.read_failed("read a copy back", error))?;
             if whole != Some(*extent) {
@@ -625,10 +660,11 @@ impl CopyFile {
                     "its copy was not read back as it was written",
                 ));
             }
+
             read_back += extent.length;
-            if read_back - told >= TELL_BYTES {
-                told = read_back;
-                self.node.copies.tell(&self.node, id, self.received + read_back);
+            if read_back - reported >= PROGRESS_REPORT_BYTES {
+                reported = read_back;
+                self.node.copies.report_progress(&self.node, id, self.received + read_back);
             }
         }
         Ok(())
@@ -644,6 +680,7 @@ impl CopyFile {
                 older.state.lock().is_dropped = is_dropped;
             }
         };
+
         // Under this lock no deletion punches holes into the older replica, whose file could be the
         // copy's by then.
         let _writer = disk.index_writer.lock();
@@ -659,6 +696,7 @@ impl CopyFile {
     fn install(mut self, end: u64) -> Result<(), BlockError> {
         let (id, node, disk) = (self.id(), self.node.clone(), self.disk.clone());
         let failed = |error| disk.io_failed("name a copy", error);
+
         let named = {
             let _creating = node.creating.lock();
             node.copies.check(id)?;
@@ -673,9 +711,10 @@ impl CopyFile {
                 .map(|()| node.drop_older(&self.header, older.as_ref(), &disk))
         };
         wire::failpoint::hit("datanode_copy_named");
+
         // `creating` is released here, since writing the rows may take seconds. No replica of this
         // container can be created or dropped meanwhile, because its copy still counts as running.
-        let state = State {
+        let state = ContainerInner {
             next_offset: end,
             zeroed_end: end,
             allocated_end: end,
@@ -683,7 +722,7 @@ impl CopyFile {
             used_bytes: self.received,
             block_count: self.extents.len() as u64,
             deletion_done: self.head.deletion_done,
-            ..State::default()
+            ..ContainerInner::default()
         };
         let extents = std::mem::take(&mut self.extents);
         let container = Arc::new(Container::new(
@@ -693,7 +732,8 @@ impl CopyFile {
             self.file.clone(),
             state,
         ));
-        if let Err(error) = named.and_then(|()| enter(&container, &extents)) {
+
+        if let Err(error) = named.and_then(|()| add_to_index(&container, &extents)) {
             // The file is complete and has its name, so the next start will find it. Until then,
             // the entry in `lost` prevents a second replica beside it and makes SCM have it
             // dropped.
@@ -702,6 +742,7 @@ impl CopyFile {
             node.lost.lock().insert(id, report);
             return Err(error);
         }
+
         node.lost.lock().remove(&id);
         node.containers.write().insert(id, container.clone());
         disk.files.opened(&container);
@@ -712,17 +753,22 @@ impl CopyFile {
 }
 
 /// Writes a copy's rows into the index.
-fn enter(container: &Arc<Container>, extents: &[(LocalId, Extent)]) -> Result<(), BlockError> {
+fn add_to_index(
+    container: &Arc<Container>,
+    extents: &[(LocalId, Extent)],
+) -> Result<(), BlockError> {
     let (id, disk) = (container.id(), &container.disk);
     let commit = |batch, is_durable| {
         let _writer = disk.index_writer.lock();
         disk.flush_index_with(batch, is_durable, None)
     };
+
     commit(IndexBatch { purge: vec![id], ..IndexBatch::default() }, false)?;
     for rows in extents.chunks(ROWS_PER_COMMIT) {
         let put_blocks = rows.iter().map(|(local, extent)| (id, *local, *extent)).collect();
         commit(IndexBatch { put_blocks, ..IndexBatch::default() }, false)?;
     }
+
     let row = container.row(&container.state.lock(), None);
     commit(IndexBatch { put_containers: vec![(id, row)], ..IndexBatch::default() }, true)
 }
@@ -736,7 +782,11 @@ impl Drop for CopyFile {
         let removed =
             self.disk.io.remove(&copy_name(self.id())).and_then(|()| self.disk.io.sync_names());
         if let Err(error) = removed {
-            tracing::warn!(container = %self.id(), %error, "the file of a failed copy stays until the next start");
+            tracing::warn!(
+                container = %self.id(),
+                %error,
+                "the file of a failed copy stays until the next start"
+            );
         }
     }
 }

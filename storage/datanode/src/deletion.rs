@@ -25,7 +25,7 @@ use crate::index::{Extent, IndexBatch, IndexError};
 use crate::metrics;
 
 /// A deletion that is being committed to the index.
-pub(crate) struct Deletion<'a> {
+pub(crate) struct BlockDeletion<'a> {
     pub(crate) container: &'a Arc<Container>,
     pub(crate) transaction: u64,
     /// Live blocks to remove.
@@ -48,7 +48,8 @@ pub(crate) fn delete_blocks(
     disk.check(container.id())?;
     {
         let _writer = disk.index_writer.lock();
-        disk.check_index_room()?;
+        disk.check_index_space()?;
+
         // The ids are barred before the look-up. Then a write that is settled later is refused, and
         // one settled earlier is found. OM has freed the ids forever, so they stay barred even if
         // the rest fails.
@@ -71,6 +72,7 @@ pub(crate) fn delete_blocks(
             let suspects = state.suspects.iter().filter(|(local, _)| blocks.contains(local));
             (recent, suspects.copied().collect::<Vec<_>>())
         };
+
         let mut removed = Vec::new();
         for (local, recent) in blocks.iter().zip(recent) {
             let indexed = disk.index.block(container.id(), *local);
@@ -79,6 +81,7 @@ pub(crate) fn delete_blocks(
             let extent = recent.or(indexed.unwrap_or(None));
             removed.extend(extent.map(|extent| (*local, extent)));
         }
+
         let to_punch = removed.iter().chain(&suspects);
         let mut batch = IndexBatch {
             remove_blocks: blocks.iter().map(|local| (container.id(), *local)).collect(),
@@ -94,11 +97,13 @@ pub(crate) fn delete_blocks(
         if !container.state.lock().is_sealed {
             batch.put_deleted = batch.remove_blocks.clone();
         }
-        let deletion = Deletion { container, transaction, removed, suspects };
+
+        let deletion = BlockDeletion { container, transaction, removed, suspects };
         metrics::blocks_deleted(deletion.removed.len() as u64);
         disk.flush_index_with(batch, true, Some(&deletion))?;
         wire::failpoint::hit("datanode_delete_intent");
     }
+
     container.forget_unreadable(|local| blocks.contains(&local));
     disk.changed(container.id());
     punch_deleted(container)
@@ -108,6 +113,7 @@ pub(crate) fn delete_blocks(
 pub(crate) fn punch_deleted(container: &Arc<Container>) -> Result<(), BlockError> {
     let disk = &container.disk;
     disk.check(container.id())?;
+
     // The lock prevents two calls from taking the same extents.
     let _writer = disk.index_writer.lock();
     let due: Vec<(LocalId, Extent)> = {
@@ -126,6 +132,7 @@ pub(crate) fn punch_deleted(container: &Arc<Container>) -> Result<(), BlockError
     if due.is_empty() {
         return Ok(());
     }
+
     let file = container.file()?;
     for (local, extent) in &due {
         if is_punchable(container, *local, extent)? {
@@ -135,6 +142,7 @@ pub(crate) fn punch_deleted(container: &Arc<Container>) -> Result<(), BlockError
     }
     disk.sync("sync a punched container", container.id(), || file.sync_all())?;
     wire::failpoint::hit("datanode_delete_punched");
+
     container.state.lock().to_punch.retain(|entry| !due.contains(entry));
     let batch = IndexBatch {
         remove_intents: due.iter().map(|(_, extent)| (container.id(), extent.offset)).collect(),
@@ -159,17 +167,18 @@ fn is_punchable(
     if page.iter().all(|byte| *byte == 0) {
         return Ok(true);
     }
+
     let header = layout.decode_header(&page, extent.offset, &container.header.salt);
-    let is_right = header.is_some_and(|header| {
+    let is_valid = header.is_some_and(|header| {
         header.block == container.block(local)
             && header.generation == container.header.generation
             && layout.extent_bytes(header.reserved) == extent.size
     });
-    if !is_right {
+    if !is_valid {
         container
-            .found_damage("the extent of a deleted block does not begin with its header: kept");
+            .record_damage("the extent of a deleted block does not begin with its header: kept");
     }
-    Ok(is_right)
+    Ok(is_valid)
 }
 
 /// Stops taking blocks and seals the container durably once no write is under way. Call it again
@@ -182,6 +191,7 @@ fn is_punchable(
 pub(crate) fn close(container: &Arc<Container>) -> Result<(), BlockError> {
     let disk = &container.disk;
     disk.check(container.id())?;
+
     {
         let mut state = container.state.lock();
         state.is_closing = true;
@@ -192,12 +202,13 @@ pub(crate) fn close(container: &Arc<Container>) -> Result<(), BlockError> {
         let since_ns = *state.closing_since_ns.get_or_insert(now_ns);
         if !state.in_flight.is_empty() {
             drop(state);
-            if now_ns.saturating_sub(since_ns) >= disk.closing_patience_ns() {
+            if now_ns.saturating_sub(since_ns) >= disk.closing_timeout_ns() {
                 container.cut_short();
             }
             return Ok(());
         }
     }
+
     disk.flush_index(true)?;
     seal(container)
 }
@@ -216,6 +227,7 @@ pub(crate) fn seal(container: &Arc<Container>) -> Result<(), BlockError> {
         }
         state.next_offset
     };
+
     let file = container.file()?;
     if state_end(container) > end {
         file.set_length(end).map_err(|error| disk.io_failed("cut a container", error))?;
@@ -224,6 +236,7 @@ pub(crate) fn seal(container: &Arc<Container>) -> Result<(), BlockError> {
         .map_err(|error| disk.io_failed("seal a container", error))?;
     disk.sync("seal a container", container.id(), || file.sync_data())?;
     wire::failpoint::hit("datanode_container_sealed");
+
     {
         let mut state = container.state.lock();
         state.is_sealed = true;
@@ -233,12 +246,17 @@ pub(crate) fn seal(container: &Arc<Container>) -> Result<(), BlockError> {
     disk.mark_dirty(container);
     disk.changed(container.id());
     tracing::info!(container = %container.id(), "container sealed");
+
     // The seal bars every id, so single rows are not needed. This need not be durable: rows that
     // reappear do no harm.
     let _writer = disk.index_writer.lock();
     let batch = IndexBatch { clear_deleted: Some(container.id()), ..IndexBatch::default() };
     if let Err(error) = disk.flush_index_with(batch, false, None) {
-        tracing::warn!(container = %container.id(), %error, "barred ids of a sealed container keep their rows");
+        tracing::warn!(
+            container = %container.id(),
+            %error,
+            "barred ids of a sealed container keep their rows"
+        );
     }
     Ok(())
 }
@@ -272,6 +290,7 @@ pub(crate) fn drop_leftovers(
         // The disk may be fine, for example if the process cannot open more files.
         Err(error) => return Err(BlockError::from_io(error)),
     };
+
     let row = disk.index.container(id);
     // A damaged row counts as present.
     let has_row = match row {
@@ -279,6 +298,7 @@ pub(crate) fn drop_leftovers(
         Err(IndexError::Corrupt(_)) => true,
         Err(error) => return Err(BlockError::Index(error.to_string())),
     };
+
     if has_file || has_row {
         disk.drop_replica(id, generation, now_ms)?;
     }

@@ -32,7 +32,7 @@ use wire::ids::{ContainerId, Generation};
 
 use crate::config::DatanodeConfig;
 use crate::container::Container;
-use crate::deletion::Deletion;
+use crate::deletion::BlockDeletion;
 use crate::error::BlockError;
 use crate::file_cache::FileCache;
 use crate::group_commit::CommitQueue;
@@ -53,13 +53,13 @@ pub(crate) const BALLAST_NAME: &str = "ballast";
 const BALLAST_BYTES: u64 = 16 << 20;
 /// The index is not written with less free space than this: an error inside redb would take the
 /// disk out of service.
-const INDEX_ROOM_BYTES: u64 = 1 << 20;
+const INDEX_FREE_BYTES_MIN: u64 = 1 << 20;
 /// Maximum number of bytes to zero-fill ahead: enough for seconds of small blocks, few enough to be
 /// written at once.
 const PREPARE_AHEAD_BYTES: u64 = 16 << 20;
 /// Length of the queue of wake-ups for the index loop. One waiting wake-up has the same effect as
 /// many.
-const KEEPER_QUEUE: usize = 1;
+const INDEXER_QUEUE: usize = 1;
 /// Maximum number of containers waiting to be zero-filled. Others are left out, since their next
 /// writer asks again.
 const PREPARE_QUEUE: usize = 64;
@@ -87,32 +87,32 @@ pub(crate) struct Disk {
     read_errors: AtomicU64,
     big_writes: AtomicUsize,
     dirty: Mutex<BTreeMap<ContainerId, Arc<Container>>>,
-    changes: Arc<Changes>,
+    changes: Arc<ChangedContainers>,
     is_stopping: AtomicBool,
     recent_count: AtomicUsize,
     /// Since when the index holds commits that are not durable, on the steady clock; 0 if there are
     /// none.
     unsaved_since_ns: AtomicU64,
-    keeper: mpsc::Sender<()>,
+    indexer: mpsc::Sender<()>,
     preparer: mpsc::Sender<Option<Arc<Container>>>,
     /// The receiving ends of the queues, until the loops are started.
-    inboxes: Mutex<Option<Inboxes>>,
+    inboxes: Mutex<Option<DiskInboxes>>,
 }
 
-struct Inboxes {
-    keeper: mpsc::Receiver<()>,
+struct DiskInboxes {
+    indexer: mpsc::Receiver<()>,
     preparer: mpsc::Receiver<Option<Arc<Container>>>,
 }
 
 /// Containers of all disks with changes that SCM does not know yet. `urgent` makes the next report
 /// come early.
 #[derive(Default)]
-pub(crate) struct Changes {
+pub(crate) struct ChangedContainers {
     changed: Mutex<BTreeSet<ContainerId>>,
     pub(crate) urgent: tokio::sync::Notify,
 }
 
-impl Changes {
+impl ChangedContainers {
     pub(crate) fn add(&self, container: ContainerId) {
         self.changed.lock().insert(container);
     }
@@ -131,16 +131,17 @@ impl Disk {
         io: Arc<dyn DiskIo>,
         index: Index,
         files: Arc<FileCache>,
-        changes: Arc<Changes>,
+        changes: Arc<ChangedContainers>,
         config: &DatanodeConfig,
-        room: DiskSpace,
+        space: DiskSpace,
         identity: &Identity,
     ) -> Arc<Self> {
-        let (keeper, keeper_inbox) = mpsc::channel(KEEPER_QUEUE);
+        let (indexer, indexer_inbox) = mpsc::channel(INDEXER_QUEUE);
         let (preparer, preparer_inbox) = mpsc::channel(PREPARE_QUEUE);
-        let inboxes = Inboxes { keeper: keeper_inbox, preparer: preparer_inbox };
+        let inboxes = DiskInboxes { indexer: indexer_inbox, preparer: preparer_inbox };
+
         let page = crate::extent::PAGE_BYTES;
-        let step = config.growth_step.min(room.capacity / 256).max(page).next_multiple_of(page);
+        let step = config.growth_step.min(space.capacity / 256).max(page).next_multiple_of(page);
         Arc::new(Self {
             io,
             index,
@@ -149,7 +150,7 @@ impl Disk {
             index_writer: Mutex::new(()),
             config: config.clone(),
             growth_step: step,
-            reserve: config.reserve_bytes.min(room.capacity / 16),
+            reserve: config.reserve_bytes.min(space.capacity / 16),
             syncing: Mutex::new(()),
             failed: AtomicBool::new(false),
             identity: identity.encode(),
@@ -160,7 +161,7 @@ impl Disk {
             is_stopping: AtomicBool::new(false),
             recent_count: AtomicUsize::new(0),
             unsaved_since_ns: AtomicU64::new(0),
-            keeper,
+            indexer,
             preparer,
             inboxes: Mutex::new(Some(inboxes)),
         })
@@ -171,12 +172,13 @@ impl Disk {
         let inboxes = self.inboxes.lock().take().zip(self.commits.take_inbox());
         let (inboxes, commits) =
             inboxes.ok_or_else(|| io::Error::other("a disk is started once"))?;
-        let (commit, keep, prepare) = (self.clone(), self.clone(), self.clone());
+
+        let (commit, index, prepare) = (self.clone(), self.clone(), self.clone());
         let ended = vec![
             actor::start("dn-commit", commits, move |inputs| commit.commits.step(&commit, inputs))?,
-            actor::start("dn-index", inboxes.keeper, move |inputs| {
+            actor::start("dn-index", inboxes.indexer, move |inputs| {
                 inputs.clear();
-                keep.keep_index()
+                index.update_index()
             })?,
             actor::start("dn-prepare", inboxes.preparer, move |inputs| {
                 prepare.prepare_files(inputs)
@@ -188,7 +190,7 @@ impl Disk {
     /// Wakes the index loop if it has something to do, and returns whether it did.
     pub(crate) fn wake_index(&self) -> bool {
         let is_in_service = !self.is_stopping() && !self.is_failed();
-        is_in_service && self.has_index_work() && self.keeper.try_send(()).is_ok()
+        is_in_service && self.has_index_work() && self.indexer.try_send(()).is_ok()
     }
 
     pub(crate) fn growth_step(&self) -> u64 {
@@ -199,8 +201,8 @@ impl Disk {
         self.config.container_bytes_max
     }
 
-    pub(crate) fn closing_patience_ns(&self) -> u64 {
-        self.config.closing_patience_ms.saturating_mul(1_000_000)
+    pub(crate) fn closing_timeout_ns(&self) -> u64 {
+        self.config.closing_timeout_ms.saturating_mul(1_000_000)
     }
 
     pub(crate) fn prepare_ahead(&self) -> u64 {
@@ -265,6 +267,7 @@ impl Disk {
         if self.is_failed() {
             return;
         }
+
         let found = self.io.open(IDENTITY_NAME, OpenMode::Existing).and_then(|file| {
             file.drop_cached(u64::MAX)?;
             file.read_at(0, self.identity.len() + 1)
@@ -304,27 +307,34 @@ impl Disk {
     }
 
     /// Returns whether the reserve stays free if `bytes` more are used.
-    pub(crate) fn has_room(&self, bytes: u64) -> Result<bool, BlockError> {
+    pub(crate) fn has_space(&self, bytes: u64) -> Result<bool, BlockError> {
         Ok(self.space()?.available >= bytes + self.reserve)
     }
 
     /// Returns an error if there may be too little space for the index. Removes the ballast first
     /// if that is needed.
-    pub(crate) fn check_index_room(&self) -> Result<(), BlockError> {
-        if self.space()?.available >= INDEX_ROOM_BYTES {
+    pub(crate) fn check_index_space(&self) -> Result<(), BlockError> {
+        if self.space()?.available >= INDEX_FREE_BYTES_MIN {
             return Ok(());
         }
         if self.io.remove(BALLAST_NAME).is_ok() {
-            tracing::warn!(disk = %self.io.name(), "disk is full: its ballast was given to the index");
+            tracing::warn!(
+                disk = %self.io.name(),
+                "disk is full: its ballast was given to the index"
+            );
         }
-        if self.space()?.available >= INDEX_ROOM_BYTES { Ok(()) } else { Err(BlockError::DiskFull) }
+        if self.space()?.available >= INDEX_FREE_BYTES_MIN {
+            Ok(())
+        } else {
+            Err(BlockError::DiskFull)
+        }
     }
 
     /// Creates the ballast again once there is plenty of free space.
     pub(crate) fn restore_ballast(&self) {
-        let Ok(room) = self.space() else { return };
-        let bytes = BALLAST_BYTES.min(room.capacity / 64);
-        let is_scarce = room.available < self.reserve + 2 * bytes;
+        let Ok(space) = self.space() else { return };
+        let bytes = BALLAST_BYTES.min(space.capacity / 64);
+        let is_scarce = space.available < self.reserve + 2 * bytes;
         if self.is_failed() || is_scarce || self.io.open(BALLAST_NAME, OpenMode::Existing).is_ok() {
             return;
         }
@@ -337,15 +347,15 @@ impl Disk {
 
     /// Returns the free space that blocks may still take. SCM places containers by this number.
     pub(crate) fn available_for_blocks(&self) -> u64 {
-        let room = if self.is_failed() { None } else { self.space().ok() };
-        room.map_or(0, |room| room.available.saturating_sub(self.reserve))
+        let space = if self.is_failed() { None } else { self.space().ok() };
+        space.map_or(0, |space| space.available.saturating_sub(self.reserve))
     }
 
     /// Marks that a large write is under way. This pauses zero-filling ahead, which large writes do
     /// not need.
-    pub(crate) fn big_write(self: &Arc<Self>) -> BigWrite {
+    pub(crate) fn big_write(self: &Arc<Self>) -> BigWriteGuard {
         self.big_writes.fetch_add(1, Ordering::Relaxed);
-        BigWrite(self.clone())
+        BigWriteGuard(self.clone())
     }
 
     pub(crate) fn has_big_writes(&self) -> bool {
@@ -377,7 +387,7 @@ impl Disk {
     pub(crate) fn settled(&self) {
         if self.recent_count.load(Ordering::Relaxed) > RECENT_WAKE {
             // If the queue is full, the loop wakes up anyway.
-            let _ = self.keeper.try_send(());
+            let _ = self.indexer.try_send(());
         }
     }
 
@@ -395,14 +405,15 @@ impl Disk {
         &self,
         mut batch: IndexBatch,
         is_durable: bool,
-        deletion: Option<&Deletion<'_>>,
+        deletion: Option<&BlockDeletion<'_>>,
     ) -> Result<(), BlockError> {
         if self.is_failed() {
             return Err(BlockError::Index("the disk is out of service".to_owned()));
         }
         // Checked before anything is taken from the containers, so that all changes keep waiting if
         // there is no room.
-        self.check_index_room()?;
+        self.check_index_space()?;
+
         let mut dirty = std::mem::take(&mut *self.dirty.lock());
         if let Some(deletion) = deletion {
             dirty.insert(deletion.container.id(), deletion.container.clone());
@@ -414,6 +425,7 @@ impl Disk {
             .iter()
             .map(|(id, container)| container.collect(&mut batch, deletion_of(*id)))
             .collect();
+
         if is_durable {
             wire::failpoint::hit("datanode_index_checkpoint");
         }
@@ -422,6 +434,7 @@ impl Disk {
             self.fail("write the index", &error);
             return Err(BlockError::Index(error.to_string()));
         }
+
         for ((id, container), locals) in dirty.iter().zip(&collected) {
             container.collected(locals, deletion_of(*id));
         }
@@ -443,7 +456,7 @@ impl Disk {
         !self.dirty.lock().is_empty() || self.is_checkpoint_due()
     }
 
-    fn keep_index(&self) -> ControlFlow<()> {
+    fn update_index(&self) -> ControlFlow<()> {
         if self.is_stopping() || self.is_failed() {
             return ControlFlow::Break(());
         }
@@ -475,7 +488,7 @@ impl Disk {
         self.is_stopping.store(true, Ordering::Release);
         self.commits.close();
         // If the queues are full, the loops wake up anyway.
-        let _ = self.keeper.try_send(());
+        let _ = self.indexer.try_send(());
         let _ = self.preparer.try_send(None);
     }
 
@@ -506,9 +519,9 @@ impl Disk {
 }
 
 /// Pauses zero-filling ahead while it lives.
-pub(crate) struct BigWrite(Arc<Disk>);
+pub(crate) struct BigWriteGuard(Arc<Disk>);
 
-impl Drop for BigWrite {
+impl Drop for BigWriteGuard {
     fn drop(&mut self) {
         self.0.big_writes.fetch_sub(1, Ordering::Relaxed);
     }

@@ -131,7 +131,7 @@ impl OpenError {
     /// Returns whether this is a problem of one disk, so that the datanode can start with its
     /// others. Mistakes of a person (another cluster's disk, a disk in use) and a process that can
     /// open no more files make the start fail.
-    pub(crate) fn is_of_one_disk(&self) -> bool {
+    pub(crate) fn affects_one_disk(&self) -> bool {
         if let Self::Unreachable { source, .. } | Self::Io { source, .. } = self
             && is_process_error(source)
         {

@@ -1,7 +1,8 @@
 //! Encodes and decodes extent headers and trailers and the first two pages of a container file.
 //!
 //! ```text
-//! extent:  | header 64 | data ... | padding or hole | chunk CRCs, 4 each | trailer 64 |   a multiple of 4 KiB
+//! extent:  | header 64 | data ... | padding or hole | chunk CRCs, 4 each | trailer 64 |
+//!          its size is a multiple of 4 KiB
 //! ```
 //!
 //! The trailer ends the extent, whose size follows from the header alone, so a file can be read
@@ -104,9 +105,9 @@ pub const fn extent_bytes(reserved: u64) -> u64 {
     raw.next_multiple_of(PAGE_BYTES)
 }
 
-struct Fields<'a>(&'a mut [u8], usize);
+struct FieldEncoder<'a>(&'a mut [u8], usize);
 
-impl Fields<'_> {
+impl FieldEncoder<'_> {
     fn put(&mut self, bytes: &[u8]) -> &mut Self {
         self.0[self.1..self.1 + bytes.len()].copy_from_slice(bytes);
         self.1 += bytes.len();
@@ -140,7 +141,7 @@ impl ExtentHeader {
     /// Encodes the header of the extent at `offset`.
     pub fn encode(&self, offset: u64, salt: &Salt) -> [u8; HEADER_BYTES] {
         let mut bytes = [0; HEADER_BYTES];
-        Fields(&mut bytes, 0)
+        FieldEncoder(&mut bytes, 0)
             .put(&HEADER_MAGIC)
             .put(&self.block.container.0.to_le_bytes())
             .put(&self.generation.0.to_le_bytes())
@@ -149,6 +150,7 @@ impl ExtentHeader {
             .put(&self.reserved.to_le_bytes())
             .put(&(CHUNK_BYTES as u32).to_le_bytes())
             .put(&(if self.is_exact { FLAG_EXACT } else { 0 }).to_le_bytes());
+
         let crc = salted_crc(&bytes[..56], offset, salt);
         bytes[56..].copy_from_slice(&crc.to_le_bytes());
         bytes
@@ -169,6 +171,7 @@ impl ExtentHeader {
         {
             return None;
         }
+
         Some(Self {
             block: BlockId {
                 container: ContainerId(u64_at(bytes, 8)),
@@ -186,7 +189,7 @@ impl ExtentTrailer {
     /// Encodes the trailer of the extent that begins at `offset`.
     pub fn encode(&self, offset: u64, salt: &Salt) -> [u8; TRAILER_BYTES] {
         let mut bytes = [0; TRAILER_BYTES];
-        Fields(&mut bytes, 0)
+        FieldEncoder(&mut bytes, 0)
             .put(&TRAILER_MAGIC)
             .put(&self.block.container.0.to_le_bytes())
             .put(&self.generation.0.to_le_bytes())
@@ -194,6 +197,7 @@ impl ExtentTrailer {
             .put(&self.nonce.to_le_bytes())
             .put(&self.length.to_le_bytes())
             .put(&self.digest.0.to_le_bytes());
+
         let crc = salted_crc(&bytes[..56], offset, salt);
         bytes[56..].copy_from_slice(&crc.to_le_bytes());
         bytes
@@ -207,6 +211,7 @@ impl ExtentTrailer {
         {
             return None;
         }
+
         Some(Self {
             block: BlockId {
                 container: ContainerId(u64_at(bytes, 8)),
@@ -250,7 +255,8 @@ impl ContainerHeader {
             Replication::One => 1,
             Replication::Three => 3,
         };
-        Fields(&mut page, 0)
+
+        FieldEncoder(&mut page, 0)
             .put(&CONTAINER_MAGIC)
             .put(&self.layout.to_le_bytes())
             .put(&[replication, self.replica_index])
@@ -260,6 +266,7 @@ impl ContainerHeader {
             .put(self.cluster.0.as_bytes())
             .put(&self.salt.0)
             .put(&[0; 16]);
+
         let crc = crc_fast::checksum(CrcAlgorithm::Crc64Nvme, &page[..CONTAINER_HEADER_BYTES - 8]);
         page[CONTAINER_HEADER_BYTES - 8..CONTAINER_HEADER_BYTES]
             .copy_from_slice(&crc.to_le_bytes());
@@ -274,6 +281,7 @@ impl ContainerHeader {
         if bytes[..8] != CONTAINER_MAGIC || u64_at(bytes, CONTAINER_HEADER_BYTES - 8) != crc {
             return None;
         }
+
         let replication = match bytes[12] {
             1 => Replication::One,
             3 => Replication::Three,
@@ -306,7 +314,7 @@ pub struct Seal {
 /// Encodes the seal, the second page of a file that takes no more blocks.
 pub fn encode_seal(header: &ContainerHeader, end: u64, deletion_done: u64) -> Vec<u8> {
     let mut page = vec![0; PAGE_BYTES as usize];
-    Fields(&mut page, 0)
+    FieldEncoder(&mut page, 0)
         .put(&SEAL_MAGIC)
         .put(&header.container.0.to_le_bytes())
         .put(&header.generation.0.to_le_bytes())

@@ -31,8 +31,8 @@ use wire::status::Failure;
 use crate::container::Container;
 use crate::error::BlockError;
 use crate::index::Extent;
-use crate::node::Node;
-use crate::read::{RUN_CHUNKS, Reader, WHOLE_READ_BYTES_MAX};
+use crate::node::DatanodeInner;
+use crate::read::{RUN_CHUNKS, StoredBlockReader, WHOLE_READ_BYTES_MAX};
 
 /// Maximum number of replicas sent at once. Each keeps its list of blocks in memory: 50 MB if all
 /// blocks are small.
@@ -44,7 +44,7 @@ const BATCH_PIECES: usize = 512;
 
 /// Answers a request for a replica. The caller has checked its token.
 pub(crate) async fn fetch(
-    node: &Arc<Node>,
+    node: &Arc<DatanodeInner>,
     request: FetchReplica,
 ) -> Result<ReplicaStream, BlockError> {
     let permit = node.fetches.clone().try_acquire_owned().map_err(|_| BlockError::Overloaded)?;
@@ -52,57 +52,64 @@ pub(crate) async fn fetch(
     if container.header.generation != request.generation {
         return Err(BlockError::NoContainer(request.container));
     }
-    let begun = task::spawn_blocking(move || Sending::begin(container, permit));
-    let (sending, head) = begun.await.map_err(|_| BlockError::Stopping)??;
+
+    let begun = task::spawn_blocking(move || ReplicaSender::begin(container, permit));
+    let (sender, head) = begun.await.map_err(|_| BlockError::Stopping)??;
     tracing::info!(container = %request.container, "sending a replica");
-    let batches = futures_util::stream::unfold(Some(read_ahead(sending)), async |ahead| {
+
+    let batches = futures_util::stream::unfold(Some(read_ahead(sender)), async |ahead| {
         let outcome = ahead?.await;
-        let (sending, batch) = match outcome {
+        let (sender, batch) = match outcome {
             Ok(step) => step,
             Err(_) => return Some((vec![Err(BlockError::Stopping.into())], None)),
         };
         match batch {
             Ok(pieces) => {
-                let next = (!sending.is_done).then(|| read_ahead(sending));
+                let next = (!sender.is_done).then(|| read_ahead(sender));
                 Some((pieces.into_iter().map(Ok).collect(), next))
             }
             Err(error) => {
-                tracing::warn!(container = %sending.container.id(), %error, "a replica was not sent to its end");
+                tracing::warn!(
+                    container = %sender.container.id(),
+                    %error,
+                    "a replica was not sent to its end"
+                );
                 Some((vec![Err(Failure::from(error))], None))
             }
         }
     });
+
     let head = futures_util::stream::iter([Ok(head)]);
     Ok(Box::pin(head.chain(batches.flat_map(futures_util::stream::iter))))
 }
 
-type Batch = (Sending, Result<Vec<ReplicaPiece>, BlockError>);
+type PieceBatch = (ReplicaSender, Result<Vec<ReplicaPiece>, BlockError>);
 
-fn read_ahead(mut sending: Sending) -> JoinHandle<Batch> {
+fn read_ahead(mut sender: ReplicaSender) -> JoinHandle<PieceBatch> {
     task::spawn_blocking(move || {
-        let batch = sending.next_batch();
-        (sending, batch)
+        let batch = sender.next_batch();
+        (sender, batch)
     })
 }
 
 /// The state of sending one replica.
-struct Sending {
+struct ReplicaSender {
     container: Arc<Container>,
     blocks: std::vec::IntoIter<(LocalId, Extent)>,
-    current: Option<Current>,
+    current: Option<PartlySentBlock>,
     is_done: bool,
     _permit: OwnedSemaphorePermit,
 }
 
 /// A large block that has been sent in part.
-struct Current {
-    reader: Reader,
+struct PartlySentBlock {
+    reader: StoredBlockReader,
     crcs: Vec<u32>,
     next: u64,
     end: u64,
 }
 
-impl Sending {
+impl ReplicaSender {
     fn begin(
         container: Arc<Container>,
         permit: OwnedSemaphorePermit,
@@ -121,33 +128,37 @@ impl Sending {
             state.fetches += 1;
             (state.deletion_done, state.suspects.clone())
         };
-        // From here on, dropping `sending` lowers `fetches` again.
-        let mut sending = Self {
+
+        // From here on, dropping `sender` lowers `fetches` again.
+        let mut sender = Self {
             container,
             blocks: Vec::new().into_iter(),
             current: None,
             is_done: false,
             _permit: permit,
         };
+
         let (mut blocks, mut used_bytes) = (Vec::new(), 0);
         let corrupt = disk.index.visit_blocks(id, |local, extent| {
             used_bytes += extent.length;
             blocks.push((local, extent));
         });
         if corrupt.map_err(|error| BlockError::Index(error.to_string()))? > 0 {
-            sending.container.found_damage("rows of the index are corrupt");
+            sender.container.record_damage("rows of the index are corrupt");
             return Err(BlockError::Damaged(id, "rows of its index are corrupt"));
         }
+
         // Rows are sorted by id.
         let is_known =
             |local: &LocalId| blocks.binary_search_by_key(local, |(local, _)| *local).is_ok();
         if suspects.iter().any(|(local, _)| !is_known(local)) {
             return Err(BlockError::Damaged(id, "it holds blocks that are not whole"));
         }
+
         let block_count = blocks.len() as u64;
-        sending.blocks = blocks.into_iter();
-        let replication = sending.container.header.replication;
-        Ok((sending, ReplicaPiece::Head { replication, deletion_done, block_count, used_bytes }))
+        sender.blocks = blocks.into_iter();
+        let replication = sender.container.header.replication;
+        Ok((sender, ReplicaPiece::Head { replication, deletion_done, block_count, used_bytes }))
     }
 
     fn next_batch(&mut self) -> Result<Vec<ReplicaPiece>, BlockError> {
@@ -164,12 +175,13 @@ impl Sending {
                 }
                 continue;
             }
+
             let Some((local, extent)) = self.blocks.next() else {
                 pieces.push(ReplicaPiece::End);
                 self.is_done = true;
                 break;
             };
-            let reader = Reader::whole(self.container.pin_known(local, extent)?);
+            let reader = StoredBlockReader::whole(self.container.pin_known(local, extent)?);
             pieces.push(ReplicaPiece::Block {
                 local,
                 length: extent.length,
@@ -180,16 +192,20 @@ impl Sending {
                 bytes += run.data.len();
                 pieces.push(ReplicaPiece::Run(run));
             } else {
-                let crcs = reader.read_list()?;
-                self.current =
-                    Some(Current { reader, crcs, next: 0, end: chunk_count(extent.length) });
+                let crcs = reader.read_crcs()?;
+                self.current = Some(PartlySentBlock {
+                    reader,
+                    crcs,
+                    next: 0,
+                    end: chunk_count(extent.length),
+                });
             }
         }
         Ok(pieces)
     }
 }
 
-impl Drop for Sending {
+impl Drop for ReplicaSender {
     fn drop(&mut self) {
         let mut state = self.container.state.lock();
         state.fetches = state.fetches.saturating_sub(1);

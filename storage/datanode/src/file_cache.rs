@@ -26,6 +26,7 @@ impl FileCache {
     pub(crate) fn opened(&self, container: &Arc<Container>) {
         let mut open = self.open.lock();
         open.push_back(Arc::downgrade(container));
+
         // Each file is tried at most once, since all of them may be open for writing.
         for _ in 0..open.len() {
             if open.len() <= self.capacity {

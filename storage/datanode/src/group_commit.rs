@@ -6,8 +6,8 @@
 //!
 //! Long blocks reach the kernel's memory faster than a disk can store them. A sync at their end
 //! would take seconds on a busy disk and delay all other writers. So each run of a long block needs
-//! *room*, of which a disk has `UNSYNCED_BYTES_MAX`. Only a sync frees it, and half of it in use
-//! triggers one. This slows writers to the disk's speed.
+//! *permits*, one per page, up to `UNSYNCED_BYTES_MAX` per disk. Only a sync frees them, and using
+//! half triggers one. This slows writers to the disk's speed.
 //!
 //! If a sync fails, it is unknown which bytes are on the disk. A second sync would wrongly succeed,
 //! because the kernel has dropped the error along with the dirty pages. So the disk leaves service
@@ -24,7 +24,7 @@ use platform::disk::BlockFile;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use wire::ids::ContainerId;
 
-use crate::container::Reservation;
+use crate::container::ExtentReservation;
 use crate::disk::Disk;
 use crate::error::BlockError;
 use crate::extent::PAGE_BYTES;
@@ -32,13 +32,13 @@ use crate::index::Extent;
 use crate::metrics;
 
 /// A write whose bytes are in place but not yet durable.
-pub(crate) struct Waiting {
-    pub(crate) reservation: Reservation,
+pub(crate) struct PendingCommit {
+    pub(crate) reservation: ExtentReservation,
     pub(crate) extent: Extent,
     pub(crate) done: oneshot::Sender<Result<(), BlockError>>,
 }
 
-/// Maximum number of queued writers; others wait for a place. One batch takes all of them.
+/// Maximum number of queued writers; others wait for a slot. One batch takes all of them.
 const WAITING_MAX: usize = 4096;
 
 /// Maximum number of unsynced bytes of long blocks per disk: about what a slow disk writes in half
@@ -48,33 +48,33 @@ const UNSYNCED_BYTES_MAX: u64 = 64 << 20;
 const UNSYNCED_BYTES_DUE: u64 = UNSYNCED_BYTES_MAX / 2;
 
 /// Permission to write some bytes that the next sync will cover.
-pub(crate) type Room = OwnedSemaphorePermit;
+pub(crate) type UnsyncedPermit = OwnedSemaphorePermit;
 
 /// Bytes that are written but not synced. The reference to the file is weak: nothing waits for
 /// bytes of a closed file, and a dropped container must not be kept or opened again.
-struct Written {
+struct UnsyncedRun {
     container: ContainerId,
     file: Weak<dyn BlockFile>,
-    room: Room,
+    permits: UnsyncedPermit,
 }
 
 /// All unsynced bytes of a disk.
 #[derive(Default)]
-struct Unsynced {
-    runs: Vec<Written>,
-    /// The number of pages of room that they occupy.
+struct UnsyncedRuns {
+    runs: Vec<UnsyncedRun>,
+    /// The number of permits that they hold.
     pages: usize,
 }
 
 /// The queue of writers that wait for the next sync.
 pub(crate) struct CommitQueue {
-    /// Free room for long blocks, in pages.
-    room: Arc<Semaphore>,
-    unsynced: Mutex<Unsynced>,
+    /// Free permits for long blocks, one per page.
+    permits: Arc<Semaphore>,
+    unsynced: Mutex<UnsyncedRuns>,
     /// Whether the next step must sync everything that is unsynced.
     is_sync_due: AtomicBool,
-    sender: mpsc::Sender<Option<Waiting>>,
-    inbox: Mutex<Option<mpsc::Receiver<Option<Waiting>>>>,
+    sender: mpsc::Sender<Option<PendingCommit>>,
+    inbox: Mutex<Option<mpsc::Receiver<Option<PendingCommit>>>>,
     is_closed: AtomicBool,
 }
 
@@ -82,7 +82,7 @@ impl Default for CommitQueue {
     fn default() -> Self {
         let (sender, inbox) = mpsc::channel(WAITING_MAX);
         Self {
-            room: Arc::new(Semaphore::new(pages(UNSYNCED_BYTES_MAX) as usize)),
+            permits: Arc::new(Semaphore::new(pages(UNSYNCED_BYTES_MAX) as usize)),
             unsynced: Mutex::default(),
             is_sync_due: AtomicBool::new(false),
             sender,
@@ -94,7 +94,7 @@ impl Default for CommitQueue {
 
 impl CommitQueue {
     /// Queues a write. If the queue is closed, the write is refused and undone.
-    pub(crate) async fn push(&self, waiting: Waiting) {
+    pub(crate) async fn push(&self, waiting: PendingCommit) {
         if self.is_closed.load(Ordering::Acquire) {
             let _ = waiting.done.send(Err(BlockError::Stopping));
             return;
@@ -106,20 +106,26 @@ impl CommitQueue {
         }
     }
 
-    /// Waits until there is room for a run of a long block.
-    pub(crate) async fn room_for(&self, bytes: u64) -> Result<Room, BlockError> {
-        let room = Arc::clone(&self.room).acquire_many_owned(pages(bytes.min(UNSYNCED_BYTES_DUE)));
-        room.await.map_err(|_| BlockError::Stopping)
+    /// Waits for the permits to write a run of a long block.
+    pub(crate) async fn acquire_permit(&self, bytes: u64) -> Result<UnsyncedPermit, BlockError> {
+        let permits =
+            Arc::clone(&self.permits).acquire_many_owned(pages(bytes.min(UNSYNCED_BYTES_DUE)));
+        permits.await.map_err(|_| BlockError::Stopping)
     }
 
-    /// Notes that the bytes that took `room` were written. The room is free again after the next
+    /// Notes that the bytes that took `permits` were written. These are free again after the next
     /// sync of the container.
-    pub(crate) fn written(&self, container: ContainerId, file: &Arc<dyn BlockFile>, room: Room) {
+    pub(crate) fn written(
+        &self,
+        container: ContainerId,
+        file: &Arc<dyn BlockFile>,
+        permits: UnsyncedPermit,
+    ) {
         let is_due = {
             let mut unsynced = self.unsynced.lock();
-            unsynced.pages += room.num_permits();
-            unsynced.runs.push(Written { container, file: Arc::downgrade(file), room });
-            // Every run that took room comes here, and half of the room triggers a sync. So no
+            unsynced.pages += permits.num_permits();
+            unsynced.runs.push(UnsyncedRun { container, file: Arc::downgrade(file), permits });
+            // Every run that took permits comes here, and using half of them triggers a sync. So no
             // writer waits forever.
             unsynced.pages >= pages(UNSYNCED_BYTES_DUE) as usize
         };
@@ -131,27 +137,32 @@ impl CommitQueue {
 
     /// Takes the runs that a sync of the batch's files covers, or all if a sync is due. Call it
     /// before that sync.
-    fn take_unsynced(&self, batch: &[Waiting]) -> Vec<Written> {
+    fn take_unsynced(&self, batch: &[PendingCommit]) -> Vec<UnsyncedRun> {
         let mut unsynced = self.unsynced.lock();
         if self.is_sync_due.swap(false, Ordering::AcqRel) {
             return std::mem::take(&mut *unsynced).runs;
         }
-        let is_covered = |written: &mut Written| {
+        let is_covered = |written: &mut UnsyncedRun| {
             batch.iter().any(|waiting| waiting.reservation.container.id() == written.container)
         };
-        let covered: Vec<Written> = unsynced.runs.extract_if(.., is_covered).collect();
-        unsynced.pages -= covered.iter().map(|written| written.room.num_permits()).sum::<usize>();
+        let covered: Vec<UnsyncedRun> = unsynced.runs.extract_if(.., is_covered).collect();
+        unsynced.pages -=
+            covered.iter().map(|written| written.permits.num_permits()).sum::<usize>();
         covered
     }
 
     /// Returns the receiving end of the queue, for the loop. Only the first call gets it.
-    pub(crate) fn take_inbox(&self) -> Option<mpsc::Receiver<Option<Waiting>>> {
+    pub(crate) fn take_inbox(&self) -> Option<mpsc::Receiver<Option<PendingCommit>>> {
         self.inbox.lock().take()
     }
 
     /// Runs one step of the loop: makes everything in the queue durable.
-    pub(crate) fn step(&self, disk: &Disk, inputs: &mut Vec<Option<Waiting>>) -> ControlFlow<()> {
-        let batch: Vec<Waiting> = inputs.drain(..).flatten().collect();
+    pub(crate) fn step(
+        &self,
+        disk: &Disk,
+        inputs: &mut Vec<Option<PendingCommit>>,
+    ) -> ControlFlow<()> {
+        let batch: Vec<PendingCommit> = inputs.drain(..).flatten().collect();
         let unsynced = self.take_unsynced(&batch);
         if !batch.is_empty() || !unsynced.is_empty() {
             commit_batch(disk, batch, unsynced);
@@ -166,7 +177,7 @@ impl CommitQueue {
     /// Closes the queue; later writes are refused.
     pub(crate) fn close(&self) {
         self.is_closed.store(true, Ordering::Release);
-        self.room.close();
+        self.permits.close();
         // None only wakes the loop. If the queue is full, the loop wakes up anyway.
         let _ = self.sender.try_send(None);
     }
@@ -176,9 +187,9 @@ fn pages(bytes: u64) -> u32 {
     u32::try_from(bytes.div_ceil(PAGE_BYTES)).unwrap_or(u32::MAX)
 }
 
-/// Makes a batch durable and answers its writers. Frees the room of all other runs that were
+/// Makes a batch durable and answers its writers. Frees the permits of all other runs that were
 /// synced.
-fn commit_batch(disk: &Disk, batch: Vec<Waiting>, unsynced: Vec<Written>) {
+fn commit_batch(disk: &Disk, batch: Vec<PendingCommit>, unsynced: Vec<UnsyncedRun>) {
     metrics::commit_batch(batch.len());
     wire::failpoint::hit("datanode_block_written");
     let outcome = sync_files(disk, &batch, &unsynced);
@@ -186,9 +197,10 @@ fn commit_batch(disk: &Disk, batch: Vec<Waiting>, unsynced: Vec<Written>) {
     if outcome.is_ok() {
         wire::failpoint::hit("datanode_block_synced");
     }
+
     for waiting in batch {
         let container = waiting.reservation.container.id();
-        let answer = match outcome {
+        let result = match outcome {
             Ok(()) => waiting.reservation.settle(waiting.extent),
             Err(()) => {
                 drop(waiting.reservation);
@@ -196,15 +208,16 @@ fn commit_batch(disk: &Disk, batch: Vec<Waiting>, unsynced: Vec<Written>) {
             }
         };
         // A writer that was cancelled needs no answer; its block is durable anyway.
-        let _ = waiting.done.send(answer);
+        let _ = waiting.done.send(result);
     }
     disk.settled();
 }
 
-fn sync_files(disk: &Disk, batch: &[Waiting], unsynced: &[Written]) -> Result<(), ()> {
+fn sync_files(disk: &Disk, batch: &[PendingCommit], unsynced: &[UnsyncedRun]) -> Result<(), ()> {
     if disk.is_failed() {
         return Err(());
     }
+
     let mut files: Vec<(ContainerId, Arc<dyn BlockFile>)> = Vec::with_capacity(4);
     let mut add = |container: ContainerId, file: Arc<dyn BlockFile>| {
         if !files.iter().any(|(_, other)| Arc::ptr_eq(other, &file)) {
@@ -220,6 +233,7 @@ fn sync_files(disk: &Disk, batch: &[Waiting], unsynced: &[Written]) -> Result<()
             add(written.container, file);
         }
     }
+
     for (container, file) in files {
         let begun_ns = wire::clock::steady_ns();
         if wire::planted::ack_before_fdatasync() {
@@ -240,11 +254,11 @@ mod tests {
 
     use super::*;
     use crate::config::DatanodeConfig;
-    use crate::container::{Begin, Container};
-    use crate::disk::Changes;
+    use crate::container::{Container, WriteAdmission};
+    use crate::disk::ChangedContainers;
     use crate::extent::{ContainerHeader, Salt};
     use crate::layout::LAYOUT_CURRENT;
-    use crate::open::{LeftOut, create_container, open_disks};
+    use crate::open::{ExcludedDisks, create_container, open_disks};
     use platform::disk::{DiskIo, OpenMode};
     use platform::simulated::{DiskFaults, SimulatedDisk};
 
@@ -252,15 +266,16 @@ mod tests {
     fn disk_and_container(simulated: &SimulatedDisk) -> (Arc<Disk>, Arc<Container>) {
         let mut config = DatanodeConfig::new(Vec::new(), ClusterId::default());
         config.reserve_bytes = 0;
-        config.closing_patience_ms = 0;
+        config.closing_timeout_ms = 0;
         let opened = open_disks(
             &config,
             vec![Arc::new(simulated.clone())],
-            LeftOut::default(),
-            &Arc::new(Changes::default()),
+            ExcludedDisks::default(),
+            &Arc::new(ChangedContainers::default()),
             0,
         )
         .unwrap();
+
         let header = ContainerHeader {
             layout: LAYOUT_CURRENT,
             container: ContainerId(1),
@@ -275,25 +290,26 @@ mod tests {
         (opened.disks[0].clone(), container)
     }
 
-    type Answer = oneshot::Receiver<Result<(), BlockError>>;
+    type CommitReceiver = oneshot::Receiver<Result<(), BlockError>>;
 
-    fn push(disk: &Disk, container: &Arc<Container>, local: u64) -> Answer {
+    fn push(disk: &Disk, container: &Arc<Container>, local: u64) -> CommitReceiver {
         let begun = container.begin_write(LocalId(local), 100, true, true).unwrap();
-        let Begin::Reserved(reservation) = begun else { panic!("the id is new") };
+        let WriteAdmission::Reserved(reservation) = begun else { panic!("the id is new") };
         container.file().unwrap().write_at(reservation.offset, &[&[1; 4096]]).unwrap();
+
         let extent = Extent {
             offset: reservation.offset,
             size: reservation.size,
             length: 100,
             digest: BlockDigest(1),
         };
-        let (done, answer) = oneshot::channel();
-        disk.commits.sender.try_send(Some(Waiting { reservation, extent, done })).unwrap();
-        answer
+        let (done, result) = oneshot::channel();
+        disk.commits.sender.try_send(Some(PendingCommit { reservation, extent, done })).unwrap();
+        result
     }
 
     /// Takes all waiting writes from the queue.
-    fn take(disk: &Disk) -> Option<Vec<Waiting>> {
+    fn take(disk: &Disk) -> Option<Vec<PendingCommit>> {
         let mut inbox = disk.commits.inbox.lock();
         let inbox = inbox.as_mut()?;
         Some(std::iter::from_fn(|| inbox.try_recv().ok()).flatten().collect())
@@ -303,15 +319,16 @@ mod tests {
     fn all_that_wait_share_one_sync_and_none_is_seen_before() {
         let simulated = SimulatedDisk::new(1 << 30);
         let (disk, container) = disk_and_container(&simulated);
-        let mut answers: Vec<Answer> =
+        let mut results: Vec<CommitReceiver> =
             (0..10).map(|local| push(&disk, &container, local)).collect();
         assert!(matches!(container.pin(LocalId(3)), Err(BlockError::NoBlock(_))));
-        assert!(answers[3].try_recv().is_err());
+        assert!(results[3].try_recv().is_err());
+
         let before = simulated.sync_count();
         commit_batch(&disk, take(&disk).unwrap(), Vec::new());
         assert_eq!(simulated.sync_count(), before + 1);
-        for answer in &mut answers {
-            assert!(matches!(answer.try_recv(), Ok(Ok(()))));
+        for result in &mut results {
+            assert!(matches!(result.try_recv(), Ok(Ok(()))));
         }
         assert!(container.pin(LocalId(3)).is_ok());
     }
@@ -322,61 +339,71 @@ mod tests {
         let (disk, container) = disk_and_container(&simulated);
         let queue = &disk.commits;
         let file = container.file().unwrap();
-        let take_room = |bytes| queue.room_for(bytes).now_or_never().map(Result::unwrap);
+        let take_permits = |bytes| queue.acquire_permit(bytes).now_or_never().map(Result::unwrap);
         let step = || {
             let before = simulated.sync_count();
             let mut inputs = vec![None];
             assert!(queue.step(&disk, &mut inputs).is_continue());
             simulated.sync_count() - before
         };
+
         let runs = UNSYNCED_BYTES_MAX >> 20;
         for _ in 1..runs / 2 {
-            queue.written(container.id(), &file, take_room(1 << 20).unwrap());
+            queue.written(container.id(), &file, take_permits(1 << 20).unwrap());
         }
         assert_eq!(step(), 0, "half of it is room to go on");
-        queue.written(container.id(), &file, take_room(1 << 20).unwrap());
-        let under_way: Vec<Room> = (runs / 2..runs).map(|_| take_room(1 << 20).unwrap()).collect();
-        assert!(take_room(1).is_none());
+
+        queue.written(container.id(), &file, take_permits(1 << 20).unwrap());
+        let under_way: Vec<UnsyncedPermit> =
+            (runs / 2..runs).map(|_| take_permits(1 << 20).unwrap()).collect();
+        assert!(take_permits(1).is_none());
         assert_eq!(step(), 1);
-        assert!(take_room(1 << 20).is_some());
+        assert!(take_permits(1 << 20).is_some());
+
         // Runs written meanwhile wait for the next sync, which a short block may trigger.
-        for room in under_way.into_iter().take(3) {
-            queue.written(container.id(), &file, room);
+        for permits in under_way.into_iter().take(3) {
+            queue.written(container.id(), &file, permits);
         }
-        let mut answer = push(&disk, &container, 1);
+        let mut result = push(&disk, &container, 1);
         let mut inputs: Vec<_> = take(&disk).unwrap().into_iter().map(Some).collect();
         let _ = queue.step(&disk, &mut inputs);
-        assert!(matches!(answer.try_recv(), Ok(Ok(()))));
-        assert_eq!(queue.room.available_permits() as u32, pages(UNSYNCED_BYTES_MAX));
+        assert!(matches!(result.try_recv(), Ok(Ok(()))));
+        assert_eq!(queue.permits.available_permits() as u32, pages(UNSYNCED_BYTES_MAX));
+
         // The other writes were given up and their file was closed. Nothing is opened or synced for
         // them.
         let gone: Arc<dyn BlockFile> = simulated.open("elsewhere", OpenMode::Fresh).unwrap();
         for _ in 0..runs / 2 {
-            queue.written(ContainerId(9), &gone, take_room(1 << 20).unwrap());
+            queue.written(ContainerId(9), &gone, take_permits(1 << 20).unwrap());
         }
         drop(gone);
         assert_eq!(step(), 0);
-        assert_eq!(queue.room.available_permits() as u32, pages(UNSYNCED_BYTES_MAX));
+        assert_eq!(queue.permits.available_permits() as u32, pages(UNSYNCED_BYTES_MAX));
         assert!(!disk.is_failed());
+
         queue.close();
-        assert!(matches!(queue.room_for(1).now_or_never(), Some(Err(BlockError::Stopping))));
+        assert!(matches!(queue.acquire_permit(1).now_or_never(), Some(Err(BlockError::Stopping))));
     }
 
     #[test]
     fn a_failed_sync_fails_its_batch_and_all_that_wait_and_is_not_repeated() {
         let simulated = SimulatedDisk::new(1 << 30);
         let (disk, container) = disk_and_container(&simulated);
-        let mut first: Vec<Answer> = (0..3).map(|local| push(&disk, &container, local)).collect();
+        let mut first: Vec<CommitReceiver> =
+            (0..3).map(|local| push(&disk, &container, local)).collect();
         let batch = take(&disk).unwrap();
-        let mut waiting: Vec<Answer> = (3..6).map(|local| push(&disk, &container, local)).collect();
+        let mut waiting: Vec<CommitReceiver> =
+            (3..6).map(|local| push(&disk, &container, local)).collect();
+
         simulated.set_faults(DiskFaults { next_sync_fails: true, ..DiskFaults::default() });
         let before = simulated.sync_count();
         commit_batch(&disk, batch, Vec::new());
         assert!(disk.is_failed());
         commit_batch(&disk, take(&disk).unwrap(), Vec::new());
         assert_eq!(simulated.sync_count(), before, "a second sync would succeed and lie");
-        for answer in first.iter_mut().chain(&mut waiting) {
-            assert!(matches!(answer.try_recv(), Ok(Err(BlockError::DiskFailed(_)))));
+
+        for result in first.iter_mut().chain(&mut waiting) {
+            assert!(matches!(result.try_recv(), Ok(Err(BlockError::DiskFailed(_)))));
         }
         assert!(matches!(
             container.begin_write(LocalId(9), 1, true, true),
@@ -389,13 +416,15 @@ mod tests {
     fn a_write_that_waits_for_its_sync_ends_however_long_its_container_has_been_closing() {
         let simulated = SimulatedDisk::new(1 << 30);
         let (disk, container) = disk_and_container(&simulated);
-        let mut answer = push(&disk, &container, 1);
+        let mut result = push(&disk, &container, 1);
+
         for _ in 0..2 {
             crate::deletion::close(&container).unwrap();
         }
         assert!(!container.state.lock().is_sealed && *container.when_cut_short().borrow());
+
         commit_batch(&disk, take(&disk).unwrap(), Vec::new());
-        assert!(matches!(answer.try_recv(), Ok(Ok(()))));
+        assert!(matches!(result.try_recv(), Ok(Ok(()))));
         crate::deletion::close(&container).unwrap();
         assert!(container.state.lock().is_sealed && container.pin(LocalId(1)).is_ok());
     }
@@ -404,14 +433,18 @@ mod tests {
     fn a_write_that_is_given_up_leaves_no_bytes_and_its_id_free() {
         let simulated = SimulatedDisk::new(1 << 30);
         let (disk, container) = disk_and_container(&simulated);
-        let answer = push(&disk, &container, 1);
+        let result = push(&disk, &container, 1);
         let offset =
             container.state.lock().in_flight.first_key_value().map(|(offset, _)| *offset).unwrap();
+
         drop(take(&disk));
-        drop(answer);
+        drop(result);
         let file = container.file().unwrap();
         assert!(file.read_at(offset, 4096).unwrap().iter().all(|byte| *byte == 0));
-        assert!(matches!(container.begin_write(LocalId(1), 1, true, true), Ok(Begin::Reserved(_))));
+        assert!(matches!(
+            container.begin_write(LocalId(1), 1, true, true),
+            Ok(WriteAdmission::Reserved(_))
+        ));
         assert!(container.state.lock().in_flight.is_empty());
     }
 }

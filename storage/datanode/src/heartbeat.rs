@@ -26,11 +26,11 @@ use wire::scm::{
 use wire::status::Failure;
 
 use crate::container::{Container, FIRST_GENERATION};
-use crate::copy::{self, Order, Taken};
+use crate::copy::{self, CopyAdmission, CopyOrder};
 use crate::deletion;
-use crate::disk::Changes;
+use crate::disk::ChangedContainers;
 use crate::error::BlockError;
-use crate::node::Node;
+use crate::node::DatanodeInner;
 use crate::verify;
 
 /// Heartbeat interval in milliseconds until SCM has sent its own.
@@ -40,7 +40,7 @@ const INTERVAL_MS_RANGE: std::ops::RangeInclusive<u64> = 10..=60_000;
 /// Milliseconds between two full reports: an hour.
 const FULL_REPORT_MS: u64 = 60 * 60 * 1000;
 
-/// Maximum number of waiting commands. SCM repeats those that find no place.
+/// Maximum number of waiting commands. SCM repeats those that do not fit.
 const COMMANDS_MAX: usize = 1024;
 
 /// Creates the queue between the receipt of a command and its execution. They are separate because
@@ -53,16 +53,16 @@ pub(crate) fn commands() -> (mpsc::Sender<DatanodeCommand>, mpsc::Receiver<Datan
 pub(crate) struct Heartbeats {
     scm: Arc<dyn ScmService>,
     commands: mpsc::Sender<DatanodeCommand>,
-    changes: Arc<Changes>,
+    changes: Arc<ChangedContainers>,
     interval_ms: u64,
     is_registered: bool,
     is_failing: bool,
-    memory: Memory,
+    history: ReportHistory,
 }
 
 impl Heartbeats {
     pub(crate) fn new(
-        node: &Node,
+        node: &DatanodeInner,
         scm: Arc<dyn ScmService>,
         commands: mpsc::Sender<DatanodeCommand>,
     ) -> Self {
@@ -73,15 +73,15 @@ impl Heartbeats {
             interval_ms: INTERVAL_FIRST_MS,
             is_registered: false,
             is_failing: false,
-            memory: Memory::default(),
+            history: ReportHistory::default(),
         }
     }
 }
 
 impl Worker for Heartbeats {
-    type Owner = Node;
+    type Owner = DatanodeInner;
 
-    fn spec(&self, _: &Node) -> Spec {
+    fn spec(&self, _: &DatanodeInner) -> Spec {
         Spec {
             essential: Some("SCM takes a silent datanode for dead"),
             aborts_on_panic: true,
@@ -90,11 +90,11 @@ impl Worker for Heartbeats {
         }
     }
 
-    async fn turn(&mut self, node: &Arc<Node>) -> Result<Progress, Failure> {
+    async fn turn(&mut self, node: &Arc<DatanodeInner>) -> Result<Progress, Failure> {
         let result = if self.is_registered {
-            beat(node, &*self.scm, &self.commands, &mut self.memory).await
+            send_heartbeat(node, &*self.scm, &self.commands, &mut self.history).await
         } else {
-            register(node, &*self.scm, &self.commands, &mut self.interval_ms, &mut self.memory)
+            register(node, &*self.scm, &self.commands, &mut self.interval_ms, &mut self.history)
                 .await
         };
 
@@ -117,7 +117,7 @@ impl Worker for Heartbeats {
 
 /// What SCM knows already, kept between heartbeats.
 #[derive(Default)]
-struct Memory {
+struct ReportHistory {
     /// Time of the last full report, on the steady clock.
     full_at_ns: u64,
     /// Disks whose replicas were reported as lost, by their index in the node's list.
@@ -126,7 +126,7 @@ struct Memory {
     sequence: u64,
 }
 
-impl Memory {
+impl ReportHistory {
     fn next_sequence(&mut self) -> u64 {
         self.sequence += 1;
         self.sequence
@@ -134,17 +134,17 @@ impl Memory {
 }
 
 async fn register(
-    node: &Arc<Node>,
+    node: &Arc<DatanodeInner>,
     scm: &dyn ScmService,
     commands: &mpsc::Sender<DatanodeCommand>,
     interval_ms: &mut u64,
-    memory: &mut Memory,
+    history: &mut ReportHistory,
 ) -> Result<bool, Failure> {
     // This report is complete, so it covers all changes so far. Later changes are collected anew.
     let changed = node.changes.take();
-    let answers = node.answers.lock().clone();
+    let absence_reports = node.absence_reports.lock().clone();
     let mut replicas = node.replica_reports();
-    replicas.extend(answers.values().cloned());
+    replicas.extend(absence_reports.values().cloned());
     let request = RegisterDatanode {
         cluster: node.config.cluster,
         datanode: DatanodeAddress { id: node.id, address: node.config.address.clone() },
@@ -154,51 +154,55 @@ async fn register(
         node: node.config.node.clone(),
         rack: node.config.rack.clone(),
         now_ms: wire::clock::now_ms(),
-        sequence: memory.next_sequence(),
+        sequence: history.next_sequence(),
     };
-    let answer = call_scm(scm, request).await.inspect_err(|_| node.changes.add_all(&changed))?;
-    node.told(&answers);
+
+    let response = call_scm(scm, request).await.inspect_err(|_| node.changes.add_all(&changed))?;
+    node.remove_delivered(&absence_reports);
     *interval_ms =
-        answer.heartbeat_interval_ms.clamp(*INTERVAL_MS_RANGE.start(), *INTERVAL_MS_RANGE.end());
-    memory.full_at_ns = wire::clock::steady_ns();
+        response.heartbeat_interval_ms.clamp(*INTERVAL_MS_RANGE.start(), *INTERVAL_MS_RANGE.end());
+    history.full_at_ns = wire::clock::steady_ns();
+
     // This must come before the keys, because writes begin with those.
-    node.learn_newest(answer.newest_container);
-    *node.keys.write() = Arc::new(answer.token_keys);
+    node.learn_newest(response.newest_container);
+    *node.keys.write() = Arc::new(response.token_keys);
     node.is_registered.send_replace(true);
     tracing::info!(datanode = %node.id, "registered with SCM");
-    pass_on(node, commands, answer.commands);
+    enqueue_commands(node, commands, response.commands);
     Ok(true)
 }
 
 /// Sends a heartbeat. Returns whether the registration is still valid.
-async fn beat(
-    node: &Arc<Node>,
+async fn send_heartbeat(
+    node: &Arc<DatanodeInner>,
     scm: &dyn ScmService,
     commands: &mpsc::Sender<DatanodeCommand>,
-    memory: &mut Memory,
+    history: &mut ReportHistory,
 ) -> Result<bool, Failure> {
     let now_ns = wire::clock::steady_ns();
-    let is_full = now_ns.saturating_sub(memory.full_at_ns) > FULL_REPORT_MS * 1_000_000;
+    let is_full = now_ns.saturating_sub(history.full_at_ns) > FULL_REPORT_MS * 1_000_000;
+
     // Disks come first: if one is found to have failed now, this report must list its replicas as
     // lost.
     let disks = node.disk_reports();
     let failed: BTreeSet<usize> =
         (0..node.disks.len()).filter(|number| node.disks[*number].is_failed()).collect();
-    for number in failed.difference(&memory.failed) {
+    for number in failed.difference(&history.failed) {
         let containers = node.containers.read();
         let lost = containers
             .values()
             .filter(|container| Arc::ptr_eq(&container.disk, &node.disks[*number]));
         lost.for_each(|container| node.changes.add(container.id()));
     }
+
     let changed = node.changes.take();
-    let answers = node.answers.lock().clone();
+    let absence_reports = node.absence_reports.lock().clone();
     let mut replicas = if is_full {
         node.replica_reports()
     } else {
         changed.iter().flat_map(|id| node.reports_of(*id)).collect()
     };
-    replicas.extend(answers.values().cloned());
+    replicas.extend(absence_reports.values().cloned());
     let request = Heartbeat {
         datanode: node.id,
         incarnation: node.incarnation,
@@ -206,30 +210,36 @@ async fn beat(
         is_urgent: !replicas.is_empty(),
         replicas,
         now_ms: wire::clock::now_ms(),
-        sequence: memory.next_sequence(),
+        sequence: history.next_sequence(),
     };
-    let answer = call_scm(scm, request).await.inspect_err(|_| node.changes.add_all(&changed))?;
-    node.told(&answers);
-    memory.failed = failed;
+
+    let response = call_scm(scm, request).await.inspect_err(|_| node.changes.add_all(&changed))?;
+    node.remove_delivered(&absence_reports);
+    history.failed = failed;
     if is_full {
-        memory.full_at_ns = now_ns;
+        history.full_at_ns = now_ns;
     }
-    if !answer.token_keys.is_empty() {
-        *node.keys.write() = Arc::new(answer.token_keys);
+
+    if !response.token_keys.is_empty() {
+        *node.keys.write() = Arc::new(response.token_keys);
     }
-    pass_on(node, commands, answer.commands);
-    Ok(!answer.register_again)
+    enqueue_commands(node, commands, response.commands);
+    Ok(!response.register_again)
 }
 
-impl Node {
-    /// Removes answers that SCM has received. An answer that has changed meanwhile stays and is
+impl DatanodeInner {
+    /// Removes absence reports that SCM has received. One that has changed meanwhile stays and is
     /// sent next time.
-    fn told(&self, answers: &BTreeMap<ContainerId, ReplicaReport>) {
-        self.answers.lock().retain(|id, report| answers.get(id) != Some(report));
+    fn remove_delivered(&self, absence_reports: &BTreeMap<ContainerId, ReplicaReport>) {
+        self.absence_reports.lock().retain(|id, report| absence_reports.get(id) != Some(report));
     }
 }
 
-fn pass_on(node: &Node, queue: &mpsc::Sender<DatanodeCommand>, commands: Vec<DatanodeCommand>) {
+fn enqueue_commands(
+    node: &DatanodeInner,
+    queue: &mpsc::Sender<DatanodeCommand>,
+    commands: Vec<DatanodeCommand>,
+) {
     for command in commands.into_iter().filter(|command| node.accepts_term(command)) {
         // If the queue is full, SCM repeats the command.
         let _ = queue.try_send(command);
@@ -238,7 +248,7 @@ fn pass_on(node: &Node, queue: &mpsc::Sender<DatanodeCommand>, commands: Vec<Dat
 
 /// Carries out SCM's commands, one after the other.
 pub(crate) async fn command_loop(
-    node: Arc<Node>,
+    node: Arc<DatanodeInner>,
     scm: Arc<dyn ScmService>,
     datanodes: Arc<Datanodes>,
     mut queue: mpsc::Receiver<DatanodeCommand>,
@@ -248,8 +258,9 @@ pub(crate) async fn command_loop(
         if !node.accepts_term(&command) {
             continue;
         }
-        let (house, obeyed) = (node.clone(), command.clone());
-        let ended = platform::task::spawn_blocking(move || obey_one(&house, obeyed)).await;
+        let (task_node, task_command) = (node.clone(), command.clone());
+        let ended =
+            platform::task::spawn_blocking(move || execute_command(&task_node, task_command)).await;
         let needs_task = ended.unwrap_or_else(|_| {
             tracing::error!("a command of SCM panicked");
             false
@@ -281,13 +292,13 @@ pub(crate) async fn command_loop(
     }
 }
 
-fn copy_order(command: &DatanodeCommand) -> Option<Order> {
+fn copy_order(command: &DatanodeCommand) -> Option<CopyOrder> {
     let DatanodeAction::CopyReplica { source, source_generation, token, bytes_per_second } =
         &command.action
     else {
         return None;
     };
-    Some(Order {
+    Some(CopyOrder {
         container: command.container,
         generation: command.generation,
         source: source.clone(),
@@ -297,7 +308,7 @@ fn copy_order(command: &DatanodeCommand) -> Option<Order> {
     })
 }
 
-impl Node {
+impl DatanodeInner {
     /// Returns whether the command comes from the latest SCM leader known since the start.
     fn accepts_term(&self, command: &DatanodeCommand) -> bool {
         let highest = self.term.fetch_max(command.term, Ordering::SeqCst);
@@ -309,14 +320,14 @@ impl Node {
 }
 
 /// Carries out or refuses one command. Returns whether a copy or a read-back must be started.
-fn obey_one(node: &Node, command: DatanodeCommand) -> bool {
+fn execute_command(node: &DatanodeInner, command: DatanodeCommand) -> bool {
     let (id, generation) = (command.container, command.generation);
     let mut needs_task = false;
     let done = match &command.action {
-        DatanodeAction::Close => standing(node, id, generation)
+        DatanodeAction::Close => replica_for_command(node, id, generation)
             .and_then(|found| found.map_or(Ok(()), |found| deletion::close(&found))),
         DatanodeAction::DeleteBlocks { transaction, blocks, purged } => {
-            standing(node, id, generation).and_then(|found| {
+            replica_for_command(node, id, generation).and_then(|found| {
                 found.map_or(Ok(()), |found| {
                     deletion::delete_blocks(&found, *transaction, blocks, *purged)
                 })
@@ -333,20 +344,21 @@ fn obey_one(node: &Node, command: DatanodeCommand) -> bool {
         // A copy has replaced the replica and then failed to enter the index. No report has told
         // SCM that it is gone.
         DatanodeAction::ReadBack { .. }
-            if node.container(id).is_err() && node.is_buried(id, generation) =>
+            if node.container(id).is_err() && node.has_tombstone(id, generation) =>
         {
-            node.answer(id, generation, ReplicaCondition::Dropped);
+            node.report_absence(id, generation, ReplicaCondition::Dropped);
             Ok(())
         }
         DatanodeAction::ReadBack { ticket, .. } => {
-            needs_task = node.read_backs.take(*ticket);
+            needs_task = node.read_backs.admit(*ticket);
             Ok(())
         }
         DatanodeAction::CopyReplica { .. } => {
-            needs_task = copy_order(&command).is_some_and(|order| take_order(node, &order));
+            needs_task = copy_order(&command).is_some_and(|order| admit_copy(node, &order));
             Ok(())
         }
     };
+
     if let Err(error) = done {
         tracing::warn!(container = %id, %error, "command of SCM not done: it will come again");
     }
@@ -356,8 +368,8 @@ fn obey_one(node: &Node, command: DatanodeCommand) -> bool {
 }
 
 /// Returns the replica that a command is for, or None if the command was answered without it.
-fn standing(
-    node: &Node,
+fn replica_for_command(
+    node: &DatanodeInner,
     id: ContainerId,
     generation: Generation,
 ) -> Result<Option<Arc<Container>>, BlockError> {
@@ -371,8 +383,9 @@ fn standing(
         }
         return Ok(Some(found));
     }
-    if node.is_buried(id, generation) {
-        node.answer(id, generation, ReplicaCondition::Dropped);
+
+    if node.has_tombstone(id, generation) {
+        node.report_absence(id, generation, ReplicaCondition::Dropped);
     } else if node.lost.lock().contains_key(&id) || node.copies.report(id).is_some() {
         // The report on the lost replica or the copy is the answer.
     } else if generation == FIRST_GENERATION && node.never_had(id) {
@@ -382,14 +395,18 @@ fn standing(
         let replication = Replication::Three;
         return node.create(id, generation, replication).map(Some);
     } else {
-        node.answer(id, generation, ReplicaCondition::Lost);
+        node.report_absence(id, generation, ReplicaCondition::Lost);
     }
     Ok(None)
 }
 
 /// Drops everything of a container up to `generation`, and reports it as dropped once nothing is
 /// left.
-fn drop_replica(node: &Node, id: ContainerId, generation: Generation) -> Result<(), BlockError> {
+fn drop_replica(
+    node: &DatanodeInner,
+    id: ContainerId,
+    generation: Generation,
+) -> Result<(), BlockError> {
     let _creating = node.creating.lock();
     let found = node.containers.read().get(&id).cloned();
     if let Some(found) = found {
@@ -398,22 +415,25 @@ fn drop_replica(node: &Node, id: ContainerId, generation: Generation) -> Result<
         }
         node.drop_replica(&found)?;
     }
-    if !node.copies.give_up(id, generation) {
+
+    if !node.copies.cancel(id, generation) {
         // The copy is still ending; SCM repeats the command.
         return Ok(());
     }
+
     let is_lost = node.lost.lock().get(&id).is_some_and(|lost| lost.generation <= generation);
     if is_lost {
         node.drop_lost(id, generation, None)?;
     }
-    node.bury(id, generation);
-    node.answer(id, generation, ReplicaCondition::Dropped);
+
+    node.add_tombstone(id, generation);
+    node.report_absence(id, generation, ReplicaCondition::Dropped);
     Ok(())
 }
 
 /// Returns whether a copy must be started. If it is finished or impossible, SCM learns that from a
 /// report.
-fn take_order(node: &Node, order: &Order) -> bool {
+fn admit_copy(node: &DatanodeInner, order: &CopyOrder) -> bool {
     let _creating = node.creating.lock();
     let (id, generation) = (order.container, order.generation);
     let here = node
@@ -421,6 +441,7 @@ fn take_order(node: &Node, order: &Order) -> bool {
         .read()
         .get(&id)
         .map(|found| (found.header.generation, found.header.is_copy));
+
     match here {
         // The copy is finished, as its report says.
         Some((found, true)) if found == generation => false,
@@ -428,13 +449,13 @@ fn take_order(node: &Node, order: &Order) -> bool {
             tracing::warn!(container = %id, "a copy is ordered of a replica that is here");
             false
         }
-        _ if node.is_buried(id, generation) => {
-            node.answer(id, generation, ReplicaCondition::Dropped);
+        _ if node.has_tombstone(id, generation) => {
+            node.report_absence(id, generation, ReplicaCondition::Dropped);
             false
         }
         // This may be the same copy, named but not in the index. Its report says so; a second one
         // must not be made.
         _ if node.lost.lock().get(&id).is_some_and(|lost| lost.generation >= generation) => false,
-        _ => node.copies.take(order, wire::clock::steady_ns()) == Taken::Begin,
+        _ => node.copies.admit(order, wire::clock::steady_ns()) == CopyAdmission::Begin,
     }
 }

@@ -14,7 +14,7 @@ use wire::status::{Failure, Status};
 use crate::container::Container;
 use crate::deletion;
 use crate::error::BlockError;
-use crate::node::Node;
+use crate::node::DatanodeInner;
 
 /// Milliseconds between two probes of a disk. They notice a disk that has vanished even if it is
 /// not in use.
@@ -27,9 +27,9 @@ const HOUSEKEEPING_MS: u64 = 1000;
 pub(crate) struct IndexFlush;
 
 impl Worker for IndexFlush {
-    type Owner = Node;
+    type Owner = DatanodeInner;
 
-    fn spec(&self, node: &Node) -> Spec {
+    fn spec(&self, node: &DatanodeInner) -> Spec {
         let interval = Duration::from_millis(node.config.index_flush_ms.max(1));
         Spec {
             essential: Some("it limits the memory for new blocks and the recovery after a crash"),
@@ -38,7 +38,7 @@ impl Worker for IndexFlush {
         }
     }
 
-    async fn turn(&mut self, node: &Arc<Node>) -> Result<Progress, Failure> {
+    async fn turn(&mut self, node: &Arc<DatanodeInner>) -> Result<Progress, Failure> {
         Ok(Progress::done(node.disks.iter().map(|disk| u64::from(disk.wake_index())).sum()))
     }
 }
@@ -55,9 +55,9 @@ impl Housekeeping {
 }
 
 impl Worker for Housekeeping {
-    type Owner = Node;
+    type Owner = DatanodeInner;
 
-    fn spec(&self, _: &Node) -> Spec {
+    fn spec(&self, _: &DatanodeInner) -> Spec {
         Spec {
             essential: Some("it finds failed disks and seals containers"),
             aborts_on_panic: true,
@@ -65,7 +65,7 @@ impl Worker for Housekeeping {
         }
     }
 
-    async fn turn(&mut self, node: &Arc<Node>) -> Result<Progress, Failure> {
+    async fn turn(&mut self, node: &Arc<DatanodeInner>) -> Result<Progress, Failure> {
         let now_ns = clock::steady_ns();
         let is_probe_due = now_ns.saturating_sub(self.probed_at_ns) >= PROBE_MS * 1_000_000;
         if is_probe_due {
@@ -73,20 +73,21 @@ impl Worker for Housekeeping {
         }
 
         let node = node.clone();
-        let round = task::spawn_blocking(move || keep_house(&node, is_probe_due)).await;
+        let round = task::spawn_blocking(move || run_round(&node, is_probe_due)).await;
         round.map_err(|_| Failure::new(Status::Internal, "a round of housekeeping panicked"))?;
         Ok(Progress::done(1))
     }
 }
 
 /// Runs one round of housekeeping.
-fn keep_house(node: &Node, is_probe_due: bool) {
+fn run_round(node: &DatanodeInner, is_probe_due: bool) {
     for disk in &node.disks {
         if is_probe_due {
             disk.probe();
         }
         disk.restore_ballast();
     }
+
     let containers: Vec<Arc<Container>> = node.containers.read().values().cloned().collect();
     for container in containers {
         let (is_closing, has_punches) = {

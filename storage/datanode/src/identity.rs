@@ -1,7 +1,8 @@
 //! The identity of a disk: cluster, datanode and disk ids in a small file that is written once.
 //!
 //! ```text
-//! "FzDiskId" | version u32 | cluster 16 | datanode 16 | disk 16 | crc64 u64      (little-endian, 68 bytes)
+//! "FzDiskId" | version u32 | cluster 16 | datanode 16 | disk 16 | crc64 u64
+//! (little-endian, 68 bytes)
 //! ```
 //!
 //! Not here: the lock (`platform::disk`), the other files on a disk (`disk`).
@@ -33,7 +34,7 @@ pub struct Identity {
 
 /// Why bytes are not a valid identity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum NotAnIdentity {
+pub enum IdentityError {
     /// The bytes are damaged.
     Damaged,
     /// The identity has this other version.
@@ -54,21 +55,24 @@ impl Identity {
     }
 
     /// Decodes the content of the file.
-    pub fn decode(bytes: &[u8]) -> Result<Self, NotAnIdentity> {
+    pub fn decode(bytes: &[u8]) -> Result<Self, IdentityError> {
         if bytes.len() < 12 || bytes[..8] != MAGIC {
-            return Err(NotAnIdentity::Damaged);
+            return Err(IdentityError::Damaged);
         }
+
         // Later versions begin with magic and version too.
         let version = u32::from_le_bytes(bytes[8..12].try_into().expect("four bytes were sliced"));
         if version != DISK_VERSION {
-            return Err(NotAnIdentity::Version(version));
+            return Err(IdentityError::Version(version));
         }
-        let is_right = bytes.len() == BYTES
+
+        let is_valid = bytes.len() == BYTES
             && bytes[BYTES - 8..]
                 == crc_fast::checksum(CrcAlgorithm::Crc64Nvme, &bytes[..BYTES - 8]).to_le_bytes();
-        if !is_right {
-            return Err(NotAnIdentity::Damaged);
+        if !is_valid {
+            return Err(IdentityError::Damaged);
         }
+
         let id =
             |at: usize| Uuid::from_slice(&bytes[at..at + 16]).expect("sixteen bytes were sliced");
         Ok(Self { cluster: ClusterId(id(12)), datanode: DatanodeId(id(28)), disk: id(44) })
@@ -87,11 +91,12 @@ pub(crate) fn read(io: &dyn DiskIo, cluster: ClusterId) -> Result<Option<Identit
             Ok(None)
         };
     }
+
     let file = io.open(IDENTITY_NAME, OpenMode::Existing).map_err(failed)?;
     let bytes = file.read_at(0, 4096).map_err(failed)?;
     let identity = Identity::decode(&bytes).map_err(|error| match error {
-        NotAnIdentity::Damaged => OpenError::IdentityDamaged { disk: disk.clone() },
-        NotAnIdentity::Version(version) => {
+        IdentityError::Damaged => OpenError::IdentityDamaged { disk: disk.clone() },
+        IdentityError::Version(version) => {
             OpenError::UnknownVersion { disk: disk.clone(), version, known: DISK_VERSION }
         }
     })?;
@@ -126,14 +131,16 @@ mod tests {
         };
         let bytes = identity.encode();
         assert_eq!(Identity::decode(&bytes), Ok(identity));
+
         for at in (0..8).chain(12..bytes.len()) {
             let mut damaged = bytes.clone();
             damaged[at] ^= 1;
-            assert_eq!(Identity::decode(&damaged), Err(NotAnIdentity::Damaged), "byte {at}");
+            assert_eq!(Identity::decode(&damaged), Err(IdentityError::Damaged), "byte {at}");
         }
+
         let mut future = bytes.clone();
         future[8] = 2;
-        assert_eq!(Identity::decode(&future), Err(NotAnIdentity::Version(2)));
-        assert_eq!(Identity::decode(&bytes[..20]), Err(NotAnIdentity::Damaged));
+        assert_eq!(Identity::decode(&future), Err(IdentityError::Version(2)));
+        assert_eq!(Identity::decode(&bytes[..20]), Err(IdentityError::Damaged));
     }
 }

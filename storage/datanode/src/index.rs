@@ -124,24 +124,24 @@ fn fail<E: Into<redb::Error>>(error: E) -> IndexError {
     IndexError::Redb(error.into().to_string())
 }
 
-type Blocks = ReadOnlyTable<(u64, u64), &'static [u8]>;
+type BlockTable = ReadOnlyTable<(u64, u64), &'static [u8]>;
 
 /// The open index of a disk.
 pub(crate) struct Index {
     // Dropped before the database.
     /// The table of blocks as of the last commit, once somebody has looked one up. Opening a table
     /// costs more than finding a row.
-    blocks: Mutex<Option<Arc<Blocks>>>,
+    blocks: Mutex<Option<Arc<BlockTable>>>,
     database: Database,
-    trouble: Arc<Trouble>,
+    io_error: Arc<FirstIoError>,
 }
 
 /// The first error of the index's file: its message, and whether the disk was full.
-type Trouble = Mutex<Option<(String, bool)>>;
+type FirstIoError = Mutex<Option<(String, bool)>>;
 
 /// Converts an error of redb into one of the disk if the file has had one.
-fn with_trouble(trouble: &Trouble, error: IndexError) -> IndexError {
-    match (&*trouble.lock(), error) {
+fn prefer_io_error(io_error: &FirstIoError, error: IndexError) -> IndexError {
+    match (&*io_error.lock(), error) {
         (Some((reason, is_full)), IndexError::Redb(_)) => {
             IndexError::Io { reason: reason.clone(), is_full: *is_full }
         }
@@ -184,28 +184,30 @@ impl Index {
     /// Opens the index in `file`, creating it if needed. [`IndexError::Redb`] means that the file
     /// is damaged.
     pub(crate) fn open(file: Arc<dyn BlockFile>, cache_bytes: usize) -> Result<Self, IndexError> {
-        let trouble = Arc::new(Trouble::default());
+        let io_error = Arc::new(FirstIoError::default());
         let in_use = Arc::new(AtomicBool::new(false));
-        let backend = Backend {
+        let backend = IndexBackend {
             file,
             checks: PageChecks::default(),
-            trouble: trouble.clone(),
+            io_error: io_error.clone(),
             in_use: in_use.clone(),
         };
+
         let checked = backend.check_all();
         let opened =
-            checked.and_then(|()| Self::open_backend(backend, cache_bytes, trouble.clone()));
+            checked.and_then(|()| Self::open_backend(backend, cache_bytes, io_error.clone()));
         in_use.store(opened.is_ok(), Ordering::Release);
-        opened.map_err(|error| with_trouble(&trouble, error))
+        opened.map_err(|error| prefer_io_error(&io_error, error))
     }
 
     fn open_backend(
-        backend: Backend,
+        backend: IndexBackend,
         cache_bytes: usize,
-        trouble: Arc<Trouble>,
+        io_error: Arc<FirstIoError>,
     ) -> Result<Self, IndexError> {
         let builder = Database::builder().set_cache_size(cache_bytes).create_with_backend(backend);
-        let index = Self { blocks: Mutex::default(), database: builder.map_err(fail)?, trouble };
+        let index = Self { blocks: Mutex::default(), database: builder.map_err(fail)?, io_error };
+
         let txn = index.begin(true)?;
         txn.open_table(BLOCK).map_err(fail)?;
         txn.open_table(CONTAINER).map_err(fail)?;
@@ -232,7 +234,7 @@ impl Index {
         let committed = self.commit_batch(batch, is_durable);
         // Only now: until the commit was through, a look-up could open the old table again.
         *self.blocks.lock() = None;
-        committed.map_err(|error| with_trouble(&self.trouble, error))
+        committed.map_err(|error| prefer_io_error(&self.io_error, error))
     }
 
     fn commit_batch(&self, batch: &IndexBatch, is_durable: bool) -> Result<(), IndexError> {
@@ -240,6 +242,7 @@ impl Index {
         for container in &batch.purge {
             remove_rows(&txn, *container)?;
         }
+
         {
             let mut blocks = txn.open_table(BLOCK).map_err(fail)?;
             for (container, local, extent) in &batch.put_blocks {
@@ -249,12 +252,14 @@ impl Index {
             for (container, local) in &batch.remove_blocks {
                 blocks.remove((container.0, local.0)).map_err(fail)?;
             }
+
             let mut containers = txn.open_table(CONTAINER).map_err(fail)?;
             for (container, row) in &batch.put_containers {
                 containers
                     .insert(container.0, encode_container(*container, row).as_slice())
                     .map_err(fail)?;
             }
+
             let mut intents = txn.open_table(INTENT).map_err(fail)?;
             for (container, local, extent) in &batch.put_intents {
                 let row = encode_placed(*container, *local, extent);
@@ -263,6 +268,7 @@ impl Index {
             for (container, offset) in &batch.remove_intents {
                 intents.remove((container.0, *offset)).map_err(fail)?;
             }
+
             let mut suspects = txn.open_table(SUSPECT).map_err(fail)?;
             for (container, local, extent) in &batch.put_suspects {
                 let row = encode_placed(*container, *local, extent);
@@ -271,6 +277,7 @@ impl Index {
             for (container, offset) in &batch.remove_suspects {
                 suspects.remove((container.0, *offset)).map_err(fail)?;
             }
+
             let mut deleted = txn.open_table(DELETED).map_err(fail)?;
             for (container, local) in &batch.put_deleted {
                 deleted.insert((container.0, local.0), ()).map_err(fail)?;
@@ -279,11 +286,13 @@ impl Index {
                 let all = (container.0, 0)..=(container.0, u64::MAX);
                 deleted.retain_in(all, |_, ()| false).map_err(fail)?;
             }
+
             let mut tombstones = txn.open_table(TOMBSTONE).map_err(fail)?;
             for container in &batch.remove_tombstones {
                 tombstones.remove(container.0).map_err(fail)?;
             }
         }
+
         if let Some((container, generation, now_ms)) = batch.drop_container {
             remove_rows(&txn, container)?;
             let mut tombstones = txn.open_table(TOMBSTONE).map_err(fail)?;
@@ -298,7 +307,7 @@ impl Index {
         container: ContainerId,
         local: LocalId,
     ) -> Result<Option<Extent>, IndexError> {
-        self.look_up(container, local).map_err(|error| with_trouble(&self.trouble, error))
+        self.look_up(container, local).map_err(|error| prefer_io_error(&self.io_error, error))
     }
 
     fn look_up(
@@ -316,6 +325,7 @@ impl Index {
                 }
             }
         };
+
         let Some(row) = table.get((container.0, local.0)).map_err(fail)? else { return Ok(None) };
         decode_extent(container, local, row.value()).map(Some).ok_or(IndexError::Corrupt("block"))
     }
@@ -379,7 +389,7 @@ impl Index {
             }
             Ok(corrupt)
         };
-        walk().map_err(|error| with_trouble(&self.trouble, error))
+        walk().map_err(|error| prefer_io_error(&self.io_error, error))
     }
 
     /// Returns all containers that have a row. The row is None if it is corrupt.
@@ -522,28 +532,28 @@ fn decode_container(container: ContainerId, bytes: &[u8]) -> Option<ContainerRow
 
 /// The redb storage backend over a file of the disk. The disk's lock keeps other processes away.
 #[derive(Debug)]
-struct Backend {
+struct IndexBackend {
     file: Arc<dyn BlockFile>,
     checks: PageChecks,
-    trouble: Arc<Trouble>,
+    io_error: Arc<FirstIoError>,
     /// Whether the index was opened successfully. Damage found after that ends the process.
     in_use: Arc<AtomicBool>,
 }
 
-impl Backend {
+impl IndexBackend {
     /// Reads the whole file, if there is one, to find damaged pages.
     fn check_all(&self) -> Result<(), IndexError> {
         let checked = self.len().and_then(|length| {
             if length == 0 { Ok(()) } else { PageChecks::default().read_all(&*self.file) }
         });
-        self.noted(checked).map_err(|error| IndexError::Redb(error.to_string()))
+        self.record_error(checked).map_err(|error| IndexError::Redb(error.to_string()))
     }
 
-    fn noted<T>(&self, done: io::Result<T>) -> io::Result<T> {
+    fn record_error<T>(&self, done: io::Result<T>) -> io::Result<T> {
         if let Err(error) = &done
             && DamagedPage::behind(error).is_none()
         {
-            self.trouble
+            self.io_error
                 .lock()
                 .get_or_insert_with(|| (error.to_string(), crate::error::is_full(error)));
         }
@@ -551,13 +561,13 @@ impl Backend {
     }
 }
 
-impl StorageBackend for Backend {
+impl StorageBackend for IndexBackend {
     fn len(&self) -> io::Result<u64> {
-        self.noted(self.file.length())
+        self.record_error(self.file.length())
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        let read = self.noted(self.checks.read(&*self.file, offset, out)).map(|_| ());
+        let read = self.record_error(self.checks.read(&*self.file, offset, out)).map(|_| ());
         if let Err(error) = &read
             && let Some(damage) = DamagedPage::behind(error)
             && self.in_use.load(Ordering::Acquire)
@@ -573,15 +583,15 @@ impl StorageBackend for Backend {
     }
 
     fn set_len(&self, length: u64) -> io::Result<()> {
-        self.noted(self.file.set_length(length))
+        self.record_error(self.file.set_length(length))
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.noted(self.file.sync_data())
+        self.record_error(self.file.sync_data())
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.noted(self.checks.write(&*self.file, offset, data))
+        self.record_error(self.checks.write(&*self.file, offset, data))
     }
 }
 

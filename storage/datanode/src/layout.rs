@@ -36,15 +36,15 @@ pub trait ContainerLayout: Send + Sync + std::fmt::Debug {
 
 /// Returns the layout with the number `id`, if this program knows it.
 pub fn layout(id: u32) -> Option<&'static dyn ContainerLayout> {
-    static PACKED: Packed = Packed;
+    static PACKED: PackedLayout = PackedLayout;
     (id == PACKED.id()).then_some(&PACKED as &dyn ContainerLayout)
 }
 
 /// Layout 1: a header page and a seal page, followed by extents that begin at page boundaries.
 #[derive(Debug)]
-struct Packed;
+struct PackedLayout;
 
-impl ContainerLayout for Packed {
+impl ContainerLayout for PackedLayout {
     fn id(&self) -> u32 {
         1
     }

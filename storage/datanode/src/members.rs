@@ -45,12 +45,13 @@ pub fn encode(disks: &BTreeSet<Uuid>) -> Vec<u8> {
 /// Decodes the content of the file. Returns None if it is damaged.
 pub fn decode(bytes: &[u8]) -> Option<BTreeSet<Uuid>> {
     let (fields, crc) = bytes.split_last_chunk::<8>()?;
-    let is_right = fields.len() >= HEAD_BYTES
+    let is_valid = fields.len() >= HEAD_BYTES
         && fields[..8] == MAGIC
         && *crc == crc_fast::checksum(CrcAlgorithm::Crc64Nvme, fields).to_le_bytes();
-    if !is_right {
+    if !is_valid {
         return None;
     }
+
     let count =
         u32::from_le_bytes(fields[8..12].try_into().expect("four bytes were sliced")) as usize;
     let disks = fields[HEAD_BYTES..]
@@ -71,13 +72,13 @@ pub(crate) fn read(io: &dyn DiskIo) -> io::Result<Option<BTreeSet<Uuid>>> {
 /// Returns the id of a disk whose formatting, beside disks that are `named`, was interrupted.
 /// Returns None if there was none, or if other files show that the disk was in use before and was
 /// then emptied.
-pub(crate) fn begun(io: &dyn DiskIo, named: &BTreeSet<Uuid>) -> Option<Uuid> {
+pub(crate) fn interrupted_format_id(io: &dyn DiskIo, named: &BTreeSet<Uuid>) -> Option<Uuid> {
     let names = io.list().ok()?;
     let is_bare =
         names.iter().all(|name| name == MEMBERS_NAME || name == "lock" || name.ends_with(".new"));
     let members = read(io).ok()??;
-    let is_of_theirs = members.iter().any(|disk| named.contains(disk));
-    if is_bare && is_of_theirs { members.difference(named).next().copied() } else { None }
+    let is_same_datanode = members.iter().any(|disk| named.contains(disk));
+    if is_bare && is_same_datanode { members.difference(named).next().copied() } else { None }
 }
 
 /// Writes the list, atomically replacing the former one.

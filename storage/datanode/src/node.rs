@@ -15,9 +15,9 @@ use wire::scm::{DiskReport, ReplicaCondition, ReplicaReport};
 
 use crate::config::DatanodeConfig;
 use crate::container::Container;
-use crate::copy::Copies;
+use crate::copy::CopyRegistry;
 use crate::deletion;
-use crate::disk::{Changes, Disk};
+use crate::disk::{ChangedContainers, Disk};
 use crate::error::{BlockError, OpenError};
 use crate::extent::{ContainerHeader, Salt};
 use crate::fetch::FETCHES_MAX;
@@ -25,8 +25,8 @@ use crate::heartbeat::{self, Heartbeats};
 use crate::housekeeping::{Housekeeping, IndexFlush};
 use crate::layout::LAYOUT_CURRENT;
 use crate::metrics;
-use crate::open::{LeftOut, create_container, open_disks};
-use crate::verify::ReadBacks;
+use crate::open::{ExcludedDisks, create_container, open_disks};
+use crate::verify::ReadBackQueue;
 use platform::actor::ActorExit;
 use platform::disk::{Directory, DiskIo};
 use platform::{task, worker};
@@ -38,10 +38,10 @@ const TOMBSTONES_MAX: usize = 1 << 20;
 /// A datanode in service. Cheap to clone.
 #[derive(Clone)]
 pub struct Datanode {
-    pub(crate) node: Arc<Node>,
+    pub(crate) node: Arc<DatanodeInner>,
 }
 
-pub(crate) struct Node {
+pub(crate) struct DatanodeInner {
     pub(crate) config: DatanodeConfig,
     pub(crate) id: DatanodeId,
     /// Drawn at each start. SCM uses it to ignore late messages from before a restart.
@@ -53,7 +53,7 @@ pub(crate) struct Node {
     /// Replicas that were here and cannot be read at all.
     pub(crate) lost: Mutex<BTreeMap<ContainerId, ReplicaReport>>,
     /// Whether all disks this datanode ever had were here at the start.
-    is_whole: bool,
+    has_all_disks: bool,
     /// The newest container that existed when this process first registered; the highest id until
     /// then. Newer containers cannot have been on a disk that was missing at the start.
     newest_at_start: AtomicU64,
@@ -61,18 +61,18 @@ pub(crate) struct Node {
     /// Held while a replica is created or dropped.
     pub(crate) creating: Mutex<()>,
     /// Copies of replicas from other datanodes.
-    pub(crate) copies: Copies,
+    pub(crate) copies: CopyRegistry,
     /// Read-backs that SCM has ordered.
-    pub(crate) read_backs: ReadBacks,
+    pub(crate) read_backs: ReadBackQueue,
     /// Limits the number of replicas sent to other datanodes at once.
     pub(crate) fetches: Arc<Semaphore>,
-    /// Answers to commands for replicas that are not here, kept until SCM has received them.
-    pub(crate) answers: Mutex<BTreeMap<ContainerId, ReplicaReport>>,
+    /// Reports on absent replicas that commands have named, kept until SCM has received them.
+    pub(crate) absence_reports: Mutex<BTreeMap<ContainerId, ReplicaReport>>,
     pub(crate) keys: RwLock<Arc<Vec<TokenKey>>>,
     /// Whether SCM has registered this datanode and sent the token keys. Without the keys every
     /// call is refused.
     pub(crate) is_registered: platform::watch::Sender<bool>,
-    pub(crate) changes: Arc<Changes>,
+    pub(crate) changes: Arc<ChangedContainers>,
     /// The highest term of an SCM leader that has sent a command.
     pub(crate) term: AtomicU64,
     pub(crate) is_stopping: AtomicBool,
@@ -85,45 +85,49 @@ impl Datanode {
     /// outside the reactor's threads, but inside a runtime.
     pub fn open(config: DatanodeConfig) -> Result<Self, OpenError> {
         let mut ios: Vec<Arc<dyn DiskIo>> = Vec::new();
-        let mut left_out = LeftOut::default();
+        let mut excluded = ExcludedDisks::default();
         for path in &config.disks {
             match Directory::open_own(path) {
                 Ok(directory) => ios.push(Arc::new(directory)),
                 Err(source) => {
                     let error = OpenError::Unreachable { path: path.clone(), source };
-                    left_out.add(path.display().to_string(), error)?;
+                    excluded.add(path.display().to_string(), error)?;
                 }
             }
         }
-        Self::open_with(config, ios, left_out)
+        Self::open_with(config, ios, excluded)
     }
 
     /// Opens a datanode on disks that the caller made, for tests and simulators. Ignores
     /// `config.disks`.
     pub fn open_on(config: DatanodeConfig, ios: Vec<Arc<dyn DiskIo>>) -> Result<Self, OpenError> {
-        Self::open_with(config, ios, LeftOut::default())
+        Self::open_with(config, ios, ExcludedDisks::default())
     }
 
     fn open_with(
         config: DatanodeConfig,
         ios: Vec<Arc<dyn DiskIo>>,
-        left_out: LeftOut,
+        excluded: ExcludedDisks,
     ) -> Result<Self, OpenError> {
-        let changes = Arc::new(Changes::default());
+        let changes = Arc::new(ChangedContainers::default());
         let copies_max = config.copies_max;
-        let opened = open_disks(&config, ios, left_out, &changes, wire::clock::now_ms())?;
+        let opened = open_disks(&config, ios, excluded, &changes, wire::clock::now_ms())?;
+
         let mut loops = Vec::new();
         for disk in &opened.disks {
             let started =
                 disk.start().map_err(|source| OpenError::Io { disk: disk.io.name(), source })?;
             loops.extend(started);
         }
+
         tracing::info!(
-            datanode = %opened.datanode, disks = opened.disks.len(), containers = opened.containers.len(),
+            datanode = %opened.datanode,
+            disks = opened.disks.len(),
+            containers = opened.containers.len(),
             "datanode opened"
         );
         Ok(Self {
-            node: Arc::new(Node {
+            node: Arc::new(DatanodeInner {
                 config,
                 id: opened.datanode,
                 incarnation: wire::random::u64(),
@@ -131,14 +135,14 @@ impl Datanode {
                 containers: RwLock::new(opened.containers),
                 failed_disks: opened.failed,
                 lost: Mutex::new(opened.lost),
-                is_whole: opened.is_whole,
+                has_all_disks: opened.has_all_disks,
                 newest_at_start: AtomicU64::new(u64::MAX),
                 tombstones: Mutex::new(opened.tombstones),
                 creating: Mutex::new(()),
-                copies: Copies::new(copies_max),
-                read_backs: ReadBacks::new(),
+                copies: CopyRegistry::new(copies_max),
+                read_backs: ReadBackQueue::new(),
                 fetches: Arc::new(Semaphore::new(FETCHES_MAX)),
-                answers: Mutex::default(),
+                absence_reports: Mutex::default(),
                 keys: RwLock::default(),
                 is_registered: platform::watch::Sender::default(),
                 changes,
@@ -160,8 +164,8 @@ impl Datanode {
         DatanodeAddress { id: self.node.id, address: self.node.config.address.clone() }
     }
 
-    /// Starts the loops that report to SCM, carry out its commands and keep house. Replicas are
-    /// copied from `datanodes`. Call it once, inside a runtime.
+    /// Starts the loops that report to SCM, carry out its commands and do housekeeping. Replicas
+    /// are copied from `datanodes`. Call it once, inside a runtime.
     pub fn start(&self, scm: Arc<dyn ScmService>, datanodes: Arc<Datanodes>) {
         let (commands, queue) = heartbeat::commands();
         let (node, workers) = (&self.node, &self.node.config.workers);
@@ -188,16 +192,19 @@ impl Datanode {
         if node.is_stopping.swap(true, Ordering::SeqCst) {
             return;
         }
+
         let tasks = std::mem::take(&mut *node.tasks.lock());
         worker::stop(tasks).await;
         for disk in &node.disks {
             disk.stop();
         }
+
         let loops = std::mem::take(&mut *node.loops.lock());
         for ended in loops {
             // An actor that panicked gives no result here. The panic hook has logged it.
             let _ = ended.await;
         }
+
         let ended = task::spawn_blocking(move || node.finish());
         if ended.await.is_err() {
             tracing::error!("datanode shutdown did not finish: the next start recovers");
@@ -210,7 +217,7 @@ impl Datanode {
     }
 }
 
-impl Node {
+impl DatanodeInner {
     fn finish(&self) {
         for disk in &self.disks {
             // A write that was cut off punches its extent when it is dropped. If writers of an open
@@ -226,7 +233,11 @@ impl Node {
                 continue;
             }
             if let Err(error) = disk.finish() {
-                tracing::error!(disk = %disk.io.name(), %error, "cannot mark the orderly end: the next start recovers");
+                tracing::error!(
+                    disk = %disk.io.name(),
+                    %error,
+                    "cannot mark the orderly end: the next start recovers"
+                );
             }
         }
     }
@@ -275,7 +286,8 @@ impl Node {
         if let Some(container) = self.container_for(claim)? {
             return Ok(container);
         }
-        if self.is_buried(claim.container, claim.generation) {
+
+        if self.has_tombstone(claim.container, claim.generation) {
             return Err(BlockError::Refused(claim.container, "its replica here was dropped"));
         }
         if self.lost.lock().contains_key(&claim.container) {
@@ -284,14 +296,15 @@ impl Node {
         if self.copies.is_running(claim.container) {
             return Err(BlockError::Refused(claim.container, "its replica here is being copied"));
         }
-        if !self.may_begin(claim.container) {
+        if !self.may_create(claim.container) {
             // A new, empty one would be taken for a replica that has all blocks.
-            self.answer(claim.container, claim.generation, ReplicaCondition::Lost);
+            self.report_absence(claim.container, claim.generation, ReplicaCondition::Lost);
             return Err(BlockError::Refused(
                 claim.container,
                 "its replica may be on a disk that is missing",
             ));
         }
+
         self.create(claim.container, claim.generation, claim.replication)
     }
 
@@ -313,6 +326,7 @@ impl Node {
             cluster: self.config.cluster,
             salt: Salt(wire::random::array()),
         };
+
         let container = create_container(&disk, header)?;
         tracing::info!(container = %id, disk = %disk.io.name(), "container replica created");
         self.containers.write().insert(id, container.clone());
@@ -321,28 +335,28 @@ impl Node {
 
     pub(crate) fn emptiest_disk(&self) -> Result<Arc<Disk>, BlockError> {
         let healthy = self.disks.iter().filter(|disk| !disk.is_failed());
-        let with_room = healthy.filter_map(|disk| Some((disk.space().ok()?.available, disk)));
-        with_room
+        let with_space = healthy.filter_map(|disk| Some((disk.space().ok()?.available, disk)));
+        with_space
             .max_by_key(|(available, _)| *available)
             .map(|(_, disk)| disk.clone())
             .ok_or(BlockError::NoDisk)
     }
 
     /// Returns whether a replica of this or a later generation was dropped here.
-    pub(crate) fn is_buried(&self, container: ContainerId, generation: Generation) -> bool {
+    pub(crate) fn has_tombstone(&self, container: ContainerId, generation: Generation) -> bool {
         self.tombstones.lock().get(&container).is_some_and(|dead| *dead >= generation)
     }
 
     /// Returns whether a replica that is not found was never created: no missing or failed disk can
     /// have had it.
     pub(crate) fn never_had(&self, id: ContainerId) -> bool {
-        self.may_begin(id) && self.disks.iter().all(|disk| !disk.is_failed())
+        self.may_create(id) && self.disks.iter().all(|disk| !disk.is_failed())
     }
 
     /// Returns whether a replica that is on no known disk may be created: it was not on a disk
     /// missing at the start.
-    fn may_begin(&self, id: ContainerId) -> bool {
-        self.is_whole || id.0 > self.newest_at_start.load(Ordering::SeqCst)
+    fn may_create(&self, id: ContainerId) -> bool {
+        self.has_all_disks || id.0 > self.newest_at_start.load(Ordering::SeqCst)
     }
 
     /// Stores the newest container's id that SCM sent. Only the first one counts: later containers
@@ -362,7 +376,7 @@ impl Node {
     ) -> Result<Option<Arc<Container>>, BlockError> {
         let found = self.containers.read().get(&id).cloned();
         if found.as_ref().is_some_and(|container| container.header.generation >= generation)
-            || self.is_buried(id, generation)
+            || self.has_tombstone(id, generation)
         {
             return Err(BlockError::Refused(id, "its replica here is of a later generation"));
         }
@@ -375,7 +389,7 @@ impl Node {
         if !container.disk.is_failed() {
             deletion::drop_replica(container, wire::clock::now_ms())?;
         }
-        self.bury(container.id(), container.header.generation);
+        self.add_tombstone(container.id(), container.header.generation);
         self.containers.write().remove(&container.id());
         Ok(())
     }
@@ -393,19 +407,25 @@ impl Node {
         let mut dropped = Ok(());
         if let Some(older) = older {
             if Arc::ptr_eq(&older.disk, disk) {
-                self.bury(id, older.header.generation);
+                self.add_tombstone(id, older.header.generation);
                 self.containers.write().remove(&id);
             } else {
                 dropped = self.drop_replica(older);
             }
         }
+
         let lost = self.lost.lock().get(&id).map(|lost| lost.generation);
         if let Some(lost) = lost.filter(|lost| *lost < copy.generation) {
             dropped = dropped.and(self.drop_lost(id, lost, Some(disk)));
         }
+
         // Another disk may be full or failing, which must not make the copy fail.
         if let Err(error) = dropped {
-            tracing::warn!(container = %id, %error, "what is left of an older replica stays until the next start");
+            tracing::warn!(
+                container = %id,
+                %error,
+                "what is left of an older replica stays until the next start"
+            );
         }
     }
 
@@ -423,12 +443,12 @@ impl Node {
             deletion::drop_leftovers(disk, id, generation, wire::clock::now_ms())?;
         }
         self.lost.lock().remove(&id);
-        self.bury(id, generation);
+        self.add_tombstone(id, generation);
         Ok(())
     }
 
     /// Remembers that a replica was dropped, so that no late token or order creates it again.
-    pub(crate) fn bury(&self, container: ContainerId, generation: Generation) {
+    pub(crate) fn add_tombstone(&self, container: ContainerId, generation: Generation) {
         let mut tombstones = self.tombstones.lock();
         if tombstones.len() >= TOMBSTONES_MAX {
             tombstones.pop_first();
@@ -444,8 +464,8 @@ impl Node {
         replica.into_iter().chain(self.copies.report(id)).chain(lost).collect()
     }
 
-    /// Queues an answer to a command for a replica that is not here.
-    pub(crate) fn answer(
+    /// Queues a report that the replica named by a command is not here.
+    pub(crate) fn report_absence(
         &self,
         id: ContainerId,
         generation: Generation,
@@ -465,7 +485,8 @@ impl Node {
             disk: String::new(),
             unreadable: Vec::new(),
         };
-        self.answers.lock().insert(id, report);
+
+        self.absence_reports.lock().insert(id, report);
         self.changes.urgent.notify_one();
     }
 
@@ -474,16 +495,17 @@ impl Node {
             .disks
             .iter()
             .map(|disk| {
-                let room = disk.space().ok();
+                let space = disk.space().ok();
                 DiskReport {
                     path: disk.io.name(),
-                    capacity_bytes: room.map_or(0, |room| room.capacity),
+                    capacity_bytes: space.map_or(0, |space| space.capacity),
                     available_bytes: disk.available_for_blocks(),
                     is_failed: disk.is_failed(),
                 }
             })
             .chain(self.failed_disks.iter().cloned())
             .collect();
+
         metrics::disks_failed(reports.iter().filter(|report| report.is_failed).count());
         reports
     }

@@ -27,10 +27,10 @@ use wire::ids::{ContainerId, DatanodeId, Generation, LocalId};
 use wire::scm::{DiskReport, GENERATION_UNKNOWN, ReplicaCondition, ReplicaReport};
 
 use crate::config::DatanodeConfig;
-use crate::container::{Container, State, container_of, file_name};
+use crate::container::{Container, ContainerInner, container_of, file_name};
 use crate::copy::COPY_SUFFIX;
 use crate::deletion;
-use crate::disk::{BALLAST_NAME, CLEAN_NAME, Changes, Disk, INDEX_NAME};
+use crate::disk::{BALLAST_NAME, CLEAN_NAME, ChangedContainers, Disk, INDEX_NAME};
 use crate::error::{BlockError, OpenError};
 use crate::extent::{ContainerHeader, PAGE_BYTES, Salt, Seal, decode_seal};
 use crate::file_cache::FileCache;
@@ -39,7 +39,7 @@ use crate::index::{ContainerRow, Index, IndexBatch, IndexError};
 use crate::layout::{LAYOUT_CURRENT, layout};
 use crate::members;
 use crate::metrics;
-use crate::recovery::{Scan, scan};
+use crate::recovery::{ContainerScan, scan};
 use platform::disk::{BlockFile, DiskIo, OpenMode, is_process_error};
 
 /// The name that an index gets if it could not be opened because of damage.
@@ -49,7 +49,7 @@ const TOMBSTONE_LIFE_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// What was found on the disks of a datanode.
 #[derive(Default)]
-pub(crate) struct Opened {
+pub(crate) struct OpenedDisks {
     pub(crate) datanode: DatanodeId,
     pub(crate) disks: Vec<Arc<Disk>>,
     /// Disks that were left out of the start.
@@ -60,18 +60,18 @@ pub(crate) struct Opened {
     pub(crate) lost: BTreeMap<ContainerId, ReplicaReport>,
     /// Whether all disks this datanode ever had are here. If so, a container that is not found was
     /// never created.
-    pub(crate) is_whole: bool,
+    pub(crate) has_all_disks: bool,
 }
 
 /// Disks that are left out of the start, each with the reason.
 #[derive(Default)]
-pub(crate) struct LeftOut(Vec<(String, OpenError)>);
+pub(crate) struct ExcludedDisks(Vec<(String, OpenError)>);
 
-impl LeftOut {
+impl ExcludedDisks {
     /// Leaves a disk out. Returns the error instead if it is not a problem of this one disk; then
     /// the start must fail.
     pub(crate) fn add(&mut self, disk: String, error: OpenError) -> Result<(), OpenError> {
-        if !error.is_of_one_disk() {
+        if !error.affects_one_disk() {
             return Err(error);
         }
         let cause = std::error::Error::source(&error).map(ToString::to_string).unwrap_or_default();
@@ -81,7 +81,7 @@ impl LeftOut {
     }
 
     /// Returns the error to report when no disk could be opened.
-    fn into_refusal(self) -> OpenError {
+    fn into_error(self) -> OpenError {
         self.0.into_iter().next().map_or(OpenError::NoDisks, |(_, error)| error)
     }
 }
@@ -90,26 +90,28 @@ impl LeftOut {
 pub(crate) fn open_disks(
     config: &DatanodeConfig,
     ios: Vec<Arc<dyn DiskIo>>,
-    mut left_out: LeftOut,
-    changes: &Arc<Changes>,
+    mut excluded: ExcludedDisks,
+    changes: &Arc<ChangedContainers>,
     now_ms: u64,
-) -> Result<Opened, OpenError> {
-    let count = ios.len() + left_out.0.len();
-    let identified = identify(config, ios, &mut left_out)?;
+) -> Result<OpenedDisks, OpenError> {
+    let count = ios.len() + excluded.0.len();
+    let identified = identify(config, ios, &mut excluded)?;
+
     let files = Arc::new(FileCache::new(config.open_files_max));
-    let mut opened = Opened { datanode: identified.datanode, ..Opened::default() };
+    let mut opened = OpenedDisks { datanode: identified.datanode, ..OpenedDisks::default() };
     for (io, identity) in identified.disks {
         let name = io.name();
         match open_disk(config, io, &identity, &files, changes, now_ms) {
             Ok(disk) => merge(&mut opened, disk, now_ms)?,
-            Err(error) => left_out.add(name, error)?,
+            Err(error) => excluded.add(name, error)?,
         }
     }
     if opened.disks.is_empty() {
-        return Err(left_out.into_refusal());
+        return Err(excluded.into_error());
     }
-    opened.is_whole = identified.is_whole && opened.disks.len() == count;
-    let failed = left_out.0.into_iter();
+
+    opened.has_all_disks = identified.has_all_disks && opened.disks.len() == count;
+    let failed = excluded.0.into_iter();
     opened.failed = failed
         .map(|(path, _)| DiskReport {
             path,
@@ -121,7 +123,7 @@ pub(crate) fn open_disks(
     Ok(opened)
 }
 
-fn merge(opened: &mut Opened, disk: Opened, now_ms: u64) -> Result<(), OpenError> {
+fn merge(opened: &mut OpenedDisks, disk: OpenedDisks, now_ms: u64) -> Result<(), OpenError> {
     opened.disks.extend(disk.disks);
     for (id, recovered) in disk.containers {
         let Some(other) = opened.containers.get(&id) else {
@@ -137,13 +139,19 @@ fn merge(opened: &mut Opened, disk: Opened, now_ms: u64) -> Result<(), OpenError
             if ours > theirs { opened.containers.insert(id, recovered) } else { Some(recovered) };
         let dropped = stale.map(|stale| deletion::drop_replica(&stale, now_ms));
         if let Some(Err(error)) = dropped {
-            tracing::warn!(container = %id, %error, "a replica that was copied anew is kept, and not served");
+            tracing::warn!(
+                container = %id,
+                %error,
+                "a replica that was copied anew is kept, and not served"
+            );
         }
     }
+
     for (container, generation) in disk.tombstones {
         let dead = opened.tombstones.entry(container).or_insert(generation);
         *dead = generation.max(*dead);
     }
+
     opened.lost.extend(disk.lost);
     // A replica that was copied again to another disk is not lost.
     let containers = &opened.containers;
@@ -151,24 +159,24 @@ fn merge(opened: &mut Opened, disk: Opened, now_ms: u64) -> Result<(), OpenError
     Ok(())
 }
 
-struct Identified {
+struct IdentifiedDisks {
     datanode: DatanodeId,
     disks: Vec<(Arc<dyn DiskIo>, Identity)>,
-    is_whole: bool,
+    has_all_disks: bool,
 }
 
 /// Locks every disk, checks which datanode it belongs to, and formats the empty ones.
 fn identify(
     config: &DatanodeConfig,
     ios: Vec<Arc<dyn DiskIo>>,
-    left_out: &mut LeftOut,
-) -> Result<Identified, OpenError> {
+    excluded: &mut ExcludedDisks,
+) -> Result<IdentifiedDisks, OpenError> {
     let (mut present, mut empty) = (Vec::new(), Vec::new());
     let mut known = BTreeSet::new();
     let mut is_list_right = true;
     for io in ios {
         let name = io.name();
-        match look_at(config, &*io) {
+        match read_membership(config, &*io) {
             Ok(None) => empty.push(io),
             Ok(Some((identity, members))) => {
                 is_list_right &= members.is_some();
@@ -176,14 +184,16 @@ fn identify(
                 known.insert(identity.disk);
                 present.push((io, identity));
             }
-            Err(error) => left_out.add(name, error)?,
+            Err(error) => excluded.add(name, error)?,
         }
     }
+
+    // All formatted disks must belong to the same datanode.
     let datanode = match present.first() {
         Some((_, first)) => first.datanode,
         // An unreadable disk may hold the id of this datanode.
-        None if !left_out.0.is_empty() || empty.is_empty() => {
-            return Err(std::mem::take(left_out).into_refusal());
+        None if !excluded.0.is_empty() || empty.is_empty() => {
+            return Err(std::mem::take(excluded).into_error());
         }
         None => DatanodeId::random(),
     };
@@ -194,37 +204,41 @@ fn identify(
             expected: datanode,
         });
     }
+
+    // Give each empty disk an id.
     let mut named: BTreeSet<Uuid> = present.iter().map(|(_, identity)| identity.disk).collect();
     let mut fresh = Vec::new();
     for io in empty {
         let drawn = uuid::Builder::from_random_bytes(wire::random::array()).into_uuid();
-        let disk = members::begun(&*io, &named).unwrap_or(drawn);
+        let disk = members::interrupted_format_id(&*io, &named).unwrap_or(drawn);
         named.insert(disk);
         known.insert(disk);
         fresh.push((io, Identity { cluster: config.cluster, datanode, disk }));
     }
+
     let mut disks = Vec::new();
     // Lists go to new disks first: if formatting is interrupted, the next start finds a new disk by
     // the id that the others list. A disk whose list cannot be written must not appear on the lists
     // of the others.
-    let mut told = Vec::new();
+    let mut to_format = Vec::new();
     for (io, identity) in fresh {
-        match tell_members(&*io, &known) {
-            Ok(()) => told.push((io, identity)),
+        match update_members(&*io, &known) {
+            Ok(()) => to_format.push((io, identity)),
             Err(source) => {
                 known.remove(&identity.disk);
-                left_out.add(io.name(), OpenError::Io { disk: io.name(), source })?;
+                excluded.add(io.name(), OpenError::Io { disk: io.name(), source })?;
             }
         }
     }
     for (io, identity) in present {
-        match tell_members(&*io, &known) {
+        match update_members(&*io, &known) {
             Ok(()) => disks.push((io, identity)),
-            Err(source) => left_out.add(io.name(), OpenError::Io { disk: io.name(), source })?,
+            Err(source) => excluded.add(io.name(), OpenError::Io { disk: io.name(), source })?,
         }
     }
-    for (io, identity) in told {
-        let formatted = tell_members(&*io, &known)
+
+    for (io, identity) in to_format {
+        let formatted = update_members(&*io, &known)
             .map_err(|source| OpenError::Io { disk: io.name(), source })
             .and_then(|()| identity::write(&*io, &identity));
         match formatted {
@@ -232,21 +246,30 @@ fn identify(
                 tracing::info!(disk = %io.name(), %datanode, "disk formatted");
                 disks.push((io, identity));
             }
-            Err(error) => left_out.add(io.name(), error)?,
+            Err(error) => excluded.add(io.name(), error)?,
         }
     }
+
     let here: BTreeSet<Uuid> = disks.iter().map(|(_, identity)| identity.disk).collect();
-    let is_whole = is_list_right && known.is_subset(&here);
-    if !is_whole {
-        tracing::warn!(%datanode, known = known.len(), here = here.len(), "disks of this datanode are missing");
+    let has_all_disks = is_list_right && known.is_subset(&here);
+    if !has_all_disks {
+        tracing::warn!(
+            %datanode,
+            known = known.len(),
+            here = here.len(),
+            "disks of this datanode are missing"
+        );
     }
-    Ok(Identified { datanode, disks, is_whole })
+    Ok(IdentifiedDisks { datanode, disks, has_all_disks })
 }
 
-type Found = (Identity, Option<BTreeSet<Uuid>>);
+type DiskMembership = (Identity, Option<BTreeSet<Uuid>>);
 
 /// Reads a disk's identity and its list of disks. Returns None if the disk is empty.
-fn look_at(config: &DatanodeConfig, io: &dyn DiskIo) -> Result<Option<Found>, OpenError> {
+fn read_membership(
+    config: &DatanodeConfig,
+    io: &dyn DiskIo,
+) -> Result<Option<DiskMembership>, OpenError> {
     let failed = |source: io::Error| OpenError::Io { disk: io.name(), source };
     if !io.lock().map_err(failed)? {
         return Err(OpenError::Locked { disk: io.name() });
@@ -255,7 +278,7 @@ fn look_at(config: &DatanodeConfig, io: &dyn DiskIo) -> Result<Option<Found>, Op
     Ok(Some((identity, members::read(io).map_err(failed)?)))
 }
 
-fn tell_members(io: &dyn DiskIo, known: &BTreeSet<Uuid>) -> io::Result<()> {
+fn update_members(io: &dyn DiskIo, known: &BTreeSet<Uuid>) -> io::Result<()> {
     if members::read(io)?.as_ref() == Some(known) { Ok(()) } else { members::write(io, known) }
 }
 
@@ -264,12 +287,13 @@ fn open_disk(
     io: Arc<dyn DiskIo>,
     identity: &Identity,
     files: &Arc<FileCache>,
-    changes: &Arc<Changes>,
+    changes: &Arc<ChangedContainers>,
     now_ms: u64,
-) -> Result<Opened, OpenError> {
+) -> Result<OpenedDisks, OpenError> {
     let failed = |source: io::Error| OpenError::Io { disk: io.name(), source };
     let names: BTreeSet<String> = io.list().map_err(failed)?.into_iter().collect();
     let was_clean = names.contains(CLEAN_NAME);
+
     // Opening the index changes nothing in it, so a disk that cannot be opened keeps its mark of an
     // orderly shutdown.
     let index = open_index(&*io, config.index_cache_bytes)?;
@@ -278,15 +302,19 @@ fn open_disk(
         // mark again.
         io.remove(CLEAN_NAME).and_then(|()| io.sync_names()).map_err(failed)?;
     }
+
     let index_failed = |error: IndexError| index_failure(&*io, error);
-    let room = io.space().map_err(failed)?;
+    let space = io.space().map_err(failed)?;
     let tombstones = index.tombstones().map_err(index_failed)?;
-    let disk = Disk::new(io.clone(), index, files.clone(), changes.clone(), config, room, identity);
-    if let Err(error) = disk.check_index_room() {
+    let disk =
+        Disk::new(io.clone(), index, files.clone(), changes.clone(), config, space, identity);
+    if let Err(error) = disk.check_index_space() {
         tracing::warn!(disk = %disk.io.name(), %error, "opening a disk without room for its index");
     }
+
+    // Load the tombstones, and remove those that have expired.
     let mut batch = IndexBatch::default();
-    let mut opened = Opened::default();
+    let mut opened = OpenedDisks::default();
     for (container, generation, at_ms) in tombstones {
         if now_ms.saturating_sub(at_ms) > TOMBSTONE_LIFE_MS
             && !names.contains(&file_name(container))
@@ -296,6 +324,8 @@ fn open_disk(
             opened.tombstones.insert(container, generation);
         }
     }
+
+    // Recover each container file.
     let mut to_seal = Vec::new();
     for name in &names {
         if name.ends_with(".new") || name.ends_with(COPY_SUFFIX) {
@@ -306,12 +336,12 @@ fn open_disk(
         }
         let Some(container) = container_of(name) else { continue };
         match recover_container(&disk, container, was_clean, &opened.tombstones, &mut batch)? {
-            Recovered::Gone => {}
-            Recovered::Unreadable => {
+            RecoveredContainer::Gone => {}
+            RecoveredContainer::Unreadable => {
                 let report = lost_report(container, None, &disk.io.name());
                 opened.lost.insert(container, report);
             }
-            Recovered::Here(recovered, is_to_seal) => {
+            RecoveredContainer::Here(recovered, is_to_seal) => {
                 let recovered = Arc::new(*recovered);
                 disk.files.opened(&recovered);
                 if is_to_seal {
@@ -321,12 +351,15 @@ fn open_disk(
             }
         }
     }
+
+    // A row without a file is a lost replica.
     for (container, row) in disk.index.containers().map_err(index_failed)? {
         if !names.contains(&file_name(container)) {
             tracing::error!(%container, "the file of a container is gone");
             opened.lost.insert(container, lost_report(container, row.as_ref(), &disk.io.name()));
         }
     }
+
     // Durable before the seals are written, because a seal states that the index knows the file.
     disk.index.commit(&batch, true).map_err(index_failed)?;
     for container in to_seal {
@@ -338,6 +371,7 @@ fn open_disk(
             ))),
         })?;
     }
+
     opened.disks.push(disk);
     Ok(opened)
 }
@@ -359,6 +393,7 @@ fn open_index(io: &dyn DiskIo, cache_bytes: usize) -> Result<Index, OpenError> {
         io.sync_names().map_err(failed)?;
         Ok(Index::open(file, cache_bytes))
     };
+
     let mut opened = open()?;
     if matches!(opened, Err(IndexError::Io { is_full: true, .. }))
         && io.remove(BALLAST_NAME).is_ok()
@@ -366,11 +401,16 @@ fn open_index(io: &dyn DiskIo, cache_bytes: usize) -> Result<Index, OpenError> {
         tracing::warn!(disk = %io.name(), "disk is full: its ballast was given to the index");
         opened = open()?;
     }
+
     match opened {
         Ok(index) => Ok(index),
         Err(error @ IndexError::Io { .. }) => Err(index_failure(io, error)),
         Err(error) => {
-            tracing::error!(disk = %io.name(), %error, "block index is damaged: it is made again from the containers");
+            tracing::error!(
+                disk = %io.name(),
+                %error,
+                "block index is damaged: it is made again from the containers"
+            );
             io.rename(INDEX_NAME, INDEX_DAMAGED_NAME).map_err(failed)?;
             let file = io.open(INDEX_NAME, OpenMode::Fresh).map_err(failed)?;
             io.sync_names().map_err(failed)?;
@@ -398,7 +438,7 @@ fn lost_report(container: ContainerId, row: Option<&ContainerRow>, disk: &str) -
     }
 }
 
-enum Recovered {
+enum RecoveredContainer {
     /// There is nothing to serve, because the replica was dropped.
     Gone,
     /// Neither the file nor the index tells its generation. The file is kept but not served.
@@ -414,15 +454,22 @@ fn recover_container(
     was_clean: bool,
     tombstones: &BTreeMap<ContainerId, Generation>,
     batch: &mut IndexBatch,
-) -> Result<Recovered, OpenError> {
+) -> Result<RecoveredContainer, OpenError> {
     let io = &disk.io;
     let failed = |source: io::Error| OpenError::Io { disk: io.name(), source };
     let index_failed = |error: IndexError| index_failure(&**io, error);
     let file = io.open(&file_name(id), OpenMode::Existing).map_err(failed)?;
+
+    // Read what the file and the index say about the container.
     let mut is_unreadable = false;
     let mut read_page = |offset| match file.read_at(offset, PAGE_BYTES as usize) {
         Err(error) if !is_process_error(&error) => {
-            tracing::error!(container = %id, offset, %error, "a container file cannot be read everywhere");
+            tracing::error!(
+                container = %id,
+                offset,
+                %error,
+                "a container file cannot be read everywhere"
+            );
             is_unreadable = true;
             Ok(Vec::new())
         }
@@ -435,15 +482,19 @@ fn recover_container(
         Err(IndexError::Corrupt(_)) => None,
         Err(error) => return Err(index_failed(error)),
     };
+
     let decoded = ContainerHeader::decode(&page).filter(|header| header.container == id);
     let is_header_right = decoded.is_some();
     let Some(header) = decoded.or_else(|| row.as_ref().map(|row| header_of_row(id, row))) else {
-        tracing::error!(container = %id, "container file has no readable header and no index row: it is kept, not served");
-        return Ok(Recovered::Unreadable);
+        tracing::error!(
+            container = %id,
+            "container file has no readable header and no index row: it is kept, not served"
+        );
+        return Ok(RecoveredContainer::Unreadable);
     };
     if tombstones.get(&id).is_some_and(|dead| *dead >= header.generation) {
         io.remove(&file_name(id)).and_then(|()| io.sync_names()).map_err(failed)?;
-        return Ok(Recovered::Gone);
+        return Ok(RecoveredContainer::Gone);
     }
     let Some(rules) = layout(header.layout) else {
         return Err(OpenError::UnknownVersion {
@@ -452,6 +503,7 @@ fn recover_container(
             known: LAYOUT_CURRENT,
         });
     };
+
     // A row of another generation describes another file.
     let row = row.filter(|row| {
         let is_same = row.generation == header.generation;
@@ -460,6 +512,7 @@ fn recover_container(
         }
         is_same
     });
+
     let seal = decode_seal(&seal_page, &header);
     let is_sealed = seal.is_some() || !is_header_right;
     let first = rules.first_extent();
@@ -473,6 +526,7 @@ fn recover_container(
         state.to_punch.extend(disk.index.intents_of(id).map_err(index_failed)?);
         state.suspects.extend(disk.index.suspects_of(id).map_err(index_failed)?);
     }
+
     // A seal is written only after the index knows the whole container, so a row that knows less is
     // an outdated one.
     let is_row_old =
@@ -497,9 +551,10 @@ fn recover_container(
         let found = scan(&*file, &header, rules, from, &known).map_err(failed)?;
         is_unreadable |= found.unreadable > 0;
         let index = row.is_some().then_some(&disk.index);
-        take_found(index, id, found, &deleted, &mut state, batch).map_err(index_failed)?;
+        record_scan(index, id, found, &deleted, &mut state, batch).map_err(index_failed)?;
         state.is_damaged |= is_unreadable;
     }
+
     if let Some(seal) = seal {
         state.next_offset = state.next_offset.max(seal.end);
     }
@@ -509,19 +564,20 @@ fn recover_container(
     }
     let is_to_seal = !state.is_sealed && (!was_clean || is_unreadable);
     state.is_closing = is_to_seal;
+
     let container = Container::new(header, rules, disk.clone(), file as Arc<dyn BlockFile>, state);
     let row = container.row(&container.state.lock(), None);
     batch.put_containers.push((id, row));
-    Ok(Recovered::Here(Box::new(container), is_to_seal))
+    Ok(RecoveredContainer::Here(Box::new(container), is_to_seal))
 }
 
 /// Records what a scan found. `index` is None if it holds nothing about this file.
-fn take_found(
+fn record_scan(
     index: Option<&Index>,
     id: ContainerId,
-    found: Scan,
+    found: ContainerScan,
     deleted: &HashSet<LocalId>,
-    state: &mut State,
+    state: &mut ContainerInner,
     batch: &mut IndexBatch,
 ) -> Result<(), IndexError> {
     state.suspect_pages += found.suspect_pages;
@@ -538,6 +594,7 @@ fn take_found(
             suspects.push((local, extent));
         }
     }
+
     for (local, extent) in suspects {
         if deleted.contains(&local) {
             state.suspect_pages = state.suspect_pages.saturating_sub(extent.size / PAGE_BYTES);
@@ -548,10 +605,15 @@ fn take_found(
             batch.put_suspects.push((id, local, extent));
         }
     }
+
     state.next_offset = state.next_offset.max(found.end);
     if state.suspect_pages > 0 {
         metrics::suspect_pages(state.suspect_pages);
-        tracing::warn!(container = %id, pages = state.suspect_pages, "container holds bytes that are no whole block: kept");
+        tracing::warn!(
+            container = %id,
+            pages = state.suspect_pages,
+            "container holds bytes that are no whole block: kept"
+        );
     }
     Ok(())
 }
@@ -566,12 +628,17 @@ fn is_indexed(index: Option<&Index>, id: ContainerId, local: LocalId) -> Result<
     }
 }
 
-fn state_of(row: Option<&ContainerRow>, seal: Option<Seal>, first: u64) -> State {
+fn state_of(row: Option<&ContainerRow>, seal: Option<Seal>, first: u64) -> ContainerInner {
     let Some(row) = row else {
         let deletion_done = seal.map_or(0, |seal| seal.deletion_done);
-        return State { next_offset: first, zeroed_end: first, deletion_done, ..State::default() };
+        return ContainerInner {
+            next_offset: first,
+            zeroed_end: first,
+            deletion_done,
+            ..ContainerInner::default()
+        };
     };
-    State {
+    ContainerInner {
         next_offset: row.next_offset,
         zeroed_end: row.zeroed_end,
         // Rows of earlier versions lack `is_damaged`: there, unhealthy without damaged blocks means
@@ -583,7 +650,7 @@ fn state_of(row: Option<&ContainerRow>, seal: Option<Seal>, first: u64) -> State
         used_bytes: row.used_bytes,
         block_count: row.block_count,
         deletion_done: row.deletion_done,
-        ..State::default()
+        ..ContainerInner::default()
     }
 }
 
@@ -612,11 +679,12 @@ pub(crate) fn create_container(
     let first = rules.first_extent();
     let step = disk.growth_step().max(first.next_multiple_of(PAGE_BYTES));
     let allocated = [step, first + PAGE_BYTES];
+
     let new_name = format!("{:016x}.new", header.container.0);
     let file = disk.io.open(&new_name, OpenMode::Fresh).map_err(failed)?;
     let mut allocated_end = None;
     for end in allocated {
-        if !disk.has_room(end)? {
+        if !disk.has_space(end)? {
             continue;
         }
         match file.allocate(0, end) {
@@ -633,13 +701,20 @@ pub(crate) fn create_container(
         let _ = disk.io.remove(&new_name);
         return Err(crate::error::BlockError::DiskFull);
     };
+
     file.write_at(0, &[&header.encode()]).and_then(|()| file.sync_all()).map_err(failed)?;
     disk.io.rename(&new_name, &file_name(header.container)).map_err(failed)?;
     if !wire::planted::names_not_synced() {
         disk.io.sync_names().map_err(failed)?;
     }
     wire::failpoint::hit("datanode_container_created");
-    let state = State { next_offset: first, zeroed_end: first, allocated_end, ..State::default() };
+
+    let state = ContainerInner {
+        next_offset: first,
+        zeroed_end: first,
+        allocated_end,
+        ..ContainerInner::default()
+    };
     let container = Arc::new(Container::new(header, rules, disk.clone(), file, state));
     disk.files.opened(&container);
     disk.mark_dirty(&container);

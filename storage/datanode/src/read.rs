@@ -19,7 +19,7 @@ use wire::ids::BlockId;
 use wire::limits::CHUNK_BYTES;
 use wire::status::{Failure, Status};
 
-use crate::container::{Container, Pinned};
+use crate::container::{Container, PinnedBlock};
 use crate::error::BlockError;
 use crate::extent::decode_crcs;
 use crate::metrics;
@@ -39,13 +39,16 @@ pub(crate) async fn read(
     if request.length == 0 || end.is_none_or(|end| end > request.block_length) {
         return Err(BlockError::Invalid("the range is not inside the block"));
     }
+
     let extent = pinned.extent;
     if extent.length != request.block_length || extent.digest != request.digest {
         container
-            .found_damaged_block(request.block.local, "a block is not the one its reader knows");
+            .record_damaged_block(request.block.local, "a block is not the one its reader knows");
         return Err(BlockError::Corrupt(request.block, "it is not the block that was asked for"));
     }
-    let reader = Arc::new(Reader { pinned, offset: request.offset, length: request.length });
+
+    let reader =
+        Arc::new(StoredBlockReader { pinned, offset: request.offset, length: request.length });
     let stream = if extent.size <= WHOLE_READ_BYTES_MAX {
         reader.read_whole().await?
     } else {
@@ -56,15 +59,15 @@ pub(crate) async fn read(
 }
 
 /// Reads one block and checks the bytes against the digest of its extent.
-pub(crate) struct Reader {
-    pinned: Pinned,
+pub(crate) struct StoredBlockReader {
+    pinned: PinnedBlock,
     offset: u64,
     length: u64,
 }
 
-impl Reader {
+impl StoredBlockReader {
     /// Returns a reader of the whole block.
-    pub(crate) fn whole(pinned: Pinned) -> Self {
+    pub(crate) fn whole(pinned: PinnedBlock) -> Self {
         let length = pinned.extent.length;
         Self { pinned, offset: 0, length }
     }
@@ -85,7 +88,7 @@ impl Reader {
     fn damaged(&self, what: &'static str) -> BlockError {
         metrics::damage_found();
         tracing::error!(block = %self.block(), what, "stored block is damaged");
-        self.container().found_damaged_block(self.pinned.local, what);
+        self.container().record_damaged_block(self.pinned.local, what);
         BlockError::Corrupt(self.block(), what)
     }
 
@@ -108,7 +111,7 @@ impl Reader {
         let bytes = container.file()?.read_at(offset, length).map_err(|error| {
             // An error such as a lack of memory says nothing about the block.
             if !is_process_error(&error) {
-                container.found_damaged_block(self.pinned.local, "its bytes cannot be read");
+                container.record_damaged_block(self.pinned.local, "its bytes cannot be read");
             }
             container.read_failed(error)
         })?;
@@ -142,7 +145,7 @@ impl Reader {
         let layout = self.container().layout;
         let list_end = bytes.len() - layout.trailer_bytes();
         let list_bytes = 4 * chunk_count(extent.length) as usize;
-        let crcs = self.check_list(&bytes[list_end - list_bytes..list_end])?;
+        let crcs = self.check_crcs(&bytes[list_end - list_bytes..list_end])?;
         let (first, end) = self.chunks();
         let (from, length) = self.bytes_of(first, end);
         let at = (layout.data_offset() + from) as usize;
@@ -150,14 +153,14 @@ impl Reader {
         self.check_run(data, &crcs[first as usize..end as usize])
     }
 
-    pub(crate) fn read_list(&self) -> Result<Vec<u32>, BlockError> {
+    pub(crate) fn read_crcs(&self) -> Result<Vec<u32>, BlockError> {
         let extent = self.pinned.extent;
         let list_bytes = 4 * chunk_count(extent.length);
         let list_end = extent.offset + extent.size - self.container().layout.trailer_bytes() as u64;
-        self.check_list(&self.read_at(list_end - list_bytes, list_bytes as usize)?)
+        self.check_crcs(&self.read_at(list_end - list_bytes, list_bytes as usize)?)
     }
 
-    fn check_list(&self, bytes: &[u8]) -> Result<Vec<u32>, BlockError> {
+    fn check_crcs(&self, bytes: &[u8]) -> Result<Vec<u32>, BlockError> {
         let crcs = decode_crcs(bytes);
         let digest = BlockDigest::new(self.block(), self.pinned.extent.length, &crcs);
         if digest == self.pinned.extent.digest {
@@ -168,9 +171,9 @@ impl Reader {
     }
 
     fn check_run(&self, data: Bytes, crcs: &[u32]) -> Result<ChunkRun, BlockError> {
-        let is_right =
+        let is_valid =
             data.chunks(CHUNK_BYTES).zip(crcs).all(|(chunk, crc)| chunk_crc(chunk) == *crc);
-        if !is_right {
+        if !is_valid {
             return Err(self.damaged("a chunk fails its check"));
         }
         Ok(ChunkRun { data, crcs: crcs.to_vec() })
@@ -192,14 +195,15 @@ impl Reader {
         let (first, end) = self.chunks();
         let reader = self.clone();
         let begun = task::spawn_blocking(move || {
-            let crcs = Arc::new(reader.read_list()?);
+            let crcs = Arc::new(reader.read_crcs()?);
             let until = end.min(first + RUN_CHUNKS);
             // The first run is read before the answer begins, so that damage in it gives an error,
             // not a broken stream.
             reader.read_run(&crcs, first, until).map(|run| (crcs, run, until))
         });
         let (crcs, run, next) = begun.await.map_err(|_| BlockError::Stopping)??;
-        let mut runs = Runs { reader: self, crcs, next, end, ahead: None };
+
+        let mut runs = RunPrefetcher { reader: self, crcs, next, end, ahead: None };
         runs.look_ahead();
         let rest = futures_util::stream::unfold(runs, |mut runs| async move {
             let item = runs.take().await?;
@@ -216,15 +220,15 @@ impl Reader {
 pub(crate) const RUN_CHUNKS: u64 = 8;
 
 /// The runs of a large read. One run is read ahead.
-struct Runs {
-    reader: Arc<Reader>,
+struct RunPrefetcher {
+    reader: Arc<StoredBlockReader>,
     crcs: Arc<Vec<u32>>,
     next: u64,
     end: u64,
     ahead: Option<JoinHandle<Result<ChunkRun, BlockError>>>,
 }
 
-impl Runs {
+impl RunPrefetcher {
     fn look_ahead(&mut self) {
         if self.next >= self.end {
             return;

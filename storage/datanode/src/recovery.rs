@@ -43,7 +43,7 @@ const UNREADABLE_PAGES_MAX: u64 = 256;
 
 /// The result of scanning a container file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Scan {
+pub struct ContainerScan {
     /// Whole blocks by id.
     pub found: BTreeMap<LocalId, Extent>,
     /// Number of pages that are neither zero nor part of a whole block.
@@ -64,14 +64,15 @@ pub fn scan(
     layout: &dyn ContainerLayout,
     from: u64,
     known: &[(u64, u64)],
-) -> io::Result<Scan> {
+) -> io::Result<ContainerScan> {
     let file_end = file.length()?;
-    let mut scan = Scan::default();
+    let mut scan = ContainerScan::default();
     let mut known = known.iter().copied().peekable();
     let mut offset = from.max(layout.first_extent()).next_multiple_of(PAGE_BYTES);
     scan.end = offset;
     let mut suspect_end = 0;
-    let mut window = Window { start: 0, bytes: Vec::new() };
+    let mut window = ScanWindow { start: 0, bytes: Vec::new() };
+
     while offset < file_end {
         // Skip known extents that begin here or before.
         while let Some((start, size)) = known.next_if(|(start, _)| *start <= offset) {
@@ -85,6 +86,7 @@ pub fn scan(
             }
             continue;
         }
+
         let page = match window.page(file, offset) {
             Ok(page) => page,
             Err(error) => {
@@ -99,10 +101,11 @@ pub fn scan(
             offset += PAGE_BYTES;
             continue;
         }
+
         // Space belongs to one write forever, so no other extent can begin inside a suspect one.
         let candidate = layout.decode_header(page, offset, &header.salt).filter(|extent| {
             offset >= suspect_end
-                && is_of(extent, header)
+                && belongs_to(extent, header)
                 && offset + layout.extent_bytes(extent.reserved) <= gap_end
         });
         let Some(extent) = candidate else {
@@ -111,6 +114,7 @@ pub fn scan(
             scan.end = scan.end.max(offset);
             continue;
         };
+
         let size = layout.extent_bytes(extent.reserved);
         let whole = read_whole(file, header, layout, &extent, offset).or_else(|error| {
             scan.note_unreadable(error)?;
@@ -140,7 +144,7 @@ pub fn scan(
     Ok(scan)
 }
 
-impl Scan {
+impl ContainerScan {
     fn note_unreadable(&mut self, error: io::Error) -> io::Result<()> {
         self.unreadable += 1;
         if self.unreadable > UNREADABLE_PAGES_MAX || is_process_error(&error) {
@@ -151,7 +155,7 @@ impl Scan {
     }
 }
 
-fn is_of(extent: &ExtentHeader, header: &ContainerHeader) -> bool {
+fn belongs_to(extent: &ExtentHeader, header: &ContainerHeader) -> bool {
     extent.block.container == header.container && extent.generation == header.generation
 }
 
@@ -171,11 +175,13 @@ pub(crate) fn read_whole(
     else {
         return Ok(None);
     };
+
     let crcs_bytes = 4 * chunk_count(trailer.length) as usize;
     let crcs = decode_crcs(&file.read_at(trailer_at - crcs_bytes as u64, crcs_bytes)?);
     if BlockDigest::new(head.block, trailer.length, &crcs) != trailer.digest {
         return Ok(None);
     }
+
     let data = offset + layout.data_offset();
     for (number, crc) in crcs.iter().enumerate() {
         let at = number as u64 * CHUNK_BYTES as u64;
@@ -189,12 +195,12 @@ pub(crate) fn read_whole(
 }
 
 /// A part of the file in memory, for reading consecutive pages.
-struct Window {
+struct ScanWindow {
     start: u64,
     bytes: Vec<u8>,
 }
 
-impl Window {
+impl ScanWindow {
     fn page(&mut self, file: &dyn BlockFile, offset: u64) -> io::Result<&[u8]> {
         let is_inside = offset >= self.start && offset < self.start + self.bytes.len() as u64;
         if !is_inside {

@@ -14,12 +14,12 @@ use wire::status::Failure;
 
 use crate::container::Container;
 use crate::error::BlockError;
-use crate::node::{Datanode, Node};
+use crate::node::{Datanode, DatanodeInner};
 use crate::{fetch, read, write};
 
 /// How long a datanode that has just started waits for its token keys before it refuses callers. It
 /// registers within a heartbeat, and writers wait one second for a datanode.
-const KEYS_WAIT: Duration = Duration::from_millis(500);
+const KEYS_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[async_trait]
 impl DatanodeService for Datanode {
@@ -73,6 +73,7 @@ impl Datanode {
             request.block,
             request.length,
         )?;
+
         let claim = &request.token.claim;
         if let Some(container) = self.node.container_for(claim)? {
             return Ok(container);
@@ -83,13 +84,13 @@ impl Datanode {
     }
 }
 
-impl Node {
+impl DatanodeInner {
     /// Waits briefly for the first token keys.
     async fn wait_keys(&self) {
         if self.keys.read().is_empty() {
             let mut is_registered = self.is_registered.subscribe();
             // If the keys do not arrive in time, the check of the token fails.
-            let _ = tokio::time::timeout(KEYS_WAIT, is_registered.wait_for(|done| *done)).await;
+            let _ = tokio::time::timeout(KEYS_TIMEOUT, is_registered.wait_for(|done| *done)).await;
         }
     }
 
@@ -108,9 +109,9 @@ impl Node {
     fn check_copy_token(&self, request: &FetchReplica) -> Result<(), BlockError> {
         self.verify_token(&request.token)?;
         let claim = &request.token.claim;
-        let is_for_it =
+        let is_in_scope =
             claim.operation == BlockOperation::CopyReplica && claim.container == request.container;
-        if is_for_it { Ok(()) } else { Err(BlockError::Denied(TokenError::OutOfScope)) }
+        if is_in_scope { Ok(()) } else { Err(BlockError::Denied(TokenError::OutOfScope)) }
     }
 
     fn verify_token(&self, token: &BlockToken) -> Result<(), BlockError> {

@@ -26,51 +26,52 @@ use wire::status::Failure;
 use crate::container::Container;
 use crate::deletion;
 use crate::error::BlockError;
-use crate::node::{Datanode, Node};
-use crate::read::{RUN_CHUNKS, Reader};
+use crate::node::{Datanode, DatanodeInner};
+use crate::read::{RUN_CHUNKS, StoredBlockReader};
 
 /// Maximum number of bytes of blocks found damaged earlier that one check reads again. The rest
 /// waits for the next.
 const READ_AGAIN_BYTES_MAX: u64 = 256 << 20;
-/// Maximum number of SCM's read-backs that wait or run. SCM repeats those that find no place.
+/// Maximum number of SCM's read-backs that wait or run. SCM repeats those that do not fit.
 const READ_BACKS_MAX: usize = 16;
 /// Maximum number of them that read at once, so that the disks still serve clients.
 const READING_MAX: usize = 2;
 
 /// The read-backs that SCM has ordered and that are not answered yet.
-pub(crate) struct ReadBacks {
+pub(crate) struct ReadBackQueue {
     tickets: Mutex<BTreeSet<u64>>,
-    places: Semaphore,
+    slots: Semaphore,
 }
 
-impl ReadBacks {
+impl ReadBackQueue {
     pub(crate) fn new() -> Self {
-        Self { tickets: Mutex::default(), places: Semaphore::new(READING_MAX) }
+        Self { tickets: Mutex::default(), slots: Semaphore::new(READING_MAX) }
     }
 
-    /// Records an order. Returns false if it is a repeat or finds no place.
-    pub(crate) fn take(&self, ticket: u64) -> bool {
+    /// Records an order. Returns false if it is a repeat or the queue is full.
+    pub(crate) fn admit(&self, ticket: u64) -> bool {
         let mut tickets = self.tickets.lock();
         tickets.len() < READ_BACKS_MAX && tickets.insert(ticket)
     }
 }
 
-/// Carries out an order that [`ReadBacks::take`] accepted. After a failure SCM gets no answer and
-/// repeats the order.
+/// Carries out an order that [`ReadBackQueue::admit`] accepted. After a failure SCM gets no answer
+/// and repeats the order.
 pub(crate) async fn run_read_back(
-    node: Arc<Node>,
+    node: Arc<DatanodeInner>,
     scm: Arc<dyn ScmService>,
     generation: Generation,
     ticket: u64,
     blocks: CheckBlocks,
 ) {
     let container = blocks.container;
-    let answered = async {
-        let place = node.read_backs.places.acquire().await;
+
+    let reported = async {
+        let slot = node.read_backs.slots.acquire().await;
         let reader = node.clone();
         let read =
             task::spawn_blocking(move || find_unreadable(&reader, generation, &blocks)).await;
-        drop(place);
+        drop(slot);
 
         let unreadable = read.map_err(|_| BlockError::Stopping)??;
         call_scm(
@@ -79,7 +80,8 @@ pub(crate) async fn run_read_back(
         )
         .await
     };
-    if let Err(failure) = answered.await {
+
+    if let Err(failure) = reported.await {
         tracing::info!(%container, %failure, "a read-back was not completed");
     }
     node.read_backs.tickets.lock().remove(&ticket);
@@ -88,7 +90,7 @@ pub(crate) async fn run_read_back(
 /// Reads the listed blocks from the disk. Records and returns those that are missing or damaged.
 /// Blocking.
 fn find_unreadable(
-    node: &Node,
+    node: &DatanodeInner,
     generation: Generation,
     blocks: &CheckBlocks,
 ) -> Result<Vec<LocalId>, BlockError> {
@@ -96,10 +98,15 @@ fn find_unreadable(
     if container.header.generation != generation {
         return Err(BlockError::NoContainer(blocks.container));
     }
+
     // A replica that was away while its container was closed is still open. It can be read even if
     // it cannot be sealed.
     if let Err(error) = deletion::close(&container) {
-        tracing::info!(container = %container.id(), %error, "a replica was read back without its seal");
+        tracing::info!(
+            container = %container.id(),
+            %error,
+            "a replica was read back without its seal"
+        );
     }
     drop_cached(&container)?;
 
@@ -155,9 +162,9 @@ fn drop_cached(container: &Arc<Container>) -> Result<(), BlockError> {
 }
 
 fn read_block(container: &Arc<Container>, local: LocalId) -> Result<u64, BlockError> {
-    let reader = Reader::whole(container.pin(local)?);
+    let reader = StoredBlockReader::whole(container.pin(local)?);
     let length = reader.length();
-    let crcs = reader.read_list()?;
+    let crcs = reader.read_crcs()?;
     let (mut next, end) = (0, chunk_count(length));
     while next < end {
         let until = end.min(next + RUN_CHUNKS);
@@ -191,7 +198,11 @@ pub(crate) fn check_blocks(
     if !missing.is_empty() {
         // This is not an error: they may have been deleted since OM made its list. SCM's status
         // shows those still live.
-        tracing::info!(container = %container.id(), count = missing.len(), "blocks that OM names are missing");
+        tracing::info!(
+            container = %container.id(),
+            count = missing.len(),
+            "blocks that OM names are missing"
+        );
     }
     container.set_missing(check.first..=check.last, missing);
 

@@ -7,8 +7,8 @@
 //!
 //! Invariants:
 //! * A chunk is checked against its writer's CRC before it is written.
-//! * A write that fails leaves nothing behind: its extent is punched when its [`Reservation`] is
-//!   dropped.
+//! * A write that fails leaves nothing behind: its extent is punched when its [`ExtentReservation`]
+//!   is dropped.
 //!
 //! Not here: the sync (`group_commit`), permission to write (`service`).
 
@@ -23,10 +23,10 @@ use wire::datanode::{BlockReceipt, WriteBlock};
 use wire::limits::{BLOCK_BYTES_MAX, CHUNK_BYTES, CHUNK_RUN_BYTES_MAX};
 use wire::status::{Failure, Status};
 
-use crate::container::{Begin, Container, Reservation};
+use crate::container::{Container, ExtentReservation, WriteAdmission};
 use crate::error::BlockError;
 use crate::extent::{ExtentTrailer, PAGE_BYTES, encode_crcs};
-use crate::group_commit::{Room, Waiting};
+use crate::group_commit::{PendingCommit, UnsyncedPermit};
 use crate::index::Extent;
 use crate::metrics;
 use platform::disk::BlockFile;
@@ -54,13 +54,15 @@ pub(crate) async fn write_small(
         let body: ChunkStream = Box::pin(futures_util::stream::iter([Ok(run)]));
         return write_stream(container, request, body).await;
     }
+
     check_chunks(&run, 0)?;
     let digest = BlockDigest::new(request.block, length, &run.crcs);
     // The final length is known, so the extent has exactly this size.
     let reservation = match begin(&container, &request, length, true).await? {
-        Begun::Reserved(reservation) => reservation,
-        Begun::Exists(extent) => return repeat(&container, &request, extent, length, digest),
+        WriteTarget::Reserved(reservation) => reservation,
+        WriteTarget::Exists(extent) => return repeat(&container, &request, extent, length, digest),
     };
+
     let bytes = encode_extent(&reservation, &run, digest);
     let file = container.file()?;
     file.write_at(reservation.offset, &[&bytes])
@@ -76,30 +78,33 @@ pub(crate) async fn write_stream(
 ) -> Result<BlockReceipt, BlockError> {
     check_lengths(&request)?;
     let reservation = match begin(&container, &request, request.length, request.is_exact).await? {
-        Begun::Reserved(reservation) => reservation,
-        Begun::Exists(extent) => {
+        WriteTarget::Reserved(reservation) => reservation,
+        WriteTarget::Exists(extent) => {
             let (length, digest) = digest_of(&request, body).await?;
             return repeat(&container, &request, extent, length, digest);
         }
     };
+
     let _big = container.disk.big_write();
     let file = container.file()?;
     let mut writer = StreamWriter::new(reservation, file);
     let mut cut_short = container.when_cut_short();
+
     let mut next = next_run(&container, &mut body, &mut cut_short).await;
     while let Some(run) = next? {
-        let room = container.disk.commits.room_for(run.data.len() as u64).await?;
+        let permits = container.disk.commits.acquire_permit(run.data.len() as u64).await?;
         let step = task::spawn_blocking(move || {
             writer.write(run)?;
-            // Released here, so that writers waiting for room wait only for disks and never for
+            // Released here, so that writers waiting for permits wait only for disks and never for
             // this block's client.
-            writer.free_after_sync(room);
+            writer.free_after_sync(permits);
             Ok::<_, BlockError>(writer)
         });
         // The next run arrives while this one is written.
         next = next_run(&container, &mut body, &mut cut_short).await;
         writer = step.await.map_err(|_| BlockError::Stopping)??;
     }
+
     let finish = task::spawn_blocking(move || writer.finish());
     let (reservation, length, digest) = finish.await.map_err(|_| BlockError::Stopping)??;
     commit(reservation, length, digest).await
@@ -128,8 +133,8 @@ fn check_lengths(request: &WriteBlock) -> Result<(), BlockError> {
     Ok(())
 }
 
-enum Begun {
-    Reserved(Reservation),
+enum WriteTarget {
+    Reserved(ExtentReservation),
     Exists(Extent),
 }
 
@@ -138,20 +143,21 @@ async fn begin(
     request: &WriteBlock,
     reserved: u64,
     is_exact: bool,
-) -> Result<Begun, BlockError> {
+) -> Result<WriteTarget, BlockError> {
     let local = request.block.local;
     match container.begin_write(local, reserved, is_exact, false)? {
-        Begin::Reserved(reservation) => return Ok(Begun::Reserved(reservation)),
-        Begin::Exists(extent) => return Ok(Begun::Exists(extent)),
-        Begin::MustWait => {}
+        WriteAdmission::Reserved(reservation) => return Ok(WriteTarget::Reserved(reservation)),
+        WriteAdmission::Exists(extent) => return Ok(WriteTarget::Exists(extent)),
+        WriteAdmission::MustWait => {}
     }
+
     let container = container.clone();
     let begun =
         task::spawn_blocking(move || container.begin_write(local, reserved, is_exact, true));
     match begun.await.map_err(|_| BlockError::Stopping)?? {
-        Begin::Reserved(reservation) => Ok(Begun::Reserved(reservation)),
-        Begin::Exists(extent) => Ok(Begun::Exists(extent)),
-        Begin::MustWait => Err(BlockError::Busy(request.block)),
+        WriteAdmission::Reserved(reservation) => Ok(WriteTarget::Reserved(reservation)),
+        WriteAdmission::Exists(extent) => Ok(WriteTarget::Exists(extent)),
+        WriteAdmission::MustWait => Err(BlockError::Busy(request.block)),
     }
 }
 
@@ -214,7 +220,7 @@ fn check_chunks(run: &ChunkRun, first: u64) -> Result<(), BlockError> {
 }
 
 /// Encodes the whole extent of a small block.
-fn encode_extent(reservation: &Reservation, run: &ChunkRun, digest: BlockDigest) -> Vec<u8> {
+fn encode_extent(reservation: &ExtentReservation, run: &ChunkRun, digest: BlockDigest) -> Vec<u8> {
     let container = &reservation.container;
     let layout = container.layout;
     let mut bytes = Vec::with_capacity(reservation.size as usize);
@@ -224,6 +230,7 @@ fn encode_extent(reservation: &Reservation, run: &ChunkRun, digest: BlockDigest)
         &container.header.salt,
     ));
     bytes.extend_from_slice(&run.data);
+
     let tail = encode_tail(reservation, run.data.len() as u64, &run.crcs, digest);
     bytes.resize(reservation.size as usize - tail.len(), 0);
     bytes.extend_from_slice(&tail);
@@ -232,7 +239,7 @@ fn encode_extent(reservation: &Reservation, run: &ChunkRun, digest: BlockDigest)
 
 /// Encodes the last bytes of an extent: chunk list and trailer.
 fn encode_tail(
-    reservation: &Reservation,
+    reservation: &ExtentReservation,
     length: u64,
     crcs: &[u32],
     digest: BlockDigest,
@@ -246,6 +253,7 @@ fn encode_tail(
         length,
         digest,
     };
+
     let mut tail = encode_crcs(crcs);
     tail.extend_from_slice(&container.layout.encode_trailer(
         &trailer,
@@ -257,22 +265,22 @@ fn encode_tail(
 
 /// Hands a write whose bytes are in place to the group commit and waits for the sync.
 async fn commit(
-    reservation: Reservation,
+    reservation: ExtentReservation,
     length: u64,
     digest: BlockDigest,
 ) -> Result<BlockReceipt, BlockError> {
     let extent = Extent { offset: reservation.offset, size: reservation.size, length, digest };
     let disk = reservation.container.disk.clone();
-    let (done, answer) = oneshot::channel();
-    disk.commits.push(Waiting { reservation, extent, done }).await;
-    answer.await.map_err(|_| BlockError::Stopping)??;
+    let (done, result) = oneshot::channel();
+    disk.commits.push(PendingCommit { reservation, extent, done }).await;
+    result.await.map_err(|_| BlockError::Stopping)??;
     metrics::block_written(length);
     Ok(BlockReceipt { length, digest })
 }
 
 /// Writes a streamed block to its extent.
 struct StreamWriter {
-    reservation: Reservation,
+    reservation: ExtentReservation,
     file: Arc<dyn BlockFile>,
     length: u64,
     crcs: Vec<u32>,
@@ -284,7 +292,7 @@ struct StreamWriter {
 }
 
 impl StreamWriter {
-    fn new(reservation: Reservation, file: Arc<dyn BlockFile>) -> Self {
+    fn new(reservation: ExtentReservation, file: Arc<dyn BlockFile>) -> Self {
         let container = &reservation.container;
         let carry = container.layout.encode_header(
             &reservation.header,
@@ -302,9 +310,9 @@ impl StreamWriter {
         self.put(&run.data)
     }
 
-    fn free_after_sync(&self, room: Room) {
+    fn free_after_sync(&self, permits: UnsyncedPermit) {
         let container = &self.reservation.container;
-        container.disk.commits.written(container.id(), &self.file, room);
+        container.disk.commits.written(container.id(), &self.file, permits);
     }
 
     /// Writes whole pages and keeps the rest for the next call.
@@ -315,12 +323,14 @@ impl StreamWriter {
             self.carry.extend_from_slice(data);
             return Ok(());
         }
+
         let from_data = whole - self.carry.len();
-        self.reservation.back(self.position..self.position + whole as u64)?;
+        self.reservation.allocate_range(self.position..self.position + whole as u64)?;
         self.write_at(self.position, &[&self.carry, &data[..from_data]])?;
         self.position += whole as u64;
         self.carry.clear();
         self.carry.extend_from_slice(&data[from_data..]);
+
         if self.position - self.flushed >= WRITEBACK_BYTES {
             self.file.start_writeback(self.flushed, self.position - self.flushed);
             self.flushed = self.position;
@@ -334,7 +344,7 @@ impl StreamWriter {
         self.file.write_at(offset, parts).map_err(|error| disk.io_failed("write a block", error))
     }
 
-    fn finish(mut self) -> Result<(Reservation, u64, BlockDigest), BlockError> {
+    fn finish(mut self) -> Result<(ExtentReservation, u64, BlockDigest), BlockError> {
         let header = self.reservation.header;
         if self.length == 0 || (header.is_exact && self.length != header.reserved) {
             return Err(BlockError::Stream(Failure::new(
@@ -342,16 +352,18 @@ impl StreamWriter {
                 format!("the body ended after {} of {} bytes", self.length, header.reserved),
             )));
         }
+
         let digest = BlockDigest::new(header.block, self.length, &self.crcs);
         let tail = encode_tail(&self.reservation, self.length, &self.crcs, digest);
         let end = self.reservation.offset + self.reservation.size;
         let tail_at = end - tail.len() as u64;
         let tail_page = tail_at - tail_at % PAGE_BYTES;
+
         // The data ends in `carry`. The space between it and the tail was never written, so it is
         // zero already, except within the pages written here.
         let data_end = self.position + self.carry.len() as u64;
-        self.reservation.back(self.position..data_end.next_multiple_of(PAGE_BYTES))?;
-        self.reservation.back(tail_page..end)?;
+        self.reservation.allocate_range(self.position..data_end.next_multiple_of(PAGE_BYTES))?;
+        self.reservation.allocate_range(tail_page..end)?;
         if data_end > tail_page {
             let mut last = std::mem::take(&mut self.carry);
             last.resize((tail_at - self.position) as usize, 0);

@@ -3,7 +3,7 @@
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests")]
 
-mod rig;
+mod harness;
 
 use std::sync::Arc;
 
@@ -12,10 +12,10 @@ use bytes::Bytes;
 use client::service::{ChunkStream, DatanodeService, ReplicaStream};
 use datanode::Datanode;
 use futures_util::StreamExt;
+use harness::{TestDatanode, pattern, simulated, simulated_with};
 use parking_lot::Mutex;
 use platform::disk::DiskIo;
 use platform::simulated::SimulatedDisk;
-use rig::{Rig, pattern, simulated, simulated_with};
 use wire::block::{BlockEntry, BlockOperation, BlockToken, DatanodeAddress};
 use wire::chunk::ChunkRun;
 use wire::datanode::{BlockReceipt, FetchReplica, ReadBlock, ReplicaPiece, WriteBlock};
@@ -28,7 +28,7 @@ const CONTAINER: u64 = 1;
 const COPY: Generation = Generation(2);
 
 /// The blocks of a container, with their data.
-type Blocks = Vec<(BlockEntry, Vec<u8>)>;
+type BlocksWithData = Vec<(BlockEntry, Vec<u8>)>;
 
 fn lengths() -> Vec<usize> {
     vec![1, 3964, 3965, 4096, 65_536, 70_000, 131_072, 700_000, 5, 1_500_000]
@@ -36,48 +36,56 @@ fn lengths() -> Vec<usize> {
 
 /// Starts a datanode with a sealed replica. It holds small and large blocks and one of unknown
 /// length; one was deleted.
-async fn source() -> (Rig, Blocks) {
-    let rig = Rig::on(SimulatedDisk::new(1 << 28), |config| config.growth_step = 256 << 10).await;
-    let mut blocks = Blocks::new();
+async fn source() -> (TestDatanode, BlocksWithData) {
+    let node =
+        TestDatanode::on(SimulatedDisk::new(1 << 28), |config| config.growth_step = 256 << 10)
+            .await;
+    let mut blocks = BlocksWithData::new();
     for (local, length) in (10..).zip(lengths()) {
         let data = pattern(local, length);
-        blocks.push((rig.write(CONTAINER, local, &data).await.unwrap(), data));
+        blocks.push((node.write(CONTAINER, local, &data).await.unwrap(), data));
     }
+
     let data = pattern(99, 300_000);
-    blocks.push((rig.stream(CONTAINER, 99, &data, 1 << 20).await.unwrap(), data));
-    delete(&rig, Generation(1), 1, &[11]).await;
+    blocks.push((node.stream(CONTAINER, 99, &data, 1 << 20).await.unwrap(), data));
+    delete(&node, Generation(1), 1, &[11]).await;
     blocks.remove(1);
-    rig.command(CONTAINER, DatanodeAction::Close).await;
-    rig.until(|rig| rig.report_of(CONTAINER).unwrap().is_sealed).await;
-    (rig, blocks)
+
+    node.command(CONTAINER, DatanodeAction::Close).await;
+    node.until(|node| node.report_of(CONTAINER).unwrap().is_sealed).await;
+    (node, blocks)
 }
 
-async fn delete(rig: &Rig, generation: Generation, transaction: u64, locals: &[u64]) {
+async fn delete(node: &TestDatanode, generation: Generation, transaction: u64, locals: &[u64]) {
     let blocks = locals.iter().map(|local| LocalId(*local)).collect();
-    let mut command = rig
+    let mut command = node
         .make_command(CONTAINER, DatanodeAction::DeleteBlocks { transaction, blocks, purged: 0 });
     command.generation = generation;
-    rig.scm.command(vec![command]);
-    rig.until(|rig| rig.report_of(CONTAINER).unwrap().deletion_done == transaction).await;
+    node.scm.command(vec![command]);
+    node.until(|node| node.report_of(CONTAINER).unwrap().deletion_done == transaction).await;
 }
 
-async fn target_of(source: &Arc<dyn DatanodeService>) -> Rig {
+async fn target_of(source: &Arc<dyn DatanodeService>) -> TestDatanode {
     target_on(SimulatedDisk::new(1 << 28), source).await
 }
 
 const SOURCE: DatanodeId = DatanodeId(uuid::Uuid::from_u128(7));
 
-async fn target_on(disk: SimulatedDisk, source: &Arc<dyn DatanodeService>) -> Rig {
-    let rig = Rig::on(disk, |config| config.growth_step = 256 << 10).await;
-    rig.datanodes.insert(SOURCE, source.clone());
-    rig
+async fn target_on(disk: SimulatedDisk, source: &Arc<dyn DatanodeService>) -> TestDatanode {
+    let node = TestDatanode::on(disk, |config| config.growth_step = 256 << 10).await;
+    node.datanodes.insert(SOURCE, source.clone());
+    node
 }
 
-fn service(rig: &Rig) -> Arc<dyn DatanodeService> {
-    Arc::new(rig.datanode.clone())
+fn service(node: &TestDatanode) -> Arc<dyn DatanodeService> {
+    Arc::new(node.datanode.clone())
 }
 
-fn copy_command(target: &Rig, generation: Generation, bytes_per_second: u64) -> DatanodeCommand {
+fn copy_command(
+    target: &TestDatanode,
+    generation: Generation,
+    bytes_per_second: u64,
+) -> DatanodeCommand {
     let action = DatanodeAction::CopyReplica {
         source: DatanodeAddress { id: SOURCE, address: None },
         source_generation: Generation(1),
@@ -87,23 +95,25 @@ fn copy_command(target: &Rig, generation: Generation, bytes_per_second: u64) -> 
     DatanodeCommand { container: ContainerId(CONTAINER), generation, term: 1, action }
 }
 
-async fn condition(target: &Rig, wanted: ReplicaCondition) -> ReplicaReport {
-    let is_wanted =
-        |rig: &Rig| rig.report_of(CONTAINER).is_some_and(|report| report.condition == wanted);
+async fn condition(target: &TestDatanode, wanted: ReplicaCondition) -> ReplicaReport {
+    let is_wanted = |node: &TestDatanode| {
+        node.report_of(CONTAINER).is_some_and(|report| report.condition == wanted)
+    };
     target.until(is_wanted).await;
     target.report_of(CONTAINER).unwrap()
 }
 
-async fn copy(target: &Rig) -> ReplicaReport {
+async fn copy(target: &TestDatanode) -> ReplicaReport {
     target.scm.command(vec![copy_command(target, COPY, 0)]);
     condition(target, ReplicaCondition::CopyVerified).await
 }
 
-async fn fails(target: &Rig) {
+async fn fails(target: &TestDatanode) {
     target.scm.command(vec![copy_command(target, COPY, 0)]);
     condition(target, ReplicaCondition::CopyFailed).await;
     assert!(leftovers(target).is_empty(), "{:?}", leftovers(target));
     assert!(!target.datanode.report().0[0].is_failed);
+
     let (entry, run) =
         (target.write_request(CONTAINER, 5000, 1), ChunkRun::new(Bytes::from_static(b"x")));
     target
@@ -114,22 +124,22 @@ async fn fails(target: &Rig) {
 }
 
 /// Waits until the datanode reports a lost replica, whatever it reports about copies.
-async fn is_lost(target: &Rig) {
+async fn is_lost(target: &TestDatanode) {
     let is_lost = |report: &ReplicaReport| report.condition == ReplicaCondition::Lost;
-    target.until(|rig| rig.datanode.report().1.iter().any(is_lost)).await;
+    target.until(|node| node.datanode.report().1.iter().any(is_lost)).await;
 }
 
-fn leftovers(rig: &Rig) -> Vec<String> {
-    let mut names = rig.disk.list().unwrap();
+fn leftovers(node: &TestDatanode) -> Vec<String> {
+    let mut names = node.disk.list().unwrap();
     names.retain(|name| {
         name.ends_with(".copy") || name.ends_with(".container") || name.ends_with(".new")
     });
     names
 }
 
-async fn holds_all(rig: &Rig, blocks: &Blocks) {
+async fn holds_all(node: &TestDatanode, blocks: &BlocksWithData) {
     for (entry, data) in blocks {
-        let read = rig.read(entry, 0, entry.length).await;
+        let read = node.read(entry, 0, entry.length).await;
         assert!(read.unwrap() == *data, "block {}", entry.block);
     }
 }
@@ -139,6 +149,7 @@ fn a_copy_equals_its_source_also_after_restarts() {
     simulated(1, async {
         let (source, blocks) = source().await;
         let mut target = target_of(&service(&source)).await;
+
         let copied = copy(&target).await;
         let original = source.report_of(CONTAINER).unwrap();
         assert_eq!(copied.generation, COPY);
@@ -147,6 +158,7 @@ fn a_copy_equals_its_source_also_after_restarts() {
             (copied.block_count, copied.used_bytes, copied.deletion_done, copied.replication),
             (original.block_count, original.used_bytes, 1, original.replication)
         );
+
         for restart in [None, Some(true), Some(false)] {
             if let Some(is_orderly) = restart {
                 target.restart(is_orderly).await;
@@ -154,6 +166,7 @@ fn a_copy_equals_its_source_also_after_restarts() {
             holds_all(&target, &blocks).await;
             assert_eq!(target.report_of(CONTAINER).unwrap(), copied);
         }
+
         // Without the index, the file provides everything, even the deletion number.
         target.datanode.shutdown().await;
         target.disk.kill();
@@ -161,6 +174,7 @@ fn a_copy_equals_its_source_also_after_restarts() {
         target.reopen().await;
         holds_all(&target, &blocks).await;
         assert_eq!(target.report_of(CONTAINER).unwrap(), copied);
+
         // A copy can be copied again.
         let third = target_of(&service(&target)).await;
         let mut order = copy_command(&third, Generation(3), 0);
@@ -182,6 +196,7 @@ fn a_copy_replaces_an_older_replica_on_another_disk() {
         target.write(CONTAINER, 5000, b"of an older life").await.unwrap();
         target.datanode.shutdown().await;
         target.disk.kill();
+
         // The new disk is the emptier one, so the copy goes there.
         let emptier = SimulatedDisk::new(1 << 28);
         let disks: Vec<Arc<dyn DiskIo>> =
@@ -189,6 +204,7 @@ fn a_copy_replaces_an_older_replica_on_another_disk() {
         target.datanode = Datanode::open_on(target.config.clone(), disks).unwrap();
         target.datanode.start(target.scm.clone(), target.datanodes.clone());
         target.datanode.wait_registered().await;
+
         assert_eq!(leftovers(&target), ["0000000000000001.container"]);
         copy(&target).await;
         assert!(leftovers(&target).is_empty());
@@ -203,21 +219,24 @@ fn a_deletion_during_a_copy_is_in_its_number_or_comes_to_it_again() {
     simulated(3, async {
         let (source, mut blocks) = source().await;
         let target = target_of(&service(&source)).await;
+
         target.scm.command(vec![copy_command(&target, COPY, 1 << 20)]);
-        target.until(|rig| rig.report_of(CONTAINER).is_some()).await;
+        target.until(|node| node.report_of(CONTAINER).is_some()).await;
         condition_copying(&target).await;
+
         // The last block is deleted while the first ones are being sent.
         delete(&source, Generation(1), 2, &[99]).await;
         let copied = condition(&target, ReplicaCondition::CopyVerified).await;
         assert_eq!(copied.deletion_done, 1, "what was copied is the state of the first deletion");
         holds_all(&target, &blocks).await;
+
         let (gone, data) = blocks.pop().unwrap();
         delete(&target, COPY, 2, &[99]).await;
         assert_eq!(target.read(&gone, 0, 1).await.unwrap_err().status, Status::NotFound);
         holds_all(&target, &blocks).await;
-        for rig in [&source, &target] {
-            rig.until(|rig| {
-                let bytes = rig.disk.contents("0000000000000001.container").unwrap();
+        for node in [&source, &target] {
+            node.until(|node| {
+                let bytes = node.disk.contents("0000000000000001.container").unwrap();
                 !bytes.chunks(4096).any(|page| page.get(64..128) == Some(&data[..64]))
             })
             .await;
@@ -225,10 +244,10 @@ fn a_deletion_during_a_copy_is_in_its_number_or_comes_to_it_again() {
     });
 }
 
-async fn condition_copying(target: &Rig) {
-    let is_copying = |rig: &Rig| {
-        let report = rig.report_of(CONTAINER).unwrap();
-        matches!(report.condition, ReplicaCondition::Copying { received_bytes } if received_bytes > 0)
+async fn condition_copying(target: &TestDatanode) {
+    let is_copying = |node: &TestDatanode| {
+        let report = node.report_of(CONTAINER).unwrap();
+        matches!(report.condition, ReplicaCondition::Copying { received_bytes: 1.. })
     };
     target.until(is_copying).await;
 }
@@ -240,7 +259,8 @@ fn a_crash_of_the_source_at_any_operation_of_a_deletion_under_a_copy_costs_no_bl
             let (mut source, mut blocks) = source().await;
             let target = target_of(&service(&source)).await;
             target.scm.command(vec![copy_command(&target, COPY, 1 << 20)]);
-            target.until(|rig| rig.report_of(CONTAINER).is_some()).await;
+            target.until(|node| node.report_of(CONTAINER).is_some()).await;
+
             source.disk.crash_after(step, step);
             let delete = DatanodeAction::DeleteBlocks {
                 transaction: 2,
@@ -248,8 +268,8 @@ fn a_crash_of_the_source_at_any_operation_of_a_deletion_under_a_copy_costs_no_bl
                 purged: 0,
             };
             source.command(CONTAINER, delete.clone()).await;
-            let is_over = |rig: &Rig| {
-                rig.report_of(CONTAINER).is_some_and(|report| {
+            let is_over = |node: &TestDatanode| {
+                node.report_of(CONTAINER).is_some_and(|report| {
                     matches!(
                         report.condition,
                         ReplicaCondition::CopyVerified | ReplicaCondition::CopyFailed
@@ -260,11 +280,13 @@ fn a_crash_of_the_source_at_any_operation_of_a_deletion_under_a_copy_costs_no_bl
             if source.disk.cancel_crash() {
                 return false;
             }
+
             let copied = target.report_of(CONTAINER).unwrap();
             if copied.condition == ReplicaCondition::CopyVerified {
                 assert_eq!(copied.deletion_done, 1);
                 holds_all(&target, &blocks).await;
             }
+
             source.datanode.shutdown().await;
             source.scm.forget();
             source.reopen().await;
@@ -274,6 +296,7 @@ fn a_crash_of_the_source_at_any_operation_of_a_deletion_under_a_copy_costs_no_bl
             assert_eq!(source.read(&gone, 0, 1).await.is_err(), is_done, "step {step}");
             true
         });
+
         if !crashed {
             assert!(step > 10);
             return;
@@ -286,29 +309,35 @@ fn a_crash_at_any_operation_of_dropping_a_replica_leaves_it_whole_or_gone() {
     for step in 1.. {
         let crashed = simulated(step, async {
             let (mut source, blocks) = source().await;
+
             source.disk.crash_after(step, step * 7);
             source.command(CONTAINER, DatanodeAction::DeleteReplica).await;
             source
-                .until(|rig| {
-                    rig.datanode.report().0[0].is_failed || rig.report_of(CONTAINER).is_none()
+                .until(|node| {
+                    node.datanode.report().0[0].is_failed || node.report_of(CONTAINER).is_none()
                 })
                 .await;
             if source.disk.cancel_crash() {
                 return false;
             }
+
             source.datanode.shutdown().await;
             source.scm.forget();
             source.reopen().await;
             if source.report_of(CONTAINER).is_some() {
                 holds_all(&source, &blocks).await;
             }
+
             source.command(CONTAINER, DatanodeAction::DeleteReplica).await;
-            source.until(|rig| answers(rig).contains(&ReplicaCondition::Dropped)).await;
+            source
+                .until(|node| reported_conditions(node).contains(&ReplicaCondition::Dropped))
+                .await;
             assert!(leftovers(&source).is_empty());
             let late = source.write(CONTAINER, 4000, b"late").await.unwrap_err();
             assert_eq!(late.status, Status::Refused);
             true
         });
+
         if !crashed {
             assert!(step > 5);
             return;
@@ -317,8 +346,8 @@ fn a_crash_at_any_operation_of_dropping_a_replica_leaves_it_whole_or_gone() {
 }
 
 /// Returns the conditions of the container in all registrations and heartbeats.
-fn answers(rig: &Rig) -> Vec<ReplicaCondition> {
-    let requests = rig.scm.requests.lock();
+fn reported_conditions(node: &TestDatanode) -> Vec<ReplicaCondition> {
+    let requests = node.scm.requests.lock();
     let reports = requests.iter().filter_map(|request| match request {
         ScmRequest::Heartbeat(beat) => Some(&beat.replicas),
         ScmRequest::RegisterDatanode(register) => Some(&register.replicas),
@@ -329,16 +358,16 @@ fn answers(rig: &Rig) -> Vec<ReplicaCondition> {
 }
 
 /// Changes or removes a piece on its way. Its number comes first.
-type Meddle = dyn Fn(usize, ReplicaPiece) -> Option<ReplicaPiece> + Send + Sync;
+type TamperFn = dyn Fn(usize, ReplicaPiece) -> Option<ReplicaPiece> + Send + Sync;
 
 /// A source whose pieces are changed on their way.
-struct Meddled {
+struct TamperedSource {
     source: Arc<dyn DatanodeService>,
-    meddle: Arc<Meddle>,
+    tamper: Arc<TamperFn>,
 }
 
 #[async_trait]
-impl DatanodeService for Meddled {
+impl DatanodeService for TamperedSource {
     async fn write_block(
         &self,
         request: WriteBlock,
@@ -360,9 +389,9 @@ impl DatanodeService for Meddled {
     }
 
     async fn fetch_replica(&self, request: FetchReplica) -> Result<ReplicaStream, Failure> {
-        let (pieces, meddle) = (self.source.fetch_replica(request).await?, self.meddle.clone());
+        let (pieces, tamper) = (self.source.fetch_replica(request).await?, self.tamper.clone());
         let changed = pieces.enumerate().filter_map(move |(number, piece)| {
-            let changed = piece.map(|piece| meddle(number, piece)).transpose();
+            let changed = piece.map(|piece| tamper(number, piece)).transpose();
             async move { changed }
         });
         Ok(Box::pin(changed))
@@ -378,7 +407,7 @@ fn flip(run: ChunkRun) -> ChunkRun {
 
 #[test]
 fn what_changes_on_the_way_is_never_a_copy() {
-    let meddlers: Vec<Arc<Meddle>> = vec![
+    let tampers: Vec<Arc<TamperFn>> = vec![
         // A flipped bit in the data, first with the old checksums and then with matching ones.
         Arc::new(|number, piece| match piece {
             ReplicaPiece::Run(run) if number > 8 => Some(ReplicaPiece::Run(flip(run))),
@@ -415,12 +444,13 @@ fn what_changes_on_the_way_is_never_a_copy() {
             piece => Some(piece),
         }),
     ];
-    for meddle in meddlers {
+
+    for tamper in tampers {
         simulated(5, async {
             let (source, _) = source().await;
-            let meddled: Arc<dyn DatanodeService> =
-                Arc::new(Meddled { source: service(&source), meddle });
-            fails(&target_of(&meddled).await).await;
+            let tampered: Arc<dyn DatanodeService> =
+                Arc::new(TamperedSource { source: service(&source), tamper });
+            fails(&target_of(&tampered).await).await;
         });
     }
 }
@@ -431,7 +461,7 @@ fn a_damaged_source_is_no_source() {
         let (source, blocks) = source().await;
         let name = "0000000000000001.container";
         let bytes = source.disk.contents(name).unwrap();
-        let at = rig::position_of(&bytes, &blocks.last().unwrap().1[..64]) + 200_000;
+        let at = harness::position_of(&bytes, &blocks.last().unwrap().1[..64]) + 200_000;
         source.disk.damage(name, at, &[bytes[at as usize] ^ 1]);
         fails(&target_of(&service(&source)).await).await;
         assert!(source.report_of(CONTAINER).unwrap().is_unhealthy);
@@ -463,13 +493,15 @@ fn a_full_disk_fails_the_copy_and_nothing_else() {
         let (source, _) = source().await;
         let disk = SimulatedDisk::new(1 << 28);
         let target = target_on(disk, &service(&source)).await;
-        let room = target.disk.space().unwrap();
-        target.disk.set_capacity(room.capacity - room.available + (3 << 20));
+        let space = target.disk.space().unwrap();
+        target.disk.set_capacity(space.capacity - space.available + (3 << 20));
+
         target.scm.command(vec![copy_command(&target, COPY, 0)]);
         condition(&target, ReplicaCondition::CopyFailed).await;
         assert!(leftovers(&target).is_empty());
         assert!(!target.datanode.report().0[0].is_failed);
-        target.disk.set_capacity(room.capacity);
+
+        target.disk.set_capacity(space.capacity);
         // An order that comes right away is ignored, since SCM may not know yet that the first one
         // failed.
         target.scm.command(vec![copy_command(&target, COPY, 0)]);
@@ -497,6 +529,7 @@ fn a_copy_that_could_not_be_entered_into_the_index_leaves_nothing_when_it_is_dro
     simulated_with(11, full_once_named(&disk), async {
         let (source, _) = source().await;
         let target = target_on(disk, &service(&source)).await;
+
         target.scm.command(vec![copy_command(&target, COPY, 0)]);
         is_lost(&target).await;
         assert_eq!(
@@ -504,13 +537,15 @@ fn a_copy_that_could_not_be_entered_into_the_index_leaves_nothing_when_it_is_dro
             ["0000000000000001.container"],
             "it has its name, and no rows"
         );
+
         target.disk.set_capacity(1 << 28);
         let mut drop = target.make_command(CONTAINER, DatanodeAction::DeleteReplica);
         drop.generation = COPY;
         target.scm.command(vec![drop]);
-        target.until(|rig| answers(rig).contains(&ReplicaCondition::Dropped)).await;
+        target.until(|node| reported_conditions(node).contains(&ReplicaCondition::Dropped)).await;
         assert!(leftovers(&target).is_empty(), "{:?}", leftovers(&target));
         assert!(!target.datanode.report().0[0].is_failed);
+
         // The failed copy is remembered for a while, so that it is reported to SCM.
         tokio::time::sleep(std::time::Duration::from_secs(10)).await;
         target.scm.command(vec![copy_command(&target, Generation(3), 0)]);
@@ -524,13 +559,16 @@ fn a_later_copy_takes_the_place_of_one_that_was_lost() {
     simulated_with(12, full_once_named(&disk), async {
         let (source, blocks) = source().await;
         let mut target = target_on(disk, &service(&source)).await;
+
         target.scm.command(vec![copy_command(&target, COPY, 0)]);
         is_lost(&target).await;
+
         target.disk.set_capacity(1 << 28);
         tokio::time::sleep(std::time::Duration::from_secs(10)).await;
         target.scm.command(vec![copy_command(&target, Generation(3), 0)]);
         condition(&target, ReplicaCondition::CopyVerified).await;
         assert_eq!(leftovers(&target), ["0000000000000001.container"]);
+
         target.restart(false).await;
         assert_eq!(target.report_of(CONTAINER).unwrap().generation, Generation(3));
         holds_all(&target, &blocks).await;
@@ -550,6 +588,7 @@ fn open_replicas_other_generations_and_bad_tokens_are_refused() {
         let good = |container| source.token(BlockOperation::CopyReplica, container);
         let mut forged = good(1);
         forged.claim.expires_ms -= 1;
+
         for (request, status) in [
             (fetch(2, 1, good(2)), Status::Refused),
             (fetch(1, 2, good(1)), Status::NotFound),
@@ -561,6 +600,7 @@ fn open_replicas_other_generations_and_bad_tokens_are_refused() {
             let failure = source.datanode.fetch_replica(request).await.err().unwrap();
             assert_eq!(failure.status, status, "{failure}");
         }
+
         let open = source.datanode.fetch_replica(fetch(1, 1, good(1))).await;
         assert!(open.is_ok());
     });
@@ -571,16 +611,20 @@ fn orders_are_repeated_replaced_and_taken_back() {
     simulated(10, async {
         let (source, blocks) = source().await;
         let target = target_of(&service(&source)).await;
+
         // An older replica stays until its successor is verified.
         let old = target.write(CONTAINER, 5000, b"of an older life").await.unwrap();
         let slow = copy_command(&target, COPY, 1 << 20);
         target.scm.command(vec![slow.clone(), slow.clone()]);
-        let copying = |rig: &Rig| {
-            let reports = rig.datanode.report().1;
-            reports.iter().any(|report| matches!(report.condition, ReplicaCondition::Copying { received_bytes } if received_bytes > 0))
+        let copying = |node: &TestDatanode| {
+            let reports = node.datanode.report().1;
+            reports.iter().any(|report| {
+                matches!(report.condition, ReplicaCondition::Copying { received_bytes: 1.. })
+            })
         };
         target.until(copying).await;
         assert_eq!(target.read(&old, 0, 2).await.unwrap(), b"of");
+
         // An order from an old leader is ignored.
         let mut stale = target.make_command(CONTAINER, DatanodeAction::DeleteReplica);
         (stale.generation, stale.term) = (COPY, 0);
@@ -589,6 +633,7 @@ fn orders_are_repeated_replaced_and_taken_back() {
         holds_all(&target, &blocks).await;
         assert_eq!(target.datanode.report().1.len(), 1);
         assert_eq!(target.read(&old, 0, 2).await.unwrap_err().status, Status::NotFound);
+
         // An order to drop an earlier generation does not affect the copy, and neither does a
         // repeated copy order.
         target.command(CONTAINER, DatanodeAction::DeleteReplica).await;
@@ -599,13 +644,13 @@ fn orders_are_repeated_replaced_and_taken_back() {
         // A cancelled copy ends, and SCM learns that nothing is left of it.
         let other = target_of(&service(&source)).await;
         other.scm.command(vec![copy_command(&other, COPY, 100_000)]);
-        other.until(|rig| rig.report_of(CONTAINER).is_some()).await;
+        other.until(|node| node.report_of(CONTAINER).is_some()).await;
         let mut drop = other.make_command(CONTAINER, DatanodeAction::DeleteReplica);
         drop.generation = COPY;
         other
-            .until_async(async |rig| {
-                rig.scm.command(vec![drop.clone()]);
-                answers(rig).contains(&ReplicaCondition::Dropped)
+            .until_async(async |node| {
+                node.scm.command(vec![drop.clone()]);
+                reported_conditions(node).contains(&ReplicaCondition::Dropped)
             })
             .await;
         assert!(leftovers(&other).is_empty());
@@ -618,18 +663,24 @@ fn a_repeated_order_changes_the_share_of_the_bandwidth() {
     simulated(12, async {
         let (source, blocks) = source().await;
         let target = target_of(&service(&source)).await;
+
         // At this rate the copy would take hours.
         target.scm.command(vec![copy_command(&target, COPY, 100)]);
         target
-            .until(|rig| {
-                let report = rig.report_of(CONTAINER);
+            .until(|node| {
+                let report = node.report_of(CONTAINER);
                 let is_under_way =
                     |condition| matches!(condition, ReplicaCondition::Copying { .. });
                 report.is_some_and(|report| is_under_way(report.condition))
             })
             .await;
         tokio::time::sleep(std::time::Duration::from_secs(60)).await;
-        assert!(answers(&target).iter().all(|answer| *answer != ReplicaCondition::CopyVerified));
+        assert!(
+            reported_conditions(&target)
+                .iter()
+                .all(|reported| *reported != ReplicaCondition::CopyVerified)
+        );
+
         let begun = tokio::time::Instant::now();
         target.scm.command(vec![copy_command(&target, COPY, 0)]);
         condition(&target, ReplicaCondition::CopyVerified).await;
@@ -642,11 +693,12 @@ fn a_repeated_order_changes_the_share_of_the_bandwidth() {
 fn a_source_that_falls_silent_fails_the_copy() {
     simulated(11, async {
         let (source, _) = source().await;
-        let meddled =
-            Meddled { source: service(&source), meddle: Arc::new(|_, piece| Some(piece)) };
-        struct Silent(Meddled);
+        let tampered =
+            TamperedSource { source: service(&source), tamper: Arc::new(|_, piece| Some(piece)) };
+
+        struct StalledSource(TamperedSource);
         #[async_trait]
-        impl DatanodeService for Silent {
+        impl DatanodeService for StalledSource {
             async fn write_block(
                 &self,
                 request: WriteBlock,
@@ -654,6 +706,7 @@ fn a_source_that_falls_silent_fails_the_copy() {
             ) -> Result<BlockReceipt, Failure> {
                 self.0.write_block(request, body).await
             }
+
             async fn write_small_block(
                 &self,
                 request: WriteBlock,
@@ -661,18 +714,22 @@ fn a_source_that_falls_silent_fails_the_copy() {
             ) -> Result<BlockReceipt, Failure> {
                 self.0.write_small_block(request, body).await
             }
+
             async fn read_block(&self, request: ReadBlock) -> Result<ChunkStream, Failure> {
                 self.0.read_block(request).await
             }
+
             async fn fetch_replica(&self, request: FetchReplica) -> Result<ReplicaStream, Failure> {
                 let pieces = self.0.fetch_replica(request).await?;
                 Ok(Box::pin(pieces.take(7).chain(futures_util::stream::pending())))
             }
         }
-        let silent: Arc<dyn DatanodeService> = Arc::new(Silent(meddled));
+
+        let silent: Arc<dyn DatanodeService> = Arc::new(StalledSource(tampered));
         let target = target_of(&silent).await;
+
         target.scm.command(vec![copy_command(&target, COPY, 0)]);
-        target.until(|rig| rig.report_of(CONTAINER).is_some()).await;
+        target.until(|node| node.report_of(CONTAINER).is_some()).await;
         tokio::time::sleep(std::time::Duration::from_secs(31)).await;
         condition(&target, ReplicaCondition::CopyFailed).await;
         assert!(leftovers(&target).is_empty());
@@ -695,6 +752,7 @@ fn the_same_seed_gives_the_same_operations() {
         });
         std::mem::take(&mut *traces.lock())
     };
+
     assert_eq!(run(12), run(12));
     assert_ne!(run(12), run(13));
 }
@@ -710,11 +768,12 @@ mod slow {
             let crashed = simulated(step, async {
                 let (source, blocks) = source().await;
                 let mut target = target_of(&service(&source)).await;
+
                 target.disk.crash_after(step, step * 31);
                 target.scm.command(vec![copy_command(&target, COPY, 0)]);
-                let is_over = |rig: &Rig| {
-                    rig.datanode.report().0[0].is_failed
-                        || rig.report_of(CONTAINER).is_some_and(|report| {
+                let is_over = |node: &TestDatanode| {
+                    node.datanode.report().0[0].is_failed
+                        || node.report_of(CONTAINER).is_some_and(|report| {
                             matches!(
                                 report.condition,
                                 ReplicaCondition::CopyVerified | ReplicaCondition::CopyFailed
@@ -725,6 +784,7 @@ mod slow {
                 if target.disk.cancel_crash() {
                     return None;
                 }
+
                 target.datanode.shutdown().await;
                 target.reopen().await;
                 let found = target.report_of(CONTAINER);
@@ -738,10 +798,12 @@ mod slow {
                         holds_all(&target, &blocks).await;
                     }
                 }
+
                 copy(&target).await;
                 holds_all(&target, &blocks).await;
                 Some(found.is_some())
             });
+
             match crashed {
                 None => break,
                 Some(true) => whole += 1,
@@ -749,6 +811,7 @@ mod slow {
             }
             crashes += 1;
         }
+
         assert!(
             none > 10 && whole > 1,
             "{crashes} crashes: {none} left none, {whole} a whole copy"
@@ -763,10 +826,11 @@ mod slow {
                 let (source, blocks) = source().await;
                 let mut target = target_of(&service(&source)).await;
                 let old = target.write(CONTAINER, 5000, b"of an older life").await.unwrap();
+
                 target.disk.crash_after(step, step * 31);
                 target.scm.command(vec![copy_command(&target, COPY, 0)]);
-                let is_over = |rig: &Rig| {
-                    let (disks, replicas) = rig.datanode.report();
+                let is_over = |node: &TestDatanode| {
+                    let (disks, replicas) = node.datanode.report();
                     let is_copied =
                         |report: &ReplicaReport| report.condition == ReplicaCondition::CopyVerified;
                     disks[0].is_failed || replicas.iter().any(is_copied)
@@ -775,6 +839,7 @@ mod slow {
                 if target.disk.cancel_crash() {
                     return None;
                 }
+
                 target.datanode.shutdown().await;
                 target.reopen().await;
                 let found = target
@@ -792,12 +857,14 @@ mod slow {
                 }
                 Some(is_copy)
             });
+
             match crashed {
                 None => break,
                 Some(true) => newer += 1,
                 Some(false) => older += 1,
             }
         }
+
         assert!(
             older > 10 && newer > 1,
             "{older} crashes left the older replica, {newer} the copy"

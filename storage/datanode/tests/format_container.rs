@@ -4,7 +4,7 @@ use datanode::extent::{
     ContainerHeader, ExtentHeader, ExtentTrailer, Salt, Seal, decode_seal, encode_seal,
     extent_bytes,
 };
-use datanode::identity::{Identity, NotAnIdentity};
+use datanode::identity::{Identity, IdentityError};
 use datanode::members;
 use wire::block::Replication;
 use wire::chunk::BlockDigest;
@@ -106,6 +106,7 @@ fn extent_of_layout_1() {
     };
     assert_eq!(hex(&header.encode(0x2000, &salt)), HEADER_V1);
     assert_eq!(ExtentHeader::decode(&unhex(HEADER_V1), 0x2000, &salt), Some(header));
+
     let trailer = ExtentTrailer {
         block: block(),
         generation: Generation(3),
@@ -115,6 +116,7 @@ fn extent_of_layout_1() {
     };
     assert_eq!(hex(&trailer.encode(0x2000, &salt)), TRAILER_V1);
     assert_eq!(ExtentTrailer::decode(&unhex(TRAILER_V1), 0x2000, &salt), Some(trailer));
+
     assert!(trailer.fits(&header));
     assert_eq!(extent_bytes(70_000), 18 * 4096);
 }
@@ -128,5 +130,5 @@ fn identity_of_version_1() {
     };
     assert_eq!(hex(&identity.encode()), IDENTITY_V1);
     assert_eq!(Identity::decode(&unhex(IDENTITY_V1)), Ok(identity));
-    assert_eq!(Identity::decode(b""), Err(NotAnIdentity::Damaged));
+    assert_eq!(Identity::decode(b""), Err(IdentityError::Damaged));
 }

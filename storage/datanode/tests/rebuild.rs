@@ -8,7 +8,7 @@ use datanode::extent::{
     ContainerHeader, ExtentHeader, ExtentTrailer, PAGE_BYTES, Salt, encode_crcs,
 };
 use datanode::layout::{ContainerLayout, layout};
-use datanode::recovery::{Scan, scan};
+use datanode::recovery::{ContainerScan, scan};
 use platform::disk::{BlockFile, DiskIo, OpenMode};
 use platform::simulated::SimulatedDisk;
 use proptest::prelude::*;
@@ -59,6 +59,7 @@ fn extent(
     };
     let trailer =
         ExtentTrailer { block: block(local), generation: header.generation, nonce, length, digest };
+
     let mut bytes = head.encode(offset, &header.salt).to_vec();
     bytes.extend_from_slice(data);
     let mut tail = encode_crcs(&run.crcs);
@@ -75,20 +76,21 @@ fn file_of(bytes: &[u8]) -> Arc<dyn BlockFile> {
     file
 }
 
-fn scan_bytes(bytes: &[u8], header: &ContainerHeader) -> Scan {
+fn scan_bytes(bytes: &[u8], header: &ContainerHeader) -> ContainerScan {
     scan(&*file_of(bytes), header, rules(), 0, &[]).expect("the file can be read")
 }
 
-struct Built {
+struct ContainerImage {
     bytes: Vec<u8>,
     /// Offset, size and data by local id.
     blocks: BTreeMap<u64, (usize, usize, Vec<u8>)>,
 }
 
-fn build(lengths: &[(usize, usize)]) -> Built {
+fn build(lengths: &[(usize, usize)]) -> ContainerImage {
     let header = header(1);
     let mut bytes = header.encode();
     bytes.resize(rules().first_extent() as usize, 0);
+
     let mut blocks = BTreeMap::new();
     for (number, (length, slack)) in lengths.iter().enumerate() {
         let data: Vec<u8> = (0..*length).map(|at| (at * 31 + number * 7 + 1) as u8).collect();
@@ -99,14 +101,15 @@ fn build(lengths: &[(usize, usize)]) -> Built {
         blocks.insert(local, (offset, made.len(), data));
         bytes.extend_from_slice(&made);
     }
+
     bytes.resize(bytes.len() + 16 * PAGE_BYTES as usize, 0);
-    Built { bytes, blocks }
+    ContainerImage { bytes, blocks }
 }
 
 /// Checks that each block found is what was written.
-fn check_found(built: &Built, bytes: &[u8], found: &BTreeMap<LocalId, datanode::Extent>) {
+fn check_found(image: &ContainerImage, bytes: &[u8], found: &BTreeMap<LocalId, datanode::Extent>) {
     for (local, extent) in found {
-        let (offset, _, data) = &built.blocks[&local.0];
+        let (offset, _, data) = &image.blocks[&local.0];
         assert_eq!((extent.offset as usize, extent.length as usize), (*offset, data.len()));
         let at = offset + rules().data_offset() as usize;
         assert!(bytes[at..at + data.len()] == data[..], "block {local} has other bytes");
@@ -122,12 +125,12 @@ enum Mutation {
 }
 
 fn mutations() -> impl Strategy<Value = Vec<Mutation>> {
-    let place = || 0.0..1.0f64;
+    let position = || 0.0..1.0f64;
     let one = prop_oneof![
-        (place(), 0..8u8).prop_map(|(at, bit)| Mutation::Flip { at, bit }),
-        place().prop_map(|at| Mutation::ZeroPage { at }),
-        (place(), place()).prop_map(|(from, to)| Mutation::CopyPage { from, to }),
-        place().prop_map(|at| Mutation::Truncate { at }),
+        (position(), 0..8u8).prop_map(|(at, bit)| Mutation::Flip { at, bit }),
+        position().prop_map(|at| Mutation::ZeroPage { at }),
+        (position(), position()).prop_map(|(from, to)| Mutation::CopyPage { from, to }),
+        position().prop_map(|at| Mutation::Truncate { at }),
     ];
     prop::collection::vec(one, 1..4)
 }
@@ -141,11 +144,12 @@ fn mutate(bytes: &mut Vec<u8>, mutations: &[Mutation]) {
         if span < page {
             return;
         }
-        let place = |at: f64| first + (span as f64 * at) as usize;
-        let page_at = |at: f64| (place(at) / page * page).min(first + span - page);
+        let position = |at: f64| first + (span as f64 * at) as usize;
+        let page_at = |at: f64| (position(at) / page * page).min(first + span - page);
+
         match mutation {
             Mutation::Flip { at, bit } => {
-                let at = place(*at).min(bytes.len() - 1);
+                let at = position(*at).min(bytes.len() - 1);
                 bytes[at] ^= 1 << bit;
             }
             Mutation::ZeroPage { at } => {
@@ -167,44 +171,54 @@ proptest! {
 
     #[test]
     fn mutated_files_give_only_true_blocks_and_all_whole_ones(
-        lengths in prop::collection::vec((prop_oneof![1..9000usize, 60_000..200_000usize], prop_oneof![Just(0usize), 0..200_000usize]), 1..8),
+        lengths in prop::collection::vec(
+            (
+                prop_oneof![1..9000usize, 60_000..200_000usize],
+                prop_oneof![Just(0usize), 0..200_000usize],
+            ),
+            1..8,
+        ),
         mutations in mutations(),
     ) {
-        let built = build(&lengths);
-        let mut bytes = built.bytes.clone();
+        let image = build(&lengths);
+        let mut bytes = image.bytes.clone();
         mutate(&mut bytes, &mutations);
+
         let scanned = scan_bytes(&bytes, &header(1));
-        check_found(&built, &bytes, &scanned.found);
-        for (local, (offset, size, _)) in &built.blocks {
+        check_found(&image, &bytes, &scanned.found);
+        for (local, (offset, size, _)) in &image.blocks {
             if scanned.found.contains_key(&LocalId(*local)) {
                 continue;
             }
-            let before = &built.bytes[*offset..offset + size];
+            let before = &image.bytes[*offset..offset + size];
             let Some(now) = bytes.get(*offset..offset + size) else { continue };
             prop_assert!(now != before, "block {local} is whole and was not found");
             // Of a block whose pages are all zero nothing is left that could be suspect.
             let has_rest = now.iter().any(|byte| *byte != 0);
-            prop_assert!(scanned.suspect_pages > 0 || !has_rest, "block {local} is lost without a suspect page");
+            prop_assert!(
+                scanned.suspect_pages > 0 || !has_rest,
+                "block {local} is lost without a suspect page"
+            );
         }
     }
 }
 
 #[test]
 fn an_untouched_file_gives_all_blocks_and_no_suspects() {
-    let built = build(&[(1, 0), (4096, 0), (65_536, 0), (65_537, 0), (10, 500_000), (300_000, 1)]);
-    let scanned = scan_bytes(&built.bytes, &header(1));
+    let image = build(&[(1, 0), (4096, 0), (65_536, 0), (65_537, 0), (10, 500_000), (300_000, 1)]);
+    let scanned = scan_bytes(&image.bytes, &header(1));
     assert_eq!(scanned.found.len(), 6);
     assert_eq!(scanned.suspect_pages, 0);
-    assert_eq!(scanned.end as usize, built.bytes.len() - 16 * PAGE_BYTES as usize);
-    check_found(&built, &built.bytes, &scanned.found);
+    assert_eq!(scanned.end as usize, image.bytes.len() - 16 * PAGE_BYTES as usize);
+    check_found(&image, &image.bytes, &scanned.found);
 }
 
 #[test]
 fn every_torn_page_of_an_extent_is_noticed() {
-    let built = build(&[(150_000, 0)]);
-    let (offset, size, _) = &built.blocks[&10];
+    let image = build(&[(150_000, 0)]);
+    let (offset, size, _) = &image.blocks[&10];
     for page in (*offset..offset + size).step_by(PAGE_BYTES as usize) {
-        let mut bytes = built.bytes.clone();
+        let mut bytes = image.bytes.clone();
         bytes[page..page + PAGE_BYTES as usize].fill(0);
         let scanned = scan_bytes(&bytes, &header(1));
         assert!(scanned.found.is_empty(), "page at {page}");
@@ -215,14 +229,15 @@ fn every_torn_page_of_an_extent_is_noticed() {
 #[test]
 fn bytes_of_a_former_file_or_of_another_place_do_not_pass() {
     // The same container and generation with another salt, as left by an earlier file on the disk.
-    let built = build(&[(5000, 0), (100_000, 0)]);
-    let scanned = scan_bytes(&built.bytes, &header(2));
+    let image = build(&[(5000, 0), (100_000, 0)]);
+    let scanned = scan_bytes(&image.bytes, &header(2));
     assert!(scanned.found.is_empty());
     assert!(scanned.suspect_pages > 0);
+
     // The same bytes one page further on, as after a misdirected write.
     let mut moved = header(1).encode();
     moved.resize(rules().first_extent() as usize + PAGE_BYTES as usize, 0);
-    moved.extend_from_slice(&built.bytes[rules().first_extent() as usize..]);
+    moved.extend_from_slice(&image.bytes[rules().first_extent() as usize..]);
     assert!(scan_bytes(&moved, &header(1)).found.is_empty());
 }
 
@@ -241,10 +256,12 @@ fn data_that_imitates_extents_does_not_pass() {
         let bytes = extent(&forged, 77, 5, b"never written by anyone", 23, offset as u64);
         data.extend_from_slice(&bytes);
     }
+
     let real = extent(&mine, 10, 1, &data, data.len() as u64, start as u64);
     let mut bytes = mine.encode();
     bytes.resize(start, 0);
     bytes.extend_from_slice(&real);
+
     assert_eq!(scan_bytes(&bytes, &mine).found.len(), 1, "whole, it is one block");
     bytes[start..start + page].fill(0);
     let torn = scan_bytes(&bytes, &mine);
@@ -254,16 +271,17 @@ fn data_that_imitates_extents_does_not_pass() {
 
 #[test]
 fn known_extents_are_stepped_over_and_never_overlapped() {
-    let built = build(&[(5000, 0), (100_000, 0), (5000, 0)]);
-    let (offset, size, _) = &built.blocks[&11];
+    let image = build(&[(5000, 0), (100_000, 0), (5000, 0)]);
+    let (offset, size, _) = &image.blocks[&11];
     let known = [(*offset as u64, *size as u64)];
-    let scanned = scan(&*file_of(&built.bytes), &header(1), rules(), 0, &known).unwrap();
+    let scanned = scan(&*file_of(&image.bytes), &header(1), rules(), 0, &known).unwrap();
     let mut found: Vec<u64> = scanned.found.keys().map(|local| local.0).collect();
     found.sort_unstable();
     assert_eq!(found, [10, 12]);
+
     // An extent that would reach into a known one is not accepted.
     let inside = [(*offset as u64 + PAGE_BYTES, PAGE_BYTES)];
-    let scanned = scan(&*file_of(&built.bytes), &header(1), rules(), 0, &inside).unwrap();
+    let scanned = scan(&*file_of(&image.bytes), &header(1), rules(), 0, &inside).unwrap();
     assert!(!scanned.found.contains_key(&LocalId(11)));
     assert!(scanned.suspect_pages > 0);
 }

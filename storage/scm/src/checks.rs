@@ -1,9 +1,9 @@
 //! Finds blocks that replicas cannot return, for operators.
 //!
 //! ```text
-//!   OM --CheckBlocks--> [waits here] --with a heartbeat's answer--> each datanode with a VALID replica
+//!   OM --CheckBlocks--> [waits here] --heartbeat response--> each datanode with a VALID replica
 //!                                                                       |
-//!   operator <--ListUnreadableBlocks-- what no replica can give <--unreadable blocks in its reports
+//!   operator <--ListUnreadableBlocks-- what no replica can read <-- its reports
 //! ```
 //!
 //! Only the leader's memory holds this. OM asks again each day and after each change of its leader,
@@ -23,9 +23,9 @@ use wire::scm::{
 };
 use wire::status::{Failure, Status};
 
-use crate::leader::Leader;
-use crate::prepare::Scene;
-use crate::replication::Standing;
+use crate::leader::ScmLeader;
+use crate::prepare::ClusterView;
+use crate::replication::ReplicaHealth;
 use crate::schema::{ContainerRow, container};
 use crate::server::Scm;
 
@@ -33,28 +33,28 @@ use crate::server::Scm;
 const WAITING_MAX: usize = 256;
 /// A check is dropped after this many milliseconds. Its datanodes are away, and its list is getting
 /// old.
-const WAITING_MS: u64 = 60_000;
+const CHECK_TIMEOUT_MS: u64 = 60_000;
 /// Maximum number of checks in the answer to one heartbeat.
-const TOLD_AT_ONCE_MAX: usize = 4;
+const HEARTBEAT_CHECKS_MAX: usize = 4;
 /// Maximum number of containers to remember that are gone although blocks in them are in use.
 const GONE_MAX: usize = 10_000;
 
 /// What a leader remembers of checks.
 #[derive(Default)]
-pub(crate) struct Checks {
-    waiting: VecDeque<Waiting>,
+pub(crate) struct BlockChecks {
+    waiting: VecDeque<PendingBlockCheck>,
     /// Blocks that OM uses, in containers that SCM does not have. Only an old backup of OM leads to
     /// that.
     gone: BTreeMap<ContainerId, BTreeSet<LocalId>>,
 }
 
-struct Waiting {
+struct PendingBlockCheck {
     check: CheckBlocks,
     since_ms: u64,
-    told: BTreeSet<DatanodeId>,
+    sent_to: BTreeSet<DatanodeId>,
 }
 
-impl Checks {
+impl BlockChecks {
     fn note_gone(&mut self, check: &CheckBlocks) {
         if self.gone.len() >= GONE_MAX && !self.gone.contains_key(&check.container) {
             return;
@@ -72,28 +72,33 @@ impl Checks {
     /// that are over.
     fn due(
         &mut self,
-        scene: &Scene<'_, impl Rows>,
+        cluster: &ClusterView<'_, impl Rows>,
         datanode: DatanodeId,
         term: u64,
     ) -> Vec<DatanodeCommand> {
         let mut commands = Vec::new();
         self.waiting.retain_mut(|waiting| {
             let id = waiting.check.container;
-            let row = match container(scene.rows, id) {
+            let row = match container(cluster.rows, id) {
                 Ok(Some(row)) => row,
                 Ok(None) => return false,
                 // The other checks and the heartbeat must not fail with this one. OM asks for it
                 // again.
                 Err(error) => {
-                    tracing::error!(container = %id, %error, "the blocks of a container cannot be checked");
+                    tracing::error!(
+                        container = %id,
+                        %error,
+                        "the blocks of a container cannot be checked"
+                    );
                     return false;
                 }
             };
+
             let here = row.valid().find(|replica| replica.datanode == datanode);
-            let report = here.and_then(|here| scene.fleet.report(datanode, id, here.generation));
+            let report = here.and_then(|here| cluster.fleet.report(datanode, id, here.generation));
             if let Some(report) = report
-                && commands.len() < TOLD_AT_ONCE_MAX
-                && waiting.told.insert(datanode)
+                && commands.len() < HEARTBEAT_CHECKS_MAX
+                && waiting.sent_to.insert(datanode)
             {
                 commands.push(DatanodeCommand {
                     container: id,
@@ -102,8 +107,10 @@ impl Checks {
                     action: DatanodeAction::CheckBlocks(waiting.check.clone()),
                 });
             }
-            let is_told = row.valid().all(|replica| waiting.told.contains(&replica.datanode));
-            !is_told && (scene.now_ns / 1_000_000).saturating_sub(waiting.since_ms) < WAITING_MS
+
+            let is_sent = row.valid().all(|replica| waiting.sent_to.contains(&replica.datanode));
+            !is_sent
+                && (cluster.now_ns / 1_000_000).saturating_sub(waiting.since_ms) < CHECK_TIMEOUT_MS
         });
         commands
     }
@@ -113,12 +120,13 @@ impl Scm {
     /// Accepts a list of blocks from OM, for the datanodes that should have them.
     pub(crate) async fn check_blocks(
         &self,
-        leader: &Leader,
+        leader: &ScmLeader,
         check: CheckBlocks,
     ) -> Result<(), Failure> {
         let view = self.read().await?;
         let row = container(&*view, check.container)
             .map_err(|error| crate::error::store_failure(&error))?;
+
         let mut checks = leader.checks.lock();
         if row.is_none_or(|row| {
             matches!(row.state, ContainerState::Deleting | ContainerState::Deleted)
@@ -126,6 +134,7 @@ impl Scm {
             checks.note_gone(&check);
             return Ok(());
         }
+
         if checks.waiting.len() >= WAITING_MAX {
             return Err(Failure::new(
                 Status::Retry,
@@ -133,28 +142,28 @@ impl Scm {
             ));
         }
         let since_ms = self.clock().steady_ns() / 1_000_000;
-        checks.waiting.push_back(Waiting { check, since_ms, told: BTreeSet::new() });
+        checks.waiting.push_back(PendingBlockCheck { check, since_ms, sent_to: BTreeSet::new() });
         Ok(())
     }
 
     /// Returns the checks that were not sent to a datanode yet.
     pub(crate) fn due_checks(
         &self,
-        leader: &Leader,
+        leader: &ScmLeader,
         datanode: DatanodeId,
     ) -> Result<Vec<DatanodeCommand>, Failure> {
         if leader.checks.lock().waiting.is_empty() {
             return Ok(Vec::new());
         }
         let view = self.view()?;
-        self.decide(leader, &view, |scene| {
-            Ok(leader.checks.lock().due(scene, datanode, leader.term))
+        self.decide(leader, &view, |cluster| {
+            Ok(leader.checks.lock().due(cluster, datanode, leader.term))
         })
     }
 
     pub(crate) async fn list_unreadable(
         &self,
-        leader: &Leader,
+        leader: &ScmLeader,
         request: ListUnreadableBlocks,
     ) -> Result<Vec<BlockId>, Failure> {
         let view = self.read().await?;
@@ -165,6 +174,7 @@ impl Scm {
         let in_containers = |id: ContainerId, locals: Vec<LocalId>| {
             locals.into_iter().map(move |local| BlockId { container: id, local })
         };
+
         let mut found: Vec<BlockId> = leader
             .checks
             .lock()
@@ -175,23 +185,25 @@ impl Scm {
             .filter(is_wanted)
             .take(max)
             .collect();
+
         let mut count = 0;
-        self.look_at_each(leader, &view, ContainerId(before), |scene, id, row| {
+        self.visit_containers(leader, &view, ContainerId(before), |cluster, id, row| {
             let blocks =
-                in_containers(id, scene.damaged_blocks(id, row, request.scope)).filter(is_wanted);
+                in_containers(id, cluster.damaged_blocks(id, row, request.scope)).filter(is_wanted);
             let known = found.len();
             found.extend(blocks.take(max - count));
             count += found.len() - known;
             if count < max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })
         .await?;
+
         found.sort_unstable();
         found.truncate(max);
         Ok(found)
     }
 }
 
-impl<R: Rows> Scene<'_, R> {
+impl<R: Rows> ClusterView<'_, R> {
     fn damaged_blocks(
         &self,
         id: ContainerId,
@@ -236,7 +248,10 @@ impl<R: Rows> Scene<'_, R> {
         }
         let mut common: Option<Vec<LocalId>> = None;
         for replica in row.valid() {
-            if matches!(self.standing(id, row, replica), Standing::Gone | Standing::Dead { .. }) {
+            if matches!(
+                self.replica_health(id, row, replica),
+                ReplicaHealth::Gone | ReplicaHealth::Dead { .. }
+            ) {
                 continue;
             }
             let report = self.fleet.report(replica.datanode, id, replica.generation);
@@ -289,8 +304,9 @@ mod tests {
             closing_ms: 0,
             last_generation: Generation(1),
         };
+
         let mut store = MemoryStore::new(TABLES);
-        let mut checks = Checks::default();
+        let mut checks = BlockChecks::default();
         for id in (1..=3).map(ContainerId) {
             store.write(|batch| save(batch, CONTAINER, &id.to_be_bytes(), &row)).unwrap();
             let check = CheckBlocks {
@@ -299,10 +315,15 @@ mod tests {
                 last: LocalId(1),
                 live: Vec::new(),
             };
-            checks.waiting.push_back(Waiting { check, since_ms: 0, told: BTreeSet::new() });
+            checks.waiting.push_back(PendingBlockCheck {
+                check,
+                since_ms: 0,
+                sent_to: BTreeSet::new(),
+            });
         }
+
         store.corrupt_row(CONTAINER, &ContainerId(2).to_be_bytes());
-        let scene = Scene {
+        let cluster = ClusterView {
             rows: &store.view(),
             fleet: &Fleet::new(0),
             config: &ScmConfig::new("unused".into(), ClusterId::default()),
@@ -310,8 +331,9 @@ mod tests {
             now_ms: 0,
             now_ns: 0,
         };
+
         // The datanode has not reported its replicas yet, so the checks wait for it.
-        assert!(checks.due(&scene, datanode, 1).is_empty());
+        assert!(checks.due(&cluster, datanode, 1).is_empty());
         let left: Vec<u64> =
             checks.waiting.iter().map(|waiting| waiting.check.container.0).collect();
         assert_eq!(left, [1, 3]);

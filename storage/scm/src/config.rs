@@ -15,8 +15,8 @@ pub struct ScmConfig {
     pub dir: PathBuf,
     /// A disk to use in place of `dir`, for simulated machines.
     pub disk: Option<Arc<dyn DiskIo>>,
-    /// This replica's place in SCM's group.
-    pub place: consensus::ReplicaConfig,
+    /// This replica's identity and peers in SCM's Raft group.
+    pub replica: consensus::ReplicaConfig,
     /// The registry of the node, in which the workers run.
     pub workers: Arc<Workers>,
     /// The id of the cluster. Datanodes of other clusters are refused.
@@ -59,7 +59,7 @@ pub struct ScmConfig {
     pub maintenance_replicas: usize,
     /// Maximum number of containers visited in one step. 4096 take about 10 ms, and heartbeats wait
     /// meanwhile.
-    pub look_step: usize,
+    pub scan_batch_size: usize,
     /// Interval between new block token keys. 24 h, so that a stolen key is not useful for long.
     pub token_key_rotation_ms: u64,
     /// Size of a log segment. 16 MiB, because SCM logs little.
@@ -74,7 +74,7 @@ impl ScmConfig {
         Self {
             dir,
             disk: None,
-            place: consensus::ReplicaConfig::default(),
+            replica: consensus::ReplicaConfig::default(),
             workers: Arc::default(),
             cluster,
             container_bytes_max: 5 << 30,
@@ -90,7 +90,7 @@ impl ScmConfig {
             repair_bandwidth: 256 << 20,
             copy_silence_ms: 2 * 60 * 1000,
             maintenance_replicas: 2,
-            look_step: 4096,
+            scan_batch_size: 4096,
             token_key_rotation_ms: 24 * 60 * 60 * 1000,
             log_segment_bytes: 16 << 20,
             cache_bytes: 16 << 20,
@@ -99,7 +99,7 @@ impl ScmConfig {
 
     /// Returns the free space below which a container is closed: one block, but at most a tenth of
     /// the container.
-    pub(crate) fn room_min(&self) -> u64 {
+    pub(crate) fn free_bytes_min(&self) -> u64 {
         BLOCK_BYTES_MAX.min(self.container_bytes_max / 10)
     }
 

@@ -37,26 +37,26 @@ pub enum Liveness {
 const CLOCK_OFF_MIN: u32 = 3;
 
 /// Names a replica on a datanode: its container and its generation.
-pub(crate) type Life = (ContainerId, Generation);
+pub(crate) type StoredReplicaId = (ContainerId, Generation);
 
 /// A datanode as this leader knows it, since the datanode's last start.
 #[derive(Debug)]
-pub(crate) struct Node {
+pub(crate) struct RegisteredDatanode {
     pub(crate) incarnation: u64,
     pub(crate) address: DatanodeAddress,
-    heard_ns: u64,
+    last_report_ns: u64,
     /// The number of the newest report received.
     sequence: u64,
-    /// When a writer last complained of it.
+    /// When a writer last failed there.
     failed_ns: Option<u64>,
     /// Number of reports in a row that showed a wall clock far from ours.
     clock_off: u32,
     pub(crate) disks: Vec<DiskReport>,
-    replicas: BTreeMap<Life, ReplicaReport>,
+    replicas: BTreeMap<StoredReplicaId, ReplicaReport>,
     /// Reported replicas that may not belong to their container. This is still to be checked.
-    suspects: BTreeSet<Life>,
+    suspects: BTreeSet<StoredReplicaId>,
     /// When an order about a replica was last sent to it, by kind of order.
-    ordered_ns: BTreeMap<(Life, OrderKind), u64>,
+    ordered_ns: BTreeMap<(StoredReplicaId, OrderKind), u64>,
     /// The last deletion transaction sent to it, and when.
     pub(crate) deletion_sent: BTreeMap<ContainerId, (u64, u64)>,
 }
@@ -84,14 +84,14 @@ pub(crate) struct CopyProgress {
 pub(crate) struct Fleet {
     /// When this leader began. Silence counts from then.
     since_ns: u64,
-    nodes: BTreeMap<DatanodeId, Node>,
-    copies: BTreeMap<(DatanodeId, Life), CopyProgress>,
+    nodes: BTreeMap<DatanodeId, RegisteredDatanode>,
+    copies: BTreeMap<(DatanodeId, StoredReplicaId), CopyProgress>,
     pub(crate) read_backs: ReadBacks,
 }
 
 /// What a datanode reports of itself, in registrations and heartbeats alike.
 #[derive(Debug)]
-pub(crate) struct News {
+pub(crate) struct DatanodeReport {
     pub(crate) incarnation: u64,
     pub(crate) disks: Vec<DiskReport>,
     pub(crate) replicas: Vec<ReplicaReport>,
@@ -101,10 +101,10 @@ pub(crate) struct News {
     pub(crate) sequence: u64,
 }
 
-impl Node {
+impl RegisteredDatanode {
     /// Whether a newer report has arrived before. The network may deliver a report late, or twice.
-    fn is_past(&self, news: &News) -> bool {
-        news.sequence > 0 && news.sequence <= self.sequence
+    fn is_outdated(&self, node_report: &DatanodeReport) -> bool {
+        node_report.sequence > 0 && node_report.sequence <= self.sequence
     }
 }
 
@@ -120,66 +120,82 @@ impl Fleet {
     }
 
     /// Records the full report of a datanode that has started, or that registers again.
-    pub(crate) fn register(&mut self, address: DatanodeAddress, news: News, now_ns: u64) {
+    pub(crate) fn register(
+        &mut self,
+        address: DatanodeAddress,
+        node_report: DatanodeReport,
+        now_ns: u64,
+    ) {
         let id = address.id;
         // Failures before a restart say nothing about the time after it.
-        let same_life = self.nodes.get(&id).filter(|node| node.incarnation == news.incarnation);
-        if same_life.is_some_and(|node| node.is_past(&news)) {
+        let same_incarnation =
+            self.nodes.get(&id).filter(|node| node.incarnation == node_report.incarnation);
+        if same_incarnation.is_some_and(|node| node.is_outdated(&node_report)) {
             return;
         }
-        let failed_ns = same_life.and_then(|node| node.failed_ns);
-        let mut node = Node {
-            incarnation: news.incarnation,
+
+        let failed_ns = same_incarnation.and_then(|node| node.failed_ns);
+        let mut node = RegisteredDatanode {
+            incarnation: node_report.incarnation,
             address,
-            heard_ns: now_ns,
-            sequence: news.sequence,
+            last_report_ns: now_ns,
+            sequence: node_report.sequence,
             failed_ns,
-            clock_off: u32::from(news.is_clock_off),
-            disks: news.disks,
+            clock_off: u32::from(node_report.is_clock_off),
+            disks: node_report.disks,
             replicas: BTreeMap::new(),
             suspects: BTreeSet::new(),
             ordered_ns: BTreeMap::new(),
             deletion_sent: BTreeMap::new(),
         };
-        for report in news.replicas {
-            node.take(report);
+
+        for report in node_report.replicas {
+            node.record(report);
         }
         self.nodes.insert(id, node);
     }
 
     /// Records reported changes. Returns false if this start of the datanode is unknown here: it
     /// must register again.
-    pub(crate) fn heartbeat(&mut self, id: DatanodeId, news: News, now_ns: u64) -> bool {
-        let found = self.nodes.get_mut(&id).filter(|node| node.incarnation == news.incarnation);
+    pub(crate) fn heartbeat(
+        &mut self,
+        id: DatanodeId,
+        node_report: DatanodeReport,
+        now_ns: u64,
+    ) -> bool {
+        let found =
+            self.nodes.get_mut(&id).filter(|node| node.incarnation == node_report.incarnation);
         let Some(node) = found else { return false };
-        if node.is_past(&news) {
+        if node.is_outdated(&node_report) {
             return true;
         }
-        node.heard_ns = now_ns;
-        node.sequence = news.sequence;
-        node.disks = news.disks;
-        node.clock_off = if news.is_clock_off { node.clock_off.saturating_add(1) } else { 0 };
-        for report in news.replicas {
-            node.take(report);
+
+        node.last_report_ns = now_ns;
+        node.sequence = node_report.sequence;
+        node.disks = node_report.disks;
+        node.clock_off =
+            if node_report.is_clock_off { node.clock_off.saturating_add(1) } else { 0 };
+        for report in node_report.replicas {
+            node.record(report);
         }
         true
     }
 
-    /// Records a writer's complaint. The datanode gets no new writes for a while, unless too few
-    /// others are left.
-    pub(crate) fn complain(&mut self, id: DatanodeId, now_ns: u64) {
+    /// Records that a writer failed there. The datanode gets no new writes for a while, unless too
+    /// few others are left.
+    pub(crate) fn record_write_failure(&mut self, id: DatanodeId, now_ns: u64) {
         if let Some(node) = self.nodes.get_mut(&id) {
             node.failed_ns = Some(now_ns);
         }
     }
 
     /// Returns the node, if it has registered in this term.
-    pub(crate) fn node(&self, id: DatanodeId) -> Option<&Node> {
+    pub(crate) fn node(&self, id: DatanodeId) -> Option<&RegisteredDatanode> {
         self.nodes.get(&id)
     }
 
     /// Like `node`, to record what was sent to it.
-    pub(crate) fn node_mut(&mut self, id: DatanodeId) -> Option<&mut Node> {
+    pub(crate) fn node_mut(&mut self, id: DatanodeId) -> Option<&mut RegisteredDatanode> {
         self.nodes.get_mut(&id)
     }
 
@@ -196,9 +212,9 @@ impl Fleet {
     /// Returns the report of the datanode's replica of a container, of any generation, if it can be
     /// read at least in part.
     pub(crate) fn stored(&self, id: DatanodeId, container: ContainerId) -> Option<&ReplicaReport> {
-        let lives = self.nodes.get(&id)?.replicas.range((container, Generation(0))..);
+        let replicas = self.nodes.get(&id)?.replicas.range((container, Generation(0))..);
         let mut reports =
-            lives.map(|(_, report)| report).take_while(|report| report.container == container);
+            replicas.map(|(_, report)| report).take_while(|report| report.container == container);
         reports.find(|report| {
             matches!(report.condition, ReplicaCondition::Whole | ReplicaCondition::CopyVerified)
         })
@@ -213,8 +229,9 @@ impl Fleet {
         generation: Generation,
     ) -> bool {
         let Some(node) = self.nodes.get(&id) else { return false };
-        let mut lives = node.replicas.range((container, Generation(0))..=(container, generation));
-        lives.any(|(_, report)| report.condition != ReplicaCondition::Dropped)
+        let mut replicas =
+            node.replicas.range((container, Generation(0))..=(container, generation));
+        replicas.any(|(_, report)| report.condition != ReplicaCondition::Dropped)
     }
 
     /// Forgets the datanode.
@@ -225,8 +242,8 @@ impl Fleet {
     /// Returns how long the datanode has been silent. If it is silent since this leader began,
     /// counts from then.
     pub(crate) fn silence_ms(&self, id: DatanodeId, now_ns: u64) -> u64 {
-        let heard_ns = self.nodes.get(&id).map_or(self.since_ns, |node| node.heard_ns);
-        now_ns.saturating_sub(heard_ns) / 1_000_000
+        let last_report_ns = self.nodes.get(&id).map_or(self.since_ns, |node| node.last_report_ns);
+        now_ns.saturating_sub(last_report_ns) / 1_000_000
     }
 
     /// Classifies how long the datanode has been silent.
@@ -248,12 +265,13 @@ impl Fleet {
     /// Whether new writes may go there: it has just reported, its clock is right, and no writer has
     /// just failed there.
     pub(crate) fn is_writable(&self, config: &ScmConfig, id: DatanodeId, now_ns: u64) -> bool {
-        self.is_speaking(config, id, now_ns) && self.complaint_ms(config, id, now_ns).is_none()
+        self.is_responsive(config, id, now_ns)
+            && self.write_failure_age_ms(config, id, now_ns).is_none()
     }
 
-    /// Returns how many milliseconds ago a writer complained of it. None if never, or too long ago
+    /// Returns how many milliseconds ago a writer failed there. None if never, or too long ago
     /// to count.
-    pub(crate) fn complaint_ms(
+    pub(crate) fn write_failure_age_ms(
         &self,
         config: &ScmConfig,
         id: DatanodeId,
@@ -265,20 +283,21 @@ impl Fleet {
     }
 
     /// Like `is_writable`, but a writer may just have failed there.
-    pub(crate) fn is_speaking(&self, config: &ScmConfig, id: DatanodeId, now_ns: u64) -> bool {
+    pub(crate) fn is_responsive(&self, config: &ScmConfig, id: DatanodeId, now_ns: u64) -> bool {
         let Some(node) = self.nodes.get(&id) else { return false };
         self.liveness(config, id, now_ns) == Liveness::Live && node.clock_off < CLOCK_OFF_MIN
     }
 
     /// Records the progress of a copy.
-    pub(crate) fn watch_copy(&mut self, id: DatanodeId, life: Life, now_ns: u64) {
-        let received_bytes = match self.report(id, life.0, life.1).map(|report| report.condition) {
-            Some(ReplicaCondition::Copying { received_bytes }) => received_bytes,
-            _ => 0,
-        };
+    pub(crate) fn watch_copy(&mut self, id: DatanodeId, replica_id: StoredReplicaId, now_ns: u64) {
+        let received_bytes =
+            match self.report(id, replica_id.0, replica_id.1).map(|report| report.condition) {
+                Some(ReplicaCondition::Copying { received_bytes }) => received_bytes,
+                _ => 0,
+            };
         let progress = self
             .copies
-            .entry((id, life))
+            .entry((id, replica_id))
             .or_insert(CopyProgress { received_bytes, moved_ns: now_ns });
         if received_bytes != progress.received_bytes {
             *progress = CopyProgress { received_bytes, moved_ns: now_ns };
@@ -286,18 +305,24 @@ impl Fleet {
     }
 
     /// Returns how long a copy has made no progress, in milliseconds.
-    pub(crate) fn copy_stalled_ms(&self, id: DatanodeId, life: Life, now_ns: u64) -> u64 {
-        let moved_ns = self.copies.get(&(id, life)).map_or(now_ns, |progress| progress.moved_ns);
+    pub(crate) fn copy_stalled_ms(
+        &self,
+        id: DatanodeId,
+        replica_id: StoredReplicaId,
+        now_ns: u64,
+    ) -> u64 {
+        let moved_ns =
+            self.copies.get(&(id, replica_id)).map_or(now_ns, |progress| progress.moved_ns);
         now_ns.saturating_sub(moved_ns) / 1_000_000
     }
 
     /// Forgets copies that have ended.
-    pub(crate) fn keep_copies(&mut self, is_copy: impl Fn(DatanodeId, Life) -> bool) {
-        self.copies.retain(|(id, life), _| is_copy(*id, *life));
+    pub(crate) fn keep_copies(&mut self, is_copy: impl Fn(DatanodeId, StoredReplicaId) -> bool) {
+        self.copies.retain(|(id, replica_id), _| is_copy(*id, *replica_id));
     }
 }
 
-impl Node {
+impl RegisteredDatanode {
     /// Returns the free bytes on working disks. None if no disk works.
     pub(crate) fn available_bytes(&self) -> Option<u64> {
         let working = self.disks.iter().filter(|disk| !disk.is_failed);
@@ -311,28 +336,28 @@ impl Node {
     }
 
     /// Returns reported replicas that may not belong to their container.
-    pub(crate) fn suspects(&self) -> impl Iterator<Item = Life> {
+    pub(crate) fn suspects(&self) -> impl Iterator<Item = StoredReplicaId> {
         self.suspects.iter().copied()
     }
 
     /// Records that a suspect replica has been checked.
-    pub(crate) fn clear_suspect(&mut self, life: Life) {
-        self.suspects.remove(&life);
+    pub(crate) fn clear_suspect(&mut self, replica_id: StoredReplicaId) {
+        self.suspects.remove(&replica_id);
     }
 
     /// Forgets what it reported of a replica.
-    pub(crate) fn forget(&mut self, life: Life) {
-        self.replicas.remove(&life);
+    pub(crate) fn forget(&mut self, replica_id: StoredReplicaId) {
+        self.replicas.remove(&replica_id);
     }
 
     /// Returns when this order was last sent to it.
-    pub(crate) fn ordered_ns(&self, life: Life, kind: OrderKind) -> Option<u64> {
-        self.ordered_ns.get(&(life, kind)).copied()
+    pub(crate) fn ordered_ns(&self, replica_id: StoredReplicaId, kind: OrderKind) -> Option<u64> {
+        self.ordered_ns.get(&(replica_id, kind)).copied()
     }
 
     /// Records that an order was sent.
-    pub(crate) fn note_order(&mut self, life: Life, kind: OrderKind, now_ns: u64) {
-        self.ordered_ns.insert((life, kind), now_ns);
+    pub(crate) fn note_order(&mut self, replica_id: StoredReplicaId, kind: OrderKind, now_ns: u64) {
+        self.ordered_ns.insert((replica_id, kind), now_ns);
     }
 
     /// Forgets orders that were sent `age_ns` ago or earlier.
@@ -341,7 +366,7 @@ impl Node {
         self.deletion_sent.retain(|_, (_, sent)| now_ns.saturating_sub(*sent) < age_ns);
     }
 
-    fn take(&mut self, report: ReplicaReport) {
+    fn record(&mut self, report: ReplicaReport) {
         let (container, generation) = (report.container, report.generation);
         let is_alone = matches!(
             report.condition,
@@ -351,16 +376,17 @@ impl Node {
             // A verified copy replaces what was there before, and a drop removes everything up to
             // its generation.
             let older = self.replicas.range((container, Generation(0))..(container, generation));
-            let older: Vec<Life> = older.map(|(life, _)| *life).collect();
-            for life in older {
-                self.replicas.remove(&life);
+            let older: Vec<StoredReplicaId> = older.map(|(replica_id, _)| *replica_id).collect();
+            for replica_id in older {
+                self.replicas.remove(&replica_id);
             }
         } else {
             // If this is a failed copy, the replica that it was to replace must be checked again.
             let older = self.replicas.range((container, Generation(0))..(container, generation));
-            let older: Vec<Life> = older.map(|(life, _)| *life).collect();
+            let older: Vec<StoredReplicaId> = older.map(|(replica_id, _)| *replica_id).collect();
             self.suspects.extend(older);
         }
+
         self.suspects.insert((container, generation));
         self.replicas.insert((container, generation), report);
     }
@@ -374,7 +400,7 @@ mod tests {
 
     use super::*;
 
-    fn news(sequence: u64, block_count: u64) -> News {
+    fn node_report(sequence: u64, block_count: u64) -> DatanodeReport {
         let report = ReplicaReport {
             container: ContainerId(1),
             generation: Generation(1),
@@ -389,7 +415,7 @@ mod tests {
             disk: String::new(),
             unreadable: Vec::new(),
         };
-        News {
+        DatanodeReport {
             incarnation: 7,
             disks: Vec::new(),
             replicas: vec![report],
@@ -403,13 +429,13 @@ mod tests {
         let id = DatanodeId(Uuid::from_u128(1));
         let address = DatanodeAddress { id, address: None };
         let mut fleet = Fleet::new(0);
-        fleet.register(address.clone(), news(1, 0), 1);
-        assert!(fleet.heartbeat(id, news(3, 1), 2));
-        assert!(fleet.heartbeat(id, news(2, 0), 3), "it is answered as ever");
-        fleet.register(address, news(1, 0), 4);
+        fleet.register(address.clone(), node_report(1, 0), 1);
+        assert!(fleet.heartbeat(id, node_report(3, 1), 2));
+        assert!(fleet.heartbeat(id, node_report(2, 0), 3), "it is answered as ever");
+        fleet.register(address, node_report(1, 0), 4);
         let report = fleet.report(id, ContainerId(1), Generation(1)).unwrap();
         assert_eq!(report.block_count, 1);
-        assert!(fleet.heartbeat(id, news(4, 2), 5));
+        assert!(fleet.heartbeat(id, node_report(4, 2), 5));
         assert_eq!(fleet.report(id, ContainerId(1), Generation(1)).unwrap().block_count, 2);
     }
 
@@ -418,9 +444,13 @@ mod tests {
         let id = DatanodeId(Uuid::from_u128(1));
         let config = ScmConfig::new("unused".into(), wire::ids::ClusterId(Uuid::from_u128(9)));
         let mut fleet = Fleet::new(0);
-        fleet.register(DatanodeAddress { id, address: None }, news(1, 0), 1);
+        fleet.register(DatanodeAddress { id, address: None }, node_report(1, 0), 1);
         let mut is_writable_after = |sequence, is_clock_off| {
-            fleet.heartbeat(id, News { is_clock_off, ..news(sequence, 0) }, sequence);
+            fleet.heartbeat(
+                id,
+                DatanodeReport { is_clock_off, ..node_report(sequence, 0) },
+                sequence,
+            );
             fleet.is_writable(&config, id, sequence)
         };
         assert!(is_writable_after(2, true));

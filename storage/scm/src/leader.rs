@@ -1,7 +1,7 @@
 //! What the leader of one term knows and does: the fleet, decisions on reports, the regular pass
 //! over all containers.
 //!
-//! Every term begins with a fresh `Leader` and its workers. When the term ends, they are
+//! Every term begins with a fresh `ScmLeader` and its workers. When the term ends, they are
 //! aborted at whatever step they are. That is harmless, because every step is a logged command that
 //! `apply` checks. In a new term all timers start anew, nodes are unknown until they have
 //! registered, and earlier reports do not count.
@@ -28,15 +28,15 @@ use wire::limits::CLOCK_SKEW_MS;
 use wire::scm::DatanodeCommand;
 use wire::status::Failure;
 
-use crate::checks::Checks;
+use crate::checks::BlockChecks;
 use crate::command::{self, Command};
 use crate::config::TOKEN_KEY_PUBLISH_MS;
 use crate::error::store_failure;
 use crate::fleet::Fleet;
 use crate::metrics;
-use crate::orders::{Voice, note_orders};
-use crate::prepare::{Scene, datanodes};
-use crate::replication::{Findings, next_operational, watch_copies};
+use crate::orders::{CommandSigner, note_orders};
+use crate::prepare::{ClusterView, datanodes};
+use crate::replication::{ReplicationFindings, next_operational, watch_copies};
 use crate::schema::{
     CONTAINER, ContainerRow, META, active_containers, containers_with_deletions, load, meta,
     parse_number, scan, tended_containers,
@@ -46,22 +46,22 @@ use crate::state::{Reply, live_keys};
 use crate::worker_reports::WorkerReports;
 
 /// What the leader of one term remembers.
-pub(crate) struct Leader {
+pub(crate) struct ScmLeader {
     pub(crate) term: u64,
     pub(crate) fleet: Mutex<Fleet>,
     /// Allows one grant at a time. Two at once would each open a container where one is enough.
     pub(crate) granting: tokio::sync::Mutex<()>,
     /// Allows one pass over the reports at a time. Two at once could each give up a replica that
     /// the other counts on.
-    attending: tokio::sync::Mutex<()>,
+    reconciling: tokio::sync::Mutex<()>,
     /// Allows one change of a datanode's state at a time. What follows from one request must not
     /// undo the next.
-    pub(crate) wishing: tokio::sync::Mutex<()>,
+    pub(crate) changing_datanode: tokio::sync::Mutex<()>,
     /// Allows one new token key at a time.
     rotating: tokio::sync::Mutex<()>,
-    pass: Mutex<Pass>,
+    pass: Mutex<ContainerPass>,
     /// Blocks that datanodes are asked to check.
-    pub(crate) checks: Mutex<Checks>,
+    pub(crate) checks: Mutex<BlockChecks>,
     /// Wakes [`Repair`].
     pass_ended: Notify,
     pub(crate) worker_reports: Mutex<WorkerReports>,
@@ -69,25 +69,25 @@ pub(crate) struct Leader {
 
 /// The regular pass over all containers.
 #[derive(Default)]
-struct Pass {
+struct ContainerPass {
     /// The last container that was visited.
     after: ContainerId,
-    findings: Findings,
+    findings: ReplicationFindings,
     /// The findings of the last complete pass.
-    last: Option<Arc<Findings>>,
+    last: Option<Arc<ReplicationFindings>>,
     /// Whether copies may be begun for these findings. That is allowed once, and only before the
     /// next pass begins, because that pass must count them.
     is_repair_due: bool,
 }
 
-impl Leader {
+impl ScmLeader {
     pub(crate) fn new(term: u64, now_ns: u64) -> Self {
         Self {
             term,
             fleet: Mutex::new(Fleet::new(now_ns)),
             granting: tokio::sync::Mutex::default(),
-            attending: tokio::sync::Mutex::default(),
-            wishing: tokio::sync::Mutex::default(),
+            reconciling: tokio::sync::Mutex::default(),
+            changing_datanode: tokio::sync::Mutex::default(),
             rotating: tokio::sync::Mutex::default(),
             pass: Mutex::default(),
             checks: Mutex::default(),
@@ -97,14 +97,14 @@ impl Leader {
     }
 
     /// Returns what the last complete pass found.
-    pub(crate) fn findings(&self) -> Option<Arc<Findings>> {
+    pub(crate) fn findings(&self) -> Option<Arc<ReplicationFindings>> {
         self.pass.lock().last.clone()
     }
 
     /// Begins the pass anew, because an operator's request for a datanode has made its findings
     /// obsolete.
-    pub(crate) fn begin_pass_anew(&self) {
-        *self.pass.lock() = Pass::default();
+    pub(crate) fn restart_pass(&self) {
+        *self.pass.lock() = ContainerPass::default();
     }
 }
 
@@ -137,7 +137,7 @@ fn spec(scm: &Scm, name: &'static str, unit: &'static str) -> Spec {
 }
 
 /// Rotates token keys, acts on the datanodes' reports, and passes over all containers.
-struct ContainerMonitor(Arc<Leader>);
+struct ContainerMonitor(Arc<ScmLeader>);
 
 impl Worker for ContainerMonitor {
     type Owner = Scm;
@@ -153,7 +153,7 @@ impl Worker for ContainerMonitor {
 }
 
 /// Begins copies of the containers that the last pass found short of replicas.
-struct Repair(Arc<Leader>);
+struct Repair(Arc<ScmLeader>);
 
 impl Worker for Repair {
     type Owner = Scm;
@@ -164,14 +164,14 @@ impl Worker for Repair {
 
     async fn turn(&mut self, scm: &Arc<Scm>) -> Result<Progress, Failure> {
         let leader = &*self.0;
-        let _no_pass_meanwhile = leader.wishing.lock().await;
+        let _no_pass_meanwhile = leader.changing_datanode.lock().await;
         let Some(findings) = leader.findings() else { return Ok(Progress::done(0)) };
 
         let mut begun = 0;
         if std::mem::take(&mut leader.pass.lock().is_repair_due) {
             let seed = wire::random::u64();
-            let copies = scm.decide(leader, &scm.view()?, |scene| {
-                scene.begin_copies(&findings.shortages, seed)
+            let copies = scm.decide(leader, &scm.view()?, |cluster| {
+                cluster.begin_copies(&findings.shortages, seed)
             })?;
             begun = copies.len() as u64;
             scm.propose_all(copies).await?;
@@ -188,39 +188,41 @@ impl Worker for Repair {
 
 impl Scm {
     /// Does one round of regular work.
-    async fn tick(&self, leader: &Leader) -> Result<(), Failure> {
+    async fn tick(&self, leader: &ScmLeader) -> Result<(), Failure> {
         self.follow_clock_back().await?;
         self.rotate_token_keys(leader).await?;
+
         let view = self.view()?;
         let now_ns = self.clock().steady_ns();
         watch_copies(&mut leader.fleet.lock(), &view, now_ns)
             .map_err(|error| store_failure(&error))?;
-        self.propose_all(self.decide(leader, &view, |scene| scene.keep_unlisted())?).await?;
-        self.attend(leader, None).await?;
-        self.pass_on(leader).await?;
+        self.propose_all(self.decide(leader, &view, |cluster| cluster.keep_unlisted())?).await?;
+        self.reconcile(leader, None).await?;
+        self.advance_pass(leader).await?;
+
         let view = self.view()?;
         let active = active_containers(&view).map_err(|error| store_failure(&error))?;
         metrics::active_containers(active.len());
-        let live = self.decide(leader, &view, |scene| Ok(scene.candidates().len()))?;
+        let live = self.decide(leader, &view, |cluster| Ok(cluster.candidates().len()))?;
         metrics::live_datanodes(live);
         Ok(())
     }
 
     /// Proposes what the reports call for, in the given containers or wherever something is under
     /// way.
-    pub(crate) async fn attend(
+    pub(crate) async fn reconcile(
         &self,
-        leader: &Leader,
+        leader: &ScmLeader,
         containers: Option<BTreeSet<ContainerId>>,
     ) -> Result<(), Failure> {
-        let _one_at_a_time = leader.attending.lock().await;
+        let _one_at_a_time = leader.reconciling.lock().await;
         let view = self.view()?;
-        let commands = self.decide(leader, &view, |scene| {
+        let commands = self.decide(leader, &view, |cluster| {
             let containers = match containers {
                 Some(containers) => containers,
                 None => busy_containers(&view)?,
             };
-            scene.attention(containers)
+            cluster.reconcile_commands(containers)
         })?;
         drop(view);
         self.propose_all(commands).await
@@ -228,61 +230,65 @@ impl Scm {
 
     /// Takes the next step of the pass over all containers. After the last step, draws conclusions
     /// from the whole pass.
-    async fn pass_on(&self, leader: &Leader) -> Result<(), Failure> {
-        let no_wish_meanwhile = leader.wishing.lock().await;
+    async fn advance_pass(&self, leader: &ScmLeader) -> Result<(), Failure> {
+        let no_change_meanwhile = leader.changing_datanode.lock().await;
         let view = self.view()?;
         let after = leader.pass.lock().after;
-        let (to_attend, is_whole) = self.decide(leader, &view, |scene| {
-            let (rows, is_whole) = next_rows(&view, after, self.config().look_step)?;
-            let mut to_attend = Vec::new();
+
+        let (to_reconcile, is_last) = self.decide(leader, &view, |cluster| {
+            let (rows, is_last) = next_rows(&view, after, self.config().scan_batch_size)?;
+            let mut to_reconcile = Vec::new();
             let mut pass = leader.pass.lock();
             pass.is_repair_due = false;
             for (id, row) in &rows {
-                pass.findings.add(scene, *id, row);
-                if !scene.tend(*id, row).is_empty() {
-                    to_attend.push(*id);
+                pass.findings.add(cluster, *id, row);
+                if !cluster.replica_commands(*id, row).is_empty() {
+                    to_reconcile.push(*id);
                 }
             }
             pass.after = rows.last().map_or(ContainerId(0), |(id, _)| *id);
-            if is_whole {
-                *pass = Pass {
+            if is_last {
+                *pass = ContainerPass {
                     last: Some(Arc::new(std::mem::take(&mut pass.findings))),
-                    ..Pass::default()
+                    ..ContainerPass::default()
                 };
             }
-            Ok((to_attend, is_whole))
+            Ok((to_reconcile, is_last))
         })?;
         drop(view);
-        drop(no_wish_meanwhile);
-        for id in to_attend {
-            self.attend(leader, Some([id].into())).await?;
+        drop(no_change_meanwhile);
+
+        for id in to_reconcile {
+            self.reconcile(leader, Some([id].into())).await?;
         }
-        if is_whole {
+        if is_last {
             self.conclude_pass(leader).await?;
         }
         Ok(())
     }
 
-    async fn conclude_pass(&self, leader: &Leader) -> Result<(), Failure> {
+    async fn conclude_pass(&self, leader: &ScmLeader) -> Result<(), Failure> {
         // Lock first. A request that was under way has then discarded the findings that it made
         // obsolete.
-        let _no_wish_meanwhile = leader.wishing.lock().await;
+        let _no_change_meanwhile = leader.changing_datanode.lock().await;
         let Some(findings) = leader.findings() else { return Ok(()) };
         metrics::repair(&findings);
+
         let view = self.view()?;
         let seed = wire::random::u64();
-        let plan = self
-            .decide(leader, &view, |scene| scene.plan_read_backs(&findings.to_read_back, seed))?;
+        let plan = self.decide(leader, &view, |cluster| {
+            cluster.plan_read_backs(&findings.to_read_back, seed)
+        })?;
         leader.fleet.lock().read_backs.update(plan, self.clock().steady_ns());
         leader.pass.lock().is_repair_due = true;
         leader.pass_ended.notify_one();
 
-        let commands = self.decide(leader, &view, |scene| {
+        let commands = self.decide(leader, &view, |cluster| {
             let mut commands = Vec::new();
-            for (id, row) in &scene.nodes {
+            for (id, row) in &cluster.nodes {
                 let needing = findings.by_node.get(id).map_or(0, |counts| counts.1);
                 if let Some((operational, maintenance_until_ms)) =
-                    next_operational(row, needing, scene.now_ms)
+                    next_operational(row, needing, cluster.now_ms)
                 {
                     let command = command::SetDatanode {
                         datanode: *id,
@@ -312,16 +318,22 @@ impl Scm {
     /// Returns the orders for a datanode.
     pub(crate) fn orders(
         &self,
-        leader: &Leader,
+        leader: &ScmLeader,
         datanode: DatanodeId,
     ) -> Result<Vec<DatanodeCommand>, Failure> {
         let view = self.view()?;
         let keys = self.signing_keys(&view)?;
-        let voice = Voice { term: leader.term, key: keys.last() };
-        let orders = self.decide(leader, &view, |scene| scene.orders(datanode, &voice))?;
-        for (container, generation) in &orders.unheard_of {
+        let signer = CommandSigner { term: leader.term, key: keys.last() };
+        let orders = self.decide(leader, &view, |cluster| cluster.orders(datanode, &signer))?;
+
+        for (container, generation) in &orders.never_opened {
             let (container, generation) = (container.0, generation.0);
-            tracing::error!(%datanode, container, generation, "a replica of a container that was never opened: left alone");
+            tracing::error!(
+                %datanode,
+                container,
+                generation,
+                "a replica of a container that was never opened: left alone"
+            );
         }
         note_orders(&mut leader.fleet.lock(), datanode, &orders, self.clock().steady_ns());
         let mut commands = orders.commands;
@@ -331,22 +343,22 @@ impl Scm {
 
     /// Calls `visit` for every container after `after`, ascending, until it breaks. Works in steps.
     /// Between them the fleet is unlocked and other tasks can run, so that heartbeats are answered.
-    pub(crate) async fn look_at_each(
+    pub(crate) async fn visit_containers(
         &self,
-        leader: &Leader,
+        leader: &ScmLeader,
         view: &ReadView,
         mut after: ContainerId,
-        mut visit: impl FnMut(&Scene<'_, ReadView>, ContainerId, &ContainerRow) -> ControlFlow<()>
+        mut visit: impl FnMut(&ClusterView<'_, ReadView>, ContainerId, &ContainerRow) -> ControlFlow<()>
         + Send,
     ) -> Result<(), Failure> {
         loop {
-            let (rows, is_whole) = next_rows(view, after, self.config().look_step)
+            let (rows, is_last) = next_rows(view, after, self.config().scan_batch_size)
                 .map_err(|error| store_failure(&error))?;
-            let flow = self.decide(leader, view, |scene| {
-                Ok(rows.iter().try_for_each(|(id, row)| visit(scene, *id, row)))
+            let flow = self.decide(leader, view, |cluster| {
+                Ok(rows.iter().try_for_each(|(id, row)| visit(cluster, *id, row)))
             })?;
             match rows.last() {
-                Some((last, _)) if !is_whole && flow.is_continue() => after = *last,
+                Some((last, _)) if !is_last && flow.is_continue() => after = *last,
                 _ => return Ok(()),
             }
             tokio::task::yield_now().await;
@@ -356,13 +368,14 @@ impl Scm {
     /// Runs a decision on a view and the present state of the fleet.
     pub(crate) fn decide<T>(
         &self,
-        leader: &Leader,
+        leader: &ScmLeader,
         view: &ReadView,
-        decide: impl FnOnce(&Scene<'_, ReadView>) -> Result<T, StoreError>,
+        decide: impl FnOnce(&ClusterView<'_, ReadView>) -> Result<T, StoreError>,
     ) -> Result<T, Failure> {
         let nodes = datanodes(view).map_err(|error| store_failure(&error))?;
+
         let fleet = leader.fleet.lock();
-        let scene = Scene {
+        let cluster = ClusterView {
             rows: view,
             fleet: &fleet,
             config: self.config(),
@@ -370,11 +383,11 @@ impl Scm {
             now_ms: self.clock().now_ms(),
             now_ns: self.clock().steady_ns(),
         };
-        decide(&scene).map_err(|error| store_failure(&error))
+        decide(&cluster).map_err(|error| store_failure(&error))
     }
 
     /// Returns all live keys, with which datanodes check tokens. Makes a key if there is none yet.
-    pub(crate) async fn checking_keys(&self, leader: &Leader) -> Result<Vec<TokenKey>, Failure> {
+    pub(crate) async fn checking_keys(&self, leader: &ScmLeader) -> Result<Vec<TokenKey>, Failure> {
         for _ in 0..2 {
             let view = self.view()?;
             let keys =
@@ -415,7 +428,7 @@ impl Scm {
     }
 
     /// Makes a key if there is none, or if the newest is older than the rotation interval.
-    async fn rotate_token_keys(&self, leader: &Leader) -> Result<(), Failure> {
+    async fn rotate_token_keys(&self, leader: &ScmLeader) -> Result<(), Failure> {
         let _one_at_a_time = leader.rotating.lock().await;
         let view = self.view()?;
         let now_ms = self.clock().now_ms();
@@ -426,6 +439,7 @@ impl Scm {
         if due_ms.is_some_and(|due_ms| now_ms < due_ms) {
             return Ok(());
         }
+
         let last: Option<u64> =
             load(&view, META, meta::LAST_TOKEN_KEY).map_err(|error| store_failure(&error))?;
         let command = command::AddTokenKey {
@@ -449,18 +463,22 @@ fn busy_containers(rows: &impl Rows) -> Result<BTreeSet<ContainerId>, StoreError
     Ok(ids)
 }
 
-type Step = (Vec<(ContainerId, ContainerRow)>, bool);
+type ContainerRowBatch = (Vec<(ContainerId, ContainerRow)>, bool);
 
 /// Returns up to `max` more rows of a pass, and whether they are the last.
-fn next_rows(rows: &impl Rows, after: ContainerId, max: usize) -> Result<Step, StoreError> {
+fn next_rows(
+    rows: &impl Rows,
+    after: ContainerId,
+    max: usize,
+) -> Result<ContainerRowBatch, StoreError> {
     let mut found = Vec::new();
     let from = ContainerId(after.0.saturating_add(1)).to_be_bytes();
     scan(rows, CONTAINER, &from, None, |row_key, row: ContainerRow| {
         found.push((ContainerId(parse_number(CONTAINER, row_key)?), row));
         Ok(if found.len() < max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
     })?;
-    let is_whole = found.len() < max;
-    Ok((found, is_whole))
+    let is_last = found.len() < max;
+    Ok((found, is_last))
 }
 
 fn log_state_change(command: &Command) {
@@ -472,24 +490,44 @@ fn log_state_change(command: &Command) {
             tracing::info!(container = seal.container.0, "container closed")
         }
         Command::InvalidateReplicas(out) => {
-            tracing::info!(container = out.container.0, replicas = ?out.replicas, "leaving out replicas");
+            tracing::info!(
+                container = out.container.0,
+                replicas = ?out.replicas,
+                "leaving out replicas"
+            );
         }
         Command::BeginCopy(copy) => {
             let (source, target) = (copy.source.0, copy.target);
             tracing::info!(container = copy.container.0, %source, %target, "copying a replica");
         }
         Command::EndCopy(copy) => {
-            tracing::info!(container = copy.container.0, datanode = %copy.datanode, "a copy is verified");
+            tracing::info!(
+                container = copy.container.0,
+                datanode = %copy.datanode,
+                "a copy is verified"
+            );
         }
         Command::KeepReplica(keep) => {
-            tracing::info!(container = keep.container.0, replica = ?keep.replica, "kept a replica that does not count");
+            tracing::info!(
+                container = keep.container.0,
+                replica = ?keep.replica,
+                "kept a replica that does not count"
+            );
         }
         Command::ReinstateReplica(back) => {
             let (container, datanode) = (back.container.0, back.replica.0);
-            tracing::warn!(container, %datanode, "reinstated a replica that has the last copy of a block");
+            tracing::warn!(
+                container,
+                %datanode,
+                "reinstated a replica that has the last copy of a block"
+            );
         }
         Command::DeleteReplicas(drop) => {
-            tracing::info!(container = drop.container.0, replicas = ?drop.replicas, "dropping replicas");
+            tracing::info!(
+                container = drop.container.0,
+                replicas = ?drop.replicas,
+                "dropping replicas"
+            );
         }
         Command::SetDatanode(set) => {
             tracing::info!(datanode = %set.datanode, operational = ?set.operational, "datanode");

@@ -1,10 +1,10 @@
 //! The Storage Container Manager: containers, datanodes, leases, deletion transactions.
 //!
 //! ```text
-//!   OM, operators --calls----------+
-//!                                  v
-//!   datanode --heartbeat--> server --prepare, replication--> command --raft--> state (redb), on every replica
-//!                             |  ^                                                 |
+//!   OM, operators --calls------+
+//!                              v
+//!   datanode --heartbeat--> server --prepare, replication--> command --raft--> state (redb),
+//!                             |  ^                                             on every replica
 //!      orders <---------------+  +-- fleet (memory of one term: when datanodes reported, and what)
 //! ```
 //!

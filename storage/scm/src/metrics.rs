@@ -33,7 +33,7 @@ pub(crate) fn active_containers(count: usize) {
 }
 
 /// What the last pass over all containers found.
-pub(crate) fn repair(findings: &crate::replication::Findings) {
+pub(crate) fn repair(findings: &crate::replication::ReplicationFindings) {
     gauge!("scm_containers_missing_count").set(findings.missing as f64);
     gauge!("scm_containers_under_replicated_count").set(findings.under_replicated as f64);
     gauge!("scm_containers_over_replicated_count").set(findings.over_replicated as f64);

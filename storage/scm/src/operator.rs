@@ -19,9 +19,9 @@ use consensus::{Priority, ReadView, Rows, StoreError};
 use wire::block::{DatanodeAddress, Replication};
 use wire::ids::{ContainerId, DatanodeId};
 use wire::operator::{
-    CloseContainer, ContainerDetails, CopyInfo, DatanodeInfo, DatanodeWish, GetContainers,
+    CloseContainer, ContainerDetails, CopyInfo, DatanodeChange, DatanodeInfo, GetContainers,
     ListContainers, LivenessInfo, OperationalInfo, PAGE_MAX, PipelineInfo, RaiseReplication,
-    Raised, RepairInfo, ReplicaInfo, ScmOverview, SetDatanode,
+    RepairInfo, ReplicaInfo, ReplicationRaised, ScmOverview, SetDatanode,
 };
 use wire::scm::{ContainerState, ReplicaCondition};
 use wire::status::{Failure, Status};
@@ -29,10 +29,10 @@ use wire::status::{Failure, Status};
 use crate::command::{self, Command};
 use crate::error::store_failure;
 use crate::fleet::Liveness;
-use crate::leader::Leader;
-use crate::placement::{awaited, replicas_wanted};
-use crate::prepare::Scene;
-use crate::replication::{Findings, Standing};
+use crate::leader::ScmLeader;
+use crate::placement::{awaited, replicas_target};
+use crate::prepare::ClusterView;
+use crate::replication::{ReplicaHealth, ReplicationFindings};
 use crate::schema::{
     CONTAINER, ContainerRow, DELETION, LEASE, OperationalState, PIPELINE, PipelineRow,
     ReplicaState, active_containers, container, load, parse_number, scan, tended_containers,
@@ -47,81 +47,93 @@ const NAMED_MAX: usize = 5;
 const COMMAND_CONTAINERS_MAX: usize = 100;
 /// Maximum number of attempts to check and propose a request while requests for other datanodes
 /// interfere.
-const WISH_ATTEMPTS: usize = 8;
+const CHANGE_ATTEMPTS: usize = 8;
 /// How long to wait until a datanode that is to be forgotten is silent: it may have just been
 /// switched off. More than the default of `write_silence_ms`, less than callers wait for an answer.
-const LISTEN_MS: u64 = 6000;
+const SILENCE_TIMEOUT_MS: u64 = 6000;
 /// How often its silence is checked meanwhile.
-const LISTEN_STEP_MS: u64 = 200;
+const SILENCE_POLL_MS: u64 = 200;
 /// How often to look again for other replicas before containers are called lost, and the pause
 /// before each look.
-const HEARING_LOOKS: u32 = 6;
-const HEARING_PAUSE: Duration = Duration::from_secs(1);
+const LOSS_RECHECKS: u32 = 6;
+const LOSS_RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Scm {
     pub(crate) async fn list_datanodes(
         &self,
-        leader: &Leader,
+        leader: &ScmLeader,
     ) -> Result<Vec<DatanodeInfo>, Failure> {
         let view = self.read().await?;
-        let findings = self.look_at_all(leader, &view).await?;
-        self.decide(leader, &view, |scene| Ok(scene.datanode_infos(&findings)))
+        let findings = self.collect_findings(leader, &view).await?;
+        self.decide(leader, &view, |cluster| Ok(cluster.datanode_infos(&findings)))
     }
 
     pub(crate) async fn set_datanode(
         &self,
-        leader: &Leader,
+        leader: &ScmLeader,
         request: SetDatanode,
     ) -> Result<(), Failure> {
         let id = request.datanode;
         let now_ms = self.clock().now_ms();
         let (operational, maintenance_until_ms) = match request.wish {
-            DatanodeWish::Decommission => (OperationalState::Decommissioning, None),
-            DatanodeWish::Maintenance { until_ms: Some(until_ms) } if until_ms <= now_ms => {
+            DatanodeChange::Decommission => (OperationalState::Decommissioning, None),
+            DatanodeChange::Maintenance { until_ms: Some(until_ms) } if until_ms <= now_ms => {
                 return Err(Failure::new(
                     Status::Invalid,
                     "the maintenance would end before it begins",
                 ));
             }
-            DatanodeWish::Maintenance { until_ms } if request.force => {
+            DatanodeChange::Maintenance { until_ms } if request.force => {
                 (OperationalState::Maintenance, until_ms)
             }
-            DatanodeWish::Maintenance { until_ms } => {
+            DatanodeChange::Maintenance { until_ms } => {
                 (OperationalState::EnteringMaintenance, until_ms)
             }
-            DatanodeWish::Recommission => (OperationalState::InService, None),
-            DatanodeWish::Forget => {
-                self.check_wish(leader, &request).await?;
-                self.listen_for(leader, id).await?;
+            DatanodeChange::Recommission => (OperationalState::InService, None),
+            DatanodeChange::Forget => {
+                self.check_change(leader, &request).await?;
+                self.wait_for_silence(leader, id).await?;
                 // Meanwhile it may have become the last one to hold something.
-                self.check_wish(leader, &request).await?;
+                self.check_change(leader, &request).await?;
                 return self.forget_datanode(leader, id).await;
             }
         };
+
         {
-            let _no_step_meanwhile = leader.wishing.lock().await;
+            let _no_step_meanwhile = leader.changing_datanode.lock().await;
             let proposed =
-                self.propose_wish(leader, &request, operational, maintenance_until_ms).await;
+                self.propose_change(leader, &request, operational, maintenance_until_ms).await;
             // A pass under way has counted by the old state. So start anew, even if the proposal's
             // outcome is unknown.
-            leader.begin_pass_anew();
+            leader.restart_pass();
             proposed?;
         }
-        tracing::info!(datanode = %id, ?operational, is_forced = request.force, "an operator's wish for a datanode");
-        self.attend(leader, None).await
+
+        tracing::info!(
+            datanode = %id,
+            ?operational,
+            is_forced = request.force,
+            "an operator's wish for a datanode"
+        );
+        self.reconcile(leader, None).await
     }
 
     /// Refuses a request that would take redundancy away, unless forced. Returns the number of
     /// others in service.
-    async fn check_wish(&self, leader: &Leader, request: &SetDatanode) -> Result<u64, Failure> {
+    async fn check_change(
+        &self,
+        leader: &ScmLeader,
+        request: &SetDatanode,
+    ) -> Result<u64, Failure> {
         let id = request.datanode;
         let view = self.read().await?;
-        let (is_known, others) = self.decide(leader, &view, |scene| {
-            Ok((scene.nodes.contains_key(&id), scene.others_in_service(id)))
+        let (is_known, others) = self.decide(leader, &view, |cluster| {
+            Ok((cluster.nodes.contains_key(&id), cluster.others_in_service(id)))
         })?;
         if !is_known {
             return Err(Failure::new(Status::NotFound, format!("datanode {id} is not known")));
         }
+
         let refusal = if request.force {
             None
         } else {
@@ -135,16 +147,16 @@ impl Scm {
 
     /// Checks and proposes a request. Repeats this if other datanodes were taken out of service in
     /// between.
-    async fn propose_wish(
+    async fn propose_change(
         &self,
-        leader: &Leader,
+        leader: &ScmLeader,
         request: &SetDatanode,
         operational: OperationalState,
         maintenance_until_ms: Option<u64>,
     ) -> Result<(), Failure> {
         let takes_out = operational != OperationalState::InService && !request.force;
-        for _ in 0..WISH_ATTEMPTS {
-            let others = self.check_wish(leader, request).await?;
+        for _ in 0..CHANGE_ATTEMPTS {
+            let others = self.check_change(leader, request).await?;
             let command = command::SetDatanode {
                 datanode: request.datanode,
                 operational,
@@ -156,6 +168,7 @@ impl Scm {
                 return Ok(());
             }
         }
+
         Err(Failure::new(
             Status::Retry,
             "other datanodes are taken out of service at the same time: try again",
@@ -164,9 +177,9 @@ impl Scm {
 
     /// Waits until a datanode has been silent as long as a switched-off one. Fails if it sends a
     /// heartbeat.
-    async fn listen_for(&self, leader: &Leader, id: DatanodeId) -> Result<(), Failure> {
+    async fn wait_for_silence(&self, leader: &ScmLeader, id: DatanodeId) -> Result<(), Failure> {
         let mut silence_before_ms = 0;
-        for _ in 0..LISTEN_MS / LISTEN_STEP_MS {
+        for _ in 0..SILENCE_TIMEOUT_MS / SILENCE_POLL_MS {
             let silence_ms = leader.fleet.lock().silence_ms(id, self.clock().steady_ns());
             if silence_ms >= self.config().write_silence_ms {
                 return Ok(());
@@ -176,8 +189,9 @@ impl Scm {
                 break;
             }
             silence_before_ms = silence_ms;
-            tokio::time::sleep(Duration::from_millis(LISTEN_STEP_MS)).await;
+            tokio::time::sleep(Duration::from_millis(SILENCE_POLL_MS)).await;
         }
+
         let message = format!(
             "datanode {id} still speaks and would register again at once: switch it off first, \
              then forget it"
@@ -185,8 +199,9 @@ impl Scm {
         Err(Failure::new(Status::Invalid, message))
     }
 
-    async fn forget_datanode(&self, leader: &Leader, id: DatanodeId) -> Result<(), Failure> {
+    async fn forget_datanode(&self, leader: &ScmLeader, id: DatanodeId) -> Result<(), Failure> {
         leader.fleet.lock().remove(id);
+
         let view = self.read().await?;
         let mut containers = Vec::new();
         each_container(&*view, ContainerId(0), |container, row| {
@@ -197,6 +212,7 @@ impl Scm {
         })
         .map_err(|error| store_failure(&error))?;
         drop(view);
+
         for part in containers.chunks(COMMAND_CONTAINERS_MAX) {
             let command =
                 command::ForgetDatanode { datanode: id, containers: part.to_vec(), is_last: false };
@@ -205,29 +221,31 @@ impl Scm {
         let command =
             command::ForgetDatanode { datanode: id, containers: Vec::new(), is_last: true };
         self.propose_checked(Command::ForgetDatanode(command)).await?;
+
         // A heartbeat may have arrived in between.
         leader.fleet.lock().remove(id);
-        leader.begin_pass_anew();
+        leader.restart_pass();
         tracing::info!(datanode = %id, containers = containers.len(), "datanode forgotten");
         Ok(())
     }
 
     pub(crate) async fn list_containers(
         &self,
-        leader: &Leader,
+        leader: &ScmLeader,
         request: ListContainers,
     ) -> Result<Vec<ContainerDetails>, Failure> {
         let view = self.read().await?;
         let max = request.max.clamp(1, PAGE_MAX) as usize;
         let mut found = Vec::new();
-        self.look_at_each(leader, &view, request.after, |scene, id, row| {
+
+        self.visit_containers(leader, &view, request.after, |cluster, id, row| {
             let is_there =
                 |datanode| row.replicas.iter().any(|replica| replica.datanode == datanode);
             let fits = request.state.is_none_or(|state| row.state == state)
                 && request.datanode.is_none_or(is_there)
-                && request.health.is_none_or(|health| scene.health(id, row).contains(&health));
+                && request.health.is_none_or(|health| cluster.health(id, row).contains(&health));
             if fits {
-                found.push(scene.details(id, row));
+                found.push(cluster.details(id, row));
             }
             if found.len() < max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })
@@ -237,7 +255,7 @@ impl Scm {
 
     pub(crate) async fn get_containers(
         &self,
-        leader: &Leader,
+        leader: &ScmLeader,
         request: GetContainers,
     ) -> Result<Vec<ContainerDetails>, Failure> {
         if request.containers.len() > PAGE_MAX as usize {
@@ -246,11 +264,12 @@ impl Scm {
                 format!("at most {PAGE_MAX} containers at once"),
             ));
         }
+
         let view = self.read().await?;
-        self.decide(leader, &view, |scene| {
+        self.decide(leader, &view, |cluster| {
             let mut found = Vec::new();
             for id in request.containers {
-                found.extend(container(&*view, id)?.map(|row| scene.details(id, &row)));
+                found.extend(container(&*view, id)?.map(|row| cluster.details(id, &row)));
             }
             Ok(found)
         })
@@ -258,7 +277,7 @@ impl Scm {
 
     pub(crate) async fn close_container(
         &self,
-        leader: &Leader,
+        leader: &ScmLeader,
         request: CloseContainer,
     ) -> Result<(), Failure> {
         let id = request.container;
@@ -266,7 +285,8 @@ impl Scm {
         if container(&*view, id).map_err(|error| store_failure(&error))?.is_none() {
             return Err(Failure::new(Status::NotFound, format!("container {id} was never opened")));
         }
-        let close = self.decide(leader, &view, |scene| Ok(scene.close(vec![id])))?;
+
+        let close = self.decide(leader, &view, |cluster| Ok(cluster.close(vec![id])))?;
         drop(view);
         self.propose_checked(close).await
     }
@@ -274,9 +294,10 @@ impl Scm {
     pub(crate) async fn raise_replication(
         &self,
         request: RaiseReplication,
-    ) -> Result<Raised, Failure> {
+    ) -> Result<ReplicationRaised, Failure> {
         let view = self.read().await?;
         let max = request.max.clamp(1, PAGE_MAX) as usize;
+
         let mut containers = Vec::new();
         let mut next = None;
         each_container(&*view, request.after, |id, row| {
@@ -293,6 +314,7 @@ impl Scm {
         })
         .map_err(|error| store_failure(&error))?;
         drop(view);
+
         for part in containers.chunks(COMMAND_CONTAINERS_MAX) {
             let command = command::RaiseContainers {
                 containers: part.to_vec(),
@@ -300,7 +322,7 @@ impl Scm {
             };
             self.propose_checked(Command::RaiseContainers(command)).await?;
         }
-        Ok(Raised { containers: containers.len() as u64, next })
+        Ok(ReplicationRaised { containers: containers.len() as u64, next })
     }
 
     pub(crate) async fn list_pipelines(&self) -> Result<Vec<PipelineInfo>, Failure> {
@@ -308,10 +330,11 @@ impl Scm {
         pipelines(&*view).map_err(|error| store_failure(&error))
     }
 
-    pub(crate) async fn get_repair(&self, leader: &Leader) -> Result<RepairInfo, Failure> {
+    pub(crate) async fn get_repair(&self, leader: &ScmLeader) -> Result<RepairInfo, Failure> {
         let view = self.read().await?;
-        let findings = self.look_at_all(leader, &view).await?;
-        let copies = self.decide(leader, &view, |scene| scene.copies())?;
+        let findings = self.collect_findings(leader, &view).await?;
+        let copies = self.decide(leader, &view, |cluster| cluster.copies())?;
+
         Ok(RepairInfo {
             missing: findings.missing,
             under_replicated: findings.under_replicated,
@@ -325,14 +348,15 @@ impl Scm {
         })
     }
 
-    pub(crate) async fn get_overview(&self, leader: &Leader) -> Result<ScmOverview, Failure> {
+    pub(crate) async fn get_overview(&self, leader: &ScmLeader) -> Result<ScmOverview, Failure> {
         let view = self.read().await?;
         let both = [Replication::One, Replication::Three];
-        let (live, without_room) = self.decide(leader, &view, |scene| {
+        let (live, without_room) = self.decide(leader, &view, |cluster| {
             let without_room =
-                both.into_iter().filter(|replication| scene.lacks_room(*replication));
-            Ok((scene.candidates().len(), without_room.collect()))
+                both.into_iter().filter(|replication| cluster.lacks_space(*replication));
+            Ok((cluster.candidates().len(), without_room.collect()))
         })?;
+
         let counted = |table| count(&*view, table).map_err(|error| store_failure(&error));
         let mut overview = ScmOverview {
             open: 0,
@@ -349,7 +373,8 @@ impl Scm {
                 overview.awaiting.push(awaited(replication, live));
             }
         }
-        self.look_at_each(leader, &view, ContainerId(0), |_, _, row| {
+
+        self.visit_containers(leader, &view, ContainerId(0), |_, _, row| {
             match row.state {
                 ContainerState::Open => overview.open += 1,
                 ContainerState::Closing => overview.closing += 1,
@@ -365,10 +390,14 @@ impl Scm {
 
     /// Makes a full pass now, because operators want the present state and not that of the last
     /// pass.
-    async fn look_at_all(&self, leader: &Leader, view: &ReadView) -> Result<Findings, Failure> {
-        let mut findings = Findings::default();
-        self.look_at_each(leader, view, ContainerId(0), |scene, id, row| {
-            findings.add(scene, id, row);
+    async fn collect_findings(
+        &self,
+        leader: &ScmLeader,
+        view: &ReadView,
+    ) -> Result<ReplicationFindings, Failure> {
+        let mut findings = ReplicationFindings::default();
+        self.visit_containers(leader, view, ContainerId(0), |cluster, id, row| {
+            findings.add(cluster, id, row);
             ControlFlow::Continue(())
         })
         .await?;
@@ -378,22 +407,23 @@ impl Scm {
     /// Returns why a request should be refused, with what would be lost.
     async fn refusal(
         &self,
-        leader: &Leader,
+        leader: &ScmLeader,
         view: &ReadView,
         id: DatanodeId,
-        wish: DatanodeWish,
+        change: DatanodeChange,
     ) -> Result<Option<String>, Failure> {
-        let at_most = match wish {
-            DatanodeWish::Recommission => return Ok(None),
-            DatanodeWish::Forget => return self.refuse_to_forget(leader, view, id).await,
-            DatanodeWish::Decommission => usize::MAX,
-            DatanodeWish::Maintenance { .. } => self.config().maintenance_replicas,
+        let at_most = match change {
+            DatanodeChange::Recommission => return Ok(None),
+            DatanodeChange::Forget => return self.refuse_to_forget(leader, view, id).await,
+            DatanodeChange::Decommission => usize::MAX,
+            DatanodeChange::Maintenance { .. } => self.config().maintenance_replicas,
         };
+
         // The other nodes must be able to hold what is here.
-        let others = self.decide(leader, view, |scene| Ok(scene.alive_besides(id)))?;
+        let others = self.decide(leader, view, |cluster| Ok(cluster.alive_besides(id)))?;
         let mut short = Vec::new();
-        self.look_at_each(leader, view, ContainerId(0), |_, container, row| {
-            let wanted = replicas_wanted(row.replication).min(at_most);
+        self.visit_containers(leader, view, ContainerId(0), |_, container, row| {
+            let wanted = replicas_target(row.replication).min(at_most);
             if !row.is_retired()
                 && others < wanted
                 && row.valid().any(|replica| replica.datanode == id)
@@ -403,6 +433,7 @@ impl Scm {
             ControlFlow::Continue(())
         })
         .await?;
+
         Ok((!short.is_empty()).then(|| {
             format!(
                 "{} would stay below their redundancy: {others} other datanodes are in service. \
@@ -414,13 +445,13 @@ impl Scm {
 
     async fn refuse_to_forget(
         &self,
-        leader: &Leader,
+        leader: &ScmLeader,
         view: &ReadView,
         id: DatanodeId,
     ) -> Result<Option<String>, Failure> {
-        let is_gone = self.decide(leader, view, |scene| {
-            Ok(scene.fleet.liveness(scene.config, id, scene.now_ns) == Liveness::Dead
-                || scene.operational(id) == OperationalState::Decommissioned)
+        let is_gone = self.decide(leader, view, |cluster| {
+            Ok(cluster.fleet.liveness(cluster.config, id, cluster.now_ns) == Liveness::Dead
+                || cluster.operational(id) == OperationalState::Decommissioned)
         })?;
         if !is_gone {
             return Ok(Some(format!(
@@ -428,15 +459,17 @@ impl Scm {
                  stop it and wait"
             )));
         }
+
         // A new leader has not received the reports of all replicas yet.
         let mut lost = self.only_on(leader, view, id).await?;
-        for _ in 0..HEARING_LOOKS {
+        for _ in 0..LOSS_RECHECKS {
             if lost.is_empty() {
                 break;
             }
-            tokio::time::sleep(HEARING_PAUSE).await;
+            tokio::time::sleep(LOSS_RECHECK_INTERVAL).await;
             lost = self.only_on(leader, view, id).await?;
         }
+
         Ok((!lost.is_empty()).then(|| {
             format!(
                 "{} have no other replica that can be read in full: keys would be lost. To \
@@ -449,22 +482,22 @@ impl Scm {
     /// Returns the containers with blocks that no other datanode can read.
     async fn only_on(
         &self,
-        leader: &Leader,
+        leader: &ScmLeader,
         view: &ReadView,
         id: DatanodeId,
     ) -> Result<Vec<ContainerId>, Failure> {
         let mut lost = Vec::new();
-        self.look_at_each(leader, view, ContainerId(0), |scene, container, row| {
+        self.visit_containers(leader, view, ContainerId(0), |cluster, container, row| {
             let is_here = row.valid().any(|replica| replica.datanode == id);
             let has_other = row.valid().any(|replica| {
                 replica.datanode != id
                     && matches!(
-                        scene.standing(container, row, replica),
-                        Standing::Healthy | Standing::Present
+                        cluster.replica_health(container, row, replica),
+                        ReplicaHealth::Healthy | ReplicaHealth::Present
                     )
             });
             if (is_here && !has_other && !row.is_retired())
-                || scene.may_have_last_copy(container, row, id)
+                || cluster.may_have_last_copy(container, row, id)
             {
                 lost.push(container);
             }
@@ -482,8 +515,8 @@ impl Scm {
     }
 }
 
-impl<R: Rows> Scene<'_, R> {
-    fn datanode_infos(&self, findings: &Findings) -> Vec<DatanodeInfo> {
+impl<R: Rows> ClusterView<'_, R> {
+    fn datanode_infos(&self, findings: &ReplicationFindings) -> Vec<DatanodeInfo> {
         let infos = self.nodes.iter().map(|(id, row)| {
             let (containers, containers_needing_it) =
                 findings.by_node.get(id).copied().unwrap_or_default();
@@ -519,7 +552,7 @@ impl<R: Rows> Scene<'_, R> {
             let report = self.fleet.report(replica.datanode, id, replica.generation);
             let is_damaged = report.is_some_and(|report| report.is_unhealthy);
             let is_gone = replica.state == ReplicaState::Valid
-                && self.standing(id, row, replica) == Standing::Gone;
+                && self.replica_health(id, row, replica) == ReplicaHealth::Gone;
             ReplicaInfo {
                 datanode: replica.datanode,
                 node: self
@@ -545,6 +578,7 @@ impl<R: Rows> Scene<'_, R> {
                 deletion_done: report.map_or(0, |report| report.deletion_done),
             }
         });
+
         ContainerDetails {
             container: id,
             state: row.state,
@@ -564,6 +598,7 @@ impl<R: Rows> Scene<'_, R> {
                 row.replicas.iter().filter(|replica| replica.state == ReplicaState::Copying)
             {
                 let Some((source, generation)) = replica.source else { continue };
+
                 let total_bytes = self
                     .fleet
                     .report(source, id, generation)
@@ -635,6 +670,7 @@ fn pipelines(rows: &impl Rows) -> Result<Vec<PipelineInfo>, StoreError> {
             containers.entry(row.pipeline).or_default().push(id);
         }
     }
+
     let mut found = Vec::new();
     for (id, containers) in containers {
         if let Some(row) = load::<PipelineRow>(rows, PIPELINE, &id.to_be_bytes())? {

@@ -27,8 +27,8 @@ use wire::scm::{
 };
 
 use crate::command::{Command, KeepReplica};
-use crate::fleet::{Fleet, Life, OrderKind};
-use crate::prepare::Scene;
+use crate::fleet::{Fleet, OrderKind, StoredReplicaId};
+use crate::prepare::ClusterView;
 use crate::schema::{
     ContainerRow, DELETION, DeletionRow, META, ReplicaRow, ReplicaState, active_containers,
     container, containers_with_deletions, deletion_key, load, meta, parse_deletion_key, scan,
@@ -47,47 +47,49 @@ const REPEAT_NS: u64 = 5_000_000_000;
 
 /// What one answer to a datanode contains.
 #[derive(Debug, Default)]
-pub(crate) struct Orders {
+pub(crate) struct DatanodeOrders {
     pub(crate) commands: Vec<DatanodeCommand>,
     /// Reported replicas that need no further check.
-    cleared: Vec<Life>,
+    cleared: Vec<StoredReplicaId>,
     /// Reports of replicas that are gone, as the rows say too.
-    stale: Vec<Life>,
+    stale: Vec<StoredReplicaId>,
     /// Reported replicas of containers that SCM never opened. They are left alone.
-    pub(crate) unheard_of: Vec<Life>,
+    pub(crate) never_opened: Vec<StoredReplicaId>,
 }
 
 /// The term and the key with which a leader gives orders.
-pub(crate) struct Voice<'a> {
+pub(crate) struct CommandSigner<'a> {
     pub(crate) term: u64,
     /// The key that signs permissions to copy.
     pub(crate) key: Option<&'a TokenKey>,
 }
 
-impl<R: Rows> Scene<'_, R> {
+impl<R: Rows> ClusterView<'_, R> {
     /// Returns the orders for a datanode at this time. The caller records them with
     /// [`note_orders`].
     pub(crate) fn orders(
         &self,
         datanode: DatanodeId,
-        voice: &Voice<'_>,
-    ) -> Result<Orders, StoreError> {
-        let mut orders = Orders::default();
+        signer: &CommandSigner<'_>,
+    ) -> Result<DatanodeOrders, StoreError> {
+        let mut orders = DatanodeOrders::default();
         if self.fleet.node(datanode).is_none() {
             return Ok(orders);
         }
-        self.close_orders(datanode, voice, &mut orders)?;
-        self.tended_orders(datanode, voice, &mut orders)?;
-        self.stray_orders(datanode, voice, &mut orders)?;
-        self.read_back_orders(datanode, voice, &mut orders);
+
+        self.close_orders(datanode, signer, &mut orders)?;
+        self.tended_orders(datanode, signer, &mut orders)?;
+        self.stray_orders(datanode, signer, &mut orders)?;
+        self.read_back_orders(datanode, signer, &mut orders);
+
         let mut budget = HEARTBEAT_DELETIONS_MAX;
         for id in containers_with_deletions(self.rows)? {
             if budget == 0 {
                 break;
             }
-            let told = self.deletion_orders(datanode, id, voice.term, budget)?;
-            budget -= told.len();
-            orders.commands.extend(told);
+            let deletions = self.deletion_orders(datanode, id, signer.term, budget)?;
+            budget -= deletions.len();
+            orders.commands.extend(deletions);
         }
         Ok(orders)
     }
@@ -95,8 +97,8 @@ impl<R: Rows> Scene<'_, R> {
     fn close_orders(
         &self,
         datanode: DatanodeId,
-        voice: &Voice<'_>,
-        orders: &mut Orders,
+        signer: &CommandSigner<'_>,
+        orders: &mut DatanodeOrders,
     ) -> Result<(), StoreError> {
         for id in active_containers(self.rows)? {
             let Some(row) =
@@ -108,6 +110,7 @@ impl<R: Rows> Scene<'_, R> {
             else {
                 continue;
             };
+
             let report = self.fleet.report(datanode, id, replica.generation);
             let needs_it = report.is_none_or(|report| {
                 !report.is_sealed
@@ -119,7 +122,7 @@ impl<R: Rows> Scene<'_, R> {
             if needs_it
                 && self.may_order(datanode, (id, replica.generation), OrderKind::Close, orders)
             {
-                orders.push(id, replica, voice.term, DatanodeAction::Close);
+                orders.push(id, replica, signer.term, DatanodeAction::Close);
             }
         }
         Ok(())
@@ -128,8 +131,8 @@ impl<R: Rows> Scene<'_, R> {
     fn tended_orders(
         &self,
         datanode: DatanodeId,
-        voice: &Voice<'_>,
-        orders: &mut Orders,
+        signer: &CommandSigner<'_>,
+        orders: &mut DatanodeOrders,
     ) -> Result<(), StoreError> {
         let tended = tended_containers(self.rows)?;
         let mut copies = None;
@@ -139,13 +142,14 @@ impl<R: Rows> Scene<'_, R> {
             else {
                 continue;
             };
-            let life = (*id, replica.generation);
+
+            let replica_id = (*id, replica.generation);
             let report = self.fleet.report(datanode, *id, replica.generation);
             match replica.state {
                 ReplicaState::Deleting => {
                     let is_there = self.fleet.has_up_to(datanode, *id, replica.generation);
-                    if is_there && self.may_order(datanode, life, OrderKind::Drop, orders) {
-                        orders.push(*id, replica, voice.term, DatanodeAction::DeleteReplica);
+                    if is_there && self.may_order(datanode, replica_id, OrderKind::Drop, orders) {
+                        orders.push(*id, replica, signer.term, DatanodeAction::DeleteReplica);
                     }
                 }
                 // Repeated even while the copy is under way. The datanode may have forgotten the
@@ -154,15 +158,15 @@ impl<R: Rows> Scene<'_, R> {
                     let is_over = report.is_some_and(|report| {
                         !matches!(report.condition, ReplicaCondition::Copying { .. })
                     });
-                    if is_over || !self.may_order(datanode, life, OrderKind::Copy, orders) {
+                    if is_over || !self.may_order(datanode, replica_id, OrderKind::Copy, orders) {
                         continue;
                     }
                     let under_way = match copies {
                         Some(count) => count,
                         None => *copies.insert(self.count_copies(&tended)?),
                     };
-                    if let Some(action) = self.copy_action(*id, &row, replica, voice, under_way)? {
-                        orders.push(*id, replica, voice.term, action);
+                    if let Some(action) = self.copy_action(*id, &row, replica, signer, under_way)? {
+                        orders.push(*id, replica, signer.term, action);
                     }
                 }
                 ReplicaState::Valid | ReplicaState::Invalid => {}
@@ -189,12 +193,13 @@ impl<R: Rows> Scene<'_, R> {
         id: ContainerId,
         row: &ContainerRow,
         replica: &ReplicaRow,
-        voice: &Voice<'_>,
+        signer: &CommandSigner<'_>,
         under_way: u64,
     ) -> Result<Option<DatanodeAction>, StoreError> {
-        let (Some((source, source_generation)), Some(key)) = (replica.source, voice.key) else {
+        let (Some((source, source_generation)), Some(key)) = (replica.source, signer.key) else {
             return Ok(None);
         };
+
         let claim = BlockClaim {
             operation: BlockOperation::CopyReplica,
             container: id,
@@ -206,6 +211,7 @@ impl<R: Rows> Scene<'_, R> {
             length_max: u64::MAX,
             expires_ms: self.now_ms.saturating_add(BLOCK_TOKEN_LIFE_MS),
         };
+
         // 0 means no limit, so the share of a limit is at least 1.
         let bytes_per_second = match self.config.repair_bandwidth {
             0 => 0,
@@ -219,7 +225,12 @@ impl<R: Rows> Scene<'_, R> {
         }))
     }
 
-    fn read_back_orders(&self, datanode: DatanodeId, voice: &Voice<'_>, orders: &mut Orders) {
+    fn read_back_orders(
+        &self,
+        datanode: DatanodeId,
+        signer: &CommandSigner<'_>,
+        orders: &mut DatanodeOrders,
+    ) {
         for (page, ticket, generation) in self.fleet.read_backs.pages_for(datanode) {
             let container = page.container;
             if self.may_order(
@@ -232,7 +243,7 @@ impl<R: Rows> Scene<'_, R> {
                 orders.commands.push(DatanodeCommand {
                     container,
                     generation,
-                    term: voice.term,
+                    term: signer.term,
                     action,
                 });
             }
@@ -269,56 +280,59 @@ impl<R: Rows> Scene<'_, R> {
     fn stray_orders(
         &self,
         datanode: DatanodeId,
-        voice: &Voice<'_>,
-        orders: &mut Orders,
+        signer: &CommandSigner<'_>,
+        orders: &mut DatanodeOrders,
     ) -> Result<(), StoreError> {
         let Some(node) = self.fleet.node(datanode) else { return Ok(()) };
         let last: u64 = load(self.rows, META, meta::LAST_CONTAINER)?.unwrap_or(0);
-        let suspects: Vec<Life> = node.suspects().take(HEARTBEAT_SUSPECTS_MAX).collect();
-        for life in suspects {
-            let (id, generation) = life;
+        let suspects: Vec<StoredReplicaId> = node.suspects().take(HEARTBEAT_SUSPECTS_MAX).collect();
+
+        for replica_id in suspects {
+            let (id, generation) = replica_id;
             let Some(row) = container(self.rows, id)? else {
                 // A later leader may have opened a container that this view does not know. So
                 // nothing is ordered.
                 if id.0 > last {
-                    orders.unheard_of.push(life);
+                    orders.never_opened.push(replica_id);
                 }
-                orders.cleared.push(life);
+                orders.cleared.push(replica_id);
                 continue;
             };
+
             let there = row.replicas.iter().find(|replica| replica.datanode == datanode);
             let is_ours = there.is_some_and(|replica| replica.generation == generation);
             if is_ours || generation > row.last_generation() {
-                orders.cleared.push(life);
+                orders.cleared.push(replica_id);
                 continue;
             }
             if row.kept_on(datanode).is_some() {
                 // This is what a copy is to replace, or the report of a failed copy. It goes with
                 // the listed replica.
-                orders.cleared.push(life);
+                orders.cleared.push(replica_id);
                 continue;
             }
             if generation == GENERATION_UNKNOWN && row.state != ContainerState::Deleted {
                 // This file cannot be read now. It may be the last replica, and readable after the
                 // next start.
-                orders.cleared.push(life);
+                orders.cleared.push(replica_id);
                 continue;
             }
+
             let report = self.fleet.report(datanode, id, generation);
             let is_readable = self
                 .fleet
                 .stored(datanode, id)
                 .is_some_and(|stored| stored.generation <= generation);
             match report.map(|report| report.condition) {
-                None | Some(ReplicaCondition::Dropped) => orders.stale.push(life),
+                None | Some(ReplicaCondition::Dropped) => orders.stale.push(replica_id),
                 // It stays a suspect, so that `keep_unlisted` finds it.
                 Some(_) if !row.is_retired() && is_readable => {}
                 Some(_) => {
-                    if self.may_order(datanode, life, OrderKind::Drop, orders) {
+                    if self.may_order(datanode, replica_id, OrderKind::Drop, orders) {
                         orders.commands.push(DatanodeCommand {
                             container: id,
                             generation,
-                            term: voice.term,
+                            term: signer.term,
                             action: DatanodeAction::DeleteReplica,
                         });
                     }
@@ -350,6 +364,7 @@ impl<R: Rows> Scene<'_, R> {
         if !matches!(report.condition, ReplicaCondition::Whole | ReplicaCondition::CopyVerified) {
             return Ok(orders);
         }
+
         // In order and without gaps, because the datanode records only the last one. So nothing
         // more is sent until what was sent is done, or its answer counts as lost.
         let sent = self.fleet.node(datanode).and_then(|node| node.deletion_sent.get(&id));
@@ -358,6 +373,7 @@ impl<R: Rows> Scene<'_, R> {
         {
             return Ok(orders);
         }
+
         let from = deletion_key(id, report.deletion_done + 1);
         let to = deletion_key(ContainerId(id.0 + 1), 0);
         scan(self.rows, DELETION, &from, Some(&to), |row_key, deletion: DeletionRow| {
@@ -384,11 +400,11 @@ impl<R: Rows> Scene<'_, R> {
     fn may_order(
         &self,
         datanode: DatanodeId,
-        life: Life,
+        replica_id: StoredReplicaId,
         kind: OrderKind,
-        orders: &Orders,
+        orders: &DatanodeOrders,
     ) -> bool {
-        let sent = self.fleet.node(datanode).and_then(|node| node.ordered_ns(life, kind));
+        let sent = self.fleet.node(datanode).and_then(|node| node.ordered_ns(replica_id, kind));
         orders.commands.len() < HEARTBEAT_ORDERS_MAX
             && sent.is_none_or(|sent| self.is_overdue(sent))
     }
@@ -398,7 +414,7 @@ impl<R: Rows> Scene<'_, R> {
     }
 }
 
-impl Orders {
+impl DatanodeOrders {
     fn push(
         &mut self,
         container: ContainerId,
@@ -416,19 +432,25 @@ impl Orders {
 }
 
 /// Records what was sent to a datanode, so that it is not repeated at once.
-pub(crate) fn note_orders(fleet: &mut Fleet, datanode: DatanodeId, orders: &Orders, now_ns: u64) {
+pub(crate) fn note_orders(
+    fleet: &mut Fleet,
+    datanode: DatanodeId,
+    orders: &DatanodeOrders,
+    now_ns: u64,
+) {
     let Some(node) = fleet.node_mut(datanode) else { return };
     // Old orders are either done or will be repeated. Forgetting them keeps the records small.
     node.trim_orders(now_ns, REPEAT_NS);
-    for life in orders.cleared.iter().chain(&orders.unheard_of) {
-        node.clear_suspect(*life);
+    for replica_id in orders.cleared.iter().chain(&orders.never_opened) {
+        node.clear_suspect(*replica_id);
     }
-    for life in &orders.stale {
-        node.clear_suspect(*life);
-        node.forget(*life);
+    for replica_id in &orders.stale {
+        node.clear_suspect(*replica_id);
+        node.forget(*replica_id);
     }
+
     for order in &orders.commands {
-        let life = (order.container, order.generation);
+        let replica_id = (order.container, order.generation);
         let kind = match &order.action {
             DatanodeAction::Close => OrderKind::Close,
             DatanodeAction::DeleteReplica => OrderKind::Drop,
@@ -441,6 +463,6 @@ pub(crate) fn note_orders(fleet: &mut Fleet, datanode: DatanodeId, orders: &Orde
                 continue;
             }
         };
-        node.note_order(life, kind, now_ns);
+        node.note_order(replica_id, kind, now_ns);
     }
 }

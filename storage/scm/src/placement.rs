@@ -18,7 +18,7 @@ use crate::state::replicas_min;
 
 /// A datanode that may be written to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Candidate {
+pub(crate) struct PlacementCandidate {
     pub(crate) id: DatanodeId,
     pub(crate) available_bytes: u64,
     /// Empty if none was named. Such a node shares its rack with no other.
@@ -26,7 +26,7 @@ pub(crate) struct Candidate {
 }
 
 /// Returns how many replicas a container should have.
-pub(crate) const fn replicas_wanted(replication: Replication) -> usize {
+pub(crate) const fn replicas_target(replication: Replication) -> usize {
     match replication {
         Replication::One => 1,
         Replication::Three => 3,
@@ -36,10 +36,10 @@ pub(crate) const fn replicas_wanted(replication: Replication) -> usize {
 /// Chooses the members of a new container. The error is a message that says what is missing.
 pub(crate) fn place(
     replication: Replication,
-    candidates: Vec<Candidate>,
+    candidates: Vec<PlacementCandidate>,
     seed: u64,
 ) -> Result<Vec<DatanodeId>, String> {
-    let wanted = replicas_wanted(replication);
+    let wanted = replicas_target(replication);
     if candidates.len() < replicas_min(replication) {
         return Err(awaited(replication, candidates.len()));
     }
@@ -49,20 +49,22 @@ pub(crate) fn place(
 /// Chooses up to `wanted` candidates, if possible in other racks than `taken`.
 pub(crate) fn choose(
     wanted: usize,
-    mut candidates: Vec<Candidate>,
+    mut candidates: Vec<PlacementCandidate>,
     mut taken: BTreeSet<String>,
     seed: u64,
 ) -> Vec<DatanodeId> {
     candidates
         .sort_by_key(|candidate| (std::cmp::Reverse(candidate.available_bytes), candidate.id));
+
     let mut random = SplitMix(seed);
     let mut members = Vec::with_capacity(wanted);
     while members.len() < wanted && !candidates.is_empty() {
-        let is_new_rack = |candidate: &Candidate| !taken.contains(&candidate.rack);
+        let is_new_rack = |candidate: &PlacementCandidate| !taken.contains(&candidate.rack);
         let has_new_rack = candidates.iter().any(is_new_rack);
         let eligible: Vec<usize> = (0..candidates.len())
             .filter(|at| !has_new_rack || is_new_rack(&candidates[*at]))
             .collect();
+
         // The emptier half, but as many as are still wanted. Otherwise the last choices would not
         // be random.
         let emptier = eligible.len().div_ceil(2).max(wanted - members.len()).min(eligible.len());
@@ -77,7 +79,7 @@ pub(crate) fn choose(
 
 /// Returns what operators read if there are too few live datanodes.
 pub(crate) fn awaited(replication: Replication, live: usize) -> String {
-    let wanted = replicas_wanted(replication);
+    let wanted = replicas_target(replication);
     let missing = wanted.saturating_sub(live);
     let name = match replication {
         Replication::One => "ONE",
@@ -109,8 +111,8 @@ impl SplitMix {
 mod tests {
     use super::*;
 
-    fn candidates(count: u128) -> Vec<Candidate> {
-        let candidate = |number: u128| Candidate {
+    fn candidates(count: u128) -> Vec<PlacementCandidate> {
+        let candidate = |number: u128| PlacementCandidate {
             id: DatanodeId(uuid::Uuid::from_u128(number)),
             available_bytes: (number as u64) << 30,
             rack: String::new(),
@@ -146,9 +148,11 @@ mod tests {
                 7 | 8 => 'b',
                 _ => 'c',
             };
+
             let members = place(Replication::Three, nodes.clone(), seed).unwrap();
             let racks: BTreeSet<char> = members.iter().map(|id| rack_of(*id)).collect();
             assert_eq!(racks.len(), 3, "{members:?}");
+
             // If there are too few racks, they are used again, so that the container has all its
             // replicas.
             nodes.truncate(6);

@@ -20,8 +20,8 @@ use wire::scm::{ContainerState, GrantLease, LogDeletions};
 
 use crate::command::{self, Command, DeletionPart};
 use crate::config::ScmConfig;
-use crate::fleet::{Fleet, Liveness, Node};
-use crate::placement::{Candidate, place, replicas_wanted};
+use crate::fleet::{Fleet, Liveness, RegisteredDatanode};
+use crate::placement::{PlacementCandidate, place, replicas_target};
 use crate::schema::{
     CONTAINER, ContainerRow, DATANODE, DatanodeRow, LEASE, LeaseRow, META, OperationalState,
     ReplicaRow, active_containers, container, corrupt, load, meta, parse_datanode, parse_number,
@@ -37,7 +37,7 @@ const COMMAND_DELETIONS_MAX: usize = 64;
 /// Maximum number of leases returned in a command. Each is two rows.
 const RETURNS_MAX: usize = 128;
 /// Maximum number of commands proposed per pass over the reports. The rest wait for the next pass.
-const ATTENTION_MAX: usize = 64;
+const RECONCILE_COMMANDS_MAX: usize = 64;
 /// Milliseconds after which a container with fewer members than possible is replaced by a wider
 /// one. Until then, one more failure among its members costs the long bodies that are being written
 /// to it. This is less than nodes usually take to fail one after the other, and more than a
@@ -52,7 +52,7 @@ const BUSY_CONTAINERS: u64 = 16;
 const BUSY_MS: u64 = 10 * 60_000;
 
 /// The leader's view of the cluster at one moment.
-pub(crate) struct Scene<'a, R: Rows> {
+pub(crate) struct ClusterView<'a, R: Rows> {
     pub(crate) rows: &'a R,
     pub(crate) fleet: &'a Fleet,
     pub(crate) config: &'a ScmConfig,
@@ -64,7 +64,7 @@ pub(crate) struct Scene<'a, R: Rows> {
 
 /// What a grant needs: containers to close first, and the command.
 #[derive(Debug)]
-pub(crate) struct Grant {
+pub(crate) struct GrantPlan {
     pub(crate) close: Vec<ContainerId>,
     pub(crate) command: command::GrantLease,
     /// What is missing, if there is neither a container nor enough datanodes for one.
@@ -83,28 +83,37 @@ pub(crate) fn datanodes(rows: &impl Rows) -> Result<BTreeMap<DatanodeId, Datanod
     Ok(nodes)
 }
 
-impl<R: Rows> Scene<'_, R> {
+impl<R: Rows> ClusterView<'_, R> {
     /// Chooses the container of a lease, or the datanodes of a new one.
-    pub(crate) fn grant(&self, request: &GrantLease, seed: u64) -> Result<Grant, StoreError> {
+    pub(crate) fn grant(&self, request: &GrantLease, seed: u64) -> Result<GrantPlan, StoreError> {
         let open = self.open_containers(request.replication)?;
         let avoid: BTreeSet<_> = request.avoid.iter().collect();
-        let takers = self.takers(request);
+
+        // Find the writable nodes, and prefer those with free space.
+        let writable_nodes = self.writable_nodes(request);
         let min = replicas_min(request.replication);
-        let has_any_room = |candidate: &&Candidate| candidate.available_bytes > 0;
-        let is_full = takers.len() >= min && takers.iter().filter(has_any_room).count() < min;
-        let candidates = self.roomy(&takers, request.replication).unwrap_or(takers);
+        let has_any_space = |candidate: &&PlacementCandidate| candidate.available_bytes > 0;
+        let is_full = writable_nodes.len() >= min
+            && writable_nodes.iter().filter(has_any_space).count() < min;
+        let candidates =
+            self.with_free_space(&writable_nodes, request.replication).unwrap_or(writable_nodes);
+
+        // Find the open containers that fit.
         let members: BTreeSet<_> = candidates.iter().map(|candidate| candidate.id).collect();
-        let width = replicas_wanted(request.replication).min(candidates.len());
+        let width = replicas_target(request.replication).min(candidates.len());
         let fitting: Vec<ContainerId> = open
             .iter()
             .filter(|(id, row)| {
-                // Skip containers whose leases the next comparison would end. Old complaints do not
-                // affect new ones.
-                let is_of_use = self.takes_leases(*id, row, &members) && !self.is_let_down(row);
-                !avoid.contains(id) && is_of_use && row.valid().count() >= width
+                // Skip containers whose leases the next comparison would end. Old write failures do
+                // not affect new ones.
+                let is_usable =
+                    self.takes_leases(*id, row, &members) && !self.has_failing_member(row);
+                !avoid.contains(id) && is_usable && row.valid().count() >= width
             })
             .map(|(id, _)| *id)
             .collect();
+
+        // Place a new container.
         let placed = match is_full {
             // A new container would take the remaining space and then refuse every block.
             true => Err("the disks of the datanodes are full".to_owned()),
@@ -114,6 +123,7 @@ impl<R: Rows> Scene<'_, R> {
             Ok(members) => (members, String::new()),
             Err(awaited) => (Vec::new(), awaited),
         };
+
         // Below the wanted number of open containers a new one is preferred, if datanodes can hold
         // it.
         let is_short = open.len() < self.config.open_containers && !members.is_empty();
@@ -125,6 +135,7 @@ impl<R: Rows> Scene<'_, R> {
             }
             _ => Vec::new(),
         };
+
         let command = command::GrantLease {
             request: request.request,
             replication: request.replication,
@@ -133,51 +144,54 @@ impl<R: Rows> Scene<'_, R> {
             count: LEASE_IDS,
             now_ms: self.now_ms,
         };
-        Ok(Grant { close, command, awaited, is_full })
+        Ok(GrantPlan { close, command, awaited, is_full })
     }
 
     /// Returns the datanodes that this writer may use. Those that failed it are left out if enough
     /// others remain. Nearly full ones are then accepted, but not full ones. Those that failed
     /// another writer but still send heartbeats are accepted too, before the one that has just
     /// failed this writer.
-    fn takers(&self, request: &GrantLease) -> Vec<Candidate> {
+    fn writable_nodes(&self, request: &GrantLease) -> Vec<PlacementCandidate> {
         let min = replicas_min(request.replication);
         let writable = self.candidates();
-        let is_shunned = |candidate: &Candidate| request.avoid_datanodes.contains(&candidate.id);
-        if writable.len() >= min && !writable.iter().any(is_shunned) {
+        let is_avoided =
+            |candidate: &PlacementCandidate| request.avoid_datanodes.contains(&candidate.id);
+        if writable.len() >= min && !writable.iter().any(is_avoided) {
             return writable;
         }
-        let speaking = self.speaking();
-        for mut others in [writable.clone(), speaking.clone()] {
-            others.retain(|candidate| !is_shunned(candidate) && candidate.available_bytes > 0);
+
+        let responsive_nodes = self.responsive_nodes();
+        for mut others in [writable.clone(), responsive_nodes.clone()] {
+            others.retain(|candidate| !is_avoided(candidate) && candidate.available_bytes > 0);
             if others.len() >= min {
                 return others;
             }
         }
-        if writable.len() >= min { writable } else { speaking }
+        if writable.len() >= min { writable } else { responsive_nodes }
     }
 
     /// Returns the commands that the reports of this term call for in these containers.
-    pub(crate) fn attention(
+    pub(crate) fn reconcile_commands(
         &self,
         containers: impl IntoIterator<Item = ContainerId>,
     ) -> Result<Vec<Command>, StoreError> {
         let mut close = Vec::new();
         let mut commands = Vec::new();
         for id in containers {
-            if commands.len() + close.len() >= ATTENTION_MAX {
+            if commands.len() + close.len() >= RECONCILE_COMMANDS_MAX {
                 break;
             }
             let Some(row) = container(self.rows, id)? else { continue };
             if row.state == ContainerState::Open && self.must_close(id, &row) {
                 close.push(id);
             }
-            commands.extend(self.tend(id, &row));
+            commands.extend(self.replica_commands(id, &row));
             if row.state == ContainerState::Closing {
                 commands.extend(self.sealed(id, &row));
             }
             commands.extend(self.passed(id, &row));
         }
+
         if !close.is_empty() {
             commands.push(self.close(close));
         }
@@ -192,21 +206,23 @@ impl<R: Rows> Scene<'_, R> {
     /// Whether a member of an open container is silent or has failed a writer, while others could
     /// hold a new container. Its leases then end, so that not every gateway finds out for itself.
     /// It stays open, so that bodies being written can still be degraded, and is granted again when
-    /// the member is back. A complaint older than the container does not count: nothing better was
-    /// available when it was opened (see [`Self::takers`]).
-    fn is_let_down(&self, row: &ContainerRow) -> bool {
+    /// the member is back. A write failure older than the container does not count: nothing better
+    /// was available when it was opened (see [`Self::writable_nodes`]).
+    fn has_failing_member(&self, row: &ContainerRow) -> bool {
         let min = replicas_min(row.replication);
         let age_ms = self.now_ms.saturating_sub(row.created_ms);
         let is_silent = |replica: &ReplicaRow| {
             // A new leader may not have heard from the member yet. It will report, or be given up.
             self.fleet.node(replica.datanode).is_some()
-                && !self.fleet.is_speaking(self.config, replica.datanode, self.now_ns)
+                && !self.fleet.is_responsive(self.config, replica.datanode, self.now_ns)
         };
         let has_failed = |replica: &ReplicaRow| {
-            let complaint_ms = self.fleet.complaint_ms(self.config, replica.datanode, self.now_ns);
-            complaint_ms.is_some_and(|complaint_ms| complaint_ms < age_ms)
+            let write_failure_age_ms =
+                self.fleet.write_failure_age_ms(self.config, replica.datanode, self.now_ns);
+            write_failure_age_ms.is_some_and(|write_failure_age_ms| write_failure_age_ms < age_ms)
         };
-        (row.valid().any(is_silent) && self.speaking().len() >= min)
+
+        (row.valid().any(is_silent) && self.responsive_nodes().len() >= min)
             || (row.valid().any(has_failed) && self.candidates().len() >= min)
     }
 
@@ -224,10 +240,13 @@ impl<R: Rows> Scene<'_, R> {
                 Some(lease) => container(self.rows, lease.container)?,
                 None => None,
             };
-            if row.is_none_or(|row| row.state != ContainerState::Open || self.is_let_down(&row)) {
+            if row.is_none_or(|row| {
+                row.state != ContainerState::Open || self.has_failing_member(&row)
+            }) {
                 end.push(*id);
             }
         }
+
         let named: BTreeSet<_> = held.iter().chain(ended).copied().collect();
         let mut unknown = Vec::new();
         scan(self.rows, LEASE, &[], None, |row_key, _: LeaseRow| {
@@ -241,47 +260,55 @@ impl<R: Rows> Scene<'_, R> {
     }
 
     /// Returns the datanodes that take writes, with their free bytes.
-    pub(crate) fn candidates(&self) -> Vec<Candidate> {
+    pub(crate) fn candidates(&self) -> Vec<PlacementCandidate> {
         self.in_service(|id| self.fleet.is_writable(self.config, id, self.now_ns))
     }
 
     /// Returns the candidates, and datanodes that still send heartbeats although a writer has just
     /// failed there.
-    fn speaking(&self) -> Vec<Candidate> {
-        self.in_service(|id| self.fleet.is_speaking(self.config, id, self.now_ns))
+    fn responsive_nodes(&self) -> Vec<PlacementCandidate> {
+        self.in_service(|id| self.fleet.is_responsive(self.config, id, self.now_ns))
     }
 
-    fn in_service(&self, is_wanted: impl Fn(DatanodeId) -> bool) -> Vec<Candidate> {
+    fn in_service(&self, is_wanted: impl Fn(DatanodeId) -> bool) -> Vec<PlacementCandidate> {
         let nodes = self.nodes.iter();
         nodes
             .filter(|(id, row)| row.operational == OperationalState::InService && is_wanted(**id))
             .filter_map(|(id, row)| {
                 let available_bytes = self.fleet.node(*id)?.available_bytes()?;
-                Some(Candidate { id: *id, available_bytes, rack: row.rack.clone() })
+                Some(PlacementCandidate { id: *id, available_bytes, rack: row.rack.clone() })
             })
             .collect()
     }
 
     /// Returns the candidates with space for at least one block, if they are enough for a
     /// container. A container with a full datanode would refuse one block after the other.
-    fn roomy(&self, candidates: &[Candidate], replication: Replication) -> Option<Vec<Candidate>> {
-        let has_room = |candidate: &&Candidate| candidate.available_bytes >= self.config.room_min();
-        let roomy: Vec<Candidate> = candidates.iter().filter(has_room).cloned().collect();
-        (roomy.len() >= replicas_min(replication)).then_some(roomy)
+    fn with_free_space(
+        &self,
+        candidates: &[PlacementCandidate],
+        replication: Replication,
+    ) -> Option<Vec<PlacementCandidate>> {
+        let has_space = |candidate: &&PlacementCandidate| {
+            candidate.available_bytes >= self.config.free_bytes_min()
+        };
+        let with_free_space: Vec<PlacementCandidate> =
+            candidates.iter().filter(has_space).cloned().collect();
+        (with_free_space.len() >= replicas_min(replication)).then_some(with_free_space)
     }
 
     /// Whether enough datanodes take writes for a container, but too few of them have room for a
     /// block.
-    pub(crate) fn lacks_room(&self, replication: Replication) -> bool {
+    pub(crate) fn lacks_space(&self, replication: Replication) -> bool {
         let candidates = self.candidates();
         candidates.len() >= replicas_min(replication)
-            && self.roomy(&candidates, replication).is_none()
+            && self.with_free_space(&candidates, replication).is_none()
     }
 
     /// Whether a datanode in service has less than a tenth of its space left.
     pub(crate) fn is_space_short(&self) -> bool {
-        self.speaking().iter().any(|candidate| {
-            let capacity = self.fleet.node(candidate.id).map_or(0, Node::capacity_bytes);
+        self.responsive_nodes().iter().any(|candidate| {
+            let capacity =
+                self.fleet.node(candidate.id).map_or(0, RegisteredDatanode::capacity_bytes);
             candidate.available_bytes < capacity / 10
         })
     }
@@ -294,13 +321,13 @@ impl<R: Rows> Scene<'_, R> {
 
     /// Whether a member is full while others could take the writes. New containers are exempt,
     /// because the others may have failed the writer for which it was opened.
-    fn is_cramped(&self, row: &ContainerRow) -> bool {
+    fn has_full_member(&self, row: &ContainerRow) -> bool {
         let is_full = |datanode| {
-            let available = self.fleet.node(datanode).and_then(Node::available_bytes);
-            available.is_some_and(|bytes| bytes < self.config.room_min())
+            let available = self.fleet.node(datanode).and_then(RegisteredDatanode::available_bytes);
+            available.is_some_and(|bytes| bytes < self.config.free_bytes_min())
         };
         row.valid().any(|replica| is_full(replica.datanode))
-            && self.roomy(&self.candidates(), row.replication).is_some()
+            && self.with_free_space(&self.candidates(), row.replication).is_some()
             && self.is_settled(row)
     }
 
@@ -320,29 +347,30 @@ impl<R: Rows> Scene<'_, R> {
     }
 
     /// Whether a lease of this OPEN container is useful now: it has ids and space left, and all
-    /// members are `takers`.
+    /// members are `writable_nodes`.
     fn takes_leases(
         &self,
         id: ContainerId,
         row: &ContainerRow,
-        takers: &BTreeSet<DatanodeId>,
+        writable_nodes: &BTreeSet<DatanodeId>,
     ) -> bool {
         row.can_grant(LEASE_IDS)
-            && row.valid().all(|replica| takers.contains(&replica.datanode))
+            && row.valid().all(|replica| writable_nodes.contains(&replica.datanode))
             && !self.must_close(id, row)
     }
 
     fn must_close(&self, id: ContainerId, row: &ContainerRow) -> bool {
-        let full_at = self.config.container_bytes_max - self.config.room_min();
-        let wanted = replicas_wanted(row.replication);
+        let full_at = self.config.container_bytes_max - self.config.free_bytes_min();
+        let wanted = replicas_target(row.replication);
         let is_narrow = row.valid().count() < wanted;
         let gives_way = is_narrow
             && self.is_settled(row)
             && self
-                .roomy(&self.candidates(), row.replication)
-                .is_some_and(|roomy| roomy.len() >= wanted);
+                .with_free_space(&self.candidates(), row.replication)
+                .is_some_and(|with_free_space| with_free_space.len() >= wanted);
+
         gives_way
-            || self.is_cramped(row)
+            || self.has_full_member(row)
             || !row.can_grant(LEASE_IDS)
             || row.valid().any(|replica| {
                 let is_dead = self.fleet.liveness(self.config, replica.datanode, self.now_ns)
@@ -416,12 +444,13 @@ impl<R: Rows> Scene<'_, R> {
 }
 
 /// Splits OM's batch into commands of bounded size. The same batch is always split alike.
-pub(crate) fn cut_deletions(request: &LogDeletions) -> Vec<Command> {
+pub(crate) fn split_deletions(request: &LogDeletions) -> Vec<Command> {
     let mut by_container: BTreeMap<ContainerId, BTreeSet<LocalId>> = BTreeMap::new();
     for block in &request.blocks {
         by_container.entry(block.container).or_default().insert(block.local);
     }
     let fingerprint = fingerprint(&by_container);
+
     let mut parts = Vec::new();
     for (container, blocks) in by_container {
         let blocks: Vec<LocalId> = blocks.into_iter().collect();
@@ -431,6 +460,7 @@ pub(crate) fn cut_deletions(request: &LogDeletions) -> Vec<Command> {
                 .map(|blocks| DeletionPart { container, blocks: blocks.to_vec() }),
         );
     }
+
     let commands = parts.chunks(COMMAND_DELETIONS_MAX).zip(0..);
     commands
         .map(|(deletions, part)| {
@@ -441,7 +471,7 @@ pub(crate) fn cut_deletions(request: &LogDeletions) -> Vec<Command> {
 }
 
 /// Splits the return of leases into commands of bounded size.
-pub(crate) fn cut_returns(ended: &[LeaseId]) -> Vec<Command> {
+pub(crate) fn split_returns(ended: &[LeaseId]) -> Vec<Command> {
     let cut = ended.chunks(RETURNS_MAX);
     cut.map(|leases| Command::ReturnLeases(command::ReturnLeases { leases: leases.to_vec() }))
         .collect()

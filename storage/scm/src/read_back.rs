@@ -1,7 +1,8 @@
 //! Read-backs: the proof that a replica can be given up without losing a block.
 //!
 //! ```text
-//!   Listing --OM sends a page of live blocks--> Reading --every replica has read them--> next page, or
+//!   Listing --OM sends a page of live blocks--> Reading
+//!   Reading --every replica has read them--> Listing (the next page), or Confirming
 //!   Confirming --OM says which of the unreadable blocks are still live--> Done
 //! ```
 //!
@@ -26,14 +27,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use consensus::{Rows, StoreError};
 use wire::ids::{ContainerId, DatanodeId, Generation, LocalId};
 use wire::scm::{
-    BlocksReadBack, CheckBlocks, LiveBlockList, ReplicaReport, UNREADABLE_BLOCKS_MAX,
-    WantedBlockList,
+    BlockListRequest, BlocksReadBack, CheckBlocks, LiveBlockList, ReplicaReport,
+    UNREADABLE_BLOCKS_MAX,
 };
 
 use crate::fleet::Liveness;
 use crate::placement::SplitMix;
-use crate::prepare::Scene;
-use crate::replication::Standing;
+use crate::prepare::ClusterView;
+use crate::replication::ReplicaHealth;
 use crate::schema::{ContainerRow, OperationalState, ReplicaRow, ReplicaState, container};
 
 const SECOND_NS: u64 = 1_000_000_000;
@@ -44,7 +45,7 @@ const UNDER_WAY_MAX: usize = 8;
 /// disk may hang.
 const PAGE_TIMEOUT_NS: u64 = 15 * 60 * SECOND_NS;
 /// Maximum age in nanoseconds of a result by which a replica is given up.
-const PROOF_AGE_MAX_NS: u64 = 3600 * SECOND_NS;
+const FRESH_RESULT_AGE_MAX_NS: u64 = 3600 * SECOND_NS;
 /// Nanoseconds after which a container is read again although no replica is about to go. This is
 /// long, because each read of a bad sector brings its disk closer to being taken out of service.
 const RESULT_AGE_MAX_NS: u64 = 24 * 3600 * SECOND_NS;
@@ -69,11 +70,11 @@ pub(crate) struct ReadBack {
     /// Names the present question to OM or the datanodes. It begins at a random number and changes
     /// with each question.
     ticket: u64,
-    stage: Stage,
+    stage: ReadBackStage,
     /// When the stage began.
     since_ns: u64,
     /// The gaps, by the datanodes that could read their blocks.
-    gaps: BTreeMap<BTreeSet<DatanodeId>, Gap>,
+    gaps: BTreeMap<BTreeSet<DatanodeId>, ReadBackGap>,
 }
 
 /// The facts about a replica on which a result depends.
@@ -90,7 +91,7 @@ struct ReplicaFacts {
 }
 
 #[derive(Debug)]
-enum Stage {
+enum ReadBackStage {
     /// Waits for OM's page that begins with this id.
     Listing(LocalId),
     /// Waits until each reader has said which blocks of the page it cannot read.
@@ -106,7 +107,7 @@ enum Stage {
 
 /// Live blocks that the same replicas could not read.
 #[derive(Debug, Default)]
-struct Gap {
+struct ReadBackGap {
     /// The first `UNREADABLE_BLOCKS_MAX` of them.
     blocks: BTreeSet<LocalId>,
     is_truncated: bool,
@@ -125,7 +126,7 @@ impl ReadBacks {
         }
 
         for read_back in self.0.values_mut() {
-            if let Stage::Reading { unreadable, .. } = &read_back.stage
+            if let ReadBackStage::Reading { unreadable, .. } = &read_back.stage
                 && read_back.age_ns(now_ns) >= PAGE_TIMEOUT_NS
             {
                 read_back.readers.retain(|datanode, _| unreadable.contains_key(datanode));
@@ -136,12 +137,12 @@ impl ReadBacks {
 
     /// Returns the lists to ask OM for. Read-backs under way come first, then the gaps that have
     /// waited longest.
-    pub(crate) fn wanted_lists(&self, now_ns: u64) -> Vec<WantedBlockList> {
+    pub(crate) fn wanted_lists(&self, now_ns: u64) -> Vec<BlockListRequest> {
         let wanted = self.0.iter().filter_map(|(id, read_back)| {
             let (confirmed_ns, first) = match read_back.stage {
-                Stage::Listing(first) => (None, first),
-                Stage::Reading { .. } => return None,
-                Stage::Confirming | Stage::Done => {
+                ReadBackStage::Listing(first) => (None, first),
+                ReadBackStage::Reading { .. } => return None,
+                ReadBackStage::Confirming | ReadBackStage::Done => {
                     let gap = read_back.gaps.values().min_by_key(|gap| gap.confirmed_ns)?;
                     (gap.confirmed_ns, *gap.blocks.first()?)
                 }
@@ -150,7 +151,7 @@ impl ReadBacks {
                 confirmed_ns.is_none_or(|at| now_ns.saturating_sub(at) >= CONFIRM_INTERVAL_NS);
             is_due.then_some((
                 confirmed_ns,
-                WantedBlockList { container: *id, first, ticket: read_back.ticket },
+                BlockListRequest { container: *id, first, ticket: read_back.ticket },
             ))
         });
 
@@ -160,16 +161,17 @@ impl ReadBacks {
     }
 
     /// Records a list that OM was asked for.
-    pub(crate) fn take_list(&mut self, list: LiveBlockList, now_ns: u64) {
+    pub(crate) fn record_list(&mut self, list: LiveBlockList, now_ns: u64) {
         let (id, page) = (list.blocks.container, list.blocks);
         let Some(read_back) = self.asked(id, list.ticket) else { return };
         match read_back.stage {
-            Stage::Listing(first) if first == page.first => {
-                read_back.enter(Stage::Reading { page, unreadable: BTreeMap::new() }, now_ns);
+            ReadBackStage::Listing(first) if first == page.first => {
+                read_back
+                    .enter(ReadBackStage::Reading { page, unreadable: BTreeMap::new() }, now_ns);
                 read_back.end_page(now_ns);
             }
-            Stage::Listing(_) | Stage::Reading { .. } => {}
-            Stage::Confirming | Stage::Done => {
+            ReadBackStage::Listing(_) | ReadBackStage::Reading { .. } => {}
+            ReadBackStage::Confirming | ReadBackStage::Done => {
                 if !read_back.confirm(&page, now_ns) {
                     self.0.remove(&id);
                 }
@@ -184,7 +186,7 @@ impl ReadBacks {
         datanode: DatanodeId,
     ) -> impl Iterator<Item = (&CheckBlocks, u64, Generation)> {
         self.0.values().filter_map(move |read_back| match &read_back.stage {
-            Stage::Reading { page, unreadable } if !unreadable.contains_key(&datanode) => {
+            ReadBackStage::Reading { page, unreadable } if !unreadable.contains_key(&datanode) => {
                 Some((page, read_back.ticket, *read_back.readers.get(&datanode)?))
             }
             _ => None,
@@ -192,12 +194,12 @@ impl ReadBacks {
     }
 
     /// Records which blocks of a page a datanode could not read.
-    pub(crate) fn take_answer(&mut self, answer: BlocksReadBack, now_ns: u64) {
-        if let Some(read_back) = self.asked(answer.container, answer.ticket)
-            && read_back.readers.get(&answer.datanode) == Some(&answer.generation)
-            && let Stage::Reading { unreadable, .. } = &mut read_back.stage
+    pub(crate) fn record_result(&mut self, reply: BlocksReadBack, now_ns: u64) {
+        if let Some(read_back) = self.asked(reply.container, reply.ticket)
+            && read_back.readers.get(&reply.datanode) == Some(&reply.generation)
+            && let ReadBackStage::Reading { unreadable, .. } = &mut read_back.stage
         {
-            unreadable.insert(answer.datanode, answer.unreadable.into_iter().collect());
+            unreadable.insert(reply.datanode, reply.unreadable.into_iter().collect());
             read_back.end_page(now_ns);
         }
     }
@@ -212,12 +214,12 @@ impl ReadBack {
         let reachable = replicas.iter().filter(|(_, facts)| facts.is_reachable);
         let readers =
             reachable.filter_map(|(datanode, facts)| Some((*datanode, facts.stored?))).collect();
-        let stage = Stage::Listing(LocalId(0));
+        let stage = ReadBackStage::Listing(LocalId(0));
         Self { replicas, readers, ticket, stage, since_ns: now_ns, gaps: BTreeMap::new() }
     }
 
     fn is_done(&self) -> bool {
-        matches!(self.stage, Stage::Done)
+        matches!(self.stage, ReadBackStage::Done)
     }
 
     fn has_read(&self, datanode: DatanodeId) -> bool {
@@ -228,13 +230,13 @@ impl ReadBack {
         now_ns.saturating_sub(self.since_ns)
     }
 
-    fn enter(&mut self, stage: Stage, now_ns: u64) {
+    fn enter(&mut self, stage: ReadBackStage, now_ns: u64) {
         (self.stage, self.since_ns, self.ticket) = (stage, now_ns, self.ticket.wrapping_add(1));
     }
 
     /// Records the gaps of the page and goes on, if all readers have answered.
     fn end_page(&mut self, now_ns: u64) {
-        let Stage::Reading { page, unreadable } = &self.stage else { return };
+        let ReadBackStage::Reading { page, unreadable } = &self.stage else { return };
         if unreadable.len() < self.readers.len() {
             return;
         }
@@ -251,9 +253,9 @@ impl ReadBack {
         }
 
         let next = match page.last.0.checked_add(1) {
-            Some(first) => Stage::Listing(LocalId(first)),
-            None if self.gaps.is_empty() => Stage::Done,
-            None => Stage::Confirming,
+            Some(first) => ReadBackStage::Listing(LocalId(first)),
+            None if self.gaps.is_empty() => ReadBackStage::Done,
+            None => ReadBackStage::Confirming,
         };
         self.enter(next, now_ns);
     }
@@ -278,13 +280,13 @@ impl ReadBack {
 
         self.gaps.retain(|_, gap| !gap.blocks.is_empty());
         if !was_done && self.gaps.values().all(|gap| gap.confirmed_ns.is_some()) {
-            self.enter(Stage::Done, now_ns);
+            self.enter(ReadBackStage::Done, now_ns);
         }
         true
     }
 }
 
-impl<R: Rows> Scene<'_, R> {
+impl<R: Rows> ClusterView<'_, R> {
     /// Whether the replicas in `staying` have read back every live block that the one on `leaving`
     /// may still read. Every decision that gives up a replica with data asks this.
     pub(crate) fn may_give_up(
@@ -300,11 +302,12 @@ impl<R: Rows> Scene<'_, R> {
             .map(|replica| replica.datanode)
             .filter(|datanode| *datanode != leaving && result.has_read(*datanode))
             .collect();
+
         let would_be_lost = |holders: &BTreeSet<DatanodeId>| {
             holders.is_disjoint(&staying)
                 && (holders.contains(&leaving) || !result.has_read(leaving))
         };
-        result.age_ns(self.now_ns) < PROOF_AGE_MAX_NS
+        result.age_ns(self.now_ns) < FRESH_RESULT_AGE_MAX_NS
             && !staying.is_empty()
             && !result.gaps.keys().any(would_be_lost)
     }
@@ -337,8 +340,12 @@ impl<R: Rows> Scene<'_, R> {
         let Some(result) = self.result(id, row) else { return false };
         let is_known = |replica: &ReplicaRow| {
             result.has_read(replica.datanode)
-                || matches!(self.standing(id, row, replica), Standing::Gone | Standing::Dead { .. })
+                || matches!(
+                    self.replica_health(id, row, replica),
+                    ReplicaHealth::Gone | ReplicaHealth::Dead { .. }
+                )
         };
+
         row.valid().all(is_known)
             && row.valid().any(|replica| result.has_read(replica.datanode))
             && result
@@ -371,8 +378,11 @@ impl<R: Rows> Scene<'_, R> {
             };
 
             let is_wanted = unread.remove(id);
-            let age_max_ns =
-                if self.awaits_proof(*id, &row) { PROOF_AGE_MAX_NS } else { RESULT_AGE_MAX_NS };
+            let age_max_ns = if self.awaits_read_back(*id, &row) {
+                FRESH_RESULT_AGE_MAX_NS
+            } else {
+                RESULT_AGE_MAX_NS
+            };
             if !read_back.is_done() {
                 under_way += 1;
             } else if is_wanted && read_back.age_ns(self.now_ns) >= age_max_ns {
@@ -412,6 +422,7 @@ impl<R: Rows> Scene<'_, R> {
             ReplicaState::Copying => self.stored(id, replica).is_some(),
             ReplicaState::Deleting => false,
         };
+
         let facts = row.replicas.iter().filter(may_hold_blocks).map(|replica| {
             let (datanode, stored) = (replica.datanode, self.stored(id, replica));
             let liveness = self.fleet.liveness(self.config, datanode, self.now_ns);
@@ -453,21 +464,22 @@ mod tests {
 
     /// Answers as OM. Returns the ticket that the datanodes get.
     fn list(all: &mut ReadBacks, live: &[(u64, u32)], last: u64) -> u64 {
-        let WantedBlockList { container, first, ticket } = all.wanted_lists(CONFIRM_INTERVAL_NS)[0];
+        let BlockListRequest { container, first, ticket } =
+            all.wanted_lists(CONFIRM_INTERVAL_NS)[0];
         let live = live.iter().map(|(first, count)| (LocalId(*first), *count)).collect();
         let blocks = CheckBlocks { container, first, last: LocalId(last), live };
-        all.take_list(LiveBlockList { ticket, blocks }, 0);
+        all.record_list(LiveBlockList { ticket, blocks }, 0);
         ticket.wrapping_add(1)
     }
 
-    fn answer(
+    fn reply(
         all: &mut ReadBacks,
         number: u128,
         ticket: u64,
         unreadable: impl IntoIterator<Item = u64>,
     ) {
         let (datanode, unreadable) = (node(number), unreadable.into_iter().map(LocalId).collect());
-        all.take_answer(
+        all.record_result(
             BlocksReadBack {
                 datanode,
                 container: ID,
@@ -483,13 +495,13 @@ mod tests {
     fn every_page_is_read_and_only_live_blocks_make_gaps() {
         let mut all = begin();
         let first = list(&mut all, &[(1, 5)], 5);
-        answer(&mut all, 1, first, [2]);
-        answer(&mut all, 2, first, []);
+        reply(&mut all, 1, first, [2]);
+        reply(&mut all, 2, first, []);
         let second = list(&mut all, &[(6, 5)], u64::MAX);
-        answer(&mut all, 1, second, []);
-        answer(&mut all, 2, first, []);
+        reply(&mut all, 1, second, []);
+        reply(&mut all, 2, first, []);
         assert_eq!(all.pages_for(node(2)).count(), 1, "the answer was for the page before");
-        answer(&mut all, 2, second, [7]);
+        reply(&mut all, 2, second, [7]);
         assert!(!all.0[&ID].is_done());
 
         // Block 2 was deleted after it was listed.
@@ -506,8 +518,8 @@ mod tests {
     fn a_gap_does_not_end_with_the_blocks_that_it_names() {
         let mut all = begin();
         let ticket = list(&mut all, &[(1, 2000)], u64::MAX);
-        answer(&mut all, 1, ticket, 1..=2000);
-        answer(&mut all, 2, ticket, []);
+        reply(&mut all, 1, ticket, 1..=2000);
+        reply(&mut all, 2, ticket, []);
         list(&mut all, &[(2000, 1)], u64::MAX);
         assert!(all.0.is_empty());
     }
@@ -516,7 +528,7 @@ mod tests {
     fn a_replica_that_never_answers_has_not_read() {
         let mut all = begin();
         let ticket = list(&mut all, &[(1, 5)], u64::MAX);
-        answer(&mut all, 1, ticket, []);
+        reply(&mut all, 1, ticket, []);
         all.update(Vec::new(), PAGE_TIMEOUT_NS);
         let result = &all.0[&ID];
         assert!(result.is_done() && result.has_read(node(1)) && !result.has_read(node(2)));

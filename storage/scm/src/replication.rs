@@ -1,7 +1,7 @@
 //! The replication manager: keeps every container at its target number of healthy replicas.
 //!
 //! ```text
-//!  rows + this term's reports --standing of each replica--> tally
+//!  rows + this term's reports --health of each replica--> tally
 //!     --> below target: copy a sealed replica (BeginCopy)
 //!     --> copy verified or given up (EndCopy; KeepReplica or DeleteReplicas)
 //!     --> at target: read back, then drop what is not needed (DeleteReplicas)
@@ -14,8 +14,8 @@
 //! * A replica is dropped only while the target number of *others* was reported healthy in this
 //!   leader's term, by nodes that still send heartbeats.
 //! * A sealed replica that can be read is invalidated, overwritten or dropped only if those that
-//!   stay have read back every live block that it can read ([`Scene::may_give_up`]). A copy that is
-//!   given up deletes only itself.
+//!   stay have read back every live block that it can read ([`ClusterView::may_give_up`]). A copy
+//!   that is given up deletes only itself.
 //! * Only sealed replicas reported healthy in this term are copied.
 //! * A dead node's sealed replicas stay VALID until others replace them, because nodes come back.
 //! * A node silent since this term began counts as present until it is dead, so a new leader does
@@ -33,8 +33,8 @@ use wire::scm::{ContainerState, ReplicaCondition};
 
 use crate::command::{self, Command};
 use crate::fleet::{Fleet, Liveness};
-use crate::placement::{Candidate, SplitMix, choose, replicas_wanted};
-use crate::prepare::Scene;
+use crate::placement::{PlacementCandidate, SplitMix, choose, replicas_target};
+use crate::prepare::ClusterView;
 use crate::schema::{
     ContainerRow, DatanodeRow, OperationalState, ReplicaRow, ReplicaState, container,
     tended_containers,
@@ -42,7 +42,7 @@ use crate::schema::{
 
 /// What the leader knows of a replica that is logged as VALID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Standing {
+pub(crate) enum ReplicaHealth {
     /// Reported whole in this term, by a node that still sends heartbeats. Also sealed, if its
     /// container is CLOSED.
     Healthy,
@@ -61,7 +61,7 @@ pub(crate) enum Standing {
 
 /// The VALID replicas of a container, counted.
 #[derive(Debug, Default)]
-pub(crate) struct Tally {
+pub(crate) struct ReplicaCounts {
     /// Healthy, on nodes in service.
     pub(crate) healthy: usize,
     /// Healthy or present, on nodes in service.
@@ -79,11 +79,11 @@ pub(crate) struct Tally {
 }
 
 /// A replica to copy, and the node that takes the copy.
-type Copy = ((DatanodeId, Generation), DatanodeId);
+type CopyPlan = ((DatanodeId, Generation), DatanodeId);
 
 /// A container with too few replicas. The most urgent one sorts first.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Shortage {
+pub(crate) struct ReplicaShortage {
     /// Replicas that can be read.
     pub(crate) reachable: usize,
     pub(crate) container: ContainerId,
@@ -91,24 +91,25 @@ pub(crate) struct Shortage {
     pub(crate) missing: usize,
 }
 
-impl<R: Rows> Scene<'_, R> {
+impl<R: Rows> ClusterView<'_, R> {
     /// Returns the commands that the reports call for in a container, except new copies.
-    pub(crate) fn tend(&self, id: ContainerId, row: &ContainerRow) -> Vec<Command> {
+    pub(crate) fn replica_commands(&self, id: ContainerId, row: &ContainerRow) -> Vec<Command> {
         let mut commands = Vec::new();
         match row.state {
             ContainerState::Open | ContainerState::Closing => {
-                commands.extend(self.leave_out_dead(id, row))
+                commands.extend(self.invalidate_dead(id, row))
             }
             ContainerState::Closed => {
                 commands.extend(self.end_copies(id, row));
                 // One step at a time. The next pass decides what follows from it.
                 if commands.is_empty() {
-                    let step = self.reinstate(id, row).or_else(|| self.leave_out_broken(id, row));
+                    let step = self.reinstate(id, row).or_else(|| self.invalidate_broken(id, row));
                     commands.extend(step.or_else(|| self.drop_excess(id, row)));
                 }
             }
             ContainerState::Deleting | ContainerState::Deleted => {}
         }
+
         commands.extend(self.forget_dropped(id, row));
         commands
     }
@@ -126,15 +127,15 @@ impl<R: Rows> Scene<'_, R> {
         let first = lists.next();
         lists.any(|list| Some(list) != first)
             || row.valid().any(|replica| self.is_incomplete(id, row, replica.datanode))
-            || self.awaits_proof(id, row)
+            || self.awaits_read_back(id, row)
     }
 
     /// Whether a replica of a sealed container is to be dropped, invalidated or overwritten if a
     /// read-back allows it.
-    pub(crate) fn awaits_proof(&self, id: ContainerId, row: &ContainerRow) -> bool {
+    pub(crate) fn awaits_read_back(&self, id: ContainerId, row: &ContainerRow) -> bool {
         let is_replaceable = |replica: &ReplicaRow| {
             replica.state == ReplicaState::Invalid
-                && (self.stored(id, replica).is_some() || self.has_disk_away(replica.datanode))
+                && (self.stored(id, replica).is_some() || self.has_failed_disk(replica.datanode))
                 && self.fleet.liveness(self.config, replica.datanode, self.now_ns) != Liveness::Dead
         };
         row.replicas.iter().any(is_replaceable)
@@ -143,12 +144,13 @@ impl<R: Rows> Scene<'_, R> {
     }
 
     /// Returns what a container lacks, if it lacks replicas and can be copied.
-    pub(crate) fn shortage(&self, id: ContainerId, row: &ContainerRow) -> Option<Shortage> {
+    pub(crate) fn shortage(&self, id: ContainerId, row: &ContainerRow) -> Option<ReplicaShortage> {
         let is_copyable = row.state == ContainerState::Closed
             || (row.state == ContainerState::Closing && wire::planted::copy_from_unsealed());
         if !is_copyable {
             return None;
         }
+
         let tally = self.tally(id, row);
         // With a single readable replica, do not wait for dead nodes to return.
         let waiting = if tally.reachable <= 1 { 0 } else { tally.waiting };
@@ -157,7 +159,8 @@ impl<R: Rows> Scene<'_, R> {
         if missing == 0 && tally.copying == 0 && self.must_spread(id, row) {
             missing = 1;
         }
-        (missing > 0 && tally.reachable > 0).then_some(Shortage {
+
+        (missing > 0 && tally.reachable > 0).then_some(ReplicaShortage {
             reachable: tally.reachable,
             container: id,
             missing,
@@ -168,7 +171,7 @@ impl<R: Rows> Scene<'_, R> {
     /// way.
     pub(crate) fn begin_copies(
         &self,
-        shortages: &BTreeSet<Shortage>,
+        shortages: &BTreeSet<ReplicaShortage>,
         seed: u64,
     ) -> Result<Vec<Command>, StoreError> {
         let mut under_way = 0;
@@ -186,6 +189,7 @@ impl<R: Rows> Scene<'_, R> {
                 }
             }
         }
+
         let mut random = SplitMix(seed);
         let mut commands = Vec::new();
         for shortage in shortages {
@@ -208,48 +212,50 @@ impl<R: Rows> Scene<'_, R> {
     }
 
     /// Returns what is known of a VALID replica.
-    pub(crate) fn standing(
+    pub(crate) fn replica_health(
         &self,
         id: ContainerId,
         row: &ContainerRow,
         replica: &ReplicaRow,
-    ) -> Standing {
+    ) -> ReplicaHealth {
         let node = replica.datanode;
         if self.is_forgotten(node) {
-            return Standing::Gone;
+            return ReplicaHealth::Gone;
         }
+
         let liveness = self.fleet.liveness(self.config, node, self.now_ns);
         if liveness == Liveness::Dead {
             let silence_ms = self.fleet.silence_ms(node, self.now_ns);
-            return Standing::Dead {
+            return ReplicaHealth::Dead {
                 for_ms: silence_ms.saturating_sub(self.config.dead_silence_ms),
             };
         }
         if liveness == Liveness::Unknown {
-            return Standing::Present;
+            return ReplicaHealth::Present;
         }
+
         let is_closed = row.state == ContainerState::Closed;
         let Some(report) = self.fleet.report(node, id, replica.generation) else {
             // A replica is created when its first block is written, so an open container may lack
             // some.
-            return if is_closed { Standing::Gone } else { Standing::Present };
+            return if is_closed { ReplicaHealth::Gone } else { ReplicaHealth::Present };
         };
         match report.condition {
             ReplicaCondition::Lost | ReplicaCondition::Dropped | ReplicaCondition::CopyFailed => {
-                Standing::Gone
+                ReplicaHealth::Gone
             }
-            ReplicaCondition::Copying { .. } => Standing::Present,
+            ReplicaCondition::Copying { .. } => ReplicaHealth::Present,
             // A `deletion_done` below the purged number is no damage. The replica did those
             // deletions, but its datanode has rebuilt its index since. The next deletion tells it
             // the number.
             ReplicaCondition::Whole | ReplicaCondition::CopyVerified => {
-                let speaks = matches!(liveness, Liveness::Live | Liveness::Silent);
+                let is_reporting = matches!(liveness, Liveness::Live | Liveness::Silent);
                 if report.is_unhealthy || self.is_incomplete(id, row, node) {
-                    Standing::Damaged
-                } else if speaks && (report.is_sealed || !is_closed) {
-                    Standing::Healthy
+                    ReplicaHealth::Damaged
+                } else if is_reporting && (report.is_sealed || !is_closed) {
+                    ReplicaHealth::Healthy
                 } else {
-                    Standing::Present
+                    ReplicaHealth::Present
                 }
             }
         }
@@ -262,26 +268,27 @@ impl<R: Rows> Scene<'_, R> {
     }
 
     /// Counts the replicas of a container.
-    pub(crate) fn tally(&self, id: ContainerId, row: &ContainerRow) -> Tally {
+    pub(crate) fn tally(&self, id: ContainerId, row: &ContainerRow) -> ReplicaCounts {
         let copying =
             row.replicas.iter().filter(|replica| replica.state == ReplicaState::Copying).count();
-        let mut tally = Tally { copying, ..Tally::default() };
+        let mut tally = ReplicaCounts { copying, ..ReplicaCounts::default() };
         for replica in row.valid() {
-            let standing = self.standing(id, row, replica);
+            let replica_health = self.replica_health(id, row, replica);
             let operational = self.operational(replica.datanode);
-            let is_here = matches!(standing, Standing::Healthy | Standing::Present);
-            tally.reachable += usize::from(is_here || standing == Standing::Damaged);
-            tally.healthy_anywhere += usize::from(standing == Standing::Healthy);
+            let is_here = matches!(replica_health, ReplicaHealth::Healthy | ReplicaHealth::Present);
+            tally.reachable += usize::from(is_here || replica_health == ReplicaHealth::Damaged);
+            tally.healthy_anywhere += usize::from(replica_health == ReplicaHealth::Healthy);
+
             match operational {
                 OperationalState::InService => {
-                    tally.healthy += usize::from(standing == Standing::Healthy);
+                    tally.healthy += usize::from(replica_health == ReplicaHealth::Healthy);
                     tally.counted += usize::from(is_here);
-                    if let Standing::Dead { for_ms } = standing {
+                    if let ReplicaHealth::Dead { for_ms } = replica_health {
                         tally.waiting += usize::from(for_ms < self.config.repair_delay_ms);
                     }
                 }
                 OperationalState::EnteringMaintenance | OperationalState::Maintenance => {
-                    let counts = is_here || matches!(standing, Standing::Dead { .. });
+                    let counts = is_here || matches!(replica_health, ReplicaHealth::Dead { .. });
                     tally.maintained += usize::from(counts);
                 }
                 OperationalState::Decommissioning | OperationalState::Decommissioned => {}
@@ -292,8 +299,8 @@ impl<R: Rows> Scene<'_, R> {
 
     /// Replicas wanted on nodes in service. Those in maintenance count too, but
     /// `maintenance_replicas` must be here.
-    fn required(&self, row: &ContainerRow, tally: &Tally) -> usize {
-        let target = replicas_wanted(row.replication);
+    fn required(&self, row: &ContainerRow, tally: &ReplicaCounts) -> usize {
+        let target = replicas_target(row.replication);
         target.saturating_sub(tally.maintained).max(self.config.maintenance_replicas.min(target))
     }
 
@@ -312,7 +319,8 @@ impl<R: Rows> Scene<'_, R> {
             ContainerState::Deleting | ContainerState::Deleted => return false,
             ContainerState::Closed => {}
         }
-        let target = replicas_wanted(row.replication);
+
+        let target = replicas_target(row.replication);
         let operational = self.operational(datanode);
         let wanted = match operational {
             OperationalState::EnteringMaintenance | OperationalState::Maintenance => {
@@ -321,7 +329,7 @@ impl<R: Rows> Scene<'_, R> {
             _ => target,
         };
         let itself = operational == OperationalState::InService
-            && self.standing(id, row, here) == Standing::Healthy;
+            && self.replica_health(id, row, here) == ReplicaHealth::Healthy;
         self.tally(id, row).healthy - usize::from(itself) < wanted
     }
 
@@ -330,8 +338,9 @@ impl<R: Rows> Scene<'_, R> {
         if matches!(row.state, ContainerState::Deleting | ContainerState::Deleted) {
             return vec![ContainerHealth::Healthy];
         }
+
         let tally = self.tally(id, row);
-        let target = replicas_wanted(row.replication);
+        let target = replicas_target(row.replication);
         let mut health = Vec::new();
         if tally.reachable == 0 {
             health.push(ContainerHealth::Missing);
@@ -342,9 +351,13 @@ impl<R: Rows> Scene<'_, R> {
         if tally.counted > target {
             health.push(ContainerHealth::OverReplicated);
         }
-        if row.valid().any(|replica| self.standing(id, row, replica) == Standing::Damaged) {
+        if row
+            .valid()
+            .any(|replica| self.replica_health(id, row, replica) == ReplicaHealth::Damaged)
+        {
             health.push(ContainerHealth::Unhealthy);
         }
+
         let all_racks: BTreeSet<&str> = self
             .nodes
             .values()
@@ -354,6 +367,7 @@ impl<R: Rows> Scene<'_, R> {
         if self.sole_rack(row.valid()).is_some() && all_racks.len() > 1 {
             health.push(ContainerHealth::MisPlaced);
         }
+
         health.sort();
         if health.is_empty() {
             health.push(ContainerHealth::Healthy);
@@ -398,7 +412,7 @@ impl<R: Rows> Scene<'_, R> {
     /// excess.
     fn must_spread(&self, id: ContainerId, row: &ContainerRow) -> bool {
         let healthy = self.healthy_in_service(id, row);
-        if healthy.len() < replicas_wanted(row.replication) {
+        if healthy.len() < replicas_target(row.replication) {
             return false;
         }
         let Some(sole) = self.sole_rack(healthy.into_iter()) else { return false };
@@ -412,7 +426,7 @@ impl<R: Rows> Scene<'_, R> {
     ) -> Vec<&'b ReplicaRow> {
         let is_healthy = |replica: &&ReplicaRow| {
             self.operational(replica.datanode) == OperationalState::InService
-                && self.standing(id, row, replica) == Standing::Healthy
+                && self.replica_health(id, row, replica) == ReplicaHealth::Healthy
         };
         row.valid().filter(is_healthy).collect()
     }
@@ -426,11 +440,11 @@ impl<R: Rows> Scene<'_, R> {
         datanode: DatanodeId,
     ) -> bool {
         self.fleet.stored(datanode, id).is_some()
-            || (self.has_disk_away(datanode) && row.kept_on(datanode).is_some())
+            || (self.has_failed_disk(datanode) && row.kept_on(datanode).is_some())
     }
 
     /// Whether a datanode has a disk that is out of service, and another one that can take copies.
-    fn has_disk_away(&self, datanode: DatanodeId) -> bool {
+    fn has_failed_disk(&self, datanode: DatanodeId) -> bool {
         self.fleet.node(datanode).is_some_and(|node| {
             node.disks.iter().any(|disk| disk.is_failed)
                 && node.disks.iter().any(|disk| !disk.is_failed)
@@ -439,25 +453,29 @@ impl<R: Rows> Scene<'_, R> {
 
     /// Invalidates replicas of a container that is written to or being sealed, if their nodes are
     /// dead or have lost them. A replica on a node that still reports must remain.
-    fn leave_out_dead(&self, id: ContainerId, row: &ContainerRow) -> Option<Command> {
+    fn invalidate_dead(&self, id: ContainerId, row: &ContainerRow) -> Option<Command> {
         let is_out = |replica: &&ReplicaRow| {
-            matches!(self.standing(id, row, replica), Standing::Dead { .. } | Standing::Gone)
+            matches!(
+                self.replica_health(id, row, replica),
+                ReplicaHealth::Dead { .. } | ReplicaHealth::Gone
+            )
         };
-        let speaks = |replica: &ReplicaRow| {
+        let is_reporting = |replica: &ReplicaRow| {
             let liveness = self.fleet.liveness(self.config, replica.datanode, self.now_ns);
             matches!(liveness, Liveness::Live | Liveness::Silent | Liveness::Stale)
         };
-        let out: Vec<_> = row.valid().filter(is_out).map(ReplicaRow::life).collect();
+
+        let out: Vec<_> = row.valid().filter(is_out).map(ReplicaRow::key).collect();
         let is_one_left =
-            row.valid().any(|replica| !out.contains(&replica.life()) && speaks(replica))
+            row.valid().any(|replica| !out.contains(&replica.key()) && is_reporting(replica))
                 || wire::planted::last_valid_marked_invalid();
         (!out.is_empty() && is_one_left).then(|| self.invalidate(id, out))
     }
 
     /// Invalidates lost and damaged replicas of a sealed container, so that their nodes can take
     /// new ones.
-    fn leave_out_broken(&self, id: ContainerId, row: &ContainerRow) -> Option<Command> {
-        let healthy = self.with_standing(id, row, Standing::Healthy);
+    fn invalidate_broken(&self, id: ContainerId, row: &ContainerRow) -> Option<Command> {
+        let healthy = self.with_health(id, row, ReplicaHealth::Healthy);
         if healthy.is_empty() {
             return None;
         }
@@ -466,9 +484,9 @@ impl<R: Rows> Scene<'_, R> {
         out.retain(|replica| self.may_give_up(id, row, replica.datanode, &healthy));
         // One at a time, so that the other still serves what it can read.
         out.truncate(1);
-        out.extend(self.with_standing(id, row, Standing::Gone));
+        out.extend(self.with_health(id, row, ReplicaHealth::Gone));
         (!out.is_empty())
-            .then(|| self.invalidate(id, out.into_iter().map(ReplicaRow::life).collect()))
+            .then(|| self.invalidate(id, out.into_iter().map(ReplicaRow::key).collect()))
     }
 
     /// Returns the damaged replicas if no other node can take a new one. Otherwise they stay VALID
@@ -478,7 +496,7 @@ impl<R: Rows> Scene<'_, R> {
         id: ContainerId,
         row: &'b ContainerRow,
     ) -> Vec<&'b ReplicaRow> {
-        let damaged = self.with_standing(id, row, Standing::Damaged);
+        let damaged = self.with_health(id, row, ReplicaHealth::Damaged);
         if damaged.is_empty() {
             return damaged;
         }
@@ -490,13 +508,15 @@ impl<R: Rows> Scene<'_, R> {
         }
     }
 
-    fn with_standing<'b>(
+    fn with_health<'b>(
         &self,
         id: ContainerId,
         row: &'b ContainerRow,
-        standing: Standing,
+        replica_health: ReplicaHealth,
     ) -> Vec<&'b ReplicaRow> {
-        row.valid().filter(|replica| self.standing(id, row, replica) == standing).collect()
+        row.valid()
+            .filter(|replica| self.replica_health(id, row, replica) == replica_health)
+            .collect()
     }
 
     /// Makes an INVALID replica VALID if it has the last copy of a block, because clients read only
@@ -508,7 +528,7 @@ impl<R: Rows> Scene<'_, R> {
         let stored = self.stored(id, last)?.generation;
         Some(Command::ReinstateReplica(command::ReinstateReplica {
             container: id,
-            replica: last.life(),
+            replica: last.key(),
             stored,
         }))
     }
@@ -529,8 +549,9 @@ impl<R: Rows> Scene<'_, R> {
         let mut given_up = Vec::new();
         for replica in row.replicas.iter().filter(|replica| replica.state == ReplicaState::Copying)
         {
-            let (node, generation) = replica.life();
+            let (node, generation) = replica.key();
             let report = self.fleet.report(node, id, generation);
+
             let is_verified = report.is_some_and(|report| {
                 let is_done = report.condition == ReplicaCondition::CopyVerified
                     || (matches!(report.condition, ReplicaCondition::Copying { .. })
@@ -549,6 +570,7 @@ impl<R: Rows> Scene<'_, R> {
             let is_dead = self.fleet.liveness(self.config, node, self.now_ns) == Liveness::Dead;
             let stalled_ms = self.fleet.copy_stalled_ms(node, (id, generation), self.now_ns);
             let has_source = replica.source.is_some_and(|source| row.is_valid(source));
+
             if is_verified && has_source {
                 // Nothing is purged while a copy is under way, so the copy has done every purged
                 // deletion. The reported number may be lower, if the source lost it with its index.
@@ -573,11 +595,12 @@ impl<R: Rows> Scene<'_, R> {
                 if has_nothing_else {
                     given_up.push((node, generation));
                 } else {
-                    let keep = command::KeepReplica { container: id, replica: replica.life() };
+                    let keep = command::KeepReplica { container: id, replica: replica.key() };
                     commands.push(Command::KeepReplica(keep));
                 }
             }
         }
+
         if !given_up.is_empty() {
             commands.push(delete(id, given_up));
         }
@@ -589,7 +612,7 @@ impl<R: Rows> Scene<'_, R> {
     fn is_copy_needed(&self, id: ContainerId, row: &ContainerRow, node: DatanodeId) -> bool {
         let healthy = self.healthy_in_service(id, row);
         let sole_rack = self.sole_rack(healthy.iter().copied());
-        healthy.len() < replicas_wanted(row.replication)
+        healthy.len() < replicas_target(row.replication)
             || sole_rack.zip(self.rack(node)).is_some_and(|(sole, rack)| rack != sole)
             || row.valid().any(|replica| self.is_maintained(replica.datanode))
     }
@@ -602,14 +625,14 @@ impl<R: Rows> Scene<'_, R> {
         }
 
         let mut staying = self.healthy_in_service(id, row);
-        staying.retain(|replica| !dropped.contains(&replica.life()));
+        staying.retain(|replica| !dropped.contains(&replica.key()));
         dropped.retain(|(node, _)| self.may_give_up(id, row, *node, &staying));
         (!dropped.is_empty()).then(|| delete(id, dropped))
     }
 
     /// Returns the replicas that are not needed, because the target number of others is healthy.
     fn surplus(&self, id: ContainerId, row: &ContainerRow) -> Vec<(DatanodeId, Generation)> {
-        let target = replicas_wanted(row.replication);
+        let target = replicas_target(row.replication);
         if row.replicas.len() <= target {
             return Vec::new();
         }
@@ -621,14 +644,14 @@ impl<R: Rows> Scene<'_, R> {
         // None of these is in `healthy`.
         let not_counted = row.replicas.iter().filter(|replica| match replica.state {
             ReplicaState::Invalid => true,
-            ReplicaState::Valid => match self.standing(id, row, replica) {
-                Standing::Dead { .. } => !self.is_maintained(replica.datanode),
-                Standing::Damaged => true,
+            ReplicaState::Valid => match self.replica_health(id, row, replica) {
+                ReplicaHealth::Dead { .. } => !self.is_maintained(replica.datanode),
+                ReplicaHealth::Damaged => true,
                 _ => self.is_leaving(replica.datanode),
             },
             ReplicaState::Copying | ReplicaState::Deleting => false,
         });
-        not_counted.map(ReplicaRow::life).chain(self.excess(healthy, target)).collect()
+        not_counted.map(ReplicaRow::key).chain(self.excess(healthy, target)).collect()
     }
 
     /// Chooses which surplus replicas to drop: first those that share a rack, then those on the
@@ -650,10 +673,11 @@ impl<R: Rows> Scene<'_, R> {
                 let node = self.fleet.node(healthy[at].datanode);
                 node.and_then(|node| node.available_bytes()).unwrap_or(0)
             };
+
             let victim = (0..healthy.len())
                 .min_by_key(|at| (!shares_rack(*at), free(*at), healthy[*at].datanode))
                 .expect("more than the target");
-            dropped.push(healthy.remove(victim).life());
+            dropped.push(healthy.remove(victim).key());
         }
         dropped
     }
@@ -669,7 +693,7 @@ impl<R: Rows> Scene<'_, R> {
                     || self.fleet.node(replica.datanode).is_some()
                         && !self.fleet.has_up_to(replica.datanode, id, replica.generation))
         };
-        let replicas: Vec<_> = row.replicas.iter().filter(is_gone).map(ReplicaRow::life).collect();
+        let replicas: Vec<_> = row.replicas.iter().filter(is_gone).map(ReplicaRow::key).collect();
         (!replicas.is_empty())
             .then_some(Command::ForgetReplicas(command::ForgetReplicas { container: id, replicas }))
     }
@@ -682,11 +706,11 @@ impl<R: Rows> Scene<'_, R> {
         row: &ContainerRow,
         busy: &BTreeMap<DatanodeId, usize>,
         seed: u64,
-    ) -> Result<Option<Copy>, StoreError> {
+    ) -> Result<Option<CopyPlan>, StoreError> {
         let planted = wire::planted::copy_from_unsealed();
         let is_source = |replica: &&ReplicaRow| {
             let report = self.fleet.report(replica.datanode, id, replica.generation);
-            self.standing(id, row, replica) == Standing::Healthy
+            self.replica_health(id, row, replica) == ReplicaHealth::Healthy
                 && report.is_some_and(|report| report.is_sealed || planted)
         };
         let load = |node: DatanodeId| busy.get(&node).copied().unwrap_or(0);
@@ -698,6 +722,7 @@ impl<R: Rows> Scene<'_, R> {
             (lacks, load(replica.datanode), replica.datanode)
         });
         let Some(source) = source else { return Ok(None) };
+
         let report = self.fleet.report(source.datanode, id, source.generation);
         let bytes = report.map_or(0, |report| report.written_bytes);
         let racks: BTreeSet<String> = row
@@ -711,33 +736,36 @@ impl<R: Rows> Scene<'_, R> {
             !self.may_overwrite_file(id, row, target.id)
                 || self.may_give_up(id, row, target.id, &[source])
         });
+
         // Prefer a new rack, then an idle node.
         let is_new_rack =
-            |target: &Candidate| !target.rack.is_empty() && !racks.contains(&target.rack);
+            |target: &PlacementCandidate| !target.rack.is_empty() && !racks.contains(&target.rack);
         if targets.iter().any(is_new_rack) {
             targets.retain(is_new_rack);
-        } else if self.healthy_in_service(id, row).len() >= replicas_wanted(row.replication) {
+        } else if self.healthy_in_service(id, row).len() >= replicas_target(row.replication) {
             // It has enough replicas. One more is useful only in another rack.
             return Ok(None);
         }
+
         let least = targets.iter().map(|target| load(target.id)).min().unwrap_or(0);
-        let targets: Vec<Candidate> =
+        let targets: Vec<PlacementCandidate> =
             targets.into_iter().filter(|target| load(target.id) == least).collect();
         let chosen = choose(1, targets, racks, seed);
-        Ok(chosen.first().map(|target| (source.life(), *target)))
+        Ok(chosen.first().map(|target| (source.key(), *target)))
     }
 
     /// Returns the nodes that can take a copy of `bytes` bytes. These are nodes without a replica
     /// of the container. If there are none, nodes with an INVALID replica, which the copy replaces.
-    fn targets(&self, row: &ContainerRow, bytes: u64) -> Vec<Candidate> {
-        let has_room = |candidate: &Candidate| candidate.available_bytes > bytes;
-        let with = |is_wanted: &dyn Fn(Option<&ReplicaRow>) -> bool| -> Vec<Candidate> {
+    fn targets(&self, row: &ContainerRow, bytes: u64) -> Vec<PlacementCandidate> {
+        let has_space = |candidate: &PlacementCandidate| candidate.available_bytes > bytes;
+        let with = |is_wanted: &dyn Fn(Option<&ReplicaRow>) -> bool| -> Vec<PlacementCandidate> {
             let candidates = self.candidates().into_iter().filter(|candidate| {
                 let there = row.replicas.iter().find(|replica| replica.datanode == candidate.id);
-                has_room(candidate) && is_wanted(there)
+                has_space(candidate) && is_wanted(there)
             });
             candidates.collect()
         };
+
         let fresh = with(&|there| there.is_none());
         if fresh.is_empty() {
             return with(&|there| {
@@ -766,17 +794,18 @@ pub(crate) fn watch_copies(
             copies.insert((replica.datanode, (id, replica.generation)));
         }
     }
-    for (node, life) in &copies {
-        fleet.watch_copy(*node, *life, now_ns);
+
+    for (node, replica_id) in &copies {
+        fleet.watch_copy(*node, *replica_id, now_ns);
     }
-    fleet.keep_copies(|node, life| copies.contains(&(node, life)));
+    fleet.keep_copies(|node, replica_id| copies.contains(&(node, replica_id)));
     Ok(())
 }
 
 /// What a pass over all containers found. Operators see it, and it decides when nodes may leave
 /// service.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Findings {
+pub(crate) struct ReplicationFindings {
     pub(crate) missing: u64,
     pub(crate) under_replicated: u64,
     pub(crate) over_replicated: u64,
@@ -787,39 +816,41 @@ pub(crate) struct Findings {
     pub(crate) deleting: u64,
     /// By node: number of containers with a replica there, and how many of them need it.
     pub(crate) by_node: BTreeMap<DatanodeId, (u64, u64)>,
-    pub(crate) shortages: BTreeSet<Shortage>,
+    pub(crate) shortages: BTreeSet<ReplicaShortage>,
     pub(crate) to_read_back: BTreeSet<ContainerId>,
 }
 
-impl Findings {
+impl ReplicationFindings {
     /// Adds a container.
     pub(crate) fn add<R: Rows>(
         &mut self,
-        scene: &Scene<'_, R>,
+        cluster: &ClusterView<'_, R>,
         id: ContainerId,
         row: &ContainerRow,
     ) {
-        for health in scene.health(id, row) {
+        for health in cluster.health(id, row) {
             match health {
                 ContainerHealth::Missing => self.missing += 1,
                 ContainerHealth::UnderReplicated => self.under_replicated += 1,
                 ContainerHealth::OverReplicated => self.over_replicated += 1,
                 ContainerHealth::Unhealthy => {
                     self.unhealthy += 1;
-                    self.beyond_repair += u64::from(scene.tally(id, row).healthy_anywhere == 0);
+                    self.beyond_repair += u64::from(cluster.tally(id, row).healthy_anywhere == 0);
                 }
                 ContainerHealth::MisPlaced => self.mis_placed += 1,
                 ContainerHealth::Healthy => {}
             }
         }
+
         for replica in &row.replicas {
             self.deleting += u64::from(replica.state == ReplicaState::Deleting);
             let counts = self.by_node.entry(replica.datanode).or_default();
             counts.0 += 1;
-            counts.1 += u64::from(scene.needs(id, row, replica.datanode));
+            counts.1 += u64::from(cluster.needs(id, row, replica.datanode));
         }
-        self.shortages.extend(scene.shortage(id, row));
-        if scene.wants_read_back(id, row) {
+
+        self.shortages.extend(cluster.shortage(id, row));
+        if cluster.wants_read_back(id, row) {
             self.to_read_back.insert(id);
         }
     }

@@ -61,6 +61,7 @@ impl StoppedScm {
         let last_container = containers.last().map_or(0, |container| container.0);
         let last_number =
             self.last_number(&leases).map_err(unreadable)?.max(last_container + NUMBERS_SKIPPED);
+
         let closed = self.closed(&leases, containers).map_err(unreadable)?;
         let known = leases.iter().map(|lease| KnownContainer {
             container: lease.container,
@@ -69,6 +70,7 @@ impl StoppedScm {
             members: lease.pipeline.members.iter().map(|member| member.id).collect(),
         });
         let containers = known.chain(closed).collect();
+
         let command = MakeUpForLoss { containers, last_number, now_ms: clock::now_ms() };
         self.0.salvage(Command::MakeUpForLoss(command).encode())
     }
@@ -90,6 +92,7 @@ impl StoppedScm {
                 known.insert(command.datanode.id);
             }
         }
+
         let mut closed = Vec::new();
         if known.len() == 1 {
             for id in containers {

@@ -33,9 +33,9 @@ use wire::host::HostPort;
 use wire::ids::ContainerId;
 use wire::limits::CLOCK_SKEW_MS;
 use wire::scm::{
-    ContainerInfo, DegradeContainer, Degraded, GrantLease, Heartbeat, HeartbeatReply, Lease,
-    LeasesSynced, ListRetirable, LocateContainers, LogDeletions, RegisterDatanode, Registered,
-    RetireContainer, ScmReply, ScmRequest, SyncLeases,
+    ContainerInfo, DegradeContainer, DegradeDecision, GrantLease, Heartbeat, HeartbeatReply, Lease,
+    LeasesSynced, ListRetirable, LocateContainers, LogDeletions, RegisterDatanode,
+    RegistrationReply, RetireContainer, ScmReply, ScmRequest, SyncLeases,
 };
 use wire::status::{Failure, Status};
 use wire::worker::{PauseWorker, ReportWorkers};
@@ -43,10 +43,10 @@ use wire::worker::{PauseWorker, ReportWorkers};
 use crate::command::{self, Command};
 use crate::config::ScmConfig;
 use crate::error::{ScmError, propose_failure, read_failure, store_failure};
-use crate::fleet::{Liveness, News};
-use crate::leader::{self, Leader};
+use crate::fleet::{DatanodeReport, Liveness};
+use crate::leader::{self, ScmLeader};
 use crate::metrics;
-use crate::prepare::{cut_deletions, cut_returns};
+use crate::prepare::{split_deletions, split_returns};
 use crate::schema::{DATANODE, DatanodeRow, DiskRow, META, load, meta};
 use crate::state::{Reply, ScmState, locate, paused_workers};
 use crate::status::{self, ScmStatus};
@@ -62,8 +62,8 @@ pub struct Scm {
     clock: Arc<dyn Clock>,
     leadership: watch::Receiver<Leadership>,
     /// What the leader knows, of the term that this replica leads or led last.
-    leader: RwLock<Arc<Leader>>,
-    follower: LeaderTask,
+    leader: RwLock<Arc<ScmLeader>>,
+    leader_task: LeaderTask,
 }
 
 pub(crate) fn group_config(config: &ScmConfig) -> Result<GroupConfig, OpenError> {
@@ -72,7 +72,7 @@ pub(crate) fn group_config(config: &ScmConfig) -> Result<GroupConfig, OpenError>
         None => consensus::directory(&config.dir)?,
     };
     let mut group_config = GroupConfig::new("scm", disk, config.cluster.0);
-    config.place.configure(&mut group_config);
+    config.replica.configure(&mut group_config);
     group_config.log_segment_bytes = config.log_segment_bytes;
     group_config.cache_bytes = config.cache_bytes;
     Ok(group_config)
@@ -107,16 +107,18 @@ impl Scm {
         let group_config = group_config(&config)?;
         let opened = task::spawn_blocking(move || Group::open(group_config, ScmState)).await;
         let group = opened.map_err(|_| ScmError::Died)??;
+
         let scm = Arc::new(Self {
             leadership: group.leadership(),
-            leader: RwLock::new(Arc::new(Leader::new(0, clock.steady_ns()))),
+            leader: RwLock::new(Arc::new(ScmLeader::new(0, clock.steady_ns()))),
             group,
             config,
             clock,
-            follower: LeaderTask::default(),
+            leader_task: LeaderTask::default(),
         });
+
         let weak = Arc::downgrade(&scm);
-        scm.follower.start(scm.leadership.clone(), |terms| leader::follow(weak, terms));
+        scm.leader_task.start(scm.leadership.clone(), |terms| leader::follow(weak, terms));
         Ok(scm)
     }
 
@@ -146,7 +148,7 @@ impl Scm {
     /// Stops the workers and closes the group after a durable checkpoint. Calls under way end with
     /// a failure.
     pub async fn shutdown(&self) {
-        self.follower.stop().await;
+        self.leader_task.stop().await;
         self.group.shutdown().await;
     }
 
@@ -183,7 +185,7 @@ impl Scm {
     }
 
     /// Returns what the leader of `term` knows, which is nothing if the term is new.
-    pub(crate) fn leader_of(&self, term: u64) -> Arc<Leader> {
+    pub(crate) fn leader_of(&self, term: u64) -> Arc<ScmLeader> {
         let known = self.leader.read().clone();
         if known.term == term {
             return known;
@@ -191,13 +193,13 @@ impl Scm {
         let mut leader = self.leader.write();
         // A late call for an earlier term must not erase what the later leader has learnt.
         if leader.term < term {
-            *leader = Arc::new(Leader::new(term, self.clock.steady_ns()));
+            *leader = Arc::new(ScmLeader::new(term, self.clock.steady_ns()));
         }
         leader.clone()
     }
 
     /// Returns what the leader knows, if this replica leads.
-    pub(crate) fn leading(&self) -> Result<Arc<Leader>, Failure> {
+    pub(crate) fn leading(&self) -> Result<Arc<ScmLeader>, Failure> {
         let Leadership { term, is_leading, leader } = *self.leadership.borrow();
         if is_leading { Ok(self.leader_of(term)) } else { Err(self.not_leader(leader)) }
     }
@@ -208,16 +210,17 @@ impl Scm {
         Failure::not_leader(address)
     }
 
-    async fn grant_lease(&self, leader: &Leader, request: GrantLease) -> Result<Lease, Failure> {
+    async fn grant_lease(&self, leader: &ScmLeader, request: GrantLease) -> Result<Lease, Failure> {
         let _one_at_a_time = leader.granting.lock().await;
         for _ in 0..GRANT_ATTEMPTS {
             let view = self.read().await?;
             let seed = wire::random::u64();
-            let grant = self.decide(leader, &view, |scene| scene.grant(&request, seed))?;
+            let grant = self.decide(leader, &view, |cluster| cluster.grant(&request, seed))?;
             if !grant.close.is_empty() {
-                let close = self.decide(leader, &view, |scene| Ok(scene.close(grant.close)))?;
+                let close = self.decide(leader, &view, |cluster| Ok(cluster.close(grant.close)))?;
                 self.propose(close, Priority::Freeing).await?;
             }
+
             let reply =
                 self.propose(Command::GrantLease(grant.command), Priority::Ordinary).await?;
             if let Reply::Lease(lease) = reply {
@@ -240,16 +243,18 @@ impl Scm {
 
     async fn sync_leases(
         &self,
-        leader: &Leader,
+        leader: &ScmLeader,
         request: SyncLeases,
     ) -> Result<LeasesSynced, Failure> {
-        for command in cut_returns(&request.ended) {
+        for command in split_returns(&request.ended) {
             self.propose(command, Priority::Freeing).await?;
         }
+
         let view = self.read().await?;
-        let ((end, unknown_to_om), is_space_short) = self.decide(leader, &view, |scene| {
-            Ok((scene.compare_leases(&request.held, &request.ended)?, scene.is_space_short()))
+        let ((end, unknown_to_om), is_space_short) = self.decide(leader, &view, |cluster| {
+            Ok((cluster.compare_leases(&request.held, &request.ended)?, cluster.is_space_short()))
         })?;
+
         // In a fresh cluster, OM may call before the worker has made the first key.
         self.checking_keys(leader).await?;
         let token_keys = self.signing_keys(&self.view()?)?;
@@ -258,7 +263,7 @@ impl Scm {
     }
 
     async fn log_deletions(&self, request: LogDeletions) -> Result<(), Failure> {
-        for command in cut_deletions(&request) {
+        for command in split_deletions(&request) {
             if self.propose(command, Priority::Freeing).await? == Reply::OutOfOrder {
                 return Err(Failure::new(Status::Retry, "two deletion batches of one number met"));
             }
@@ -282,25 +287,27 @@ impl Scm {
 
     async fn degrade_container(
         &self,
-        leader: &Leader,
+        leader: &ScmLeader,
         request: DegradeContainer,
-    ) -> Result<Degraded, Failure> {
+    ) -> Result<DegradeDecision, Failure> {
         let DegradeContainer { container, generation, acknowledged, failed } = request;
         let now_ns = self.clock.steady_ns();
         {
             let mut fleet = leader.fleet.lock();
             for datanode in failed.iter().filter(|datanode| !acknowledged.contains(datanode)) {
-                fleet.complain(*datanode, now_ns);
+                fleet.record_write_failure(*datanode, now_ns);
             }
         }
+
         let now_ms = self.clock.now_ms();
         let command = command::DegradeContainer { container, generation, acknowledged, now_ms };
         let degraded =
             match self.propose(Command::DegradeContainer(command), Priority::Freeing).await? {
                 Reply::Degraded(degraded) => degraded,
-                _ => Degraded::Refused,
+                _ => DegradeDecision::Refused,
             };
-        metrics::degraded(degraded == Degraded::Accepted);
+
+        metrics::degraded(degraded == DegradeDecision::Accepted);
         tracing::info!(
             container = container.0,
             ?failed,
@@ -323,18 +330,18 @@ impl Scm {
 
     async fn list_retirable(
         &self,
-        leader: &Leader,
+        leader: &ScmLeader,
         request: ListRetirable,
     ) -> Result<Vec<ContainerId>, Failure> {
         let view = self.read().await?;
-        self.decide(leader, &view, |scene| status::retirable(scene, request.after, request.max))
+        self.decide(leader, &view, |cluster| status::retirable(cluster, request.after, request.max))
     }
 
     async fn register_datanode(
         &self,
-        leader: &Leader,
+        leader: &ScmLeader,
         request: RegisterDatanode,
-    ) -> Result<Registered, Failure> {
+    ) -> Result<RegistrationReply, Failure> {
         let id = request.datanode.id;
         if request.cluster != self.config.cluster {
             let (theirs, ours) = (request.cluster, self.config.cluster);
@@ -352,7 +359,9 @@ impl Scm {
             );
             return Err(Failure::new(Status::Invalid, message));
         }
-        self.check_sole_life(leader, &request)?;
+        self.check_duplicate_id(leader, &request)?;
+
+        // Log the registration, unless the row says the same already.
         let disks: Vec<DiskRow> = request
             .disks
             .iter()
@@ -383,16 +392,18 @@ impl Scm {
             self.propose(Command::RegisterDatanode(command), Priority::Freeing).await?;
         }
         tracing::info!(datanode = %id, replicas = request.replicas.len(), "datanode registered");
-        let news = News {
+
+        let node_report = DatanodeReport {
             incarnation: request.incarnation,
             disks: request.disks,
             replicas: request.replicas,
             is_clock_off: false,
             sequence: request.sequence,
         };
-        leader.fleet.lock().register(request.datanode, news, self.clock.steady_ns());
-        self.attend(leader, None).await?;
-        Ok(Registered {
+        leader.fleet.lock().register(request.datanode, node_report, self.clock.steady_ns());
+        self.reconcile(leader, None).await?;
+
+        Ok(RegistrationReply {
             token_keys: self.checking_keys(leader).await?,
             heartbeat_interval_ms: self.config.heartbeat_interval_ms,
             commands: self.orders(leader, id)?,
@@ -403,15 +414,21 @@ impl Scm {
     /// Refuses a second process with the same datanode id, because SCM could not tell the two
     /// apart. The one that sends heartbeats stays. The newcomer is refused until the other has been
     /// silent for a while.
-    fn check_sole_life(&self, leader: &Leader, request: &RegisterDatanode) -> Result<(), Failure> {
+    fn check_duplicate_id(
+        &self,
+        leader: &ScmLeader,
+        request: &RegisterDatanode,
+    ) -> Result<(), Failure> {
         let id = request.datanode.id;
         let fleet = leader.fleet.lock();
         let Some(node) = fleet.node(id) else { return Ok(()) };
         let is_other = node.incarnation != request.incarnation && node.address != request.datanode;
-        let speaks = fleet.liveness(&self.config, id, self.clock.steady_ns()) == Liveness::Live;
-        if !(is_other && speaks) {
+        let is_reporting =
+            fleet.liveness(&self.config, id, self.clock.steady_ns()) == Liveness::Live;
+        if !(is_other && is_reporting) {
             return Ok(());
         }
+
         let at = |address: &Option<HostPort>| {
             address.as_ref().map_or("its own process".to_owned(), HostPort::to_string)
         };
@@ -434,25 +451,30 @@ impl Scm {
 
     async fn heartbeat(
         &self,
-        leader: &Leader,
+        leader: &ScmLeader,
         request: Heartbeat,
     ) -> Result<HeartbeatReply, Failure> {
         metrics::heartbeat();
         let id = request.datanode;
         let off_ms = self.clock_off_ms(request.now_ms);
         if let Some(off_ms) = off_ms {
-            tracing::warn!(datanode = %id, off_ms, "the clock of a datanode is off: it gets no new writes; set it by NTP");
+            tracing::warn!(
+                datanode = %id,
+                off_ms,
+                "the clock of a datanode is off: it gets no new writes; set it by NTP"
+            );
         }
+
         let named: BTreeSet<ContainerId> =
             request.replicas.iter().map(|report| report.container).collect();
-        let news = News {
+        let node_report = DatanodeReport {
             incarnation: request.incarnation,
             disks: request.disks,
             replicas: request.replicas,
             is_clock_off: off_ms.is_some(),
             sequence: request.sequence,
         };
-        let is_known = leader.fleet.lock().heartbeat(id, news, self.clock.steady_ns());
+        let is_known = leader.fleet.lock().heartbeat(id, node_report, self.clock.steady_ns());
         if !is_known {
             return Ok(HeartbeatReply {
                 register_again: true,
@@ -460,8 +482,9 @@ impl Scm {
                 commands: Vec::new(),
             });
         }
+
         if !named.is_empty() {
-            self.attend(leader, Some(named)).await?;
+            self.reconcile(leader, Some(named)).await?;
         }
         Ok(HeartbeatReply {
             register_again: false,
@@ -478,7 +501,7 @@ impl Scm {
 
     async fn report_workers(
         &self,
-        leader: &Leader,
+        leader: &ScmLeader,
         report: ReportWorkers,
     ) -> Result<BTreeSet<String>, Failure> {
         let paused = self.paused_workers().await?;
@@ -486,7 +509,7 @@ impl Scm {
         Ok(paused)
     }
 
-    async fn pause_worker(&self, leader: &Leader, request: PauseWorker) -> Result<(), Failure> {
+    async fn pause_worker(&self, leader: &ScmLeader, request: PauseWorker) -> Result<(), Failure> {
         // A paused worker can be resumed even if no process runs it now.
         let was_paused = self.paused_workers().await?.contains(&request.name);
         if !was_paused {
@@ -536,11 +559,12 @@ impl ScmService for Scm {
             let info = self.group.info();
             // A replica that was removed, or waits to be added, knows nothing of the group. Callers
             // must ask others.
-            if !info.is_of_a_member() {
+            if !info.is_member() {
                 self.leading()?;
             }
             return Ok(A::GetGroup(info));
         }
+
         let leader = &*self.leading()?;
         match request {
             Q::GetGroup(_) => Ok(A::GetGroup(self.group.info())),
@@ -585,11 +609,11 @@ impl ScmService for Scm {
                 self.list_unreadable(leader, request).await.map(A::ListUnreadableBlocks)
             }
             Q::LiveBlockList(list) => {
-                leader.fleet.lock().read_backs.take_list(list, self.clock.steady_ns());
+                leader.fleet.lock().read_backs.record_list(list, self.clock.steady_ns());
                 Ok(A::LiveBlockList(()))
             }
-            Q::BlocksReadBack(answer) => {
-                leader.fleet.lock().read_backs.take_answer(answer, self.clock.steady_ns());
+            Q::BlocksReadBack(reply) => {
+                leader.fleet.lock().read_backs.record_result(reply, self.clock.steady_ns());
                 Ok(A::BlocksReadBack(()))
             }
             Q::ReportWorkers(report) => {

@@ -11,7 +11,7 @@ use wire::scm::{ContainerInfo, ContainerState, DiskReport};
 use crate::config::ScmConfig;
 use crate::fleet::{Fleet, Liveness};
 use crate::placement::awaited;
-use crate::prepare::Scene;
+use crate::prepare::ClusterView;
 use crate::schema::{
     CONTAINER, ContainerRow, DATANODE, DELETION, DatanodeRow, LEASE, OperationalState,
     parse_datanode, parse_number, scan,
@@ -75,6 +75,7 @@ pub(crate) fn collect(
         datanodes,
         awaiting,
     };
+
     scan(rows, CONTAINER, &[], None, |_, row: ContainerRow| {
         match row.state {
             ContainerState::Open => status.open += 1,
@@ -133,25 +134,27 @@ pub(crate) fn datanodes(
 /// Returns containers after `after` that OM may find empty: CLOSED ones whose reports show few
 /// bytes in use, and those that are only on forgotten datanodes, which will never report.
 pub(crate) fn retirable<R: Rows>(
-    scene: &Scene<'_, R>,
+    cluster: &ClusterView<'_, R>,
     after: ContainerId,
     max: u32,
 ) -> Result<Vec<ContainerId>, StoreError> {
     let mut found = Vec::new();
     let max = max.min(PAGE_MAX) as usize;
-    let few = scene.config.container_bytes_max / RETIRABLE_SHARE;
+    let few = cluster.config.container_bytes_max / RETIRABLE_SHARE;
     let from = ContainerId(after.0.saturating_add(1)).to_be_bytes();
-    scan(scene.rows, CONTAINER, &from, None, |row_key, row: ContainerRow| {
+
+    scan(cluster.rows, CONTAINER, &from, None, |row_key, row: ContainerRow| {
         if found.len() >= max {
             return Ok(ControlFlow::Break(()));
         }
         let id = ContainerId(parse_number(CONTAINER, row_key)?);
         let used = row
             .valid()
-            .filter_map(|replica| scene.fleet.report(replica.datanode, id, replica.generation))
+            .filter_map(|replica| cluster.fleet.report(replica.datanode, id, replica.generation))
             .map(|report| report.used_bytes)
             .max();
-        let is_given_up = || row.valid().all(|replica| scene.is_forgotten(replica.datanode));
+
+        let is_given_up = || row.valid().all(|replica| cluster.is_forgotten(replica.datanode));
         let is_candidate = match row.state {
             ContainerState::Closed => used.is_some_and(|used| used <= few) || is_given_up(),
             // It will never be sealed.

@@ -33,13 +33,13 @@ const POLICY: &str = "default-src 'none'; style-src 'self'; img-src 'self'; form
 /// The Markdown files by their names without `.md`.
 static FILES: &[(&str, &str)] = &include!(concat!(env!("OUT_DIR"), "/docs.rs"));
 /// The file with the first page and the navigation.
-const FIRST: &str = "README";
+const INDEX_FILE: &str = "README";
 /// The file with a section for each error code.
-const CODES: &str = "error-codes";
+const ERROR_CODES_FILE: &str = "error-codes";
 /// Where the pages of these sections are.
 const CODE_PAGES: &str = "errors/";
 
-/// No page has a longer name.
+/// Maximum length of a page's name in bytes.
 const NAME_BYTES_MAX: usize = 200;
 
 /// What a page shows.
@@ -51,27 +51,29 @@ struct Page {
 }
 
 /// Answers a request if it is for the documentation.
-pub(crate) fn answer(head: &Parts) -> Option<Response> {
+pub(crate) fn handle(head: &Parts) -> Option<Response> {
     let path = head.uri.path();
     if path.ends_with("/docs") {
         return Some((StatusCode::MOVED_PERMANENTLY, [(LOCATION, "docs/")]).into_response());
     }
     let (_, name) = path.rsplit_once("/docs/")?;
-    // A page repeats the way back for each slash in its name.
+    // Every link on a page repeats `../` for each slash in its name, so limit the name.
     if name.len() > NAME_BYTES_MAX || name.contains("//") {
         return Some(StatusCode::NOT_FOUND.into_response());
     }
     if ![Method::GET, Method::HEAD].contains(&head.method) {
         return Some((StatusCode::METHOD_NOT_ALLOWED, [(ALLOW, "GET, HEAD")]).into_response());
     }
+
     let (status, content_type, text) = if name == "style.css" {
         (StatusCode::OK, "text/css; charset=utf-8", include_str!("style.css").to_owned())
     } else {
-        let query =
-            Query::try_from_uri(&head.uri).map_or_else(|_| String::new(), |Query(Search { q })| q);
+        let query = Query::try_from_uri(&head.uri)
+            .map_or_else(|_| String::new(), |Query(SearchQuery { q })| q);
         let page = page(name, &query);
-        (page.status, "text/html; charset=utf-8", framed(name, &page, &query))
+        (page.status, "text/html; charset=utf-8", with_layout(name, &page, &query))
     };
+
     let headers = [
         (CONTENT_TYPE, content_type),
         (CACHE_CONTROL, "no-cache"),
@@ -83,7 +85,7 @@ pub(crate) fn answer(head: &Parts) -> Option<Response> {
 }
 
 #[derive(Deserialize)]
-struct Search {
+struct SearchQuery {
     #[serde(default)]
     q: String,
 }
@@ -96,6 +98,7 @@ fn file(name: &str) -> Option<&'static str> {
 fn page(name: &str, query: &str) -> Page {
     let up = up(name);
     let name = name.strip_suffix(".md").unwrap_or(name);
+
     if name == "search" {
         return Page {
             status: StatusCode::OK,
@@ -103,25 +106,29 @@ fn page(name: &str, query: &str) -> Page {
             body: search::results(query),
         };
     }
-    if let Some(text) = file(if name.is_empty() { FIRST } else { name }) {
+
+    if let Some(text) = file(if name.is_empty() { INDEX_FILE } else { name }) {
         return Page {
             status: StatusCode::OK,
             title: render::title(text),
             body: render::html(name, text, &up),
         };
     }
+
     if let Some(text) = name.strip_prefix(CODE_PAGES).and_then(code) {
         let code = &name[CODE_PAGES.len()..];
-        let all = link(&up, CODES);
+        let all = link(&up, ERROR_CODES_FILE);
         let body = format!(
             "<p class=\"quiet\"><a href=\"{all}\">Error codes</a></p>\n<h1>{code}</h1>\n{}",
-            render::html(CODES, text, &up)
+            render::html(ERROR_CODES_FILE, text, &up)
         );
         return Page { status: StatusCode::OK, title: code.to_owned(), body };
     }
+
     if let Some(body) = folder(name.trim_end_matches('/'), &up) {
         return Page { status: StatusCode::OK, title: "Contents".to_owned(), body };
     }
+
     let body = format!(
         "<h1>There is no such page</h1>\n<p>Search for it, or begin at the <a href=\"{}\">first \
          page</a>.</p>\n",
@@ -137,7 +144,7 @@ fn code(name: &str) -> Option<&'static str> {
 
 /// Returns each error code and its text.
 fn codes() -> impl Iterator<Item = (&'static str, &'static str)> {
-    file(CODES).unwrap_or_default().split("\n### ").skip(1).map(|section| {
+    file(ERROR_CODES_FILE).unwrap_or_default().split("\n### ").skip(1).map(|section| {
         let (code, text) = section.split_once('\n').unwrap_or((section, ""));
         // The next group of codes is not part of the last one of this group.
         (code.trim(), text.split("\n## ").next().unwrap_or_default())
@@ -149,6 +156,7 @@ fn folder(name: &str, up: &str) -> Option<String> {
     let inside = |file: &str| file.strip_prefix(name).is_some_and(|rest| rest.starts_with('/'));
     let mut files = FILES.iter().filter(|(file, _)| inside(file)).peekable();
     files.peek()?;
+
     let mut body = format!("<h1>{}</h1>\n<ul>\n", escape(name));
     for (file, text) in files {
         let _ = writeln!(
@@ -168,14 +176,16 @@ fn up(name: &str) -> String {
 }
 
 /// Puts a page into the frame that all pages have.
-fn framed(name: &str, page: &Page, query: &str) -> String {
+fn with_layout(name: &str, page: &Page, query: &str) -> String {
     let up = up(name);
-    let open = if name.starts_with(CODE_PAGES) { CODES } else { name };
+    let open = if name.starts_with(CODE_PAGES) { ERROR_CODES_FILE } else { name };
     let mut navigation = String::new();
-    for entry in render::navigation(file(FIRST).unwrap_or_default()) {
+    for entry in render::navigation(file(INDEX_FILE).unwrap_or_default()) {
         let _ = match entry {
-            render::Entry::Group(name) => writeln!(navigation, "<h2>{}</h2>", escape(&name)),
-            render::Entry::Page { name: title, address } => {
+            render::NavigationEntry::Group(name) => {
+                writeln!(navigation, "<h2>{}</h2>", escape(&name))
+            }
+            render::NavigationEntry::Page { name: title, address } => {
                 let is_open = address == open
                     || !address.is_empty() && open.starts_with(&format!("{address}/"));
                 let mark = if is_open { " aria-current=\"page\"" } else { "" };
@@ -188,6 +198,7 @@ fn framed(name: &str, page: &Page, query: &str) -> String {
             }
         };
     }
+
     format!(
         r#"<!doctype html>
 <html lang="en">
@@ -231,21 +242,21 @@ mod tests {
     use super::*;
 
     fn get(path: &str) -> Option<Response> {
-        answer(&http::Request::get(path).body(()).unwrap().into_parts().0)
+        handle(&http::Request::get(path).body(()).unwrap().into_parts().0)
     }
 
     /// Returns all pages by their addresses.
     fn pages() -> BTreeMap<String, String> {
         let files = FILES
             .iter()
-            .map(|(name, _)| if *name == FIRST { String::new() } else { (*name).to_owned() });
+            .map(|(name, _)| if *name == INDEX_FILE { String::new() } else { (*name).to_owned() });
         let codes = codes().map(|(code, _)| format!("{CODE_PAGES}{code}"));
         let folders = ["design", "formats"].map(str::to_owned);
         let all = files.chain(codes).chain(folders);
         all.map(|name| {
             let page = page(&name, "");
             assert_eq!(page.status, StatusCode::OK, "{name}");
-            let html = framed(&name, &page, "");
+            let html = with_layout(&name, &page, "");
             (name, html)
         })
         .collect()
@@ -276,11 +287,13 @@ mod tests {
                 {
                     continue;
                 }
+
                 let (to, anchor) = to.split_once('#').unwrap_or((to, ""));
                 let target = if to.is_empty() { name.clone() } else { follow(name, to) };
                 if target == "style.css" {
                     continue;
                 }
+
                 let html = pages.get(&target).unwrap_or_else(|| panic!("{name} links to {to}"));
                 let has_anchor = anchor.is_empty() || html.contains(&format!(" id=\"{anchor}\""));
                 assert!(has_anchor, "{name} links to {to}#{anchor}");
@@ -304,15 +317,15 @@ mod tests {
 
     #[test]
     fn the_first_page_lists_every_page() {
-        let navigation = render::navigation(file(FIRST).unwrap());
+        let navigation = render::navigation(file(INDEX_FILE).unwrap());
         let listed = |name: &str| {
             navigation.iter().any(
-                |entry| matches!(entry, render::Entry::Page { address, .. } if address == name),
+                |entry| matches!(entry, render::NavigationEntry::Page { address, .. } if address == name),
             )
         };
         for (name, _) in FILES {
             let name = name.split('/').next().unwrap();
-            assert!(name == FIRST || listed(name), "docs/README.md does not list {name}");
+            assert!(name == INDEX_FILE || listed(name), "docs/README.md does not list {name}");
         }
     }
 
@@ -327,6 +340,7 @@ mod tests {
         ] {
             assert_eq!(get(path).unwrap().status(), StatusCode::OK, "{path}");
         }
+
         assert_eq!(get("/store/docs").unwrap().headers()[LOCATION], "docs/");
         assert_eq!(get("/docs/nothing").unwrap().status(), StatusCode::NOT_FOUND);
         assert!(get("/").is_none() && get("/app.js").is_none());
@@ -335,12 +349,12 @@ mod tests {
     #[test]
     fn what_a_stranger_searches_is_text() {
         let query = "\"><script>alert(1)</script>";
-        let html = framed("search", &page("search", query), query);
+        let html = with_layout("search", &page("search", query), query);
         assert!(
             html.contains("value=\"&quot;&gt;&lt;script&gt;") && !html.contains("<script"),
             "{html}"
         );
-        let html = framed("<script>", &page("<script>", ""), "");
+        let html = with_layout("<script>", &page("<script>", ""), "");
         assert!(!html.contains("<script"), "{html}");
     }
 }

@@ -4,11 +4,11 @@ use std::collections::HashMap;
 
 use pulldown_cmark::{CowStr, Event, HeadingLevel, Options, Parser, Tag, TagEnd};
 
-use super::FIRST;
+use super::INDEX_FILE;
 
 /// A line of the navigation.
 #[derive(Debug)]
-pub(super) enum Entry {
+pub(super) enum NavigationEntry {
     /// The heading of a group of pages.
     Group(String),
     Page {
@@ -55,6 +55,7 @@ pub(super) fn sections(markdown: &str) -> Vec<Section> {
     let mut sections =
         vec![Section { heading: String::new(), anchor: String::new(), text: String::new() }];
     let mut is_heading = false;
+
     for event in parse(markdown) {
         let section = sections.last_mut().expect("the first section stays");
         match event {
@@ -101,20 +102,22 @@ impl Anchors {
 }
 
 /// Returns the groups and pages that the first page lists.
-pub(super) fn navigation(first: &str) -> Vec<Entry> {
+pub(super) fn navigation(first: &str) -> Vec<NavigationEntry> {
     let mut entries = Vec::new();
-    let mut open: Option<Entry> = None;
+    let mut open: Option<NavigationEntry> = None;
     for event in parse(first) {
         match event {
             Event::Start(Tag::Heading { level: HeadingLevel::H2, .. }) => {
-                open = Some(Entry::Group(String::new()))
+                open = Some(NavigationEntry::Group(String::new()))
             }
             Event::Start(Tag::Link { dest_url, .. }) => {
-                open = address(FIRST, &dest_url)
-                    .map(|address| Entry::Page { name: String::new(), address });
+                open = address(INDEX_FILE, &dest_url)
+                    .map(|address| NavigationEntry::Page { name: String::new(), address });
             }
             Event::Text(text) => {
-                if let Some(Entry::Group(name) | Entry::Page { name, .. }) = &mut open {
+                if let Some(NavigationEntry::Group(name) | NavigationEntry::Page { name, .. }) =
+                    &mut open
+                {
                     name.push_str(&text);
                 }
             }
@@ -141,6 +144,7 @@ fn address(from: &str, to: &str) -> Option<String> {
     if to.contains(':') {
         return None;
     }
+
     let mut steps: Vec<&str> = from.split('/').collect();
     steps.pop();
     for step in to.split('/') {
@@ -152,12 +156,13 @@ fn address(from: &str, to: &str) -> Option<String> {
             _ => steps.push(step),
         }
     }
+
     let joined = steps.join("/");
     let (path, anchor) = joined
         .split_once('#')
         .map_or((joined.as_str(), None), |(path, anchor)| (path, Some(anchor)));
     let path = path.strip_suffix(".md").unwrap_or(path);
-    let path = if path == FIRST { "" } else { path };
+    let path = if path == INDEX_FILE { "" } else { path };
     Some(anchor.map_or_else(|| path.to_owned(), |anchor| format!("{path}#{anchor}")))
 }
 
@@ -169,6 +174,7 @@ pub(super) fn html(from: &str, markdown: &str, up: &str) -> String {
     let mut has_link = false;
     let mut events = Vec::new();
     let raw = |html: &str| Event::Html(CowStr::from(html.to_owned()));
+
     for event in parse(markdown) {
         match event {
             Event::Html(text) | Event::InlineHtml(text) => events.push(Event::Text(text)),
@@ -216,6 +222,7 @@ pub(super) fn html(from: &str, markdown: &str, up: &str) -> String {
             event => events.push(event),
         }
     }
+
     let mut out = String::new();
     pulldown_cmark::html::push_html(&mut out, events.into_iter());
     out

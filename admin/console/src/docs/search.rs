@@ -1,13 +1,13 @@
-//! Finds the sections of the documentation that have all the words of a question.
+//! Finds the sections of the documentation that have all the words of a query.
 
 use std::cmp::Reverse;
 use std::fmt::Write;
 use std::sync::LazyLock;
 
 use super::render::{self, escape};
-use super::{CODE_PAGES, CODES, FILES, FIRST};
+use super::{CODE_PAGES, ERROR_CODES_FILE, FILES, INDEX_FILE};
 
-/// Maximum length of a question in bytes.
+/// Maximum length of a query in bytes.
 pub(super) const QUERY_BYTES_MAX: usize = 100;
 /// Maximum number of results.
 const RESULTS_MAX: usize = 30;
@@ -26,13 +26,13 @@ struct Section {
 }
 
 static SECTIONS: LazyLock<Vec<Section>> = LazyLock::new(|| {
-    let files = FILES.iter().filter(|(name, _)| *name != FIRST);
+    let files = FILES.iter().filter(|(name, _)| *name != INDEX_FILE);
     let sections = files.flat_map(|(name, markdown)| {
         let page = render::title(markdown);
         render::sections(markdown).into_iter().map(move |section| {
             let render::Section { heading, anchor, text } = section;
             let address = match (*name, super::code(&heading)) {
-                (CODES, Some(_)) => format!("{CODE_PAGES}{heading}"),
+                (ERROR_CODES_FILE, Some(_)) => format!("{CODE_PAGES}{heading}"),
                 _ => format!("{name}#{anchor}"),
             };
             let words = format!("{page} {heading} {text}").to_ascii_lowercase();
@@ -55,6 +55,7 @@ fn find(query: &str) -> Vec<&'static Section> {
     if words.is_empty() || query.len() > QUERY_BYTES_MAX {
         return Vec::new();
     }
+
     let has_all = |section: &&Section| words.iter().all(|word| section.words.contains(word));
     let mut found: Vec<&Section> = SECTIONS.iter().filter(has_all).collect();
     found.sort_by_cached_key(|section| {
@@ -74,6 +75,7 @@ pub(super) fn results(query: &str) -> String {
     if found.is_empty() {
         body.push_str("<p>No section has all of these words. Try fewer, or an error code.</p>\n");
     }
+
     for section in found {
         let heading = if section.heading.is_empty() { &section.page } else { &section.heading };
         let _ = writeln!(
@@ -88,7 +90,7 @@ pub(super) fn results(query: &str) -> String {
     body
 }
 
-/// Returns the text around the first word of the question that occurs in it, as HTML.
+/// Returns the text around the first word of the query that occurs in it, as HTML.
 fn excerpt(text: &str, query: &str) -> String {
     let lower = text.to_ascii_lowercase();
     let query = query.to_ascii_lowercase();
@@ -96,9 +98,12 @@ fn excerpt(text: &str, query: &str) -> String {
         .split_whitespace()
         .find_map(|word| Some((lower.find(word)?, word.len())))
         .unwrap_or((0, 0));
+
+    // Cut the text at word boundaries.
     let is_blank = |at: &usize| text.as_bytes()[*at] == b' ';
     let start = (0..at.saturating_sub(CONTEXT_BYTES)).rev().find(is_blank).unwrap_or(0);
     let end = (at + length + CONTEXT_BYTES..text.len()).find(is_blank).unwrap_or(text.len());
+
     let (before, after) =
         (if start > 0 { "... " } else { "" }, if end < text.len() { " ..." } else { "" });
     let [head, word, tail] =

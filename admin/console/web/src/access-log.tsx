@@ -3,8 +3,8 @@
 import { useState } from "preact/hooks";
 import { buckets, field } from "./api";
 import { visible } from "./format";
-import { Name } from "./parts";
-import { type Place, address } from "./place";
+import { Name } from "./components";
+import { type Route, address } from "./route";
 import { type Policy, type Rules, list, rulesOf } from "./rules";
 import { Choice, Field, Form, Setting, element, read, text, useLoaded, write } from "./setting";
 
@@ -63,7 +63,7 @@ async function permit(target: string, prefix: string, source: string) {
 }
 
 type Props = {
-  place: Place;
+  place: Route;
   bucket: string;
   /** Only operators see the latest requests. */ isOperator: boolean;
 };

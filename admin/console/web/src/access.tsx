@@ -2,10 +2,10 @@
 
 import { useEffect, useState } from "preact/hooks";
 import { type Account, type Bucket, buckets } from "./api";
-import { WhoCan, WhyRefused } from "./ask";
+import { WhoCan, WhyRefused } from "./access-check";
 import { count, visible } from "./format";
-import { Name, Problem, Rows } from "./parts";
-import { type Place, address } from "./place";
+import { Name, Problem, Rows } from "./components";
+import { type Route, address } from "./route";
 import { PolicyEditor } from "./policy";
 import {
   BLOCKS,
@@ -24,7 +24,7 @@ import {
   Choice,
   Field,
   Form,
-  type Loaded,
+  type LoadState,
   Setting,
   element,
   text,
@@ -32,7 +32,7 @@ import {
   write,
 } from "./setting";
 
-export function Access({ place, user }: { place: Place; user: Account }) {
+export function Access({ place, user }: { place: Route; user: Account }) {
   return (
     <div class="page">
       {place.bucket ? (
@@ -99,7 +99,7 @@ function Line({ bucket: { name } }: { bucket: Bucket }) {
   );
 }
 
-function OfBucket({ place, bucket }: { place: Place; bucket: string }) {
+function OfBucket({ place, bucket }: { place: Route; bucket: string }) {
   const loaded = useLoaded(() => rulesOf(bucket));
   const { value: rules, problem } = loaded;
   const all = rules ? sentences(bucket, rules) : [];
@@ -162,7 +162,7 @@ function OfBucket({ place, bucket }: { place: Place; bucket: string }) {
   );
 }
 
-type Props = { place: Place; bucket: string; rules: Rules; loaded: Loaded<Rules> };
+type Props = { place: Route; bucket: string; rules: Rules; loaded: LoadState<Rules> };
 
 const BLOCKED: Record<keyof Block, string> = {
   BlockPublicPolicy: "New policies that let everybody in are refused",

@@ -4,14 +4,14 @@ import { useEffect, useState } from "preact/hooks";
 import type { Activity as History, GatewayRequest, Requests } from "./admin-api";
 import { Charts, charts, duration, isYoung, useHistory } from "./charts";
 import { count, exact } from "./format";
-import { Name, Problem, Size } from "./parts";
-import { type Place, address } from "./place";
+import { Name, Problem, Size } from "./components";
+import { type Route, address } from "./route";
 import { useFresh } from "./status";
 
 const REFRESH_MS = 2000;
 const SHOWN_MAX = 200;
 
-export function Activity({ place }: { place: Place }) {
+export function Activity({ place }: { place: Route }) {
   const hour = useHistory("hour");
   const day = useHistory("day");
   const shown = hour.value && isYoung(hour.value) ? hour.value : day.value;
@@ -55,7 +55,7 @@ export function summary(hour: History): string {
   return `${count(requests, "request")} ${time}, ${server_errors ? count(server_errors, "server error") : "no server error"}.`;
 }
 
-function Latest({ place }: { place: Place }) {
+function Latest({ place }: { place: Route }) {
   const [isPaused, setPaused] = useState(false);
   const { text = "", status = "", pages = "", request: open } = place;
   const query = new URLSearchParams({
@@ -72,7 +72,7 @@ function Latest({ place }: { place: Place }) {
   const [typed, setTyped] = useState(text);
   useEffect(() => setTyped(text), [text]);
   // Back leaves the page, and does not take back letter by letter.
-  const filter = (changed: Partial<Place>) =>
+  const filter = (changed: Partial<Route>) =>
     location.replace(address({ ...place, ...changed, request: undefined }));
   const requests = value?.requests ?? [];
   return (
@@ -156,7 +156,7 @@ function Row({
 }: {
   request: GatewayRequest;
   isOpen: boolean;
-  place: Place;
+  place: Route;
 }) {
   const { request_id, answered_ms, status, error, method, operation, bucket, key } = request;
   const time = exact(new Date(answered_ms));

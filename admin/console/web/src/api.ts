@@ -302,7 +302,7 @@ export async function copy(
   if (text.includes("<Error>")) throw failure(500, text, answer.headers.get("x-amz-request-id"));
 }
 
-export type Details = {
+export type ObjectDetails = {
   size: number;
   type: string;
   modified: Date;
@@ -315,7 +315,7 @@ export type Details = {
 };
 
 /** Everything about one version of an object. */
-export async function details(bucket: string, key: string, versionId?: string): Promise<Details> {
+export async function details(bucket: string, key: string, versionId?: string): Promise<ObjectDetails> {
   const { headers } = await s3(target(bucket, key, { versionId }), { method: "HEAD" });
   const tagging = xml(await (await s3(target(bucket, key, { versionId, tagging: "" }))).text());
   const prefix = "x-amz-meta-";

@@ -7,8 +7,8 @@ import { type Account, admin, listVersions, s3, target } from "./api";
 import { CLIENTS } from "./clients";
 import { count } from "./format";
 import { Lifecycle } from "./lifecycle";
-import { Confirm, Copy, Problem, Size } from "./parts";
-import { type Place, address, go } from "./place";
+import { Confirm, Copy, Problem, Size } from "./components";
+import { type Route, address, go } from "./route";
 import { rulesOf, sentences, verdict } from "./rules";
 import { BucketHead, Setting, useLoaded } from "./setting";
 import {
@@ -23,7 +23,7 @@ import {
   Website,
 } from "./settings";
 
-export function Bucket({ place, user }: { place: Place; user: Account }) {
+export function Bucket({ place, user }: { place: Route; user: Account }) {
   const bucket = place.bucket ?? "";
   const [client, setClient] = useState(CLIENTS[0]!);
   const [problem, setProblem] = useState<unknown>();

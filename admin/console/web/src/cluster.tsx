@@ -5,7 +5,7 @@ import { useState } from "preact/hooks";
 import type { DatanodeInfo, GroupInfo } from "./admin-api";
 import { admin } from "./api";
 import { count } from "./format";
-import { Confirm, Name, Problem, Size, Time } from "./parts";
+import { Confirm, Name, Problem, Size, Time } from "./components";
 import { Problems } from "./problems";
 import { liveness, useStatus } from "./status";
 import { Workers } from "./workers";

@@ -4,8 +4,8 @@ import { useState } from "preact/hooks";
 import type { LifecycleCounts, LifecyclePreview, PreviewLifecycle, RulePreview } from "./admin-api";
 import { admin, field } from "./api";
 import { count, joined, size, visible } from "./format";
-import { Problem } from "./parts";
-import type { Place } from "./place";
+import { Problem } from "./components";
+import type { Route } from "./route";
 import { Field, Form, Setting, element, read, text, useLoaded, write } from "./setting";
 
 /** What the form can show of a rule. Its other fields are kept as text. */
@@ -159,7 +159,7 @@ async function preview(bucket: string, rules: Rule[]): Promise<RulePreview[]> {
 }
 
 type Props = {
-  place: Place;
+  place: Route;
   bucket: string;
   /** Only operators may ask before. */ isOperator: boolean;
 };

@@ -12,10 +12,10 @@ import { visible } from "./format";
 import { Objects } from "./objects";
 import { Overview } from "./overview";
 import { Palette } from "./palette";
-import { type Place, usePlace } from "./place";
+import { type Route, useRoute } from "./route";
 import { SignIn } from "./sign-in";
 import { Uploads } from "./transfers";
-import { Where } from "./where";
+import { Where } from "./key-location";
 
 const PAGES = [
   { path: "overview", name: "Overview", inside: [], isForOperators: true },
@@ -28,7 +28,7 @@ const PAGES = [
 function App() {
   // Undefined until the server has said whether somebody is signed in.
   const [user, setUser] = useState<Account | null>();
-  const address = usePlace();
+  const address = useRoute();
   const pages = PAGES.filter(({ isForOperators }) => user?.is_operator || !isForOperators);
   const isThere = pages.some(({ path, inside }) => [path, ...inside].includes(address.page));
   const place = isThere ? address : { page: pages[0]!.path };
@@ -82,7 +82,7 @@ function App() {
   );
 }
 
-function Page({ place, user }: { place: Place; user: Account }) {
+function Page({ place, user }: { place: Route; user: Account }) {
   switch (place.page) {
     case "objects":
       return <Objects place={place} user={user} />;

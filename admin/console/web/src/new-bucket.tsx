@@ -2,8 +2,8 @@
 
 import { useState } from "preact/hooks";
 import { buckets, s3, target } from "./api";
-import { Problem } from "./parts";
-import { go } from "./place";
+import { Problem } from "./components";
+import { go } from "./route";
 import { Choice, element, text, write } from "./setting";
 
 const KEEPS = {

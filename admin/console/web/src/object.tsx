@@ -3,7 +3,7 @@
 import { useEffect, useRef, useState } from "preact/hooks";
 import {
   type Account,
-  type Details,
+  type ObjectDetails,
   type Entry,
   details,
   download,
@@ -16,9 +16,9 @@ import {
   versioning,
 } from "./api";
 import { exact, size, visible } from "./format";
-import { address } from "./place";
+import { address } from "./route";
 import { Preview } from "./preview";
-import { Confirm, Copy, Name, Problem, Size } from "./parts";
+import { Confirm, Copy, Name, Problem, Size } from "./components";
 import { TagFields, tagging } from "./tags";
 
 const EXPIRIES: [string, number][] = [
@@ -36,7 +36,7 @@ type Props = {
 };
 
 export function ObjectPanel({ user, bucket, name, onClose, onChange }: Props) {
-  const [about, setAbout] = useState<Details>();
+  const [about, setAbout] = useState<ObjectDetails>();
   const [versions, setVersions] = useState<Entry[]>([]);
   const [hasMore, setMore] = useState(false);
   const [problem, setProblem] = useState<unknown>();
@@ -86,7 +86,7 @@ export function ObjectPanel({ user, bucket, name, onClose, onChange }: Props) {
       setProblem(error);
     }
   };
-  const erase = async (about: Details) => {
+  const erase = async (about: ObjectDetails) => {
     const isKept = (await versioning(bucket).catch(() => "")) === "Enabled";
     if (isKept) return change(remove(bucket, name));
     setDoomed({

@@ -3,16 +3,16 @@
 
 import { useCallback, useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { type Account, type Bucket, type Entry, buckets, list, listVersions, remove } from "./api";
-import { Chosen } from "./chosen";
+import { Chosen } from "./selection";
 import { count, visible } from "./format";
 import { NewBucket } from "./new-bucket";
 import { ObjectPanel } from "./object";
-import { Name, Problem, Rows, Size, Time } from "./parts";
-import { type Place, address, go } from "./place";
+import { Name, Problem, Rows, Size, Time } from "./components";
+import { type Route, address, go } from "./route";
 import { BucketHead } from "./setting";
 import { add, dropped, isOpen, uploads, watch } from "./uploads";
 
-export function Objects({ place, user }: { place: Place; user: Account }) {
+export function Objects({ place, user }: { place: Route; user: Account }) {
   if (!place.bucket) return <Buckets />;
   // A new key makes a new list for each folder, so that nothing of the last one is left.
   return (
@@ -67,7 +67,7 @@ function Buckets() {
   );
 }
 
-function Folder({ place, bucket, user }: { place: Place; bucket: string; user: Account }) {
+function Folder({ place, bucket, user }: { place: Route; bucket: string; user: Account }) {
   const prefix = place.prefix ?? "";
   const showsDeleted = place.deleted === "yes";
   const [entries, setEntries] = useState<Entry[]>([]);
@@ -198,7 +198,7 @@ function Folder({ place, bucket, user }: { place: Place; bucket: string; user: A
     }
   };
 
-  const link = (change: Partial<Place>) => address({ ...place, key: undefined, ...change });
+  const link = (change: Partial<Route>) => address({ ...place, key: undefined, ...change });
   return (
     <div
       class={isOver ? "folder over" : "folder"}

@@ -6,7 +6,7 @@ import { summary } from "./activity";
 import { type Account, admin } from "./api";
 import { Charts, charts, useHistory } from "./charts";
 import { ago, count } from "./format";
-import { Copy, Name, Problem, Size, Time } from "./parts";
+import { Copy, Name, Problem, Size, Time } from "./components";
 import { Problems } from "./problems";
 import { liveness, useStatus } from "./status";
 

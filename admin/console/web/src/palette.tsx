@@ -2,16 +2,16 @@
 
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { buckets, list } from "./api";
-import { Name } from "./parts";
-import { type Place, go } from "./place";
+import { Name } from "./components";
+import { type Route, go } from "./route";
 
-type Goal = { name: string; kind: string; place: Place };
+type PaletteItem = { name: string; kind: string; place: Route };
 const SHOWN = 12;
 
 type Props = {
   pages: { path: string; name: string }[];
   /** What is open: names are looked up here first. */
-  place: Place;
+  place: Route;
 };
 
 export function Palette(props: Props) {
@@ -38,8 +38,8 @@ export function Palette(props: Props) {
 function Search({ pages, place, onClose }: Props & { onClose: () => void }) {
   const dialog = useRef<HTMLDialogElement>(null);
   const [text, setText] = useState("");
-  const [all, setAll] = useState<Goal[]>([]);
-  const [below, setBelow] = useState<Goal[]>([]);
+  const [all, setAll] = useState<PaletteItem[]>([]);
+  const [below, setBelow] = useState<PaletteItem[]>([]);
   const [chosen, setChosen] = useState(0);
   useLayoutEffect(() => {
     dialog.current?.showModal();
@@ -86,7 +86,7 @@ function Search({ pages, place, onClose }: Props & { onClose: () => void }) {
   );
   const shown = [...matching, ...below].slice(0, SHOWN);
   const current = Math.min(chosen, shown.length - 1);
-  const open = (goal?: Goal) => {
+  const open = (goal?: PaletteItem) => {
     if (!goal) return;
     onClose();
     go(goal.place);

@@ -4,10 +4,10 @@
 import { useRef, useState } from "preact/hooks";
 import { named } from "./actions";
 import { visible } from "./format";
-import { Problem } from "./parts";
-import type { Place } from "./place";
+import { Problem } from "./components";
+import type { Route } from "./route";
 import { type Policy, type Rules, policySentences } from "./rules";
-import { Form, type Loaded, element, write } from "./setting";
+import { Form, type LoadState, element, write } from "./setting";
 
 type Template = {
   name: string;
@@ -72,10 +72,10 @@ const TEMPLATES: Template[] = [
   },
 ];
 
-type Note = { line?: number; text: string };
+type PolicyIssue = { line?: number; text: string };
 
 /** Returns the policy, or what is wrong with its JSON. */
-function parse(text: string): { policy?: Policy; note?: Note } {
+function parse(text: string): { policy?: Policy; note?: PolicyIssue } {
   try {
     return { policy: JSON.parse(text) };
   } catch (error) {
@@ -98,8 +98,8 @@ function parse(text: string): { policy?: Policy; note?: Note } {
 }
 
 /** Finds mistakes that are easy to make. The server finds all. */
-function mistakes(text: string, bucket: string, policy: Policy): Note[] {
-  const notes: Note[] = [];
+function mistakes(text: string, bucket: string, policy: Policy): PolicyIssue[] {
+  const notes: PolicyIssue[] = [];
   const lineOf = (value: string) =>
     text.slice(0, Math.max(0, text.indexOf(JSON.stringify(value)))).split("\n").length;
   const note = (value: string, what: string) => notes.push({ line: lineOf(value), text: what });
@@ -123,7 +123,7 @@ function mistakes(text: string, bucket: string, policy: Policy): Note[] {
   return notes;
 }
 
-type Props = { place: Place; bucket: string; rules: Rules; loaded: Loaded<Rules> };
+type Props = { place: Route; bucket: string; rules: Rules; loaded: LoadState<Rules> };
 
 export function PolicyEditor({ place, bucket, rules, loaded }: Props) {
   const [draft, setText] = useState<string>();

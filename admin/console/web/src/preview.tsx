@@ -8,7 +8,7 @@ import { s3, target, ticketUrl } from "./api";
 import { rowsOf } from "./csv";
 import { count, lines, visible } from "./format";
 import { Grid, Markdown } from "./markdown";
-import { Problem } from "./parts";
+import { Problem } from "./components";
 
 /** The part of a text that is shown. */
 const TEXT_BYTES = 64 * 2 ** 10;

@@ -1,7 +1,7 @@
 // What is wrong with the cluster, and what to do about it.
 
 import type { ClusterStatus } from "./admin-api";
-import { Name } from "./parts";
+import { Name } from "./components";
 
 export function Problems({ of: { problems } }: { of: ClusterStatus }) {
   if (problems.length === 0) return null;

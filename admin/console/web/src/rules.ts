@@ -6,17 +6,17 @@ import { BUCKET_ACTIONS, OBJECT_ACTIONS, named } from "./actions";
 import { joined, visible } from "./format";
 import { read } from "./setting";
 
-type Texts = string | string[];
+type StringOrList = string | string[];
 type Statement = {
   Sid?: string;
   Effect?: string;
-  Principal?: string | Record<string, Texts>;
-  NotPrincipal?: string | Record<string, Texts>;
-  Action?: Texts;
-  NotAction?: Texts;
-  Resource?: Texts;
-  NotResource?: Texts;
-  Condition?: Record<string, Record<string, Texts>>;
+  Principal?: string | Record<string, StringOrList>;
+  NotPrincipal?: string | Record<string, StringOrList>;
+  Action?: StringOrList;
+  NotAction?: StringOrList;
+  Resource?: StringOrList;
+  NotResource?: StringOrList;
+  Condition?: Record<string, Record<string, StringOrList>>;
 };
 export type Policy = { Version?: string; Statement?: Statement | Statement[] };
 
@@ -89,7 +89,7 @@ export function hasAcls({ ownership }: Rules): boolean {
   return ownership !== "BucketOwnerEnforced";
 }
 
-export type Sentence = {
+export type AccessSummary = {
   text: string;
   /** Whether it lets everybody in. */
   isPublic: boolean;
@@ -100,7 +100,7 @@ export type Sentence = {
   ignored?: string;
 };
 
-export function list(value: Texts | undefined): string[] {
+export function list(value: StringOrList | undefined): string[] {
   return (Array.isArray(value) ? value : value === undefined ? [] : [value]).map(String);
 }
 
@@ -178,7 +178,7 @@ function where(bucket: string, resources: string[]): string {
   return ` ${joined(places)}`;
 }
 
-function condition([operator, keys]: [string, Record<string, Texts>]): string[] {
+function condition([operator, keys]: [string, Record<string, StringOrList>]): string[] {
   return Object.entries(keys ?? {}).map(([key, wanted]) => {
     const values = joined(list(wanted).map(visible), "or");
     switch (`${operator} ${key}`.toLowerCase()) {
@@ -214,7 +214,7 @@ export function policySentences(
   bucket: string,
   policy: Policy,
   names: Record<string, string>,
-): Sentence[] {
+): AccessSummary[] {
   const statements = Array.isArray(policy?.Statement)
     ? policy.Statement
     : policy?.Statement
@@ -289,7 +289,7 @@ export function isForEverybody({ who }: Grant): boolean {
 }
 
 /** Says who may do what besides the owner, who may do everything that no rule denies. */
-export function sentences(bucket: string, rules: Rules): Sentence[] {
+export function sentences(bucket: string, rules: Rules): AccessSummary[] {
   let policy: Policy = {};
   try {
     policy = JSON.parse(rules.policy || "{}");
@@ -324,7 +324,7 @@ export function sentences(bucket: string, rules: Rules): Sentence[] {
 }
 
 /** Who may use the bucket, in one sentence or two. */
-export function verdict(all: Sentence[], owner: string): string {
+export function verdict(all: AccessSummary[], owner: string): string {
   const allowed = all.filter(({ isDenial, ignored }) => !isDenial && !ignored);
   const open = allowed.filter(({ isPublic }) => isPublic);
   const told = open.length ? open : allowed;

@@ -4,8 +4,8 @@
 import type { ComponentChildren } from "preact";
 import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { Failure, s3, target, xml } from "./api";
-import { Name, Problem } from "./parts";
-import { type Place, address, go } from "./place";
+import { Name, Problem } from "./components";
+import { type Route, address, go } from "./route";
 
 /** Reads a document of a bucket's configuration. Undefined if it was never set. */
 export async function read(bucket: string, kind: string): Promise<Document | undefined> {
@@ -39,7 +39,7 @@ export function element(name: string, value: Tree): string {
   return `<${name}>${content.join("")}</${name.split(" ")[0]}>`;
 }
 
-export type Loaded<T> = {
+export type LoadState<T> = {
   value?: T;
   problem?: unknown;
   /** Reads it again and shows it. */
@@ -49,7 +49,7 @@ export type Loaded<T> = {
 };
 
 /** Loads something when the page opens. */
-export function useLoaded<T>(load: () => Promise<T>): Loaded<T> {
+export function useLoaded<T>(load: () => Promise<T>): LoadState<T> {
   const [state, setState] = useState<{ value?: T; problem?: unknown }>({});
   const reload = () =>
     load().then(
@@ -104,7 +104,7 @@ export function BucketHead({ bucket, page, prefix = "", deleted, name }: HeadPro
 }
 
 type SettingProps = {
-  place: Place;
+  place: Route;
   /** Its name in the address. */
   id: string;
   title: string;
@@ -147,9 +147,9 @@ export function Setting({ place, id, title, now, problem, verb, children, action
 }
 
 type FormProps<T> = {
-  place: Place;
+  place: Route;
   /** What the fields begin with. */
-  loaded: Loaded<T>;
+  loaded: LoadState<T>;
   /** Returns the part of it that the form changes. */
   part?: (value: T) => unknown;
   /** Stores what the fields say. If it fails, the form stays open and shows why. */

@@ -12,13 +12,13 @@ import type {
 } from "./admin-api";
 import { admin, decoded, field, s3, target, versioning, xml } from "./api";
 import { count, joined, size, visible } from "./format";
-import { Confirm, Name } from "./parts";
-import type { Place } from "./place";
+import { Confirm, Name } from "./components";
+import type { Route } from "./route";
 import {
   Choice,
   Field,
   Form,
-  type Loaded,
+  type LoadState,
   Setting,
   type Tree,
   element,
@@ -30,7 +30,7 @@ import {
 } from "./setting";
 import { TagFields, tagging } from "./tags";
 
-type Props = { place: Place; bucket: string };
+type Props = { place: Route; bucket: string };
 
 const VERSIONING = {
   Enabled:
@@ -165,7 +165,7 @@ export function Lock({ place, bucket }: Props) {
 
 const UNITS = ["bytes", "KiB", "MiB", "GiB", "TiB", "PiB"];
 
-type UsageProps = { place: Place; usage: NamespaceBucket; loaded: Loaded<NamespaceBucket> };
+type UsageProps = { place: Route; usage: NamespaceBucket; loaded: LoadState<NamespaceBucket> };
 
 export function Limit({ place, usage, loaded }: UsageProps) {
   const { bytes, count: keys } = usage.quota;
@@ -349,10 +349,10 @@ export function Encryption({ place, bucket }: Props) {
   );
 }
 
-type Unfinished = { key: string; id: string };
+type IncompleteUpload = { key: string; id: string };
 
 /** Lists uploads that were begun and neither completed nor aborted, a thousand at most. */
-async function unfinished(bucket: string): Promise<Unfinished[]> {
+async function unfinished(bucket: string): Promise<IncompleteUpload[]> {
   const document = xml(
     await (await s3(target(bucket, "", { uploads: "", "encoding-type": "url" }))).text(),
   );

@@ -2,7 +2,7 @@
 
 import { useState } from "preact/hooks";
 import { account, signIn } from "./api";
-import { Problem } from "./parts";
+import { Problem } from "./components";
 
 export function SignIn({ onSignedIn }: { onSignedIn: () => void }) {
   const [problem, setProblem] = useState<unknown>();

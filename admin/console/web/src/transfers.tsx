@@ -2,7 +2,7 @@
 
 import { useEffect, useLayoutEffect, useState } from "preact/hooks";
 import { count, size } from "./format";
-import { Name } from "./parts";
+import { Name } from "./components";
 import { type Upload, cancel, clear, isOpen, pause, resume, uploads, watch } from "./uploads";
 
 /**

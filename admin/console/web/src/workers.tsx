@@ -3,7 +3,7 @@
 import { useState } from "preact/hooks";
 import type { WorkerInfo, WorkerList } from "./admin-api";
 import { admin } from "./api";
-import { Name, Problem, Time } from "./parts";
+import { Name, Problem, Time } from "./components";
 import { useFresh } from "./status";
 
 const REFRESH_MS = 2000;

@@ -36,7 +36,7 @@ pub(super) const ENCRYPTION: &str = "x-amz-server-side-encryption";
 pub(super) const KMS_KEY: &str = "x-amz-server-side-encryption-aws-kms-key-id";
 
 /// Headers of an object that its copy gets too, besides the metadata.
-const KEPT: [HeaderName; 7] = [
+const COPIED_HEADERS: [HeaderName; 7] = [
     CACHE_CONTROL,
     CONTENT_DISPOSITION,
     CONTENT_ENCODING,
@@ -55,13 +55,13 @@ const CHECKSUMS: [&str; 5] = [
 ];
 
 /// Copies versions from a bucket to another one.
-pub(super) struct Copier<'a> {
+pub(super) struct VersionCopier<'a> {
     pub(super) source: &'a S3Client,
     pub(super) bucket: &'a str,
     pub(super) target: &'a S3Client,
 }
 
-impl Copier<'_> {
+impl VersionCopier<'_> {
     /// Adds a version or a delete marker to a key whose current object has the entity tag
     /// `current`. Returns the new one.
     pub(super) async fn add(
@@ -76,10 +76,13 @@ impl Copier<'_> {
             None if version.is_delete_marker => None,
             None => condition.insert(IF_NONE_MATCH, HeaderValue::from_static("*")),
         };
+
         if version.is_delete_marker {
             self.target.delete_object_with(&to.bucket, &to.key, condition).await?;
             return Ok(None);
         }
+
+        // The ETag of a multipart object ends with a hyphen and the number of parts.
         let parts = version
             .etag
             .trim_matches('"')
@@ -91,6 +94,7 @@ impl Copier<'_> {
             .await
             .map_err(unreadable)?;
         let headers = self.headers(version, &first).await?;
+
         // Some servers cannot return single parts, and send the whole object.
         let has_parts = |parts: &u16| {
             first
@@ -113,6 +117,7 @@ impl Copier<'_> {
         mut headers: HeaderMap,
         condition: HeaderMap,
     ) -> anyhow::Result<String> {
+        // Send a checksum of the whole object if there is one, so that the target verifies it.
         let found = &object.head.headers;
         let is_composite = found.get("x-amz-checksum-type").is_some_and(|kind| kind == "COMPOSITE");
         let checksum =
@@ -125,6 +130,7 @@ impl Copier<'_> {
         } else if let Some(md5) = md5.filter(|_| !is_encrypted(found)) {
             headers.insert("content-md5", HeaderValue::from_str(&STANDARD.encode(md5))?);
         }
+
         headers.extend(condition);
         let stored = self
             .target
@@ -147,6 +153,7 @@ impl Copier<'_> {
         let is_encrypted = is_encrypted(&first.head.headers);
         // An upload that is there already may be another client's, with other metadata.
         let id = self.target.create_multipart_upload(bucket, key, headers).await?;
+
         let first = std::cell::Cell::new(Some(first));
         let sent = stream::iter(1..=parts).map(async |number| {
             let first = first.take();
@@ -160,6 +167,7 @@ impl Copier<'_> {
         });
         let sent: anyhow::Result<Vec<UploadedPart>> =
             sent.buffered(PARTS_AT_ONCE).try_collect().await;
+
         let is_other = |sent: &Vec<UploadedPart>| {
             etag_of_parts(sent).is_some_and(|etag| etag != version.etag.trim_matches('"'))
         };
@@ -202,6 +210,8 @@ impl Copier<'_> {
         headers.insert(SOURCE_ID, HeaderValue::from_str(id_of(version))?);
         headers.insert(SOURCE_ETAG, HeaderValue::from_str(&version.etag)?);
         headers.insert(SOURCE_TIME, HeaderValue::from_str(&version.last_modified)?);
+
+        // Omit the origin if the metadata would exceed S3's limit with it.
         let length =
             |(name, value): (&HeaderName, &HeaderValue)| match name.as_str().strip_prefix(METADATA)
             {
@@ -238,7 +248,7 @@ impl Copier<'_> {
 
 /// Returns whether a copy gets this header of its source unchanged.
 pub(super) fn is_kept(name: &HeaderName) -> bool {
-    KEPT.contains(name) || name.as_str().starts_with(METADATA)
+    COPIED_HEADERS.contains(name) || name.as_str().starts_with(METADATA)
 }
 
 /// Returns the name of a key for SSE-KMS. MinIO writes `arn:aws:kms:NAME`, and AWS

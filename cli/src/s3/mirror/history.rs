@@ -1,4 +1,4 @@
-//! Compares the versions of a key in two places, and says which the target lacks.
+//! Compares the versions of a key in two locations, and says which the target lacks.
 //!
 //! S3 only adds versions at the end. So the target is brought up to date by the source's versions
 //! after the newest one that both have. What was written to the target by others is never covered
@@ -18,8 +18,8 @@ pub(super) const SOURCE_TIME: &str = "x-amz-meta-source-last-modified";
 
 /// All versions and delete markers of one key, the oldest first.
 #[derive(Debug, Default)]
-pub(super) struct History {
-    /// The key below the place that is mirrored.
+pub(super) struct KeyHistory {
+    /// The key below the location that is mirrored.
     pub(super) name: String,
     pub(super) versions: Vec<VersionEntry>,
 }
@@ -27,26 +27,26 @@ pub(super) struct History {
 /// A version in the target, and the headers of the object if they are needed to see where it is
 /// from.
 #[derive(Debug)]
-pub(super) struct Stored {
+pub(super) struct TargetVersion {
     pub(super) entry: VersionEntry,
     pub(super) headers: HeaderMap,
 }
 
 /// What to do about a key.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Plan {
+pub(super) struct MirrorPlan {
     /// How many of the source's versions, from the oldest on, need no copy.
     pub(super) done: usize,
     /// Why the two differ even after the others were copied.
     pub(super) difference: Option<&'static str>,
 }
 
-const OWN: &str =
+const NEWER_IN_TARGET: &str =
     "the target has newer versions that are not from the source, so nothing was added";
-const GONE: &str = "the newest version in the target was deleted from the source";
-const GAP: &str = "the target lacks older versions, which S3 cannot insert";
+const DELETED_IN_SOURCE: &str = "the newest version in the target was deleted from the source";
+const OLDER_MISSING: &str = "the target lacks older versions, which S3 cannot insert";
 
-impl Stored {
+impl TargetVersion {
     /// Returns whether this is a copy of a version. A copy in other parts or with other encryption
     /// has another entity tag.
     fn is_copy_of(&self, version: &VersionEntry) -> bool {
@@ -70,14 +70,15 @@ pub(super) fn id_of(version: &VersionEntry) -> &str {
 }
 
 /// Returns what to do about a key with these versions.
-pub(super) fn plan(source: &[VersionEntry], target: &[Stored]) -> Plan {
-    let is_known = |stored: &Stored| source.iter().any(|version| stored.is_copy_of(version));
+pub(super) fn plan(source: &[VersionEntry], target: &[TargetVersion]) -> MirrorPlan {
+    let is_known = |stored: &TargetVersion| source.iter().any(|version| stored.is_copy_of(version));
     let common = target.iter().rposition(is_known).map_or(0, |last| last + 1);
     let (common, newer) = target.split_at(common);
     if newer.iter().any(|stored| !stored.is_from_mirror()) {
-        return Plan { done: source.len(), difference: Some(OWN) };
+        return MirrorPlan { done: source.len(), difference: Some(NEWER_IN_TARGET) };
     }
-    let Some(last) = common.last() else { return Plan { done: 0, difference: None } };
+
+    let Some(last) = common.last() else { return MirrorPlan { done: 0, difference: None } };
     let is_whole = |count: &usize| {
         let mut stored = common.iter();
         source[..*count].iter().all(|version| stored.any(|stored| stored.is_copy_of(version)))
@@ -85,22 +86,23 @@ pub(super) fn plan(source: &[VersionEntry], target: &[Stored]) -> Plan {
     let ends = (1..=source.len()).rev().filter(|count| last.is_copy_of(&source[count - 1]));
     let (done, difference) = match ends.clone().find(is_whole) {
         Some(done) => (done, None),
-        None => (ends.max().unwrap_or_default(), Some(GAP)),
+        None => (ends.max().unwrap_or_default(), Some(OLDER_MISSING)),
     };
+
     let is_covered = done == source.len() && !newer.is_empty();
-    Plan { done, difference: if is_covered { Some(GONE) } else { difference } }
+    MirrorPlan { done, difference: if is_covered { Some(DELETED_IN_SOURCE) } else { difference } }
 }
 
 /// Returns each version with its copy if it has one, the newest first.
 pub(super) fn copies<'a>(
     source: &'a [VersionEntry],
-    mut target: &'a [Stored],
-) -> Vec<(&'a VersionEntry, Option<&'a Stored>)> {
+    mut target: &'a [TargetVersion],
+) -> Vec<(&'a VersionEntry, Option<&'a TargetVersion>)> {
     let mut pairs = Vec::new();
     for version in source.iter().rev() {
         // Versions with equal content are told apart by their origin. The newest one is compared
         // with what readers get.
-        let is_named = |stored: &Stored| {
+        let is_named = |stored: &TargetVersion| {
             stored.is_copy_of(version)
                 && stored.headers.get(SOURCE_ID).is_some_and(|id| id == id_of(version))
         };
@@ -112,28 +114,29 @@ pub(super) fn copies<'a>(
     pairs
 }
 
-/// The keys below a place with their versions, in the order of keys.
-pub(super) struct Histories<'a> {
-    place: &'a S3Address,
-    pages: Pages<'a>,
+/// The keys below a location with their versions, in the order of keys.
+pub(super) struct HistoryReader<'a> {
+    location: &'a S3Address,
+    pages: ListingPages<'a>,
     page: std::vec::IntoIter<VersionEntry>,
     /// The key whose versions are being read.
-    open: Option<History>,
+    open: Option<KeyHistory>,
 }
 
-enum Pages<'a> {
+enum ListingPages<'a> {
     Versions(VersionPages<'a>),
     Objects(ListPages<'a>),
     None,
 }
 
-impl Pages<'_> {
+impl ListingPages<'_> {
     async fn next(&mut self) -> Result<Option<Vec<VersionEntry>>, s3_client::Error> {
         let objects = match self {
             Self::Versions(pages) => return pages.next().await,
             Self::Objects(pages) => pages.next().await?.map(|page| page.objects),
             Self::None => None,
         };
+
         let version = |object: s3_client::ObjectEntry| VersionEntry {
             key: object.key,
             is_latest: true,
@@ -146,42 +149,44 @@ impl Pages<'_> {
     }
 }
 
-impl<'a> Histories<'a> {
-    /// Lists a place. `knows_versions` tells whether the server can list versions.
-    pub(super) fn of(client: &'a S3Client, place: &'a S3Address, knows_versions: bool) -> Self {
-        let pages = match knows_versions {
-            true => Pages::Versions(client.version_pages(&place.bucket, &place.key)),
+impl<'a> HistoryReader<'a> {
+    /// Lists a location. `lists_versions` tells whether the server can list versions.
+    pub(super) fn of(client: &'a S3Client, location: &'a S3Address, lists_versions: bool) -> Self {
+        let pages = match lists_versions {
+            true => ListingPages::Versions(client.version_pages(&location.bucket, &location.key)),
             false => {
-                let request = ListRequest { prefix: place.key.clone(), ..ListRequest::default() };
-                Pages::Objects(client.list_pages(&place.bucket, request))
+                let request =
+                    ListRequest { prefix: location.key.clone(), ..ListRequest::default() };
+                ListingPages::Objects(client.list_pages(&location.bucket, request))
             }
         };
-        Self { pages, ..Self::empty(place) }
+        Self { pages, ..Self::empty(location) }
     }
 
     /// Returns the content of a bucket that does not exist yet.
-    pub(super) fn empty(place: &'a S3Address) -> Self {
-        Self { place, pages: Pages::None, page: Vec::new().into_iter(), open: None }
+    pub(super) fn empty(location: &'a S3Address) -> Self {
+        Self { location, pages: ListingPages::None, page: Vec::new().into_iter(), open: None }
     }
 
     /// Returns the next key, or `None` after the last one.
-    pub(super) async fn next(&mut self) -> anyhow::Result<Option<History>> {
+    pub(super) async fn next(&mut self) -> anyhow::Result<Option<KeyHistory>> {
         loop {
             let Some(version) = self.page.next() else {
                 match self.pages.next().await? {
                     Some(page) => self.page = page.into_iter(),
-                    None => return Ok(self.open.take().map(History::in_order)),
+                    None => return Ok(self.open.take().map(KeyHistory::in_order)),
                 }
                 continue;
             };
-            let name = version.key.get(self.place.key.len()..).unwrap_or_default();
+
+            let name = version.key.get(self.location.key.len()..).unwrap_or_default();
             match &mut self.open {
                 Some(open) if open.name == name => open.versions.push(version),
                 Some(open) if open.name.as_str() > name => {
-                    bail!("the server does not list {} in the order of keys", self.place)
+                    bail!("the server does not list {} in the order of keys", self.location)
                 }
                 _ => {
-                    let next = History { name: name.to_owned(), versions: vec![version] };
+                    let next = KeyHistory { name: name.to_owned(), versions: vec![version] };
                     if let Some(complete) = self.open.replace(next) {
                         return Ok(Some(complete.in_order()));
                     }
@@ -191,7 +196,7 @@ impl<'a> Histories<'a> {
     }
 }
 
-impl History {
+impl KeyHistory {
     /// Turns the order of a listing, which has the newest version first.
     fn in_order(mut self) -> Self {
         self.versions.reverse();
@@ -199,29 +204,30 @@ impl History {
     }
 }
 
-/// The keys of two places, matched by their names.
-pub(super) struct Pairs<'a> {
-    source: Histories<'a>,
-    target: Histories<'a>,
+/// The keys of two locations, matched by their names.
+pub(super) struct HistoryPairs<'a> {
+    source: HistoryReader<'a>,
+    target: HistoryReader<'a>,
     /// The next keys of both, if they were read.
-    next: (Option<History>, Option<History>),
+    next: (Option<KeyHistory>, Option<KeyHistory>),
 }
 
-impl<'a> Pairs<'a> {
-    pub(super) fn new(source: Histories<'a>, target: Histories<'a>) -> Self {
+impl<'a> HistoryPairs<'a> {
+    pub(super) fn new(source: HistoryReader<'a>, target: HistoryReader<'a>) -> Self {
         Self { source, target, next: (None, None) }
     }
 
     /// Returns the next key with its versions in the source and in the target. One of them may have
     /// none.
-    pub(super) async fn next(&mut self) -> anyhow::Result<Option<(History, History)>> {
+    pub(super) async fn next(&mut self) -> anyhow::Result<Option<(KeyHistory, KeyHistory)>> {
         if self.next.0.is_none() {
             self.next.0 = self.source.next().await?;
         }
         if self.next.1.is_none() {
             self.next.1 = self.target.next().await?;
         }
-        let none = |name: &str| History { name: name.to_owned(), versions: Vec::new() };
+
+        let none = |name: &str| KeyHistory { name: name.to_owned(), versions: Vec::new() };
         Ok(match (self.next.0.take(), self.next.1.take()) {
             (None, None) => None,
             (Some(source), Some(target)) if source.name == target.name => Some((source, target)),
@@ -266,9 +272,9 @@ mod tests {
                 headers.insert(SOURCE_ID, HeaderValue::from_static("another"));
                 entry.etag = entry.etag.to_lowercase();
             }
-            Stored { entry, headers }
+            TargetVersion { entry, headers }
         });
-        let Plan { done, difference } = plan(&versions(source), &stored.collect::<Vec<_>>());
+        let MirrorPlan { done, difference } = plan(&versions(source), &stored.collect::<Vec<_>>());
         (done, difference)
     }
 
@@ -297,11 +303,11 @@ mod tests {
     #[test]
     fn what_cannot_become_equal_is_said() {
         for (source, target, done, difference) in [
-            ("ab", "x", 2, OWN),
-            ("ab", "ax", 2, OWN),
-            ("a", "a-", 1, OWN),
-            ("abc", "b", 2, GAP),
-            ("a", "aB", 1, GONE),
+            ("ab", "x", 2, NEWER_IN_TARGET),
+            ("ab", "ax", 2, NEWER_IN_TARGET),
+            ("a", "a-", 1, NEWER_IN_TARGET),
+            ("abc", "b", 2, OLDER_MISSING),
+            ("a", "aB", 1, DELETED_IN_SOURCE),
         ] {
             assert_eq!(plan_of(source, target), (done, Some(difference)), "{source} {target}");
         }
@@ -313,8 +319,10 @@ mod tests {
         let mut headers = HeaderMap::new();
         headers.insert(SOURCE_ID, HeaderValue::from_static("b1"));
         headers.insert(SOURCE_ETAG, HeaderValue::from_static("b"));
-        let stored = |letter: &str, headers| Stored { entry: versions(letter).remove(0), headers };
+        let stored =
+            |letter: &str, headers| TargetVersion { entry: versions(letter).remove(0), headers };
         let target = [stored("a", HeaderMap::new()), stored("x", headers)];
-        assert_eq!(plan(&source, &target), Plan { done: 2, difference: None });
+
+        assert_eq!(plan(&source, &target), MirrorPlan { done: 2, difference: None });
     }
 }

@@ -28,41 +28,54 @@ use http::{HeaderMap, StatusCode};
 use s3_client::{Error, S3Client, VersionEntry, Versioning};
 use serde::Serialize;
 
-use self::copy::Copier;
-use self::history::{Histories, History, Pairs, Plan, Stored, copies, id_of, plan};
-use self::properties::{Bucket, Comparison, Property};
+use self::copy::VersionCopier;
+use self::history::{
+    HistoryPairs, HistoryReader, KeyHistory, MirrorPlan, TargetVersion, copies, id_of, plan,
+};
+use self::properties::{Property, PropertyComparison, RemoteBucket};
 use self::source::SourceArgs;
 use super::address::S3Address;
 use super::copy::folder_of;
-use super::steps::{self, each, is_hopeless};
+use super::steps::{self, is_fatal, run_concurrently};
 use super::transfer::Transfers;
-use super::{ServerArgs, print};
+use super::{EndpointArgs, print};
 use crate::show::{count, printable, size};
 
 /// Maximum number of times that a key is looked at again because a copy failed.
-const LOOKS_MAX: u32 = 3;
+const RETRIES_MAX: u32 = 3;
 /// Maximum number of differences in a JSON report. The others are named on standard error.
 const DIFFERENCES_MAX: usize = 1000;
 
 const EXAMPLES: &str = "\
 Examples:
   export SOURCE_ACCESS_KEY_ID=... SOURCE_SECRET_ACCESS_KEY=...
-  ferrozone mirror --source-endpoint https://minio.example.com s3://                    # all your buckets
-  ferrozone mirror --source-endpoint http://ozone:9878 s3://photos s3://pictures        # one, under another name
-  ferrozone mirror --source-profile old s3://photos/2026/ --dry-run                     # keys and URL from ~/.aws
+  ferrozone mirror --source-endpoint https://minio.example.com s3://                    \
+    # all your buckets
+  ferrozone mirror --source-endpoint http://ozone:9878 s3://photos s3://pictures        \
+    # one, under another name
+  ferrozone mirror --source-profile old s3://photos/2026/ --dry-run                     \
+    # keys and URL from ~/.aws
 
-s3:// means only the caller's own buckets, as the source lists them. Name the buckets of other users one by one, or run
+s3:// means only the caller's own buckets, as the source lists them. Name the buckets of other \
+users one by one, or run
 the command with their keys.
 
-Versions and delete markers are copied in their order, with metadata, tags and encryption. For SSE-KMS the target needs a
-key of the same name. S3 cannot set the id and time of a version, so the copy has them as metadata, such as
-source-last-modified. Nothing is deleted from the target, and what others wrote there is not covered. An interrupted run
-continues when the same command is given again. Run it once more when clients have stopped to write to the old server.
+Versions and delete markers are copied in their order, with metadata, tags and encryption. For \
+SSE-KMS the target needs a
+key of the same name. S3 cannot set the id and time of a version, so the copy has them as \
+metadata, such as
+source-last-modified. Nothing is deleted from the target, and what others wrote there is not \
+covered. An interrupted run
+continues when the same command is given again. Run it once more when clients have stopped to \
+write to the old server.
 
-These are not copied, and the report names each: object locks, ACLs, storage classes, policies and other settings of
-buckets, objects with SSE-C, and tags or metadata that changed after the copy. Set them in the target, or use --ignore.
+These are not copied, and the report names each: object locks, ACLs, storage classes, policies and \
+other settings of
+buckets, objects with SSE-C, and tags or metadata that changed after the copy. Set them in the \
+target, or use --ignore.
 
-Exit codes: 0 the target has all that the source has; 1 it does not, and the report says what differs. A dry run exits
+Exit codes: 0 the target has all that the source has; 1 it does not, and the report says what \
+differs. A dry run exits
 with 1 if it finds something that a real run would leave.";
 
 /// Arguments of `ferrozone mirror`.
@@ -70,10 +83,10 @@ with 1 if it finds something that a real run would leave.";
 #[command(after_help = EXAMPLES)]
 pub(crate) struct MirrorArgs {
     /// s3:// for all your own buckets, s3://BUCKET or s3://BUCKET/FOLDER
-    source: Place,
+    source: MirrorScope,
     /// s3:// or s3://BUCKET or s3://BUCKET/FOLDER [default: as the source]. Missing buckets are
     /// made.
-    target: Option<Place>,
+    target: Option<MirrorScope>,
     /// Only say what would be copied.
     #[arg(long)]
     dry_run: bool,
@@ -86,34 +99,34 @@ pub(crate) struct MirrorArgs {
     #[command(flatten)]
     from: SourceArgs,
     #[command(flatten)]
-    server: ServerArgs,
+    server: EndpointArgs,
 }
 
 /// What to mirror.
 #[derive(Debug, Clone)]
-enum Place {
-    Store,
+enum MirrorScope {
+    AllBuckets,
     Keys(S3Address),
 }
 
-impl FromStr for Place {
+impl FromStr for MirrorScope {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
         if text == "s3://" {
-            return Ok(Self::Store);
+            return Ok(Self::AllBuckets);
         }
-        let mut place: S3Address = text.parse()?;
-        if !place.key.is_empty() {
-            place.key = folder_of(&place);
+        let mut location: S3Address = text.parse()?;
+        if !location.key.is_empty() {
+            location.key = folder_of(&location);
         }
-        Ok(Self::Keys(place))
+        Ok(Self::Keys(location))
     }
 }
 
 /// What a run did, or would do.
 #[derive(Debug, Default, Serialize)]
-struct Report {
+struct MirrorReport {
     dry_run: bool,
     buckets: u64,
     /// Versions and delete markers.
@@ -142,32 +155,35 @@ struct Mirror<'a> {
     from: &'a S3Address,
     to: &'a S3Address,
     /// Whether versions of the source and of the target can be listed.
-    knows_versions: (bool, bool),
+    lists_versions: (bool, bool),
     is_absent: bool,
     is_json: bool,
-    comparison: Comparison<'a>,
-    report: &'a RefCell<Report>,
+    comparison: PropertyComparison<'a>,
+    report: &'a RefCell<MirrorReport>,
 }
 
 pub(super) async fn run(args: MirrorArgs) -> anyhow::Result<ExitCode> {
     let source = args.from.client()?;
     let region = args.server.connect()?.1;
+
     steps::run(&args.server, true, async |transfers| {
-        let report = RefCell::new(Report { dry_run: args.dry_run, ..Report::default() });
-        let places = match (&args.source, args.target.as_ref().unwrap_or(&args.source)) {
-            (Place::Keys(from), Place::Keys(to)) => vec![(from.clone(), to.clone())],
-            (Place::Store, Place::Store) => {
+        let report =
+            RefCell::new(MirrorReport { dry_run: args.dry_run, ..MirrorReport::default() });
+        let locations = match (&args.source, args.target.as_ref().unwrap_or(&args.source)) {
+            (MirrorScope::Keys(from), MirrorScope::Keys(to)) => vec![(from.clone(), to.clone())],
+            (MirrorScope::AllBuckets, MirrorScope::AllBuckets) => {
                 let buckets =
                     source.list_buckets().await.context("list the buckets of the source")?;
-                let place = |name: &str| (S3Address::new(name, ""), S3Address::new(name, ""));
-                buckets.iter().map(|bucket| place(&bucket.name)).collect()
+                let location = |name: &str| (S3Address::new(name, ""), S3Address::new(name, ""));
+                buckets.iter().map(|bucket| location(&bucket.name)).collect()
             }
             _ => bail!("s3:// names all buckets, so it can only be copied to s3://"),
         };
-        for (from, to) in &places {
+
+        for (from, to) in &locations {
             let mirrored = mirror(&args, &region, &source, transfers, from, to, &report).await;
             if let Err(error) = mirrored.with_context(|| format!("mirror {from}")) {
-                // Whatever else is to come, the server is not there.
+                // The server is unreachable, so the other buckets would fail too.
                 if error
                     .chain()
                     .any(|cause| matches!(cause.downcast_ref(), Some(Error::Connect { .. })))
@@ -184,6 +200,7 @@ pub(super) async fn run(args: MirrorArgs) -> anyhow::Result<ExitCode> {
                 transfers.bar.suspend(|| print(&line))?;
             }
         }
+
         let report = report.borrow();
         let text = if args.json { serde_json::to_string(&*report)? + "\n" } else { report.text() };
         transfers.bar.suspend(|| print(&text))?;
@@ -200,18 +217,20 @@ async fn mirror(
     transfers: &Transfers,
     from: &S3Address,
     to: &S3Address,
-    report: &RefCell<Report>,
+    report: &RefCell<MirrorReport>,
 ) -> anyhow::Result<()> {
     let target = &transfers.client;
-    let kept = versioning(source, &from.bucket).await.with_context(|| format!("look at {from}"))?;
+    let state =
+        versioning(source, &from.bucket).await.with_context(|| format!("look at {from}"))?;
     let present = match versioning(target, &to.bucket).await {
         Err(error) if error.is_not_found() => None,
         found => Some(found.with_context(|| format!("look at {to}"))?),
     };
-    let is_versioned = kept != Versioning::Unversioned;
-    let must_keep = is_versioned && present != Some(Versioning::Enabled);
-    let source_bucket = Bucket { client: source, name: &from.bucket };
-    let target_bucket = Bucket { client: target, name: &to.bucket };
+
+    let is_versioned = state != Versioning::Unversioned;
+    let needs_versioning = is_versioned && present != Some(Versioning::Enabled);
+    let source_bucket = RemoteBucket { client: source, name: &from.bucket };
+    let target_bucket = RemoteBucket { client: target, name: &to.bucket };
     let mut differences = Vec::new();
 
     if !args.dry_run {
@@ -228,21 +247,23 @@ async fn mirror(
                 differences.push(format!("the target refused the default encryption: {error}"));
             }
         }
-        if must_keep {
+        if needs_versioning {
             target.set_versioning(&to.bucket, true).await.context("enable versioning")?;
         }
     }
 
-    let knows_versions =
-        (is_versioned, must_keep || present.is_some_and(|kept| kept != Versioning::Unversioned));
+    let lists_versions = (
+        is_versioned,
+        needs_versioning || present.is_some_and(|state| state != Versioning::Unversioned),
+    );
     let (is_absent, is_json) = (present.is_none() && args.dry_run, args.json);
-    let comparison = Comparison::new(source_bucket, target_bucket, &args.ignore).await;
+    let comparison = PropertyComparison::new(source_bucket, target_bucket, &args.ignore).await;
     let mirror = Mirror {
         transfers,
         source,
         from,
         to,
-        knows_versions,
+        lists_versions,
         is_absent,
         is_json,
         comparison,
@@ -251,11 +272,11 @@ async fn mirror(
     let bar = &transfers.bar;
 
     // What fails in the first pass is found to be missing in the second.
-    each(mirror.pairs(), bar, async |pair| mirror.settle(pair).await).await?;
-    if each(mirror.pairs(), bar, async |pair| mirror.verify(pair).await).await? > 0 {
+    run_concurrently(mirror.pairs(), bar, async |pair| mirror.reconcile(pair).await).await?;
+    if run_concurrently(mirror.pairs(), bar, async |pair| mirror.verify(pair).await).await? > 0 {
         bail!("the comparison was not completed");
     }
-    if kept == Versioning::Suspended && !args.dry_run {
+    if state == Versioning::Suspended && !args.dry_run {
         target.set_versioning(&to.bucket, false).await.context("suspend versioning")?;
     }
 
@@ -281,14 +302,14 @@ async fn versioning(client: &S3Client, bucket: &str) -> Result<Versioning, Error
 }
 
 impl Mirror<'_> {
-    /// Lists both places and matches their keys. Ends after an error.
-    fn pairs(&self) -> impl Stream<Item = anyhow::Result<(History, History)>> {
-        let source = Histories::of(self.source, self.from, self.knows_versions.0);
+    /// Lists both locations and matches their keys. Ends after an error.
+    fn pairs(&self) -> impl Stream<Item = anyhow::Result<(KeyHistory, KeyHistory)>> {
+        let source = HistoryReader::of(self.source, self.from, self.lists_versions.0);
         let target = match self.is_absent {
-            true => Histories::empty(self.to),
-            false => Histories::of(&self.transfers.client, self.to, self.knows_versions.1),
+            true => HistoryReader::empty(self.to),
+            false => HistoryReader::of(&self.transfers.client, self.to, self.lists_versions.1),
         };
-        stream::unfold(Some(Pairs::new(source, target)), async |pairs| {
+        stream::unfold(Some(HistoryPairs::new(source, target)), async |pairs| {
             let mut pairs = pairs?;
             match pairs.next().await {
                 Ok(pair) => pair.map(|pair| (Ok(pair), Some(pairs))),
@@ -297,39 +318,46 @@ impl Mirror<'_> {
         })
     }
 
-    fn places(&self, name: &str) -> (S3Address, S3Address) {
-        let below =
-            |place: &S3Address| S3Address::new(&place.bucket, &format!("{}{name}", place.key));
+    fn locations(&self, name: &str) -> (S3Address, S3Address) {
+        let below = |location: &S3Address| {
+            S3Address::new(&location.bucket, &format!("{}{name}", location.key))
+        };
         (below(self.from), below(self.to))
     }
 
     /// Copies the versions that the target lacks. Returns the line that reports it.
-    async fn settle(&self, (source, target): (History, History)) -> anyhow::Result<String> {
+    async fn reconcile(
+        &self,
+        (source, target): (KeyHistory, KeyHistory),
+    ) -> anyhow::Result<String> {
         if source.versions.is_empty() {
             self.report.borrow_mut().only_in_target += 1;
             return Ok(String::new());
         }
-        let (from, to) = self.places(&source.name);
+
+        let (from, to) = self.locations(&source.name);
         let mut present = target.versions;
         let mut copied = 0;
-        for look in 0.. {
+        for attempt in 0.. {
             let current = present.last().filter(|version| !version.is_delete_marker);
             let current = current.map(|version| version.etag.clone());
-            let Plan { done, .. } = self.plan(&source.versions, present).await?;
+            let MirrorPlan { done, .. } = self.plan(&source.versions, present).await?;
             let missing = &source.versions[done..];
             if self.report.borrow().dry_run {
                 missing.iter().for_each(|version| self.count(version));
                 copied = missing.len() as u64;
                 break;
             }
+
             match self.add(missing, &to, current, &mut copied).await {
                 Ok(()) => break,
-                Err(error) if look < LOOKS_MAX && is_open(&error) => {
+                Err(error) if attempt < RETRIES_MAX && may_have_changed(&error) => {
                     present = self.versions_of(&to).await?
                 }
                 Err(error) => return Err(error.context(format!("copy {from} to {to}"))),
             }
         }
+
         if copied == 0 {
             self.report.borrow_mut().unchanged += 1;
         }
@@ -348,7 +376,7 @@ impl Mirror<'_> {
         copied: &mut u64,
     ) -> anyhow::Result<()> {
         let (bucket, target) = (self.from.bucket.as_str(), &self.transfers.client);
-        let copier = Copier { source: self.source, bucket, target };
+        let copier = VersionCopier { source: self.source, bucket, target };
         for version in missing {
             self.transfers.bar.inc_length(version.size_bytes);
             current = copier.add(version, to, current.as_deref()).await?;
@@ -366,7 +394,7 @@ impl Mirror<'_> {
     }
 
     /// Records whether a key still differs. Returns the line that reports it.
-    async fn verify(&self, (source, target): (History, History)) -> anyhow::Result<String> {
+    async fn verify(&self, (source, target): (KeyHistory, KeyHistory)) -> anyhow::Result<String> {
         if source.versions.is_empty() {
             return Ok(String::new());
         }
@@ -374,11 +402,11 @@ impl Mirror<'_> {
         let mut reasons = Vec::new();
         match self.compare(&source.versions, target.versions, &mut reasons).await {
             Ok(()) => {}
-            Err(error) if is_hopeless(&error) => return Err(error),
+            Err(error) if is_fatal(&error) => return Err(error),
             Err(error) => reasons.push(format!("could not be compared: {error:#}")),
         }
 
-        let (from, to) = self.places(&source.name);
+        let (from, to) = self.locations(&source.name);
         Ok(self.report.borrow_mut().add_difference(&from, &to, &reasons, self.is_json))
     }
 
@@ -392,7 +420,7 @@ impl Mirror<'_> {
     ) -> anyhow::Result<()> {
         let mut target = without_headers(target);
         self.fetch_headers(&mut target).await?;
-        let Plan { done, difference } = plan(source, &target);
+        let MirrorPlan { done, difference } = plan(source, &target);
         let (present, missing) = source.split_at(done);
         let mut pairs = copies(present, &target);
 
@@ -420,7 +448,7 @@ impl Mirror<'_> {
         &self,
         source: &[VersionEntry],
         target: Vec<VersionEntry>,
-    ) -> anyhow::Result<Plan> {
+    ) -> anyhow::Result<MirrorPlan> {
         let mut target = without_headers(target);
         let first = plan(source, &target);
         if first.difference.is_none() {
@@ -430,7 +458,7 @@ impl Mirror<'_> {
         Ok(plan(source, &target))
     }
 
-    async fn fetch_headers(&self, target: &mut [Stored]) -> anyhow::Result<()> {
+    async fn fetch_headers(&self, target: &mut [TargetVersion]) -> anyhow::Result<()> {
         for stored in target.iter_mut().filter(|stored| !stored.entry.is_delete_marker) {
             let head = self.transfers.client.head_version(&self.to.bucket, &stored.entry).await;
             stored.headers = head.context("read the target")?.headers;
@@ -440,19 +468,19 @@ impl Mirror<'_> {
 
     /// Returns the versions that the target has of one key now.
     async fn versions_of(&self, to: &S3Address) -> anyhow::Result<Vec<VersionEntry>> {
-        let mut histories = Histories::of(&self.transfers.client, to, self.knows_versions.1);
+        let mut histories = HistoryReader::of(&self.transfers.client, to, self.lists_versions.1);
         // Longer keys come after the key itself.
         let first = histories.next().await?.filter(|history| history.name.is_empty());
         Ok(first.map(|history| history.versions).unwrap_or_default())
     }
 }
 
-fn without_headers(versions: Vec<VersionEntry>) -> Vec<Stored> {
-    versions.into_iter().map(|entry| Stored { entry, headers: HeaderMap::new() }).collect()
+fn without_headers(versions: Vec<VersionEntry>) -> Vec<TargetVersion> {
+    versions.into_iter().map(|entry| TargetVersion { entry, headers: HeaderMap::new() }).collect()
 }
 
-/// Returns whether the target may have changed although a copy failed, or because of which it did.
-fn is_open(error: &anyhow::Error) -> bool {
+/// Returns whether a failed copy may have changed the target, or failed because the target changed.
+fn may_have_changed(error: &anyhow::Error) -> bool {
     error.chain().any(|cause| match cause.downcast_ref() {
         Some(Error::Transport(_) | Error::Timeout(_)) => true,
         Some(Error::S3(error)) => matches!(error.status.as_u16(), 409 | 412 | 500 | 503),
@@ -460,7 +488,7 @@ fn is_open(error: &anyhow::Error) -> bool {
     })
 }
 
-impl Report {
+impl MirrorReport {
     /// Counts a key or bucket as different if there are reasons. Returns what to print now, so that
     /// any number of differences is named without being held in memory.
     fn add_difference(
@@ -504,6 +532,7 @@ impl Report {
                  {different} different"
             ),
         };
+
         if *only_in_target > 0 {
             text += &format!(", {only_in_target} only in the target");
         }

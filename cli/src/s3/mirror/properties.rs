@@ -16,7 +16,7 @@ use jiff::Timestamp;
 use s3_client::{Element, Error, S3Client, VersionEntry};
 
 use super::copy::{ENCRYPTION, KMS_KEY, is_kept, key_name};
-use super::history::{SOURCE_ETAG, SOURCE_ID, SOURCE_TIME, Stored};
+use super::history::{SOURCE_ETAG, SOURCE_ID, SOURCE_TIME, TargetVersion};
 
 /// The settings of a bucket: the name in a request, the name for people, and what `--ignore` calls
 /// it.
@@ -51,16 +51,16 @@ pub(super) enum Property {
 
 /// A bucket on one of the two servers.
 #[derive(Clone, Copy)]
-pub(super) struct Bucket<'a> {
+pub(super) struct RemoteBucket<'a> {
     pub(super) client: &'a S3Client,
     pub(super) name: &'a str,
 }
 
 /// Compares a bucket and its versions with their copies. Each difference is a phrase for the
 /// report.
-pub(super) struct Comparison<'a> {
-    source: Bucket<'a>,
-    target: Bucket<'a>,
+pub(super) struct PropertyComparison<'a> {
+    source: RemoteBucket<'a>,
+    target: RemoteBucket<'a>,
     ignored: &'a [Property],
     /// Whether locks are compared, which needs more requests.
     compares_locks: bool,
@@ -68,23 +68,23 @@ pub(super) struct Comparison<'a> {
 
 /// A setting in a form that does not depend on how the server writes it.
 #[derive(PartialEq)]
-enum Setting {
+enum SettingDocument {
     Json(serde_json::Value),
     Xml(Vec<Element>),
 }
 
 /// What protects a version from deletion.
 #[derive(Default)]
-struct Lock {
+struct VersionLock {
     /// The mode and the end of a retention that has not ended.
     retention: Option<(String, Timestamp)>,
     has_legal_hold: bool,
 }
 
-impl<'a> Comparison<'a> {
+impl<'a> PropertyComparison<'a> {
     pub(super) async fn new(
-        source: Bucket<'a>,
-        target: Bucket<'a>,
+        source: RemoteBucket<'a>,
+        target: RemoteBucket<'a>,
         ignored: &'a [Property],
     ) -> Self {
         let compares_locks = !ignored.contains(&Property::Locks)
@@ -107,9 +107,10 @@ impl<'a> Comparison<'a> {
             }
 
             let differs = async {
-                let wanted = self.source.setting(name).await?;
+                let expected = self.source.setting(name).await?;
                 anyhow::Ok(
-                    wanted.is_some() && (is_absent || self.target.setting(name).await? != wanted),
+                    expected.is_some()
+                        && (is_absent || self.target.setting(name).await? != expected),
                 )
             };
             match differs.await {
@@ -127,7 +128,7 @@ impl<'a> Comparison<'a> {
     pub(super) async fn of_version(
         &self,
         version: &VersionEntry,
-        copy: Option<&Stored>,
+        copy: Option<&TargetVersion>,
     ) -> anyhow::Result<Vec<String>> {
         let head = self.source.client.head_version(self.source.name, version).await;
         let headers = head.map_err(super::copy::unreadable)?.headers;
@@ -135,16 +136,16 @@ impl<'a> Comparison<'a> {
 
         // A copy gets these when it is made, but they may have changed since.
         if let Some(copy) = copy {
-            if let Some(wanted) = missing_encryption(&headers, &copy.headers) {
-                differences.push(format!("the target lacks the encryption ({wanted})"));
+            if let Some(expected) = missing_encryption(&headers, &copy.headers) {
+                differences.push(format!("the target lacks the encryption ({expected})"));
             }
             if self.compares(Property::Metadata) && !has_metadata(&headers, &copy.headers) {
                 differences.push("the metadata differs".to_owned());
             }
             if self.compares(Property::Tags) {
-                let (wanted, found) =
+                let (expected, found) =
                     tokio::try_join!(self.source.tags(version), self.target.tags(&copy.entry))?;
-                differences.extend((wanted != found).then(|| "the tags differ".to_owned()));
+                differences.extend((expected != found).then(|| "the tags differ".to_owned()));
             }
         }
 
@@ -152,18 +153,20 @@ impl<'a> Comparison<'a> {
         if self.compares_locks {
             let found = match copy {
                 Some(copy) => self.target.lock(&copy.entry).await?,
-                None => Lock::default(),
+                None => VersionLock::default(),
             };
             differences.extend(self.source.lock(version).await?.missing_in(&found));
         }
+
         if self.compares(Property::Acls) {
-            let wanted = self.source.grants(Some(version)).await?;
-            let found = match copy.filter(|_| !wanted.is_empty()) {
+            let expected = self.source.grants(Some(version)).await?;
+            let found = match copy.filter(|_| !expected.is_empty()) {
                 Some(copy) => self.target.grants(Some(&copy.entry)).await?,
                 None => Vec::new(),
             };
-            differences.extend((wanted != found).then(|| "the target lacks the ACL".to_owned()));
+            differences.extend((expected != found).then(|| "the target lacks the ACL".to_owned()));
         }
+
         if self.compares(Property::StorageClass)
             && let Some(class) = storage_class(&headers)
             && copy.is_none_or(|copy| storage_class(&copy.headers) != Some(class))
@@ -174,7 +177,7 @@ impl<'a> Comparison<'a> {
     }
 }
 
-impl Bucket<'_> {
+impl RemoteBucket<'_> {
     /// Returns a document about a version or the bucket, or `None` if none is set.
     async fn document(
         &self,
@@ -214,9 +217,10 @@ impl Bucket<'_> {
     }
 
     /// Returns a setting of the bucket, or `None` if it is not set.
-    async fn setting(&self, name: &str) -> anyhow::Result<Option<Setting>> {
-        let of_elements =
-            |elements: Vec<Element>| (!elements.is_empty()).then_some(Setting::Xml(elements));
+    async fn setting(&self, name: &str) -> anyhow::Result<Option<SettingDocument>> {
+        let of_elements = |elements: Vec<Element>| {
+            (!elements.is_empty()).then_some(SettingDocument::Xml(elements))
+        };
         let text = match name {
             "acl" => return Ok(of_elements(self.grants(None).await?)),
             "encryption" => self.default_encryption().await?,
@@ -225,7 +229,7 @@ impl Bucket<'_> {
 
         let Some(text) = text else { return Ok(None) };
         if let Ok(policy) = serde_json::from_str(&text) {
-            return Ok(Some(Setting::Json(policy)));
+            return Ok(Some(SettingDocument::Json(policy)));
         }
         let root = Element::parse(&text).context("it is neither XML nor JSON")?;
         // Some servers answer with a listing if they do not know the setting.
@@ -259,7 +263,7 @@ impl Bucket<'_> {
 
     /// Asks for the lock of a version. Its headers would silently omit a lock that the user may not
     /// see.
-    async fn lock(&self, version: &VersionEntry) -> anyhow::Result<Lock> {
+    async fn lock(&self, version: &VersionEntry) -> anyhow::Result<VersionLock> {
         let (retention, hold) = tokio::try_join!(
             self.xml(Some(version), "retention"),
             self.xml(Some(version), "legal-hold")
@@ -268,18 +272,21 @@ impl Bucket<'_> {
         let Some((mode, until)) =
             retention.find(&["Mode"]).zip(retention.find(&["RetainUntilDate"]))
         else {
-            return Ok(Lock { retention: None, has_legal_hold });
+            return Ok(VersionLock { retention: None, has_legal_hold });
         };
 
         // The last day of the year 9999, which stands for "forever", is beyond the range of a
         // timestamp.
         let until = until.text.parse().unwrap_or(Timestamp::MAX);
         let is_running = i128::from(until.as_millisecond()) > i128::from(wire::clock::now_ms());
-        Ok(Lock { retention: is_running.then(|| (mode.text.clone(), until)), has_legal_hold })
+        Ok(VersionLock {
+            retention: is_running.then(|| (mode.text.clone(), until)),
+            has_legal_hold,
+        })
     }
 }
 
-impl Lock {
+impl VersionLock {
     /// Returns where the lock of a copy is weaker than this one.
     fn missing_in(&self, copy: &Self) -> Vec<String> {
         let mut missing = Vec::new();
@@ -294,6 +301,7 @@ impl Lock {
                 ));
             }
         }
+
         if self.has_legal_hold && !copy.has_legal_hold {
             missing.push("the target lacks the object lock (legal hold)".to_owned());
         }

@@ -32,6 +32,7 @@ impl SourceArgs {
             None => environment(),
         };
         let setting = |name: &str| settings.get(name).filter(|value| !value.is_empty()).cloned();
+
         let (Some(access_key), Some(secret_key)) =
             (setting("aws_access_key_id"), setting("aws_secret_access_key"))
         else {
@@ -40,6 +41,7 @@ impl SourceArgs {
                  SOURCE_SECRET_ACCESS_KEY, or name a profile with keys by --source-profile"
             );
         };
+
         let region = setting("region");
         let amazon =
             || format!("https://s3.{}.amazonaws.com", region.as_deref().unwrap_or("us-east-1"));
@@ -48,6 +50,7 @@ impl SourceArgs {
             None if self.source_profile.is_some() => amazon(),
             None => bail!("name the server to copy from by --source-endpoint URL"),
         };
+
         let mut credentials = Credentials::new(access_key, secret_key);
         if let Some(token) = setting("aws_session_token") {
             credentials = credentials.with_session_token(token);
@@ -84,6 +87,7 @@ fn profile(name: &str) -> anyhow::Result<HashMap<String, String>> {
             Err(error) => return Err(error).with_context(|| format!("read {}", path.display())),
         }
     }
+
     match settings.is_empty() {
         true => bail!("there is no profile {name:?} in ~/.aws/config or ~/.aws/credentials"),
         false => Ok(settings),

@@ -26,7 +26,7 @@ use serde::Serialize;
 use serde_json::json;
 use wire::names::S3_VOLUME;
 
-use super::{print, print_json, refused, seen_bucket, seen_key};
+use super::{parse_s3_bucket, parse_s3_key, print, print_json, to_refusal};
 use crate::sh::parts;
 use crate::show::{count, counter, printable, size, table};
 
@@ -48,7 +48,7 @@ const HEADERS_OF_ONE_VERSION: [&str; 8] = [
 
 /// The keys that a command is for.
 #[derive(Debug, Args)]
-pub(in crate::sh) struct PlaceArgs {
+pub(in crate::sh) struct KeySelectorArgs {
     /// /s3v/BUCKET/KEY. If it ends with a slash, it means every key below it.
     address: String,
     /// Every key that begins with the address.
@@ -58,28 +58,28 @@ pub(in crate::sh) struct PlaceArgs {
 
 /// One key, or all keys with a prefix.
 #[derive(Debug, PartialEq, Eq)]
-struct Place {
+struct KeySelector {
     bucket: String,
     key: String,
     is_prefix: bool,
 }
 
-impl PlaceArgs {
-    fn place(&self) -> anyhow::Result<Place> {
+impl KeySelectorArgs {
+    fn selector(&self) -> anyhow::Result<KeySelector> {
         let whole_bucket = self.address.strip_suffix('/').and_then(|bucket| parts(bucket).ok());
         let (bucket, key) = match whole_bucket {
-            Some(bucket) => (seen_bucket(bucket)?, String::new()),
+            Some(bucket) => (parse_s3_bucket(bucket)?, String::new()),
             None if parts::<2>(&self.address).is_ok() => {
                 bail!("{0} is a bucket: write {0}/ to mean every key in it", self.address)
             }
-            None => seen_key(&self.address)?,
+            None => parse_s3_key(&self.address)?,
         };
         let is_prefix = self.prefix || key.is_empty() || key.ends_with('/');
-        Ok(Place { bucket, key, is_prefix })
+        Ok(KeySelector { bucket, key, is_prefix })
     }
 }
 
-impl Place {
+impl KeySelector {
     fn includes(&self, key: &str) -> bool {
         if self.is_prefix { key.starts_with(&self.key) } else { key == self.key }
     }
@@ -90,17 +90,17 @@ fn address(bucket: &str, key: &str) -> String {
     format!("/{S3_VOLUME}/{bucket}/{}", printable(key))
 }
 
-/// Reads the versions at a place: by key, then the newest first.
-struct Versions<'a> {
-    place: &'a Place,
+/// Reads the versions of the selected keys: by key, then the newest first.
+struct VersionReader<'a> {
+    selector: &'a KeySelector,
     pages: VersionPages<'a>,
     page: std::vec::IntoIter<VersionEntry>,
 }
 
-impl<'a> Versions<'a> {
-    fn new(client: &'a S3Client, place: &'a Place) -> Self {
-        let pages = client.version_pages(&place.bucket, &place.key);
-        Self { place, pages, page: Vec::new().into_iter() }
+impl<'a> VersionReader<'a> {
+    fn new(client: &'a S3Client, selector: &'a KeySelector) -> Self {
+        let pages = client.version_pages(&selector.bucket, &selector.key);
+        Self { selector, pages, page: Vec::new().into_iter() }
     }
 
     async fn next(&mut self) -> anyhow::Result<Option<VersionEntry>> {
@@ -108,9 +108,9 @@ impl<'a> Versions<'a> {
             if let Some(version) = self.page.next() {
                 // A key is listed before longer ones that begin with it, so the first other key is
                 // the end.
-                return Ok(Some(version).filter(|version| self.place.includes(&version.key)));
+                return Ok(Some(version).filter(|version| self.selector.includes(&version.key)));
             }
-            match self.pages.next().await.map_err(refused)? {
+            match self.pages.next().await.map_err(to_refusal)? {
                 Some(page) => self.page = page.into_iter(),
                 None => return Ok(None),
             }
@@ -122,32 +122,35 @@ impl<'a> Versions<'a> {
 pub(super) async fn list(
     client: &S3Client,
     is_json: bool,
-    place: &PlaceArgs,
+    selector: &KeySelectorArgs,
     max: usize,
 ) -> anyhow::Result<()> {
-    let place = place.place()?;
-    let mut versions = Versions::new(client, &place);
+    let selector = selector.selector()?;
+    let mut versions = VersionReader::new(client, &selector);
     let mut found = Vec::new();
     while found.len() <= max
         && let Some(version) = versions.next().await?
     {
         found.push(version);
     }
-    let is_cut = found.len() > max;
+    let is_truncated = found.len() > max;
     found.truncate(max);
+
     if is_json {
         let items: Vec<_> = found
             .iter()
             .map(|version| {
                 json!({
-                    "key": version.key, "version_id": version.version_id, "is_latest": version.is_latest,
-                    "is_delete_marker": version.is_delete_marker, "last_modified": version.last_modified,
+                    "key": version.key, "version_id": version.version_id,
+                    "is_latest": version.is_latest, "is_delete_marker": version.is_delete_marker,
+                    "last_modified": version.last_modified,
                     "size_bytes": version.size_bytes, "etag": version.etag,
                 })
             })
             .collect();
-        return print_json(&json!({ "items": items, "is_truncated": is_cut }));
+        return print_json(&json!({ "items": items, "is_truncated": is_truncated }));
     }
+
     let rows = found.into_iter().map(|version| {
         let size =
             if version.is_delete_marker { "deleted".to_owned() } else { size(version.size_bytes) };
@@ -155,7 +158,7 @@ pub(super) async fn list(
         vec![version.key, version.version_id, version.last_modified, size, latest.to_owned()]
     });
     let mut text = table(&["key", "version", "modified", ">size", ""], rows);
-    if is_cut {
+    if is_truncated {
         text.push_str("There are more: show them with a larger --max\n");
     }
     print(text.as_bytes())
@@ -163,14 +166,14 @@ pub(super) async fn list(
 
 /// Which version of a key to make current.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Choice {
+pub(super) enum RestorePoint {
     /// The newest object, if the key is deleted.
     Undelete,
     /// The version that was current at this time.
     At(Timestamp),
 }
 
-impl Choice {
+impl RestorePoint {
     fn accepts(self, version: &VersionEntry) -> anyhow::Result<bool> {
         match self {
             Self::Undelete => Ok(!version.is_delete_marker),
@@ -190,14 +193,14 @@ impl Choice {
 
 /// A key with its latest version and the one to make current.
 #[derive(Debug)]
-struct FoundKey {
+struct RestoreCandidate {
     latest: VersionEntry,
     chosen: Option<VersionEntry>,
 }
 
 /// What a restore does with a key.
 #[derive(Debug, PartialEq, Eq)]
-enum Action {
+enum RestoreAction {
     /// Nothing: the key is as it should be.
     Keep,
     /// Makes this version the current one.
@@ -206,56 +209,58 @@ enum Action {
     Delete,
 }
 
-impl FoundKey {
+impl RestoreCandidate {
     /// Begins with the latest version of a key.
-    fn new(latest: VersionEntry, choice: Choice) -> anyhow::Result<Self> {
-        let chosen = choice.accepts(&latest)?.then(|| latest.clone());
+    fn new(latest: VersionEntry, point: RestorePoint) -> anyhow::Result<Self> {
+        let chosen = point.accepts(&latest)?.then(|| latest.clone());
         Ok(Self { latest, chosen })
     }
 
     /// Adds the next older version.
-    fn add(&mut self, version: VersionEntry, choice: Choice) -> anyhow::Result<()> {
-        if self.chosen.is_none() && choice.accepts(&version)? {
+    fn add(&mut self, version: VersionEntry, point: RestorePoint) -> anyhow::Result<()> {
+        if self.chosen.is_none() && point.accepts(&version)? {
             self.chosen = Some(version);
         }
         Ok(())
     }
 
     /// Decides what to do, once all versions were added. Also returns the latest version.
-    fn decide(self, choice: Choice) -> (VersionEntry, Result<Action, Failure>) {
+    fn decide(self, point: RestorePoint) -> (VersionEntry, Result<RestoreAction, RestoreFailure>) {
         let Self { latest, chosen } = self;
         let action = match chosen {
-            Some(chosen) if chosen.version_id == latest.version_id => Ok(Action::Keep),
-            Some(chosen) if !chosen.is_delete_marker => Ok(Action::Restore(chosen)),
-            _ if !latest.is_delete_marker => Ok(Action::Delete),
-            _ if matches!(choice, Choice::Undelete) => Err(Failure {
+            Some(chosen) if chosen.version_id == latest.version_id => Ok(RestoreAction::Keep),
+            Some(chosen) if !chosen.is_delete_marker => Ok(RestoreAction::Restore(chosen)),
+            _ if !latest.is_delete_marker => Ok(RestoreAction::Delete),
+            _ if matches!(point, RestorePoint::Undelete) => Err(RestoreFailure {
                 reason: "no version left".to_owned(),
                 message: "all its versions were deleted for good, so it cannot come back"
                     .to_owned(),
             }),
-            _ => Ok(Action::Keep),
+            _ => Ok(RestoreAction::Keep),
         };
         (latest, action)
     }
 }
 
 /// Reads keys with their versions, one by one.
-struct Keys<'a> {
-    versions: Versions<'a>,
-    choice: Choice,
+struct CandidateReader<'a> {
+    versions: VersionReader<'a>,
+    point: RestorePoint,
     /// The key whose versions are being read.
-    current: Option<FoundKey>,
+    current: Option<RestoreCandidate>,
 }
 
-impl Keys<'_> {
-    async fn next(&mut self) -> anyhow::Result<Option<FoundKey>> {
+impl CandidateReader<'_> {
+    async fn next(&mut self) -> anyhow::Result<Option<RestoreCandidate>> {
         while let Some(version) = self.versions.next().await? {
             match &mut self.current {
                 Some(current) if current.latest.key == version.key => {
-                    current.add(version, self.choice)?
+                    current.add(version, self.point)?
                 }
                 current => {
-                    if let Some(complete) = current.replace(FoundKey::new(version, self.choice)?) {
+                    if let Some(complete) =
+                        current.replace(RestoreCandidate::new(version, self.point)?)
+                    {
                         return Ok(Some(complete));
                     }
                 }
@@ -267,14 +272,14 @@ impl Keys<'_> {
 
 /// Why a key was not restored: in short for the report, and in full.
 #[derive(Debug)]
-struct Failure {
+struct RestoreFailure {
     reason: String,
     message: String,
 }
 
-impl From<Error> for Failure {
+impl From<Error> for RestoreFailure {
     fn from(error: Error) -> Self {
-        match error.s3().map(|answer| answer.status.as_u16()) {
+        match error.s3().map(|response| response.status.as_u16()) {
             Some(404 | 409 | 412) => Self {
                 reason: "changed meanwhile".to_owned(),
                 message: "it changed meanwhile, so it was left as it is; to restore it, run the \
@@ -292,31 +297,32 @@ async fn perform(
     client: &S3Client,
     bucket: &str,
     latest: &VersionEntry,
-    action: Action,
+    action: RestoreAction,
     is_dry_run: bool,
-) -> Result<Action, Failure> {
+) -> Result<RestoreAction, RestoreFailure> {
     match &action {
-        Action::Keep => {}
-        Action::Restore(version) => {
+        RestoreAction::Keep => {}
+        RestoreAction::Restore(version) => {
             if is_same(client, bucket, latest, version).await? {
-                return Ok(Action::Keep);
+                return Ok(RestoreAction::Keep);
             }
             if !is_dry_run {
-                client.restore_version(bucket, version, if_still(latest)?).await?;
+                client.restore_version(bucket, version, if_unchanged(latest)?).await?;
             }
         }
-        Action::Delete => {
+        RestoreAction::Delete => {
             if !is_dry_run {
-                client.delete_object_with(bucket, &latest.key, if_still(latest)?).await?;
+                client.delete_object_with(bucket, &latest.key, if_unchanged(latest)?).await?;
             }
         }
     }
+
     Ok(action)
 }
 
 /// Returns the headers with which a write fails if the key was changed since its versions were
 /// listed.
-fn if_still(latest: &VersionEntry) -> Result<HeaderMap, Error> {
+fn if_unchanged(latest: &VersionEntry) -> Result<HeaderMap, Error> {
     let (name, value) = match latest.is_delete_marker {
         true => (IF_NONE_MATCH, "*"),
         false => (IF_MATCH, latest.etag.as_str()),
@@ -350,6 +356,7 @@ async fn attributes(
     for name in HEADERS_OF_ONE_VERSION {
         headers.remove(name);
     }
+
     let tags = match headers.contains_key("x-amz-tagging-count") {
         true => client.version_tags(bucket, version).await?,
         false => Vec::new(),
@@ -359,7 +366,7 @@ async fn attributes(
 
 /// What a restore did, in numbers of keys.
 #[derive(Debug, Default, Serialize)]
-struct Report {
+struct RestoreReport {
     is_dry_run: bool,
     restored: u64,
     deleted: u64,
@@ -368,22 +375,22 @@ struct Report {
     failures_by_reason: BTreeMap<String, u64>,
 }
 
-impl Report {
+impl RestoreReport {
     /// Counts what was done with a key. Returns a line that says so, unless the key is unchanged.
-    fn add(&mut self, address: &str, action: &Action) -> Option<String> {
+    fn add(&mut self, address: &str, action: &RestoreAction) -> Option<String> {
         let is_dry_run = self.is_dry_run;
         let verb = |done, planned| if is_dry_run { planned } else { done };
         match action {
-            Action::Restore(version) => {
+            RestoreAction::Restore(version) => {
                 self.restored += 1;
                 let verb = verb("restored", "would restore");
                 Some(format!("{verb} {address} as of {}\n", version.last_modified))
             }
-            Action::Delete => {
+            RestoreAction::Delete => {
                 self.deleted += 1;
                 Some(format!("{} {address}\n", verb("deleted", "would delete")))
             }
-            Action::Keep => {
+            RestoreAction::Keep => {
                 self.unchanged += 1;
                 None
             }
@@ -402,6 +409,7 @@ impl Report {
             false => format!("{restored} restored, {deleted} deleted"),
         };
         text += &format!(", {unchanged} unchanged, {failed} failed");
+
         let reasons: Vec<_> =
             failures_by_reason.iter().map(|(reason, keys)| format!("{reason}: {keys}")).collect();
         if !reasons.is_empty() {
@@ -411,31 +419,33 @@ impl Report {
     }
 }
 
-/// Makes the chosen version of each key at a place the current one. Deletes the keys that did not
+/// Makes the chosen version of each selected key the current one. Deletes the keys that did not
 /// exist then.
 pub(super) async fn restore(
     client: &S3Client,
     is_json: bool,
-    place: &PlaceArgs,
-    choice: Choice,
+    selector: &KeySelectorArgs,
+    point: RestorePoint,
     is_dry_run: bool,
 ) -> anyhow::Result<()> {
-    let place = place.place()?;
-    let bucket = place.bucket.as_str();
-    if client.bucket_versioning(bucket).await.map_err(refused)? != Versioning::Enabled {
+    let selector = selector.selector()?;
+    let bucket = selector.bucket.as_str();
+    if client.bucket_versioning(bucket).await.map_err(to_refusal)? != Versioning::Enabled {
         return Err(Refusal::conflict(format!(
             "versioning of bucket {bucket} is not enabled, so restoring a key could overwrite \
              its data for good; enable versioning first"
         ))
         .into());
     }
-    let keys = Keys { versions: Versions::new(client, &place), choice, current: None };
+
+    let keys =
+        CandidateReader { versions: VersionReader::new(client, &selector), point, current: None };
     let keys = stream::try_unfold(keys, async |mut keys| {
         let next = keys.next().await;
         next.map(|found| found.map(|found| (found, keys)))
     });
     let outcomes = keys.map(async |found| {
-        let (latest, action) = found?.decide(choice);
+        let (latest, action) = found?.decide(point);
         let outcome = match action {
             Ok(action) => perform(client, bucket, &latest, action, is_dry_run).await,
             Err(failure) => Err(failure),
@@ -443,8 +453,9 @@ pub(super) async fn restore(
         anyhow::Ok((address(bucket, &latest.key), outcome))
     });
     let mut outcomes = std::pin::pin!(outcomes.buffer_unordered(KEYS_AT_ONCE));
+
     let bar = counter("keys");
-    let mut report = Report { is_dry_run, ..Report::default() };
+    let mut report = RestoreReport { is_dry_run, ..RestoreReport::default() };
     let (mut is_empty, mut listing_error) = (true, None);
     while let Some(outcome) = outcomes.next().await {
         match outcome {
@@ -465,14 +476,16 @@ pub(super) async fn restore(
         bar.inc(1);
     }
     bar.finish_and_clear();
+
     if is_empty {
-        let message = format!("{} has no versions", address(bucket, &place.key));
+        let message = format!("{} has no versions", address(bucket, &selector.key));
         return Err(Refusal::new("not_found", message).into());
     }
     match is_json {
         true => print_json(&serde_json::to_value(&report)?)?,
         false => print(report.text().as_bytes())?,
     }
+
     if let Some(error) = listing_error {
         return Err(error.context("list the keys; those that were not listed are not restored"));
     }
@@ -491,7 +504,7 @@ mod tests {
 
     /// Decides about a key with these versions, each written in another minute. The newest is the
     /// first.
-    fn decide(versions: &[(u8, bool)], choice: Choice) -> String {
+    fn decide(versions: &[(u8, bool)], point: RestorePoint) -> String {
         let mut versions = versions.iter().map(|&(minute, is_delete_marker)| VersionEntry {
             key: "k".to_owned(),
             version_id: format!("v{minute}"),
@@ -499,12 +512,13 @@ mod tests {
             last_modified: format!("2026-12-01T10:{minute:02}:00.000Z"),
             ..VersionEntry::default()
         });
-        let mut key = FoundKey::new(versions.next().unwrap(), choice).unwrap();
-        versions.for_each(|version| key.add(version, choice).unwrap());
-        match key.decide(choice).1 {
-            Ok(Action::Restore(version)) => version.version_id,
-            Ok(Action::Keep) => "keep".to_owned(),
-            Ok(Action::Delete) => "delete".to_owned(),
+
+        let mut key = RestoreCandidate::new(versions.next().unwrap(), point).unwrap();
+        versions.for_each(|version| key.add(version, point).unwrap());
+        match key.decide(point).1 {
+            Ok(RestoreAction::Restore(version)) => version.version_id,
+            Ok(RestoreAction::Keep) => "keep".to_owned(),
+            Ok(RestoreAction::Delete) => "delete".to_owned(),
             Err(failure) => failure.reason,
         }
     }
@@ -515,6 +529,7 @@ mod tests {
             &[(40, OBJECT), (30, MARKER), (20, OBJECT), (10, OBJECT)],
             &[(40, MARKER), (30, OBJECT), (20, MARKER)],
         );
+
         for (versions, minute, expected) in [
             (visible, "09", "delete"),
             (visible, "10", "v10"),
@@ -531,7 +546,11 @@ mod tests {
         ] {
             // The form that the help shows.
             let time = format!("2026-12-01T10:{minute}Z").parse().unwrap();
-            assert_eq!(decide(versions, Choice::At(time)), expected, "{versions:?} at {minute}");
+            assert_eq!(
+                decide(versions, RestorePoint::At(time)),
+                expected,
+                "{versions:?} at {minute}"
+            );
         }
     }
 
@@ -542,27 +561,30 @@ mod tests {
             (&[(40, OBJECT), (30, MARKER), (20, OBJECT)], "keep"),
             (&[(40, MARKER), (30, MARKER)], "no version left"),
         ] {
-            assert_eq!(decide(versions, Choice::Undelete), expected, "{versions:?}");
+            assert_eq!(decide(versions, RestorePoint::Undelete), expected, "{versions:?}");
         }
     }
 
     #[test]
     fn a_slash_at_the_end_means_all_keys_below() {
-        let place =
-            |address: &str, prefix| PlaceArgs { address: address.to_owned(), prefix }.place();
+        let selector = |address: &str, prefix| {
+            KeySelectorArgs { address: address.to_owned(), prefix }.selector()
+        };
         for (address, prefix, key, is_prefix) in [
             ("/s3v/b/a/c", false, "a/c", false),
             ("/s3v/b/a/c", true, "a/c", true),
             ("/s3v/b/a/", false, "a/", true),
             ("/s3v/b/", false, "", true),
         ] {
-            let expected = Place { bucket: "b".to_owned(), key: key.to_owned(), is_prefix };
-            assert_eq!(place(address, prefix).unwrap(), expected, "{address}");
+            let expected = KeySelector { bucket: "b".to_owned(), key: key.to_owned(), is_prefix };
+            assert_eq!(selector(address, prefix).unwrap(), expected, "{address}");
         }
+
         for address in ["/s3v/b", "/s3v/", "/sales/q1/"] {
-            assert!(place(address, false).is_err(), "{address}");
+            assert!(selector(address, false).is_err(), "{address}");
         }
-        let key = place("/s3v/b/a", false).unwrap();
+
+        let key = selector("/s3v/b/a", false).unwrap();
         assert!(key.includes("a") && !key.includes("ab"));
     }
 }

@@ -16,13 +16,13 @@ use http::{HeaderMap, HeaderValue};
 use s3_client::{Payload, S3Client};
 use tokio::runtime::Runtime;
 
-use super::{LOOK_INTERVAL, versions};
+use super::{POLL_INTERVAL, versions};
 
 /// Length of a day for the rules.
 pub(super) const DAY: &str = "5s";
 /// Maximum time until rules have removed everything they name. An object goes in three steps, a day
 /// after one another: it gets a delete marker, its versions go, and the marker goes.
-const REMOVED_WITHIN: Duration = Duration::from_secs(120);
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(120);
 const BUCKET: &str = "chaos-rules";
 
 /// The rules: a filter and what is removed.
@@ -45,18 +45,18 @@ const RULES: [(&str, &str); 3] = [
 ];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum VersionKind {
     Plain,
     Tagged,
     /// With a legal hold.
     Held,
     DeleteMarker,
 }
-use Kind::{DeleteMarker, Held, Plain, Tagged};
+use VersionKind::{DeleteMarker, Held, Plain, Tagged};
 
 /// The keys that each round writes. Each has its versions, the oldest first, and says which of them
 /// rules remove.
-const KEYS: [(&str, &[(Kind, bool)]); 6] = [
+const KEYS: [(&str, &[(VersionKind, bool)]); 6] = [
     ("kept/", &[(Plain, false), (DeleteMarker, false), (Plain, false), (DeleteMarker, false)]),
     ("old/", &[(Plain, true), (Plain, true)]),
     ("old/deleted/", &[(Plain, true), (DeleteMarker, true)]),
@@ -66,24 +66,24 @@ const KEYS: [(&str, &[(Kind, bool)]); 6] = [
 ];
 
 /// A version that was written.
-struct Written {
+struct WrittenVersion {
     key: String,
     id: String,
-    kind: Kind,
+    kind: VersionKind,
     body: String,
-    is_named: bool,
+    should_expire: bool,
 }
 
 /// The bucket whose versions rules remove.
-pub(super) struct Rules<'a> {
+pub(super) struct LifecycleTest<'a> {
     runtime: &'a Runtime,
     gateway: S3Client,
-    written: Vec<Written>,
+    written: Vec<WrittenVersion>,
     /// Number of versions that were written before the last round.
     earlier: usize,
 }
 
-impl<'a> Rules<'a> {
+impl<'a> LifecycleTest<'a> {
     /// Creates the bucket, and gives the rules to all buckets.
     pub(super) fn begin(runtime: &'a Runtime, cluster: &Cluster) -> Result<Self> {
         let gateway = cluster.client(&cluster.names(Role::Gateway)[0], 1)?;
@@ -94,6 +94,7 @@ impl<'a> Rules<'a> {
         let rules = format!("<LifecycleConfiguration>{rules}</LifecycleConfiguration>");
         let lock = "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled>\
                     </ObjectLockConfiguration>";
+
         runtime.block_on(async {
             gateway.create_bucket(BUCKET, None).await?;
             gateway.set_versioning(BUCKET, true).await?;
@@ -110,14 +111,20 @@ impl<'a> Rules<'a> {
     pub(super) fn write_versions(&mut self, round: u64) -> Result<()> {
         self.earlier = self.written.len();
         for (folder, versions) in KEYS {
-            for (number, (kind, is_named)) in versions.iter().enumerate() {
+            for (number, (kind, should_expire)) in versions.iter().enumerate() {
                 let (key, body) =
                     (format!("{folder}{round}"), format!("{folder}{round}: {number}"));
                 let headers = self.runtime.block_on(self.write(&key, *kind, &body));
                 let headers = headers.with_context(|| format!("write {key}"))?;
                 let id = headers.get("x-amz-version-id").and_then(|id| id.to_str().ok());
                 let id = id.context("an answer names no version")?.to_owned();
-                self.written.push(Written { key, id, kind: *kind, body, is_named: *is_named });
+                self.written.push(WrittenVersion {
+                    key,
+                    id,
+                    kind: *kind,
+                    body,
+                    should_expire: *should_expire,
+                });
             }
         }
         Ok(())
@@ -126,7 +133,7 @@ impl<'a> Rules<'a> {
     async fn write(
         &self,
         key: &str,
-        kind: Kind,
+        kind: VersionKind,
         body: &str,
     ) -> Result<HeaderMap, s3_client::Error> {
         let mut headers = HeaderMap::new();
@@ -154,14 +161,16 @@ impl<'a> Rules<'a> {
     pub(super) fn finish(mut self) -> Result<()> {
         self.wait_removed()?;
         self.check(0)?;
+
         let release = "<LegalHold><Status>OFF</Status></LegalHold>";
         for version in self.written.iter_mut().filter(|version| version.kind == Held) {
             let query = [("legal-hold", ""), ("versionId", version.id.as_str())];
             let released =
                 self.gateway.put_document(BUCKET, &version.key, &query, release.to_owned());
             self.runtime.block_on(released).context("end a legal hold")?;
-            version.is_named = true;
+            version.should_expire = true;
         }
+
         self.wait_removed()?;
         self.check(0)
     }
@@ -169,13 +178,14 @@ impl<'a> Rules<'a> {
     fn check(&self, read_from: usize) -> Result<()> {
         let listed = self.listed()?;
         for (number, version) in
-            self.written.iter().enumerate().filter(|(_, version)| !version.is_named)
+            self.written.iter().enumerate().filter(|(_, version)| !version.should_expire)
         {
-            let Written { key, id, body, .. } = version;
+            let WrittenVersion { key, id, body, .. } = version;
             ensure!(
                 listed.contains(&(key.clone(), id.clone())),
                 "no rule names {body:?}, and it is gone"
             );
+
             if number >= read_from && version.kind != DeleteMarker {
                 let read = async {
                     self.gateway.get_version(BUCKET, key, id).await?.bytes(body.len() + 1).await
@@ -194,13 +204,14 @@ impl<'a> Rules<'a> {
         let kept: BTreeSet<&str> = self
             .written
             .iter()
-            .filter(|version| !version.is_named)
+            .filter(|version| !version.should_expire)
             .map(|version| version.key.as_str())
             .collect();
-        let named = self.written.iter().filter(|version| version.is_named);
+        let named = self.written.iter().filter(|version| version.should_expire);
         let named: BTreeSet<(String, String)> =
             named.map(|version| (version.key.clone(), version.id.clone())).collect();
-        wait_until_every(LOOK_INTERVAL, "rules to remove what they name", REMOVED_WITHIN, || {
+
+        wait_until_every(POLL_INTERVAL, "rules to remove what they name", REMOVAL_TIMEOUT, || {
             let listed = self.listed()?;
             let may_stay = |version: &(String, String)| {
                 !named.contains(version) && kept.contains(version.0.as_str())

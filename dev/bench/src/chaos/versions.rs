@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result};
-use checker::{Answer, Ask, Condition, KeyIndex, Look, OpId, Version};
+use checker::{Condition, KeyIndex, OpId, OpRequest, OpResponse, ReadVersions, Version};
 use client::service::call_om;
 use harness::Cluster;
 use http::HeaderMap;
@@ -19,7 +19,7 @@ use wire::names::BucketName;
 use wire::om::{Authority, GetBucket, VersionName};
 use wire::version_id::VersionIdKey;
 
-use super::{Dice, Shared, WITNESS, draw_small, key_name, lock, number, perform, written};
+use super::{ChaosRng, LoadState, WITNESS, draw_small, key_name, lock, number, perform, written};
 
 pub(super) const BUCKET: &str = "chaos-versions";
 /// Number of the first key in this bucket. All keys of the other bucket have smaller numbers.
@@ -44,56 +44,63 @@ pub(super) async fn create_bucket(cluster: &Cluster, gateway: &S3Client) -> Resu
 
 /// The versions of each key as a client last saw them, the newest first.
 #[derive(Default)]
-pub(super) struct Known(BTreeMap<KeyIndex, Vec<Version>>);
+pub(super) struct SeenVersions(BTreeMap<KeyIndex, Vec<Version>>);
 
-impl Known {
+impl SeenVersions {
     /// Draws a request for a key of this bucket.
-    pub(super) fn draw_ask(&self, dice: &mut Dice) -> Ask {
-        let key = FIRST_KEY + dice.below(KEYS as u64) as usize;
+    pub(super) fn draw_request(&self, rng: &mut ChaosRng) -> OpRequest {
+        let key = FIRST_KEY + rng.below(KEYS as u64) as usize;
         let known = self.0.get(&key).map(Vec::as_slice).unwrap_or_default();
         let count = known.len() as u64;
         // The newest version is chosen often, because it decides what is visible.
-        let chosen = if count == 0 || dice.below(2) == 0 {
+        let chosen = if count == 0 || rng.below(2) == 0 {
             known.first()
         } else {
-            known.get(dice.below(count) as usize)
+            known.get(rng.below(count) as usize)
         };
+
         if let Some(chosen) = chosen
-            && dice.below(100) < (REMOVALS * count).min(REMOVALS_MAX)
+            && rng.below(100) < (REMOVALS * count).min(REMOVALS_MAX)
         {
-            return Ask::Remove { key, version: chosen.name };
+            return OpRequest::Remove { key, version: chosen.name };
         }
-        match (dice.below(100), chosen) {
+
+        match (rng.below(100), chosen) {
             (0..10, Some(Version { name, content: Some(_) })) => {
-                Ask::Restore { key, version: *name }
+                OpRequest::Restore { key, version: *name }
             }
             (10..25, Some(Version { name, .. })) => {
-                Ask::Look { key, look: Look::GetVersion(*name) }
+                OpRequest::ReadVersions { key, kind: ReadVersions::GetVersion(*name) }
             }
-            (25..40, _) => Ask::Look { key, look: Look::Get },
-            (40..50, _) => Ask::Look { key, look: Look::List },
-            (50..60, _) => Ask::Look { key, look: Look::ListVersions },
-            (60..75, _) => Ask::Delete { key },
-            _ => Ask::Put {
+            (25..40, _) => OpRequest::ReadVersions { key, kind: ReadVersions::Get },
+            (40..50, _) => OpRequest::ReadVersions { key, kind: ReadVersions::List },
+            (50..60, _) => OpRequest::ReadVersions { key, kind: ReadVersions::ListVersions },
+            (60..75, _) => OpRequest::Delete { key },
+            _ => OpRequest::Put {
                 key,
-                condition: if dice.below(4) == 0 { Condition::IfAbsent } else { Condition::None },
-                bytes: draw_small(dice),
+                condition: if rng.below(4) == 0 { Condition::IfAbsent } else { Condition::None },
+                bytes: draw_small(rng),
                 by_upload: false,
             },
         }
     }
 
     /// Remembers the versions that an answer shows.
-    pub(super) fn learn(&mut self, ask: &Ask, answer: &Answer) {
-        match (ask, answer) {
+    pub(super) fn learn(&mut self, request: &OpRequest, response: &OpResponse) {
+        match (request, response) {
             (
-                Ask::Put { key, .. } | Ask::Delete { key } | Ask::Restore { key, .. },
-                Answer::Added { version, .. },
+                OpRequest::Put { key, .. }
+                | OpRequest::Delete { key }
+                | OpRequest::Restore { key, .. },
+                OpResponse::Added { version, .. },
             ) => self.0.entry(*key).or_default().insert(0, *version),
-            (Ask::Look { key, look: Look::ListVersions }, Answer::Shown { versions, .. }) => {
+            (
+                OpRequest::ReadVersions { key, kind: ReadVersions::ListVersions },
+                OpResponse::Shown { versions, .. },
+            ) => {
                 self.0.insert(*key, versions.clone());
             }
-            (Ask::Remove { key, version }, Answer::Deleted { .. }) => {
+            (OpRequest::Remove { key, version }, OpResponse::Deleted { .. }) => {
                 self.0.entry(*key).or_default().retain(|known| known.name != *version);
             }
             _ => {}
@@ -102,23 +109,33 @@ impl Known {
 }
 
 /// Lists the versions of all keys and reads each of them.
-pub(super) async fn read_all(shared: &Shared) {
+pub(super) async fn read_all(shared: &LoadState) {
     for key in FIRST_KEY..FIRST_KEY + KEYS {
         let gateway = key % shared.gateways.len();
-        for look in [Look::Get, Look::List] {
-            perform(shared, gateway, Ask::Look { key, look }).await;
+        for kind in [ReadVersions::Get, ReadVersions::List] {
+            perform(shared, gateway, OpRequest::ReadVersions { key, kind }).await;
         }
-        let all = perform(shared, gateway, Ask::Look { key, look: Look::ListVersions }).await;
-        let Answer::Shown { versions, .. } = all else { continue };
+        let all = perform(
+            shared,
+            gateway,
+            OpRequest::ReadVersions { key, kind: ReadVersions::ListVersions },
+        )
+        .await;
+        let OpResponse::Shown { versions, .. } = all else { continue };
         for version in versions {
-            perform(shared, gateway, Ask::Look { key, look: Look::GetVersion(version.name) }).await;
+            perform(
+                shared,
+                gateway,
+                OpRequest::ReadVersions { key, kind: ReadVersions::GetVersion(version.name) },
+            )
+            .await;
         }
     }
 }
 
 /// Returns the version of a key that headers name. `None` if its bucket has no versions.
 pub(super) fn name(
-    shared: &Shared,
+    shared: &LoadState,
     key: KeyIndex,
     headers: &HeaderMap,
 ) -> Result<Option<VersionName>, Error> {
@@ -130,7 +147,7 @@ pub(super) fn name(
     parse(shared, id).map(Some)
 }
 
-fn parse(shared: &Shared, id: &str) -> Result<VersionName, Error> {
+fn parse(shared: &LoadState, id: &str) -> Result<VersionName, Error> {
     if id == NULL {
         return Ok(VersionName::Null);
     }
@@ -139,7 +156,7 @@ fn parse(shared: &Shared, id: &str) -> Result<VersionName, Error> {
 }
 
 /// Returns the id of a version.
-pub(super) fn id(shared: &Shared, version: VersionName) -> String {
+pub(super) fn id(shared: &LoadState, version: VersionName) -> String {
     match version {
         VersionName::Null => NULL.to_owned(),
         VersionName::Id(order) => shared.id_key.encode(order),
@@ -147,7 +164,7 @@ pub(super) fn id(shared: &Shared, version: VersionName) -> String {
 }
 
 /// Returns the operation whose content an ETag names.
-fn content(shared: &Shared, etag: &str) -> Option<OpId> {
+fn content(shared: &LoadState, etag: &str) -> Option<OpId> {
     Etag::parse(etag).and_then(|etag| lock(&shared.history).content_of(&etag))
 }
 
@@ -158,59 +175,62 @@ pub(super) fn is_marker(error: &Error) -> bool {
 
 /// ListObjectsV2 of one key.
 pub(super) async fn list_key(
-    shared: &Shared,
+    shared: &LoadState,
     gateway: &S3Client,
     key: KeyIndex,
-) -> Result<Answer, Error> {
+) -> Result<OpResponse, Error> {
     let request = ListRequest { prefix: key_name(key), ..ListRequest::default() };
     let page = gateway.list_objects_v2(BUCKET, &request).await?;
     let as_of = number(&page.headers, WITNESS)?;
+
     let mut versions = Vec::new();
     for entry in page.objects {
         let content = content(shared, &entry.etag);
         if content.is_none() {
-            lock(&shared.wrong).push(format!("a listing shows {entry:?}, which nobody wrote"));
+            lock(&shared.violations).push(format!("a listing shows {entry:?}, which nobody wrote"));
         }
         // The listing does not tell the version's name.
         versions.push(Version { name: VersionName::Null, content });
     }
-    Ok(Answer::Shown { versions, as_of })
+    Ok(OpResponse::Shown { versions, as_of })
 }
 
 /// ListObjectVersions of one key.
 pub(super) async fn list(
-    shared: &Shared,
+    shared: &LoadState,
     gateway: &S3Client,
     key: KeyIndex,
-) -> Result<Answer, Error> {
+) -> Result<OpResponse, Error> {
     let prefix = key_name(key);
     let mut pages = gateway.version_pages(BUCKET, &prefix);
     // A key has far fewer versions than a page.
     let entries = pages.next().await?.unwrap_or_default();
     let as_of = number(pages.headers(), WITNESS)?;
+
     let mut versions = Vec::new();
     for entry in entries {
         let content = content(shared, &entry.etag);
         if content.is_some() == entry.is_delete_marker || entry.is_latest != versions.is_empty() {
-            lock(&shared.wrong).push(format!("a listing shows {entry:?} after {versions:?}"));
+            lock(&shared.violations).push(format!("a listing shows {entry:?} after {versions:?}"));
         }
         versions.push(Version { name: parse(shared, &entry.version_id)?, content });
     }
-    Ok(Answer::Shown { versions, as_of })
+    Ok(OpResponse::Shown { versions, as_of })
 }
 
 /// Copies a version onto its key.
 pub(super) async fn restore(
-    shared: &Shared,
+    shared: &LoadState,
     gateway: &S3Client,
     key: KeyIndex,
     version: VersionName,
-) -> Result<Answer, Error> {
+) -> Result<OpResponse, Error> {
     let source = VersionEntry {
         key: key_name(key),
         version_id: id(shared, version),
         ..VersionEntry::default()
     };
+
     match gateway.restore_version(BUCKET, &source, HeaderMap::new()).await {
         Ok(copy) => {
             // The source may be another version with the id `null` by now, so only the answer tells
@@ -222,7 +242,7 @@ pub(super) async fn restore(
             if error.is_not_found()
                 || error.s3().is_some_and(|error| error.code == "InvalidRequest") =>
         {
-            Ok(Answer::Failed)
+            Ok(OpResponse::Failed)
         }
         Err(error) => Err(error),
     }
@@ -230,11 +250,11 @@ pub(super) async fn restore(
 
 /// Deletes a version for good.
 pub(super) async fn remove(
-    shared: &Shared,
+    shared: &LoadState,
     gateway: &S3Client,
     key: KeyIndex,
     version: VersionName,
-) -> Result<Answer, Error> {
+) -> Result<OpResponse, Error> {
     let headers = gateway.delete_version(BUCKET, &key_name(key), &id(shared, version)).await?;
-    Ok(Answer::Deleted { index: number(&headers, WITNESS)? })
+    Ok(OpResponse::Deleted { index: number(&headers, WITNESS)? })
 }

@@ -15,7 +15,7 @@ use serde::Deserialize;
 use xtask::workspace::{Profile, Workspace};
 
 use super::volume::Volume;
-use super::{Common, mib, print_heading, row, shown};
+use super::{CommonArguments, mib, print_heading, row, shown};
 
 /// Size of the volume: three replicas of the space below and of data that waits for deletion, logs,
 /// and metadata.
@@ -40,7 +40,7 @@ pub(crate) struct Arguments {
     #[arg(long, default_value_t = 3)]
     metas: usize,
     #[command(flatten)]
-    pub(crate) common: Common,
+    pub(crate) common: CommonArguments,
 }
 
 /// The output of `ferrozone bench --json`.
@@ -73,6 +73,7 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
     let binary = workspace.given_or_built(arguments.common.binary.as_deref(), Profile::Dist)?;
     let base = arguments.common.dir.clone().unwrap_or_else(|| workspace.target("bench-cluster"));
     let volume = Volume::create(&base, VOLUME_BYTES)?;
+
     let Arguments { metas, datanodes, gateways, .. } = *arguments;
     // Overwritten objects free their space during the run.
     let settings = [
@@ -92,6 +93,7 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
          cell\n",
         arguments.duration
     );
+
     let head = [
         "operation",
         "size",
@@ -107,18 +109,20 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
     ];
     let rule = ["---"].into_iter().chain(["---:"; 10]);
     println!("{}\n{}", row(head), row(rule));
-    let mut is_well = true;
+
+    let mut is_success = true;
     for cells in &arguments.cells {
         let (size, connections) = cells.split_once(':').context("a cell is SIZE:CONNECTIONS")?;
         let report =
             bench(&binary, &cluster, size, &connections.replace('+', ","), &arguments.duration)?;
         for cell in &report.cells {
             println!("{}", cell.row(size));
-            is_well &= cell.failures == 0;
+            is_success &= cell.failures == 0;
         }
     }
+
     print_memory(&cluster)?;
-    Ok(is_well)
+    Ok(is_success)
 }
 
 fn bench(
@@ -136,6 +140,7 @@ fn bench(
         .map(|node| Ok(format!("{}={}", name_of(node.role), cluster.pid(&node.name)?)))
         .collect::<Result<_>>()?;
     let (access_key, secret_key) = cluster.access_key()?;
+
     let mut command = Command::new(binary);
     command
         .args(["bench", "put", "get", "--json", "--space", SPACE])
@@ -144,6 +149,7 @@ fn bench(
         .env("AWS_ACCESS_KEY_ID", access_key)
         .env("AWS_SECRET_ACCESS_KEY", secret_key)
         .stderr(std::process::Stdio::inherit());
+
     let outcome = command.output().context("run ferrozone bench")?;
     // Exit code 1 means that some operations failed, which the cells show.
     ensure!(matches!(outcome.status.code(), Some(0 | 1)), "ferrozone bench: {}", outcome.status);

@@ -12,7 +12,7 @@ use harness::Cluster;
 
 /// Counters of a node at one moment.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Spent {
+pub(super) struct ResourceUsage {
     /// Processor time in milliseconds.
     pub(super) cpu_ms: f64,
     /// Bytes handed to the file system.
@@ -25,7 +25,7 @@ pub(super) struct Spent {
     pub(super) log_syncs: f64,
 }
 
-impl Spent {
+impl ResourceUsage {
     /// Reads the counters of a meta node since its start.
     pub(super) fn by_meta(cluster: &Cluster, name: &str) -> Result<Self> {
         let pid = cluster.pid(name)?;

@@ -14,15 +14,15 @@ use harness::{Cluster, Role, Stopwatch, Topology, resident_bytes, wait_until};
 use wire::block::Replication;
 use xtask::workspace::{Profile, Workspace};
 
-use super::cost::{Spent, file_bytes};
-use super::om_load::{OmLoad, Outcome, Until};
+use super::cost::{ResourceUsage, file_bytes};
+use super::om_load::{LoadResult, OmLoad, StopCondition};
 use super::volume::Volume;
-use super::{Common, mib, print_heading, row, runtime, shown};
+use super::{CommonArguments, mib, print_heading, row, runtime, shown};
 
 /// The aim: a restart serves within this time, with any number of keys.
 const RESTART_LIMIT: Duration = Duration::from_secs(5);
 /// A restart that takes longer than this has failed.
-const RESTART_DEADLINE: Duration = Duration::from_secs(600);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(600);
 /// Number of pages listed after each step, from places spread over the bucket.
 const PAGES: u64 = 100;
 
@@ -45,7 +45,7 @@ pub(crate) struct Arguments {
     #[arg(long, default_value_t = 28)]
     volume_gib: u64,
     #[command(flatten)]
-    pub(crate) common: Common,
+    pub(crate) common: CommonArguments,
 }
 
 /// Runs the benchmark. Returns true if every restart was within its limit.
@@ -54,6 +54,7 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
     let binary = workspace.given_or_built(arguments.common.binary.as_deref(), Profile::Dist)?;
     let base = arguments.common.dir.clone().unwrap_or_else(|| workspace.target("bench-keys"));
     let volume = Volume::create(&base, arguments.volume_gib << 30)?;
+
     let topology = Topology { metas: 1, datanodes: 1, gateways: 1 };
     let mut cluster = Cluster::create(
         &binary,
@@ -62,6 +63,7 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
         &[("FERROZONE_LOG", "warn")],
     )?;
     cluster.start_all()?;
+
     let meta = cluster.names(Role::Meta)[0].clone();
     let runtime = runtime()?;
     let mut load = runtime.block_on(OmLoad::open(&cluster, arguments.clients, Replication::One))?;
@@ -84,15 +86,17 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
         "serving after SIGKILL, s",
     ];
     println!("{}\n{}", row(head), row(["---:"; 10]));
+
     let mut is_within = true;
     let mut keys = 0;
     while keys < arguments.keys {
         keys = (keys + arguments.step).min(arguments.keys);
-        let before = Spent::by_meta(&cluster, &meta)?;
-        let outcome = runtime.block_on(load.run(Until::Keys(keys)))?;
-        let spent = Spent::by_meta(&cluster, &meta)?.since(before);
-        let figures = Figures::read(&cluster, &meta)?;
+        let before = ResourceUsage::by_meta(&cluster, &meta)?;
+        let outcome = runtime.block_on(load.run(StopCondition::Keys(keys)))?;
+        let usage = ResourceUsage::by_meta(&cluster, &meta)?.since(before);
+        let figures = ReplicaSizes::read(&cluster, &meta)?;
         let pages = runtime.block_on(load.pages(PAGES))?;
+
         let restart = if keys == arguments.keys || arguments.restart_at.contains(&keys) {
             let took = restart(&mut cluster, &meta, &runtime, &mut load)?;
             is_within &= took <= RESTART_LIMIT;
@@ -100,8 +104,9 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
         } else {
             String::new()
         };
-        println!("{}", figures.row(keys, &outcome, &spent, &pages, restart));
+        println!("{}", figures.row(keys, &outcome, &usage, &pages, restart));
     }
+
     println!(
         "\naim: a restart serves within {} s: {}",
         RESTART_LIMIT.as_secs(),
@@ -115,13 +120,13 @@ fn verdict(is_met: bool) -> &'static str {
 }
 
 /// The sizes of a replica.
-struct Figures {
+struct ReplicaSizes {
     resident_bytes: u64,
     state_bytes: u64,
     log_bytes: u64,
 }
 
-impl Figures {
+impl ReplicaSizes {
     fn read(cluster: &Cluster, meta: &str) -> Result<Self> {
         let directory = cluster.data(meta).join("om");
         Ok(Self {
@@ -134,8 +139,8 @@ impl Figures {
     fn row(
         &self,
         keys: u64,
-        outcome: &Outcome,
-        spent: &Spent,
+        outcome: &LoadResult,
+        usage: &ResourceUsage,
         pages: &[f64],
         restart: String,
     ) -> String {
@@ -150,8 +155,8 @@ impl Figures {
                 outcome.quantile(0.99),
                 outcome.quantile(1.0)
             ),
-            shown(spent.cpu_ms / commits),
-            shown(spent.written_bytes / commits),
+            shown(usage.cpu_ms / commits),
+            shown(usage.written_bytes / commits),
             shown(mib(self.resident_bytes)),
             shown(mib(self.state_bytes)),
             shown(mib(self.log_bytes)),
@@ -172,8 +177,9 @@ fn restart(
     cluster.kill(meta);
     let watch = Stopwatch::start();
     cluster.start(meta)?;
+
     let internal = cluster.node(meta)?.internal.clone();
-    wait_until("the last key after the restart", RESTART_DEADLINE, || {
+    wait_until("the last key after the restart", RESTART_TIMEOUT, || {
         ensure!(
             cluster.is_running(meta),
             "{meta} ended; its log is {}",

@@ -14,10 +14,10 @@ use harness::{Cluster, Role, Topology};
 use wire::block::Replication;
 use xtask::workspace::{Profile, Workspace};
 
-use super::cost::{Spent, cpu_ms};
-use super::om_load::{OmLoad, Outcome, Until};
+use super::cost::{ResourceUsage, cpu_ms};
+use super::om_load::{LoadResult, OmLoad, StopCondition};
 use super::volume::Volume;
-use super::{Common, print_heading, row, runtime, shown};
+use super::{CommonArguments, print_heading, row, runtime, shown};
 
 /// The aim in commits per second, for three voters on two cores.
 const RATE_AIM: f64 = 8000.0;
@@ -42,7 +42,7 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "FILE")]
     profile: Option<PathBuf>,
     #[command(flatten)]
-    pub(crate) common: Common,
+    pub(crate) common: CommonArguments,
 }
 
 /// Runs the benchmark. Returns true if the aim is met, or if there is none for these arguments.
@@ -51,6 +51,7 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
     let binary = workspace.given_or_built(arguments.common.binary.as_deref(), Profile::Dist)?;
     let base = arguments.common.dir.clone().unwrap_or_else(|| workspace.target("bench-om"));
     let volume = Volume::create(&base, VOLUME_BYTES)?;
+
     let topology = Topology { metas: arguments.voters, datanodes: 3, gateways: 1 };
     let mut cluster = Cluster::create(
         &binary,
@@ -63,16 +64,18 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
     let runtime = runtime()?;
     let mut load =
         runtime.block_on(OmLoad::open(&cluster, arguments.clients, Replication::Three))?;
-    runtime.block_on(load.run(Until::Elapsed(WARM_UP)))?;
+    runtime.block_on(load.run(StopCondition::Elapsed(WARM_UP)))?;
+
     let leader = runtime.block_on(load.leader(&cluster))?;
     let before = Counters::read(&cluster)?;
     let profiler = profile(&cluster, &leader, arguments)?;
-    let outcome =
-        runtime.block_on(load.run(Until::Elapsed(Duration::from_secs(arguments.seconds))))?;
+    let outcome = runtime
+        .block_on(load.run(StopCondition::Elapsed(Duration::from_secs(arguments.seconds))))?;
     let after = Counters::read(&cluster)?;
     if let Some(mut profiler) = profiler {
         profiler.wait().context("wait for perf")?;
     }
+
     let led = runtime.block_on(load.leader(&cluster))?;
     ensure!(
         led == leader,
@@ -82,6 +85,7 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
     print_heading(workspace, &binary, "Commits of a replicated OM", &volume)?;
     println!("- keys of one block each, ids from real loans; no datanode is written to");
     print(arguments, &outcome, &after.since(&before), &leader);
+
     let aimed = arguments.voters == 3 && arguments.clients == 256;
     let met = outcome.rate() >= RATE_AIM;
     if aimed {
@@ -93,7 +97,7 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
 
 /// What every meta node and the load itself have used so far.
 struct Counters {
-    nodes: Vec<(String, Spent)>,
+    nodes: Vec<(String, ResourceUsage)>,
     client_cpu_ms: f64,
 }
 
@@ -101,7 +105,7 @@ impl Counters {
     fn read(cluster: &Cluster) -> Result<Self> {
         let metas = cluster.nodes().iter().filter(|node| node.role == Role::Meta);
         let nodes = metas
-            .map(|node| Ok((node.name.clone(), Spent::by_meta(cluster, &node.name)?)))
+            .map(|node| Ok((node.name.clone(), ResourceUsage::by_meta(cluster, &node.name)?)))
             .collect::<Result<_>>()?;
         Ok(Self { nodes, client_cpu_ms: cpu_ms("self")? })
     }
@@ -115,7 +119,7 @@ impl Counters {
     }
 }
 
-fn print(arguments: &Arguments, outcome: &Outcome, spent: &Counters, leader: &str) {
+fn print(arguments: &Arguments, outcome: &LoadResult, usage: &Counters, leader: &str) {
     let each = |value: f64| value / outcome.commits as f64;
     println!();
     println!(
@@ -136,9 +140,10 @@ fn print(arguments: &Arguments, outcome: &Outcome, spent: &Counters, leader: &st
                 outcome.quantile(0.99),
                 outcome.quantile(1.0)
             ),
-            shown(each(spent.client_cpu_ms)),
+            shown(each(usage.client_cpu_ms)),
         ])
     );
+
     println!();
     let head = [
         "replica",
@@ -150,19 +155,20 @@ fn print(arguments: &Arguments, outcome: &Outcome, spent: &Counters, leader: &st
         "fdatasyncs/s",
     ];
     println!("{}\n{}", row(head), row(["---", "---:", "---:", "---:", "---:", "---:", "---:"]));
+
     let seconds = outcome.elapsed.as_secs_f64();
-    for (name, spent) in &spent.nodes {
+    for (name, usage) in &usage.nodes {
         let role = if name == leader { "leader" } else { "follower" };
         println!(
             "{}",
             row([
                 role.to_owned(),
-                shown(each(spent.cpu_ms)),
-                format!("{:.2}", spent.cpu_ms / 1e3 / seconds),
-                shown(each(spent.log_bytes)),
-                shown(each(spent.written_bytes)),
-                shown(spent.log_entries / spent.log_syncs),
-                shown(spent.log_syncs / seconds),
+                shown(each(usage.cpu_ms)),
+                format!("{:.2}", usage.cpu_ms / 1e3 / seconds),
+                shown(each(usage.log_bytes)),
+                shown(each(usage.written_bytes)),
+                shown(usage.log_entries / usage.log_syncs),
+                shown(usage.log_syncs / seconds),
             ])
         );
     }

@@ -44,7 +44,7 @@ const BUCKET: &str = "bench";
 
 /// When clients stop.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Until {
+pub(super) enum StopCondition {
     /// After this time.
     Elapsed(Duration),
     /// Once this many keys have been committed, including those of earlier runs.
@@ -52,14 +52,14 @@ pub(super) enum Until {
 }
 
 /// The result of a run.
-pub(super) struct Outcome {
+pub(super) struct LoadResult {
     pub(super) commits: u64,
     pub(super) elapsed: Duration,
     /// The latency of each commit, in nanoseconds.
     pub(super) latency: Histogram<u64>,
 }
 
-impl Outcome {
+impl LoadResult {
     pub(super) fn rate(&self) -> f64 {
         self.commits as f64 / self.elapsed.as_secs_f64()
     }
@@ -104,6 +104,7 @@ impl OmLoad {
         let gateway = &cluster.names(Role::Gateway)[0];
         let s3 = cluster.client(gateway, 1)?;
         s3.create_bucket(BUCKET, None).await.context("create the bucket")?;
+
         let transport = cluster.transport()?;
         let session = Session::open(cluster.om(&transport)?).await.context("open a session")?;
         let name = BucketName::new(BUCKET).context("the bucket's name")?;
@@ -111,6 +112,7 @@ impl OmLoad {
             .call(GetBucket { name, authority: Authority::default() })
             .await
             .context("look at the bucket")?;
+
         let (access_key, _) = cluster.access_key()?;
         let scope = ["20260101", "us-east-1", "s3"].map(str::to_owned);
         let [day, region, service] = scope;
@@ -118,6 +120,7 @@ impl OmLoad {
             .call(GetSigningKey { access_key: access_key.clone(), day, region, service })
             .await;
         let signing = signing.context("ask for the root user")?;
+
         let namespace = Namespace {
             session,
             bucket: bucket
@@ -132,19 +135,20 @@ impl OmLoad {
 
     /// Lets all clients commit at once. Any failure ends the run, because a rate with failures
     /// means nothing.
-    pub(super) async fn run(&mut self, until: Until) -> Result<Outcome> {
+    pub(super) async fn run(&mut self, until: StopCondition) -> Result<LoadResult> {
         let watch = Stopwatch::start();
         let mut runs: JoinSet<Result<(Client, Histogram<u64>)>> = JoinSet::new();
         for client in std::mem::take(&mut self.clients) {
             runs.spawn(client.run(self.namespace.clone(), until, watch));
         }
+
         let mut latency = Histogram::new(DIGITS).context("make a histogram")?;
         while let Some(run) = runs.join_next().await {
             let (client, measured) = run.context("a client died")??;
             self.clients.push(client);
             latency.add(measured).context("add latencies")?;
         }
-        Ok(Outcome { commits: latency.len(), elapsed: watch.elapsed(), latency })
+        Ok(LoadResult { commits: latency.len(), elapsed: watch.elapsed(), latency })
     }
 
     /// Returns the node whose replica of OM leads.
@@ -186,11 +190,13 @@ impl OmLoad {
                 after: format!("{:016x}", u64::MAX / (pages + 1) * place),
                 max: 1000,
             };
+
             let watch = Stopwatch::start();
             let page = self.namespace.session.call(request).await.context("list")?;
             times.push(watch.elapsed().as_secs_f64() * 1e3);
             ensure!(!page.items.is_empty(), "a page of a full bucket is empty");
         }
+
         times.sort_by(f64::total_cmp);
         Ok(times)
     }
@@ -204,7 +210,7 @@ impl Client {
     async fn run(
         mut self,
         namespace: Arc<Namespace>,
-        until: Until,
+        until: StopCondition,
         watch: Stopwatch,
     ) -> Result<(Self, Histogram<u64>)> {
         let mut latency = Histogram::new(DIGITS).context("make a histogram")?;
@@ -232,6 +238,7 @@ impl Client {
             self.loan = Some(namespace.session.command(make).await.context("take a loan")?);
             self.used = 0;
         }
+
         let loan = self.loan.as_ref().context("a loan was taken")?;
         let local = LocalId(loan.first.0 + u64::from(self.used));
         self.used += 1;
@@ -241,12 +248,12 @@ impl Client {
 
 impl Namespace {
     /// Returns the number of the next key to commit. `None` when the run is over.
-    fn next(&self, until: Until, watch: Stopwatch) -> Option<u64> {
+    fn next(&self, until: StopCondition, watch: Stopwatch) -> Option<u64> {
         match until {
-            Until::Elapsed(time) => {
+            StopCondition::Elapsed(time) => {
                 (watch.elapsed() < time).then(|| self.next.fetch_add(1, Ordering::Relaxed))
             }
-            Until::Keys(keys) => {
+            StopCondition::Keys(keys) => {
                 let more = |number| (number < keys).then_some(number + 1);
                 self.next.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).ok()
             }

@@ -31,6 +31,7 @@ impl Volume {
             fs::remove_dir_all(base).context("remove the last run")?;
         }
         fs::create_dir_all(&path).context("make the volume's directory")?;
+
         let mut volume = Self { base: base.to_owned(), path, is_mounted: false };
         match volume.mount(bytes) {
             Ok(()) => volume.is_mounted = true,

@@ -2,10 +2,13 @@
 //! together.
 //!
 //! ```text
-//!   lose_words       the leader acknowledges a write, and is cut off before its peers learn that it was committed
-//!                      -> does the next leader answer before it knows? does a follower answer at all?
-//!   die_at_snapshot  a replica falls behind what the logs hold, votes, gets a snapshot, and dies while it installs it
-//!                      -> does it still know its vote?
+//!   lose_commit_index  the leader acknowledges a write, and is cut off before its peers learn that
+//!                      it was committed
+//!                        -> does the next leader answer before it knows?
+//!                        -> does a follower answer at all?
+//!   die_at_snapshot    a replica falls behind what the logs hold, votes, gets a snapshot, and dies
+//!                      while it installs it
+//!                        -> does it still know its vote?
 //! ```
 //!
 //! Not here: when they come (`faults`).
@@ -19,11 +22,11 @@ use rand::seq::IndexedRandom;
 use rand_chacha::ChaCha8Rng;
 
 use super::{cut_both, heal_after};
-use crate::cluster::End;
-use crate::gateway::Manner;
+use crate::cluster::CrashKind;
+use crate::gateway::RequestOptions;
 use crate::run::Run;
 use crate::workload::perform;
-use checker::{Ask, Condition};
+use checker::{Condition, OpRequest};
 
 /// Minimum number of meta nodes for these faults. One of them may then be missing.
 const METAS_MIN: usize = 3;
@@ -32,72 +35,79 @@ const FLOODERS: usize = 6;
 /// Maximum number of entries that each of them writes.
 const FLOOD_MAX: usize = 400;
 /// Entries that the logs have not dropped after this long are kept for good.
-const FORGET_LIMIT: Duration = Duration::from_secs(30);
+const COMPACTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often the logs are checked meanwhile.
-const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Cuts the leader off while its last messages are on their way. Its peers hold what it
 /// acknowledged, but do not know that it was committed. So a peer that answers from what it has
 /// applied gives a stale answer. Clients read more than they write.
-pub(super) async fn lose_words(run: &Rc<Run>, draws: &mut ChaCha8Rng) {
+pub(super) async fn lose_commit_index(run: &Rc<Run>, rng: &mut ChaCha8Rng) {
     let cluster = &run.cluster;
     let Some((leader, peers)) = leader_and_peers(run).await else { return };
-    set_apart(run, 20..150, draws);
+
+    delay_meta_links(run, 20..150, rng);
     run.set_busy(true);
-    tokio::time::sleep(Duration::from_millis(draws.random_range(500..2500))).await;
-    run.set_asking(true);
+    tokio::time::sleep(Duration::from_millis(rng.random_range(500..2500))).await;
+
+    run.set_read_heavy(true);
     for peer in &peers {
         cluster.network.sever(leader, *peer);
         cluster.network.sever(*peer, leader);
     }
+
     let mut ended = None;
-    match draws.random_range(0..3) {
+    match rng.random_range(0..3) {
         0 => {
-            cluster.end(leader, End::Killed, draws.random());
+            cluster.end(leader, CrashKind::Killed, rng.random());
             ended = Some(leader);
         }
         1 => cut_both(run, &cluster.gateway_nodes(), &[leader]),
         // Clients go on asking the old leader, which does not know that it was deposed.
         _ => {}
     }
-    tokio::time::sleep(Duration::from_millis(draws.random_range(2500..6000))).await;
+
+    tokio::time::sleep(Duration::from_millis(rng.random_range(2500..6000))).await;
     heal_after(run, Duration::ZERO).await;
     if let Some(ended) = ended {
         cluster.start(run, ended).await;
     }
     tokio::time::sleep(Duration::from_millis(500)).await;
-    run.set_asking(false);
+    run.set_read_heavy(false);
     run.set_busy(false);
 }
 
 /// Cuts a follower off until the logs of the others have dropped what it lacks. It returns at the
 /// moment when the leader is lost, so that its vote counts. The new leader sends it a snapshot, and
 /// it dies while it installs that.
-pub(super) async fn die_at_snapshot(run: &Rc<Run>, draws: &mut ChaCha8Rng) {
+pub(super) async fn die_at_snapshot(run: &Rc<Run>, rng: &mut ChaCha8Rng) {
     let cluster = &run.cluster;
     let Some((leader, peers)) = leader_and_peers(run).await else { return };
-    let Some(behind) = peers.choose(draws).copied() else { return };
+    let Some(behind) = peers.choose(rng).copied() else { return };
     let others: Vec<NodeIndex> =
         cluster.metas().into_iter().filter(|other| *other != behind).collect();
+
     cut_both(run, &[behind], &others);
-    let has_forgotten = flood_until_forgotten(run, behind, &others).await;
+    let is_compacted = flood_until_compacted(run, behind, &others).await;
     cluster.network.heal();
-    if !has_forgotten {
+    if !is_compacted {
         run.trace.line(format!("the logs still hold what {behind} lacks"));
         return;
     }
-    set_apart(run, 40..100, draws);
+
+    delay_meta_links(run, 40..100, rng);
     for other in cluster.nodes() {
         cluster.network.sever(leader, other);
         cluster.network.sever(other, leader);
     }
+
     let steps = [
         "consensus_snapshot_log_reset",
         "consensus_snapshot_log_reset",
         "consensus_snapshot_renamed",
     ];
-    run.world.die_at(steps.choose(draws).map(|step| (*step, 0)));
-    tokio::time::sleep(Duration::from_millis(draws.random_range(4000..9000))).await;
+    run.world.die_at(steps.choose(rng).map(|step| (*step, 0)));
+    tokio::time::sleep(Duration::from_millis(rng.random_range(4000..9000))).await;
     run.world.die_at(None);
     heal_after(run, Duration::ZERO).await;
 }
@@ -113,36 +123,42 @@ async fn leader_and_peers(run: &Run) -> Option<(NodeIndex, Vec<NodeIndex>)> {
 }
 
 /// Delays messages between the meta nodes, but not those to and from other nodes.
-fn set_apart(run: &Run, millis: std::ops::Range<u64>, draws: &mut ChaCha8Rng) {
+fn delay_meta_links(run: &Run, millis: std::ops::Range<u64>, rng: &mut ChaCha8Rng) {
     let metas = run.cluster.metas();
-    let far = Duration::from_millis(draws.random_range(millis));
+    let link_delay = Duration::from_millis(rng.random_range(millis));
     for (from, to) in metas.iter().flat_map(|from| metas.iter().map(move |to| (*from, *to))) {
         if from != to {
-            run.cluster.network.set_far(from, to, far.mul_f64(draws.random_range(0.5..1.0)));
+            run.cluster.network.delay_link(
+                from,
+                to,
+                link_delay.mul_f64(rng.random_range(0.5..1.0)),
+            );
         }
     }
 }
 
 /// Writes until no other log holds what `behind` lacks. Returns whether that was reached.
-async fn flood_until_forgotten(run: &Rc<Run>, behind: NodeIndex, others: &[NodeIndex]) -> bool {
+async fn flood_until_compacted(run: &Rc<Run>, behind: NodeIndex, others: &[NodeIndex]) -> bool {
     let flooders: Vec<_> =
         (0..FLOODERS).map(|number| tokio::task::spawn_local(flood(run.clone(), number))).collect();
-    let until_ms = run.world.elapsed_ms() + FORGET_LIMIT.as_millis() as u64;
-    let mut has_forgotten = false;
-    while !has_forgotten && run.world.elapsed_ms() < until_ms && !run.is_load_over() {
-        tokio::time::sleep(LOOK_INTERVAL).await;
+
+    let until_ms = run.world.elapsed_ms() + COMPACTION_TIMEOUT.as_millis() as u64;
+    let mut is_compacted = false;
+    while !is_compacted && run.world.elapsed_ms() < until_ms && !run.is_load_over() {
+        tokio::time::sleep(POLL_INTERVAL).await;
         let Some(lagging) = run.cluster.group_of("om", behind).await else { continue };
-        has_forgotten = true;
+        is_compacted = true;
         for other in others {
             let info = run.cluster.group_of("om", *other).await;
-            has_forgotten &=
+            is_compacted &=
                 info.is_some_and(|info| info.log_first_index > lagging.log_last_index + 1);
         }
     }
+
     for flooder in flooders {
         flooder.abort();
     }
-    has_forgotten
+    is_compacted
 }
 
 /// Writes empty objects, which are nothing but log entries.
@@ -151,8 +167,9 @@ async fn flood(run: Rc<Run>, number: usize) {
     for _ in 0..FLOOD_MAX {
         let up = run.cluster.gateways();
         let Some((index, gateway)) = up.get(number % up.len().max(1)).cloned() else { return };
-        let ask = Ask::Put { key, condition: Condition::None, bytes: 0, by_upload: false };
+        let request =
+            OpRequest::Put { key, condition: Condition::None, bytes: 0, by_upload: false };
         // If this task is stopped here, the operation stays unanswered.
-        perform(&run, index, gateway, ask, Manner::default()).await;
+        perform(&run, index, gateway, request, RequestOptions::default()).await;
     }
 }

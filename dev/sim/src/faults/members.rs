@@ -1,9 +1,11 @@
 //! Replaces meta nodes that lose their disks, while clients work and other faults happen.
 //!
 //! ```text
-//!   in order     removed from both groups -> disks wiped -> waits under a new raft id -> learner -> voter
+//!   in order     removed from both groups -> disks wiped -> waits under a new raft id -> learner
+//!                -> voter
 //!   after loss   disks wiped -> removed -> waits -> learner -> voter
-//!   successor    disks wiped -> waits -> learner -> voter -> the lost one is removed    (as `admin replace-node` does)
+//!   successor    disks wiped -> waits -> learner -> voter -> the lost one is removed    (as `admin
+//!                replace-node` does)
 //! ```
 //!
 //! The operator repeats calls that got no answer, but first checks whether they took effect. The
@@ -25,7 +27,7 @@ use rand::seq::IndexedRandom;
 use rand_chacha::ChaCha8Rng;
 use wire::group::{GroupInfo, MemberRole, MembershipChange};
 
-use super::OPERATOR_PATIENCE;
+use super::OPERATOR_TIMEOUT;
 use crate::run::Run;
 
 /// Minimum number of meta nodes for a replacement.
@@ -37,54 +39,65 @@ const GROUPS: [&str; 2] = ["scm", "om"];
 
 /// The order of the steps.
 #[derive(Debug, Clone, Copy)]
-enum Course {
+enum ReplacementOrder {
     InOrder,
     AfterLoss,
     SuccessorFirst,
 }
 
 /// Begins to replace a meta node, unless one is being replaced. Other faults continue meanwhile.
-pub(super) fn replace(run: &Rc<Run>, draws: &mut ChaCha8Rng) {
+pub(super) fn replace(run: &Rc<Run>, rng: &mut ChaCha8Rng) {
     let metas = run.cluster.metas();
-    let Some(index) = metas.choose(draws).copied() else { return };
-    let courses = [Course::InOrder, Course::AfterLoss, Course::SuccessorFirst];
-    let course = courses.choose(draws).copied().unwrap_or(Course::InOrder);
-    let (toss, away) = (draws.random(), Duration::from_millis(draws.random_range(0..8000)));
+    let Some(index) = metas.choose(rng).copied() else { return };
+    let all_orders =
+        [ReplacementOrder::InOrder, ReplacementOrder::AfterLoss, ReplacementOrder::SuccessorFirst];
+    let order = all_orders.choose(rng).copied().unwrap_or(ReplacementOrder::InOrder);
+    let (crash_seed, away) = (rng.random(), Duration::from_millis(rng.random_range(0..8000)));
     if metas.len() < METAS_MIN || run.is_replacing() {
         return;
     }
-    run.trace.line(format!("node {index} is replaced, {course:?}"));
+
+    run.trace.line(format!("node {index} is replaced, {order:?}"));
     run.set_replacing(true);
     let run = run.clone();
     tokio::task::spawn_local(async move {
-        go(&run, index, course, toss, away).await;
+        replace_member(&run, index, order, crash_seed, away).await;
         run.trace.line(format!("node {index} is replaced"));
         run.set_replacing(false);
     });
 }
 
-async fn go(run: &Rc<Run>, index: NodeIndex, course: Course, toss: u64, away: Duration) {
+async fn replace_member(
+    run: &Rc<Run>,
+    index: NodeIndex,
+    order: ReplacementOrder,
+    crash_seed: u64,
+    away: Duration,
+) {
     let Some(lost) = run.cluster.member(index).map(|member| member.raft_id) else { return };
-    if matches!(course, Course::InOrder) {
+    if matches!(order, ReplacementOrder::InOrder) {
         remove(run, lost).await;
     }
-    run.cluster.wipe_meta(run, index, toss);
+
+    run.cluster.wipe_meta(run, index, crash_seed);
     tokio::time::sleep(away).await;
-    if matches!(course, Course::AfterLoss) {
+    if matches!(order, ReplacementOrder::AfterLoss) {
         remove(run, lost).await;
     }
+
     run.cluster.start(run, index).await;
     let Some(member) = run.cluster.member(index) else { return };
     let raft_id = member.raft_id;
     for group in GROUPS {
-        until(run, group, MembershipChange::AddLearner(member.clone()), |info| {
-            stands(info, raft_id).is_some()
+        change_until(run, group, MembershipChange::AddLearner(member.clone()), |info| {
+            role_of(info, raft_id).is_some()
         })
         .await;
-        let votes = |info: &GroupInfo| stands(info, raft_id) == Some(MemberRole::Voter);
-        until(run, group, MembershipChange::Promote { raft_id }, votes).await;
+        let votes = |info: &GroupInfo| role_of(info, raft_id) == Some(MemberRole::Voter);
+        change_until(run, group, MembershipChange::Promote { raft_id }, votes).await;
     }
-    if matches!(course, Course::SuccessorFirst) {
+
+    if matches!(order, ReplacementOrder::SuccessorFirst) {
         remove(run, lost).await;
     }
 }
@@ -92,47 +105,50 @@ async fn go(run: &Rc<Run>, index: NodeIndex, course: Course, toss: u64, away: Du
 async fn remove(run: &Rc<Run>, raft_id: u64) {
     for group in GROUPS {
         let change = MembershipChange::Remove { raft_id, force: false };
-        until(run, group, change, |info| stands(info, raft_id).is_none()).await;
+        change_until(run, group, change, |info| role_of(info, raft_id).is_none()).await;
     }
 }
 
-fn stands(info: &GroupInfo, raft_id: u64) -> Option<MemberRole> {
+fn role_of(info: &GroupInfo, raft_id: u64) -> Option<MemberRole> {
     info.members.iter().find(|known| known.member.raft_id == raft_id).map(|known| known.role)
 }
 
 /// Requests a change until the group's leader reports that it is done.
-async fn until(
+async fn change_until(
     run: &Rc<Run>,
     group: &str,
     change: MembershipChange,
     is_done: impl Fn(&GroupInfo) -> bool,
 ) {
     let (om, scm) = (run.cluster.om(), run.cluster.scm());
-    let mut told = String::new();
+    let mut last_error = String::new();
     while !run.has_failed() {
         // Ask the leader itself, because a follower may not know of the last change yet.
         let info = match run.cluster.leader(group).await {
             Some(leader) => run.cluster.group_of(group, leader).await,
             None => None,
         };
+
         if let Some(info) = info {
             if is_done(&info) {
                 run.trace.line(format!("{group}: done: {change:?}"));
                 return;
             }
+
             let asked = async {
                 match group {
                     "om" => call_om(&*om, change.clone()).await.map_err(|error| error.to_string()),
                     _ => call_scm(&*scm, change.clone()).await.map_err(|error| error.to_string()),
                 }
             };
-            if let Ok(Err(why)) = tokio::time::timeout(OPERATOR_PATIENCE, asked).await
-                && why != told
+            if let Ok(Err(why)) = tokio::time::timeout(OPERATOR_TIMEOUT, asked).await
+                && why != last_error
             {
                 run.trace.line(format!("{group}: not yet {change:?}: {why}"));
-                told = why;
+                last_error = why;
             }
         }
+
         tokio::time::sleep(TRY_INTERVAL).await;
     }
 }

@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use checker::{Answer, Ask, Condition, KeyIndex, Lock, Look, Version};
+use checker::{Condition, KeyIndex, LockChange, OpRequest, OpResponse, ReadVersions, Version};
 use futures_util::future;
 use platform::{node, task};
 use rand::Rng;
@@ -17,7 +17,7 @@ use rand::seq::IndexedRandom;
 use rand_chacha::ChaCha8Rng;
 
 use super::perform;
-use crate::gateway::{LOCKED_KEYS, Manner, VERSIONED_KEYS};
+use crate::gateway::{LOCKED_KEYS, RequestOptions, VERSIONED_KEYS};
 use crate::run::Run;
 use crate::seed;
 
@@ -28,18 +28,20 @@ const REMOVALS_MAX: usize = 50;
 
 /// Runs one client until the load ends.
 pub(crate) async fn client(run: Rc<Run>, number: usize) {
-    let mut draws = seed::stream(run.seed, &format!("versions {number}"));
+    let mut rng = seed::stream(run.seed, &format!("versions {number}"));
     let keys = run.plan.versioned_keys();
     // The versions of each key as this client last saw them, the newest first.
     let mut seen: BTreeMap<KeyIndex, Vec<Version>> = BTreeMap::new();
     let mut has_buckets = false;
+
     while !run.is_load_over() {
-        run.pause(&mut draws).await;
-        let Some((index, gateway)) = run.cluster.gateways().choose(&mut draws).cloned() else {
+        run.pause(&mut rng).await;
+        let Some((index, gateway)) = run.cluster.gateways().choose(&mut rng).cloned() else {
             continue;
         };
-        if !has_buckets || draws.random_ratio(1, 40) {
-            let is_enabled = draws.random();
+
+        if !has_buckets || rng.random_ratio(1, 40) {
+            let is_enabled = rng.random();
             let set = node::enter(Some(index), || {
                 task::spawn(async move {
                     if !has_buckets {
@@ -51,24 +53,33 @@ pub(crate) async fn client(run: Rc<Run>, number: usize) {
             has_buckets |= matches!(set.await, Ok(Ok(())));
             continue;
         }
-        let Some(key) = keys.choose(&mut draws).copied() else { return };
+
+        let Some(key) = keys.choose(&mut rng).copied() else { return };
         let known = seen.entry(key).or_default();
-        let ask = draw_ask(&run, &mut draws, key, known);
-        let manner = Manner { replication: run.plan.replication(&mut draws), ..Manner::default() };
+        let request = draw_request(&run, &mut rng, key, known);
+        let options = RequestOptions {
+            replication: run.plan.replication(&mut rng),
+            ..RequestOptions::default()
+        };
+
         // A lock often races with a deletion, because only one of them may succeed.
-        let rival = match ask {
-            Ask::Lock { key, version, .. } if draws.random() => Some(Ask::Remove { key, version }),
+        let rival = match request {
+            OpRequest::LockChange { key, version, .. } if rng.random() => {
+                Some(OpRequest::Remove { key, version })
+            }
             _ => None,
         };
-        let rival = rival.map(|rival| perform(&run, index, gateway.clone(), rival, manner));
-        let answer = perform(&run, index, gateway.clone(), ask.clone(), manner);
-        let (answer, _) = future::join(answer, future::OptionFuture::from(rival)).await;
-        match (ask, answer) {
-            (_, Answer::Added { version, .. }) => known.insert(0, version),
-            (Ask::Look { look: Look::ListVersions, .. }, Answer::Shown { versions, .. }) => {
-                *known = versions
-            }
-            (Ask::Remove { version, .. }, Answer::Deleted { .. }) => {
+        let rival = rival.map(|rival| perform(&run, index, gateway.clone(), rival, options));
+        let response = perform(&run, index, gateway.clone(), request.clone(), options);
+        let (response, _) = future::join(response, future::OptionFuture::from(rival)).await;
+
+        match (request, response) {
+            (_, OpResponse::Added { version, .. }) => known.insert(0, version),
+            (
+                OpRequest::ReadVersions { kind: ReadVersions::ListVersions, .. },
+                OpResponse::Shown { versions, .. },
+            ) => *known = versions,
+            (OpRequest::Remove { version, .. }, OpResponse::Deleted { .. }) => {
                 known.retain(|known| known.name != version);
             }
             _ => {}
@@ -76,35 +87,50 @@ pub(crate) async fn client(run: Rc<Run>, number: usize) {
     }
 }
 
-fn draw_ask(run: &Run, draws: &mut ChaCha8Rng, key: KeyIndex, known: &[Version]) -> Ask {
+fn draw_request(run: &Run, rng: &mut ChaCha8Rng, key: KeyIndex, known: &[Version]) -> OpRequest {
     // The newest version is chosen often, because it decides what is visible.
-    let chosen = if draws.random() { known.first() } else { known.choose(draws) };
+    let chosen = if rng.random() { known.first() } else { known.choose(rng) };
     let removals = (REMOVALS * known.len()).min(REMOVALS_MAX);
     if let Some(chosen) = chosen
-        && draws.random_range(0..100) < removals
+        && rng.random_range(0..100) < removals
     {
-        return Ask::Remove { key, version: chosen.name };
+        return OpRequest::Remove { key, version: chosen.name };
     }
-    match (draws.random_range(0..100), chosen) {
-        (0..10, Some(Version { name, content: Some(_) })) => Ask::Restore { key, version: *name },
-        (10..20, Some(Version { name, .. })) if key >= LOCKED_KEYS => {
-            let locks = [Lock::Hold, Lock::Hold, Lock::NoHold, Lock::NoHold, Lock::Retention];
-            Ask::Lock { key, version: *name, lock: *locks.choose(draws).unwrap_or(&Lock::Hold) }
+
+    match (rng.random_range(0..100), chosen) {
+        (0..10, Some(Version { name, content: Some(_) })) => {
+            OpRequest::Restore { key, version: *name }
         }
-        (20..25, Some(Version { name, .. })) => Ask::Look { key, look: Look::GetVersion(*name) },
+        (10..20, Some(Version { name, .. })) if key >= LOCKED_KEYS => {
+            let locks = [
+                LockChange::Hold,
+                LockChange::Hold,
+                LockChange::NoHold,
+                LockChange::NoHold,
+                LockChange::Retention,
+            ];
+            OpRequest::LockChange {
+                key,
+                version: *name,
+                lock: *locks.choose(rng).unwrap_or(&LockChange::Hold),
+            }
+        }
+        (20..25, Some(Version { name, .. })) => {
+            OpRequest::ReadVersions { key, kind: ReadVersions::GetVersion(*name) }
+        }
         (25..30, _) => {
             let first = if key < LOCKED_KEYS { VERSIONED_KEYS } else { LOCKED_KEYS };
-            Ask::Copy { from: first + draws.random_range(0..run.plan.version_keys), to: key }
+            OpRequest::Copy { from: first + rng.random_range(0..run.plan.version_keys), to: key }
         }
-        (30..35, _) => Ask::Look { key, look: Look::Get },
-        (35..45, _) => Ask::Look { key, look: Look::List },
-        (45..60, _) => Ask::Look { key, look: Look::ListVersions },
-        (60..75, _) => Ask::Delete { key },
-        _ => Ask::Put {
+        (30..35, _) => OpRequest::ReadVersions { key, kind: ReadVersions::Get },
+        (35..45, _) => OpRequest::ReadVersions { key, kind: ReadVersions::List },
+        (45..60, _) => OpRequest::ReadVersions { key, kind: ReadVersions::ListVersions },
+        (60..75, _) => OpRequest::Delete { key },
+        _ => OpRequest::Put {
             key,
-            condition: if draws.random_ratio(1, 4) { Condition::IfAbsent } else { Condition::None },
-            bytes: run.plan.draw_bytes(draws),
-            by_upload: draws.random_ratio(1, 8),
+            condition: if rng.random_ratio(1, 4) { Condition::IfAbsent } else { Condition::None },
+            bytes: run.plan.draw_bytes(rng),
+            by_upload: rng.random_ratio(1, 8),
         },
     }
 }

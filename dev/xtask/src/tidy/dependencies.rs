@@ -12,7 +12,7 @@ use super::Findings;
 
 /// The crates of ours that each one may use. Daemons never use each other: they share `wire` and
 /// talk through `client`.
-const ARROWS: &[(&str, &[&str])] = &[
+const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("wire", &[]),
     ("platform", &["wire"]),
     ("http-client", &[]),
@@ -84,7 +84,7 @@ const ARROWS: &[(&str, &[&str])] = &[
 ];
 
 /// The same for tests alone: the gateway's run on the real OM, and the CLI's start processes.
-const TEST_ARROWS: &[(&str, &str)] =
+const ALLOWED_TEST_DEPENDENCIES: &[(&str, &str)] =
     &[("gateway", "meta"), ("node", "s3-client"), ("cli", "harness")];
 
 /// Packages whose library has another name, with that name.
@@ -98,11 +98,13 @@ pub(super) fn check(workspace: &Workspace) -> Result<Findings> {
     let list =
         workspace.metadata()["packages"].as_array().context("cargo metadata has no packages")?;
     let packages: Vec<Package> = list.iter().map(package).collect::<Result<_>>()?;
+
     let mut findings = Findings::new();
     for package in &packages {
-        findings.extend(arrows(package, &packages));
+        findings.extend(forbidden_dependencies(package, &packages));
         findings.extend(unused(package)?);
     }
+
     let manifest =
         std::fs::read_to_string(workspace.path("Cargo.toml")).context("read the root manifest")?;
     let used = packages.iter().flat_map(|package| &package.dependencies);
@@ -140,6 +142,7 @@ fn package(value: &Value) -> Result<Package> {
             })
         })
         .collect();
+
     Ok(Package {
         directory: Path::new(&manifest).parent().context("a manifest has no directory")?.to_owned(),
         name,
@@ -147,25 +150,28 @@ fn package(value: &Value) -> Result<Package> {
     })
 }
 
-fn arrows(package: &Package, ours: &[Package]) -> Findings {
-    let Some((_, allowed)) = ARROWS.iter().find(|(name, _)| *name == package.name) else {
+fn forbidden_dependencies(package: &Package, ours: &[Package]) -> Findings {
+    let Some((_, allowed)) = ALLOWED_DEPENDENCIES.iter().find(|(name, _)| *name == package.name)
+    else {
         return vec![format!(
-            "{} has no line among tidy's arrows: say which of our crates it may know",
+            "{} has no line in tidy's ALLOWED_DEPENDENCIES: say which of our crates it may know",
             package.name
         )];
     };
+
     let mut findings = Findings::new();
     for dependency in &package.dependencies {
         let is_ours = ours.iter().any(|package| package.name == dependency.name);
-        let arrow = (package.name.as_str(), dependency.name.as_str());
-        let is_allowed =
-            allowed.contains(&arrow.1) || dependency.is_for_tests && TEST_ARROWS.contains(&arrow);
+        let edge = (package.name.as_str(), dependency.name.as_str());
+        let is_allowed = allowed.contains(&edge.1)
+            || dependency.is_for_tests && ALLOWED_TEST_DEPENDENCIES.contains(&edge);
         if is_ours && !is_allowed {
             findings.push(format!(
                 "{} may not depend on {} (ARCHITECTURE.md)",
                 package.name, dependency.name
             ));
         }
+
         if dependency.name == "redb" && !REDB_USERS.contains(&package.name.as_str()) {
             findings.push(format!("{} may not open redb", package.name));
         }
@@ -183,8 +189,10 @@ fn unused(package: &Package) -> Result<Findings> {
             &std::fs::read_to_string(&file).with_context(|| format!("read {}", file.display()))?,
         );
     }
+
     let words: BTreeSet<&str> =
         text.split(|character: char| !character.is_alphanumeric() && character != '_').collect();
+
     let mut findings = Findings::new();
     for dependency in &package.dependencies {
         let library = LIBRARY_NAMES.iter().find(|(package, _)| *package == dependency.name);
@@ -211,10 +219,12 @@ fn declarations(manifest: &str, used: &BTreeSet<&str>) -> Findings {
         if line.starts_with('#') {
             continue;
         }
+
         let name = name.trim();
         if !rest.contains("path = ") && !rest.contains("# ") {
             findings.push(format!("Cargo.toml: {name} gives no reason beside it"));
         }
+
         let real_name = rest
             .split_once("package = \"")
             .and_then(|(_, rest)| rest.split('"').next())
@@ -251,11 +261,11 @@ mod tests {
             package("wire", &[]),
         ];
         assert_eq!(
-            arrows(&ours[0], &ours),
+            forbidden_dependencies(&ours[0], &ours),
             ["gateway may not depend on meta (ARCHITECTURE.md)", "gateway may not open redb"]
         );
-        assert_eq!(arrows(&ours[1], &ours), Findings::new());
-        assert_eq!(arrows(&package("novel", &[]), &ours).len(), 1);
+        assert_eq!(forbidden_dependencies(&ours[1], &ours), Findings::new());
+        assert_eq!(forbidden_dependencies(&package("novel", &[]), &ours).len(), 1);
     }
 
     #[test]

@@ -1,9 +1,9 @@
-//! Rules about imports within a crate: folders stand in one order, and circles of files may only
+//! Rules about imports within a crate: folders stand in one order, and cycles of files may only
 //! shrink.
 //!
-//! Whoever reads a file must read what it imports. In a circle that is everything. So modules that
-//! lie side by side must not import one another in a circle if one of them is a folder, and the
-//! largest circle of files of all crates is counted.
+//! Whoever reads a file must read what it imports. In a cycle that is everything. So modules that
+//! lie side by side must not import one another in a cycle if one of them is a folder, and the
+//! largest cycle of files of all crates is counted.
 //!
 //! Not here: imports between crates (see `dependencies`).
 
@@ -18,17 +18,18 @@ use super::lexer::code_only;
 use super::sources::{read, rust_files};
 
 /// Crates whose folders still import one another, with the number of modules that take part. A
-/// number may only shrink; a crate that is not listed has no such circle.
-const TANGLED: &[(&str, usize)] = &[("consensus", 14), ("meta", 4), ("sim", 6), ("wire", 3)];
-/// The number of files in the largest circle of the workspace. It may only shrink.
-const LARGEST_CIRCLE: usize = 9;
+/// number may only shrink; a crate that is not listed has no such cycle.
+const KNOWN_FOLDER_CYCLES: &[(&str, usize)] =
+    &[("consensus", 14), ("meta", 4), ("sim", 6), ("wire", 3)];
+/// The number of files in the largest cycle of the workspace. It may only shrink.
+const LARGEST_CYCLE: usize = 9;
 
 /// A module by its names from the crate's root, which is the empty path.
 type Module = Vec<String>;
 /// Which module imports which.
 type Imports<T> = BTreeMap<T, BTreeSet<T>>;
 
-/// All findings about imports, and the largest circle of files in words.
+/// All findings about imports, and the largest cycle of files in words.
 pub(super) fn check(workspace: &Workspace) -> Result<(Findings, String)> {
     let mut findings = Findings::new();
     let mut largest = (String::new(), Vec::new());
@@ -40,13 +41,14 @@ pub(super) fn check(workspace: &Workspace) -> Result<(Findings, String)> {
             Path::new(package["manifest_path"].as_str().context("a package has no manifest")?);
         let source = manifest.parent().context("a manifest has no directory")?.join("src");
         let imports = imports(&read_modules(&source)?);
-        findings.extend(judge(name, &tangled(&imports)));
-        for circle in circles(&imports) {
-            if circle.len() > largest.1.len() {
-                largest = (name.to_owned(), circle);
+        findings.extend(check_cycle_count(name, &folder_cycles(&imports)));
+        for cycle in cycles(&imports) {
+            if cycle.len() > largest.1.len() {
+                largest = (name.to_owned(), cycle);
             }
         }
     }
+
     let files: Vec<String> = largest.1.iter().map(|module| module.join("/")).collect();
     let shown = format!(
         "the largest circle of imports: {} files of {}: {}",
@@ -54,30 +56,34 @@ pub(super) fn check(workspace: &Workspace) -> Result<(Findings, String)> {
         largest.0,
         files.join(", ")
     );
+
     match files.len() {
-        count if count > LARGEST_CIRCLE => {
-            findings.push(format!("{shown}; there were {LARGEST_CIRCLE}"))
+        count if count > LARGEST_CYCLE => {
+            findings.push(format!("{shown}; there were {LARGEST_CYCLE}"))
         }
-        count if count < LARGEST_CIRCLE => {
-            findings.push(format!("{shown}: lower LARGEST_CIRCLE to it"))
+        count if count < LARGEST_CYCLE => {
+            findings.push(format!("{shown}: lower LARGEST_CYCLE to it"))
         }
         _ => {}
     }
     Ok((findings, shown))
 }
 
-/// Compares the circles of a crate's folders with what is known of it.
-fn judge(name: &str, found: &[Vec<String>]) -> Option<String> {
-    let known = TANGLED.iter().find(|(tangled, _)| *tangled == name).map_or(0, |(_, count)| *count);
+/// Compares the cycles of a crate's folders with what is known of it.
+fn check_cycle_count(name: &str, found: &[Vec<String>]) -> Option<String> {
+    let known = KNOWN_FOLDER_CYCLES
+        .iter()
+        .find(|(package, _)| *package == name)
+        .map_or(0, |(_, count)| *count);
     let count: usize = found.iter().map(Vec::len).sum();
-    let circles: Vec<String> = found.iter().map(|circle| circle.join(", ")).collect();
+    let cycles: Vec<String> = found.iter().map(|cycle| cycle.join(", ")).collect();
     match count {
         _ if count > known => Some(format!(
             "{name}: these import one another in a circle, so that none can be read alone: {}",
-            circles.join("; ")
+            cycles.join("; ")
         )),
         _ if count < known => {
-            Some(format!("{name}: lower its number in tidy's TANGLED to {count}"))
+            Some(format!("{name}: lower its number in tidy's KNOWN_FOLDER_CYCLES to {count}"))
         }
         _ => None,
     }
@@ -96,6 +102,8 @@ fn read_modules(source: &Path) -> Result<BTreeMap<Module, String>> {
         }
         modules.insert(module, code_only(&read(&file)?));
     }
+
+    // Leave out test modules, whether they are files or inline.
     let mut tests: Vec<Module> = Vec::new();
     for (module, code) in &mut modules {
         for after in code.split("#[cfg(test)]").skip(1) {
@@ -106,6 +114,7 @@ fn read_modules(source: &Path) -> Result<BTreeMap<Module, String>> {
                 tests.push([module.as_slice(), &[name.to_owned()]].concat());
             }
         }
+
         // Tests stand at the end of a file.
         let inline = code.match_indices("#[cfg(test)]").map(|(at, _)| at).find(|at| {
             let rest = code[*at..].trim_start_matches("#[cfg(test)]").trim_start();
@@ -116,6 +125,7 @@ fn read_modules(source: &Path) -> Result<BTreeMap<Module, String>> {
             code.truncate(at);
         }
     }
+
     modules.retain(|module, _| !tests.iter().any(|test| module.starts_with(test)));
     Ok(modules)
 }
@@ -135,6 +145,7 @@ fn imports(modules: &BTreeMap<Module, String>) -> Imports<Module> {
                 if code[..at].ends_with(|before| is_word(before) || before == ':') {
                     continue;
                 }
+
                 let mut paths = Vec::new();
                 read_tree(&code[at + prefix.len()..], base, &mut paths);
                 for mut path in paths {
@@ -168,6 +179,7 @@ fn read_tree<'a>(text: &'a str, base: &[String], paths: &mut Vec<Module>) -> &'a
             rest = &rest[rest.find([',', '}']).unwrap_or(rest.len())..];
         }
     }
+
     let end = text.find(|character| !is_word(character)).unwrap_or(text.len());
     let path = [base, &[text[..end].to_owned()]].concat();
     match text[end..].strip_prefix("::") {
@@ -179,8 +191,8 @@ fn read_tree<'a>(text: &'a str, base: &[String], paths: &mut Vec<Module>) -> &'a
     }
 }
 
-/// At each level, modules that import one another in a circle and among which there is a folder.
-fn tangled(imports: &Imports<Module>) -> Vec<Vec<String>> {
+/// At each level, modules that import one another in a cycle and among which there is a folder.
+fn folder_cycles(imports: &Imports<Module>) -> Vec<Vec<String>> {
     let levels: BTreeSet<&[String]> =
         imports.keys().flat_map(|module| (0..module.len()).map(|depth| &module[..depth])).collect();
     let mut found = Vec::new();
@@ -195,16 +207,17 @@ fn tangled(imports: &Imports<Module>) -> Vec<Vec<String>> {
             let others = imported.iter().filter_map(below).filter(|other| *other != name);
             siblings.entry(name.clone()).or_default().extend(others);
         }
+
         let is_folder = |name: &String| sizes.get(name).is_some_and(|size| *size > 1);
         let at = |name: String| [level, &[name]].concat().join("/");
-        let circles = circles(&siblings).into_iter().filter(|circle| circle.iter().any(is_folder));
-        found.extend(circles.map(|circle| circle.into_iter().map(at).collect::<Vec<_>>()));
+        let cycles = cycles(&siblings).into_iter().filter(|cycle| cycle.iter().any(is_folder));
+        found.extend(cycles.map(|cycle| cycle.into_iter().map(at).collect::<Vec<_>>()));
     }
     found
 }
 
 /// The strongly connected components of more than one module: each reaches every other.
-fn circles<T: Ord + Clone>(imports: &Imports<T>) -> Vec<Vec<T>> {
+fn cycles<T: Ord + Clone>(imports: &Imports<T>) -> Vec<Vec<T>> {
     let reached = |from: &T| {
         let mut seen = BTreeSet::new();
         let mut pending = vec![from.clone()];
@@ -219,6 +232,7 @@ fn circles<T: Ord + Clone>(imports: &Imports<T>) -> Vec<Vec<T>> {
     };
     let reach: BTreeMap<&T, BTreeSet<T>> =
         imports.keys().map(|module| (module, reached(module))).collect();
+
     let mut placed = BTreeSet::new();
     let mut found = Vec::new();
     for (module, reaches) in &reach {
@@ -226,9 +240,9 @@ fn circles<T: Ord + Clone>(imports: &Imports<T>) -> Vec<Vec<T>> {
             continue;
         }
         let is_mutual = |other: &&T| reach.get(*other).is_some_and(|back| back.contains(*module));
-        let circle: Vec<T> = reaches.iter().filter(is_mutual).cloned().collect();
-        placed.extend(circle.iter().cloned());
-        found.push(circle);
+        let cycle: Vec<T> = reaches.iter().filter(is_mutual).cloned().collect();
+        placed.extend(cycle.iter().cloned());
+        found.push(cycle);
     }
     found
 }
@@ -253,12 +267,15 @@ mod tests {
             ("protocol/error", ""),
             ("protocol/xml", "use crate::protocol::error::S3Error;"),
         ];
-        assert!(tangled(&crate_of(&right)).is_empty());
+        assert!(folder_cycles(&crate_of(&right)).is_empty());
+
         let mut wrong = right;
         wrong[4].1 = "use crate::{config, object::get::get_object};";
-        assert_eq!(tangled(&crate_of(&wrong)), [["object", "protocol"]]);
+        assert_eq!(folder_cycles(&crate_of(&wrong)), [["object", "protocol"]]);
         assert!(
-            judge("gateway", &tangled(&crate_of(&wrong))).unwrap().contains("object, protocol")
+            check_cycle_count("gateway", &folder_cycles(&crate_of(&wrong)))
+                .unwrap()
+                .contains("object, protocol")
         );
     }
 
@@ -270,7 +287,7 @@ mod tests {
             ("c", "use super::a::A;"),
         ];
         let imports = crate_of(&files);
-        assert_eq!(circles(&imports)[0].len(), 3);
-        assert!(tangled(&imports).is_empty());
+        assert_eq!(cycles(&imports)[0].len(), 3);
+        assert!(folder_cycles(&imports).is_empty());
     }
 }

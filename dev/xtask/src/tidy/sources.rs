@@ -33,12 +33,14 @@ pub(super) fn check(workspace: &Workspace) -> Result<Findings> {
         let manifest =
             PathBuf::from(package["manifest_path"].as_str().context("a package has no manifest")?);
         let directory = manifest.parent().context("a manifest has no directory")?;
+
         let mut reachable = BTreeSet::new();
         for target in package["targets"].as_array().context("a package has no targets")? {
             let root =
                 PathBuf::from(target["src_path"].as_str().context("a target has no source")?);
             follow_modules(&root, true, &mut reachable)?;
         }
+
         for file in rust_files(directory)? {
             let shown = file.strip_prefix(workspace.root()).unwrap_or(&file).display().to_string();
             if !reachable.contains(&file) {
@@ -81,9 +83,11 @@ fn follow_modules(
     if !reachable.insert(file.to_owned()) {
         return Ok(());
     }
+
     let parent = file.parent().context("a source file has no directory")?;
     let stem = file.file_stem().context("a source file has no name")?;
     let directory = if owns_directory { parent.to_owned() } else { parent.join(stem) };
+
     for module in declared_modules(&code_only(&read(file)?)) {
         let flat = directory.join(format!("{module}.rs"));
         let nested = directory.join(&module).join("mod.rs");
@@ -129,6 +133,7 @@ pub(super) fn rust_files(directory: &Path) -> Result<Vec<PathBuf>> {
             }
         }
     }
+
     files.sort();
     Ok(files)
 }

@@ -1,7 +1,7 @@
 //! A bucket's CORS rules, and what they say to browsers.
 //!
-//! Every answer to a page of another origin carries the headers of the rule that allows it, errors
-//! too, since the browser otherwise hides them from the page.
+//! Every response to a page of another origin carries the headers of the rule that allows it,
+//! errors too, since the browser otherwise hides them from the page.
 //!
 //! Not here: how rules are matched (`protocol::cors`).
 
@@ -16,16 +16,16 @@ use wire::om::{ConfigKind, Rejection};
 
 use crate::access::gateway::Gateway;
 use crate::access::request::RequestContext;
-use crate::body::request_body::Source;
-use crate::bucket::config::Kind;
-use crate::protocol::cors::{self, Question, Rule};
+use crate::body::request_body::BodySource;
+use crate::bucket::config::XmlConfigKind;
+use crate::protocol::cors::{self, CorsRequest, CorsRule};
 use crate::protocol::error::S3Error;
-use crate::protocol::response::{self, Outcome};
-use crate::protocol::target::{Target, bucket_of_host};
-use crate::protocol::xml::{Element, XmlWriter};
+use crate::protocol::response::{self, HandlerResult};
+use crate::protocol::target::{RequestTarget, bucket_of_host};
+use crate::protocol::xml::{XmlElement, XmlWriter};
 
 /// `?cors` of a bucket.
-pub(crate) static CORS: Kind = Kind {
+pub(crate) static CORS: XmlConfigKind = XmlConfigKind {
     name: ConfigKind::from_static("cors"),
     missing: ("NoSuchCORSConfiguration", "The CORS configuration does not exist"),
     root: "CORSConfiguration",
@@ -33,22 +33,22 @@ pub(crate) static CORS: Kind = Kind {
     written: StatusCode::OK,
 };
 
-fn write(root: &Element, out: &mut XmlWriter) -> Result<bool, S3Error> {
+fn write(root: &XmlElement, out: &mut XmlWriter) -> Result<bool, S3Error> {
     cors::write(&cors::read(root)?, out);
     Ok(true)
 }
 
 /// Returns the bucket's rules as they are now. A bucket without any has an empty list.
-async fn rules(gateway: &Gateway, bucket: &BucketName) -> Result<Vec<Rule>, CallError> {
-    let document = CORS.present(gateway, bucket).await?;
+async fn rules(gateway: &Gateway, bucket: &BucketName) -> Result<Vec<CorsRule>, CallError> {
+    let document = CORS.fetch_current(gateway, bucket).await?;
     Ok(document.and_then(|document| cors::read(&document).ok()).unwrap_or_default())
 }
 
-fn question(headers: &HeaderMap, method: &Method) -> Option<Question> {
+fn cors_request(headers: &HeaderMap, method: &Method) -> Option<CorsRequest> {
     let text = |name| headers.get(name).and_then(|value: &http::HeaderValue| value.to_str().ok());
     let names = text(ACCESS_CONTROL_REQUEST_HEADERS).unwrap_or_default().split(',');
     let names = names.map(|name| name.trim().to_ascii_lowercase()).filter(|name| !name.is_empty());
-    Some(Question {
+    Some(CorsRequest {
         origin: text(ORIGIN)?.to_owned(),
         method: text(ACCESS_CONTROL_REQUEST_METHOD).unwrap_or(method.as_str()).to_owned(),
         headers: names.collect(),
@@ -57,11 +57,12 @@ fn question(headers: &HeaderMap, method: &Method) -> Option<Question> {
 
 /// Answers a browser that asks whether a page from another origin may send a request. Such a
 /// question has no signature.
-pub(crate) async fn preflight(context: &Arc<RequestContext>, _: Source) -> Outcome {
-    let Some(question) = question(context.headers(), &Method::OPTIONS) else {
+pub(crate) async fn preflight(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
+    let Some(cors_request) = cors_request(context.headers(), &Method::OPTIONS) else {
         let message = "Insufficient information. Origin request header needed.";
         return Err(S3Error::bad_request("BadRequest", message));
     };
+
     let refuse = |message: &str| {
         let resource = if context.target.key.is_some() { "OBJECT" } else { "BUCKET" };
         let refusal = S3Error::new(
@@ -70,9 +71,10 @@ pub(crate) async fn preflight(context: &Arc<RequestContext>, _: Source) -> Outco
             format!("CORSResponse: {message}"),
         );
         Err(refusal
-            .with("Method", crate::protocol::error::clip(&question.method))
+            .with("Method", crate::protocol::error::clip(&cors_request.method))
             .with("ResourceType", resource))
     };
+
     let rules = match rules(&context.gateway, context.bucket_name()?).await {
         Err(CallError::Rejected(Rejection::NoSuchBucket)) => return refuse("Bucket not found"),
         rules => rules?,
@@ -86,9 +88,10 @@ pub(crate) async fn preflight(context: &Arc<RequestContext>, _: Source) -> Outco
             "Invalid Access-Control-Request-Method: null",
         ));
     }
-    let mut answer = response::empty(StatusCode::OK);
-    if question.answer(&rules, answer.headers_mut()) {
-        return Ok(answer);
+
+    let mut response = response::empty(StatusCode::OK);
+    if cors_request.apply_rules(&rules, response.headers_mut()) {
+        return Ok(response);
     }
     refuse(
         "This CORS request is not allowed. This is usually because the evalution of Origin, \
@@ -97,11 +100,11 @@ pub(crate) async fn preflight(context: &Arc<RequestContext>, _: Source) -> Outco
     )
 }
 
-/// A request from a page of another origin, whose answer may get CORS headers.
+/// A request from a page of another origin, whose response may get CORS headers.
 pub(crate) struct CrossOrigin {
     gateway: Arc<Gateway>,
     bucket: BucketName,
-    question: Question,
+    cors_request: CorsRequest,
 }
 
 impl CrossOrigin {
@@ -110,18 +113,22 @@ impl CrossOrigin {
         if parts.method == Method::OPTIONS {
             return None;
         }
-        let question = question(&parts.headers, &parts.method)?;
+        let cors_request = cors_request(&parts.headers, &parts.method)?;
         let of_website = bucket_of_host(&parts.headers, &gateway.config.website_domains);
-        let bucket =
-            of_website.or_else(|| Target::of(parts, &gateway.config.domains).ok()?.bucket)?;
-        Some(Self { gateway: gateway.clone(), bucket: BucketName::new(&bucket).ok()?, question })
+        let bucket = of_website
+            .or_else(|| RequestTarget::of(parts, &gateway.config.domains).ok()?.bucket)?;
+        Some(Self {
+            gateway: gateway.clone(),
+            bucket: BucketName::new(&bucket).ok()?,
+            cors_request,
+        })
     }
 
-    /// Adds the headers if a rule allows the page to see the answer.
+    /// Adds the headers if a rule allows the page to see the response.
     pub(crate) async fn allow(&self, headers: &mut HeaderMap) {
         match rules(&self.gateway, &self.bucket).await {
             Ok(rules) => {
-                self.question.answer(&rules, headers);
+                self.cors_request.apply_rules(&rules, headers);
             }
             Err(error) => tracing::debug!(%error, "the CORS rules of a bucket cannot be read"),
         }

@@ -5,13 +5,13 @@
 use http::StatusCode;
 
 use crate::access::documents::ENCRYPTION as NAME;
-use crate::bucket::config::Kind;
-use crate::protocol::encryption::Wish;
+use crate::bucket::config::XmlConfigKind;
+use crate::protocol::encryption::RequestedEncryption;
 use crate::protocol::error::S3Error;
-use crate::protocol::xml::{Element, XmlWriter};
+use crate::protocol::xml::{XmlElement, XmlWriter};
 
 /// `?encryption` of a bucket.
-pub(crate) static ENCRYPTION: Kind = Kind {
+pub(crate) static ENCRYPTION: XmlConfigKind = XmlConfigKind {
     name: NAME,
     missing: (
         "ServerSideEncryptionConfigurationNotFoundError",
@@ -22,7 +22,7 @@ pub(crate) static ENCRYPTION: Kind = Kind {
     written: StatusCode::OK,
 };
 
-fn write(root: &Element, out: &mut XmlWriter) -> Result<bool, S3Error> {
-    Wish::of_document(root)?.write(out);
+fn write(root: &XmlElement, out: &mut XmlWriter) -> Result<bool, S3Error> {
+    RequestedEncryption::of_document(root)?.write(out);
     Ok(true)
 }

@@ -12,11 +12,11 @@ use wire::limits::BUCKET_DOCUMENT_BYTES_MAX;
 use wire::om::LIFECYCLE;
 
 use crate::access::request::RequestContext;
-use crate::body::request_body::{Source, read_whole};
+use crate::body::request_body::{BodySource, read_whole};
 use crate::bucket::config;
 use crate::protocol::error::S3Error;
 use crate::protocol::lifecycle::{self, ELEMENTS_MAX};
-use crate::protocol::response::{self, Outcome, Response, set};
+use crate::protocol::response::{self, HandlerResult, Response, set};
 use crate::protocol::xml::{self, XML_BYTES_MAX, XmlWriter};
 
 const MISSING: (&str, &str) =
@@ -27,26 +27,27 @@ const MINIMUM_SIZE: HeaderName =
 const ALL_128K: &str = "all_storage_classes_128K";
 const VARIES: &str = "varies_by_storage_class";
 
-fn tell_minimum(lifecycle: &Lifecycle, answer: &mut Response) {
+fn set_minimum_size_header(lifecycle: &Lifecycle, response: &mut Response) {
     let text = if lifecycle.minimum_size_varies { VARIES } else { ALL_128K };
-    set(answer.headers_mut(), MINIMUM_SIZE, text);
+    set(response.headers_mut(), MINIMUM_SIZE, text);
 }
 
 /// GetBucketLifecycleConfiguration.
-pub(crate) async fn get(context: &Arc<RequestContext>, _: Source) -> Outcome {
+pub(crate) async fn get(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
     let document = config::load(context, &LIFECYCLE, MISSING).await?;
     let lifecycle = Lifecycle::decode(&document).ok_or_else(|| {
         S3Error::internal("The rules were stored by a newer version of this server.")
     })?;
+
     let mut xml = XmlWriter::new();
     lifecycle::write(&lifecycle, &mut xml);
-    let mut answer = response::xml(xml);
-    tell_minimum(&lifecycle, &mut answer);
-    Ok(answer)
+    let mut response = response::xml(xml);
+    set_minimum_size_header(&lifecycle, &mut response);
+    Ok(response)
 }
 
 /// PutBucketLifecycleConfiguration.
-pub(crate) async fn put(context: &Arc<RequestContext>, body: Source) -> Outcome {
+pub(crate) async fn put(context: &Arc<RequestContext>, body: BodySource) -> HandlerResult {
     context.bucket().await?;
     let minimum_size_varies = match context.header(MINIMUM_SIZE.as_str()) {
         None | Some(ALL_128K) => false,
@@ -56,23 +57,26 @@ pub(crate) async fn put(context: &Arc<RequestContext>, body: Source) -> Outcome 
             return Err(S3Error::invalid_request(message));
         }
     };
+
     let body = read_whole(context, body, XML_BYTES_MAX).await?;
     let root = xml::read(&body, "LifecycleConfiguration", ELEMENTS_MAX)?;
     let new_id = || hex::encode(wire::random::array::<16>());
     let lifecycle = Lifecycle { minimum_size_varies, ..lifecycle::read(&root, new_id)? };
+
     let document = ByteBuf::from(lifecycle.encode());
     if document.len() > BUCKET_DOCUMENT_BYTES_MAX {
         let message = format!("The rules need more than {} KiB.", BUCKET_DOCUMENT_BYTES_MAX >> 10);
         return Err(S3Error::invalid_request(message));
     }
+
     config::store(context, &LIFECYCLE, move |_| Ok(Some(document.clone()))).await?;
-    let mut answer = response::empty(StatusCode::OK);
-    tell_minimum(&lifecycle, &mut answer);
-    Ok(answer)
+    let mut response = response::empty(StatusCode::OK);
+    set_minimum_size_header(&lifecycle, &mut response);
+    Ok(response)
 }
 
 /// DeleteBucketLifecycle. Succeeds also if there are no rules.
-pub(crate) async fn delete(context: &Arc<RequestContext>, _: Source) -> Outcome {
+pub(crate) async fn delete(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
     config::store(context, &LIFECYCLE, |_| Ok(None)).await?;
     Ok(response::empty(StatusCode::NO_CONTENT))
 }

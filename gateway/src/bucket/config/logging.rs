@@ -11,19 +11,19 @@ use wire::om::{BucketInfo, Rejection};
 
 use crate::access::documents::{ENCRYPTION, LOGGING as NAME};
 use crate::access::gateway::Gateway;
-use crate::access::permission::Bucket;
+use crate::access::permission::AuthorizedBucket;
 use crate::access::request::RequestContext;
-use crate::body::request_body::{Source, read_whole};
-use crate::bucket::config::{self, Kind};
-use crate::protocol::acl::Draft;
-use crate::protocol::encryption::Wish;
+use crate::body::request_body::{BodySource, read_whole};
+use crate::bucket::config::{self, XmlConfigKind};
+use crate::protocol::acl::UnresolvedAcl;
+use crate::protocol::encryption::RequestedEncryption;
 use crate::protocol::error::S3Error;
-use crate::protocol::logging::{self, Logging, no_target, unfit};
-use crate::protocol::response::{self, Outcome};
-use crate::protocol::xml::{self, ELEMENTS_MAX, Element, XML_BYTES_MAX, XmlWriter};
+use crate::protocol::logging::{self, LoggingConfig, invalid_target, no_target};
+use crate::protocol::response::{self, HandlerResult};
+use crate::protocol::xml::{self, ELEMENTS_MAX, XML_BYTES_MAX, XmlElement, XmlWriter};
 
 /// `?logging` of a bucket.
-static LOGGING: Kind = Kind {
+static LOGGING: XmlConfigKind = XmlConfigKind {
     name: NAME,
     missing: ("NoSuchConfiguration", "The bucket has no access log"),
     root: "BucketLoggingStatus",
@@ -31,14 +31,14 @@ static LOGGING: Kind = Kind {
     written: StatusCode::OK,
 };
 
-fn write(root: &Element, out: &mut XmlWriter) -> Result<bool, S3Error> {
+fn write(root: &XmlElement, out: &mut XmlWriter) -> Result<bool, S3Error> {
     let logging = logging::read(root)?;
     logging.iter().for_each(|logging| logging.write(out));
     Ok(logging.is_some())
 }
 
 /// Answers with the document, which is empty if the bucket has no access log.
-pub(crate) async fn get(context: &Arc<RequestContext>, body: Source) -> Outcome {
+pub(crate) async fn get(context: &Arc<RequestContext>, body: BodySource) -> HandlerResult {
     if context.fresh_bucket().await?.info.settings.documents.contains(&NAME) {
         config::get(context, body, &LOGGING).await
     } else {
@@ -47,11 +47,12 @@ pub(crate) async fn get(context: &Arc<RequestContext>, body: Source) -> Outcome 
 }
 
 /// Turns the access log on or off.
-pub(crate) async fn put(context: &Arc<RequestContext>, body: Source) -> Outcome {
+pub(crate) async fn put(context: &Arc<RequestContext>, body: BodySource) -> HandlerResult {
     let source = context.bucket().await?;
     let body = read_whole(context, body, XML_BYTES_MAX).await?;
     let root = xml::read(&body, LOGGING.root, ELEMENTS_MAX)?;
     let document = LOGGING.document(&root)?;
+
     if let Some(logging) = logging::read(&root)? {
         let now_ms = context.received_ms;
         let key = logging.key(&source.info, &context.gateway.config.region, now_ms, now_ms, 0)?;
@@ -66,19 +67,20 @@ pub(crate) async fn put(context: &Arc<RequestContext>, body: Source) -> Outcome 
             Err(refusal) => return Err(refusal),
         }
         if !logging.grants.is_empty() {
-            context.gateway.complete(Draft::Grants(logging.grants)).await?;
+            context.gateway.resolve_acl(UnresolvedAcl::Grants(logging.grants)).await?;
         }
     }
+
     config::store(context, &LOGGING.name, move |_| Ok(document.clone())).await?;
     Ok(response::empty(StatusCode::OK))
 }
 
 /// Returns where the access log of a bucket is written now, or None if it has none.
-pub(crate) async fn present(
+pub(crate) async fn fetch_current(
     gateway: &Gateway,
     source: &BucketInfo,
-) -> Result<Option<Logging>, CallError> {
-    let document = LOGGING.present(gateway, &source.name).await?;
+) -> Result<Option<LoggingConfig>, CallError> {
+    let document = LOGGING.fetch_current(gateway, &source.name).await?;
     Ok(document.and_then(|document| logging::read(&document).ok().flatten()))
 }
 
@@ -87,39 +89,43 @@ pub(crate) async fn present(
 pub(crate) async fn open_target(
     gateway: &Arc<Gateway>,
     source: &BucketInfo,
-    logging: &Logging,
+    logging: &LoggingConfig,
     key: KeyName,
-) -> Result<(Arc<RequestContext>, Bucket), S3Error> {
+) -> Result<(Arc<RequestContext>, AuthorizedBucket), S3Error> {
     let name = logging.target.as_str();
-    let info = match gateway.present_bucket(&logging.target).await {
+    let info = match gateway.fetch_bucket_info(&logging.target).await {
         Err(CallError::Rejected(Rejection::NoSuchBucket)) => return Err(no_target(name)),
         found => found?,
     };
     if info.owner.id != source.owner.id {
         let message =
             "The owner for the bucket to be logged and the target bucket must be the same.";
-        return Err(unfit(name, message));
+        return Err(invalid_target(name, message));
     }
+
     let request = RequestContext::delivery(gateway, source, &logging.target, key);
-    let read = |bucket: Bucket| async move {
+    let read = |bucket: AuthorizedBucket| async move {
         let encryption = gateway.document(&bucket.info, &ENCRYPTION).await?;
         Ok::<_, CallError>((bucket, encryption))
     };
     let (target, encryption) = request.with_bucket(read).await?;
+
     if target.info.settings.lock.is_some_and(|lock| lock.default_retention.is_some()) {
-        return Err(unfit(
+        return Err(invalid_target(
             name,
             "The target bucket for logging must not have a default retention period",
         ));
     }
+
     let encryption = encryption.and_then(|document| {
         let root = xml::read(&document, "ServerSideEncryptionConfiguration", ELEMENTS_MAX).ok()?;
-        Wish::of_document(&root).ok()
+        RequestedEncryption::of_document(&root).ok()
     });
-    if let Some(Wish::Named { .. }) = encryption {
+    if let Some(RequestedEncryption::Named { .. }) = encryption {
         let message =
             "The target bucket for logging must not have a default encryption with aws:kms";
-        return Err(unfit(name, message));
+        return Err(invalid_target(name, message));
     }
+
     Ok((request, target))
 }

@@ -3,7 +3,7 @@
 //!
 //! Each kind of configuration has its own file and rows in the route table. OM stores its document
 //! without reading it (docs/design/0012). Most documents are XML that clients write and get back.
-//! Those are a [`Kind`]. The others use [`load`] and [`store`].
+//! Those are a [`XmlConfigKind`]. The others use [`load`] and [`store`].
 //!
 //! Kinds that are not implemented only have rows. Writing them answers 501. Reading them answers
 //! what AWS does for a bucket where they were never set. Infrastructure tools read all kinds on
@@ -32,12 +32,12 @@ use wire::names::BucketName;
 use wire::om::{ConfigKind, DeleteBucketConfig, GetBucketConfig, PutBucketConfig, Rejection};
 
 use crate::access::gateway::Gateway;
-use crate::access::permission::{Bucket, Interrupted};
+use crate::access::permission::{AttemptError, AuthorizedBucket};
 use crate::access::request::{RequestContext, detached};
-use crate::body::request_body::{Source, read_whole};
+use crate::body::request_body::{BodySource, read_whole};
 use crate::protocol::error::S3Error;
-use crate::protocol::response::{self, APPLICATION_XML, Outcome, Response};
-use crate::protocol::xml::{self, ELEMENTS_MAX, Element, XML_BYTES_MAX, XmlWriter};
+use crate::protocol::response::{self, APPLICATION_XML, HandlerResult, Response};
+use crate::protocol::xml::{self, ELEMENTS_MAX, XML_BYTES_MAX, XmlElement, XmlWriter};
 
 /// A kept document has fewer elements than this, since its body had at most `ELEMENTS_MAX`.
 const DOCUMENT_ELEMENTS_MAX: usize = ELEMENTS_MAX + 1;
@@ -46,24 +46,24 @@ const DOCUMENT_ELEMENTS_MAX: usize = ELEMENTS_MAX + 1;
 const DOCUMENT_BYTES_MAX: usize = 128 << 10;
 
 /// A kind of configuration that can be set.
-pub(crate) struct Kind {
+pub(crate) struct XmlConfigKind {
     /// Its name in OM's table.
     pub(crate) name: ConfigKind,
-    /// Code and message of the 404 answer while it is not set.
+    /// Code and message of the 404 response while it is not set.
     pub(crate) missing: (&'static str, &'static str),
     /// The root element of its document.
     pub(crate) root: &'static str,
     /// Checks a document from a client, and writes the form that is stored and later returned.
     /// Returns false if it sets nothing, so that the stored one is deleted.
-    pub(crate) write: fn(&Element, &mut XmlWriter) -> Result<bool, S3Error>,
-    /// The status of the answer to a successful write.
+    pub(crate) write: fn(&XmlElement, &mut XmlWriter) -> Result<bool, S3Error>,
+    /// The status of the response to a successful write.
     pub(crate) written: StatusCode,
 }
 
-impl Kind {
+impl XmlConfigKind {
     /// Checks a document from a client. Returns the form that is stored, or None if it sets
     /// nothing.
-    pub(crate) fn document(&self, given: &Element) -> Result<Option<ByteBuf>, S3Error> {
+    pub(crate) fn document(&self, given: &XmlElement) -> Result<Option<ByteBuf>, S3Error> {
         let mut document = XmlWriter::of(self.root);
         let sets_any = (self.write)(given, &mut document)?;
         document.close(self.root);
@@ -79,13 +79,13 @@ impl Kind {
 
     /// Returns the document of a bucket as it is now, whoever asks. For kinds that gateways decide
     /// by.
-    pub(crate) async fn present(
+    pub(crate) async fn fetch_current(
         &self,
         gateway: &Gateway,
         bucket: &BucketName,
-    ) -> Result<Option<Element>, CallError> {
+    ) -> Result<Option<XmlElement>, CallError> {
         let read = async || {
-            let info = gateway.present_bucket(bucket).await?;
+            let info = gateway.fetch_bucket_info(bucket).await?;
             gateway.document(&info, &self.name).await
         };
         let document = match read().await {
@@ -93,6 +93,7 @@ impl Kind {
             Err(CallError::Rejected(Rejection::StaleBucket(_))) => read().await?,
             document => document?,
         };
+
         // The document was checked when it was written.
         Ok(document
             .and_then(|document| xml::read(&document, self.root, DOCUMENT_ELEMENTS_MAX).ok()))
@@ -110,7 +111,8 @@ pub(crate) async fn load(
     if !bucket.info.settings.documents.contains(name) {
         return Err(not_set(&bucket, missing));
     }
-    let read = |bucket: Bucket| async move {
+
+    let read = |bucket: AuthorizedBucket| async move {
         let request = GetBucketConfig { bucket: bucket.reference, kind: name.clone() };
         context.gateway.session.call(request).await
     };
@@ -123,14 +125,14 @@ pub(crate) async fn load(
 pub(crate) async fn store(
     context: &Arc<RequestContext>,
     name: &'static ConfigKind,
-    decide: impl Fn(&Bucket) -> Result<Option<ByteBuf>, S3Error> + Send + Sync + 'static,
+    decide: impl Fn(&AuthorizedBucket) -> Result<Option<ByteBuf>, S3Error> + Send + Sync + 'static,
 ) -> Result<(), S3Error> {
-    let work = context.clone();
+    let task_context = context.clone();
     detached(async move {
-        let command = |bucket: Bucket| {
-            let (work, decide) = (&work, &decide);
+        let command = |bucket: AuthorizedBucket| {
+            let (task_context, decide) = (&task_context, &decide);
             async move {
-                let (session, reference) = (&work.gateway.session, &bucket.reference);
+                let (session, reference) = (&task_context.gateway.session, &bucket.reference);
                 let Some(document) = decide(&bucket)? else {
                     let make = |context| DeleteBucketConfig {
                         context,
@@ -139,6 +141,7 @@ pub(crate) async fn store(
                     };
                     return Ok(session.command(make).await?);
                 };
+
                 let make = |context| PutBucketConfig {
                     context,
                     bucket: reference.clone(),
@@ -148,35 +151,40 @@ pub(crate) async fn store(
                 Ok(session.command(make).await?)
             }
         };
-        let stored = work.with_bucket::<_, Interrupted, _>(command).await;
+        let stored = task_context.with_bucket::<_, AttemptError, _>(command).await;
+
         // The next request must already be decided by the new configuration.
-        let name = work.bucket_name()?;
-        work.gateway.buckets.forget(name);
+        let name = task_context.bucket_name()?;
+        task_context.gateway.buckets.forget(name);
         // The access log has the change too, and for that the bucket must be known.
-        let _ = work.gateway.present_bucket(name).await;
+        let _ = task_context.gateway.fetch_bucket_info(name).await;
         stored
     })
     .await
 }
 
-/// The 404 answer for a document that is not set, with this code and message.
-pub(crate) fn not_set(bucket: &Bucket, (code, message): (&'static str, &str)) -> S3Error {
+/// The 404 response for a document that is not set, with this code and message.
+pub(crate) fn not_set(bucket: &AuthorizedBucket, (code, message): (&'static str, &str)) -> S3Error {
     S3Error::not_found(code, message).with("BucketName", bucket.info.name.as_str())
 }
 
 /// Answers with the document of this kind.
-pub(crate) async fn get(context: &Arc<RequestContext>, _: Source, kind: &Kind) -> Outcome {
-    let mut answer = Response::new(load(context, &kind.name, kind.missing).await?.into());
-    answer.headers_mut().insert(CONTENT_TYPE, APPLICATION_XML);
-    Ok(answer)
+pub(crate) async fn get(
+    context: &Arc<RequestContext>,
+    _: BodySource,
+    kind: &XmlConfigKind,
+) -> HandlerResult {
+    let mut response = Response::new(load(context, &kind.name, kind.missing).await?.into());
+    response.headers_mut().insert(CONTENT_TYPE, APPLICATION_XML);
+    Ok(response)
 }
 
 /// Checks and stores a document of this kind.
 pub(crate) async fn put(
     context: &Arc<RequestContext>,
-    body: Source,
-    kind: &'static Kind,
-) -> Outcome {
+    body: BodySource,
+    kind: &'static XmlConfigKind,
+) -> HandlerResult {
     context.bucket().await?;
     let body = read_whole(context, body, XML_BYTES_MAX).await?;
     let document = kind.document(&xml::read(&body, kind.root, ELEMENTS_MAX)?)?;
@@ -187,9 +195,9 @@ pub(crate) async fn put(
 /// Deletes the document of this kind. Succeeds also if there is none.
 pub(crate) async fn delete(
     context: &Arc<RequestContext>,
-    _: Source,
-    kind: &'static Kind,
-) -> Outcome {
+    _: BodySource,
+    kind: &'static XmlConfigKind,
+) -> HandlerResult {
     store(context, &kind.name, |_| Ok(None)).await?;
     Ok(response::empty(StatusCode::NO_CONTENT))
 }
@@ -197,20 +205,20 @@ pub(crate) async fn delete(
 /// Answers 404 with the code and message of a kind that cannot be set yet.
 pub(crate) async fn missing(
     context: &Arc<RequestContext>,
-    _: Source,
+    _: BodySource,
     code: &'static str,
     message: &str,
-) -> Outcome {
+) -> HandlerResult {
     Err(not_set(&context.fresh_bucket().await?, (code, message)))
 }
 
 /// Answers 200 with the default document of a kind that cannot be set yet.
 pub(crate) async fn default(
     context: &Arc<RequestContext>,
-    _: Source,
+    _: BodySource,
     root: &str,
     content: &str,
-) -> Outcome {
+) -> HandlerResult {
     context.fresh_bucket().await?;
     let mut xml = XmlWriter::of(root);
     xml.raw(content);

@@ -8,16 +8,16 @@ use client::service::CallError;
 use http::StatusCode;
 use wire::om::SetObjectLock;
 
-use crate::access::permission::Bucket;
+use crate::access::permission::AuthorizedBucket;
 use crate::access::request::{RequestContext, detached};
-use crate::body::request_body::{Source, read_whole};
+use crate::body::request_body::{BodySource, read_whole};
 use crate::protocol::error::S3Error;
 use crate::protocol::lock;
-use crate::protocol::response::{self, Outcome};
+use crate::protocol::response::{self, HandlerResult};
 use crate::protocol::xml::{self, ELEMENTS_MAX, XML_BYTES_MAX};
 
 /// Answers the object lock of a bucket with its default retention.
-pub(crate) async fn get(context: &Arc<RequestContext>, _: Source) -> Outcome {
+pub(crate) async fn get(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
     let bucket = context.fresh_bucket().await?;
     match &bucket.info.settings.lock {
         Some(lock) => Ok(response::xml(lock::write_configuration(lock))),
@@ -30,23 +30,25 @@ pub(crate) async fn get(context: &Arc<RequestContext>, _: Source) -> Outcome {
 }
 
 /// Gives a versioned bucket an object lock, or changes its default retention.
-pub(crate) async fn put(context: &Arc<RequestContext>, body: Source) -> Outcome {
+pub(crate) async fn put(context: &Arc<RequestContext>, body: BodySource) -> HandlerResult {
     context.bucket().await?;
     let body = read_whole(context, body, XML_BYTES_MAX).await?;
     let lock =
         lock::read_configuration(&xml::read(&body, "ObjectLockConfiguration", ELEMENTS_MAX)?)?;
-    let work = context.clone();
+
+    let task_context = context.clone();
     detached(async move {
-        let command = |bucket: Bucket| {
-            let work = &work;
+        let command = |bucket: AuthorizedBucket| {
+            let task_context = &task_context;
             async move {
                 let make =
                     |context| SetObjectLock { context, bucket: bucket.reference.clone(), lock };
-                work.gateway.session.command(make).await
+                task_context.gateway.session.command(make).await
             }
         };
-        work.with_bucket::<_, CallError, _>(command).await
+        task_context.with_bucket::<_, CallError, _>(command).await
     })
     .await?;
+
     Ok(response::empty(StatusCode::OK))
 }

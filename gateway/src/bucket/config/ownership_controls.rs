@@ -11,15 +11,15 @@ use http::StatusCode;
 use serde_bytes::ByteBuf;
 use wire::message_pack;
 
-use crate::access::permission::Bucket;
+use crate::access::permission::AuthorizedBucket;
 use crate::access::request::RequestContext;
 use crate::access::rules::OWNERSHIP;
-use crate::body::request_body::{Source, read_whole};
+use crate::body::request_body::{BodySource, read_whole};
 use crate::bucket::config;
 use crate::protocol::acl;
 use crate::protocol::error::S3Error;
-use crate::protocol::response::{self, Outcome};
-use crate::protocol::xml::{self, ELEMENTS_MAX, Element, XML_BYTES_MAX, XmlWriter};
+use crate::protocol::response::{self, HandlerResult};
+use crate::protocol::xml::{self, ELEMENTS_MAX, XML_BYTES_MAX, XmlElement, XmlWriter};
 
 const ROOT: &str = "OwnershipControls";
 const MISSING: (&str, &str) =
@@ -31,7 +31,7 @@ pub(crate) fn document(ownership: Option<Ownership>) -> ByteBuf {
 }
 
 /// GetBucketOwnershipControls.
-pub(crate) async fn get(context: &Arc<RequestContext>, _: Source) -> Outcome {
+pub(crate) async fn get(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
     let bucket = context.fresh_bucket().await?;
     let ownership = bucket.rules.ownership.ok_or_else(|| config::not_set(&bucket, MISSING))?;
     let mut xml = XmlWriter::of(ROOT);
@@ -43,18 +43,19 @@ pub(crate) async fn get(context: &Arc<RequestContext>, _: Source) -> Outcome {
 }
 
 /// PutBucketOwnershipControls. A bucket whose ACL grants something to others must keep its ACLs.
-pub(crate) async fn put(context: &Arc<RequestContext>, body: Source) -> Outcome {
+pub(crate) async fn put(context: &Arc<RequestContext>, body: BodySource) -> HandlerResult {
     context.fresh_bucket().await?;
     let body = read_whole(context, body, XML_BYTES_MAX).await?;
     let ownership = read(&xml::read(&body, ROOT, ELEMENTS_MAX)?)?;
-    let decide = move |bucket: &Bucket| {
+
+    let decide = move |bucket: &AuthorizedBucket| {
         let is_shared = bucket
             .rules
             .acl
             .as_ref()
             .is_some_and(|acl| !acl::is_only_for(acl, &bucket.info.owner.id));
         if ownership == Ownership::BucketOwnerEnforced && is_shared {
-            return Err(acl::not_with_ownership());
+            return Err(acl::acl_conflicts_with_ownership());
         }
         Ok(Some(document(Some(ownership))))
     };
@@ -64,12 +65,12 @@ pub(crate) async fn put(context: &Arc<RequestContext>, body: Source) -> Outcome 
 
 /// DeleteBucketOwnershipControls. The document remains and says that there are none, because a
 /// bucket without one has those of a new bucket.
-pub(crate) async fn delete(context: &Arc<RequestContext>, _: Source) -> Outcome {
+pub(crate) async fn delete(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
     config::store(context, &OWNERSHIP, |_| Ok(Some(document(None)))).await?;
     Ok(response::empty(StatusCode::NO_CONTENT))
 }
 
-fn read(root: &Element) -> Result<Ownership, S3Error> {
+fn read(root: &XmlElement) -> Result<Ownership, S3Error> {
     let [rule] = root.children.as_slice() else { return Err(root.needs("one Rule")) };
     let name = rule
         .child_text("ObjectOwnership")
@@ -94,6 +95,7 @@ mod tests {
                 .map_err(|error| error.code)
         };
         let rule = |name: &str| format!("<Rule><ObjectOwnership>{name}</ObjectOwnership></Rule>");
+
         for ownership in [
             Ownership::BucketOwnerEnforced,
             Ownership::BucketOwnerPreferred,
@@ -101,6 +103,7 @@ mod tests {
         ] {
             assert_eq!(of(&rule(acl::ownership_name(ownership))), Ok(ownership));
         }
+
         for bad in ["", "<Rule/>", &rule(""), &rule("Nobody"), &rule("ObjectWriter").repeat(2)] {
             assert_eq!(of(bad), Err("MalformedXML"), "{bad}");
         }

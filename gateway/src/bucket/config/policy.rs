@@ -10,29 +10,29 @@ use http::header::{CONTENT_TYPE, HeaderValue};
 use serde_bytes::ByteBuf;
 use wire::om::{UserId, UserName};
 
-use crate::access::permission::Bucket;
+use crate::access::permission::AuthorizedBucket;
 use crate::access::request::RequestContext;
 use crate::access::rules::POLICY;
-use crate::body::request_body::{Source, read_whole};
+use crate::body::request_body::{BodySource, read_whole};
 use crate::bucket::config;
 use crate::protocol::error::S3Error;
-use crate::protocol::response::{self, Outcome, Response};
+use crate::protocol::response::{self, HandlerResult, Response};
 use crate::protocol::xml::XmlWriter;
 
 const MISSING: (&str, &str) = ("NoSuchBucketPolicy", "The bucket policy does not exist");
 /// Maximum size of a body in bytes. The largest policy has 20 KiB. With this limit, a policy that
-/// is a little larger gets AWS's answer.
+/// is a little larger gets AWS's response.
 const BODY_BYTES_MAX: usize = 64 << 10;
 
 /// Answers with the policy as the client wrote it.
-pub(crate) async fn get(context: &Arc<RequestContext>, _: Source) -> Outcome {
-    let mut answer = Response::new(config::load(context, &POLICY, MISSING).await?.into());
-    answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    Ok(answer)
+pub(crate) async fn get(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
+    let mut response = Response::new(config::load(context, &POLICY, MISSING).await?.into());
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    Ok(response)
 }
 
 /// Checks and stores a policy.
-pub(crate) async fn put(context: &Arc<RequestContext>, body: Source) -> Outcome {
+pub(crate) async fn put(context: &Arc<RequestContext>, body: BodySource) -> HandlerResult {
     let info = context.fresh_bucket().await?.info;
     let body = read_whole(context, body, BODY_BYTES_MAX).await?;
 
@@ -52,7 +52,7 @@ pub(crate) async fn put(context: &Arc<RequestContext>, body: Source) -> Outcome 
 
     check_users(context, &policy).await?;
     let (is_public, document) = (policy.is_public(), ByteBuf::from(body.to_vec()));
-    let decide = move |bucket: &Bucket| {
+    let decide = move |bucket: &AuthorizedBucket| {
         if is_public && bucket.rules.block().block_public_policy {
             return Err(S3Error::blocked("public policies", "BlockPublicPolicy"));
         }
@@ -76,13 +76,13 @@ async fn check_users(context: &RequestContext, policy: &Policy) -> Result<(), S3
 }
 
 /// Deletes the policy. Succeeds also if there is none.
-pub(crate) async fn delete(context: &Arc<RequestContext>, _: Source) -> Outcome {
+pub(crate) async fn delete(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
     config::store(context, &POLICY, |_| Ok(None)).await?;
     Ok(response::empty(StatusCode::NO_CONTENT))
 }
 
 /// Answers whether the policy is public.
-pub(crate) async fn get_status(context: &Arc<RequestContext>, _: Source) -> Outcome {
+pub(crate) async fn get_status(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
     let bucket = context.fresh_bucket().await?;
     let policy = bucket.rules.policy.as_ref().ok_or_else(|| config::not_set(&bucket, MISSING))?;
     let mut xml = XmlWriter::of("PolicyStatus");

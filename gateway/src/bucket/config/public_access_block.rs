@@ -11,11 +11,11 @@ use wire::message_pack;
 
 use crate::access::request::RequestContext;
 use crate::access::rules::PUBLIC_ACCESS_BLOCK;
-use crate::body::request_body::{Source, read_whole};
+use crate::body::request_body::{BodySource, read_whole};
 use crate::bucket::config;
 use crate::protocol::error::S3Error;
-use crate::protocol::response::{self, Outcome};
-use crate::protocol::xml::{self, ELEMENTS_MAX, Element, XML_BYTES_MAX, XmlWriter};
+use crate::protocol::response::{self, HandlerResult};
+use crate::protocol::xml::{self, ELEMENTS_MAX, XML_BYTES_MAX, XmlElement, XmlWriter};
 
 const ROOT: &str = "PublicAccessBlockConfiguration";
 const MISSING: (&str, &str) =
@@ -27,9 +27,10 @@ pub(crate) fn document(block: Option<PublicAccessBlock>) -> ByteBuf {
 }
 
 /// GetPublicAccessBlock.
-pub(crate) async fn get(context: &Arc<RequestContext>, _: Source) -> Outcome {
+pub(crate) async fn get(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
     let bucket = context.fresh_bucket().await?;
     let block = bucket.rules.block.ok_or_else(|| config::not_set(&bucket, MISSING))?;
+
     let mut xml = XmlWriter::of(ROOT);
     xml.boolean("BlockPublicAcls", block.block_public_acls);
     xml.boolean("IgnorePublicAcls", block.ignore_public_acls);
@@ -40,7 +41,7 @@ pub(crate) async fn get(context: &Arc<RequestContext>, _: Source) -> Outcome {
 }
 
 /// PutPublicAccessBlock.
-pub(crate) async fn put(context: &Arc<RequestContext>, body: Source) -> Outcome {
+pub(crate) async fn put(context: &Arc<RequestContext>, body: BodySource) -> HandlerResult {
     context.bucket().await?;
     let body = read_whole(context, body, XML_BYTES_MAX).await?;
     let block = read(&xml::read(&body, ROOT, ELEMENTS_MAX)?)?;
@@ -50,13 +51,13 @@ pub(crate) async fn put(context: &Arc<RequestContext>, body: Source) -> Outcome 
 
 /// DeletePublicAccessBlock. The document remains and says that nothing is blocked, because a bucket
 /// without one has the block of a new bucket.
-pub(crate) async fn delete(context: &Arc<RequestContext>, _: Source) -> Outcome {
+pub(crate) async fn delete(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
     config::store(context, &PUBLIC_ACCESS_BLOCK, |_| Ok(Some(document(None)))).await?;
     Ok(response::empty(StatusCode::NO_CONTENT))
 }
 
 /// Reads the four settings. Those that are missing are off.
-fn read(root: &Element) -> Result<PublicAccessBlock, S3Error> {
+fn read(root: &XmlElement) -> Result<PublicAccessBlock, S3Error> {
     let mut block = PublicAccessBlock::default();
     for element in &root.children {
         let setting = match element.name.as_str() {
@@ -86,6 +87,7 @@ mod tests {
             read(&xml::read(body.as_bytes(), ROOT, ELEMENTS_MAX).unwrap())
                 .map_err(|error| error.code)
         };
+
         assert_eq!(of(""), Ok(PublicAccessBlock::default()));
         let two =
             "<BlockPublicPolicy>TRUE</BlockPublicPolicy><IgnorePublicAcls>false</IgnorePublicAcls>";
@@ -93,6 +95,7 @@ mod tests {
             of(two),
             Ok(PublicAccessBlock { block_public_policy: true, ..Default::default() })
         );
+
         for bad in [
             "<BlockPublicAcls/>",
             "<BlockPublicAcls>yes</BlockPublicAcls>",

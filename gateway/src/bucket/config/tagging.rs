@@ -5,16 +5,16 @@
 use http::StatusCode;
 use wire::om::ConfigKind;
 
-use crate::bucket::config::Kind;
+use crate::bucket::config::XmlConfigKind;
 use crate::protocol::error::S3Error;
 use crate::protocol::tags;
-use crate::protocol::xml::{Element, XmlWriter};
+use crate::protocol::xml::{XmlElement, XmlWriter};
 
 /// Maximum number of tags of a bucket, as on AWS.
 const TAGS_MAX: usize = 50;
 
 /// `?tagging` of a bucket.
-pub(crate) static TAGGING: Kind = Kind {
+pub(crate) static TAGGING: XmlConfigKind = XmlConfigKind {
     name: ConfigKind::from_static("tagging"),
     missing: ("NoSuchTagSet", "The TagSet does not exist"),
     root: "Tagging",
@@ -22,7 +22,7 @@ pub(crate) static TAGGING: Kind = Kind {
     written: StatusCode::NO_CONTENT,
 };
 
-fn write(root: &Element, out: &mut XmlWriter) -> Result<bool, S3Error> {
+fn write(root: &XmlElement, out: &mut XmlWriter) -> Result<bool, S3Error> {
     let tags = tags::read(root)?;
     if tags.len() > TAGS_MAX {
         let message = format!("Bucket tag count cannot be greater than {TAGS_MAX}");

@@ -9,15 +9,15 @@ use http::StatusCode;
 use wire::om::SetBucketVersioning;
 use wire::version_id::VersionIdKey;
 
-use crate::access::permission::Bucket;
+use crate::access::permission::AuthorizedBucket;
 use crate::access::request::{RequestContext, detached};
-use crate::body::request_body::{Source, read_whole};
+use crate::body::request_body::{BodySource, read_whole};
 use crate::protocol::error::S3Error;
-use crate::protocol::response::{self, Outcome};
+use crate::protocol::response::{self, HandlerResult};
 use crate::protocol::xml::{self, ELEMENTS_MAX, XML_BYTES_MAX, XmlWriter};
 
 /// Answers whether versioning is enabled or suspended, or nothing if it was never set.
-pub(crate) async fn get(context: &Arc<RequestContext>, _: Source) -> Outcome {
+pub(crate) async fn get(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
     let bucket = context.fresh_bucket().await?;
     let mut xml = XmlWriter::of("VersioningConfiguration");
     if let Some(versioning) = bucket.info.settings.versioning {
@@ -28,15 +28,16 @@ pub(crate) async fn get(context: &Arc<RequestContext>, _: Source) -> Outcome {
 }
 
 /// Enables or suspends versioning.
-pub(crate) async fn put(context: &Arc<RequestContext>, body: Source) -> Outcome {
+pub(crate) async fn put(context: &Arc<RequestContext>, body: BodySource) -> HandlerResult {
     context.bucket().await?;
     let body = read_whole(context, body, XML_BYTES_MAX).await?;
     let is_enabled = read_status(&body)?;
+
     let id_key = VersionIdKey::random();
-    let work = context.clone();
+    let task_context = context.clone();
     detached(async move {
-        let command = |bucket: Bucket| {
-            let work = &work;
+        let command = |bucket: AuthorizedBucket| {
+            let task_context = &task_context;
             async move {
                 let make = |context| SetBucketVersioning {
                     context,
@@ -44,10 +45,10 @@ pub(crate) async fn put(context: &Arc<RequestContext>, body: Source) -> Outcome 
                     is_enabled,
                     id_key,
                 };
-                work.gateway.session.command(make).await
+                task_context.gateway.session.command(make).await
             }
         };
-        work.with_bucket::<_, CallError, _>(command).await
+        task_context.with_bucket::<_, CallError, _>(command).await
     })
     .await
     .map_err(|error| match error.code {
@@ -59,6 +60,7 @@ pub(crate) async fn put(context: &Arc<RequestContext>, body: Source) -> Outcome 
         ),
         _ => error,
     })?;
+
     Ok(response::empty(StatusCode::OK))
 }
 
@@ -69,6 +71,7 @@ fn read_status(body: &[u8]) -> Result<bool, S3Error> {
         Some("Enabled") => return Err(S3Error::not_implemented("MFA delete")),
         Some(_) => return Err(S3Error::malformed_xml("MfaDelete must be Enabled or Disabled")),
     }
+
     match root.child_text("Status") {
         Some("Enabled") => Ok(true),
         Some("Suspended") => Ok(false),
@@ -90,6 +93,7 @@ mod tests {
             let body = format!("<VersioningConfiguration>{inner}</VersioningConfiguration>");
             read_status(body.as_bytes()).map_err(|error| error.code)
         };
+
         assert_eq!(read("<Status>Enabled</Status><MfaDelete>Disabled</MfaDelete>"), Ok(true));
         assert_eq!(read("<Status>Suspended</Status>"), Ok(false));
         for (inner, code) in [

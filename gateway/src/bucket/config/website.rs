@@ -9,13 +9,13 @@ use wire::names::BucketName;
 use wire::om::ConfigKind;
 
 use crate::access::gateway::Gateway;
-use crate::bucket::config::Kind;
+use crate::bucket::config::XmlConfigKind;
 use crate::protocol::error::S3Error;
 use crate::protocol::website::{self, Website};
-use crate::protocol::xml::{Element, XmlWriter};
+use crate::protocol::xml::{XmlElement, XmlWriter};
 
 /// `?website` of a bucket.
-pub(crate) static WEBSITE: Kind = Kind {
+pub(crate) static WEBSITE: XmlConfigKind = XmlConfigKind {
     name: ConfigKind::from_static("website"),
     missing: (
         "NoSuchWebsiteConfiguration",
@@ -26,16 +26,16 @@ pub(crate) static WEBSITE: Kind = Kind {
     written: StatusCode::OK,
 };
 
-fn write(root: &Element, out: &mut XmlWriter) -> Result<bool, S3Error> {
+fn write(root: &XmlElement, out: &mut XmlWriter) -> Result<bool, S3Error> {
     website::write(&website::read(root)?, out);
     Ok(true)
 }
 
 /// Returns the bucket's website as it is now, or None if it has none.
-pub(crate) async fn present(
+pub(crate) async fn fetch_current(
     gateway: &Gateway,
     bucket: &BucketName,
 ) -> Result<Option<Website>, CallError> {
-    let document = WEBSITE.present(gateway, bucket).await?;
+    let document = WEBSITE.fetch_current(gateway, bucket).await?;
     Ok(document.and_then(|document| website::read(&document).ok()))
 }

@@ -15,7 +15,7 @@ use crate::protocol::website::error_page;
 use crate::service::exchange::Exchange;
 use crate::service::layers::HttpService;
 use crate::service::layers::host::WebsiteBucket;
-use crate::service::reply::Reply;
+use crate::service::reply::OperationResponse;
 
 pub(crate) fn layer(inner: impl HttpService) -> impl HttpService {
     service_fn(move |request: Request| {
@@ -28,7 +28,7 @@ pub(crate) fn layer(inner: impl HttpService) -> impl HttpService {
             }
 
             // A response without an error can still have refused some of the request's objects.
-            exchange.progress().denial = response.extensions_mut().remove();
+            exchange.state().denial = response.extensions_mut().remove();
             response
         })
     })
@@ -36,9 +36,9 @@ pub(crate) fn layer(inner: impl HttpService) -> impl HttpService {
 
 fn render(exchange: &Exchange, mut error: S3Error, is_website: bool) -> Response {
     log(exchange, &error);
-    exchange.progress().error = Some(error.code);
+    exchange.state().error = Some(error.code);
     if error.status == StatusCode::FORBIDDEN {
-        exchange.progress().denial = Some(error.take_denial());
+        exchange.state().denial = Some(error.take_denial());
     }
 
     let response = if is_website {
@@ -46,7 +46,7 @@ fn render(exchange: &Exchange, mut error: S3Error, is_website: bool) -> Response
     } else {
         response::error(&error, &exchange.method, exchange.uri.path(), exchange.id)
     };
-    Reply(response).into_response()
+    OperationResponse(response).into_response()
 }
 
 fn log(exchange: &Exchange, error: &S3Error) {

@@ -23,13 +23,13 @@ pub(crate) async fn resolve(request: Request, next: Next) -> Response {
     let (mut parts, body) = request.into_parts();
     let gateway = &Exchange::of(&parts.extensions).gateway;
 
-    let mut settled = head::settle_host(&mut parts);
+    let mut resolved = head::normalize_host(&mut parts);
     if let Some(bucket) = bucket_of_host(&parts.headers, &gateway.config.website_domains) {
         parts.extensions.insert(WebsiteBucket(bucket));
-    } else if settled.is_ok() {
-        settled = localhost::settle(gateway, &mut parts).await;
+    } else if resolved.is_ok() {
+        resolved = localhost::resolve_bucket(gateway, &mut parts).await;
     }
-    if let Err(error) = settled {
+    if let Err(error) = resolved {
         parts.extensions.insert(InvalidHost(error));
     }
 

@@ -13,7 +13,7 @@ use futures_util::TryFutureExt;
 use http::StatusCode;
 use tower::service_fn;
 
-use crate::logs::activity::Answered;
+use crate::logs::activity::CompletedRequest;
 use crate::protocol::response;
 use crate::service::bucket_records;
 use crate::service::exchange::Exchange;
@@ -38,25 +38,25 @@ impl LogGuard {
         let exchange = &self.0;
         let Exchange { gateway, connection, method, .. } = exchange.as_ref();
         // This leaves nothing for `drop` to log.
-        let progress = std::mem::take(&mut *exchange.progress());
+        let state = std::mem::take(&mut *exchange.state());
         let status = response.status();
-        let answered = Answered {
+        let completed = CompletedRequest {
             id: exchange.id,
             method: method.clone(),
-            about: progress.about,
+            summary: state.summary,
             address: connection.address,
             is_for_page: connection.is_console && method.is_safe() && !status.is_server_error(),
             answered_ms: wire::clock::now_ms(),
             took_us: exchange.elapsed_ns() / 1000,
             status,
-            error: progress.error,
-            denial: progress.denial,
+            error: state.error,
+            denial: state.denial,
             bytes_in: exchange.bytes_in.load(Ordering::Relaxed),
             bytes_out: response.body().size_hint().exact().unwrap_or_default(),
         };
 
-        let records = progress.records.or_else(|| {
-            let (context, route) = progress.running?;
+        let records = state.records.or_else(|| {
+            let (context, route) = state.running?;
             Some(bucket_records::collect(
                 &context,
                 || route.log_name(),
@@ -64,7 +64,7 @@ impl LogGuard {
             ))
         });
         if let Some(records) = records {
-            let had_body = answered.bytes_in > 0;
+            let had_body = completed.bytes_in > 0;
             bucket_records::log(
                 gateway,
                 response.body_mut(),
@@ -76,17 +76,17 @@ impl LogGuard {
         }
 
         if let Some(log) = &gateway.config.access_log {
-            log.add(&answered.to_wire());
+            log.add(&completed.to_wire());
         }
-        gateway.memory.add(answered);
+        gateway.activity_log.add(completed);
     }
 }
 
 impl Drop for LogGuard {
     fn drop(&mut self) {
-        let progress = self.0.progress();
-        let is_unlogged = progress.running.is_some() || progress.records.is_some();
-        drop(progress);
+        let state = self.0.state();
+        let is_unlogged = state.running.is_some() || state.records.is_some();
+        drop(state);
 
         if is_unlogged {
             // HTTP has no status for this, so the logs get that of nginx.

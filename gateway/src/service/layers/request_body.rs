@@ -29,7 +29,7 @@ use crate::service::layers::HttpService;
 const DRAIN_BYTES: u64 = 16 << 20;
 /// After an error, the rest of the body is read for at most this long. Then the connection is
 /// closed.
-const DRAIN_TIME: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) fn layer(inner: impl HttpService) -> impl HttpService {
     service_fn(move |mut request: Request| {
@@ -100,7 +100,7 @@ impl Drop for DrainingBody {
             !self.expects_continue || self.exchange.is_body_polled.load(Ordering::Acquire);
         if is_sending && !self.is_end_stream() && tokio::runtime::Handle::try_current().is_ok() {
             let rest = std::mem::take(&mut self.body);
-            platform::task::spawn(tokio::time::timeout(DRAIN_TIME, drain(rest)));
+            platform::task::spawn(tokio::time::timeout(DRAIN_TIMEOUT, drain(rest)));
         }
     }
 }

@@ -8,14 +8,14 @@ use tower::service_fn;
 use tracing::Instrument;
 
 use crate::access::gateway::Gateway;
-use crate::access::request::Connection;
+use crate::access::request::ConnectionInfo;
 use crate::protocol::response;
 use crate::service::exchange::Exchange;
 use crate::service::layers::HttpService;
 
 pub(crate) fn layer(gateway: Arc<Gateway>, inner: impl HttpService) -> impl HttpService {
     service_fn(move |mut request: Request| {
-        let connection = request.extensions_mut().remove::<Connection>().unwrap_or_default();
+        let connection = request.extensions_mut().remove::<ConnectionInfo>().unwrap_or_default();
         let exchange = Arc::new(Exchange::new(gateway.clone(), &request, connection));
         let id = exchange.id;
         request.extensions_mut().insert(exchange);

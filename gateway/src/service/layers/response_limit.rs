@@ -10,7 +10,7 @@ use axum::response::Response;
 use futures_util::TryFutureExt;
 use tower::service_fn;
 
-use crate::limits::budget::{Grant, guarded};
+use crate::limits::budget::{BudgetGrant, guarded};
 use crate::limits::payer::Payer;
 use crate::protocol::error::{S3Error, clip};
 use crate::protocol::response;
@@ -25,7 +25,7 @@ pub(crate) fn layer(inner: impl HttpService) -> impl HttpService {
         inner.handle(request).map_ok(move |mut response| {
             let Err(error) = charge(&exchange, &mut response) else { return response };
 
-            exchange.progress().error = Some(error.code);
+            exchange.state().error = Some(error.code);
             let resource = clip(exchange.uri.path());
             response::error(&error, &exchange.method, &resource, exchange.id).map(Body::new)
         })
@@ -33,7 +33,7 @@ pub(crate) fn layer(inner: impl HttpService) -> impl HttpService {
 }
 
 fn charge(exchange: &Exchange, response: &mut Response) -> Result<(), S3Error> {
-    let held = response.extensions_mut().remove::<Arc<Grant>>();
+    let held = response.extensions_mut().remove::<Arc<BudgetGrant>>();
     let Some(LargeBody(bytes)) = response.extensions_mut().remove() else { return Ok(()) };
 
     let charged = match held {
@@ -41,8 +41,8 @@ fn charge(exchange: &Exchange, response: &mut Response) -> Result<(), S3Error> {
         Some(grant) if grant.amount >= bytes.len() => guarded(bytes, grant),
         too_small => {
             drop(too_small);
-            let payer = exchange.progress().payer.take();
-            let payer = payer.unwrap_or_else(|| Payer::stranger(exchange.connection.address));
+            let payer = exchange.state().payer.take();
+            let payer = payer.unwrap_or_else(|| Payer::anonymous(exchange.connection.address));
             let charged = exchange.gateway.document_memory.try_charge(&payer, bytes);
             charged.ok_or_else(|| S3Error::slow_down("too many answers have not been read yet"))?
         }

@@ -47,7 +47,7 @@ pub(crate) async fn gateway() -> (Arc<Gateway>, Arc<TestOm>) {
 }
 
 pub(crate) async fn verdict(gateway: &Arc<Gateway>, method: &str, uri: &str) -> String {
-    Call::new(method, uri).send(gateway).await.verdict()
+    TestRequest::new(method, uri).send(gateway).await.verdict()
 }
 
 pub(crate) async fn with_bucket() -> (Arc<Gateway>, Arc<TestOm>) {
@@ -57,9 +57,9 @@ pub(crate) async fn with_bucket() -> (Arc<Gateway>, Arc<TestOm>) {
     (gateway, om)
 }
 
-pub(crate) fn put<'a>(uri: &'a str, body: &'a [u8]) -> Call<'a> {
+pub(crate) fn put<'a>(uri: &'a str, body: &'a [u8]) -> TestRequest<'a> {
     let length = if body.is_empty() { "0" } else { "5" };
-    Call::new("PUT", uri).body(body).header("content-length", length)
+    TestRequest::new("PUT", uri).body(body).header("content-length", length)
 }
 
 /// Lets a gateway listen on a socket.
@@ -87,15 +87,15 @@ pub(crate) async fn read_until(stream: &mut TcpStream, end: &str) -> String {
     String::from_utf8(seen).unwrap()
 }
 
-/// An answer that has been read to its end.
+/// A response that has been read to its end.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct TestResponse {
     pub(crate) status: StatusCode,
     pub(crate) headers: HeaderMap,
     pub(crate) body: String,
 }
 
-impl Answer {
+impl TestResponse {
     /// Returns the text of the first element with this name.
     pub(crate) fn element(&self, name: &str) -> Option<&str> {
         let (_, rest) = self.body.split_once(&format!("<{name}>"))?;
@@ -132,7 +132,7 @@ pub(crate) enum Signing {
 
 /// A request to send.
 #[derive(Debug, Clone)]
-pub(crate) struct Call<'a> {
+pub(crate) struct TestRequest<'a> {
     pub(crate) method: &'a str,
     pub(crate) uri: &'a str,
     pub(crate) headers: Vec<(&'a str, &'a str)>,
@@ -146,7 +146,7 @@ pub(crate) struct Call<'a> {
     pub(crate) payload: Option<&'a str>,
 }
 
-impl<'a> Call<'a> {
+impl<'a> TestRequest<'a> {
     /// A request of the first user with a signature in its header.
     pub(crate) fn new(method: &'a str, uri: &'a str) -> Self {
         Self {
@@ -183,18 +183,22 @@ impl<'a> Call<'a> {
         self
     }
 
-    /// Sends the request and reads the answer.
-    pub(crate) async fn send(&self, gateway: &Arc<Gateway>) -> Answer {
+    /// Sends the request and reads the response.
+    pub(crate) async fn send(&self, gateway: &Arc<Gateway>) -> TestResponse {
         self.send_as(self.request(), gateway).await
     }
 
     /// Sends the body with another head, as somebody might do who has seen a signed request.
-    pub(crate) async fn send_as(&self, request: Request<()>, gateway: &Arc<Gateway>) -> Answer {
+    pub(crate) async fn send_as(
+        &self,
+        request: Request<()>,
+        gateway: &Arc<Gateway>,
+    ) -> TestResponse {
         let request = request.map(|()| self.body.to_vec().into());
         let Ok(response) = service::new(gateway.clone()).oneshot(request).await;
         let (head, body) = response.into_parts();
         let body = body.collect().await.unwrap().to_bytes();
-        Answer {
+        TestResponse {
             status: head.status,
             headers: head.headers,
             body: String::from_utf8(body.to_vec()).unwrap(),
@@ -221,6 +225,7 @@ impl<'a> Call<'a> {
             (None, Signing::Presigned) => "UNSIGNED-PAYLOAD".to_owned(),
             (None, _) => hex::encode(Sha256::digest(self.body)),
         };
+
         let mut headers: Vec<(String, String)> = self
             .headers
             .iter()
@@ -228,6 +233,7 @@ impl<'a> Call<'a> {
             .collect();
         headers.push(("host".to_owned(), host.to_owned()));
         let scope = format!("{}/us-east-1/{}/aws4_request", &date[..8], self.service);
+
         let mut uri = self.uri.to_owned();
         match self.signing {
             Signing::Header => {
@@ -249,7 +255,8 @@ impl<'a> Call<'a> {
                 names.sort_unstable();
                 let glue = if uri.contains('?') { '&' } else { '?' };
                 uri += &format!(
-                    "{glue}X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential={}%2F{}&X-Amz-Date={date}&X-Amz-Expires=60&X-Amz-SignedHeaders={}",
+                    "{glue}X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential={}%2F{}&\
+                     X-Amz-Date={date}&X-Amz-Expires=60&X-Amz-SignedHeaders={}",
                     self.access_key,
                     scope.replace('/', "%2F"),
                     names.join("%3B"),
@@ -267,6 +274,7 @@ impl<'a> Call<'a> {
                     "{glue}AWSAccessKeyId={}&Expires={expires}&Signature=",
                     self.access_key
                 );
+
                 let unsigned = build(self.method, &format!("{uri}x"), &headers).into_parts().0;
                 let presented = auth::parse(
                     &unsigned,
@@ -292,6 +300,7 @@ impl<'a> Call<'a> {
                 }
             }
         }
+
         build(self.method, &uri, &headers)
     }
 
@@ -311,6 +320,7 @@ impl<'a> Call<'a> {
             .map(|pair| if pair.contains('=') { pair.to_owned() } else { format!("{pair}=") })
             .collect();
         pairs.sort_by(|one, other| one.split_once('=').cmp(&other.split_once('=')));
+
         let mut sorted = headers.to_vec();
         sorted.sort();
         let lines: String =
@@ -318,6 +328,7 @@ impl<'a> Call<'a> {
         let names = sorted.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(";");
         let canonical =
             format!("{}\n{path}\n{}\n{lines}\n{names}\n{hash}", self.method, pairs.join("&"));
+
         let string = format!(
             "AWS4-HMAC-SHA256\n{date}\n{scope}\n{}",
             hex::encode(Sha256::digest(canonical))

@@ -35,11 +35,11 @@ const DISK_BYTES: u64 = 16 << 30;
 pub(crate) struct TestOm {
     om: Arc<Om>,
     session: Arc<Session>,
-    notes: Mutex<Notes>,
+    state: Mutex<TestOmState>,
 }
 
 #[derive(Default)]
-struct Notes {
+struct TestOmState {
     calls: Vec<&'static str>,
     commits: Vec<CommitKey>,
     requests: Vec<String>,
@@ -65,8 +65,9 @@ impl TestOm {
         };
         let om = Om::open(config, Arc::new(GrantingScm)).await.unwrap();
         om.wait_ready().await.unwrap();
+
         let session = Session::open(om.clone()).await.unwrap();
-        let om = Arc::new(Self { om, session, notes: Mutex::default() });
+        let om = Arc::new(Self { om, session, state: Mutex::default() });
         for access_key in [MAIN, ALT] {
             om.give_access_key(access_key, access_key).await;
         }
@@ -85,27 +86,27 @@ impl TestOm {
 
     /// Returns the names of all calls since the last time.
     pub(crate) fn take_calls(&self) -> Vec<&'static str> {
-        std::mem::take(&mut self.notes.lock().calls)
+        std::mem::take(&mut self.state.lock().calls)
     }
 
     /// Returns the `Debug` text of all calls since the last time.
     pub(crate) fn take_requests(&self) -> Vec<String> {
-        std::mem::take(&mut self.notes.lock().requests)
+        std::mem::take(&mut self.state.lock().requests)
     }
 
     /// Returns all commits since the last time.
     pub(crate) fn take_commits(&self) -> Vec<CommitKey> {
-        std::mem::take(&mut self.notes.lock().commits)
+        std::mem::take(&mut self.state.lock().commits)
     }
 
     /// Makes every call fail with this status from now on. None ends this.
     pub(crate) fn fail(&self, status: Option<Status>) {
-        self.notes.lock().failure = status;
+        self.state.lock().failure = status;
     }
 
     /// Makes OM answer that it cannot lend block ids now, as it does without datanodes.
     pub(crate) fn lends_nothing(&self) {
-        self.notes.lock().lends_nothing = true;
+        self.state.lock().lends_nothing = true;
     }
 
     /// Changes the bucket's configuration, as another gateway might.
@@ -142,6 +143,7 @@ impl TestOm {
             .command(|context| DeleteBucket { context, bucket: bucket.clone() })
             .await
             .unwrap();
+
         let make = |context| CreateBucket {
             context,
             name: bucket_name(name),
@@ -160,7 +162,7 @@ impl TestOm {
     }
 
     /// Limits the bucket to ten bytes, as an operator would.
-    pub(crate) async fn bound_bucket(&self, name: &str) {
+    pub(crate) async fn set_small_quota(&self, name: &str) {
         let quota = Quota { bytes: Some(10), count: None };
         self.call(SetBucketQuota { volume: bucket_name("s3v"), name: bucket_name(name), quota })
             .await;
@@ -214,6 +216,7 @@ impl TestOm {
             let digest = BlockDigest::default();
             blocks.push(BlockEntry { block, offset: 0, length: size, block_length: size, digest });
         }
+
         let bucket = self.bucket(bucket).await;
         let make = |context| CommitKey {
             context,
@@ -239,22 +242,23 @@ impl TestOm {
 impl OmService for TestOm {
     async fn handle(&self, request: OmRequest) -> Result<OmReply, CallError> {
         {
-            let mut notes = self.notes.lock();
-            notes.calls.push(request.name());
-            notes.requests.push(format!("{request:?}"));
-            if let Some(status) = notes.failure {
+            let mut state = self.state.lock();
+            state.calls.push(request.name());
+            state.requests.push(format!("{request:?}"));
+            if let Some(status) = state.failure {
                 return Err(Failure::new(status, "open /var/lib/x: permission denied").into());
             }
             match &request {
-                OmRequest::TakeLoan(_) if notes.lends_nothing => {
+                OmRequest::TakeLoan(_) if state.lends_nothing => {
                     return Err(
                         Failure::new(Status::Retry, "a lease of block ids is awaited").into()
                     );
                 }
-                OmRequest::CommitKey(commit) => notes.commits.push(commit.clone()),
+                OmRequest::CommitKey(commit) => state.commits.push(commit.clone()),
                 _ => {}
             }
         }
+
         self.om.handle(request).await
     }
 }

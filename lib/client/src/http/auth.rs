@@ -1,20 +1,20 @@
-//! Authentication between nodes. Each call and each answer carries a proof made with the cluster
-//! key.
+//! Authentication between nodes. Each call and each response carries a signature made with the
+//! cluster key.
 //!
 //! ```text
 //!   call    x-ferrozone-cluster: cluster id             x-ferrozone-time:   Unix milliseconds
 //!           x-ferrozone-from:    the caller's node      x-ferrozone-nonce:  16 random bytes, hex
-//!           x-ferrozone-to:      host:port called       x-ferrozone-digest: SHA-256 of the body, hex
+//!           x-ferrozone-to:      host:port called       x-ferrozone-digest: body's SHA-256, hex
 //!           x-ferrozone-mac:     HMAC-SHA256 over all of these, the method and the path; hex
-//!           x-ferrozone-protocol: the caller's protocol version, which the proof does not cover
+//!           x-ferrozone-protocol: the caller's protocol version, which is not signed
 //!   answer  x-ferrozone-time, x-ferrozone-digest
 //!           x-ferrozone-mac:     over the call's nonce, the status, the digest and the time
 //! ```
 //!
-//! The digest has its own header so that the receiver can check the proof before it reads the body,
-//! and then check the body against the digest. The digest of a stream covers only the head frame;
-//! chunk CRCs and the end frame protect the rest. The proof in an answer keeps a program without
-//! the key from answering on a node's port.
+//! The digest has its own header so that the receiver can check the signature before it reads the
+//! body, and then check the body against the digest. The digest of a stream covers only the head
+//! frame; chunk CRCs and the end frame protect the rest. The signature in a response keeps a
+//! program without the key from answering on a node's port.
 //!
 //! Invariants:
 //! * A call is accepted only once. Its nonce is remembered for as long as its time would be
@@ -54,11 +54,12 @@ const PROTOCOL: u32 = 1;
 /// can be replaced one by one.
 const PROTOCOL_MIN: u32 = 1;
 
-/// Part of the proof of a call, so that a proof made for another purpose never passes for a call.
+/// Part of the signature of a call, so that a signature made for another purpose never passes for a
+/// call.
 const CALL: &str = "ferrozone call 2";
-/// The same for an answer.
-const ANSWER: &str = "ferrozone answer 1";
-/// The same for the message that ends the answer to a stream.
+/// The same for a response.
+const RESPONSE: &str = "ferrozone answer 1";
+/// The same for the message that ends the response to a stream.
 const RECEIPT: &str = "ferrozone receipt 1";
 
 /// How long a call can be accepted: from `CLOCK_SKEW_MS` before its time until `CLOCK_SKEW_MS`
@@ -72,7 +73,7 @@ const NONCES_MAX: usize = 4 << 20;
 /// Minimum time between two log lines about refused calls, in milliseconds.
 const WARN_INTERVAL_MS: u64 = 60_000;
 
-/// Maximum length of a node's name in a proof, in bytes.
+/// Maximum length of a node's name in a signature, in bytes.
 const FROM_BYTES_MAX: usize = 255;
 
 /// A random number drawn for each call.
@@ -82,8 +83,8 @@ pub(crate) type BodyDigest = [u8; SECRET_BYTES];
 
 /// Why a call was refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum AuthError {
-    /// It has no proof, or a malformed one.
+pub(crate) enum RpcAuthError {
+    /// It has no signature, or a malformed one.
     #[error("the call carries no valid proof of the cluster key")]
     Missing,
     /// It names another cluster.
@@ -101,7 +102,7 @@ pub(crate) enum AuthError {
         /// The protocol that the caller speaks, or 0 if it does not say.
         theirs: u32,
     },
-    /// The proof is wrong.
+    /// The signature is wrong.
     #[error("the call's proof is wrong: is the cluster key the same on all nodes?")]
     Forged,
     /// It is meant for another node.
@@ -123,7 +124,7 @@ pub(crate) enum AuthError {
     /// There is no room to remember its nonce.
     #[error("too many calls at once")]
     Overloaded,
-    /// The body does not match the digest in the proof.
+    /// The body does not match the digest in the signature.
     #[error("the body is not the one the call's proof covers")]
     OtherBody,
 }
@@ -133,7 +134,7 @@ pub(crate) fn ahead_or_behind(off_ms: i64) -> &'static str {
     if off_ms >= 0 { "ahead of" } else { "behind" }
 }
 
-/// The parts of a call that its proof covers.
+/// The parts of a call that its signature covers.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct CallHead<'a> {
     pub(crate) method: &'a str,
@@ -167,7 +168,7 @@ pub(crate) fn name_in_header(name: &str) -> String {
     name.chars().map(legal).take(FROM_BYTES_MAX).collect()
 }
 
-/// Returns the headers that prove a call.
+/// Returns the headers that sign a call.
 pub(crate) fn sign(key: &ClusterKey, call: CallHead<'_>) -> HeaderMap {
     let mac = call.with_parts(|parts| key.mac(CALL, parts));
     headers([
@@ -190,36 +191,37 @@ fn headers<const N: usize>(values: [(&'static str, String); N]) -> HeaderMap {
     values.into_iter().map(legal).collect()
 }
 
-/// What the proof in an answer's head covers.
+/// What the signature in a response's head covers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct AnswerHead {
-    /// When the answer was given, by the answering node's clock.
+pub(crate) struct SignedResponseHead {
+    /// When the response was given, by the answering node's clock.
     pub(crate) time_ms: UnixMs,
     /// The digest of the body. None for a stream.
     pub(crate) digest: Option<BodyDigest>,
 }
 
-/// Checks the proof of the answer to the call with this `nonce`. Returns None if the answer is not
-/// from a node with the key.
-pub(crate) fn check_answer(
+/// Checks the signature of the response to the call with this `nonce`. Returns None if the response
+/// is not from a node with the key.
+pub(crate) fn verify_response(
     key: &ClusterKey,
     nonce: &Nonce,
     status: u16,
     headers: &HeaderMap,
-) -> Option<AnswerHead> {
+) -> Option<SignedResponseHead> {
     let time_ms: UnixMs = text(headers, TIME)?.parse().ok()?;
     let digest = match text(headers, DIGEST) {
         Some(digest) => Some(bytes_of(Some(digest))?),
         None => None,
     };
     let mac = bytes_of(text(headers, MAC))?;
-    let is_proven = answer_parts(nonce, status, digest.as_ref(), time_ms, |parts| {
-        key.verify(ANSWER, parts, &mac)
+
+    let is_signed = response_parts(nonce, status, digest.as_ref(), time_ms, |parts| {
+        key.verify(RESPONSE, parts, &mac)
     });
-    is_proven.then_some(AnswerHead { time_ms, digest })
+    is_signed.then_some(SignedResponseHead { time_ms, digest })
 }
 
-fn answer_parts<T>(
+fn response_parts<T>(
     nonce: &Nonce,
     status: u16,
     digest: Option<&BodyDigest>,
@@ -230,8 +232,8 @@ fn answer_parts<T>(
     act(&[nonce, &status.to_be_bytes(), digest, &time_ms.to_be_bytes()])
 }
 
-/// Returns the proof of the message that ends a streamed answer. The proof in the answer's head
-/// does not cover it.
+/// Returns the signature of the message that ends a streamed response. The signature in the
+/// response's head does not cover it.
 pub(crate) fn receipt_mac(key: &ClusterKey, nonce: &Nonce, message: &[u8]) -> [u8; SECRET_BYTES] {
     key.mac(RECEIPT, &[nonce, message])
 }
@@ -246,21 +248,21 @@ pub(crate) fn check_receipt(
     key.verify(RECEIPT, &[nonce, message], mac)
 }
 
-/// Checks calls and proves answers. A process has only one, because it remembers nonces.
+/// Checks calls and signs responses. A process has only one, because it remembers nonces.
 pub struct Verifier {
     key: ClusterKey,
     clock: Arc<dyn Clock>,
     /// The names by which others call this node. If there are none, the receiver of a call is not
     /// checked.
     receivers: Vec<HostPort>,
-    seen: Mutex<Seen>,
+    nonces: Mutex<RpcNonceCache>,
     warned_ms: AtomicU64,
 }
 
 /// The nonces of the current window and the one before. Only half of each nonce is kept. By chance,
 /// a half repeats once in 10^12 calls.
 #[derive(Default)]
-struct Seen {
+struct RpcNonceCache {
     since_ms: UnixMs,
     current: HashSet<u64>,
     previous: HashSet<u64>,
@@ -283,12 +285,12 @@ impl Verifier {
         receivers: Vec<HostPort>,
         clock: Arc<dyn Clock>,
     ) -> Arc<Self> {
-        let (seen, warned_ms) = (Mutex::default(), AtomicU64::new(0));
-        Arc::new(Self { key, clock, receivers, seen, warned_ms })
+        let (nonces, warned_ms) = (Mutex::default(), AtomicU64::new(0));
+        Arc::new(Self { key, clock, receivers, nonces, warned_ms })
     }
 
-    /// Returns the nonce of a call, even if the call is not proven. Refusals carry a proof too, so
-    /// that a node with a wrong clock finds out.
+    /// Returns the nonce of a call, even if the call is not authenticated. Refusals carry a
+    /// signature too, so that a node with a wrong clock finds out.
     pub(crate) fn nonce(headers: &HeaderMap) -> Option<Nonce> {
         bytes_of(text(headers, NONCE))
     }
@@ -299,7 +301,7 @@ impl Verifier {
         method: &str,
         path: &str,
         headers: &HeaderMap,
-    ) -> Result<BodyDigest, AuthError> {
+    ) -> Result<BodyDigest, RpcAuthError> {
         let outcome = self.check(method, path, headers);
         if let Err(error) = &outcome {
             self.note_refusal(error, path);
@@ -312,55 +314,60 @@ impl Verifier {
         method: &str,
         path: &str,
         headers: &HeaderMap,
-    ) -> Result<BodyDigest, AuthError> {
-        let text = |name: &str| text(headers, name).ok_or(AuthError::Missing);
+    ) -> Result<BodyDigest, RpcAuthError> {
+        let text = |name: &str| text(headers, name).ok_or(RpcAuthError::Missing);
         if text(CLUSTER)? != self.key.id.to_string() {
-            return Err(AuthError::OtherCluster);
+            return Err(RpcAuthError::OtherCluster);
         }
-        // This is checked before the proof, whose form may differ in another protocol. Changing
+
+        // This is checked before the signature, whose form may differ in another protocol. Changing
         // this header gains an attacker nothing.
         let theirs = headers
             .get(PROTOCOL_HEADER)
             .and_then(|value| value.to_str().ok()?.parse().ok())
             .unwrap_or(0);
         if !(PROTOCOL_MIN..=PROTOCOL).contains(&theirs) {
-            return Err(AuthError::OtherProtocol { theirs });
+            return Err(RpcAuthError::OtherProtocol { theirs });
         }
+
         let (from, to) = (text(FROM)?, text(TO)?);
-        let time_ms: UnixMs = text(TIME)?.parse().map_err(|_| AuthError::Missing)?;
-        let nonce: Nonce = bytes_of(Some(text(NONCE)?)).ok_or(AuthError::Missing)?;
-        let digest: BodyDigest = bytes_of(Some(text(DIGEST)?)).ok_or(AuthError::Missing)?;
-        let mac = bytes_of(Some(text(MAC)?)).ok_or(AuthError::Missing)?;
+        let time_ms: UnixMs = text(TIME)?.parse().map_err(|_| RpcAuthError::Missing)?;
+        let nonce: Nonce = bytes_of(Some(text(NONCE)?)).ok_or(RpcAuthError::Missing)?;
+        let digest: BodyDigest = bytes_of(Some(text(DIGEST)?)).ok_or(RpcAuthError::Missing)?;
+        let mac = bytes_of(Some(text(MAC)?)).ok_or(RpcAuthError::Missing)?;
+
         let head =
             CallHead { method, path, from, to, digest: &digest, now_ms: time_ms, nonce: &nonce };
         if !head.with_parts(|parts| self.key.verify(CALL, parts, &mac)) {
-            return Err(AuthError::Forged);
+            return Err(RpcAuthError::Forged);
         }
         if !self.receivers.is_empty() && !self.receivers.iter().any(|name| name.as_str() == to) {
-            return Err(AuthError::OtherReceiver(to.to_owned()));
+            return Err(RpcAuthError::OtherReceiver(to.to_owned()));
         }
+
         let now_ms = self.clock.now_ms();
         if now_ms.abs_diff(time_ms) > CLOCK_SKEW_MS {
-            return Err(AuthError::Skewed { off_ms: time_ms.wrapping_sub(now_ms) as i64 });
+            return Err(RpcAuthError::Skewed { off_ms: time_ms.wrapping_sub(now_ms) as i64 });
         }
-        self.seen.lock().insert(&nonce, now_ms)?;
+        self.nonces.lock().insert(&nonce, now_ms)?;
         Ok(digest)
     }
 
-    /// Returns the headers that prove an answer. `digest` is None for a stream.
-    pub(crate) fn prove(
+    /// Returns the headers that sign a response. `digest` is None for a stream.
+    pub(crate) fn sign_response(
         &self,
         nonce: &Nonce,
         status: u16,
         digest: Option<&BodyDigest>,
     ) -> HeaderMap {
         let time_ms = self.clock.now_ms();
-        let mac = answer_parts(nonce, status, digest, time_ms, |parts| self.key.mac(ANSWER, parts));
-        let mut proof = headers([(TIME, time_ms.to_string()), (MAC, hex::encode(mac))]);
+        let mac =
+            response_parts(nonce, status, digest, time_ms, |parts| self.key.mac(RESPONSE, parts));
+        let mut signature = headers([(TIME, time_ms.to_string()), (MAC, hex::encode(mac))]);
         if let Some(digest) = digest {
-            proof.extend(headers([(DIGEST, hex::encode(digest))]));
+            signature.extend(headers([(DIGEST, hex::encode(digest))]));
         }
-        proof
+        signature
     }
 
     /// See [`receipt_mac`].
@@ -368,19 +375,20 @@ impl Verifier {
         receipt_mac(&self.key, nonce, message)
     }
 
-    fn note_refusal(&self, error: &AuthError, path: &str) {
+    fn note_refusal(&self, error: &RpcAuthError, path: &str) {
         let reason = match error {
-            AuthError::Missing => "missing",
-            AuthError::OtherCluster => "other_cluster",
-            AuthError::OtherProtocol { .. } => "other_protocol",
-            AuthError::Forged => "forged",
-            AuthError::OtherReceiver(_) => "other_receiver",
-            AuthError::Skewed { .. } => "clock_off",
-            AuthError::Replayed => "replayed",
-            AuthError::Overloaded => "overloaded",
-            AuthError::OtherBody => "other_body",
+            RpcAuthError::Missing => "missing",
+            RpcAuthError::OtherCluster => "other_cluster",
+            RpcAuthError::OtherProtocol { .. } => "other_protocol",
+            RpcAuthError::Forged => "forged",
+            RpcAuthError::OtherReceiver(_) => "other_receiver",
+            RpcAuthError::Skewed { .. } => "clock_off",
+            RpcAuthError::Replayed => "replayed",
+            RpcAuthError::Overloaded => "overloaded",
+            RpcAuthError::OtherBody => "other_body",
         };
         metrics::call_refused(reason);
+
         let now_ms = self.clock.now_ms();
         let warned_ms = self.warned_ms.load(Ordering::Relaxed);
         let is_due = now_ms.abs_diff(warned_ms) >= WARN_INTERVAL_MS
@@ -400,8 +408,8 @@ impl std::fmt::Debug for Verifier {
     }
 }
 
-impl Seen {
-    fn insert(&mut self, nonce: &Nonce, now_ms: UnixMs) -> Result<(), AuthError> {
+impl RpcNonceCache {
+    fn insert(&mut self, nonce: &Nonce, now_ms: UnixMs) -> Result<(), RpcAuthError> {
         let nonce = u64::from_le_bytes(nonce[..8].try_into().expect("eight bytes"));
         // The clock was set back. A window that began in the future would fill up and refuse every
         // call.
@@ -419,11 +427,12 @@ impl Seen {
             }
             self.since_ms = now_ms;
         }
+
         if self.previous.contains(&nonce) || self.current.contains(&nonce) {
-            return Err(AuthError::Replayed);
+            return Err(RpcAuthError::Replayed);
         }
         if self.current.len() >= NONCES_MAX {
-            return Err(AuthError::Overloaded);
+            return Err(RpcAuthError::Overloaded);
         }
         self.current.insert(nonce);
         Ok(())
@@ -448,9 +457,9 @@ mod tests {
 
     use super::*;
 
-    struct HandClock(AtomicU64);
+    struct ManualClock(AtomicU64);
 
-    impl Clock for HandClock {
+    impl Clock for ManualClock {
         fn now_ms(&self) -> UnixMs {
             self.0.load(Ordering::SeqCst)
         }
@@ -466,8 +475,8 @@ mod tests {
         ClusterKey::new(ClusterId::default(), [secret; 32])
     }
 
-    fn verifier() -> (Arc<HandClock>, Arc<Verifier>) {
-        let clock = Arc::new(HandClock(AtomicU64::new(NOW_MS)));
+    fn verifier() -> (Arc<ManualClock>, Arc<Verifier>) {
+        let clock = Arc::new(ManualClock(AtomicU64::new(NOW_MS)));
         let receivers = vec![HostPort::new("om1:9002").unwrap()];
         (clock.clone(), Verifier::with_clock(key(1), receivers, clock))
     }
@@ -493,14 +502,15 @@ mod tests {
         assert_eq!(verifier.verify("POST", "/om/v1", &headers), Ok([3; 32]));
         for later_ms in [0, CLOCK_SKEW_MS / 2, CLOCK_SKEW_MS] {
             clock.0.store(NOW_MS + later_ms, Ordering::SeqCst);
-            assert_eq!(verifier.verify("POST", "/om/v1", &headers), Err(AuthError::Replayed));
+            assert_eq!(verifier.verify("POST", "/om/v1", &headers), Err(RpcAuthError::Replayed));
         }
+
         // Once the nonce may be forgotten, the call's time is no longer accepted.
         for later_ms in [CLOCK_SKEW_MS + 1, 3 * CLOCK_SKEW_MS, 10 * CLOCK_SKEW_MS] {
             clock.0.store(NOW_MS + later_ms, Ordering::SeqCst);
             assert_eq!(
                 verifier.verify("POST", "/om/v1", &headers),
-                Err(AuthError::Skewed { off_ms: -(later_ms as i64) })
+                Err(RpcAuthError::Skewed { off_ms: -(later_ms as i64) })
             );
         }
     }
@@ -510,12 +520,13 @@ mod tests {
         let (clock, verifier) = verifier();
         let first = signed(&key(1), "om1:9002", NOW_MS, 1);
         assert!(verifier.verify("POST", "/om/v1", &first).is_ok());
+
         // Signed by a clock that is ahead, and received at the very end of the window.
         clock.0.store(NOW_MS + WINDOW_MS, Ordering::SeqCst);
         let ahead = signed(&key(1), "om1:9002", NOW_MS + WINDOW_MS + CLOCK_SKEW_MS, 2);
         assert!(verifier.verify("POST", "/om/v1", &ahead).is_ok());
         clock.0.store(NOW_MS + 2 * WINDOW_MS, Ordering::SeqCst);
-        assert_eq!(verifier.verify("POST", "/om/v1", &ahead), Err(AuthError::Replayed));
+        assert_eq!(verifier.verify("POST", "/om/v1", &ahead), Err(RpcAuthError::Replayed));
     }
 
     #[test]
@@ -524,12 +535,14 @@ mod tests {
         let refuse = |headers: &HeaderMap, method: &str, path: &str| {
             verifier.verify(method, path, headers).unwrap_err()
         };
-        assert_eq!(refuse(&HeaderMap::new(), "POST", "/om/v1"), AuthError::Missing);
+
+        assert_eq!(refuse(&HeaderMap::new(), "POST", "/om/v1"), RpcAuthError::Missing);
         let wrong_key = signed(&key(2), "om1:9002", NOW_MS, 4);
-        assert_eq!(refuse(&wrong_key, "POST", "/om/v1"), AuthError::Forged);
+        assert_eq!(refuse(&wrong_key, "POST", "/om/v1"), RpcAuthError::Forged);
         let good = signed(&key(1), "om1:9002", NOW_MS, 4);
-        assert_eq!(refuse(&good, "PUT", "/om/v1"), AuthError::Forged);
-        assert_eq!(refuse(&good, "POST", "/scm/v1"), AuthError::Forged);
+        assert_eq!(refuse(&good, "PUT", "/om/v1"), RpcAuthError::Forged);
+        assert_eq!(refuse(&good, "POST", "/scm/v1"), RpcAuthError::Forged);
+
         for (name, value) in [
             (TIME, "1000000001".to_owned()),
             (FROM, "gw2".to_owned()),
@@ -539,30 +552,33 @@ mod tests {
         ] {
             let mut changed = good.clone();
             changed.insert(name, value.parse().unwrap());
-            assert_eq!(refuse(&changed, "POST", "/om/v1"), AuthError::Forged);
+            assert_eq!(refuse(&changed, "POST", "/om/v1"), RpcAuthError::Forged);
         }
+
         let mut other = good.clone();
         other.insert(CLUSTER, HeaderValue::from_static("11111111-1111-1111-1111-111111111111"));
-        assert_eq!(refuse(&other, "POST", "/om/v1"), AuthError::OtherCluster);
+        assert_eq!(refuse(&other, "POST", "/om/v1"), RpcAuthError::OtherCluster);
         for (value, theirs) in [("7", 7), ("x", 0)] {
             let mut newer = good.clone();
             newer.insert(PROTOCOL_HEADER, HeaderValue::from_static(value));
             let refusal = refuse(&newer, "POST", "/om/v1");
-            assert_eq!(refusal, AuthError::OtherProtocol { theirs });
+            assert_eq!(refusal, RpcAuthError::OtherProtocol { theirs });
             assert!(
                 refusal.to_string().contains("too far apart; bring all nodes to one version"),
                 "{refusal}"
             );
         }
+
         let early = signed(&key(1), "om1:9002", NOW_MS + CLOCK_SKEW_MS + 1, 4);
         let off_ms = CLOCK_SKEW_MS as i64 + 1;
-        assert_eq!(refuse(&early, "POST", "/om/v1"), AuthError::Skewed { off_ms });
-        let text = AuthError::Skewed { off_ms: -45_000 }.to_string();
+        assert_eq!(refuse(&early, "POST", "/om/v1"), RpcAuthError::Skewed { off_ms });
+        let text = RpcAuthError::Skewed { off_ms: -45_000 }.to_string();
         assert!(text.contains("45 s behind") && text.contains("NTP"), "{text}");
+
         let misled = signed(&key(1), "om2:9002", NOW_MS, 4);
         assert_eq!(
             refuse(&misled, "POST", "/om/v1"),
-            AuthError::OtherReceiver("om2:9002".to_owned())
+            RpcAuthError::OtherReceiver("om2:9002".to_owned())
         );
     }
 
@@ -570,29 +586,32 @@ mod tests {
     fn answer_is_proven_for_its_call_status_and_body_only() {
         let (_, verifier) = verifier();
         let (nonce, digest) = ([7; 16], [8; 32]);
-        let proof = verifier.prove(&nonce, 200, Some(&digest));
-        let expected = AnswerHead { time_ms: NOW_MS, digest: Some(digest) };
-        assert_eq!(check_answer(&key(1), &nonce, 200, &proof), Some(expected));
-        assert_eq!(check_answer(&key(2), &nonce, 200, &proof), None);
-        assert_eq!(check_answer(&key(1), &[6; 16], 200, &proof), None);
-        assert_eq!(check_answer(&key(1), &nonce, 401, &proof), None);
-        assert_eq!(check_answer(&key(1), &nonce, 200, &HeaderMap::new()), None);
-        let mut bare = proof.clone();
+        let signature = verifier.sign_response(&nonce, 200, Some(&digest));
+
+        let expected = SignedResponseHead { time_ms: NOW_MS, digest: Some(digest) };
+        assert_eq!(verify_response(&key(1), &nonce, 200, &signature), Some(expected));
+        assert_eq!(verify_response(&key(2), &nonce, 200, &signature), None);
+        assert_eq!(verify_response(&key(1), &[6; 16], 200, &signature), None);
+        assert_eq!(verify_response(&key(1), &nonce, 401, &signature), None);
+        assert_eq!(verify_response(&key(1), &nonce, 200, &HeaderMap::new()), None);
+
+        let mut bare = signature.clone();
         bare.remove(DIGEST);
-        assert_eq!(check_answer(&key(1), &nonce, 200, &bare), None);
-        let streamed = verifier.prove(&nonce, 200, None);
+        assert_eq!(verify_response(&key(1), &nonce, 200, &bare), None);
+
+        let streamed = verifier.sign_response(&nonce, 200, None);
         assert_eq!(
-            check_answer(&key(1), &nonce, 200, &streamed).map(|head| head.digest),
+            verify_response(&key(1), &nonce, 200, &streamed).map(|head| head.digest),
             Some(None)
         );
     }
 
     #[test]
     fn nonces_are_forgotten_after_the_clock_was_set_back() {
-        let mut seen = Seen::default();
+        let mut nonces = RpcNonceCache::default();
         for (number, now_ms) in [(1, 2 * NOW_MS), (2, NOW_MS), (3, NOW_MS + 3 * WINDOW_MS)] {
-            seen.insert(&std::array::from_fn(|_| number), now_ms).unwrap();
+            nonces.insert(&std::array::from_fn(|_| number), now_ms).unwrap();
         }
-        assert_eq!(seen.current.len() + seen.previous.len(), 1);
+        assert_eq!(nonces.current.len() + nonces.previous.len(), 1);
     }
 }

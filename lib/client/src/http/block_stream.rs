@@ -1,11 +1,12 @@
 //! Sends blocks to datanodes and reads them over HTTP, as streams of frames.
 //!
 //! ```text
-//!   write  PUT /block/v1        up to 1 MiB:  head(WriteBlock) run end -->  <-- Answer<BlockReceipt>
-//!                               longer:       head(WriteBlock)         -->  <-- go
-//!                                             run run .. end           -->  <-- receipt
-//!   read   POST /block/v1/read  head(ReadBlock)                        -->  <-- run run .. end | error
-//!   ping   POST /block/v1/ping  head()                                 -->  <-- Answer<()>
+//!   write  PUT /block/v1
+//!            up to 1 MiB:  head(WriteBlock) run end -->  <-- RpcResponse<BlockReceipt>
+//!            longer:       head(WriteBlock)         -->  <-- go
+//!                          run run .. end           -->  <-- receipt
+//!   read   POST /block/v1/read  head(ReadBlock)     -->  <-- run run .. end | error
+//!   ping   POST /block/v1/ping  head()              -->  <-- RpcResponse<()>
 //! ```
 //!
 //! A short block of known length takes one round trip. For any other block the caller first waits
@@ -40,15 +41,15 @@ use wire::message::Message;
 use wire::status::{Failure, Status};
 
 use super::auth::Verifier;
-use super::exchange::Exchange;
+use super::exchange::RpcExchange;
 use super::frame::{
     FrameReader, MESSAGE_BYTES_MAX, decode_message, encode_end, encode_error, encode_head,
     encode_run_head,
 };
 use super::replica_stream::{pieces_of, replica_of};
 use super::rpc::{decode_outcome, encode_outcome, only_failure};
-use super::transport::{Reply, Transport, in_parts};
-use super::upload::{Target, next_run};
+use super::transport::{Transport, VerifiedResponse, in_parts};
+use super::upload::{UploadTarget, next_run};
 use super::{
     BODY_IDLE_DEADLINE, DRAIN_DEADLINE, PING_PATH, READ_IDLE_DEADLINE, READ_PATH, REPLICA_PATH,
     WRITE_DEADLINE, WRITE_PATH,
@@ -85,14 +86,16 @@ impl DatanodeStub {
         Ok(Self::new(transport, peer))
     }
 
-    /// Sends a request and returns the streamed answer. Reads have no effect, so any failed one may
-    /// be tried again.
-    async fn ask(&self, path: &str, message: Bytes) -> Result<Reply, Failure> {
+    /// Sends a request and returns the streamed response. Reads have no effect, so any failed one
+    /// may be tried again.
+    async fn send_request(&self, path: &str, message: Bytes) -> Result<VerifiedResponse, Failure> {
         let body = http_client::full(encode_head(&message));
         let digest = body_digest(&message);
         let sent = self.transport.send(&self.peer, Method::POST, path, &digest, body);
-        let reply =
-            timeout(READ_IDLE_DEADLINE, sent).await.map_err(|_| self.late()).and_then(|sent| sent);
+        let reply = timeout(READ_IDLE_DEADLINE, sent)
+            .await
+            .map_err(|_| self.timed_out())
+            .and_then(|sent| sent);
         reply.map_err(|failure| match failure.status {
             Status::Unknown => Failure { status: Status::Retry, ..failure },
             _ => failure,
@@ -114,6 +117,7 @@ impl DatanodeStub {
             body.extend([encode_run_head(&run), run.data]);
         }
         body.push(encode_end(length));
+
         let digest = body_digest(&message);
         let exchange = async {
             let body = in_parts(body);
@@ -121,11 +125,11 @@ impl DatanodeStub {
                 self.transport.send(&self.peer, Method::PUT, WRITE_PATH, &digest, body).await?;
             reply.collect(MESSAGE_BYTES_MAX).await
         };
-        let bytes = timeout(WRITE_DEADLINE, exchange).await.map_err(|_| self.late())??;
+        let bytes = timeout(WRITE_DEADLINE, exchange).await.map_err(|_| self.timed_out())??;
         only_failure(decode_outcome(&self.peer, &bytes))
     }
 
-    fn late(&self) -> Failure {
+    fn timed_out(&self) -> Failure {
         Failure::new(Status::Unknown, format!("no answer from {} in time", self.peer))
     }
 }
@@ -149,7 +153,8 @@ impl DatanodeService for DatanodeStub {
             }
             return self.write_at_once(request, runs).await;
         }
-        let target = Target {
+
+        let target = UploadTarget {
             peer: &self.peer,
             method: &Method::PUT,
             path: WRITE_PATH,
@@ -168,7 +173,7 @@ impl DatanodeService for DatanodeStub {
     }
 
     async fn read_block(&self, request: ReadBlock) -> Result<ChunkStream, Failure> {
-        let mut frames = self.ask(READ_PATH, request.encode().into()).await?.frames();
+        let mut frames = self.send_request(READ_PATH, request.encode().into()).await?.frames();
         let first = next_run(&mut frames, READ_IDLE_DEADLINE, Status::Corrupt).await?;
         let rest = stream::try_unfold(frames, |mut frames| async move {
             let run = next_run(&mut frames, READ_IDLE_DEADLINE, Status::Corrupt).await?;
@@ -181,13 +186,13 @@ impl DatanodeService for DatanodeStub {
     }
 
     async fn ping(&self) -> Result<(), Failure> {
-        let reply = self.ask(PING_PATH, ().encode().into()).await?;
+        let reply = self.send_request(PING_PATH, ().encode().into()).await?;
         let bytes = timeout(READ_IDLE_DEADLINE, reply.collect(MESSAGE_BYTES_MAX)).await;
-        only_failure(decode_outcome(&self.peer, &bytes.map_err(|_| self.late())??))
+        only_failure(decode_outcome(&self.peer, &bytes.map_err(|_| self.timed_out())??))
     }
 
     async fn fetch_replica(&self, request: FetchReplica) -> Result<ReplicaStream, Failure> {
-        let frames = self.ask(REPLICA_PATH, request.encode().into()).await?.frames();
+        let frames = self.send_request(REPLICA_PATH, request.encode().into()).await?.frames();
         replica_of(request.container, frames).await
     }
 }
@@ -212,6 +217,7 @@ async fn read_short(
         return Ok(ChunkRun { data: Bytes::new(), crcs: Vec::new() });
     };
     let Some(second) = next().await? else { return Ok(first) };
+
     let mut data = BytesMut::with_capacity(length as usize);
     let mut crcs = first.crcs;
     data.extend_from_slice(&first.data);
@@ -240,17 +246,21 @@ pub fn datanode_router(datanode: Arc<dyn DatanodeService>, verifier: Arc<Verifie
         .route(READ_PATH, post(serve_read))
         .route(PING_PATH, post(serve_ping))
         .route(REPLICA_PATH, post(serve_fetch))
-        .with_state(Served { datanode, verifier })
+        .with_state(DatanodeRouterState { datanode, verifier })
 }
 
 #[derive(Clone)]
-struct Served {
+struct DatanodeRouterState {
     datanode: Arc<dyn DatanodeService>,
     verifier: Arc<Verifier>,
 }
 
-async fn serve_write(State(served): State<Served>, request: Request<Body>) -> Response {
-    let (incoming, head) = match Exchange::receive_stream(&served.verifier, request).await {
+async fn serve_write(
+    State(router_state): State<DatanodeRouterState>,
+    request: Request<Body>,
+) -> Response {
+    let (incoming, head) = match RpcExchange::receive_stream(&router_state.verifier, request).await
+    {
         Ok(opened) => opened,
         Err(refusal) => return refusal,
     };
@@ -258,33 +268,40 @@ async fn serve_write(State(served): State<Served>, request: Request<Body>) -> Re
         Ok(request) => request,
         Err(failure) => return incoming.malformed(failure.message),
     };
-    let datanode = served.datanode;
+
+    let datanode = router_state.datanode;
     if !is_short(&request) {
-        return incoming.take(|body| async move { datanode.write_block(request, body).await });
+        return incoming.consume(|body| async move { datanode.write_block(request, body).await });
     }
+
     let (exchange, mut frames) = incoming.into_parts();
     let outcome = match read_short(request.length, &mut frames).await {
         Ok(run) => datanode.write_small_block(request, run).await,
         Err(failure) => Err(failure),
     };
-    let answer = encode_outcome(outcome.map_err(CallError::Failed));
+
+    let response = encode_outcome(outcome.map_err(CallError::Failed));
     if frames.is_done() {
-        return exchange.answer_bytes(answer);
+        return exchange.respond_bytes(response);
     }
-    exchange.answer_then(answer, async move {
+    exchange.respond_then(response, async move {
         let _ = timeout(DRAIN_DEADLINE, frames.drain(DRAIN_BYTES_MAX)).await;
     })
 }
 
-async fn serve_read(State(served): State<Served>, request: Request<Body>) -> Response {
-    let (exchange, request) = match receive_question(&served.verifier, request).await {
+async fn serve_read(
+    State(router_state): State<DatanodeRouterState>,
+    request: Request<Body>,
+) -> Response {
+    let (exchange, request) = match receive_request(&router_state.verifier, request).await {
         Ok(opened) => opened,
         Err(refusal) => return refusal,
     };
-    let runs = match served.datanode.read_block(request).await {
+    let runs = match router_state.datanode.read_block(request).await {
         Ok(runs) => runs,
         Err(failure) => return exchange.stream(stream::iter([encode_error(&failure)])),
     };
+
     let pieces = stream::unfold(Some((runs, 0)), |state| async move {
         let (mut runs, total) = state?;
         Some(match runs.next().await {
@@ -299,37 +316,43 @@ async fn serve_read(State(served): State<Served>, request: Request<Body>) -> Res
     exchange.stream(pieces.flat_map(stream::iter))
 }
 
-async fn serve_ping(State(served): State<Served>, request: Request<Body>) -> Response {
-    let (exchange, ()) = match receive_question(&served.verifier, request).await {
+async fn serve_ping(
+    State(router_state): State<DatanodeRouterState>,
+    request: Request<Body>,
+) -> Response {
+    let (exchange, ()) = match receive_request(&router_state.verifier, request).await {
         Ok(opened) => opened,
         Err(refusal) => return refusal,
     };
-    let outcome = served.datanode.ping().await;
-    exchange.answer_bytes(encode_outcome(outcome.map_err(CallError::Failed)))
+    let outcome = router_state.datanode.ping().await;
+    exchange.respond_bytes(encode_outcome(outcome.map_err(CallError::Failed)))
 }
 
-async fn serve_fetch(State(served): State<Served>, request: Request<Body>) -> Response {
-    let (exchange, request) = match receive_question(&served.verifier, request).await {
+async fn serve_fetch(
+    State(router_state): State<DatanodeRouterState>,
+    request: Request<Body>,
+) -> Response {
+    let (exchange, request) = match receive_request(&router_state.verifier, request).await {
         Ok(opened) => opened,
         Err(refusal) => return refusal,
     };
-    match served.datanode.fetch_replica(request).await {
+    match router_state.datanode.fetch_replica(request).await {
         Ok(replica) => exchange.stream(pieces_of(replica)),
         Err(failure) => exchange.stream(stream::iter([encode_error(&failure)])),
     }
 }
 
 /// Authenticates a request that consists of one head frame, and decodes it.
-async fn receive_question<Q: Message>(
+async fn receive_request<Q: Message>(
     verifier: &Arc<Verifier>,
     request: Request<Body>,
-) -> Result<(Exchange, Q), Response> {
-    let (exchange, head, mut frames) = Exchange::receive_head(verifier, request).await?;
+) -> Result<(RpcExchange, Q), Response> {
+    let (exchange, head, mut frames) = RpcExchange::receive_head(verifier, request).await?;
     // Nothing follows the head, but the connection stays usable only if the request is read to its
     // end.
     let _ = timeout(DRAIN_DEADLINE, frames.drain(MESSAGE_BYTES_MAX)).await;
     match decode_message(&head) {
-        Ok(question) => Ok((exchange, question)),
+        Ok(message) => Ok((exchange, message)),
         Err(failure) => Err(exchange.malformed(failure.message)),
     }
 }

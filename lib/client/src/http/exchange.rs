@@ -1,8 +1,9 @@
-//! The serving side of a call: authenticates the call, then reads it, then answers with a proof.
+//! The serving side of a call: authenticates the call, then reads it, then answers with a
+//! signature.
 //!
 //! Invariants:
-//! * No byte of a body is used before the call's head is proven.
-//! * Every answer to a call with a nonce carries a proof, even a refusal.
+//! * No byte of a body is used before the call's head is authenticated.
+//! * Every response to a call with a nonce carries a signature, even a refusal.
 //!
 //! Not here: what bodies hold (see `rpc`, `upload`, `block_stream`).
 
@@ -19,27 +20,27 @@ use http_body_util::{BodyExt, LengthLimitError, Limited};
 use tokio::time::timeout;
 use wire::cluster_key::body_digest;
 use wire::limits::RPC_BYTES_MAX;
-use wire::message::{Answer, Message};
+use wire::message::{Message, RpcResponse};
 use wire::status::{Failure, Status};
 
-use super::auth::{AuthError, Nonce, Verifier};
+use super::auth::{Nonce, RpcAuthError, Verifier};
 use super::frame::{Frame, FrameReader};
-use super::lobby::Standing;
+use super::pending::PendingSlot;
 use super::rpc::encode_outcome;
 use super::{BODY_IDLE_DEADLINE, DRAIN_DEADLINE};
 use crate::service::CallError;
 
 /// An authenticated call that is being answered.
 #[derive(Debug, Clone)]
-pub struct Exchange {
+pub struct RpcExchange {
     verifier: Arc<Verifier>,
     /// None only if the call was refused and had no nonce.
     nonce: Option<Nonce>,
 }
 
-impl Exchange {
-    /// Authenticates a call and reads its body of at most `bytes_max` bytes. `Err` holds the answer
-    /// to a refused call.
+impl RpcExchange {
+    /// Authenticates a call and reads its body of at most `bytes_max` bytes. `Err` holds the
+    /// response to a refused call.
     pub async fn receive(
         verifier: &Arc<Verifier>,
         request: Request<Body>,
@@ -78,18 +79,18 @@ impl Exchange {
         }
     }
 
-    fn begin(verifier: &Arc<Verifier>, head: &Parts) -> (Self, Result<[u8; 32], AuthError>) {
+    fn begin(verifier: &Arc<Verifier>, head: &Parts) -> (Self, Result<[u8; 32], RpcAuthError>) {
         let digest = verifier.verify(head.method.as_str(), head.uri.path(), &head.headers);
-        if let (Ok(_), Some(standing)) = (&digest, head.extensions.get::<Standing>()) {
-            standing.prove();
+        if let (Ok(_), Some(pending_slot)) = (&digest, head.extensions.get::<PendingSlot>()) {
+            pending_slot.mark_authenticated();
         }
         (Self { verifier: verifier.clone(), nonce: Verifier::nonce(&head.headers) }, digest)
     }
 
     /// Answers with a reply, a rejection or a failure.
-    pub fn answer<T>(&self, outcome: Result<T, CallError>) -> Response
+    pub fn respond<T>(&self, outcome: Result<T, CallError>) -> Response
     where
-        Answer<T>: Message,
+        RpcResponse<T>: Message,
     {
         let encoded = encode_outcome(outcome);
         let bytes = if encoded.len() <= RPC_BYTES_MAX {
@@ -101,153 +102,163 @@ impl Exchange {
             );
             encode_outcome::<()>(Err(Failure::new(Status::Internal, message).into()))
         };
-        self.answer_bytes(bytes)
+        self.respond_bytes(bytes)
     }
 
     /// Answers with `bytes`.
-    pub(crate) fn answer_bytes(&self, bytes: Vec<u8>) -> Response {
-        (self.proof(StatusCode::OK, Some(&body_digest(&bytes))), Bytes::from(bytes)).into_response()
+    pub(crate) fn respond_bytes(&self, bytes: Vec<u8>) -> Response {
+        (self.signature(StatusCode::OK, Some(&body_digest(&bytes))), Bytes::from(bytes))
+            .into_response()
     }
 
-    /// Returns the answer to a call that cannot be decoded.
+    /// Returns the response to a call that cannot be decoded.
     pub fn malformed(&self, text: String) -> Response {
-        self.refuse(Refusal::new(StatusCode::BAD_REQUEST, text))
+        self.refuse(RpcRefusal::new(StatusCode::BAD_REQUEST, text))
     }
 
-    /// Answers with `bytes`, but ends the answer only when `rest` is done.
-    pub(crate) fn answer_then(
+    /// Answers with `bytes`, but ends the response only when `rest` is done.
+    pub(crate) fn respond_then(
         &self,
         bytes: Vec<u8>,
         rest: impl Future<Output = ()> + Send + 'static,
     ) -> Response {
-        let proof = self.proof(StatusCode::OK, Some(&body_digest(&bytes)));
+        let signature = self.signature(StatusCode::OK, Some(&body_digest(&bytes)));
         let rest = stream::once(async move {
             rest.await;
             Bytes::new()
         });
         let pieces = stream::iter([Bytes::from(bytes)]).chain(rest).map(Ok::<_, Infallible>);
-        (proof, Body::from_stream(pieces)).into_response()
+        (signature, Body::from_stream(pieces)).into_response()
     }
 
     /// Answers with a stream of frames.
     pub(crate) fn stream(&self, pieces: impl Stream<Item = Bytes> + Send + 'static) -> Response {
         let pieces = pieces.filter(|piece| std::future::ready(!piece.is_empty()));
-        (self.proof(StatusCode::OK, None), Body::from_stream(pieces.map(Ok::<_, Infallible>)))
+        (self.signature(StatusCode::OK, None), Body::from_stream(pieces.map(Ok::<_, Infallible>)))
             .into_response()
     }
 
-    /// Returns the proof of the message that ends a streamed answer.
+    /// Returns the signature of the message that ends a streamed response.
     pub(crate) fn receipt_mac(&self, message: &[u8]) -> [u8; 32] {
         self.verifier.receipt_mac(&self.nonce.unwrap_or_default(), message)
     }
 
-    fn refuse(&self, refusal: Refusal) -> Response {
+    fn refuse(&self, refusal: RpcRefusal) -> Response {
         let text = Bytes::from(refusal.text);
-        let proof = self.proof(refusal.status, Some(&body_digest(&text)));
-        let Some(rest) = refusal.rest else { return (refusal.status, proof, text).into_response() };
+        let signature = self.signature(refusal.status, Some(&body_digest(&text)));
+        let Some(rest) = refusal.rest else {
+            return (refusal.status, signature, text).into_response();
+        };
         let pieces = stream::iter([text]).chain(stream::once(drain(rest))).map(Ok::<_, Infallible>);
-        (refusal.status, proof, Body::from_stream(pieces)).into_response()
+        (refusal.status, signature, Body::from_stream(pieces)).into_response()
     }
 
-    fn proof(&self, status: StatusCode, digest: Option<&[u8; 32]>) -> HeaderMap {
+    fn signature(&self, status: StatusCode, digest: Option<&[u8; 32]>) -> HeaderMap {
         let Some(nonce) = &self.nonce else { return HeaderMap::new() };
-        self.verifier.prove(nonce, status.as_u16(), digest)
+        self.verifier.sign_response(nonce, status.as_u16(), digest)
     }
 }
 
 async fn read_whole(
-    digest: &Result<[u8; 32], AuthError>,
+    digest: &Result<[u8; 32], RpcAuthError>,
     body: Body,
     bytes_max: usize,
-) -> Result<Bytes, Refusal> {
+) -> Result<Bytes, RpcRefusal> {
     let digest = match digest {
         Ok(digest) => digest,
-        Err(error) => return Err(Refusal::from(error.clone()).unread(body)),
+        Err(error) => return Err(RpcRefusal::from(error.clone()).unread(body)),
     };
+
     let too_large =
-        || Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, format!("more than {bytes_max} bytes"));
+        || RpcRefusal::new(StatusCode::PAYLOAD_TOO_LARGE, format!("more than {bytes_max} bytes"));
     if http_body::Body::size_hint(&body).lower() > bytes_max as u64 {
         return Err(too_large().unread(body));
     }
+
     let bytes = match timeout(BODY_IDLE_DEADLINE, Limited::new(body, bytes_max).collect()).await {
         Ok(Ok(body)) => body.to_bytes(),
         Ok(Err(error)) if error.is::<LengthLimitError>() => return Err(too_large()),
         Ok(Err(error)) => {
-            return Err(Refusal::new(
+            return Err(RpcRefusal::new(
                 StatusCode::BAD_REQUEST,
                 format!("the body broke off: {error}"),
             ));
         }
-        Err(_) => return Err(Refusal::new(StatusCode::REQUEST_TIMEOUT, "the body did not come")),
+        Err(_) => {
+            return Err(RpcRefusal::new(StatusCode::REQUEST_TIMEOUT, "the body did not come"));
+        }
     };
+
     if body_digest(&bytes) != *digest {
-        return Err(AuthError::OtherBody.into());
+        return Err(RpcAuthError::OtherBody.into());
     }
     Ok(bytes)
 }
 
 async fn read_head(
-    digest: &Result<[u8; 32], AuthError>,
+    digest: &Result<[u8; 32], RpcAuthError>,
     body: Body,
-) -> Result<(Bytes, FrameReader<BodyDataStream>), Refusal> {
+) -> Result<(Bytes, FrameReader<BodyDataStream>), RpcRefusal> {
     let digest = match digest {
         Ok(digest) => digest,
-        Err(error) => return Err(Refusal::from(error.clone()).unread(body)),
+        Err(error) => return Err(RpcRefusal::from(error.clone()).unread(body)),
     };
+
     let mut frames = FrameReader::new(body.into_data_stream());
-    let invalid = |message: String| Refusal::new(StatusCode::BAD_REQUEST, message);
+    let invalid = |message: String| RpcRefusal::new(StatusCode::BAD_REQUEST, message);
     let frame = timeout(BODY_IDLE_DEADLINE, frames.next()).await;
-    let frame =
-        frame.map_err(|_| Refusal::new(StatusCode::REQUEST_TIMEOUT, "the request did not come"))?;
+    let frame = frame
+        .map_err(|_| RpcRefusal::new(StatusCode::REQUEST_TIMEOUT, "the request did not come"))?;
     let Frame::Head(message) = frame.map_err(|failure| invalid(failure.message))? else {
         return Err(invalid("a stream begins with its head".to_owned()));
     };
+
     if body_digest(&message) != *digest {
-        return Err(AuthError::OtherBody.into());
+        return Err(RpcAuthError::OtherBody.into());
     }
     Ok((message, frames))
 }
 
 /// Why a call did not reach the service.
 #[derive(Debug)]
-struct Refusal {
+struct RpcRefusal {
     status: StatusCode,
     text: String,
     /// The request's body, if it was not read.
     rest: Option<Body>,
 }
 
-impl Refusal {
+impl RpcRefusal {
     /// Creates a refusal of a request whose body has been read.
     fn new(status: StatusCode, text: impl Into<String>) -> Self {
         Self { status, text: text.into(), rest: None }
     }
 
-    /// Adds the request's unread body, which is then read after the answer.
+    /// Adds the request's unread body, which is then read after the response.
     fn unread(self, body: Body) -> Self {
         Self { rest: Some(body), ..self }
     }
 }
 
-impl From<AuthError> for Refusal {
-    fn from(error: AuthError) -> Self {
+impl From<RpcAuthError> for RpcRefusal {
+    fn from(error: RpcAuthError) -> Self {
         let status = match error {
-            AuthError::Overloaded => StatusCode::SERVICE_UNAVAILABLE,
-            AuthError::OtherCluster
-            | AuthError::OtherReceiver(_)
-            | AuthError::OtherProtocol { .. } => StatusCode::FORBIDDEN,
-            AuthError::Missing
-            | AuthError::Forged
-            | AuthError::Skewed { .. }
-            | AuthError::Replayed
-            | AuthError::OtherBody => StatusCode::UNAUTHORIZED,
+            RpcAuthError::Overloaded => StatusCode::SERVICE_UNAVAILABLE,
+            RpcAuthError::OtherCluster
+            | RpcAuthError::OtherReceiver(_)
+            | RpcAuthError::OtherProtocol { .. } => StatusCode::FORBIDDEN,
+            RpcAuthError::Missing
+            | RpcAuthError::Forged
+            | RpcAuthError::Skewed { .. }
+            | RpcAuthError::Replayed
+            | RpcAuthError::OtherBody => StatusCode::UNAUTHORIZED,
         };
         Self::new(status, error.to_string())
     }
 }
 
-/// Reads the rest of a request after the answer. If the connection were closed with unread bytes,
-/// it would be reset and the answer could be lost.
+/// Reads the rest of a request after the response. If the connection were closed with unread bytes,
+/// it would be reset and the response could be lost.
 async fn drain(body: Body) -> Bytes {
     let read = async {
         let mut left = RPC_BYTES_MAX;

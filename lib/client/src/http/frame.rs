@@ -7,7 +7,7 @@
 //!   3 end     | bytes of data in all runs, u64 LE |
 //!   4 error   MessagePack: Failure. Ends the stream.
 //!   5 go      empty: the receiver is ready for the runs
-//!   6 receipt | proof, 32 bytes | MessagePack: answer |. Ends the stream.
+//!   6 receipt | signature, 32 bytes | MessagePack: answer |. Ends the stream.
 //!   7 replica MessagePack: replication, deletion done, blocks, bytes
 //!   8 block   MessagePack: local id, length, digest
 //! ```
@@ -43,7 +43,7 @@ const RECEIPT: u8 = 6;
 const REPLICA: u8 = 7;
 const BLOCK: u8 = 8;
 
-/// Size of a receipt's proof in bytes.
+/// Size of a receipt's signature in bytes.
 const MAC_BYTES: usize = 32;
 
 /// A received frame.
@@ -60,7 +60,7 @@ pub(crate) enum Frame {
     Error(Failure),
     /// The receiver of the stream is ready for the runs.
     Go,
-    /// The outcome of an upload, and the proof that it comes from a node with the key.
+    /// The outcome of an upload, and the signature that it comes from a node with the key.
     Receipt([u8; MAC_BYTES], Bytes),
     /// The head of a replica, still encoded.
     Replica(Bytes),
@@ -199,9 +199,11 @@ where
         if length > length_max || self.buffer[1..4] != [0, 0, 0] {
             return Err(malformed("a frame that is too long"));
         }
+
         self.fill(FRAME_HEAD_BYTES + length).await?;
         self.buffer.advance(FRAME_HEAD_BYTES);
         let payload = self.buffer.split_to(length).freeze();
+
         match kind {
             HEAD => Ok(Frame::Head(payload)),
             RUN => {
@@ -257,6 +259,7 @@ fn decode_run(mut payload: Bytes) -> Result<ChunkRun, Failure> {
     if !fits {
         return Err(malformed("a run whose lengths disagree"));
     }
+
     let crcs = (0..chunks).map(|_| payload.get_u32_le()).collect();
     Ok(ChunkRun { data: payload, crcs })
 }

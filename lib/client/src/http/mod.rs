@@ -1,20 +1,21 @@
 //! Calls to OM, SCM, datanodes and gateways in other processes of the cluster, over HTTP/1.1.
 //!
 //! ```text
-//!   OmStub, ScmStub  --POST /om/v1, /scm/v1: MessagePack-->           om_router, scm_router --> the service
-//!                    --POST /om/v1/relay, /scm/v1/relay: the same-->  om_relay_router, ..   --> the leader
-//!   GatewayStub      --POST /gateway/v1: the same-->                 gateway_router       --> the gateway
-//!   DatanodeStub     --PUT  /block/v1: WriteBlock, runs, end-->       datanode_router       --> the datanode
-//!                    --POST /block/v1/read: ReadBlock-->  <--runs, then end or error--
-//!                    --POST /block/v1/replica-->          <--a whole replica--
+//!   caller           request                           served by              body
+//!   OmStub, ScmStub  POST /om/v1, /scm/v1              om_router, scm_router  MessagePack
+//!                    POST /om/v1/relay, /scm/v1/relay  om_relay_router, ..    the same, forwarded
+//!   GatewayStub      POST /gateway/v1                  gateway_router         MessagePack
+//!   DatanodeStub     PUT  /block/v1                    datanode_router        sends a block
+//!                    POST /block/v1/read               datanode_router        returns a range
+//!                    POST /block/v1/replica            datanode_router        returns a replica
 //! ```
 //!
-//! * `auth`: every call and every answer proves that its sender knows the cluster key. `tls`:
+//! * `auth`: every call and every response proves that its sender knows the cluster key. `tls`:
 //!   certificates, in addition to that.
 //! * `rpc`: calls with one message in each direction. `upload`: streams that a service receives.
 //!   `block_stream`, `replica_stream`: the streams that a datanode receives and sends. `frame`: the
 //!   frames of these streams.
-//! * `transport`: the calling side. `exchange`, `serve`, `lobby`, `seats`: the serving
+//! * `transport`: the calling side. `exchange`, `serve`, `pending`, `user_slots`: the serving
 //!   side.
 //! * `throttle`: limits wrong signatures on the ports of users and operators.
 //!
@@ -30,31 +31,31 @@ mod auth;
 mod block_stream;
 mod exchange;
 mod frame;
-mod lobby;
+mod pending;
 mod replica_stream;
 mod rpc;
-mod seats;
 mod serve;
 mod throttle;
 pub mod tls;
 mod transport;
 mod upload;
+mod user_slots;
 
 use std::time::Duration;
 
 pub use auth::Verifier;
 pub use block_stream::{DatanodeStub, datanode_router};
-pub use exchange::Exchange;
-pub use lobby::{Lobby, Standing, network_of};
+pub use exchange::RpcExchange;
+pub use pending::{PendingConnections, PendingSlot, network_of};
 pub use rpc::{
     GatewayStub, OmStub, ScmStub, gateway_router, om_relay_router, om_router, scm_relay_router,
     scm_router,
 };
-pub use seats::Seat;
 pub use serve::{serve, serve_operators};
-pub use throttle::{Attempt, Sender, Throttle, Throttled};
+pub use throttle::{AuthAttempt, ClientOrigin, Throttle, Throttled};
 pub use transport::{Transport, TransportConfig};
-pub use upload::{Incoming, Target};
+pub use upload::{IncomingUpload, UploadTarget};
+pub use user_slots::UserSlot;
 
 /// The path for calls to OM.
 pub const OM_PATH: &str = "/om/v1";
@@ -80,8 +81,8 @@ pub const PEER_MESSAGES_PATH: &str = "/raft/v1/{group}/messages";
 /// The path at which a member of a Raft group receives a snapshot.
 pub const PEER_SNAPSHOT_PATH: &str = "/raft/v1/{group}/snapshot";
 
-/// Every route of an internal listener, as method and path. Tests call each one without a proof,
-/// with a wrong proof, and twice with the same proof.
+/// Every route of an internal listener, as method and path. Tests call each one without a
+/// signature, with a wrong signature, and twice with the same signature.
 pub const ROUTES: &[(&str, &str)] = &[
     ("POST", OM_PATH),
     ("POST", SCM_PATH),
@@ -99,8 +100,8 @@ pub const ROUTES: &[(&str, &str)] = &[
 /// How long connecting may take before the peer counts as unreachable. A LAN needs a millisecond; a
 /// lost SYN costs one second.
 pub const CONNECT_DEADLINE: Duration = Duration::from_secs(2);
-/// How long to wait for the answer to a message. A commit behind a stalled disk takes seconds, and
-/// a dead peer never answers.
+/// How long to wait for the response to a message. A commit behind a stalled disk takes seconds,
+/// and a dead peer never answers.
 pub const RPC_DEADLINE: Duration = Duration::from_secs(30);
 /// How long a datanode may take to acknowledge a block after its last byte. Its fdatasync is slow
 /// under full load.
@@ -110,7 +111,7 @@ pub const READ_IDLE_DEADLINE: Duration = Duration::from_secs(30);
 /// How long to wait for more data of a body that is being received. This is longer than a slow S3
 /// client may pause.
 pub const BODY_IDLE_DEADLINE: Duration = Duration::from_secs(120);
-/// How long the rest of a request is read after an early answer.
+/// How long the rest of a request is read after an early response.
 pub const DRAIN_DEADLINE: Duration = Duration::from_secs(10);
 /// How long an idle connection is kept. The server keeps it longer.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(45);

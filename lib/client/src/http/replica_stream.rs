@@ -1,7 +1,8 @@
 //! Sends whole sealed replicas from one datanode to another over HTTP.
 //!
 //! ```text
-//!   POST /block/v1/replica  head(FetchReplica) -->   <-- replica, block run .. block run .. end | error
+//!   POST /block/v1/replica
+//!   head(FetchReplica) -->   <-- replica, block run .. block run .. end | error
 //! ```
 //!
 //! Invariants:
@@ -99,31 +100,31 @@ where
     S: Stream<Item = Result<Bytes, E>> + Unpin + Send + 'static,
     E: std::fmt::Display + Send + 'static,
 {
-    let mut arriving = Arriving { container, frames, blocks_left: None, block: None };
-    let head = arriving.next().await?;
+    let mut decoder = ReplicaDecoder { container, frames, blocks_left: None, block: None };
+    let head = decoder.next().await?;
     let first = stream::iter(head.map(Ok));
-    let rest = stream::try_unfold(arriving, |mut arriving| async move {
-        let piece = arriving.next().await?;
-        Ok(piece.map(|piece| (piece, arriving)))
+    let rest = stream::try_unfold(decoder, |mut decoder| async move {
+        let piece = decoder.next().await?;
+        Ok(piece.map(|piece| (piece, decoder)))
     });
     Ok(Box::pin(first.chain(rest)))
 }
 
-struct Arriving<S> {
+struct ReplicaDecoder<S> {
     container: ContainerId,
     frames: FrameReader<S>,
     /// Number of blocks that must still follow. None before the head.
     blocks_left: Option<u64>,
-    block: Option<ArrivingBlock>,
+    block: Option<PartialBlock>,
 }
 
-struct ArrivingBlock {
+struct PartialBlock {
     head: BlockHead,
     left: u64,
     crcs: Vec<u32>,
 }
 
-impl<S, E> Arriving<S>
+impl<S, E> ReplicaDecoder<S>
 where
     S: Stream<Item = Result<Bytes, E>> + Unpin,
     E: std::fmt::Display,
@@ -133,9 +134,11 @@ where
         if self.frames.is_done() {
             return Ok(None);
         }
+
         let frame = timeout(READ_IDLE_DEADLINE, self.frames.next()).await;
         let frame =
             frame.map_err(|_| Failure::new(Status::Retry, "a replica's stream stands still"))??;
+
         match (frame, self.blocks_left, &mut self.block) {
             (Frame::Error(failure), ..) => Err(failure),
             (Frame::Replica(message), None, _) => {
@@ -150,13 +153,14 @@ where
                 if head.length > BLOCK_BYTES_MAX {
                     return Err(malformed("a block that is too long"));
                 }
+
                 self.blocks_left = Some(left - 1);
                 let piece = ReplicaPiece::Block {
                     local: head.local,
                     length: head.length,
                     digest: head.digest,
                 };
-                self.block = Some(ArrivingBlock { left: head.length, head, crcs: Vec::new() });
+                self.block = Some(PartialBlock { left: head.length, head, crcs: Vec::new() });
                 Ok(Some(piece))
             }
             (Frame::Run(run), Some(_), Some(block)) if run.data.len() as u64 <= block.left => {
@@ -166,6 +170,7 @@ where
                         "a chunk arrived with another checksum than it was sent with",
                     ));
                 }
+
                 block.left -= run.data.len() as u64;
                 block.crcs.extend_from_slice(&run.crcs);
                 Ok(Some(ReplicaPiece::Run(run)))
@@ -184,6 +189,7 @@ where
         if block.left > 0 {
             return Err(malformed("a block that is shorter than announced"));
         }
+
         let id = BlockId { container: self.container, local: block.head.local };
         if BlockDigest::new(id, block.head.length, &block.crcs) != block.head.digest {
             return Err(Failure::new(

@@ -20,13 +20,13 @@ use wire::cluster_key::body_digest;
 use wire::gateway::{GatewayReply, GatewayRequest};
 use wire::host::HostPort;
 use wire::limits::RPC_BYTES_MAX;
-use wire::message::{Answer, Message};
+use wire::message::{Message, RpcResponse};
 use wire::om::{OmReply, OmRequest};
 use wire::scm::{ScmReply, ScmRequest};
 use wire::status::{Failure, Status};
 
 use super::auth::Verifier;
-use super::exchange::Exchange;
+use super::exchange::RpcExchange;
 use super::transport::Transport;
 use super::{GATEWAY_PATH, OM_PATH, OM_RELAY_PATH, RPC_DEADLINE, SCM_PATH, SCM_RELAY_PATH};
 use crate::service::{CallError, GatewayService, OmService, ScmService};
@@ -129,11 +129,12 @@ fn om_route(path: &str, om: Arc<dyn OmService>, verifier: Arc<Verifier>) -> Rout
         State((om, verifier)): State<(Arc<dyn OmService>, Arc<Verifier>)>,
         request: Request<Body>,
     ) -> Response {
-        match Exchange::receive_message(&verifier, request).await {
-            Ok((exchange, request)) => exchange.answer(om.handle(request).await),
+        match RpcExchange::receive_message(&verifier, request).await {
+            Ok((exchange, request)) => exchange.respond(om.handle(request).await),
             Err(refusal) => refusal,
         }
     }
+
     Router::new().route(path, post(handle)).with_state((om, verifier))
 }
 
@@ -152,13 +153,14 @@ fn scm_route(path: &str, scm: Arc<dyn ScmService>, verifier: Arc<Verifier>) -> R
         State((scm, verifier)): State<(Arc<dyn ScmService>, Arc<Verifier>)>,
         request: Request<Body>,
     ) -> Response {
-        match Exchange::receive_message(&verifier, request).await {
+        match RpcExchange::receive_message(&verifier, request).await {
             Ok((exchange, request)) => {
-                exchange.answer(scm.handle(request).await.map_err(CallError::Failed))
+                exchange.respond(scm.handle(request).await.map_err(CallError::Failed))
             }
             Err(refusal) => refusal,
         }
     }
+
     Router::new().route(path, post(handle)).with_state((scm, verifier))
 }
 
@@ -168,11 +170,12 @@ pub fn gateway_router(gateway: Arc<dyn GatewayService>, verifier: Arc<Verifier>)
         State((gateway, verifier)): State<(Arc<dyn GatewayService>, Arc<Verifier>)>,
         request: Request<Body>,
     ) -> Response {
-        match Exchange::receive_message(&verifier, request).await {
-            Ok((exchange, request)) => exchange.answer(gateway.handle(request).await),
+        match RpcExchange::receive_message(&verifier, request).await {
+            Ok((exchange, request)) => exchange.respond(gateway.handle(request).await),
             Err(refusal) => refusal,
         }
     }
+
     Router::new().route(GATEWAY_PATH, post(handle)).with_state((gateway, verifier))
 }
 
@@ -183,10 +186,10 @@ async fn call<Q: Message, R>(
     request: &Q,
 ) -> Result<R, CallError>
 where
-    Answer<R>: Message,
+    RpcResponse<R>: Message,
 {
-    let answer = exchange(transport, peer, path, request.encode()).await?;
-    decode_outcome(peer, &answer)
+    let response = exchange(transport, peer, path, request.encode()).await?;
+    decode_outcome(peer, &response)
 }
 
 async fn exchange(
@@ -200,6 +203,7 @@ async fn exchange(
             format!("a request of {} bytes is over the limit of {RPC_BYTES_MAX}", request.len());
         return Err(Failure::new(Status::Invalid, message));
     }
+
     let exchange = async {
         let digest = body_digest(&request);
         let response = transport
@@ -214,26 +218,26 @@ async fn exchange(
 /// Encodes the outcome of a call.
 pub(crate) fn encode_outcome<T>(outcome: Result<T, CallError>) -> Vec<u8>
 where
-    Answer<T>: Message,
+    RpcResponse<T>: Message,
 {
-    let answer = match outcome {
-        Ok(reply) => Answer::Done(reply),
-        Err(CallError::Rejected(rejection)) => Answer::Rejected(rejection),
-        Err(CallError::Failed(failure)) => Answer::Failed(failure),
+    let response = match outcome {
+        Ok(reply) => RpcResponse::Done(reply),
+        Err(CallError::Rejected(rejection)) => RpcResponse::Rejected(rejection),
+        Err(CallError::Failed(failure)) => RpcResponse::Failed(failure),
     };
-    answer.encode()
+    response.encode()
 }
 
 /// Decodes the outcome of a call. The call was made, so its outcome is `Unknown` if the bytes make
 /// no sense.
 pub(crate) fn decode_outcome<T>(peer: &HostPort, bytes: &[u8]) -> Result<T, CallError>
 where
-    Answer<T>: Message,
+    RpcResponse<T>: Message,
 {
-    match Answer::decode(bytes) {
-        Ok(Answer::Done(reply)) => Ok(reply),
-        Ok(Answer::Rejected(rejection)) => Err(CallError::Rejected(rejection)),
-        Ok(Answer::Failed(failure)) => Err(CallError::Failed(failure)),
+    match RpcResponse::decode(bytes) {
+        Ok(RpcResponse::Done(reply)) => Ok(reply),
+        Ok(RpcResponse::Rejected(rejection)) => Err(CallError::Rejected(rejection)),
+        Ok(RpcResponse::Failed(failure)) => Err(CallError::Failed(failure)),
         Err(error) => {
             let message = format!("cannot decode the answer of {peer}: {error}");
             Err(Failure::new(Status::Unknown, message).into())

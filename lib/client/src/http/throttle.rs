@@ -3,7 +3,7 @@
 //!
 //! All ports of a process share one [`Throttle`]. The first wrong signature of a pair begins a
 //! window. Once the pair has reached the limit, all its signatures are refused until the window
-//! ends, also the right ones. Otherwise the answer would still tell which guess was right.
+//! ends, also the right ones. Otherwise the response would still tell which guess was right.
 //!
 //! Invariants:
 //! * The result of a comparison is counted before the caller can act on it. So neither parallel
@@ -12,8 +12,9 @@
 //!   number of counters.
 //! * While nobody is throttled, a right signature takes no lock and reads no clock.
 //!
-//! Not here: signatures (crate `auth`). Proofs of the cluster key are not throttled. Its 256 random
-//! bits cannot be guessed, and a stranger on a node's host could otherwise cut that node off.
+//! Not here: signatures (crate `auth`). Signatures made with the cluster key are not throttled. Its
+//! 256 random bits cannot be guessed, and a stranger on a node's host could otherwise cut that node
+//! off.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher, RandomState};
@@ -23,7 +24,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use wire::clock;
 
-use super::lobby::network_of;
+use super::pending::network_of;
 
 /// How long wrong signatures are counted together, in milliseconds.
 const WINDOW_MS: u64 = 60_000;
@@ -41,7 +42,7 @@ const SHARED_COUNTERS: u64 = 16_384;
 
 /// Where a signature came from. The admin API expects it among the extensions of a request.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Sender {
+pub struct ClientOrigin {
     /// The client's address as a trusted proxy reports it, or else the other end of the connection.
     pub address: Option<IpAddr>,
     /// Whether a person typed the secret into the web console.
@@ -66,37 +67,37 @@ pub struct Throttle {
     hasher: RandomState,
     /// Whether any counter is at the limit.
     is_active: AtomicBool,
-    counters: Mutex<Counters>,
+    counters: Mutex<FailureCounters>,
 }
 
 /// The authentication of one request. It counts as one wrong signature at most.
 #[derive(Debug)]
-pub struct Attempt<'a> {
+pub struct AuthAttempt<'a> {
     throttle: &'a Throttle,
-    sender: Sender,
+    sender: ClientOrigin,
     access_key: &'a str,
     /// The window in which this attempt was counted.
-    counted: Option<Window>,
+    counted: Option<ThrottleWindow>,
 }
 
 #[derive(Debug, Default)]
-struct Counters {
+struct FailureCounters {
     /// By the hash of a pair, or by the number of a shared counter.
-    by_id: HashMap<u64, Counter>,
+    by_id: HashMap<u64, FailureCounter>,
     /// The window of each counter, in the order in which they end.
-    windows: VecDeque<Window>,
+    windows: VecDeque<ThrottleWindow>,
     /// The end of the last window in which the limit was reached.
     throttled_until_ms: u64,
 }
 
 #[derive(Debug)]
-struct Counter {
-    window: Window,
+struct FailureCounter {
+    window: ThrottleWindow,
     failures: u32,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Window {
+struct ThrottleWindow {
     id: u64,
     end_ms: u64,
 }
@@ -105,15 +106,15 @@ impl Throttle {
     /// Begins to authenticate a request. Refuses a throttled pair before any work is done for it.
     pub fn begin<'a>(
         &'a self,
-        sender: Sender,
+        sender: ClientOrigin,
         access_key: &'a str,
-    ) -> Result<Attempt<'a>, Throttled> {
-        let attempt = Attempt { throttle: self, sender, access_key, counted: None };
+    ) -> Result<AuthAttempt<'a>, Throttled> {
+        let attempt = AuthAttempt { throttle: self, sender, access_key, counted: None };
         attempt.check().map(|()| attempt)
     }
 
     /// Runs `work` with the counters whose windows are open, and the time.
-    fn with_counters<T>(&self, work: impl FnOnce(&mut Counters, u64) -> T) -> T {
+    fn with_counters<T>(&self, work: impl FnOnce(&mut FailureCounters, u64) -> T) -> T {
         let mut counters = self.counters.lock();
         let now_ms = clock::steady_ns() / 1_000_000;
         counters.expire(now_ms);
@@ -124,7 +125,7 @@ impl Throttle {
     }
 }
 
-impl Attempt<'_> {
+impl AuthAttempt<'_> {
     /// Records the result of a comparison, and returns it unless the pair is throttled by now. Call
     /// it before the next `await`. If the signature is compared again with a newer key and is
     /// right, the earlier failure is taken back.
@@ -185,7 +186,7 @@ impl Attempt<'_> {
     }
 }
 
-impl Counters {
+impl FailureCounters {
     fn expire(&mut self, now_ms: u64) {
         while let Some(window) = self.windows.front().filter(|window| window.end_ms <= now_ms) {
             self.by_id.remove(&window.id);
@@ -193,7 +194,7 @@ impl Counters {
         }
     }
 
-    fn find(&self, pair: u64) -> Option<&Counter> {
+    fn find(&self, pair: u64) -> Option<&FailureCounter> {
         self.by_id.get(&pair).or_else(|| self.by_id.get(&(pair % SHARED_COUNTERS)))
     }
 
@@ -209,7 +210,13 @@ impl Counters {
     /// Counts a failure and returns its window. An unknown access key has no secret to protect, and
     /// anybody can make up any number of them. So it is counted only if that takes nothing from the
     /// known ones.
-    fn count(&mut self, pair: u64, weight: u32, is_known: bool, now_ms: u64) -> Option<Window> {
+    fn count(
+        &mut self,
+        pair: u64,
+        weight: u32,
+        is_known: bool,
+        now_ms: u64,
+    ) -> Option<ThrottleWindow> {
         let pairs_max = if is_known { PAIRS_MAX } else { PAIRS_MAX / 2 };
         let id = match self.find(pair) {
             Some(counter) => counter.window.id,
@@ -221,9 +228,9 @@ impl Counters {
         }
 
         let counter = self.by_id.entry(id).or_insert_with(|| {
-            let window = Window { id, end_ms: now_ms + WINDOW_MS };
+            let window = ThrottleWindow { id, end_ms: now_ms + WINDOW_MS };
             self.windows.push_back(window);
-            Counter { window, failures: 0 }
+            FailureCounter { window, failures: 0 }
         });
         counter.failures += weight;
         if counter.failures >= FAILURES_MAX {
@@ -232,7 +239,7 @@ impl Counters {
         Some(counter.window)
     }
 
-    fn refund(&mut self, window: Window, weight: u32) {
+    fn refund(&mut self, window: ThrottleWindow, weight: u32) {
         if let Some(counter) =
             self.by_id.get_mut(&window.id).filter(|counter| counter.window == window)
         {
@@ -250,8 +257,8 @@ mod tests {
     /// The hash of a pair that is not the number of a shared counter.
     const PAIR: u64 = 1 << 40;
 
-    fn from(address: &str) -> Sender {
-        Sender { address: Some(address.parse().unwrap()), is_console: false }
+    fn from(address: &str) -> ClientOrigin {
+        ClientOrigin { address: Some(address.parse().unwrap()), is_console: false }
     }
 
     #[test]
@@ -286,7 +293,7 @@ mod tests {
 
     #[test]
     fn a_flood_frees_nobody_before_the_window_ends() {
-        let mut counters = Counters::default();
+        let mut counters = FailureCounters::default();
         counters.count(PAIR, FAILURES_MAX, true, 0);
         let flood = PAIR + 1..PAIR + 2 * PAIRS_MAX as u64;
 

@@ -2,8 +2,9 @@
 //! the server runs.
 //!
 //! ```text
-//!   between hosts   certificate + key + the cluster's authority: both sides show a certificate, which
-//!                   is checked against that authority alone; the caller also checks the host's name; TLS 1.3
+//!   between hosts   certificate + key + the cluster's authority; TLS 1.3
+//!                   Both sides show a certificate, which is checked against that authority alone.
+//!                   The caller also checks the host's name.
 //!   S3, operators   certificate + key: whatever the operator's clients trust; TLS 1.2 and 1.3
 //! ```
 //!
@@ -15,7 +16,7 @@
 //! * A handshake ends within its deadline.
 //! * No certificate is accepted without a check.
 //!
-//! Not here: making certificates (cli), the proofs made with the cluster key (`auth`).
+//! Not here: making certificates (cli), the signatures made with the cluster key (`auth`).
 
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -99,21 +100,21 @@ pub enum TlsError {
 /// The certificates of a listener, and of calls between hosts.
 pub struct Tls {
     files: TlsFiles,
-    current: RwLock<Configs>,
-    stamps: Mutex<Stamps>,
+    current: RwLock<TlsConfigs>,
+    stamps: Mutex<FileStamps>,
     /// Why the present files are not in use.
     reload_failure: Mutex<Option<Failure>>,
 }
 
 #[derive(Clone)]
-struct Configs {
+struct TlsConfigs {
     server: Arc<ServerConfig>,
     client: Option<Arc<ClientConfig>>,
 }
 
 /// Inode number, time and size of each file that exists. A new file may have the same time and size
 /// as the old one.
-type Stamps = Vec<Option<(u64, SystemTime, u64)>>;
+type FileStamps = Vec<Option<(u64, SystemTime, u64)>>;
 
 impl Tls {
     /// Reads the files.
@@ -150,15 +151,15 @@ impl Tls {
 
     /// Starts a worker with this name, which checks the files until this `Tls` is dropped.
     pub fn watch(self: &Arc<Self>, workers: &Workers, name: &'static str) {
-        workers.start(self, Reload { name });
+        workers.start(self, CertificateReload { name });
     }
 
     /// Makes the TLS handshake with a client.
-    pub async fn accept(&self, stream: TcpStream) -> io::Result<Stream> {
+    pub async fn accept(&self, stream: TcpStream) -> io::Result<MaybeTlsStream> {
         let acceptor = TlsAcceptor::from(self.current.read().server.clone());
         let stream =
             timeout(HANDSHAKE_DEADLINE, acceptor.accept(stream)).await.map_err(|_| late())??;
-        Ok(Stream::Secure(Box::new(TlsStream::Server(stream))))
+        Ok(MaybeTlsStream::Secure(Box::new(TlsStream::Server(stream))))
     }
 }
 
@@ -176,11 +177,11 @@ impl std::fmt::Debug for Tls {
 }
 
 /// Reads certificates again when their files change.
-struct Reload {
+struct CertificateReload {
     name: &'static str,
 }
 
-impl Worker for Reload {
+impl Worker for CertificateReload {
     type Owner = Tls;
 
     fn spec(&self, _: &Tls) -> Spec {
@@ -216,7 +217,7 @@ fn late() -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake took too long")
 }
 
-fn stamps(files: &TlsFiles) -> Stamps {
+fn stamps(files: &TlsFiles) -> FileStamps {
     let paths = [Some(&files.certificate), Some(&files.key), files.authority.as_ref()];
     let stamp = |path: &PathBuf| {
         let metadata = std::fs::metadata(path).ok()?;
@@ -225,26 +226,30 @@ fn stamps(files: &TlsFiles) -> Stamps {
     paths.into_iter().flatten().map(stamp).collect()
 }
 
-fn load(files: &TlsFiles) -> Result<Configs, TlsError> {
+fn load(files: &TlsFiles) -> Result<TlsConfigs, TlsError> {
     let certificates = certificates(&files.certificate)?;
     let key = PrivateKeyDer::from_pem_file(&files.key)
         .map_err(|source| TlsError::Unreadable { path: files.key.clone(), source })?;
     let unusable = |source| TlsError::Unusable { path: files.certificate.clone(), source };
     let provider = Arc::new(crypto::ring::default_provider());
+
+    // Without an authority, clients need no certificate.
     let Some(authority) = &files.authority else {
         let builder =
             ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let builder = builder.map_err(unusable)?.with_no_client_auth();
         let mut server = builder.with_single_cert(certificates, key).map_err(unusable)?;
         server.alpn_protocols = vec![ALPN.to_vec()];
-        return Ok(Configs { server: Arc::new(server), client: None });
+        return Ok(TlsConfigs { server: Arc::new(server), client: None });
     };
+
     let no_authority = |reason: String| TlsError::NoAuthority { path: authority.clone(), reason };
     let mut roots = RootCertStore::empty();
     for certificate in self::certificates(authority)? {
         roots.add(certificate).map_err(|error| no_authority(error.to_string()))?;
     }
     let roots = Arc::new(roots);
+
     let verifier =
         WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).build();
     let verifier = verifier.map_err(|error| no_authority(error.to_string()))?;
@@ -253,10 +258,11 @@ fn load(files: &TlsFiles) -> Result<Configs, TlsError> {
     let builder = builder.map_err(unusable)?.with_client_cert_verifier(verifier);
     let server =
         builder.with_single_cert(certificates.clone(), key.clone_key()).map_err(unusable)?;
+
     let builder = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]);
     let builder = builder.map_err(unusable)?.with_root_certificates(roots);
     let client = builder.with_client_auth_cert(certificates, key).map_err(unusable)?;
-    Ok(Configs { server: Arc::new(server), client: Some(Arc::new(client)) })
+    Ok(TlsConfigs { server: Arc::new(server), client: Some(Arc::new(client)) })
 }
 
 fn certificates(path: &PathBuf) -> Result<Vec<CertificateDer<'static>>, TlsError> {
@@ -271,7 +277,7 @@ fn certificates(path: &PathBuf) -> Result<Vec<CertificateDer<'static>>, TlsError
 
 /// A connection with or without TLS.
 #[derive(Debug)]
-pub enum Stream {
+pub enum MaybeTlsStream {
     /// Without TLS, as on loopback or within a single host.
     Plain(TcpStream),
     /// With TLS.
@@ -287,7 +293,7 @@ pub struct TlsSession {
     pub cipher: &'static str,
 }
 
-impl Stream {
+impl MaybeTlsStream {
     /// Returns what the handshake has agreed on. None without TLS.
     pub fn session(&self) -> Option<TlsSession> {
         let Self::Secure(stream) = self else { return None };
@@ -296,6 +302,7 @@ impl Stream {
             ProtocolVersion::TLSv1_3 => "TLSv1.3",
             _ => "TLSv1.2",
         };
+
         let cipher = match connection.negotiated_cipher_suite()?.suite() {
             CipherSuite::TLS13_AES_128_GCM_SHA256 => "TLS_AES_128_GCM_SHA256",
             CipherSuite::TLS13_AES_256_GCM_SHA384 => "TLS_AES_256_GCM_SHA384",
@@ -316,7 +323,7 @@ impl Stream {
     }
 }
 
-impl AsyncRead for Stream {
+impl AsyncRead for MaybeTlsStream {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -329,7 +336,7 @@ impl AsyncRead for Stream {
     }
 }
 
-impl AsyncWrite for Stream {
+impl AsyncWrite for MaybeTlsStream {
     fn poll_write(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,

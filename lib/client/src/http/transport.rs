@@ -2,7 +2,7 @@
 //! answers and classifies failures.
 //!
 //! Invariants:
-//! * A reply without a valid proof is never accepted. The call then fails with `Unknown`.
+//! * A reply without a valid signature is never accepted. The call then fails with `Unknown`.
 //! * A peer that does not answer delays only the calls to itself.
 //!
 //! Not here: what bodies hold (`rpc`, `upload`, `block_stream`), connections (`http-client`).
@@ -33,13 +33,15 @@ use wire::host::HostPort;
 use wire::limits::CLOCK_SKEW_MS;
 use wire::status::{Failure, Status};
 
-use super::auth::{self, AnswerHead, BodyDigest, CallHead, Nonce, ahead_or_behind, check_answer};
+use super::auth::{
+    self, BodyDigest, CallHead, Nonce, SignedResponseHead, ahead_or_behind, verify_response,
+};
 use super::frame::{FrameReader, MESSAGE_BYTES_MAX};
 use super::rpc::{decode_outcome, only_failure};
 use super::tls::Tls;
 use super::{CONNECT_DEADLINE, IDLE_TIMEOUT, PING_PATH, RPC_DEADLINE};
 
-/// Maximum number of calls from this process to one peer that wait for the head of an answer.
+/// Maximum number of calls from this process to one peer that wait for the head of a response.
 /// Further calls queue.
 const CALLS_PER_PEER_MAX: usize = 512;
 /// Maximum number of pings from this process to one peer. They are counted apart, because pings are
@@ -61,7 +63,7 @@ const REFUSAL_BYTES_MAX: usize = 1024;
 /// The settings of a [`Transport`].
 #[derive(Clone)]
 pub struct TransportConfig {
-    /// Proves the calls of this process and checks the answers.
+    /// Proves the calls of this process and checks the responses.
     pub key: ClusterKey,
     /// The name of this node, for the logs of others.
     pub node: String,
@@ -85,10 +87,10 @@ pub struct Transport {
     key: ClusterKey,
     node: String,
     clock: Arc<dyn Clock>,
-    peers: Mutex<BTreeMap<HostPort, Arc<Peer>>>,
+    peers: Mutex<BTreeMap<HostPort, Arc<TransportPeer>>>,
 }
 
-struct Peer {
+struct TransportPeer {
     calls: Semaphore,
     pings: Semaphore,
     clock_off: metrics::Gauge,
@@ -123,7 +125,7 @@ impl Transport {
         })
     }
 
-    /// Sends a call and returns when the head of the answer has arrived. `digest` is that of the
+    /// Sends a call and returns when the head of the response has arrived. `digest` is that of the
     /// body or, for a stream, of its head frame.
     pub(crate) async fn send(
         &self,
@@ -132,13 +134,14 @@ impl Transport {
         path: &str,
         digest: &BodyDigest,
         body: http_client::Body,
-    ) -> Result<Reply, Failure> {
-        let known = self.peer(peer);
-        let places = if path == PING_PATH { &known.pings } else { &known.calls };
-        let _place = places.acquire().await.expect("the semaphore is never closed");
+    ) -> Result<VerifiedResponse, Failure> {
+        let state = self.peer(peer);
+        let permits = if path == PING_PATH { &state.pings } else { &state.calls };
+        let _permit = permits.acquire().await.expect("the semaphore is never closed");
+
         let nonce: Nonce = wire::random::array();
         let sent_ms = self.clock.now_ms();
-        let proof = auth::sign(
+        let signature = auth::sign(
             &self.key,
             CallHead {
                 method: method.as_str(),
@@ -150,6 +153,7 @@ impl Transport {
                 nonce: &nonce,
             },
         );
+
         let uri = Uri::builder()
             .scheme(self.scheme.clone())
             .authority(peer.to_string())
@@ -161,18 +165,24 @@ impl Transport {
         let mut request = Request::new(body);
         *request.method_mut() = method;
         *request.uri_mut() = uri;
-        request.headers_mut().extend(proof);
+        request.headers_mut().extend(signature);
+
         let response = self.pool.send(request).await;
         let response = response.map_err(|error| unanswered(peer, &error))?;
-        let head = check_answer(&self.key, &nonce, response.status().as_u16(), response.headers());
+        let head =
+            verify_response(&self.key, &nonce, response.status().as_u16(), response.headers());
         if let Some(head) = &head {
-            self.compare_clocks(peer, &known, sent_ms, head.time_ms);
+            self.compare_clocks(peer, &state, sent_ms, head.time_ms);
         }
+
         match (response.status(), head) {
-            (StatusCode::OK, Some(AnswerHead { digest, .. })) => {
-                Ok(Reply { peer: peer.clone(), nonce, digest, body: response.into_body() })
-            }
-            (StatusCode::OK, None) => Err(unproven(peer)),
+            (StatusCode::OK, Some(SignedResponseHead { digest, .. })) => Ok(VerifiedResponse {
+                peer: peer.clone(),
+                nonce,
+                digest,
+                body: response.into_body(),
+            }),
+            (StatusCode::OK, None) => Err(unsigned_response(peer)),
             (status, head) => Err(refused(peer, status, head.is_some(), response).await),
         }
     }
@@ -190,41 +200,50 @@ impl Transport {
         only_failure(decode_outcome(peer, &bytes))
     }
 
-    /// Whether the message that ends a streamed answer has a valid proof.
+    /// Whether the message that ends a streamed response has a valid signature.
     pub(crate) fn check_receipt(&self, nonce: &Nonce, message: &[u8], mac: &[u8; 32]) -> bool {
         auth::check_receipt(&self.key, nonce, message, mac)
     }
 
-    fn peer(&self, peer: &HostPort) -> Arc<Peer> {
+    fn peer(&self, peer: &HostPort) -> Arc<TransportPeer> {
         let mut peers = self.peers.lock();
-        if let Some(known) = peers.get(peer) {
-            return known.clone();
+        if let Some(state) = peers.get(peer) {
+            return state.clone();
         }
+
         if peers.len() >= PEERS_MAX {
             peers.clear();
         }
+
         let clock_off = crate::metrics::peer_clock_off(peer);
         let (calls, pings) =
             (Semaphore::new(CALLS_PER_PEER_MAX), Semaphore::new(PINGS_PER_PEER_MAX));
-        let known = Arc::new(Peer { calls, pings, clock_off, warned_ms: Mutex::new(0) });
-        peers.insert(peer.clone(), known.clone());
-        known
+        let state = Arc::new(TransportPeer { calls, pings, clock_off, warned_ms: Mutex::new(0) });
+        peers.insert(peer.clone(), state.clone());
+        state
     }
 
     /// Compares the peer's clock with this node's, and logs a difference that makes calls fail. The
     /// answer was given between `sent_ms` and now, so a time in that range counts as no difference.
-    fn compare_clocks(&self, peer: &HostPort, known: &Peer, sent_ms: UnixMs, answered_ms: UnixMs) {
+    fn compare_clocks(
+        &self,
+        peer: &HostPort,
+        state: &TransportPeer,
+        sent_ms: UnixMs,
+        answered_ms: UnixMs,
+    ) {
         let now_ms = self.clock.now_ms();
         let off_ms = if answered_ms < sent_ms {
             answered_ms as i64 - sent_ms as i64
         } else {
             answered_ms.saturating_sub(now_ms) as i64
         };
-        known.clock_off.set(off_ms as f64 / 1000.0);
+        state.clock_off.set(off_ms as f64 / 1000.0);
+
         if off_ms.unsigned_abs() <= CLOCK_SKEW_MS {
             return;
         }
-        let mut warned_ms = known.warned_ms.lock();
+        let mut warned_ms = state.warned_ms.lock();
         if now_ms.abs_diff(*warned_ms) >= WARN_INTERVAL_MS {
             *warned_ms = now_ms;
             tracing::error!(
@@ -244,15 +263,15 @@ impl std::fmt::Debug for Transport {
     }
 }
 
-/// An answer with a valid proof, whose body has not been read yet.
-pub(crate) struct Reply {
+/// A response with a valid signature, whose body has not been read yet.
+pub(crate) struct VerifiedResponse {
     pub(crate) peer: HostPort,
     pub(crate) nonce: Nonce,
     digest: Option<BodyDigest>,
     body: Incoming,
 }
 
-impl Reply {
+impl VerifiedResponse {
     /// Reads the whole body. The call was made, so if this fails its outcome is `Unknown`.
     pub(crate) async fn collect(self, bytes_max: usize) -> Result<Bytes, Failure> {
         let broken = |error| {
@@ -260,12 +279,12 @@ impl Reply {
         };
         let bytes = Limited::new(self.body, bytes_max).collect().await.map_err(broken)?.to_bytes();
         if self.digest != Some(body_digest(&bytes)) {
-            return Err(unproven(&self.peer));
+            return Err(unsigned_response(&self.peer));
         }
         Ok(bytes)
     }
 
-    /// Returns the frames of a streamed answer.
+    /// Returns the frames of a streamed response.
     pub(crate) fn frames(self) -> FrameReader<BodyDataStream<Incoming>> {
         FrameReader::new(self.body.into_data_stream())
     }
@@ -275,16 +294,18 @@ impl Reply {
 /// copied together.
 pub(crate) fn in_parts(parts: Vec<Bytes>) -> http_client::Body {
     let left = parts.iter().map(|part| part.len() as u64).sum();
-    Parts { parts: parts.into(), left }.map_err(|never: Infallible| match never {}).boxed_unsync()
+    SegmentedBody { parts: parts.into(), left }
+        .map_err(|never: Infallible| match never {})
+        .boxed_unsync()
 }
 
 /// A body in parts. Its length is known, so it is sent with `Content-Length`.
-struct Parts {
+struct SegmentedBody {
     parts: VecDeque<Bytes>,
     left: u64,
 }
 
-impl Body for Parts {
+impl Body for SegmentedBody {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -306,7 +327,7 @@ impl Body for Parts {
     }
 }
 
-fn unproven(peer: &HostPort) -> Failure {
+fn unsigned_response(peer: &HostPort) -> Failure {
     let message = format!(
         "the answer of {peer} carries no proof of the cluster key: is another program listening \
          there?"
@@ -336,17 +357,19 @@ fn is_about_certificates(error: &rustls::Error) -> bool {
     }
 }
 
-/// Returns the failure of a call that got no answer.
+/// Returns the failure of a call that got no response.
 fn unanswered(peer: &HostPort, error: &hyper_util::client::legacy::Error) -> Failure {
     // Only a failed attempt to connect proves that nothing was sent.
     let mut status = if error.is_connect() { Status::Retry } else { Status::Unknown };
     let cause = root_cause(error);
     let mut text = cause.to_string();
+
     if error.is_connect() && cause.downcast_ref::<io::Error>().is_some_and(is_process_error) {
         // This process lacks files or memory and could not even connect. A writer must not blame
         // the peer and exclude its replica.
         status = Status::NotReady;
     }
+
     if cause.downcast_ref::<rustls::Error>().is_some_and(is_about_certificates) {
         // The handshake failed, so the peer has not seen the call.
         status = Status::Denied;
@@ -355,6 +378,7 @@ fn unanswered(peer: &HostPort, error: &hyper_util::client::legacy::Error) -> Fai
              date?"
         );
     }
+
     Failure::new(status, format!("no answer from {peer}: {text}"))
 }
 
@@ -363,7 +387,7 @@ fn unanswered(peer: &HostPort, error: &hyper_util::client::legacy::Error) -> Fai
 async fn refused(
     peer: &HostPort,
     status: StatusCode,
-    is_proven: bool,
+    is_signed: bool,
     response: Response<Incoming>,
 ) -> Failure {
     let mut body = Limited::new(response.into_body(), REFUSAL_BYTES_MAX).into_data_stream();
@@ -371,13 +395,14 @@ async fn refused(
         Ok(Some(Ok(text))) => String::from_utf8_lossy(&text).into_owned(),
         _ => String::new(),
     };
+
     let meaning = match status {
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Status::Denied,
-        StatusCode::BAD_REQUEST | StatusCode::PAYLOAD_TOO_LARGE if is_proven => Status::Invalid,
+        StatusCode::BAD_REQUEST | StatusCode::PAYLOAD_TOO_LARGE if is_signed => Status::Invalid,
         StatusCode::SERVICE_UNAVAILABLE | StatusCode::REQUEST_TIMEOUT => Status::Retry,
         // The service does not run there, or has not started yet.
         StatusCode::NOT_FOUND => Status::Retry,
-        _ if is_proven => Status::Internal,
+        _ if is_signed => Status::Internal,
         _ => Status::Unknown,
     };
     Failure::new(meaning, format!("{peer} answered {}: {text}", status.as_u16()))

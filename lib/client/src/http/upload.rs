@@ -2,13 +2,13 @@
 //!
 //! ```text
 //!   caller                            service
-//!   head frame       ---------->      checks it; accepts the stream ...
-//!                    <----------      go                          ... or refuses it: receipt, before any run
+//!   head frame       ---------->      checks it
+//!                    <----------      go (or, if it refuses the stream, the receipt at once)
 //!   run run .. end   ---------->
 //!                    <----------      receipt
 //! ```
 //!
-//! The answer begins before the body has ended, because HTTP/1.1 can send in both directions at
+//! The response begins before the body has ended, because HTTP/1.1 can send in both directions at
 //! once. A service that fails half way sends its receipt at once. Then it reads on until the caller
 //! has seen the receipt and ended the body. If the service closed the connection with unread bytes,
 //! the connection would be reset and the receipt could be lost.
@@ -40,11 +40,11 @@ use tokio::time::timeout;
 use wire::chunk::ChunkRun;
 use wire::cluster_key::body_digest;
 use wire::host::HostPort;
-use wire::message::{Answer, Message};
+use wire::message::{Message, RpcResponse};
 use wire::status::{Failure, Status};
 
 use super::auth::{Nonce, Verifier};
-use super::exchange::Exchange;
+use super::exchange::RpcExchange;
 use super::frame::{
     Frame, FrameReader, MESSAGE_BYTES_MAX, encode_end, encode_go, encode_head, encode_receipt,
     encode_run_head,
@@ -67,7 +67,7 @@ pub(crate) type SharedFrames = Arc<Mutex<FrameReader<BodyDataStream>>>;
 
 /// Where a stream is sent.
 #[derive(Debug, Clone, Copy)]
-pub struct Target<'a> {
+pub struct UploadTarget<'a> {
     /// The peer.
     pub peer: &'a HostPort,
     /// The HTTP method, PUT or POST, as in [`ROUTES`](super::ROUTES).
@@ -86,12 +86,12 @@ impl Transport {
     /// service has accepted the stream. Each further run that is taken shows that data is moving.
     pub async fn upload<R>(
         &self,
-        target: Target<'_>,
+        target: UploadTarget<'_>,
         head: Bytes,
         body: ChunkStream,
     ) -> Result<R, Failure>
     where
-        Answer<R>: Message,
+        RpcResponse<R>: Message,
     {
         let message = self.stream(target, head, body).await?;
         only_failure(decode_outcome(target.peer, &message))
@@ -100,7 +100,7 @@ impl Transport {
     /// Returns the bytes of the receipt's answer.
     async fn stream(
         &self,
-        target: Target<'_>,
+        target: UploadTarget<'_>,
         head: Bytes,
         body: ChunkStream,
     ) -> Result<Bytes, Failure> {
@@ -109,6 +109,8 @@ impl Transport {
                 format!("a stream's head of {} bytes is over {MESSAGE_BYTES_MAX}", head.len());
             return Err(Failure::new(Status::Invalid, message));
         }
+
+        // Send the head and wait until the service accepts the stream.
         let peer = target.peer;
         let late = || Failure::new(Status::Unknown, format!("no answer from {peer} in time"));
         let (pieces, received) = mpsc::channel(PIECES_MAX);
@@ -123,12 +125,13 @@ impl Transport {
             Ok(Frame::Go) => {}
             other => return self.receipt(peer, &nonce, other),
         }
+
         // Boxed, so that dropping the feed also drops its end of the channel.
         let feed = Box::pin(feed(body, pieces));
         let receipt = pin!(frames.next());
         let receipt = match select(receipt, feed).await {
             // The receipt came early. Dropping the feed ends the body, and then the service ends
-            // its answer.
+            // its response.
             Either::Left((receipt, feed)) => {
                 drop(feed);
                 receipt
@@ -162,108 +165,115 @@ impl Transport {
     }
 }
 
-impl Exchange {
-    /// Authenticates a stream and reads its head. `Err` holds the answer to a refused stream.
+impl RpcExchange {
+    /// Authenticates a stream and reads its head. `Err` holds the response to a refused stream.
     pub async fn receive_stream(
         verifier: &Arc<Verifier>,
         request: Request<Body>,
-    ) -> Result<(Incoming, Bytes), Response> {
+    ) -> Result<(IncomingUpload, Bytes), Response> {
         let (exchange, head, frames) = Self::receive_head(verifier, request).await?;
-        Ok((Incoming { exchange, frames }, head))
+        Ok((IncomingUpload { exchange, frames }, head))
     }
 }
 
 /// A stream whose head has been read.
-pub struct Incoming {
-    exchange: Exchange,
+pub struct IncomingUpload {
+    exchange: RpcExchange,
     frames: FrameReader<BodyDataStream>,
 }
 
-impl Incoming {
-    /// Returns the answer to a stream whose head cannot be decoded.
+impl IncomingUpload {
+    /// Returns the response to a stream whose head cannot be decoded.
     pub fn malformed(&self, text: String) -> Response {
         self.exchange.malformed(text)
     }
 
     /// Returns the parts of a stream that is short enough to be read as a whole.
-    pub(crate) fn into_parts(self) -> (Exchange, FrameReader<BodyDataStream>) {
+    pub(crate) fn into_parts(self) -> (RpcExchange, FrameReader<BodyDataStream>) {
         (self.exchange, self.frames)
     }
 
     /// Passes the runs to `work`, whose outcome becomes the receipt. The caller sends no run before
     /// `work` asks for the first one.
-    pub fn take<T, W>(self, work: impl FnOnce(ChunkStream) -> W) -> Response
+    pub fn consume<T, W>(self, work: impl FnOnce(ChunkStream) -> W) -> Response
     where
         T: Send + 'static,
-        Answer<T>: Message,
+        RpcResponse<T>: Message,
         W: Future<Output = Result<T, Failure>> + Send + 'static,
     {
         let Self { exchange, frames } = self;
         let frames = Arc::new(Mutex::new(frames));
         let (pulls, pulled) = oneshot::channel();
-        // This needs its own task. When the connection breaks, the answer is dropped at once, but
+        // This needs its own task. When the connection breaks, the response is dropped at once, but
         // the service must still see its stream fail.
         let work = task::spawn(work(Box::pin(body(frames.clone(), pulls))));
-        let taking =
-            Taking { exchange: exchange.clone(), frames, stage: Stage::Begun { work, pulled } };
-        exchange.stream(stream::unfold(taking, Taking::next))
+        let responder = UploadResponder {
+            exchange: exchange.clone(),
+            frames,
+            stage: UploadStage::Begun { work, pulled },
+        };
+        exchange.stream(stream::unfold(responder, UploadResponder::next))
     }
 }
 
-/// The answer to a stream that is being received.
-struct Taking<T> {
-    exchange: Exchange,
+/// The response to a stream that is being received.
+struct UploadResponder<T> {
+    exchange: RpcExchange,
     frames: SharedFrames,
-    stage: Stage<T>,
+    stage: UploadStage<T>,
 }
 
-type Work<T> = JoinHandle<Result<T, Failure>>;
+type UploadTask<T> = JoinHandle<Result<T, Failure>>;
 
-enum Stage<T> {
+enum UploadStage<T> {
     /// The service is looking at the head.
-    Begun { work: Work<T>, pulled: oneshot::Receiver<()> },
+    Begun { work: UploadTask<T>, pulled: oneshot::Receiver<()> },
     /// The service is taking the runs.
-    Going(Work<T>),
+    Receiving(UploadTask<T>),
     /// The receipt was sent. Next, the rest of the request is read.
     Done,
     /// The rest of the request was read as well.
-    Over,
+    Drained,
 }
 
-impl<T> Taking<T>
+impl<T> UploadResponder<T>
 where
-    Answer<T>: Message,
+    RpcResponse<T>: Message,
 {
     async fn next(self) -> Option<(Bytes, Self)> {
         let Self { exchange, frames, stage } = self;
         let outcome = match stage {
-            Stage::Begun { work, pulled } => match select(work, pulled).await {
+            UploadStage::Begun { work, pulled } => match select(work, pulled).await {
                 Either::Left((outcome, _)) => outcome,
                 Either::Right((Ok(()), work)) => {
                     return Some((
                         encode_go(),
-                        Self { exchange, frames, stage: Stage::Going(work) },
+                        Self { exchange, frames, stage: UploadStage::Receiving(work) },
                     ));
                 }
                 // The service dropped the stream without taking a run.
                 Either::Right((Err(_), work)) => work.await,
             },
-            Stage::Going(work) => work.await,
-            Stage::Done => {
+            UploadStage::Receiving(work) => work.await,
+            UploadStage::Done => {
                 let mut rest = frames.lock().await;
                 if !rest.is_done() {
                     let _ = timeout(DRAIN_DEADLINE, rest.drain(DRAIN_BYTES_MAX)).await;
                 }
                 drop(rest);
-                return Some((Bytes::new(), Self { exchange, frames, stage: Stage::Over }));
+                return Some((
+                    Bytes::new(),
+                    Self { exchange, frames, stage: UploadStage::Drained },
+                ));
             }
-            Stage::Over => return None,
+            UploadStage::Drained => return None,
         };
+
         let died = |_| Err(Failure::new(Status::Unknown, "the service's task has died"));
         let outcome = outcome.unwrap_or_else(died);
         let message = encode_outcome(outcome.map_err(CallError::Failed));
         let receipt = encode_receipt(&exchange.receipt_mac(&message), &message);
-        Some((receipt, Self { exchange, frames, stage: Stage::Done }))
+        Some((receipt, Self { exchange, frames, stage: UploadStage::Done }))
     }
 }
 
@@ -306,10 +316,10 @@ where
 }
 
 /// A piece of a body that is being sent.
-type Piece = Result<Bytes, http_client::BoxError>;
+type BodyPiece = Result<Bytes, http_client::BoxError>;
 
 /// Sends the runs of a stream to the connection. If the source fails, the body breaks off.
-async fn feed(mut source: ChunkStream, pieces: mpsc::Sender<Piece>) -> Result<(), Failure> {
+async fn feed(mut source: ChunkStream, pieces: mpsc::Sender<BodyPiece>) -> Result<(), Failure> {
     let mut total = 0;
     while let Some(run) = source.next().await {
         let run = match run {
@@ -319,6 +329,7 @@ async fn feed(mut source: ChunkStream, pieces: mpsc::Sender<Piece>) -> Result<()
                 return Err(failure);
             }
         };
+
         total += run.data.len() as u64;
         push(&pieces, encode_run_head(&run)).await?;
         push(&pieces, run.data).await?;
@@ -326,7 +337,7 @@ async fn feed(mut source: ChunkStream, pieces: mpsc::Sender<Piece>) -> Result<()
     push(&pieces, encode_end(total)).await
 }
 
-async fn push(pieces: &mpsc::Sender<Piece>, piece: Bytes) -> Result<(), Failure> {
+async fn push(pieces: &mpsc::Sender<BodyPiece>, piece: Bytes) -> Result<(), Failure> {
     match timeout(WRITE_DEADLINE, pieces.send(Ok(piece))).await {
         Ok(Ok(())) => Ok(()),
         // The exchange has ended and dropped the receiver. Its outcome says why.
@@ -335,7 +346,7 @@ async fn push(pieces: &mpsc::Sender<Piece>, piece: Bytes) -> Result<(), Failure>
     }
 }
 
-fn channel_body(received: mpsc::Receiver<Piece>) -> http_client::Body {
+fn channel_body(received: mpsc::Receiver<BodyPiece>) -> http_client::Body {
     let pieces = stream::unfold(received, |mut received| async move {
         let piece = received.recv().await?;
         Some((piece.map(BodyFrame::data), received))

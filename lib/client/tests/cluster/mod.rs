@@ -26,7 +26,7 @@ use wire::host::HostPort;
 use wire::ids::*;
 use wire::limits::CHUNK_BYTES;
 use wire::om::{BucketRef, LayoutPage, Loan, OmReply, OmRequest};
-use wire::scm::Degraded;
+use wire::scm::DegradeDecision;
 use wire::status::{Failure, Status};
 
 /// Maximum size of a block in bytes.
@@ -37,7 +37,7 @@ pub const LOAN_IDS: u16 = 64;
 /// How a datanode behaves.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Mode {
-    Well,
+    Healthy,
     /// Accepts connections but does nothing, like a process after SIGSTOP.
     Hangs,
     /// Takes this many runs, then hangs.
@@ -50,7 +50,7 @@ pub enum Mode {
     /// long.
     RefusesAfter(usize),
     /// Gives up a body that makes no progress, as a datanode over HTTP does.
-    Impatient,
+    TimesOut,
     /// Acknowledges a block this long after its last byte.
     AcksAfter(Duration),
     /// Takes this long for each run.
@@ -58,11 +58,11 @@ pub enum Mode {
     /// Refuses every write at once with this status.
     Refuses(Status),
     /// Acknowledges with a wrong digest.
-    Lies,
+    WrongDigest,
 }
 
 /// A datanode.
-pub struct Node {
+pub struct MemoryDatanode {
     pub id: DatanodeId,
     pub mode: Mutex<Mode>,
     pub blocks: Mutex<BTreeMap<BlockId, (Vec<u8>, BlockDigest)>>,
@@ -72,7 +72,7 @@ pub struct Node {
     pub reads: Mutex<u32>,
 }
 
-impl Node {
+impl MemoryDatanode {
     fn mode(&self) -> Mode {
         *self.mode.lock()
     }
@@ -93,7 +93,7 @@ fn dead() -> Failure {
 }
 
 #[async_trait]
-impl DatanodeService for Node {
+impl DatanodeService for MemoryDatanode {
     async fn write_block(
         &self,
         request: WriteBlock,
@@ -108,6 +108,7 @@ impl DatanodeService for Node {
         if self.closed.lock().contains(&request.block.container) {
             return Err(Failure::new(Status::Refused, "it is closing"));
         }
+
         let (mut data, mut crcs, mut runs) = (Vec::new(), Vec::new(), 0);
         loop {
             match self.mode() {
@@ -126,8 +127,9 @@ impl DatanodeService for Node {
                 Mode::Slow(pause) => sleep(pause).await,
                 _ => {}
             }
+
             let run = match self.mode() {
-                Mode::Impatient => {
+                Mode::TimesOut => {
                     tokio::time::timeout(client::http::BODY_IDLE_DEADLINE, body.next())
                         .await
                         .map_err(|_| Failure::new(Status::Retry, "a stream stands still"))?
@@ -135,6 +137,7 @@ impl DatanodeService for Node {
                 _ => body.next().await,
             };
             let Some(run) = run else { break };
+
             let run = run?;
             assert!(run.is_intact());
             assert!(
@@ -145,6 +148,7 @@ impl DatanodeService for Node {
             crcs.extend(run.crcs);
             runs += 1;
         }
+
         let length = data.len() as u64;
         assert!(length == request.length || (!request.is_exact && length < request.length));
         match self.mode() {
@@ -153,11 +157,12 @@ impl DatanodeService for Node {
             Mode::Hangs => std::future::pending().await,
             _ => {}
         }
+
         let digest = BlockDigest::new(request.block, length, &crcs);
         let known = self.blocks.lock().insert(request.block, (data, digest));
         assert!(known.is_none(), "an id is written once");
         match self.mode() {
-            Mode::Lies => Ok(BlockReceipt { length, digest: BlockDigest(digest.0 ^ 1) }),
+            Mode::WrongDigest => Ok(BlockReceipt { length, digest: BlockDigest(digest.0 ^ 1) }),
             _ => Ok(BlockReceipt { length, digest }),
         }
     }
@@ -189,6 +194,7 @@ impl DatanodeService for Node {
             }
             _ => {}
         }
+
         let data = self.blocks.lock().get(&request.block).map(|(data, _)| data.clone());
         let data = data.ok_or_else(|| Failure::new(Status::NotFound, "no such container"))?;
         let from = request.offset as usize / CHUNK_BYTES * CHUNK_BYTES;
@@ -200,6 +206,7 @@ impl DatanodeService for Node {
             .map(|run| Ok(ChunkRun::new(Bytes::copy_from_slice(run))))
             .collect();
         let runs = stream::iter(runs);
+
         Ok(match self.mode() {
             Mode::DiesAfter(count) => {
                 let error = stream::iter([Err(Failure::new(Status::Corrupt, "damaged"))]);
@@ -226,19 +233,19 @@ pub struct Container {
 }
 
 #[derive(Default)]
-pub struct State {
+pub struct FakeOmState {
     pub containers: BTreeMap<ContainerId, Container>,
     pub loans: u64,
     pub released: BTreeSet<BlockId>,
-    pub degrades: Vec<(ContainerId, BTreeSet<DatanodeId>, Degraded)>,
+    pub degrades: Vec<(ContainerId, BTreeSet<DatanodeId>, DegradeDecision)>,
     /// Whether SCM refuses every `degrade`, whatever the state.
     pub refuses_degrade: bool,
     /// Nodes on which SCM opens no container, because they are dead or were just excluded.
     pub out: BTreeSet<DatanodeId>,
     pub refreshes: u32,
-    /// How many tokens each renewal call asked for. The calls are refused if `lives_no_more`.
+    /// How many tokens each renewal call asked for. The calls are refused if `is_deleted`.
     pub renewals: Vec<usize>,
-    pub lives_no_more: bool,
+    pub is_deleted: bool,
     /// Containers that gateways asked to avoid.
     pub avoided: BTreeSet<ContainerId>,
     pub located: BTreeMap<ContainerId, Vec<DatanodeId>>,
@@ -249,9 +256,9 @@ pub struct FakeOm {
     pub nodes: Vec<DatanodeId>,
     /// The addresses of the datanodes. Empty if they run in the gateway's process.
     pub addresses: BTreeMap<DatanodeId, HostPort>,
-    pub state: Mutex<State>,
+    pub state: Mutex<FakeOmState>,
     /// How long OM looks for a loan that avoids some datanodes before it lends another.
-    pub patience: Duration,
+    pub avoid_timeout: Duration,
     /// Whether SCM opens a THREE container on two nodes if a gateway wants to avoid the others.
     pub opens_pairs: Mutex<bool>,
 }
@@ -273,6 +280,7 @@ impl FakeOm {
         if let Some((id, _)) = found {
             return Some(*id);
         }
+
         let live: Vec<DatanodeId> = self
             .nodes
             .iter()
@@ -287,6 +295,7 @@ impl FakeOm {
         if live.len() < least.max(1) {
             return None;
         }
+
         let id = ContainerId(state.containers.len() as u64 + 1);
         let first = id.0 as usize % live.len();
         let mut members: Vec<DatanodeId> =
@@ -299,7 +308,11 @@ impl FakeOm {
         Some(id)
     }
 
-    fn degrade(&self, container: ContainerId, acknowledged: BTreeSet<DatanodeId>) -> Degraded {
+    fn degrade(
+        &self,
+        container: ContainerId,
+        acknowledged: BTreeSet<DatanodeId>,
+    ) -> DegradeDecision {
         let mut state = self.state.lock();
         let refuses = state.refuses_degrade;
         let row =
@@ -308,22 +321,24 @@ impl FakeOm {
             row.replication == Replication::Three && acknowledged.len() >= 2,
             "nothing to degrade"
         );
-        let answer = if refuses {
-            Degraded::Refused
+
+        let response = if refuses {
+            DegradeDecision::Refused
         } else if row.is_open {
             row.is_open = false;
             row.valid.retain(|member| acknowledged.contains(member));
-            Degraded::Accepted
+            DegradeDecision::Accepted
         } else if row.valid.is_subset(&acknowledged) {
-            Degraded::Accepted
+            DegradeDecision::Accepted
         } else {
-            Degraded::Refused
+            DegradeDecision::Refused
         };
+
         let left_out: Vec<DatanodeId> =
             row.members.iter().copied().filter(|member| !acknowledged.contains(member)).collect();
         state.out.extend(left_out);
-        state.degrades.push((container, acknowledged, answer));
-        answer
+        state.degrades.push((container, acknowledged, response));
+        response
     }
 }
 
@@ -339,10 +354,11 @@ impl OmService for FakeOm {
                 let mut chosen =
                     self.choose(request.replication, &request.avoid, &request.avoid_datanodes);
                 if chosen.is_none() && !request.avoid_datanodes.is_empty() {
-                    sleep(self.patience).await;
+                    sleep(self.avoid_timeout).await;
                     chosen = self.choose(request.replication, &request.avoid, &[]);
                 }
                 let id = chosen.ok_or_else(|| Failure::new(Status::Retry, "a lease is awaited"))?;
+
                 let mut state = self.state.lock();
                 state.loans += 1;
                 let number = state.loans;
@@ -360,6 +376,7 @@ impl OmService for FakeOm {
                     length_max: BLOCK_MAX,
                     expires_ms: u64::MAX,
                 };
+
                 let address = |id: &DatanodeId| self.addresses.get(id).cloned();
                 let members = container
                     .members
@@ -399,7 +416,7 @@ impl OmService for FakeOm {
             OmRequest::RenewTokens(request) => {
                 let mut state = self.state.lock();
                 state.renewals.push(request.blocks.len());
-                if state.lives_no_more {
+                if state.is_deleted {
                     return Err(Failure::new(Status::NotFound, "the block lives no more").into());
                 }
                 let tokens = request
@@ -469,7 +486,7 @@ pub fn location_of(container: ContainerId, datanodes: Vec<DatanodeId>) -> Contai
 /// What a gateway needs to use the cluster.
 pub struct Cluster {
     pub om: Arc<FakeOm>,
-    pub nodes: Vec<Arc<Node>>,
+    pub nodes: Vec<Arc<MemoryDatanode>>,
     pub datanodes: Arc<Datanodes>,
     pub session: Arc<Session>,
     pub writer: KeyWriter,
@@ -491,6 +508,7 @@ impl Cluster {
         let key = ClusterKey::new(ClusterId::default(), [1; 32]);
         let nodes = nodes(count);
         let mut addresses = BTreeMap::new();
+
         for node in &nodes {
             let listener =
                 tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("loopback has a port");
@@ -498,6 +516,7 @@ impl Cluster {
             let router = datanode_router(node.clone(), Verifier::new(key.clone()));
             tokio::spawn(serve(listener, None, router, std::future::pending()));
         }
+
         let transport = Transport::new(key);
         let datanodes = Datanodes::new(Box::new(move |datanode| {
             Ok(Arc::new(DatanodeStub::connect(transport.clone(), datanode)?))
@@ -506,7 +525,7 @@ impl Cluster {
     }
 
     async fn with(
-        nodes: Vec<Arc<Node>>,
+        nodes: Vec<Arc<MemoryDatanode>>,
         datanodes: Datanodes,
         addresses: BTreeMap<DatanodeId, HostPort>,
     ) -> Self {
@@ -515,9 +534,10 @@ impl Cluster {
             nodes: nodes.iter().map(|node| node.id).collect(),
             addresses,
             state: Mutex::default(),
-            patience: Duration::from_secs(2),
+            avoid_timeout: Duration::from_secs(2),
             opens_pairs: Mutex::new(false),
         });
+
         let session = Session::open(om.clone()).await.expect("the fake OM opens sessions");
         let writer = KeyWriter::new(session.clone(), datanodes.clone());
         Self { om, nodes, datanodes, session, writer }
@@ -537,6 +557,7 @@ impl Cluster {
             written.committed();
             entries
         });
+
         if let Ok(entries) = &outcome {
             self.check(entries);
         }
@@ -610,6 +631,7 @@ impl Cluster {
                     );
                 }
             }
+
             let least = if container.replication == Replication::Three { 2 } else { 1 };
             assert!(self.nodes.iter().filter(|node| node.has(entry)).count() >= least);
         }
@@ -620,10 +642,10 @@ impl Cluster {
     }
 }
 
-fn nodes(count: usize) -> Vec<Arc<Node>> {
-    let node = |number| Node {
+fn nodes(count: usize) -> Vec<Arc<MemoryDatanode>> {
+    let node = |number| MemoryDatanode {
         id: DatanodeId(uuid::Uuid::from_u128(number as u128 + 1)),
-        mode: Mutex::new(Mode::Well),
+        mode: Mutex::new(Mode::Healthy),
         blocks: Mutex::default(),
         closed: Mutex::default(),
         reads: Mutex::default(),

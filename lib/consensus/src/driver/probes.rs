@@ -48,11 +48,11 @@ impl<R: Send + 'static> Driver<R> {
         }
     }
 
-    pub(super) fn send_empty(&self, member: &Member, question: u64, answer: u64) {
+    pub(super) fn send_empty(&self, member: &Member, probe: u64, probe_response: u64) {
         let Some(transport) = &self.config.transport else { return };
         let head = crate::packet::PacketHead {
-            question,
-            answer,
+            probe,
+            probe_response,
             marks: Vec::new(),
             ..self.head_to(member)
         };

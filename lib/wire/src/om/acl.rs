@@ -101,6 +101,7 @@ mod tests {
             assert_eq!(grants(None, Permission::ReadAcp), anonymous, "{grantee:?}");
             assert!(!grants(Some("friend"), Permission::Read), "{grantee:?}");
         }
+
         let full = acl(&[(friend(), Permission::Read), (friend(), Permission::FullControl)]);
         assert_eq!(full.grant_for(Some("friend"), Permission::Read), Some(0));
         assert_eq!(full.grant_for(Some("friend"), Permission::WriteAcp), Some(1));

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
 use super::{
-    Acl, BucketRef, Encryption, Judged, KeySettings, Rejection, Retention, UserId, VersionName,
-    WriteContext,
+    Acl, BucketRef, Encryption, KeySettings, ObservedVersion, Rejection, Retention, UserId,
+    VersionName, WriteContext,
 };
 use crate::block::{BlockEntry, BlockToken, ContainerLocation, Replication};
 use crate::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag};
@@ -112,8 +112,8 @@ pub struct KeyInfo {
 
 impl KeyInfo {
     /// Returns what a decision about this version was made by.
-    pub fn judged(&self) -> Judged {
-        Judged { version: self.version, changed_index: self.changed_index }
+    pub fn judged(&self) -> ObservedVersion {
+        ObservedVersion { version: self.version, changed_index: self.changed_index }
     }
 }
 
@@ -146,12 +146,12 @@ pub enum WriteCondition {
     /// `If-Match: *`: the key must exist.
     IfPresent,
     /// The key must still be what somebody's permission was decided by.
-    IfUnchanged(Judged),
+    IfUnchanged(ObservedVersion),
     /// Only for the deletion of a version that a rule calls surplus.
     IfNoncurrent {
         /// It must be unchanged, and must not be the newest of its key.
-        judged: Judged,
-        /// So many objects that are not current either must be newer.
+        judged: ObservedVersion,
+        /// The minimum number of newer objects that are not current either.
         newer: u32,
     },
     /// `If-None-Match` with a list of ETags.
@@ -165,7 +165,7 @@ pub enum WriteCondition {
 
 impl WriteCondition {
     /// Decides whether a client's condition holds for a key with this ETag, or for a missing key.
-    /// Conditions that name a [`Judged`] version are not checked here.
+    /// Conditions that name a [`ObservedVersion`] version are not checked here.
     pub fn decide(&self, current: Option<Etag>) -> Result<(), Rejection> {
         let holds = match (self, current) {
             (Self::None | Self::IfUnchanged(_) | Self::IfNoncurrent { .. }, _) => true,

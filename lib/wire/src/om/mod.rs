@@ -48,7 +48,7 @@ use crate::operator::{
     ListDamagedRows, ListKeysOfBlocks, ListNamespaceBuckets, ListVolumes, NamespaceBucket,
     OmOverview, PreviewLifecycle, Quota, TimeConfirmed, TransferLeadership, VolumeInfo, WhereKey,
 };
-use crate::scm::Degraded;
+use crate::scm::DegradeDecision;
 
 service_calls! {
     /// A request to OM and the type of its answer.
@@ -62,7 +62,7 @@ service_calls! {
     once EndSession => (),
     write TakeLoan => Loan,
     write ReleaseBlocks => (),
-    once DegradeBlocks => Degraded,
+    once DegradeBlocks => DegradeDecision,
     read RefreshLocations => Vec<ContainerLocation>,
     once PutUser => (),
     once RetainAccessKeys => (),

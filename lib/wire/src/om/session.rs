@@ -111,7 +111,7 @@ pub struct ReleaseBlocks {
 
 /// Reports that some replicas did not acknowledge a gateway's blocks. OM has SCM exclude these
 /// replicas and ends the container's lease. The blocks may be committed only if the answer is
-/// [`Degraded::Accepted`](crate::scm::Degraded::Accepted).
+/// [`DegradeDecision::Accepted`](crate::scm::DegradeDecision::Accepted).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DegradeBlocks {
     /// The session of the gateway.

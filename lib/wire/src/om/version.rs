@@ -121,14 +121,14 @@ pub enum SettingsChange {
 /// A version as it was when a gateway decided about it. Its owner, tags and ACL are then known to
 /// be the same.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Judged {
+pub struct ObservedVersion {
     /// The version.
     pub version: VersionId,
     /// See [`KeyInfo::changed_index`](super::KeyInfo::changed_index).
     pub changed_index: u64,
 }
 
-impl Judged {
+impl ObservedVersion {
     /// Stands for a key without an object. No version has this id.
     pub const ABSENT: Self =
         Self { version: VersionId { index: 0, ordinal: 0, order_ms: None }, changed_index: 0 };
@@ -152,7 +152,7 @@ pub struct ChangeSettings {
     /// What permission was decided by, if that depended on the object. If it has changed since, the
     /// call fails with `ObjectChanged`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub judged: Option<Judged>,
+    pub judged: Option<ObservedVersion>,
 }
 
 /// The answer to [`ChangeSettings`].

@@ -12,11 +12,11 @@ use proptest::sample::Index;
 use wire::om::{Rejection, VersionName};
 
 use super::model::{self, key_name};
-use super::versions::{Op, Pair};
+use super::versions::{ModelHarness, Op};
 use crate::state::schema::{
     KEY, NULL_VERSION, SHARED_WRITE, VERSION, VersionRow, key_row_key, versions_prefix,
 };
-use crate::state::{Reply, RowsExt, Stop, damage, end_of, version};
+use crate::state::{Reply, RowsExt, StateError, damage, end_of, version};
 
 fn op() -> impl Strategy<Value = Op> {
     let version = proptest::option::of(0u8..6);
@@ -34,14 +34,16 @@ fn op() -> impl Strategy<Value = Op> {
 }
 
 /// Returns the names of the key's readable versions, and all rows about them.
-fn look_at(pair: &Pair) -> (Vec<VersionName>, Vec<(Table, Vec<u8>)>) {
-    let (view, bucket, key) = (pair.world.core.view(), pair.world.bucket.id, key_name(0));
+fn readable_versions(harness: &ModelHarness) -> (Vec<VersionName>, Vec<(Table, Vec<u8>)>) {
+    let (view, bucket, key) =
+        (harness.workload.core.view(), harness.workload.bucket.id, key_name(0));
     let row_key = key_row_key(bucket, key.as_bytes());
     let (mut names, mut rows) = (Vec::new(), vec![(KEY, row_key.clone()), (NULL_VERSION, row_key)]);
     if let Ok(Some(row)) = version::current(&view, bucket, &key) {
         names.push(row.head.name());
         rows.push((SHARED_WRITE, row.rest.write_id.to_row_key().to_vec()));
     }
+
     let prefix = versions_prefix(bucket, key.as_bytes());
     view.scan_readable(VERSION, &prefix, Some(&end_of(&prefix)), &mut |row_key, value| {
         let row = VersionRow::decode(row_key, value)?;
@@ -53,6 +55,7 @@ fn look_at(pair: &Pair) -> (Vec<VersionName>, Vec<(Table, Vec<u8>)>) {
         Ok(ControlFlow::Continue(()))
     })
     .unwrap();
+
     rows.sort_by_key(|(table, row_key)| (table.index(), row_key.clone()));
     rows.dedup();
     rows.retain(|(table, row_key)| !matches!(view.get(*table, row_key), Ok(None)));
@@ -67,29 +70,32 @@ proptest! {
         ops in proptest::collection::vec(op(), 1..20),
         damaged in proptest::collection::vec(any::<Index>(), 1..4),
     ) {
-        let mut pair = Pair::new();
-        ops.into_iter().for_each(|op| pair.step(op));
+        let mut harness = ModelHarness::new();
+        ops.into_iter().for_each(|op| harness.step(op));
         // While an upload is cleaned up, its blocks would be kept.
-        pair.step(Op::Other(model::Op::Work { steps: 100, after_grace: false }));
-        let (_, mut rows) = look_at(&pair);
+        harness.step(Op::Other(model::Op::Work { steps: 100, after_grace: false }));
+
+        let (_, mut rows) = readable_versions(&harness);
         for at in damaged {
             if !rows.is_empty() {
                 let (table, row_key) = rows.swap_remove(at.index(rows.len()));
-                pair.world.core.store.corrupt_row(table, &row_key);
+                harness.workload.core.store.corrupt_row(table, &row_key);
             }
         }
-        let (readable, _) = look_at(&pair);
-        let (bucket, core) = (pair.world.bucket.name.clone(), &mut pair.world.core);
-        match damage::look(&core.view(), bucket, key_name(0), core.index, core.now_ms) {
+        let (readable, _) = readable_versions(&harness);
+
+        let (bucket, core) = (harness.workload.bucket.name.clone(), &mut harness.workload.core);
+        match damage::diagnose(&core.view(), bucket, key_name(0), core.index, core.now_ms) {
             Ok(found) => {
                 let reply = core.apply(found.command);
                 prop_assert!(matches!(reply, Reply::Worked(_)), "{reply:?}");
             }
             // There was nothing to damage.
-            Err(Stop::Reject(Rejection::NoSuchKey)) => {}
-            Err(stop) => panic!("{stop:?}"),
+            Err(StateError::Reject(Rejection::NoSuchKey)) => {}
+            Err(error) => panic!("{error:?}"),
         }
-        prop_assert_eq!(look_at(&pair).0, readable);
-        pair.world.check();
+
+        prop_assert_eq!(readable_versions(&harness).0, readable);
+        harness.workload.check();
     }
 }

@@ -19,8 +19,8 @@ use wire::names::{BucketName, KeyName};
 use wire::om::{
     AbortUpload, BucketRef, ChangeSettings, CompleteUpload, CompletedPart, ConfigKind, CopyKey,
     CopyOptions, CreateBucket, CreateUpload, DataKeyHolder, DeleteBucket, DeleteBucketConfig,
-    DeleteKeys, DeletedVersion, Encryption, EncryptionKeyChange, Judged, KeyAttributes, KeyOrigin,
-    ObjectLock, PutBucketConfig, ReleaseBlocks, RetentionMode, RetentionPeriod,
+    DeleteKeys, DeletedVersion, Encryption, EncryptionKeyChange, KeyAttributes, KeyOrigin,
+    ObjectLock, ObservedVersion, PutBucketConfig, ReleaseBlocks, RetentionMode, RetentionPeriod,
     SetBucketVersioning, SetObjectLock, SettingsChange, StorageClass, UserId, VersionName,
     WriteCondition, WriteContext,
 };
@@ -32,7 +32,9 @@ use wire::operator::{
     PauseLifecycle, Quota, SetBucketQuota, SetDefaultReplication, SetVolume,
 };
 
-use super::{Core, block_id, bucket_ref, commit_key, commit_part, entry_of, etag_of_size, user};
+use super::{
+    TestState, block_id, bucket_ref, commit_key, commit_part, entry_of, etag_of_size, user,
+};
 use crate::inspect;
 use crate::state::command::{self, Command};
 use crate::state::schema::{self, Data, KeyRow, TABLES, Work, WorkRow, encode};
@@ -59,12 +61,14 @@ fn commands() -> Vec<Command> {
     let upload = WriteId { session: SESSION, sequence: 10 };
     let big = |local| entry_of(block_id(7, local), PART_BYTES_MIN);
     let checksum = Some((ChecksumAlgorithm::Crc64Nvme, ChecksumKind::FullObject));
+
     let mut commit =
         commit_key(context(3), bucket.clone(), "a/key", vec![entry_of(block_id(7, 1), 300)]);
     commit.attributes = attributes();
     commit.checksum = Some((ChecksumAlgorithm::Sha256, ChecksumKind::Composite));
     commit.checksums = vec![Checksum::full(ChecksumAlgorithm::Crc32, vec![1, 2, 3, 4])];
     let long: Vec<_> = (2..8).map(|local| entry_of(block_id(7, local), 70_000)).collect();
+
     let create = |sequence, name: &str| CreateUpload {
         context: context(sequence),
         bucket: bucket.clone(),
@@ -76,6 +80,7 @@ fn commands() -> Vec<Command> {
         checksum,
         options: Default::default(),
     };
+
     let copy = CopyKey {
         context: context(5),
         source_bucket: bucket.clone(),
@@ -90,6 +95,7 @@ fn commands() -> Vec<Command> {
         attributes: None,
         options: Default::default(),
     };
+
     let complete = CompleteUpload {
         context: context(13),
         bucket: bucket.clone(),
@@ -106,11 +112,13 @@ fn commands() -> Vec<Command> {
         expected: None,
         expected_size: Some(2 * PART_BYTES_MIN),
     };
+
     let name = |name: &str| BucketName::new(name).unwrap();
     let quota = Quota { bytes: Some(1 << 40), count: Some(7) };
     let keys = vec![(key("long"), WriteCondition::IfPresent), (key("none"), WriteCondition::None)];
     let versioned = BucketRef { config_version: 4, ..bucket.clone() };
     let again = copy.clone();
+
     let mut encrypted = commit_key(
         context(29),
         versioned.clone(),
@@ -121,6 +129,7 @@ fn commands() -> Vec<Command> {
     let holder = DataKeyHolder::Named { key: "reports".into(), has_bucket_key: true };
     encrypted.attributes.encryption =
         Some(Encryption { holder, sealed: ByteBuf::from(vec![6; 5]) });
+
     vec![
         command::OpenSession { nonce: [9; 16], gateway: "g1:9002".parse().ok() }.into(),
         lease(),
@@ -271,7 +280,10 @@ fn commands() -> Vec<Command> {
             moves: vec![command::VersionMove {
                 key: key("none"),
                 version: Some(VersionName::Null),
-                condition: WriteCondition::IfNoncurrent { judged: Judged::ABSENT, newer: 1 },
+                condition: WriteCondition::IfNoncurrent {
+                    judged: ObservedVersion::ABSENT,
+                    newer: 1,
+                },
                 class: StorageClass::GlacierIr,
             }],
         }
@@ -374,10 +386,11 @@ fn commands() -> Vec<Command> {
 }
 
 fn lease() -> Command {
-    let mut other = Core::new();
+    let mut other = TestState::new();
     other.add_lease(4, 7, 1000);
     let value = other.view().get(schema::LEASE, &LeaseId(4).to_be_bytes()).unwrap().unwrap();
     let row: schema::LeaseRow = message_pack::decode(&value).unwrap();
+
     let lease = wire::scm::Lease {
         id: LeaseId(4),
         container: row.container,
@@ -390,7 +403,7 @@ fn lease() -> Command {
 }
 
 /// Adds rows that the commands above do not leave behind.
-fn further_rows(core: &mut Core) {
+fn further_rows(core: &mut TestState) {
     let write_id = WriteId { session: SESSION, sequence: 3 };
     let works = [
         Work::Release { write_id, blocks: vec![block_id(7, 1)] },
@@ -398,6 +411,7 @@ fn further_rows(core: &mut Core) {
         Work::Uploads { bucket: BucketId(3) },
         Work::Session { session: SESSION },
     ];
+
     core.store.write(|batch| {
         for (ordinal, work) in works.into_iter().enumerate() {
             let row = WorkRow { queued_ms: 1_000_000, work };
@@ -405,6 +419,7 @@ fn further_rows(core: &mut Core) {
                 .put(schema::WORK, &schema::work_row_key(0, 1000, ordinal as u32), &encode(&row))
                 .unwrap();
         }
+
         let inline_key = schema::key_row_key(BucketId(3), b"inline");
         let row_key = schema::key_row_key(BucketId(3), b"a/key");
         let mut row =
@@ -415,7 +430,7 @@ fn further_rows(core: &mut Core) {
 }
 
 fn samples() -> (String, String) {
-    let mut core = Core::new();
+    let mut core = TestState::new();
     let mut commands_text = String::new();
     for command in commands() {
         let bytes = command.encode(super::believed(core.now_ms));
@@ -426,7 +441,7 @@ fn samples() -> (String, String) {
     (rows_text(core), commands_text)
 }
 
-fn rows_text(mut core: Core) -> String {
+fn rows_text(mut core: TestState) -> String {
     let mut rows_text = String::new();
     further_rows(&mut core);
     for table in TABLES {
@@ -451,7 +466,7 @@ fn the_log_of_an_earlier_version_gives_the_rows_of_that_version() {
         text.lines().map(|line| line.split_once(" = ").unwrap().0.to_owned()).collect()
     };
 
-    let mut core = Core::new();
+    let mut core = TestState::new();
     core.stamp = super::legacy;
     for bytes in bytes_of(include_str!("../../../tests/fixtures/commands_3.txt")) {
         let (stamp, command) = Command::decode(&hex::decode(bytes).unwrap()).unwrap();
@@ -473,6 +488,7 @@ fn what_is_written_is_what_is_committed() {
             std::fs::create_dir_all(&dir).unwrap();
             std::fs::write(dir.join(name), &text).unwrap();
         }
+
         let committed = std::fs::read_to_string(dir.join(name)).unwrap();
         for (now, then) in text.lines().zip(committed.lines()) {
             assert_eq!(now, then, "{name}: the encoding has changed");

@@ -85,6 +85,7 @@ fn holders(view: &ReadView) -> BTreeMap<BlockId, BTreeSet<WriteId>> {
             "{block} is held twice by {write_id}"
         );
     };
+
     let mut sharers: BTreeMap<WriteId, u64> = BTreeMap::new();
     for (_, row) in objects(view) {
         // Several versions of a key can have the data of one write, which holds its blocks once.
@@ -105,11 +106,13 @@ fn holders(view: &ReadView) -> BTreeMap<BlockId, BTreeSet<WriteId>> {
             }
         }
     }
+
     sharers.retain(|_, count| *count > 1);
     let counted = all::<u64>(view, SHARED_WRITE).into_iter();
     let counted = counted
         .map(|(row_key, count)| (WriteId::from_row_key(*row_key.first_chunk().unwrap()), count));
     assert_eq!(counted.collect::<BTreeMap<_, _>>(), sharers, "shared writes are counted");
+
     let mut used_parts: BTreeMap<WriteId, Vec<(u32, u32)>> = BTreeMap::new();
     for (_, row) in all::<WorkRow>(view, WORK) {
         match row.work {
@@ -125,6 +128,7 @@ fn holders(view: &ReadView) -> BTreeMap<BlockId, BTreeSet<WriteId>> {
             Work::Free { .. } | Work::Uploads { .. } | Work::Session { .. } => {}
         }
     }
+
     for (row_key, row) in all::<PartRow>(view, PART) {
         let upload = WriteId::from_row_key(*row_key.first_chunk().unwrap());
         let part = u32::from_be_bytes(*row_key.last_chunk().unwrap());
@@ -146,6 +150,7 @@ fn unowned(view: &ReadView) -> Vec<BlockId> {
             }
         }
     }
+
     for (_, row) in all::<WorkRow>(view, WORK) {
         if let Work::Free { container, runs } = row.work {
             for (first, count) in runs {
@@ -159,7 +164,7 @@ fn unowned(view: &ReadView) -> Vec<BlockId> {
 
 /// Returns how many queued ids are in retired containers. They are dropped without a row in
 /// `block`.
-pub(crate) fn going_with_their_container(view: &ReadView) -> usize {
+pub(crate) fn queued_in_retired_containers(view: &ReadView) -> usize {
     let works = all::<WorkRow>(view, WORK).into_iter();
     let counts = works.map(|(_, row)| match row.work {
         Work::Free { container, runs } if lease::is_retired(view, container).unwrap() => {
@@ -177,6 +182,7 @@ pub(crate) fn check(view: &ReadView, lent: &BTreeSet<BlockId>, gone: usize) {
     let names: BTreeMap<WriteId, (BucketId, KeyName)> =
         objects(view).into_iter().map(|(name, row)| (row.rest.write_id, name)).collect();
     check_names(view);
+
     let mut accounted = BTreeSet::new();
     for id in unowned(view) {
         assert!(accounted.insert(id), "{id} is on loan twice");
@@ -185,10 +191,12 @@ pub(crate) fn check(view: &ReadView, lent: &BTreeSet<BlockId>, gone: usize) {
             "{id} is on loan and has a block row"
         );
     }
+
     let mut queued: BTreeMap<BlockId, usize> = BTreeMap::new();
     for (_, row) in all::<DeletedRow>(view, DELETED) {
         *queued.entry(row.block).or_default() += 1;
     }
+
     for (row_key, row) in all::<BlockRow>(view, BLOCK) {
         let (container, local) = first_of(&row_key);
         let block = BlockId { container, local };
@@ -210,6 +218,7 @@ pub(crate) fn check(view: &ReadView, lent: &BTreeSet<BlockId>, gone: usize) {
                 assert_eq!(owners, held, "{block}: owners are exactly the holders");
                 assert_eq!(row.references as usize, owners.len(), "{block}: references are exact");
                 assert!(!queued.contains_key(&block), "{block} is owned and queued");
+
                 let named =
                     (row.owner, (row.bucket, row.key.clone().expect("an owner names its key")));
                 let others = refs.into_iter().map(|(row_key, other)| {
@@ -234,6 +243,7 @@ pub(crate) fn check(view: &ReadView, lent: &BTreeSet<BlockId>, gone: usize) {
             }
         }
     }
+
     assert!(queued.is_empty(), "queued without a freed row: {queued:?}");
     assert!(
         holders.keys().all(|block| accounted.contains(block)),
@@ -245,6 +255,7 @@ pub(crate) fn check(view: &ReadView, lent: &BTreeSet<BlockId>, gone: usize) {
         lent.len(),
         "every id lent is on loan, owned, freed or gone"
     );
+
     check_versions(view);
     check_usage(view);
 }
@@ -263,6 +274,7 @@ pub(super) fn check_versions(view: &ReadView) {
         assert_eq!(row.rest.state.noncurrent_ms, None);
         newest.insert(name, row.rest.version.at(row.head.modified_ms));
     }
+
     for (name, order, row) in versions(view) {
         let is_marker = matches!(row, VersionRow::Marker(_));
         if let Some(newer) = newest.get(&name) {
@@ -282,6 +294,7 @@ pub(super) fn check_versions(view: &ReadView) {
         }
         newest.insert(name, order);
     }
+
     let pointers = all::<VersionOrder>(view, NULL_VERSION).into_iter().map(|(row_key, order)| {
         let (bucket, key) = row_key.split_first_chunk().unwrap();
         ((BucketId(u64::from_be_bytes(*bucket)), KeyName::from_bytes(key).unwrap()), order)
@@ -308,6 +321,7 @@ fn check_names(view: &ReadView) {
         ids.insert(row.id);
         documents.extend(row.settings.documents.iter().map(|kind| document_row_key(row.id, kind)));
     }
+
     let stored = all::<DocumentRow>(view, BUCKET_CONFIG).into_iter().map(|(row_key, _)| row_key);
     assert_eq!(stored.collect::<BTreeSet<_>>(), documents, "buckets list their documents");
     view.scan(BUCKET_ID, &[], None, &mut |row_key, _| {
@@ -315,6 +329,7 @@ fn check_names(view: &ReadView) {
         std::ops::ControlFlow::Continue(())
     })
     .unwrap();
+
     for (row_key, row) in all::<VolumeRow>(view, VOLUME) {
         let name = String::from_utf8(row_key).unwrap();
         assert_eq!(
@@ -324,6 +339,7 @@ fn check_names(view: &ReadView) {
         );
     }
     assert!(buckets.is_empty(), "a bucket without a volume: {buckets:?}");
+
     for (row_key, row) in
         all::<SessionRow>(view, SESSION).into_iter().filter(|(_, row)| !row.is_ended)
     {
@@ -342,6 +358,7 @@ pub(super) fn check_usage(view: &ReadView) {
         let usage = expected.entry(bucket_usage_key(bucket)).or_default();
         usage.add(&UsageRow { keys: 1, bytes: row.head.size as i64, ..UsageRow::default() });
     }
+
     for ((bucket, _), _, row) in versions(view) {
         let versions = &mut expected.entry(bucket_usage_key(bucket)).or_default().versions;
         match row {
@@ -352,6 +369,7 @@ pub(super) fn check_usage(view: &ReadView) {
             VersionRow::Marker(_) => versions.markers += 1,
         }
     }
+
     for (row_key, _) in
         all::<UploadRow>(view, UPLOAD).into_iter().filter(|(_, row)| row.completed.is_none())
     {
@@ -363,6 +381,7 @@ pub(super) fn check_usage(view: &ReadView) {
             expected.entry(bucket_usage_key(bucket)).or_default().add(&share);
         }
     }
+
     for (row_key, row) in all::<BucketRow>(view, BUCKET) {
         if let Some(usage) = expected.get(&bucket_usage_key(row.id)).copied() {
             expected
@@ -371,6 +390,7 @@ pub(super) fn check_usage(view: &ReadView) {
                 .add(&usage);
         }
     }
+
     for (row_key, row) in all::<UsageRow>(view, USAGE) {
         assert_eq!(row, expected.remove(&row_key).unwrap_or_default(), "counters are exact");
     }

@@ -3,7 +3,7 @@
 use wire::block::Replication;
 use wire::ids::{BucketId, SessionId};
 use wire::lifecycle::{
-    Day, Expiration, Filter, Lifecycle, NoncurrentExpiration, Rule, Transition, When,
+    Day, Expiration, Filter, Lifecycle, NoncurrentExpiration, Rule, Transition, TransitionTime,
 };
 use wire::names::KeyName;
 use wire::om::{
@@ -12,29 +12,30 @@ use wire::om::{
 };
 use wire::version_id::VersionIdKey;
 
-use super::{Core, bucket_ref, commit_key, user};
+use super::{TestState, bucket_ref, commit_key, user};
 use crate::state::Reply;
 use crate::state::command::MoveVersions;
-use crate::state::lifecycle::{Found, Search, Thing};
+use crate::state::lifecycle::{LifecycleAction, LifecycleSearch, LifecycleTarget};
 use crate::state::schema::{KeyRow, SearchPlace};
 
 /// A versioned bucket, and a clock that goes on by one for each command.
-struct World {
-    core: Core,
+struct TestBucket {
+    core: TestState,
     session: SessionId,
     sequence: u64,
     bucket: u64,
     single_replica_classes: Vec<StorageClass>,
 }
 
-impl World {
+impl TestBucket {
     fn new() -> Self {
-        let mut core = Core::new();
+        let mut core = TestState::new();
         let session = core.open_session(1);
-        let mut world =
+        let mut fixture =
             Self { core, session, sequence: 0, bucket: 0, single_replica_classes: Vec::new() };
-        let context = world.context();
-        let made = world.core.apply(CreateBucket {
+
+        let context = fixture.context();
+        let made = fixture.core.apply(CreateBucket {
             context,
             name: bucket_ref("bucket", 0).name,
             owner: user("root"),
@@ -46,8 +47,8 @@ impl World {
             },
         });
         let Reply::Bucket(bucket) = made else { panic!("{made:?}") };
-        world.bucket = bucket.id.0;
-        world
+        fixture.bucket = bucket.id.0;
+        fixture
     }
 
     fn context(&mut self) -> WriteContext {
@@ -79,6 +80,7 @@ impl World {
             keys: vec![(KeyName::new(key).unwrap(), condition)],
             versions: vec![version],
         };
+
         let Reply::Deleted(mut deleted) = self.core.apply(reply) else {
             panic!("keys are deleted")
         };
@@ -99,7 +101,7 @@ impl World {
     }
 
     /// Moves what was found to other storage classes. Returns what was moved.
-    fn move_all(&mut self, found: &[Found]) -> Vec<bool> {
+    fn move_all(&mut self, found: &[LifecycleAction]) -> Vec<bool> {
         let moves = found.iter().map(|found| found.to_move().unwrap()).collect();
         let reply =
             self.core.apply(MoveVersions { bucket: bucket_ref("bucket", self.bucket), moves });
@@ -118,8 +120,8 @@ impl World {
     }
 
     /// Searches in pages of so many rows.
-    fn search(&self, rules: &Lifecycle, until_ms: u64, rows_max: usize) -> Vec<Found> {
-        let search = Search {
+    fn search(&self, rules: &Lifecycle, until_ms: u64, rows_max: usize) -> Vec<LifecycleAction> {
+        let search = LifecycleSearch {
             bucket: BucketId(self.bucket),
             single_replica_classes: &self.single_replica_classes,
             rules,
@@ -129,13 +131,14 @@ impl World {
             rows_max,
             found_max: 1000,
         };
-        let (mut found, mut place) = (Vec::new(), SearchPlace::default());
+
+        let (mut found, mut cursor) = (Vec::new(), SearchPlace::default());
         loop {
-            let page = search.page(&self.core.view(), place).unwrap();
+            let page = search.page(&self.core.view(), cursor).unwrap();
             assert!(page.rows <= rows_max && page.damaged.is_empty());
             found.extend(page.found);
             match page.next {
-                Some(next) => place = next,
+                Some(next) => cursor = next,
                 None => return found,
             }
         }
@@ -154,37 +157,38 @@ fn rule() -> Rule {
     }
 }
 
-fn shown(found: &[Found]) -> Vec<String> {
-    let show = |found: &Found| {
-        let thing = match found.thing {
-            Thing::Current(_) => "current",
-            Thing::Noncurrent(..) => "noncurrent",
-            Thing::LoneMarker(_) => "lone marker",
-            Thing::Upload(_) => "upload",
+fn shown(found: &[LifecycleAction]) -> Vec<String> {
+    let show = |found: &LifecycleAction| {
+        let target = match found.target {
+            LifecycleTarget::Current(_) => "current",
+            LifecycleTarget::Noncurrent(..) => "noncurrent",
+            LifecycleTarget::LoneMarker(_) => "lone marker",
+            LifecycleTarget::Upload(_) => "upload",
         };
-        format!("{} {thing}", found.key.as_str())
+        format!("{} {target}", found.key.as_str())
     };
     found.iter().map(show).collect()
 }
 
 #[test]
 fn every_kind_is_found_in_pages_of_any_size() {
-    let mut world = World::new();
+    let mut fixture = TestBucket::new();
     for _ in 0..5 {
-        world.put("a\0b");
+        fixture.put("a\0b");
     }
     for key in ["hidden", "lone", "x"] {
         if key != "lone" {
-            world.put(key);
+            fixture.put(key);
         }
         if key != "x" {
-            world.delete(key, WriteCondition::None, None).unwrap();
+            fixture.delete(key, WriteCondition::None, None).unwrap();
         }
     }
-    let context = world.context();
-    world.core.apply(CreateUpload {
+
+    let context = fixture.context();
+    fixture.core.apply(CreateUpload {
         context,
-        bucket: bucket_ref("bucket", world.bucket),
+        bucket: bucket_ref("bucket", fixture.bucket),
         key: KeyName::new("upload").unwrap(),
         owner: user("root"),
         storage_class: StorageClass::Standard,
@@ -193,6 +197,7 @@ fn every_kind_is_found_in_pages_of_any_size() {
         checksum: None,
         options: Default::default(),
     });
+
     let all = Rule {
         expiration: Some(Expiration::Days(1)),
         noncurrent: Some(NoncurrentExpiration { days: 1, keep: Some(2) }),
@@ -200,9 +205,10 @@ fn every_kind_is_found_in_pages_of_any_size() {
         ..rule()
     };
     let rules = Lifecycle { rules: vec![all], minimum_size_varies: false };
-    let now_ms = world.core.now_ms;
-    assert_eq!(world.search(&rules, now_ms, 1000), []);
-    let whole = world.search(&rules, now_ms + 1000, 1000);
+
+    let now_ms = fixture.core.now_ms;
+    assert_eq!(fixture.search(&rules, now_ms, 1000), []);
+    let whole = fixture.search(&rules, now_ms + 1000, 1000);
     let expected = [
         "a\0b current",
         "x current",
@@ -212,62 +218,75 @@ fn every_kind_is_found_in_pages_of_any_size() {
         "upload upload",
     ];
     assert_eq!(shown(&whole), expected);
+
     for rows_max in 2..12 {
-        assert_eq!(world.search(&rules, now_ms + 1000, rows_max), whole, "{rows_max}");
+        assert_eq!(fixture.search(&rules, now_ms + 1000, rows_max), whole, "{rows_max}");
     }
 }
 
 #[test]
 fn a_version_that_became_the_newest_is_kept() {
-    let mut world = World::new();
-    world.put("k");
-    world.put("k");
+    let mut fixture = TestBucket::new();
+    fixture.put("k");
+    fixture.put("k");
+
     let noncurrent = Some(NoncurrentExpiration { days: 1, keep: None });
     let rules =
         Lifecycle { rules: vec![Rule { noncurrent, ..rule() }], minimum_size_varies: false };
-    let found = world.search(&rules, u64::MAX, 1000);
-    let [Found { thing: Thing::Noncurrent(name, judged, newer), .. }] = found.as_slice() else {
+    let found = fixture.search(&rules, u64::MAX, 1000);
+    let [LifecycleAction { target: LifecycleTarget::Noncurrent(name, judged, newer), .. }] =
+        found.as_slice()
+    else {
         panic!("{found:?}")
     };
     let condition = WriteCondition::IfNoncurrent { judged: *judged, newer: *newer };
+
     // A client deletes the newer version before the command comes.
     let VersionName::Id(order) = *name else { panic!("it has an id") };
-    let newer =
-        crate::state::version::current(&world.core.view(), BucketId(world.bucket), &found[0].key)
-            .unwrap();
+    let newer = crate::state::version::current(
+        &fixture.core.view(),
+        BucketId(fixture.bucket),
+        &found[0].key,
+    )
+    .unwrap();
     let newer = newer.unwrap().head.name();
-    world.delete("k", WriteCondition::None, Some(newer)).unwrap();
-    let refused = world.delete("k", condition.clone(), Some(VersionName::Id(order)));
+    fixture.delete("k", WriteCondition::None, Some(newer)).unwrap();
+    let refused = fixture.delete("k", condition.clone(), Some(VersionName::Id(order)));
     assert_eq!(refused, Err(Rejection::ObjectChanged));
-    world.put("k");
-    assert_eq!(world.delete("k", condition, Some(VersionName::Id(order))), Ok(()));
+
+    fixture.put("k");
+    assert_eq!(fixture.delete("k", condition, Some(VersionName::Id(order))), Ok(()));
 }
 
 #[test]
 fn a_version_that_a_rule_keeps_by_now_stays() {
-    let mut world = World::new();
-    (0..4).for_each(|_| world.put("k"));
+    let mut fixture = TestBucket::new();
+    (0..4).for_each(|_| fixture.put("k"));
+
     let find = |keep| {
         let noncurrent = Some(NoncurrentExpiration { days: 1, keep });
         let rules =
             Lifecycle { rules: vec![Rule { noncurrent, ..rule() }], minimum_size_varies: false };
-        let found = world.search(&rules, u64::MAX, 1000);
-        let things = found.iter().map(|found| match found.thing {
-            Thing::Noncurrent(name, judged, newer) => {
+        let found = fixture.search(&rules, u64::MAX, 1000);
+        let actions = found.iter().map(|found| match found.target {
+            LifecycleTarget::Noncurrent(name, judged, newer) => {
                 (name, WriteCondition::IfNoncurrent { judged, newer })
             }
             _ => panic!("{found:?}"),
         });
-        things.collect::<Vec<_>>()
+        actions.collect::<Vec<_>>()
     };
+
     let (all, surplus) = (find(None), find(Some(2)));
     assert_eq!((all.len(), surplus.len(), all[2].0), (3, 1, surplus[0].0));
+
     // A client deletes a newer version before the command comes.
-    world.delete("k", WriteCondition::None, Some(all[0].0)).unwrap();
+    fixture.delete("k", WriteCondition::None, Some(all[0].0)).unwrap();
     let (name, condition) = surplus[0].clone();
-    assert_eq!(world.delete("k", condition.clone(), Some(name)), Err(Rejection::ObjectChanged));
-    world.put("k");
-    assert_eq!(world.delete("k", condition, Some(name)), Ok(()));
+    assert_eq!(fixture.delete("k", condition.clone(), Some(name)), Err(Rejection::ObjectChanged));
+
+    fixture.put("k");
+    assert_eq!(fixture.delete("k", condition, Some(name)), Ok(()));
 }
 
 /// Moves small objects too: those of these tests are empty.
@@ -277,8 +296,8 @@ fn moving() -> Lifecycle {
     let moving = Rule {
         filter: Filter { size_below: Some(10), ..Filter::default() },
         transitions: vec![
-            to(StorageClass::StandardIa, When::Days(1)),
-            to(StorageClass::GlacierIr, When::Noncurrent(noncurrent)),
+            to(StorageClass::StandardIa, TransitionTime::Days(1)),
+            to(StorageClass::GlacierIr, TransitionTime::Noncurrent(noncurrent)),
         ],
         ..rule()
     };
@@ -287,19 +306,22 @@ fn moving() -> Lifecycle {
 
 #[test]
 fn versions_get_another_class_and_stay_the_same_otherwise() {
-    let mut world = World::new();
-    world.put("k");
-    world.put("k");
-    let later_ms = world.core.now_ms + 5000;
-    let found = world.search(&moving(), later_ms, 2);
+    let mut fixture = TestBucket::new();
+    fixture.put("k");
+    fixture.put("k");
+    let later_ms = fixture.core.now_ms + 5000;
+    let found = fixture.search(&moving(), later_ms, 2);
     let old = found.iter().find_map(|found| found.to_move().unwrap().version);
+
     // A lock keeps the version, not its class.
-    world.change("k", old, SettingsChange::LegalHold(true));
-    let found = world.search(&moving(), later_ms, 2);
+    fixture.change("k", old, SettingsChange::LegalHold(true));
+    let found = fixture.search(&moving(), later_ms, 2);
     assert_eq!(shown(&found), ["k current", "k noncurrent"]);
-    let before = [world.object("k", None), world.object("k", old)];
-    assert_eq!(world.move_all(&found), [true, true]);
-    let after = [world.object("k", None), world.object("k", old)];
+
+    let before = [fixture.object("k", None), fixture.object("k", old)];
+    assert_eq!(fixture.move_all(&found), [true, true]);
+    let after = [fixture.object("k", None), fixture.object("k", old)];
+
     for ((before, mut after), class) in
         before.into_iter().zip(after).zip([StorageClass::StandardIa, StorageClass::GlacierIr])
     {
@@ -309,32 +331,36 @@ fn versions_get_another_class_and_stay_the_same_otherwise() {
         after.rest.state.changed_index = before.rest.state.changed_index;
         assert_eq!(after, before);
     }
-    assert_eq!(world.search(&moving(), later_ms, 1000), []);
-    assert_eq!(world.move_all(&found), [false, false], "a repeated command does nothing");
+
+    assert_eq!(fixture.search(&moving(), later_ms, 1000), []);
+    assert_eq!(fixture.move_all(&found), [false, false], "a repeated command does nothing");
 }
 
 #[test]
 fn what_changed_after_the_judgement_keeps_its_class() {
-    let mut world = World::new();
+    let mut fixture = TestBucket::new();
     for key in ["replaced", "same", "tagged"] {
-        world.put(key);
+        fixture.put(key);
     }
-    let found = world.search(&moving(), u64::MAX, 1000);
-    world.put("replaced");
-    world.change("tagged", None, SettingsChange::Tags(vec![("a".to_owned(), "b".to_owned())]));
-    assert_eq!(world.move_all(&found), [false, true, false]);
+    let found = fixture.search(&moving(), u64::MAX, 1000);
+    fixture.put("replaced");
+    fixture.change("tagged", None, SettingsChange::Tags(vec![("a".to_owned(), "b".to_owned())]));
+    assert_eq!(fixture.move_all(&found), [false, true, false]);
 }
 
 #[test]
 fn versions_that_expire_or_would_have_too_few_replicas_keep_their_class() {
-    let mut world = World::new();
-    world.put("k");
+    let mut fixture = TestBucket::new();
+    fixture.put("k");
     let mut rules = moving();
-    world.single_replica_classes = vec![StorageClass::Standard];
-    assert_eq!(world.search(&rules, u64::MAX, 1000), []);
-    world.single_replica_classes.push(StorageClass::StandardIa);
-    assert_eq!(world.search(&rules, u64::MAX, 1000).len(), 1);
+
+    fixture.single_replica_classes = vec![StorageClass::Standard];
+    assert_eq!(fixture.search(&rules, u64::MAX, 1000), []);
+
+    fixture.single_replica_classes.push(StorageClass::StandardIa);
+    assert_eq!(fixture.search(&rules, u64::MAX, 1000).len(), 1);
+
     rules.rules[0].expiration = Some(Expiration::Days(2));
-    let found = world.search(&rules, u64::MAX, 1000);
+    let found = fixture.search(&rules, u64::MAX, 1000);
     assert_eq!(found.iter().map(|found| found.class).collect::<Vec<_>>(), [None]);
 }

@@ -9,18 +9,19 @@ use wire::om::{
     WriteContext,
 };
 
-use super::{Core, bucket_ref, commit_key, user};
+use super::{TestState, bucket_ref, commit_key, user};
 use crate::state::{Reply, listing};
 
 /// Creates a bucket with these keys, which have no bytes, and these uploads.
-fn filled(keys: &BTreeSet<String>, uploads: &[String]) -> (Core, BucketRef) {
-    let mut core = Core::new();
+fn filled(keys: &BTreeSet<String>, uploads: &[String]) -> (TestState, BucketRef) {
+    let mut core = TestState::new();
     let session = core.open_session(1);
     let mut sequence = 0;
     let mut context = || {
         sequence += 1;
         WriteContext { session, sequence, acknowledged: sequence }
     };
+
     let bucket = bucket_ref("bucket", 2);
     let create = CreateBucket {
         context: context(),
@@ -31,9 +32,11 @@ fn filled(keys: &BTreeSet<String>, uploads: &[String]) -> (Core, BucketRef) {
         options: Default::default(),
     };
     assert!(matches!(core.apply(create), Reply::Bucket(info) if info.id == bucket.id));
+
     for key in keys {
         core.apply(commit_key(context(), bucket.clone(), key, Vec::new()));
     }
+
     for key in uploads {
         let key = wire::names::KeyName::new(key).unwrap();
         let create = CreateUpload {
@@ -104,6 +107,7 @@ proptest! {
         let view = core.view();
         let mut expected = model(&keys, &prefix, &delimiter, &after);
         let mut after = after;
+
         loop {
             let request = ListKeys {
                 bucket: bucket.clone(),
@@ -117,6 +121,7 @@ proptest! {
             let rest = expected.split_off(expected.len().min(max as usize));
             prop_assert_eq!(&items, &expected, "after {:?}", after);
             prop_assert_eq!(page.is_truncated, !rest.is_empty());
+
             let Some((_, last)) = items.last() else { break };
             after = last.clone();
             expected = rest;
@@ -135,13 +140,15 @@ proptest! {
     ) {
         let (core, bucket) = filled(&BTreeSet::new(), &keys);
         let view = core.view();
+
         // Uploads of the same key stay in the order in which they were created.
         let mut sorted: Vec<(String, usize)> =
             keys.iter().enumerate().map(|(at, key)| (key.clone(), at)).collect();
         sorted.sort();
         let mut expected: Vec<String> = Vec::new();
         for (key, at) in sorted.iter().filter(|(key, _)| key.starts_with(&prefix)) {
-            let cut = if delimiter.is_empty() { None } else { key[prefix.len()..].find(&delimiter) };
+            let cut =
+                if delimiter.is_empty() { None } else { key[prefix.len()..].find(&delimiter) };
             let item = match cut {
                 Some(cut) => format!("prefix {}", &key[..prefix.len() + cut + delimiter.len()]),
                 // Sequence number 1 created the bucket, so the first upload has number 2.
@@ -151,6 +158,7 @@ proptest! {
                 expected.push(item);
             }
         }
+
         let mut found = Vec::new();
         let mut request = ListUploads {
             bucket: bucket.clone(),
@@ -181,6 +189,7 @@ proptest! {
                 break;
             }
         }
+
         prop_assert_eq!(found, expected);
     }
 }
@@ -196,6 +205,7 @@ fn a_listing_costs_what_it_returns() {
         crate::state::schema::KEY,
         &crate::state::schema::key_row_key(bucket.id, b"deep/1000"),
     );
+
     let request = ListKeys {
         bucket: bucket.clone(),
         prefix: String::new(),
@@ -206,6 +216,7 @@ fn a_listing_costs_what_it_returns() {
     let page = listing::list_keys(&core.view(), bucket.id, &request).unwrap();
     let items: Vec<(bool, String)> = page.items.iter().map(text).collect();
     assert_eq!(items, [(true, "deep/".to_owned()), (false, "z".to_owned())]);
+
     let whole =
         ListKeys { delimiter: String::new(), max: 1000, after: "deep/0999".into(), ..request };
     assert!(listing::list_keys(&core.view(), bucket.id, &whole).is_err());

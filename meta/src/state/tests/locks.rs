@@ -28,7 +28,7 @@ use wire::operator::{
 };
 
 use super::model::{self, KEYS, key_name};
-use super::versions::{self, Op, Pair};
+use super::versions::{self, ModelHarness, Op};
 use super::{invariants, user};
 use crate::state::bucket::s3_volume;
 use crate::state::command::{self, Command};
@@ -61,7 +61,7 @@ fn attack() -> impl Strategy<Value = Attack> {
 
 /// Returns commands that delete the bucket, expire something, or write rows that locks depend on.
 /// None of them may change a version of a bucket that has any.
-fn other_commands(pair: &mut Pair) -> Vec<Command> {
+fn other_commands(harness: &mut ModelHarness) -> Vec<Command> {
     let to_same_class =
         |((key, name), row): ((KeyName, VersionName), KeyRow)| command::VersionMove {
             key,
@@ -69,15 +69,17 @@ fn other_commands(pair: &mut Pair) -> Vec<Command> {
             condition: WriteCondition::None,
             class: row.head.storage_class,
         };
-    let moves = objects(pair).into_iter().map(to_same_class).collect();
-    let world = &mut pair.world;
-    let bucket = world.bucket.clone();
+    let moves = objects(harness).into_iter().map(to_same_class).collect();
+
+    let workload = &mut harness.workload;
+    let bucket = workload.bucket.clone();
     let link = BucketName::new("link").unwrap();
     let by_link = BucketRef { name: link.clone(), ..bucket.clone() };
-    let mut context = || world.context(world.session(false));
+    let mut context = || workload.context(workload.session(false));
     let kind = ConfigKind::from_static("tagging");
     let quota = Quota { bytes: Some(1 << 50), count: None };
     let root = || UserId("root".into());
+
     vec![
         DeleteBucket { context: context(), bucket: bucket.clone() }.into(),
         DeleteBucket { context: context(), bucket: by_link }.into(),
@@ -136,37 +138,41 @@ fn other_commands(pair: &mut Pair) -> Vec<Command> {
         }
         .into(),
         command::RetainAccessKeys { access_keys: Vec::new() }.into(),
-        command::ExpireUploads { rows: completed_uploads(pair), completed_before_ms: UnixMs::MAX }
-            .into(),
+        command::ExpireUploads {
+            rows: completed_uploads(harness),
+            completed_before_ms: UnixMs::MAX,
+        }
+        .into(),
     ]
 }
 
-fn completed_uploads(pair: &Pair) -> Vec<ByteBuf> {
-    let view = pair.world.core.view();
+fn completed_uploads(harness: &ModelHarness) -> Vec<ByteBuf> {
+    let view = harness.workload.core.view();
     let rows = view.rows::<UploadDoneRow>(UPLOAD_DONE, &[], None, 100).unwrap();
     rows.into_iter().map(|(row_key, _)| ByteBuf::from(row_key)).collect()
 }
 
-fn run(pair: &mut Pair, attack: Attack) {
+fn run(harness: &mut ModelHarness, attack: Attack) {
     match attack {
-        Attack::Usual(op) => pair.step(op),
+        Attack::Usual(op) => harness.step(op),
         Attack::CleanUp => {
-            pair.step(Op::Other(model::Op::Work { steps: 100, after_grace: true }));
-            pair.step(Op::Other(model::Op::Handover));
+            harness.step(Op::Other(model::Op::Work { steps: 100, after_grace: true }));
+            harness.step(Op::Other(model::Op::Handover));
         }
-        Attack::DropDamaged { key } => drop_damaged(pair, &key_name(key)),
+        Attack::DropDamaged { key } => drop_damaged(harness, &key_name(key)),
         Attack::Other { at } => {
             // An empty bucket may be deleted, which would end the test.
-            if pair.has_versions() {
-                let mut commands = other_commands(pair);
+            if harness.has_versions() {
+                let mut commands = other_commands(harness);
                 let command = commands.swap_remove(at % commands.len());
                 if let Command::ConfirmTime(_) = command {
                     // The model's time never goes back. See `time` for one that does.
-                    pair.world.core.now_ms = pair.world.core.now_ms.max(pair.now_ms());
+                    harness.workload.core.now_ms =
+                        harness.workload.core.now_ms.max(harness.now_ms());
                 }
-                pair.world.core.apply(command);
-                pair.see_time();
-                pair.world.refresh_bucket();
+                harness.workload.core.apply(command);
+                harness.see_time();
+                harness.workload.refresh_bucket();
             }
         }
     }
@@ -174,24 +180,28 @@ fn run(pair: &mut Pair, attack: Attack) {
 
 /// Damages the row of a block of a locked key, so that an operator could delete the key as damaged,
 /// and tries it.
-fn drop_damaged(pair: &mut Pair, key: &KeyName) {
-    let (now_ms, bucket) = (pair.now_ms(), pair.world.bucket.clone());
-    let core = &mut pair.world.core;
+fn drop_damaged(harness: &mut ModelHarness, key: &KeyName) {
+    let (now_ms, bucket) = (harness.now_ms(), harness.workload.bucket.clone());
+    let core = &mut harness.workload.core;
     let Some(row) = version::current(&core.view(), bucket.id, key).unwrap() else { return };
     let Data::Blocks(entries) = &row.rest.data else { return };
     if !is_locked(&row.rest.state.settings, now_ms.max(core.now_ms), false) {
         return;
     }
+
     let row_key = entries[0].block.to_row_key();
     let block: BlockRow = core.view().row(BLOCK, &row_key).unwrap().unwrap();
     core.store.corrupt_row(BLOCK, &row_key);
-    let found = damage::look(&core.view(), bucket.name, key.clone(), core.index, now_ms).unwrap();
+
+    let found =
+        damage::diagnose(&core.view(), bucket.name, key.clone(), core.index, now_ms).unwrap();
     assert_eq!(core.apply(found.command), Reply::Rejected(Rejection::Locked));
+
     core.store.write(|batch| {
         batch.discard(BLOCK, &row_key).unwrap();
         batch.put(BLOCK, &row_key, &encode(&block)).unwrap();
     });
-    pair.see_time();
+    harness.see_time();
 }
 
 fn is_locked(settings: &KeySettings, now_ms: UnixMs, bypasses_governance: bool) -> bool {
@@ -217,13 +227,16 @@ fn bypasses_governance(command: &Command) -> bool {
 
 /// Whether the caller takes a legal hold off, which only needs a permission.
 fn ends_legal_hold(command: &Command) -> bool {
-    matches!(command, Command::ChangeSettings(settings) if settings.change == SettingsChange::LegalHold(false))
+    matches!(
+        command,
+        Command::ChangeSettings(settings) if settings.change == SettingsChange::LegalHold(false)
+    )
 }
 
 type Objects = Vec<((KeyName, VersionName), KeyRow)>;
 
-fn objects(pair: &Pair) -> Objects {
-    let objects = invariants::objects(&pair.world.core.view()).into_iter();
+fn objects(harness: &ModelHarness) -> Objects {
+    let objects = invariants::objects(&harness.workload.core.view()).into_iter();
     objects.map(|((_, key), row)| ((key, row.head.name()), row)).collect()
 }
 
@@ -241,15 +254,18 @@ fn check_kept(
         if !is_locked(settings, now_ms, may_bypass) {
             continue;
         }
+
         let kept = after.iter().find(|(other, _)| other == name).map(|(_, row)| row);
         let kept = kept
             .unwrap_or_else(|| panic!("{name:?} is locked and gone: {settings:?}, {commands:?}"));
         assert_eq!((&kept.head, &kept.rest.data), (&old.head, &old.rest.data));
+
         let now = &kept.rest.state.settings;
         assert!(
             now.legal_hold == Some(true) || settings.legal_hold != Some(true) || may_end_hold,
             "{name:?}"
         );
+
         let retained = KeySettings { legal_hold: None, ..settings.clone() };
         if is_locked(&retained, now_ms, may_bypass) {
             let (old, now) = (settings.retention.unwrap(), now.retention.unwrap());
@@ -267,37 +283,41 @@ fn locked_versions_outlast_every_command() {
     let attacks = proptest::collection::vec(attack(), 1..60);
     let config = ProptestConfig { source_file: Some(file!()), ..ProptestConfig::with_cases(60) };
     let mut runner = TestRunner::new(config);
+
     let outcome = runner.run(&attacks, |attacks| {
-        let mut pair = Pair::new();
-        pair.step(Op::Versioning { is_enabled: true });
-        pair.step(Op::Lock { default: Some((RetentionMode::Governance, 1)) });
-        let mut before = objects(&pair);
+        let mut harness = ModelHarness::new();
+        harness.step(Op::Versioning { is_enabled: true });
+        harness.step(Op::Lock { default: Some((RetentionMode::Governance, 1)) });
+
+        let mut before = objects(&harness);
         for attack in attacks {
-            let applied = pair.world.core.history.len();
-            run(&mut pair, attack);
-            let after = objects(&pair);
-            let commands = &pair.world.core.history[applied..];
-            check_kept(&before, &after, commands, pair.now_ms());
-            pair.check();
+            let applied = harness.workload.core.history.len();
+            run(&mut harness, attack);
+            let after = objects(&harness);
+            let commands = &harness.workload.core.history[applied..];
+            check_kept(&before, &after, commands, harness.now_ms());
+            harness.check();
             before = after;
         }
-        let history = &pair.world.core.history;
+
+        let history = &harness.workload.core.history;
         tried.borrow_mut().extend(history.iter().map(|(_, command, _)| command.kind()));
         Ok(())
     });
     outcome.unwrap_or_else(|error| panic!("{error}"));
+
     // A new kind of command has to be tried, too.
     assert_eq!(tried.into_inner().into_iter().collect::<Vec<u8>>(), Command::KINDS);
 }
 
 #[test]
 fn an_upload_cannot_begin_with_a_lock_that_its_bucket_does_not_allow() {
-    let mut pair = Pair::new();
-    let create = |pair: &mut Pair| {
-        let world = &mut pair.world;
+    let mut harness = ModelHarness::new();
+    let create = |harness: &mut ModelHarness| {
+        let workload = &mut harness.workload;
         let create = CreateUpload {
-            context: world.context(world.session(false)),
-            bucket: world.bucket.clone(),
+            context: workload.context(workload.session(false)),
+            bucket: workload.bucket.clone(),
             key: key_name(0),
             owner: user("root"),
             storage_class: Default::default(),
@@ -309,12 +329,14 @@ fn an_upload_cannot_begin_with_a_lock_that_its_bucket_does_not_allow() {
                 initiator: None,
             },
         };
-        world.core.apply(create)
+        workload.core.apply(create)
     };
-    pair.step(Op::Versioning { is_enabled: true });
-    assert_eq!(create(&mut pair), Reply::Rejected(Rejection::NoObjectLock));
-    pair.step(Op::Lock { default: None });
-    assert!(matches!(create(&mut pair), Reply::Upload(_)));
+
+    harness.step(Op::Versioning { is_enabled: true });
+    assert_eq!(create(&mut harness), Reply::Rejected(Rejection::NoObjectLock));
+
+    harness.step(Op::Lock { default: None });
+    assert!(matches!(create(&mut harness), Reply::Upload(_)));
 }
 
 /// Nobody knows whether the lost row was locked. So the bucket becomes usable again, but no data is
@@ -322,21 +344,25 @@ fn an_upload_cannot_begin_with_a_lock_that_its_bucket_does_not_allow() {
 #[test]
 fn the_data_of_a_damaged_row_stays_if_the_bucket_has_a_lock() {
     for (has_lock, state) in [(false, BlockState::Freed), (true, BlockState::Owned)] {
-        let mut pair = Pair::new();
-        pair.step(Op::Versioning { is_enabled: true });
+        let mut harness = ModelHarness::new();
+        harness.step(Op::Versioning { is_enabled: true });
         if has_lock {
-            pair.step(Op::Lock { default: None });
+            harness.step(Op::Lock { default: None });
         }
-        pair.step(Op::Put { key: 0, blocks: 2, tag: 0, retained: None, legal_hold: None });
-        let (bucket, core) = (pair.world.bucket.clone(), &mut pair.world.core);
+        harness.step(Op::Put { key: 0, blocks: 2, tag: 0, retained: None, legal_hold: None });
+
+        let (bucket, core) = (harness.workload.bucket.clone(), &mut harness.workload.core);
         let row = version::current(&core.view(), bucket.id, &key_name(0)).unwrap().unwrap();
         let Data::Blocks(entries) = row.rest.data else { panic!("{row:?}") };
         core.store.corrupt_row(KEY, &key_row_key(bucket.id, key_name(0).as_bytes()));
+
         let found =
-            damage::look(&core.view(), bucket.name, key_name(0), core.index, core.now_ms).unwrap();
+            damage::diagnose(&core.view(), bucket.name, key_name(0), core.index, core.now_ms)
+                .unwrap();
         assert_eq!(found.kept_blocks, if has_lock { 2 } else { 0 });
         assert!(matches!(core.apply(found.command), Reply::Worked(_)));
         assert_eq!(version::current(&core.view(), bucket.id, &key_name(0)).unwrap(), None);
+
         for entry in entries {
             let row: BlockRow = core.view().row(BLOCK, &entry.block.to_row_key()).unwrap().unwrap();
             assert_eq!(row.state, state);
@@ -349,24 +375,27 @@ fn the_data_of_a_damaged_row_stays_if_the_bucket_has_a_lock() {
 #[test]
 fn a_locked_older_version_with_a_damaged_block_stays() {
     for legal_hold in [None, Some(true)] {
-        let mut pair = Pair::new();
-        pair.step(Op::Versioning { is_enabled: true });
-        pair.step(Op::Lock { default: None });
-        pair.step(Op::Put { key: 0, blocks: 2, tag: 0, retained: None, legal_hold });
-        pair.step(Op::Put { key: 0, blocks: 2, tag: 0, retained: None, legal_hold: Some(true) });
-        let before = objects(&pair);
-        let (bucket, core) = (pair.world.bucket.clone(), &mut pair.world.core);
+        let mut harness = ModelHarness::new();
+        harness.step(Op::Versioning { is_enabled: true });
+        harness.step(Op::Lock { default: None });
+        harness.step(Op::Put { key: 0, blocks: 2, tag: 0, retained: None, legal_hold });
+        harness.step(Op::Put { key: 0, blocks: 2, tag: 0, retained: None, legal_hold: Some(true) });
+        let before = objects(&harness);
+
+        let (bucket, core) = (harness.workload.bucket.clone(), &mut harness.workload.core);
         let older =
             before.iter().map(|(_, row)| row).min_by_key(|row| row.rest.version.index).unwrap();
         let Data::Blocks(entries) = &older.rest.data else { panic!("{older:?}") };
         core.store.corrupt_row(BLOCK, &entries[0].block.to_row_key());
+
         let found =
-            damage::look(&core.view(), bucket.name, key_name(0), core.index, core.now_ms).unwrap();
+            damage::diagnose(&core.view(), bucket.name, key_name(0), core.index, core.now_ms)
+                .unwrap();
         let (reply, left) = match legal_hold {
             None => (Reply::Worked(1), 1),
             Some(_) => (Reply::Rejected(Rejection::Locked), 2),
         };
         assert_eq!(core.apply(found.command), reply);
-        assert_eq!(objects(&pair).len(), left);
+        assert_eq!(objects(&harness).len(), left);
     }
 }

@@ -43,7 +43,7 @@ pub(crate) fn legacy(wall_ms: u64) -> Stamp {
 }
 
 /// OM's state machine without Raft.
-pub(crate) struct Core {
+pub(crate) struct TestState {
     pub(crate) store: MemoryStore,
     state: OmState,
     pub(crate) index: u64,
@@ -54,7 +54,7 @@ pub(crate) struct Core {
     pub(crate) history: Vec<(u64, Command, Reply)>,
 }
 
-impl Core {
+impl TestState {
     pub(crate) fn new() -> Self {
         Self {
             store: MemoryStore::new(TABLES),
@@ -76,6 +76,7 @@ impl Core {
         let command = command.into();
         let bytes = command.encode((self.stamp)(self.now_ms));
         let entry = Entry { index: self.index, term: 1, command: &bytes };
+
         let state = &mut self.state;
         let reply = self.store.write(|batch| {
             batch.begin_entry();
@@ -155,6 +156,7 @@ impl Core {
             replication: Replication::One,
             members: vec![DatanodeAddress { id: DatanodeId::default(), address: None }],
         };
+
         let lease = Lease {
             id: LeaseId(id),
             container: ContainerId(container),
@@ -169,7 +171,7 @@ impl Core {
 
 #[test]
 fn a_damaged_row_fails_its_command_and_leaves_nothing_half_done() {
-    let mut core = Core::new();
+    let mut core = TestState::new();
     let session = core.open_session(1);
     core.add_lease(1, 1, 10);
     let bucket = bucket_ref("bucket", 3);
@@ -178,6 +180,7 @@ fn a_damaged_row_fails_its_command_and_leaves_nothing_half_done() {
         sequence += 1;
         WriteContext { session, sequence, acknowledged: sequence }
     };
+
     core.apply(wire::om::CreateBucket {
         context: context(),
         name: bucket.name.clone(),
@@ -188,9 +191,11 @@ fn a_damaged_row_fails_its_command_and_leaves_nothing_half_done() {
     });
     core.apply(command::TakeLoan { context: context(), lease: LeaseId(1), count: 4 });
     core.apply(commit_key(context(), bucket.clone(), "k", vec![entry_of(block_id(1, 1), 10)]));
+
     // The loan's row is changed before the damaged row, that of the old version's block, is read.
     core.store.corrupt_row(BLOCK, &block_id(1, 1).to_row_key());
     let before = core.store.state_hash();
+
     let commit = commit_key(context(), bucket.clone(), "k", vec![entry_of(block_id(1, 2), 20)]);
     let bytes = Command::from(commit).encode(believed(core.now_ms));
     let state = &mut core.state;
@@ -202,6 +207,7 @@ fn a_damaged_row_fails_its_command_and_leaves_nothing_half_done() {
         state.finish_batch(batch).unwrap();
     });
     assert_eq!(core.store.state_hash(), before);
+
     // Commands that do not need the damaged row still work.
     core.index = 100;
     let other = commit_key(context(), bucket, "other", vec![entry_of(block_id(1, 2), 20)]);

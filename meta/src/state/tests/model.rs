@@ -20,12 +20,13 @@ use wire::operator::{Quota, SetBucketQuota, SetVolume};
 use wire::version_id::VersionIdKey;
 
 use super::{
-    Core, block_id, bucket_ref, commit_key, commit_part, entry_of, etag_of_size, invariants, user,
+    TestState, block_id, bucket_ref, commit_key, commit_part, entry_of, etag_of_size, invariants,
+    user,
 };
 use crate::state::bucket::{self, s3_volume};
 use crate::state::command::{self, Command};
 use crate::state::loan::first_of;
-use crate::state::schema::{LEASE, LOAN, LeaseRow, VersionRow};
+use crate::state::schema::{BLOCK, BlockRow, LEASE, LOAN, LeaseRow, VersionRow};
 use crate::state::{Bucket, Reply, RowsExt, lease, version, version_listing};
 
 /// The names of the keys. Some have common prefixes, and some a zero byte, which row keys escape.
@@ -91,7 +92,8 @@ pub(super) fn other_ops() -> impl Strategy<Value = Op> {
         1 => session.prop_map(|session| Op::End { session }),
         1 => Just(Op::Expire),
         3 => (0u8..10).prop_map(|back| Op::Repeat { back }),
-        3 => (1u8..5, any::<bool>()).prop_map(|(steps, after_grace)| Op::Work { steps, after_grace }),
+        3 => (1u8..5, any::<bool>())
+            .prop_map(|(steps, after_grace)| Op::Work { steps, after_grace }),
         1 => Just(Op::Handover),
         1 => (1u8..5).prop_map(|container| Op::Retire { container }),
         1 => (1u8..5).prop_map(|container| Op::Lease { container }),
@@ -99,8 +101,8 @@ pub(super) fn other_ops() -> impl Strategy<Value = Op> {
 }
 
 /// OM's state with a bucket, and what its clients know.
-pub(super) struct World {
-    pub(super) core: Core,
+pub(super) struct Workload {
+    pub(super) core: TestState,
     pub(super) bucket: BucketRef,
     sessions: [SessionId; 2],
     next_nonce: u8,
@@ -114,13 +116,13 @@ pub(super) struct World {
     pub(super) history: Vec<(Command, Reply)>,
 }
 
-impl World {
+impl Workload {
     pub(super) fn new() -> Self {
-        let mut core = Core::new();
+        let mut core = TestState::new();
         let sessions = [core.open_session(1), core.open_session(2)];
         core.add_lease(1, 1, 2000);
         core.add_lease(2, 2, 2000);
-        let mut world = Self {
+        let mut workload = Self {
             bucket: bucket_ref("bucket", core.index + 1),
             core,
             sessions,
@@ -133,16 +135,17 @@ impl World {
             gone: 0,
             history: Vec::new(),
         };
+
         let create = CreateBucket {
-            context: world.context(sessions[0]),
-            name: world.bucket.name.clone(),
+            context: workload.context(sessions[0]),
+            name: workload.bucket.name.clone(),
             owner: user("root"),
             location: String::new(),
             authority: Default::default(),
             options: Default::default(),
         };
-        assert!(matches!(world.core.apply(create), Reply::Bucket(_)));
-        world
+        assert!(matches!(workload.core.apply(create), Reply::Bucket(_)));
+        workload
     }
 
     /// Enables or suspends versioning.
@@ -175,6 +178,7 @@ impl World {
             version_after: None,
             max: 10_000,
         };
+
         let page =
             version_listing::list(&self.core.view(), &self.found_bucket(), &request).unwrap();
         let names = page.items.into_iter().map(|item| match item {
@@ -262,6 +266,7 @@ impl World {
                 let found =
                     version::find(&self.core.view(), self.bucket.id, &source_key, name).unwrap();
                 let Some((_, VersionRow::Object(source))) = found else { return };
+
                 let copy = CopyKey {
                     context: self.context(session),
                     source_bucket: self.bucket.clone(),
@@ -330,6 +335,7 @@ impl World {
                 let Some((command, reply)) = at.and_then(|at| self.history.get(at).cloned()) else {
                     return;
                 };
+
                 let again = self.core.apply(command.clone());
                 let is_numbered = matches!(command.kind(), 6 | 7 | 15..=23 | 34..=38);
                 let is_gone = matches!(
@@ -352,9 +358,10 @@ impl World {
                     )
                     .unwrap();
                     let Some(row_key) = next else { return };
-                    let before = invariants::going_with_their_container(&self.core.view());
+                    let before = invariants::queued_in_retired_containers(&self.core.view());
                     self.core.apply(command::WorkOff { row_key: row_key.into() });
-                    self.gone += before - invariants::going_with_their_container(&self.core.view());
+                    self.gone +=
+                        before - invariants::queued_in_retired_containers(&self.core.view());
                 }
             }
             Op::Handover => self.gone += self.core.hand_over() as usize,
@@ -459,6 +466,7 @@ impl World {
                     let etag = row.map_or_else(|| etag_of_size(0), |row| row.etag);
                     CompletedPart { part: u32::from(*part), etag: Some(etag), checksum: None }
                 });
+
                 let complete = CompleteUpload {
                     context: self.context(session),
                     bucket: self.bucket.clone(),
@@ -493,7 +501,7 @@ impl World {
 
     /// Applies the same commands in batches of other sizes. The rows and replies must be the same.
     fn check_batches(&self, sizes: &[usize]) {
-        let mut other = Core::new();
+        let mut other = TestState::new();
         let mut sizes = sizes.iter().cycle();
         let mut rest = self.core.history.as_slice();
         while !rest.is_empty() {
@@ -531,64 +539,68 @@ proptest! {
         ops in ops(),
         sizes in proptest::collection::vec(1usize..30, 1..8),
     ) {
-        let mut world = World::new();
+        let mut workload = Workload::new();
         if is_versioned {
-            world.set_versioning(world.session(false), true);
+            workload.set_versioning(workload.session(false), true);
         }
+
         for op in ops {
-            world.step(op);
-            world.check();
+            workload.step(op);
+            workload.check();
         }
+
         // At the end everything is deleted, so no id that was lent may be left.
-        for version in world.versions() {
-            world.remove(world.session(false), vec![version]);
+        for version in workload.versions() {
+            workload.remove(workload.session(false), vec![version]);
         }
-        prop_assert!(world.versions().is_empty());
-        let uploads = world.uploads.clone();
+        prop_assert!(workload.versions().is_empty());
+        let uploads = workload.uploads.clone();
         for (upload, key) in uploads {
-            let session = world.session(false);
-            let context = world.context(session);
+            let session = workload.session(false);
+            let context = workload.context(session);
             let key = KeyName::new(&key).unwrap();
-            world.run(AbortUpload { context, bucket: world.bucket.clone(), key, upload });
+            workload.run(AbortUpload { context, bucket: workload.bucket.clone(), key, upload });
         }
-        world.step(Op::End { session: false });
-        world.step(Op::End { session: true });
-        let before = invariants::going_with_their_container(&world.core.view());
-        world.core.work_off(true);
-        world.gone += before + world.core.hand_over() as usize;
-        world.check();
-        world.check_batches(&sizes);
-        prop_assert_eq!(world.gone, world.lent.len());
-        prop_assert!(!world.core.view().rows::<crate::state::schema::BlockRow>(crate::state::schema::BLOCK, &[], None, 1)
-            .unwrap().iter().any(|_| true));
+
+        workload.step(Op::End { session: false });
+        workload.step(Op::End { session: true });
+        let before = invariants::queued_in_retired_containers(&workload.core.view());
+        workload.core.work_off(true);
+        workload.gone += before + workload.core.hand_over() as usize;
+
+        workload.check();
+        workload.check_batches(&sizes);
+        prop_assert_eq!(workload.gone, workload.lent.len());
+        let blocks = workload.core.view().rows::<BlockRow>(BLOCK, &[], None, 1).unwrap();
+        prop_assert!(blocks.is_empty());
     }
 }
 
 /// Returns blocks that are each from a loan of its own.
-fn single_blocks(world: &mut World, count: u64) -> Vec<BlockEntry> {
+fn single_blocks(workload: &mut Workload, count: u64) -> Vec<BlockEntry> {
     let mut entries = Vec::new();
     while (entries.len() as u64) < count {
-        let context = world.context(world.session(false));
+        let context = workload.context(workload.session(false));
         let lease = LeaseId(1 + entries.len() as u64 % 2);
-        let Reply::Lent(lent) = world.run(command::TakeLoan { context, lease, count: 1 }) else {
+        let Reply::Lent(lent) = workload.run(command::TakeLoan { context, lease, count: 1 }) else {
             panic!("a lease is used up")
         };
         let block = block_id(lent.container.0, lent.first.0);
-        world.lent.insert(block);
+        workload.lent.insert(block);
         entries.push(entry_of(block, PART_BYTES_MIN));
     }
     entries
 }
 
 /// Writes keys with four blocks each, and returns their names.
-fn put_small(world: &mut World, count: usize) -> Vec<KeyName> {
+fn put_small(workload: &mut Workload, count: usize) -> Vec<KeyName> {
     let names: Vec<KeyName> =
         (0..count).map(|at| KeyName::new(&format!("small-{at}")).unwrap()).collect();
     for name in &names {
-        let entries = single_blocks(world, 4);
-        let context = world.context(world.session(false));
-        let commit = commit_key(context, world.bucket.clone(), name.as_str(), entries);
-        assert!(matches!(world.run(commit), Reply::Committed(_)));
+        let entries = single_blocks(workload, 4);
+        let context = workload.context(workload.session(false));
+        let commit = commit_key(context, workload.bucket.clone(), name.as_str(), entries);
+        assert!(matches!(workload.run(commit), Reply::Committed(_)));
     }
     names
 }
@@ -596,45 +608,51 @@ fn put_small(world: &mut World, count: usize) -> Vec<KeyName> {
 #[test]
 fn large_objects_stay_within_the_rows_of_a_command() {
     // Apply checks the limit itself. This test applies the largest commands of each kind.
-    let mut world = World::new();
-    let session = world.session(false);
+    let mut workload = Workload::new();
+    let session = workload.session(false);
+
     // A key with 128 blocks, each from its own loan, replaces another one with 128 blocks.
     for _ in 0..2 {
-        let entries = single_blocks(&mut world, 128);
-        let context = world.context(session);
-        let commit = commit_key(context, world.bucket.clone(), &name(0), entries);
-        assert!(matches!(world.run(commit), Reply::Committed(_)));
+        let entries = single_blocks(&mut workload, 128);
+        let context = workload.context(session);
+        let commit = commit_key(context, workload.bucket.clone(), &name(0), entries);
+        assert!(matches!(workload.run(commit), Reply::Committed(_)));
     }
-    world.step(Op::Copy { session: false, from: 0, to: 1 });
-    world.step(Op::Create { session: false, key: 2 });
-    let (upload, _) = world.upload(0).unwrap();
+
+    workload.step(Op::Copy { session: false, from: 0, to: 1 });
+    workload.step(Op::Create { session: false, key: 2 });
+    let (upload, _) = workload.upload(0).unwrap();
     for part in [1, 2, 3, 3] {
-        let entries = single_blocks(&mut world, 128);
-        let context = world.context(session);
-        let bucket = world.bucket.clone();
+        let entries = single_blocks(&mut workload, 128);
+        let context = workload.context(session);
+        let bucket = workload.bucket.clone();
         assert!(matches!(
-            world.run(commit_part(context, bucket, &name(2), upload, part, entries)),
+            workload.run(commit_part(context, bucket, &name(2), upload, part, entries)),
             Reply::Committed(_)
         ));
     }
-    world.step(Op::Complete { session: false, upload: 0, parts: vec![1, 3] });
-    assert!(
-        matches!(world.history.last(), Some((_, Reply::Completed(done))) if done.size == 256 * PART_BYTES_MIN)
-    );
-    world.check();
-    world.core.work_off(false);
-    world.check();
-    let names = put_small(&mut world, DELETE_KEYS_PER_COMMAND);
-    delete_all(&mut world, names);
-    world.core.work_off(true);
-    world.check();
+
+    workload.step(Op::Complete { session: false, upload: 0, parts: vec![1, 3] });
+    assert!(matches!(
+        workload.history.last(),
+        Some((_, Reply::Completed(done))) if done.size == 256 * PART_BYTES_MIN
+    ));
+    workload.check();
+    workload.core.work_off(false);
+    workload.check();
+
+    let names = put_small(&mut workload, DELETE_KEYS_PER_COMMAND);
+    delete_all(&mut workload, names);
+    workload.core.work_off(true);
+    workload.check();
 }
 
-fn delete_all(world: &mut World, names: Vec<KeyName>) {
-    let context = world.context(world.session(false));
+fn delete_all(workload: &mut Workload, names: Vec<KeyName>) {
+    let context = workload.context(workload.session(false));
     let keys = names.into_iter().map(|name| (name, WriteCondition::None)).collect();
-    let delete = DeleteKeys { context, bucket: world.bucket.clone(), keys, versions: Vec::new() };
-    assert_all_deleted(&world.run(delete));
+    let delete =
+        DeleteKeys { context, bucket: workload.bucket.clone(), keys, versions: Vec::new() };
+    assert_all_deleted(&workload.run(delete));
 }
 
 fn assert_all_deleted(reply: &Reply) {
@@ -646,63 +664,68 @@ fn assert_all_deleted(reply: &Reply) {
 
 #[test]
 fn many_versions_stay_within_the_rows_of_a_command() {
-    let mut world = World::new();
-    let session = world.session(false);
-    put_small(&mut world, DELETE_VERSIONS_PER_COMMAND);
-    world.set_versioning(session, true);
-    let names = put_small(&mut world, DELETE_VERSIONS_PER_COMMAND);
+    let mut workload = Workload::new();
+    let session = workload.session(false);
+    put_small(&mut workload, DELETE_VERSIONS_PER_COMMAND);
+    workload.set_versioning(session, true);
+    let names = put_small(&mut workload, DELETE_VERSIONS_PER_COMMAND);
+
     // Each deletion replaces the version `null`, and moves the one that was visible.
-    world.set_versioning(session, false);
-    delete_all(&mut world, names);
-    world.check();
+    workload.set_versioning(session, false);
+    delete_all(&mut workload, names);
+    workload.check();
+
     // Each deletion of a marker makes an object visible. Then these go, too.
     for _ in 0..2 {
-        let mut latest = world.versions();
+        let mut latest = workload.versions();
         latest.dedup_by(|version, newer| version.0 == newer.0);
         assert_eq!(latest.len(), DELETE_VERSIONS_PER_COMMAND);
-        assert_all_deleted(&world.remove(session, latest));
-        world.check();
+        assert_all_deleted(&workload.remove(session, latest));
+        workload.check();
     }
-    assert!(world.versions().is_empty());
+    assert!(workload.versions().is_empty());
 }
 
 #[test]
 fn ten_thousand_parts_complete_in_one_bounded_command() {
-    let mut world = World::new();
-    let session = world.session(false);
-    world.core.add_lease(10, 10, 65_536);
-    world.step(Op::Create { session: false, key: 0 });
-    let (upload, key) = world.upload(0).unwrap();
+    let mut workload = Workload::new();
+    let session = workload.session(false);
+    workload.core.add_lease(10, 10, 65_536);
+    workload.step(Op::Create { session: false, key: 0 });
+    let (upload, key) = workload.upload(0).unwrap();
+
     let mut parts = Vec::new();
     let mut lent: Option<(u64, u64)> = None;
     for part in 1..=10_000u32 {
         let (first, used) = match lent.filter(|(_, used)| *used < 256) {
             Some(loan) => loan,
             None => {
-                let context = world.context(session);
+                let context = workload.context(session);
                 let take = command::TakeLoan { context, lease: LeaseId(10), count: 256 };
-                let Reply::Lent(loan) = world.core.apply(take) else {
+                let Reply::Lent(loan) = workload.core.apply(take) else {
                     panic!("a lease is used up")
                 };
                 let ids = (0..256).map(|distance| block_id(10, loan.first.0 + distance));
-                world.lent.extend(ids);
+                workload.lent.extend(ids);
                 (loan.first.0, 0)
             }
         };
         lent = Some((first, used + 1));
+
         let entries = vec![entry_of(block_id(10, first + used), PART_BYTES_MIN)];
-        let context = world.context(session);
-        let commit = commit_part(context, world.bucket.clone(), &key, upload, part, entries);
+        let context = workload.context(session);
+        let commit = commit_part(context, workload.bucket.clone(), &key, upload, part, entries);
         parts.push(CompletedPart {
             part,
             etag: Some(commit.etag),
             checksum: Some(commit.checksums[0].clone()),
         });
-        assert!(matches!(world.core.apply(commit), Reply::Committed(_)));
+        assert!(matches!(workload.core.apply(commit), Reply::Committed(_)));
     }
+
     let complete = CompleteUpload {
-        context: world.context(session),
-        bucket: world.bucket.clone(),
+        context: workload.context(session),
+        bucket: workload.bucket.clone(),
         key: KeyName::new(&key).unwrap(),
         upload,
         parts,
@@ -712,20 +735,27 @@ fn ten_thousand_parts_complete_in_one_bounded_command() {
     };
     let bytes = Command::from(complete.clone()).encode(super::believed(0));
     assert!(bytes.len() <= wire::limits::COMMAND_BYTES_MAX, "{} bytes", bytes.len());
-    let Reply::Completed(done) = world.core.apply(complete) else { panic!("complete is refused") };
+
+    let Reply::Completed(done) = workload.core.apply(complete) else {
+        panic!("complete is refused")
+    };
     assert_eq!((done.size, done.etag.parts), (10_000 * PART_BYTES_MIN, 10_000));
     assert!(done.checksum.is_some());
-    let row = version::current(&world.core.view(), world.bucket.id, &key_name(0)).unwrap().unwrap();
+
+    let row =
+        version::current(&workload.core.view(), workload.bucket.id, &key_name(0)).unwrap().unwrap();
     assert_eq!(row.rest.parts.len(), 1);
     let from = 7_777 * PART_BYTES_MIN + 1;
-    let page =
-        crate::state::layout::page(&world.core.view(), upload, &row.rest.data, from, 256).unwrap();
+    let page = crate::state::layout::page(&workload.core.view(), upload, &row.rest.data, from, 256)
+        .unwrap();
     let (start, entries) = page.unwrap();
     assert_eq!((start, entries.len()), (from - 1, 256));
-    world.core.work_off(false);
-    world.check();
-    world.step(Op::Delete { session: false, keys: vec![0] });
-    world.core.work_off(true);
-    world.check();
-    assert_eq!(world.core.hand_over(), 10_000);
+
+    workload.core.work_off(false);
+    workload.check();
+
+    workload.step(Op::Delete { session: false, keys: vec![0] });
+    workload.core.work_off(true);
+    workload.check();
+    assert_eq!(workload.core.hand_over(), 10_000);
 }

@@ -35,18 +35,19 @@ use wire::operator::{
 use wire::version_id::VersionIdKey;
 
 use super::{
-    Core, block_id, bucket_ref, commit_key, commit_part, entry_of, etag_of_size, invariants, user,
+    TestState, block_id, bucket_ref, commit_key, commit_part, entry_of, etag_of_size, invariants,
+    user,
 };
 use crate::state::command;
 use crate::state::schema::{self, KeyRow, TABLES};
 use crate::state::{
-    Reply, RowsExt, Stop, bucket, bucket_config, listing, namespace, version, version_listing,
-    volume,
+    Reply, RowsExt, StateError, bucket, bucket_config, listing, namespace, version,
+    version_listing, volume,
 };
 
 /// The state that a script acts on.
 struct Script {
-    core: Core,
+    core: TestState,
     sessions: BTreeMap<String, SessionId>,
     sequences: BTreeMap<SessionId, u64>,
     uploads: BTreeMap<String, (WriteId, String)>,
@@ -56,12 +57,12 @@ struct Script {
     rows: BTreeMap<(usize, Vec<u8>), Vec<u8>>,
 }
 
-type Outcome = Result<String, Box<dyn Error>>;
+type ScriptResult = Result<String, Box<dyn Error>>;
 
 impl Script {
     fn new() -> Self {
         Self {
-            core: Core::new(),
+            core: TestState::new(),
             sessions: BTreeMap::new(),
             sequences: BTreeMap::new(),
             uploads: BTreeMap::new(),
@@ -99,6 +100,7 @@ impl Script {
         if let Some(version) = args.take_key("access") {
             bucket.access_version = version.parse()?;
         }
+
         let Authority { access_key, access_version } = authority(args)?;
         if !access_key.is_empty() {
             (bucket.access_key, bucket.access_version) = (access_key, access_version);
@@ -111,7 +113,7 @@ impl Script {
         Ok(self.uploads.get(name).cloned().ok_or("no such upload")?)
     }
 
-    fn run_command(&mut self, command: &Command) -> Outcome {
+    fn run_command(&mut self, command: &Command) -> ScriptResult {
         let mut args = command.consume_args();
         let outcome = match command.name.as_str() {
             "time" => self.time(&mut args),
@@ -141,19 +143,20 @@ impl Script {
             "stat" => self.stat(&mut args),
             other => Err(format!("unknown command {other}").into()),
         }?;
+
         args.reject_next()?;
         Ok(outcome)
     }
 
     /// `time +MS`: moves the proposer's clock.
-    fn time(&mut self, args: &mut ArgumentConsumer<'_>) -> Outcome {
+    fn time(&mut self, args: &mut ArgumentConsumer<'_>) -> ScriptResult {
         let by: i64 = args.next_pos().ok_or("by how much?")?.parse()?;
         self.core.now_ms = self.core.now_ms.saturating_add_signed(by);
         Ok(String::new())
     }
 
     /// `session NAME`, `end NAME`.
-    fn session(&mut self, what: &str, args: &mut ArgumentConsumer<'_>) -> Outcome {
+    fn session(&mut self, what: &str, args: &mut ArgumentConsumer<'_>) -> ScriptResult {
         let name = args.next_pos().ok_or("which session?")?.to_owned();
         if what == "end" {
             let session = *self.sessions.get(&name).ok_or("no such session")?;
@@ -167,7 +170,7 @@ impl Script {
 
     /// `lease ID container=C count=N`, `end-lease ID`, `drop-lease ID`, `loan N lease=ID`,
     /// `release BLOCK.. loan=ID`, `expire before=MS`.
-    fn lending(&mut self, what: &str, args: &mut ArgumentConsumer<'_>) -> Outcome {
+    fn lending(&mut self, what: &str, args: &mut ArgumentConsumer<'_>) -> ScriptResult {
         let reply = match what {
             "lease" => {
                 let id: u64 = args.next_pos().ok_or("which lease?")?.parse()?;
@@ -216,16 +219,18 @@ impl Script {
                 self.core.apply(command::ExpireLoans { loans, taken_before_ms })
             }
         };
+
         Ok(reply_text(&reply))
     }
 
     /// `bucket NAME owner=O`, `delete-bucket bucket=NAME`.
-    fn bucket_command(&mut self, what: &str, args: &mut ArgumentConsumer<'_>) -> Outcome {
+    fn bucket_command(&mut self, what: &str, args: &mut ArgumentConsumer<'_>) -> ScriptResult {
         if what == "delete-bucket" {
             let bucket = self.bucket(args)?;
             let context = self.context(args)?;
             return Ok(reply_text(&self.core.apply(DeleteBucket { context, bucket })));
         }
+
         let name = args.next_pos().unwrap_or("bucket").to_owned();
         let owner = user(args.take_key("owner").unwrap_or("root"));
         let context = self.context(args)?;
@@ -237,6 +242,7 @@ impl Script {
             authority: authority(args)?,
             options: Default::default(),
         };
+
         let reply = self.core.apply(create);
         if let Reply::Bucket(info) = &reply {
             self.buckets.insert(name, bucket_ref(info.name.as_str(), info.id.0));
@@ -245,7 +251,7 @@ impl Script {
     }
 
     /// `user NAME key=ACCESS_KEY email=E`, `retain ACCESS_KEY..`, `buckets OWNER`: ListBuckets.
-    fn access(&mut self, what: &str, args: &mut ArgumentConsumer<'_>) -> Outcome {
+    fn access(&mut self, what: &str, args: &mut ArgumentConsumer<'_>) -> ScriptResult {
         if what == "buckets" {
             let request = ListBuckets {
                 owner: UserId(args.next_pos().ok_or("whose?")?.to_owned()),
@@ -259,10 +265,11 @@ impl Script {
                 Ok(page) => {
                     page.buckets.iter().map(|bucket| format!("{}\n", bucket.name)).collect()
                 }
-                Err(Stop::Reject(rejection)) => format!("rejected: {rejection}\n"),
-                Err(Stop::Fault(error)) => return Err(error.into()),
+                Err(StateError::Reject(rejection)) => format!("rejected: {rejection}\n"),
+                Err(StateError::Fault(error)) => return Err(error.into()),
             });
         }
+
         let reply = if what == "user" {
             let name = args.next_pos().ok_or("which user?")?;
             self.core.apply(command::PutUser {
@@ -279,6 +286,7 @@ impl Script {
             }
             self.core.apply(command::RetainAccessKeys { access_keys })
         };
+
         Ok(format!(
             "{}version {}\n",
             reply_text(&reply),
@@ -288,7 +296,7 @@ impl Script {
 
     /// `config KIND TEXT`, `delete-config KIND`, `get-config KIND`: a document of the bucket's
     /// configuration.
-    fn config(&mut self, what: &str, args: &mut ArgumentConsumer<'_>) -> Outcome {
+    fn config(&mut self, what: &str, args: &mut ArgumentConsumer<'_>) -> ScriptResult {
         let bucket = self.bucket(args)?;
         let kind = ConfigKind::try_from(args.next_pos().ok_or("which kind?")?.to_owned())?;
         if what == "get-config" {
@@ -297,6 +305,7 @@ impl Script {
                 format!("{:?}\n", text.escape_ascii().to_string())
             }));
         }
+
         let context = self.context(args)?;
         let reply = if what == "config" {
             let document = args.next_pos().ok_or("which text?")?.as_bytes().to_vec().into();
@@ -312,13 +321,14 @@ impl Script {
     /// `namespace-bucket VOLUME/NAME owner=O bytes=N count=N link=VOLUME/NAME`,
     /// `set-quota VOLUME/NAME bytes=N count=N`, `remove VOLUME/NAME`,
     /// `default one|three|none bucket=NAME`, `retire CONTAINER`.
-    fn namespace(&mut self, what: &str, args: &mut ArgumentConsumer<'_>) -> Outcome {
+    fn namespace(&mut self, what: &str, args: &mut ArgumentConsumer<'_>) -> ScriptResult {
         let target = args.next_pos().ok_or("which?")?.to_owned();
         let owner = args.take_key("owner").map(|owner| UserId(owner.to_owned()));
         let bytes = args.take_key("bytes").map(str::parse).transpose()?;
         let count = args.take_key("count").map(str::parse).transpose()?;
         let quota = Quota { bytes, count };
         let some_owner = owner.clone().unwrap_or(UserId("root".into()));
+
         let reply = match what {
             "volume" => {
                 let name = BucketName::new(&target)?;
@@ -357,14 +367,16 @@ impl Script {
                 }
             }
         };
+
         Ok(reply_text(&reply))
     }
 
     /// `look NAME`: shows a bucket of `s3v` as S3 sees it, and remembers it for later commands.
     /// Also `volumes owner=O`, `namespace VOLUME` and `where-container C after=L max=N`.
-    fn look(&mut self, what: &str, args: &mut ArgumentConsumer<'_>) -> Outcome {
+    fn look(&mut self, what: &str, args: &mut ArgumentConsumer<'_>) -> ScriptResult {
         let view = self.core.view();
         let mut text = String::new();
+
         match what {
             "look" => {
                 let name = args.next_pos().ok_or("which bucket?")?.to_owned();
@@ -382,8 +394,8 @@ impl Script {
                         let bucket = BucketRef { config_version: info.config_version, ..known };
                         self.buckets.insert(name, bucket);
                     }
-                    Err(Stop::Reject(rejection)) => writeln!(text, "rejected: {rejection}")?,
-                    Err(Stop::Fault(error)) => return Err(error.into()),
+                    Err(StateError::Reject(rejection)) => writeln!(text, "rejected: {rejection}")?,
+                    Err(StateError::Fault(error)) => return Err(error.into()),
                 }
             }
             "volumes" => {
@@ -403,7 +415,7 @@ impl Script {
                 let volume = BucketName::new(args.next_pos().ok_or("which volume?")?)?;
                 let request = ListNamespaceBuckets { volume, after: String::new(), max: 100 };
                 for bucket in
-                    namespace::list(&view, &request).map_err(|stop| format!("{stop:?}"))?
+                    namespace::list(&view, &request).map_err(|error| format!("{error:?}"))?
                 {
                     let source = bucket
                         .source
@@ -444,10 +456,11 @@ impl Script {
     /// `commit KEY BLOCK.. if=COND`, `delete KEY.. if=COND`, `copy FROM TO of=VERSION
     /// version=INDEX type=Three if=COND`.
     /// A block is `C/L`, several are `C/L-L`. Each has 10 bytes.
-    fn key_command(&mut self, what: &str, args: &mut ArgumentConsumer<'_>) -> Outcome {
+    fn key_command(&mut self, what: &str, args: &mut ArgumentConsumer<'_>) -> ScriptResult {
         let bucket = self.bucket(args)?;
         let condition = condition_of(args.take_key("if"))?;
         let context = self.context(args)?;
+
         let reply = match what {
             "commit" => {
                 let key = args.next_pos().ok_or("which key?")?.to_owned();
@@ -484,6 +497,7 @@ impl Script {
                     Some("three") => Replication::Three,
                     _ => Replication::One,
                 };
+
                 self.core.apply(CopyKey {
                     context,
                     source_bucket: bucket.clone(),
@@ -500,15 +514,17 @@ impl Script {
                 })
             }
         };
+
         Ok(reply_text(&reply))
     }
 
     /// `versioning on|off`, `lock MODE DAYS` or `lock none`.
-    fn versioning(&mut self, what: &str, args: &mut ArgumentConsumer<'_>) -> Outcome {
+    fn versioning(&mut self, what: &str, args: &mut ArgumentConsumer<'_>) -> ScriptResult {
         let bucket = self.bucket(args)?;
         let context = self.context(args)?;
         let mode = args.next_pos().ok_or("which?")?;
         let name = bucket.name.as_str().to_owned();
+
         let reply = if what == "versioning" {
             let id_key = VersionIdKey::from_bytes([1; 16]);
             self.core.apply(SetBucketVersioning {
@@ -531,6 +547,7 @@ impl Script {
                 lock: ObjectLock { default_retention },
             })
         };
+
         let view = self.core.view();
         let row = bucket::row(&view, &bucket::s3_volume(), &BucketName::new(&name)?)?
             .ok_or("no such bucket")?;
@@ -553,6 +570,7 @@ impl Script {
         }
         let (index, ordinal) = text.split_once('.').unwrap_or((text, "0"));
         let (index, ordinal): (u64, u16) = (index.parse()?, ordinal.parse()?);
+
         let times = self
             .core
             .history
@@ -566,11 +584,12 @@ impl Script {
 
     /// `remove-version KEY VERSION bypass=yes`, `settings KEY version=VERSION hold=on|off until=MS
     /// mode=MODE tag=T bypass=yes`.
-    fn version_command(&mut self, what: &str, args: &mut ArgumentConsumer<'_>) -> Outcome {
+    fn version_command(&mut self, what: &str, args: &mut ArgumentConsumer<'_>) -> ScriptResult {
         let bucket = self.bucket(args)?;
         let context = self.context(args)?;
         let key = KeyName::new(args.next_pos().ok_or("which key?")?)?;
         let bypasses_governance = args.take_key("bypass").is_some();
+
         if what == "remove-version" {
             let name =
                 self.version_name(&bucket, &key, args.next_pos().ok_or("which version?")?)?;
@@ -584,6 +603,7 @@ impl Script {
                 versions,
             })));
         }
+
         let version = args
             .take_key("version")
             .map(|text| self.version_name(&bucket, &key, text))
@@ -598,6 +618,7 @@ impl Script {
             let retention = mode.map(|mode| Retention { mode, until_ms });
             SettingsChange::Retention { retention, bypasses_governance }
         };
+
         Ok(reply_text(&self.core.apply(ChangeSettings {
             context,
             bucket,
@@ -610,7 +631,7 @@ impl Script {
     }
 
     /// `versions prefix=P delimiter=D after=KEY version=VERSION max=N`.
-    fn versions(&mut self, args: &mut ArgumentConsumer<'_>) -> Outcome {
+    fn versions(&mut self, args: &mut ArgumentConsumer<'_>) -> ScriptResult {
         let mut take = |name| args.take_key(name).unwrap_or_default().to_owned();
         let (prefix, delimiter, key_after, max) =
             (take("prefix"), take("delimiter"), take("after"), take("max"));
@@ -629,16 +650,19 @@ impl Script {
             version_after,
             max,
         };
+
         let view = self.core.view();
         let (found, _) = bucket::resolve(&view, bucket::s3_volume(), bucket.name)
-            .map_err(|stop| format!("{stop:?}"))?;
+            .map_err(|error| format!("{error:?}"))?;
         let page = version_listing::list(&view, &found, &request)?;
+
         let name = |version: Option<VersionId>| match version {
             None => "null".to_owned(),
             Some(VersionId { index, ordinal: 0, .. }) => index.to_string(),
             Some(VersionId { index, ordinal, .. }) => format!("{index}.{ordinal}"),
         };
         let latest = |is_latest| if is_latest { ", latest" } else { "" };
+
         let mut text = String::new();
         for item in page.items {
             match item {
@@ -670,7 +694,7 @@ impl Script {
 
     /// `create-upload KEY upload=NAME`, `part N BLOCK.. size=BYTES` (per block, 5 MiB by default),
     /// `complete N.. size=BYTES sum=wrong if=COND`, `abort`, `expire-uploads before=MS`.
-    fn multipart(&mut self, what: &str, args: &mut ArgumentConsumer<'_>) -> Outcome {
+    fn multipart(&mut self, what: &str, args: &mut ArgumentConsumer<'_>) -> ScriptResult {
         if what == "expire-uploads" {
             let completed_before_ms = args.take_key("before").ok_or("before when?")?.parse()?;
             let mut rows = Vec::new();
@@ -681,6 +705,7 @@ impl Script {
             let command = command::ExpireUploads { rows, completed_before_ms };
             return Ok(reply_text(&self.core.apply(command)));
         }
+
         let bucket = self.bucket(args)?;
         let context = self.context(args)?;
         if what == "create-upload" {
@@ -703,6 +728,7 @@ impl Script {
             }
             return Ok(reply_text(&reply));
         }
+
         let (upload, key) = self.upload(args)?;
         let reply = match what {
             "part" => {
@@ -730,6 +756,7 @@ impl Script {
             }
             _ => self.core.apply(AbortUpload { context, bucket, key: KeyName::new(&key)?, upload }),
         };
+
         Ok(reply_text(&reply))
     }
 
@@ -756,21 +783,22 @@ impl Script {
     }
 
     /// `work [after-grace]`: does all queued work. `handover`: hands over all freed blocks.
-    fn background(&mut self, what: &str, args: &mut ArgumentConsumer<'_>) -> Outcome {
+    fn background(&mut self, what: &str, args: &mut ArgumentConsumer<'_>) -> ScriptResult {
         if what == "handover" {
             let count = self.core.hand_over();
             self.gone += count as usize;
             return Ok(format!("{count} blocks\n"));
         }
+
         let after_grace = args.next_pos() == Some("after-grace");
-        let before = invariants::going_with_their_container(&self.core.view());
+        let before = invariants::queued_in_retired_containers(&self.core.view());
         let steps = self.core.work_off(after_grace);
-        self.gone += before - invariants::going_with_their_container(&self.core.view());
+        self.gone += before - invariants::queued_in_retired_containers(&self.core.view());
         Ok(format!("{steps} steps\n"))
     }
 
     /// `list prefix=P delimiter=D after=A max=N`.
-    fn list(&mut self, args: &mut ArgumentConsumer<'_>) -> Outcome {
+    fn list(&mut self, args: &mut ArgumentConsumer<'_>) -> ScriptResult {
         let mut take = |name| args.take_key(name).unwrap_or_default().to_owned();
         let (prefix, delimiter, after, max) =
             (take("prefix"), take("delimiter"), take("after"), take("max"));
@@ -782,6 +810,7 @@ impl Script {
             id,
             &ListKeys { bucket, prefix, delimiter, after, max },
         )?;
+
         let mut text = String::new();
         for item in page.items {
             match item {
@@ -796,7 +825,7 @@ impl Script {
     }
 
     /// `stat KEY`.
-    fn stat(&mut self, args: &mut ArgumentConsumer<'_>) -> Outcome {
+    fn stat(&mut self, args: &mut ArgumentConsumer<'_>) -> ScriptResult {
         let key = KeyName::new(args.next_pos().ok_or("which key?")?)?;
         let bucket = self.bucket(args)?;
         let Some(row) = version::current(&self.core.view(), bucket.id, &key)? else {
@@ -817,6 +846,7 @@ impl Script {
             })
             .expect("memory does not fail");
         }
+
         let mut text = String::new();
         for (at, value) in &now {
             if self.rows.get(at) != Some(value) && !is_noise(at.0) {
@@ -884,6 +914,7 @@ fn row_name((table, row_key): &(usize, Vec<u8>)) -> String {
         }
         _ => row_key.as_slice(),
     };
+
     for bytes in rest.chunks(8) {
         let _ = write!(name, " {}", number(bytes));
     }
@@ -926,6 +957,7 @@ fn row_text((table, row_key): &(usize, Vec<u8>), value: &[u8]) -> String {
         message_pack::decode::<T>(value)
             .map_or_else(|error| error.to_string(), |row| format!("{row:?}"))
     }
+
     match TABLES[*table] {
         schema::BUCKET => message_pack::decode::<schema::BucketRow>(value).map_or_else(
             |error| error.to_string(),
@@ -1142,7 +1174,7 @@ fn condition_of(text: Option<&str>) -> Result<WriteCondition, Box<dyn Error>> {
 impl Runner for Script {
     type Command = Command;
 
-    fn run(&mut self, command: &Command, _context: &Context) -> Outcome {
+    fn run(&mut self, command: &Command, _context: &Context) -> ScriptResult {
         let reply = self.run_command(command)?;
         let changes = self.changes();
         invariants::check(&self.core.view(), &self.lent, self.gone);

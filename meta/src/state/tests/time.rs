@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use wire::om::{KeyCommitted, VersionName};
 use wire::operator::ConfirmTime;
 
-use super::model::{self, World};
+use super::model::{self, Workload};
 use super::{believed, commit_key, invariants, legacy};
 use crate::state::command::{BeginHandover, EndSession, FinishHandover, Stamp};
 use crate::state::time::Cutoff;
@@ -13,20 +13,21 @@ use crate::state::{Reply, work};
 const NOW_MS: u64 = 1_800_000_000_000;
 const FUTURE_MS: u64 = 2_100_000_000_000;
 
-fn versioned() -> World {
-    let mut world = World::new();
-    world.set_versioning(world.session(false), true);
-    world
+fn versioned() -> Workload {
+    let mut workload = Workload::new();
+    workload.set_versioning(workload.session(false), true);
+    workload
 }
 
 /// Commits the key `k` with the clock at `wall_ms`.
-fn put(world: &mut World, stamp: fn(u64) -> Stamp, wall_ms: u64, blocks: u8) -> KeyCommitted {
-    world.core.stamp = Stamp::at;
-    let blocks = world.borrow(blocks, 10);
+fn put(workload: &mut Workload, stamp: fn(u64) -> Stamp, wall_ms: u64, blocks: u8) -> KeyCommitted {
+    workload.core.stamp = Stamp::at;
+    let blocks = workload.borrow(blocks, 10);
 
-    (world.core.stamp, world.core.now_ms) = (stamp, wall_ms);
-    let commit = commit_key(world.context(world.session(false)), world.bucket.clone(), "k", blocks);
-    committed(world.run(commit))
+    (workload.core.stamp, workload.core.now_ms) = (stamp, wall_ms);
+    let commit =
+        commit_key(workload.context(workload.session(false)), workload.bucket.clone(), "k", blocks);
+    committed(workload.run(commit))
 }
 
 fn committed(reply: Reply) -> KeyCommitted {
@@ -40,51 +41,54 @@ fn name_of(committed: &KeyCommitted) -> VersionName {
 
 #[test]
 fn dates_come_back_and_versions_keep_their_order() {
-    let mut world = versioned();
+    let mut workload = versioned();
     let mut names = Vec::new();
-    let mut date = |world: &mut World, stamp: fn(u64) -> Stamp, wall_ms| {
-        let committed = put(world, stamp, wall_ms, 0);
+    let mut date = |workload: &mut Workload, stamp: fn(u64) -> Stamp, wall_ms| {
+        let committed = put(workload, stamp, wall_ms, 0);
         names.insert(0, name_of(&committed));
-        assert_eq!(world.versions().into_iter().map(|(_, name)| name).collect::<Vec<_>>(), names);
+        assert_eq!(
+            workload.versions().into_iter().map(|(_, name)| name).collect::<Vec<_>>(),
+            names
+        );
         committed.modified_ms
     };
 
     // An earlier version froze the time.
-    assert_eq!(date(&mut world, legacy, FUTURE_MS), FUTURE_MS);
-    assert_eq!(date(&mut world, legacy, NOW_MS), FUTURE_MS);
-    assert_eq!(date(&mut world, believed, NOW_MS), NOW_MS);
+    assert_eq!(date(&mut workload, legacy, FUTURE_MS), FUTURE_MS);
+    assert_eq!(date(&mut workload, legacy, NOW_MS), FUTURE_MS);
+    assert_eq!(date(&mut workload, believed, NOW_MS), NOW_MS);
 
     // A time that was not believed is no floor.
-    assert_eq!(date(&mut world, Stamp::at, FUTURE_MS + 1), FUTURE_MS + 1);
-    assert_eq!(date(&mut world, believed, NOW_MS + 1), NOW_MS + 1);
-    assert_eq!(date(&mut world, believed, 0), NOW_MS + 1);
+    assert_eq!(date(&mut workload, Stamp::at, FUTURE_MS + 1), FUTURE_MS + 1);
+    assert_eq!(date(&mut workload, believed, NOW_MS + 1), NOW_MS + 1);
+    assert_eq!(date(&mut workload, believed, 0), NOW_MS + 1);
 
     // A time that was believed is one until an operator confirms another.
-    assert_eq!(date(&mut world, believed, FUTURE_MS + 2), FUTURE_MS + 2);
-    assert_eq!(date(&mut world, believed, NOW_MS + 2), FUTURE_MS + 2);
-    world.run(ConfirmTime {});
-    assert_eq!(date(&mut world, believed, NOW_MS + 3), NOW_MS + 3);
+    assert_eq!(date(&mut workload, believed, FUTURE_MS + 2), FUTURE_MS + 2);
+    assert_eq!(date(&mut workload, believed, NOW_MS + 2), FUTURE_MS + 2);
+    workload.run(ConfirmTime {});
+    assert_eq!(date(&mut workload, believed, NOW_MS + 3), NOW_MS + 3);
 }
 
 #[test]
 fn a_repeat_after_its_session_names_the_same_version() {
-    let mut world = versioned();
-    put(&mut world, Stamp::at, FUTURE_MS, 0);
-    let first = put(&mut world, believed, NOW_MS, 1);
-    let (commit, _) = world.history.last().cloned().unwrap();
+    let mut workload = versioned();
+    put(&mut workload, Stamp::at, FUTURE_MS, 0);
+    let first = put(&mut workload, believed, NOW_MS, 1);
+    let (commit, _) = workload.history.last().cloned().unwrap();
 
-    world.run(EndSession { session: world.session(false) });
-    world.core.work_off(false);
-    assert_eq!(name_of(&committed(world.run(commit))), name_of(&first));
+    workload.run(EndSession { session: workload.session(false) });
+    workload.core.work_off(false);
+    assert_eq!(name_of(&committed(workload.run(commit))), name_of(&first));
 }
 
 #[test]
 fn rows_from_the_future_leave_their_queues_by_index() {
-    let mut world = World::new();
-    put(&mut world, believed, NOW_MS, 1);
-    let freed = put(&mut world, Stamp::at, FUTURE_MS, 6).version.index;
-    let queued = put(&mut world, Stamp::at, FUTURE_MS, 1).version.index;
-    put(&mut world, believed, NOW_MS, 0);
+    let mut workload = Workload::new();
+    put(&mut workload, believed, NOW_MS, 1);
+    let freed = put(&mut workload, Stamp::at, FUTURE_MS, 6).version.index;
+    let queued = put(&mut workload, Stamp::at, FUTURE_MS, 1).version.index;
+    put(&mut workload, believed, NOW_MS, 0);
 
     let begin = |freed_until_index| BeginHandover {
         freed_before_ms: NOW_MS,
@@ -92,15 +96,16 @@ fn rows_from_the_future_leave_their_queues_by_index() {
         skip: Vec::new(),
         freed_until_index,
     };
-    assert_eq!(world.run(begin(freed - 1)), Reply::Handover(None));
-    world.run(begin(freed));
-    assert_eq!(world.run(FinishHandover { batch: 1, ..Default::default() }), Reply::Worked(1));
+    assert_eq!(workload.run(begin(freed - 1)), Reply::Handover(None));
+    workload.run(begin(freed));
+    assert_eq!(workload.run(FinishHandover { batch: 1, ..Default::default() }), Reply::Worked(1));
 
     for (until_index, is_due) in [(queued - 1, false), (queued, true)] {
-        let next =
-            work::next_due(&world.core.view(), Cutoff { before_ms: NOW_MS, until_index }, &|_| {
-                false
-            });
+        let next = work::next_due(
+            &workload.core.view(),
+            Cutoff { before_ms: NOW_MS, until_index },
+            &|_| false,
+        );
         assert_eq!(next.unwrap().is_some(), is_due);
     }
 }
@@ -113,12 +118,12 @@ proptest! {
         times in prop::collection::vec(NOW_MS..FUTURE_MS, 80),
         ops in model::ops(),
     ) {
-        let mut world = versioned();
-        world.core.stamp = Stamp::at;
+        let mut workload = versioned();
+        workload.core.stamp = Stamp::at;
         for (wall_ms, op) in times.into_iter().zip(ops) {
-            world.core.now_ms = wall_ms;
-            world.step(op);
-            invariants::check_versions(&world.core.view());
+            workload.core.now_ms = wall_ms;
+            workload.step(op);
+            invariants::check_versions(&workload.core.view());
         }
     }
 }

@@ -7,17 +7,17 @@ use wire::names::KeyName;
 use wire::om::{AbortUpload, CreateUpload, DeleteBucket, Rejection, StorageClass};
 use wire::operator::{Quota, SetBucketQuota};
 
-use super::model::World;
+use super::model::Workload;
 use super::{believed, commit_part, invariants, legacy, user};
 use crate::state::Reply;
 use crate::state::bucket::s3_volume;
 use crate::state::command::CountUploads;
 
-fn begin(world: &mut World) -> WriteId {
-    let context = world.context(world.session(false));
-    let reply = world.run(CreateUpload {
+fn begin(workload: &mut Workload) -> WriteId {
+    let context = workload.context(workload.session(false));
+    let reply = workload.run(CreateUpload {
         context,
-        bucket: world.bucket.clone(),
+        bucket: workload.bucket.clone(),
         key: KeyName::new("k").unwrap(),
         owner: user("root"),
         storage_class: StorageClass::Standard,
@@ -32,49 +32,49 @@ fn begin(world: &mut World) -> WriteId {
 
 #[test]
 fn uploads_of_an_earlier_version_are_replayed_alike_and_counted_once() {
-    let mut world = World::new();
-    let (bucket, session) = (world.bucket.clone(), world.session(false));
-    let mut blocks = world.borrow(8, 60);
-    let mut add_part = |world: &mut World, upload, part| {
+    let mut workload = Workload::new();
+    let (bucket, session) = (workload.bucket.clone(), workload.session(false));
+    let mut blocks = workload.borrow(8, 60);
+    let mut add_part = |workload: &mut Workload, upload, part| {
         let commit = commit_part(
-            world.context(session),
+            workload.context(session),
             bucket.clone(),
             "k",
             upload,
             part,
             vec![blocks.remove(0)],
         );
-        world.run(commit)
+        workload.run(commit)
     };
     let quota = Quota { bytes: Some(100), count: Some(1) };
-    world.run(SetBucketQuota { volume: s3_volume(), name: bucket.name.clone(), quota });
+    workload.run(SetBucketQuota { volume: s3_volume(), name: bucket.name.clone(), quota });
 
     // Together they exceed both quotas, but they were acknowledged.
-    world.core.stamp = legacy;
-    let uploads = [(); 3].map(|()| begin(&mut world));
+    workload.core.stamp = legacy;
+    let uploads = [(); 3].map(|()| begin(&mut workload));
     for upload in uploads {
-        assert!(matches!(add_part(&mut world, upload, 1), Reply::Committed(_)));
+        assert!(matches!(add_part(&mut workload, upload, 1), Reply::Committed(_)));
     }
 
     // One ends before it is counted.
-    world.core.stamp = believed;
-    let (context, key) = (world.context(session), KeyName::new("k").unwrap());
-    world.run(AbortUpload { context, bucket: bucket.clone(), key, upload: uploads[0] });
+    workload.core.stamp = believed;
+    let (context, key) = (workload.context(session), KeyName::new("k").unwrap());
+    workload.run(AbortUpload { context, bucket: bucket.clone(), key, upload: uploads[0] });
     let count = CountUploads { uploads: uploads.map(|upload| (bucket.id, upload)).into() };
-    assert_eq!(world.run(count.clone()), Reply::Worked(2));
-    assert_eq!(world.run(count), Reply::Worked(0));
-    invariants::check_usage(&world.core.view());
+    assert_eq!(workload.run(count.clone()), Reply::Worked(2));
+    assert_eq!(workload.run(count), Reply::Worked(0));
+    invariants::check_usage(&workload.core.view());
 
-    let refused = add_part(&mut world, uploads[1], 2);
+    let refused = add_part(&mut workload, uploads[1], 2);
     assert!(
         matches!(refused, Reply::Rejected(Rejection::QuotaExceeded { wanted: 180, .. })),
         "{refused:?}"
     );
-    assert!(matches!(add_part(&mut world, uploads[1], 1), Reply::Committed(_)));
+    assert!(matches!(add_part(&mut workload, uploads[1], 1), Reply::Committed(_)));
 
-    let context = world.context(session);
-    assert_eq!(world.run(DeleteBucket { context, bucket }), Reply::Done);
-    invariants::check_usage(&world.core.view());
-    world.core.work_off(false);
-    invariants::check_usage(&world.core.view());
+    let context = workload.context(session);
+    assert_eq!(workload.run(DeleteBucket { context, bucket }), Reply::Done);
+    invariants::check_usage(&workload.core.view());
+    workload.core.work_off(false);
+    invariants::check_usage(&workload.core.view());
 }

@@ -21,7 +21,7 @@ use wire::om::{
     UserId, VersionItem, VersionName, VersionPage, WriteCondition,
 };
 
-use super::model::{self, KEYS, World, key_name, other_ops};
+use super::model::{self, KEYS, Workload, key_name, other_ops};
 use super::{commit_key, commit_part};
 use crate::state::command::Command;
 use crate::state::schema::{KeyRow, VersionRow};
@@ -34,32 +34,32 @@ const LISTINGS: [(&str, &str); 7] =
     [("", ""), ("", "/"), ("a", "/"), ("a/", ""), ("", "a"), ("a", "\0"), ("", "b")];
 
 /// A retention that ends this many days after the command.
-type Retained = Option<(RetentionMode, i8)>;
+type RelativeRetention = Option<(RetentionMode, i8)>;
 
 /// A version in a command: one of those that the key has, by its place. None: the current one.
-type Chosen = Option<u8>;
+type VersionChoice = Option<u8>;
 
 #[derive(Debug, Clone)]
-pub(super) enum Change {
+pub(super) enum ChangeOp {
     Tags(u8),
-    Retention { retained: Retained, bypasses_governance: bool },
+    Retention { retained: RelativeRetention, bypasses_governance: bool },
     LegalHold(bool),
 }
 
 #[derive(Debug, Clone)]
 pub(super) enum Op {
-    Put { key: u8, blocks: u8, tag: u8, retained: Retained, legal_hold: Option<bool> },
-    Copy { from: u8, version: Chosen, to: u8, tag: Option<u8>, retained: Retained },
+    Put { key: u8, blocks: u8, tag: u8, retained: RelativeRetention, legal_hold: Option<bool> },
+    Copy { from: u8, version: VersionChoice, to: u8, tag: Option<u8>, retained: RelativeRetention },
     Complete { key: u8, blocks: u8 },
-    Delete { versions: Vec<(u8, Chosen, bool)> },
+    Delete { versions: Vec<(u8, VersionChoice, bool)> },
     Versioning { is_enabled: bool },
     Lock { default: Option<(RetentionMode, u8)> },
-    Change { key: u8, version: Chosen, change: Change },
+    Change { key: u8, version: VersionChoice, change: ChangeOp },
     Clock { hours: i8 },
     Other(model::Op),
 }
 
-fn retained() -> impl Strategy<Value = Retained> {
+fn retained() -> impl Strategy<Value = RelativeRetention> {
     proptest::option::weighted(0.2, (mode(), -1i8..4))
 }
 
@@ -71,25 +71,31 @@ pub(super) fn op() -> impl Strategy<Value = Op> {
     let key = 0..KEYS.len() as u8;
     let version = proptest::option::of(0u8..6);
     let change = prop_oneof![
-        any::<u8>().prop_map(Change::Tags),
+        any::<u8>().prop_map(ChangeOp::Tags),
         (proptest::option::of((mode(), -1i8..4)), any::<bool>()).prop_map(
-            |(retained, bypasses_governance)| Change::Retention { retained, bypasses_governance }
+            |(retained, bypasses_governance)| ChangeOp::Retention { retained, bypasses_governance }
         ),
-        any::<bool>().prop_map(Change::LegalHold),
+        any::<bool>().prop_map(ChangeOp::LegalHold),
     ];
+    let new_tag = proptest::option::of(any::<u8>());
     let legal_hold = proptest::option::weighted(0.1, any::<bool>());
     prop_oneof![
         6 => (key.clone(), 0u8..7, any::<u8>(), retained(), legal_hold).prop_map(
-            |(key, blocks, tag, retained, legal_hold)| Op::Put { key, blocks, tag, retained, legal_hold }
+            |(key, blocks, tag, retained, legal_hold)| {
+                Op::Put { key, blocks, tag, retained, legal_hold }
+            }
         ),
-        4 => (key.clone(), version.clone(), key.clone(), proptest::option::of(any::<u8>()), retained())
-            .prop_map(|(from, version, to, tag, retained)| Op::Copy { from, version, to, tag, retained }),
+        4 => (key.clone(), version.clone(), key.clone(), new_tag, retained())
+            .prop_map(|(from, version, to, tag, retained)| {
+                Op::Copy { from, version, to, tag, retained }
+            }),
         2 => (key.clone(), 1u8..7).prop_map(|(key, blocks)| Op::Complete { key, blocks }),
         6 => proptest::collection::vec((key.clone(), version.clone(), any::<bool>()), 1..4)
             .prop_map(|versions| Op::Delete { versions }),
         2 => any::<bool>().prop_map(|is_enabled| Op::Versioning { is_enabled }),
         1 => proptest::option::of((mode(), 1u8..4)).prop_map(|default| Op::Lock { default }),
-        4 => (key, version, change).prop_map(|(key, version, change)| Op::Change { key, version, change }),
+        4 => (key, version, change)
+            .prop_map(|(key, version, change)| Op::Change { key, version, change }),
         2 => (-30i8..60).prop_map(|hours| Op::Clock { hours }),
         5 => other_ops().prop_map(Op::Other),
     ]
@@ -165,9 +171,9 @@ impl Model {
         versions.insert(0, version);
     }
 
-    fn place(&self, key: &KeyName, version: Option<VersionName>) -> Result<usize, Rejection> {
+    fn position(&self, key: &KeyName, version: Option<VersionName>) -> Result<usize, Rejection> {
         let versions = self.keys.get(key).map_or(&[][..], Vec::as_slice);
-        let place = match version {
+        let position = match version {
             None if versions.is_empty() => return Err(Rejection::NoSuchKey),
             None => 0,
             Some(name) => versions
@@ -175,8 +181,9 @@ impl Model {
                 .position(|version| version.name() == name)
                 .ok_or(Rejection::NoSuchVersion)?,
         };
-        match &versions[place] {
-            Version::Object(_) => Ok(place),
+
+        match &versions[position] {
+            Version::Object(_) => Ok(position),
             Version::Marker(marker) => Err(Rejection::IsDeleteMarker(marker.clone())),
         }
     }
@@ -186,8 +193,8 @@ impl Model {
         key: &KeyName,
         version: Option<VersionName>,
     ) -> Result<&mut Object, Rejection> {
-        let place = self.place(key, version)?;
-        match self.keys.get_mut(key).map(|versions| &mut versions[place]) {
+        let position = self.position(key, version)?;
+        match self.keys.get_mut(key).map(|versions| &mut versions[position]) {
             Some(Version::Object(object)) => Ok(object),
             other => panic!("{other:?} is no object"),
         }
@@ -201,10 +208,11 @@ impl Model {
     ) -> Result<Option<VersionName>, Rejection> {
         let now_ms = self.now_ms;
         let Some(versions) = self.keys.get_mut(key) else { return Ok(None) };
-        let Some(place) = versions.iter().position(|known| known.name() == version.name) else {
+        let Some(position) = versions.iter().position(|known| known.name() == version.name) else {
             return Ok(None);
         };
-        if let Version::Object(Object { settings, .. }) = &versions[place] {
+
+        if let Version::Object(Object { settings, .. }) = &versions[position] {
             let is_retained = settings.retention.is_some_and(|retention| match retention.mode {
                 _ if retention.until_ms <= now_ms => false,
                 RetentionMode::Governance => !version.bypasses_governance,
@@ -214,7 +222,8 @@ impl Model {
                 return Err(Rejection::Locked);
             }
         }
-        Ok(match versions.remove(place) {
+
+        Ok(match versions.remove(position) {
             Version::Object(_) => None,
             Version::Marker(marker) => Some(marker.name()),
         })
@@ -223,6 +232,7 @@ impl Model {
     fn change(&mut self, command: &ChangeSettings) -> Result<VersionName, Rejection> {
         let (now_ms, has_lock) = (self.now_ms, self.lock.is_some());
         let object = self.object(&command.key, command.version)?;
+
         match &command.change {
             SettingsChange::Tags(tags) => object.settings.tags.clone_from(tags),
             SettingsChange::Acl(acl) => object.settings.acl.clone_from(acl),
@@ -264,25 +274,25 @@ impl Model {
                 continue;
             }
             let of_key = versions.iter().enumerate();
-            items.extend(of_key.map(|(place, version)| version.item(key, place == 0)));
+            items.extend(of_key.map(|(position, version)| version.item(key, position == 0)));
         }
         items
     }
 }
 
 /// OM's state, and what the model says about it.
-pub(super) struct Pair {
-    pub(super) world: World,
+pub(super) struct ModelHarness {
+    pub(super) workload: Workload,
     model: Model,
     steps: usize,
 }
 
-impl Pair {
+impl ModelHarness {
     pub(super) fn new() -> Self {
-        let mut world = World::new();
+        let mut workload = Workload::new();
         // Clocks can go back from here.
-        world.core.now_ms = 1000 * DAY_MS;
-        Self { world, model: Model::default(), steps: 0 }
+        workload.core.now_ms = 1000 * DAY_MS;
+        Self { workload, model: Model::default(), steps: 0 }
     }
 
     /// The time that OM goes by.
@@ -295,26 +305,26 @@ impl Pair {
     }
 
     fn run(&mut self, command: impl Into<Command>) -> Reply {
-        self.world.core.now_ms += 1000;
-        let reply = self.world.run(command);
+        self.workload.core.now_ms += 1000;
+        let reply = self.workload.run(command);
         self.see_time();
         reply
     }
 
     /// Notes the time of the last command that was applied.
     pub(super) fn see_time(&mut self) {
-        let last_ms = self.world.core.history.last().map_or(0, |(now_ms, ..)| *now_ms);
+        let last_ms = self.workload.core.history.last().map_or(0, |(now_ms, ..)| *now_ms);
         self.model.now_ms = self.model.now_ms.max(last_ms);
     }
 
-    fn retention(&self, retained: Retained) -> Option<Retention> {
+    fn retention(&self, retained: RelativeRetention) -> Option<Retention> {
         retained.map(|(mode, days)| {
             let until_ms = self.model.now_ms.saturating_add_signed(i64::from(days) * DAY_MS as i64);
             Retention { mode, until_ms }
         })
     }
 
-    fn chosen(&self, key: &KeyName, version: Chosen) -> Option<VersionName> {
+    fn chosen(&self, key: &KeyName, version: VersionChoice) -> Option<VersionName> {
         let versions = self.model.keys.get(key).map_or(&[][..], Vec::as_slice);
         version.map(|at| {
             versions
@@ -362,7 +372,7 @@ impl Pair {
                 self.delete(named.collect());
             }
             Op::Versioning { is_enabled } => {
-                let reply = self.world.set_versioning(self.world.session(false), is_enabled);
+                let reply = self.workload.set_versioning(self.workload.session(false), is_enabled);
                 self.see_time();
                 if self.model.lock.is_some() && !is_enabled {
                     assert_eq!(reply, Reply::Rejected(Rejection::WrongVersioning));
@@ -375,10 +385,10 @@ impl Pair {
                 let default_retention =
                     default.map(|(mode, days)| (mode, RetentionPeriod::Days(u32::from(days))));
                 let lock = ObjectLock { default_retention };
-                let context = self.world.context(self.world.session(false));
+                let context = self.workload.context(self.workload.session(false));
                 let reply =
-                    self.run(SetObjectLock { context, bucket: self.world.bucket.clone(), lock });
-                self.world.refresh_bucket();
+                    self.run(SetObjectLock { context, bucket: self.workload.bucket.clone(), lock });
+                self.workload.refresh_bucket();
                 if self.model.is_enabled() {
                     assert_eq!(reply, Reply::Done);
                     self.model.lock = Some(lock);
@@ -389,18 +399,18 @@ impl Pair {
             Op::Change { key, version, change } => {
                 let key = key_name(key);
                 let change = match change {
-                    Change::Tags(tag) => SettingsChange::Tags(tags(tag)),
-                    Change::Retention { retained, bypasses_governance } => {
+                    ChangeOp::Tags(tag) => SettingsChange::Tags(tags(tag)),
+                    ChangeOp::Retention { retained, bypasses_governance } => {
                         SettingsChange::Retention {
                             retention: self.retention(retained),
                             bypasses_governance,
                         }
                     }
-                    Change::LegalHold(is_on) => SettingsChange::LegalHold(is_on),
+                    ChangeOp::LegalHold(is_on) => SettingsChange::LegalHold(is_on),
                 };
                 let command = ChangeSettings {
-                    context: self.world.context(self.world.session(false)),
-                    bucket: self.world.bucket.clone(),
+                    context: self.workload.context(self.workload.session(false)),
+                    bucket: self.workload.bucket.clone(),
                     version: self.chosen(&key, version),
                     key,
                     change,
@@ -415,11 +425,11 @@ impl Pair {
                 assert_eq!(reply, expected, "{command:?}");
             }
             Op::Clock { hours } => {
-                let now_ms = &mut self.world.core.now_ms;
+                let now_ms = &mut self.workload.core.now_ms;
                 *now_ms = now_ms.saturating_add_signed(i64::from(hours) * 3_600_000);
             }
             Op::Other(op) => {
-                self.world.step(op);
+                self.workload.step(op);
                 self.see_time();
             }
         }
@@ -427,12 +437,13 @@ impl Pair {
 
     fn put(&mut self, key: u8, blocks: u8, given: KeySettings) {
         let key = key_name(key);
-        let entries = self.world.borrow(blocks, 10);
+        let entries = self.workload.borrow(blocks, 10);
         let blocks = entries.iter().map(|entry| entry.block).collect();
-        let context = self.world.context(self.world.session(false));
-        let commit = commit_key(context, self.world.bucket.clone(), key.as_str(), entries);
+        let context = self.workload.context(self.workload.session(false));
+        let commit = commit_key(context, self.workload.bucket.clone(), key.as_str(), entries);
         let commit = CommitKey { settings: given.clone(), ..commit };
         let committed = committed(self.run(commit.clone()));
+
         let head = KeyHead {
             size: commit.size,
             etag: commit.etag,
@@ -449,13 +460,13 @@ impl Pair {
     fn copy(&mut self, from: KeyName, to: KeyName, options: CopyOptions) {
         let source = self.model.object(&from, options.version).cloned();
         let copy = CopyKey {
-            context: self.world.context(self.world.session(false)),
-            source_bucket: self.world.bucket.clone(),
+            context: self.workload.context(self.workload.session(false)),
+            source_bucket: self.workload.bucket.clone(),
             source_key: from,
             source_version: source
                 .as_ref()
                 .map_or_else(|_| VersionId::default(), |source| source.id),
-            bucket: self.world.bucket.clone(),
+            bucket: self.workload.bucket.clone(),
             key: to.clone(),
             condition: WriteCondition::None,
             owner: UserId("root".into()),
@@ -465,6 +476,7 @@ impl Pair {
             options: options.clone(),
         };
         let committed = committed(self.run(copy));
+
         let object = source.and_then(|Object { head, blocks, settings, .. }| {
             let CopyOptions { tags, retention, legal_hold, .. } = options;
             let given = KeySettings {
@@ -479,20 +491,29 @@ impl Pair {
     }
 
     fn complete(&mut self, key: u8, count: u8) {
-        self.world.step(model::Op::Create { session: false, key });
-        let (upload, name) = self.world.upload(0).unwrap();
+        self.workload.step(model::Op::Create { session: false, key });
+        let (upload, name) = self.workload.upload(0).unwrap();
         let mut blocks = Vec::new();
         for part in 1..=2 {
-            let entries = self.world.borrow(count, PART_BYTES_MIN);
+            let entries = self.workload.borrow(count, PART_BYTES_MIN);
             blocks.extend(entries.iter().map(|entry| entry.block));
-            let context = self.world.context(self.world.session(false));
-            self.run(commit_part(context, self.world.bucket.clone(), &name, upload, part, entries));
+            let context = self.workload.context(self.workload.session(false));
+            self.run(commit_part(
+                context,
+                self.workload.bucket.clone(),
+                &name,
+                upload,
+                part,
+                entries,
+            ));
         }
-        self.world.step(model::Op::Complete { session: false, upload: 0, parts: vec![1, 2] });
+
+        self.workload.step(model::Op::Complete { session: false, upload: 0, parts: vec![1, 2] });
         self.see_time();
-        let Some((_, Reply::Completed(done))) = self.world.history.last().cloned() else {
-            panic!("{:?}", self.world.history.last())
+        let Some((_, Reply::Completed(done))) = self.workload.history.last().cloned() else {
+            panic!("{:?}", self.workload.history.last())
         };
+
         let head = KeyHead {
             size: done.size,
             etag: done.etag,
@@ -506,6 +527,7 @@ impl Pair {
         let settings = self.model.settings_of_new(KeySettings::default());
         let key = key_name(key);
         self.expect(&key, Ok(committed), settings.map(|settings| (head, blocks, settings)));
+
         let name = self.model.keys[&key][0].name();
         assert_eq!(done.version_name, Some(name).filter(|_| self.model.is_enabled()));
     }
@@ -521,6 +543,7 @@ impl Pair {
             Ok(expected) => expected,
             Err(rejection) => return assert_eq!(committed, Err(rejection)),
         };
+
         let KeyCommitted { version: id, modified_ms } = committed.unwrap();
         assert_eq!(modified_ms, self.model.now_ms);
         let head = KeyHead { modified_ms, version: self.model.is_enabled().then_some(id), ..head };
@@ -530,16 +553,18 @@ impl Pair {
     fn delete(&mut self, named: Vec<(KeyName, Option<DeletedVersion>)>) {
         let is_any_named = named.iter().any(|(_, version)| version.is_some());
         let delete = DeleteKeys {
-            context: self.world.context(self.world.session(false)),
-            bucket: self.world.bucket.clone(),
+            context: self.workload.context(self.workload.session(false)),
+            bucket: self.workload.bucket.clone(),
             keys: named.iter().map(|(key, _)| (key.clone(), WriteCondition::None)).collect(),
             versions: named.iter().filter(|_| is_any_named).map(|(_, version)| *version).collect(),
         };
         let Reply::Deleted(deleted) = self.run(delete) else { panic!("DeleteKeys is refused") };
+
         let mut markers = deleted.markers;
         assert!(markers.is_empty() || markers.len() == named.len());
         markers.resize(named.len(), None);
         assert_eq!(deleted.outcomes.len(), named.len());
+
         for (((key, version), outcome), marker) in
             named.into_iter().zip(deleted.outcomes).zip(markers)
         {
@@ -569,7 +594,7 @@ impl Pair {
             VersionName::Id(order) => {
                 assert_eq!(
                     (order.time_ms, order.index),
-                    (self.model.now_ms, self.world.core.index)
+                    (self.model.now_ms, self.workload.core.index)
                 );
                 Some(VersionId {
                     index: order.index,
@@ -578,6 +603,7 @@ impl Pair {
                 })
             }
         };
+
         assert_eq!(version.is_some(), is_enabled);
         let owner = UserId("root".into());
         Version::Marker(DeleteMarker { owner, modified_ms: self.model.now_ms, version })
@@ -589,21 +615,22 @@ impl Pair {
             VersionRow::Marker(marker) => return Version::Marker(marker),
         };
         let entries =
-            layout::whole(&self.world.core.view(), rest.write_id, &rest.data, 100).unwrap();
+            layout::whole(&self.workload.core.view(), rest.write_id, &rest.data, 100).unwrap();
         let blocks = entries.unwrap().into_iter().map(|entry| entry.block).collect();
         Version::Object(Object { id: rest.version, head, blocks, settings: rest.state.settings })
     }
 
     /// Compares everything that can be read with the model.
     pub(super) fn check(&mut self) {
-        self.world.check();
-        let view = self.world.core.view();
-        let bucket = self.world.found_bucket();
+        self.workload.check();
+        let view = self.workload.core.view();
+        let bucket = self.workload.found_bucket();
         assert_eq!(
             bucket.versioning.map(|versioning| versioning.is_enabled),
             self.model.versioning
         );
         assert_eq!(bucket.lock, self.model.lock);
+
         for (key, versions) in &self.model.keys {
             let visible = version::current(&view, bucket.id, key).unwrap();
             let visible = visible.map(|row| self.version(VersionRow::Object(row)));
@@ -618,11 +645,13 @@ impl Pair {
                 );
             }
         }
+
         let all = self.list(("", ""), None, 1000);
         assert_eq!(
             all,
             VersionPage { items: self.model.listed(("", "")), is_truncated: false, read_index: 0 }
         );
+
         // Each step tests another listing.
         self.steps += 1;
         let listing = LISTINGS[self.steps % LISTINGS.len()];
@@ -642,32 +671,35 @@ impl Pair {
             Some(VersionItem::Marker { key, marker, .. }) => (key.as_str(), Some(marker.name())),
             Some(VersionItem::Prefix(prefix)) => (prefix.as_str(), None),
         };
+
         let request = ListVersions {
-            bucket: self.world.bucket.clone(),
+            bucket: self.workload.bucket.clone(),
             prefix: prefix.to_owned(),
             delimiter: delimiter.to_owned(),
             key_after: key_after.to_owned(),
             version_after,
             max,
         };
-        version_listing::list(&self.world.core.view(), &self.world.found_bucket(), &request)
+        version_listing::list(&self.workload.core.view(), &self.workload.found_bucket(), &request)
             .unwrap()
     }
 
     /// Reads a listing page by page. `between` happens between the pages. A page may repeat what
     /// was listed before, if the version after which it continues is gone. But it never leaves
     /// anything out.
-    fn check_pages(&mut self, listing: (&str, &str), max: u32, between: Vec<Between>) {
+    fn check_pages(&mut self, listing: (&str, &str), max: u32, between: Vec<ListingInterruption>) {
         let mut between = between.into_iter();
         let mut after: Option<VersionItem> = None;
         // What was not listed yet.
         let mut rest = self.model.listed(listing);
         let mut is_quiet = true;
+
         loop {
             let expected = self.model.listed(listing);
             let is_left = |item: &VersionItem| rest.iter().any(|left| is_same(left, item));
             let first = expected.iter().position(is_left).unwrap_or(expected.len());
             let page = self.list(listing, after.as_ref(), max);
+
             let start = match page.items.first() {
                 Some(item) => expected.iter().position(|known| known == item).expect("it exists"),
                 None => expected.len(),
@@ -680,6 +712,7 @@ impl Pair {
             if !page.is_truncated {
                 return;
             }
+
             after = page.items.last().cloned();
             rest = expected[end..].to_vec();
             let change = between.next();
@@ -690,23 +723,25 @@ impl Pair {
         }
     }
 
-    fn interrupt(&mut self, change: Between, last: &VersionItem) {
+    fn interrupt(&mut self, change: ListingInterruption, last: &VersionItem) {
         // A version is recognized by its time, so two must not have the same.
-        self.world.core.now_ms = self.model.now_ms;
+        self.workload.core.now_ms = self.model.now_ms;
         let removes_newer = match change {
-            Between::Step(op) => return self.step(op),
-            Between::RemoveLast => false,
-            Between::RemoveListed => true,
+            ListingInterruption::Step(op) => return self.step(op),
+            ListingInterruption::RemoveLast => false,
+            ListingInterruption::RemoveListed => true,
         };
+
         let (key, name) = match last {
             VersionItem::Prefix(_) => return,
             VersionItem::Object { key, head, .. } => (key, head.name()),
             VersionItem::Marker { key, marker, .. } => (key, marker.name()),
         };
+
         let versions = &self.model.keys[key];
-        let place = versions.iter().position(|version| version.name() == name).unwrap();
-        let first = if removes_newer { 0 } else { place };
-        let names = versions[first..=place].iter().map(Version::name);
+        let position = versions.iter().position(|version| version.name() == name).unwrap();
+        let first = if removes_newer { 0 } else { position };
+        let names = versions[first..=position].iter().map(Version::name);
         let deleted =
             names.map(|name| DeletedVersion { name, bypasses_governance: true, judged_ms: None });
         let named: Vec<_> = deleted.map(|version| (key.clone(), Some(version))).collect();
@@ -744,7 +779,7 @@ fn committed(reply: Reply) -> Result<KeyCommitted, Rejection> {
 
 /// What happens between two pages of a listing.
 #[derive(Debug, Clone)]
-enum Between {
+enum ListingInterruption {
     /// The version at which the page ended is deleted for good.
     RemoveLast,
     /// So are all newer versions of its key.
@@ -752,11 +787,11 @@ enum Between {
     Step(Op),
 }
 
-fn between() -> impl Strategy<Value = Between> {
+fn between() -> impl Strategy<Value = ListingInterruption> {
     prop_oneof![
-        Just(Between::RemoveLast),
-        Just(Between::RemoveListed),
-        op().prop_map(Between::Step)
+        Just(ListingInterruption::RemoveLast),
+        Just(ListingInterruption::RemoveListed),
+        op().prop_map(ListingInterruption::Step)
     ]
 }
 
@@ -765,10 +800,10 @@ proptest! {
 
     #[test]
     fn versions_are_those_of_the_model(ops in proptest::collection::vec(op(), 1..60)) {
-        let mut pair = Pair::new();
+        let mut harness = ModelHarness::new();
         for op in ops {
-            pair.step(op);
-            pair.check();
+            harness.step(op);
+            harness.check();
         }
     }
 
@@ -779,11 +814,11 @@ proptest! {
         listing in select(LISTINGS.to_vec()),
         max in 1u32..4,
     ) {
-        let mut pair = Pair::new();
+        let mut harness = ModelHarness::new();
         for op in ops {
-            pair.step(op);
+            harness.step(op);
         }
-        pair.check_pages(listing, max, between);
-        pair.check();
+        harness.check_pages(listing, max, between);
+        harness.check();
     }
 }

@@ -1,11 +1,16 @@
 //! The life of a container.
 //!
 //! ```text
-//!   open()        close(), degrade()             seal()           retire()              forget() of the last replica
-//!  -------> OPEN -----------------> CLOSING --------------> CLOSED --------> DELETING -------------------> DELETED
-//!           leases                  no new leases; every    never written    replicas are                  the row
-//!           are granted             VALID replica is told   again; may be    dropped                       stays
-//!                                   to seal                 copied whole
+//!     | open()
+//!   OPEN        leases are granted
+//!     | close(), degrade()
+//!   CLOSING     no new leases; every VALID replica is told to seal
+//!     | seal()
+//!   CLOSED      never written again; may be copied whole
+//!     | retire()
+//!   DELETING    replicas are dropped
+//!     | forget() of the last replica
+//!   DELETED     the row stays
 //! ```
 //!
 //! Invariants:
@@ -23,7 +28,7 @@ use consensus::{Rows, StoreError, WriteBatch};
 use wire::block::{ContainerLocation, DatanodeAddress, ReplicaLocation, Replication};
 use wire::clock::UnixMs;
 use wire::ids::{ContainerId, DatanodeId, Generation, LocalId};
-use wire::scm::{ContainerState, Degraded};
+use wire::scm::{ContainerState, DegradeDecision};
 
 use super::{Reply, advance_clock, last_number, lease, next_number, pipeline};
 use crate::command::{
@@ -76,6 +81,7 @@ fn new_row(
             source: None,
         })
         .collect();
+
     Ok(ContainerRow {
         state: ContainerState::Open,
         replication,
@@ -102,6 +108,7 @@ pub(super) fn close(
             open.push((*id, row));
         }
     }
+
     let now_ms = advance_clock(batch, command.now_ms)?;
     for (id, mut row) in open {
         row.close(now_ms);
@@ -144,11 +151,12 @@ pub(super) fn degrade(
     batch: &mut WriteBatch<'_>,
     command: &DegradeContainer,
 ) -> Result<Reply, StoreError> {
-    let refused = Ok(Reply::Degraded(Degraded::Refused));
+    let refused = Ok(Reply::Degraded(DegradeDecision::Refused));
     let Some(mut row) = container(batch, command.container)? else { return refused };
     if row.generation != command.generation {
         return refused;
     }
+
     let min = replicas_min(row.replication);
     let has_it = |replica: &ReplicaRow| command.acknowledged.contains(&replica.datanode);
     match row.state {
@@ -174,7 +182,7 @@ pub(super) fn degrade(
         }
         ContainerState::Deleting | ContainerState::Deleted => return refused,
     }
-    Ok(Reply::Degraded(Degraded::Accepted))
+    Ok(Reply::Degraded(DegradeDecision::Accepted))
 }
 
 /// Deletes a container that OM has declared empty. OM refuses grants and commits for it from now
@@ -191,6 +199,7 @@ pub(super) fn retire(batch: &mut WriteBatch<'_>, id: ContainerId) -> Result<Repl
         ContainerState::Deleting | ContainerState::Deleted => return Ok(Reply::Done),
         ContainerState::Closing | ContainerState::Closed => {}
     }
+
     row.state = ContainerState::Deleting;
     for replica in &mut row.replicas {
         replica.state = ReplicaState::Deleting;
@@ -214,6 +223,7 @@ pub(super) fn raise(
             raised.push((*id, row));
         }
     }
+
     let now_ms = advance_clock(batch, command.now_ms)?;
     for (id, mut row) in raised {
         row.replication = Replication::Three;
@@ -240,6 +250,7 @@ pub(super) fn make_up_for_loss(
             save_container(batch, id, &row)?;
         }
     }
+
     for known in command.containers {
         if container(batch, known.container)?.is_some() {
             continue;
@@ -248,6 +259,7 @@ pub(super) fn make_up_for_loss(
         row.close(now_ms);
         save_container(batch, known.container, &row)?;
     }
+
     for name in [meta::LAST_CONTAINER, meta::LAST_LEASE] {
         let last = last_number(batch, name)?.max(command.last_number);
         save(batch, META, name, &last)?;
@@ -267,6 +279,7 @@ pub(super) fn save_container(
         .replicas
         .iter()
         .any(|replica| matches!(replica.state, ReplicaState::Copying | ReplicaState::Deleting));
+
     for (table, is_in) in [(ACTIVE, is_active), (TENDED, is_tended)] {
         let was_in = batch.get(table, &row_key)?.is_some();
         match (was_in, is_in) {

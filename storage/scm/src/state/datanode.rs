@@ -26,6 +26,7 @@ pub(super) fn register(
         .map_or((OperationalState::InService, None), |row| {
             (row.operational, row.maintenance_until_ms)
         });
+
     let row = DatanodeRow {
         address: command.datanode.address,
         incarnation: command.incarnation,
@@ -54,6 +55,7 @@ pub(super) fn set(batch: &mut WriteBatch<'_>, command: &SetDatanode) -> Result<R
     {
         return Ok(Reply::Refused("other datanodes were taken out of service meanwhile"));
     }
+
     row.operational = command.operational;
     row.maintenance_until_ms = command.maintenance_until_ms;
     save(batch, DATANODE, &row_key, &row)?;
@@ -90,6 +92,7 @@ pub(super) fn forget(
             struck.push((*id, row));
         }
     }
+
     let row_key = *command.datanode.0.as_bytes();
     let is_known = load::<DatanodeRow>(batch, DATANODE, &row_key)?.is_some();
     for (id, row) in struck {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  OM's batch --cut by container--> transaction 7 of container 3 --DeleteBlocks--> each replica
-//!                                            ^ kept until all VALID and COPYING replicas report >= 7
+//!                                   ^ kept until all VALID and COPYING replicas report >= 7
 //! ```
 //!
 //! Invariants:
@@ -39,6 +39,7 @@ pub(super) fn log(batch: &mut WriteBatch<'_>, command: LogDeletions) -> Result<R
     if command.part > parts_done {
         return Ok(Reply::OutOfOrder);
     }
+
     let mut changed = Vec::new();
     for part in command.deletions {
         // A container that never existed, or is deleted, holds no blocks.
@@ -48,6 +49,7 @@ pub(super) fn log(batch: &mut WriteBatch<'_>, command: LogDeletions) -> Result<R
             changed.push((part, row));
         }
     }
+
     for (part, row) in changed {
         // One container may have several parts, so continue from what the last one wrote.
         let mut row = container(batch, part.container)?.unwrap_or(row);
@@ -56,6 +58,7 @@ pub(super) fn log(batch: &mut WriteBatch<'_>, command: LogDeletions) -> Result<R
         save(batch, DELETION, &row_key, &DeletionRow { blocks: part.blocks })?;
         save_container(batch, part.container, &row)?;
     }
+
     let progress = DeletionBatchRow {
         batch: command.batch,
         fingerprint: command.fingerprint,
@@ -75,6 +78,7 @@ pub(super) fn pass(
     if through <= row.purged_deletion {
         return Ok(Reply::Done);
     }
+
     let mut passed = Vec::new();
     let from = deletion_key(command.container, 0);
     let to = deletion_key(command.container, through + 1);
@@ -82,6 +86,7 @@ pub(super) fn pass(
         passed.push(row_key.to_vec());
         if passed.len() < PURGE_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
+
     row.purged_deletion = match passed.last() {
         Some(row_key) if passed.len() == PURGE_MAX => parse_deletion_key(row_key)?.1,
         _ => through,
@@ -104,8 +109,10 @@ impl ContainerRow {
         if matches!(self.state, ContainerState::Deleting | ContainerState::Deleted) {
             return self.last_deletion;
         }
+
         let passed = |datanode, generation| {
-            let found = done.iter().find(|(id, life, _)| (*id, *life) == (datanode, generation));
+            let found =
+                done.iter().find(|(id, reported, _)| (*id, *reported) == (datanode, generation));
             found.map_or(0, |(_, _, transaction)| *transaction)
         };
         self.replicas

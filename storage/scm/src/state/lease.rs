@@ -27,6 +27,7 @@ pub(super) fn grant(batch: &mut WriteBatch<'_>, command: GrantLease) -> Result<R
     if let Some(id) = load::<LeaseId>(batch, REQUEST, &request_key)? {
         return Ok(Reply::Lease(Box::new(describe(batch, id)?)));
     }
+
     let chosen = match command.container {
         Some(id) => container(batch, id)?
             .filter(|row| row.replication == command.replication && row.can_grant(command.count))
@@ -36,6 +37,7 @@ pub(super) fn grant(batch: &mut WriteBatch<'_>, command: GrantLease) -> Result<R
     if chosen.is_none() && command.members.is_empty() {
         return Ok(Reply::NoContainer);
     }
+
     let now_ms = advance_clock(batch, command.now_ms)?;
     let (container_id, mut row) = match chosen {
         Some(found) => found,
@@ -44,6 +46,7 @@ pub(super) fn grant(batch: &mut WriteBatch<'_>, command: GrantLease) -> Result<R
     let first = row.next_local;
     row.next_local = LocalId(first.0 + command.count);
     containers::save_container(batch, container_id, &row)?;
+
     let id = LeaseId(next_number(batch, meta::LAST_LEASE)?);
     let lease =
         LeaseRow { container: container_id, first, count: command.count, request: command.request };
@@ -73,6 +76,7 @@ pub(super) fn give_back(
             standing.push((id, row.request));
         }
     }
+
     for (id, request) in standing {
         batch.delete(LEASE, &id.to_be_bytes())?;
         batch.delete(REQUEST, &request.to_be_bytes())?;

@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 
 use consensus::{Entry, Rows, StateMachine, StoreError, Table, WriteBatch};
 use wire::clock::UnixMs;
-use wire::scm::{Degraded, Lease};
+use wire::scm::{DegradeDecision, Lease};
 use wire::worker::PauseWorker;
 
 pub(crate) use self::container::{FIRST_GENERATION, address, locate, replicas_min};
@@ -41,7 +41,7 @@ pub(crate) enum Reply {
     /// between.
     OutOfOrder,
     /// Whether a writer may leave out the replicas that did not acknowledge.
-    Degraded(Degraded),
+    Degraded(DegradeDecision),
     /// Nothing was done, because the state has changed or never allowed it.
     Refused(&'static str),
 }

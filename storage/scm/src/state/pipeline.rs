@@ -25,6 +25,7 @@ pub(super) fn create(
     members.sort();
     assert!(members.windows(2).all(|pair| pair[0] != pair[1]), "a datanode is twice in a pipeline");
     let row = PipelineRow { replication, members };
+
     // There is one row for each set of members, not for each container.
     let mut known = None;
     scan(batch, PIPELINE, &[], None, |row_key, found: PipelineRow| {
@@ -36,6 +37,7 @@ pub(super) fn create(
     if let Some(id) = known {
         return Ok(id);
     }
+
     let id = PipelineId(next_number(batch, meta::LAST_PIPELINE)?);
     save(batch, PIPELINE, &id.to_be_bytes(), &row)?;
     Ok(id)

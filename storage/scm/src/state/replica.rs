@@ -4,7 +4,7 @@
 //!   begin_copy()          end_copy()            invalidate()
 //!  ------------> COPYING -----------> VALID -----------------> INVALID
 //!                   |                   |                         |
-//!                   +-------------------+------delete()-----------+----> DELETING --forget()--> no row
+//!                   +-------------------+------delete()-----------+-> DELETING -forget()-> no row
 //!
 //!   COPYING, no row --keep()--> INVALID --reinstate()--> VALID
 //! ```
@@ -45,6 +45,7 @@ pub(super) fn invalidate(
     for (datanode, generation) in &command.replicas {
         is_changed |= row.change_valid(*datanode, *generation, ReplicaState::Invalid);
     }
+
     if is_changed {
         let now_ms = advance_clock(batch, command.now_ms)?;
         if row.state == ContainerState::Open {
@@ -76,6 +77,7 @@ pub(super) fn begin_copy(
     if there.is_some_and(|replica| replica.state != ReplicaState::Invalid) {
         return Ok(Reply::Refused("the target has a replica"));
     }
+
     row.replicas.retain(|replica| replica.datanode != command.target);
     let generation = Generation(row.last_generation().0 + 1);
     row.last_generation = generation;
@@ -94,16 +96,17 @@ pub(super) fn begin_copy(
 /// were purged.
 pub(super) fn end_copy(batch: &mut WriteBatch<'_>, command: &EndCopy) -> Result<Reply, StoreError> {
     let Some(mut row) = container(batch, command.container)? else { return Ok(Reply::Done) };
-    let life = (command.datanode, command.generation);
-    let Some(place) = row.replicas.iter().position(|replica| replica.life() == life) else {
+    let key = (command.datanode, command.generation);
+    let Some(position) = row.replicas.iter().position(|replica| replica.key() == key) else {
         return Ok(Reply::Done);
     };
-    if row.replicas[place].state != ReplicaState::Copying {
+    if row.replicas[position].state != ReplicaState::Copying {
         return Ok(Reply::Done);
     }
-    let has_source = row.replicas[place].source.is_some_and(|source| row.is_valid(source));
+
+    let has_source = row.replicas[position].source.is_some_and(|source| row.is_valid(source));
     let is_good = has_source && command.deletion_done >= row.purged_deletion;
-    let replica = &mut row.replicas[place];
+    let replica = &mut row.replicas[position];
     replica.state = if is_good { ReplicaState::Valid } else { ReplicaState::Deleting };
     replica.source = None;
     save_container(batch, command.container, &row)?;
@@ -143,7 +146,7 @@ pub(super) fn reinstate(
     };
     row.last_generation = row.last_generation().max(command.stored);
 
-    let found = row.replicas.iter_mut().find(|replica| replica.life() == command.replica);
+    let found = row.replicas.iter_mut().find(|replica| replica.key() == command.replica);
     if let Some(replica) = found.filter(|replica| replica.state == ReplicaState::Invalid) {
         (replica.state, replica.generation) = (ReplicaState::Valid, command.stored);
         save_container(batch, command.container, &row)?;
@@ -158,9 +161,9 @@ pub(super) fn delete(
 ) -> Result<Reply, StoreError> {
     let Some(mut row) = container(batch, command.container)? else { return Ok(Reply::Done) };
     let mut is_changed = false;
-    for life in &command.replicas {
-        is_changed |= row.change_valid(life.0, life.1, ReplicaState::Deleting);
-        let other = row.replicas.iter_mut().find(|replica| replica.life() == *life);
+    for key in &command.replicas {
+        is_changed |= row.change_valid(key.0, key.1, ReplicaState::Deleting);
+        let other = row.replicas.iter_mut().find(|replica| replica.key() == *key);
         if let Some(replica) = other
             && matches!(replica.state, ReplicaState::Invalid | ReplicaState::Copying)
         {
@@ -169,6 +172,7 @@ pub(super) fn delete(
             is_changed = true;
         }
     }
+
     if is_changed {
         save_container(batch, command.container, &row)?;
     }
@@ -183,7 +187,7 @@ pub(super) fn forget(
     let Some(mut row) = container(batch, command.container)? else { return Ok(Reply::Done) };
     let before = row.replicas.len();
     row.replicas.retain(|replica| {
-        replica.state != ReplicaState::Deleting || !command.replicas.contains(&replica.life())
+        replica.state != ReplicaState::Deleting || !command.replicas.contains(&replica.key())
     });
     if row.replicas.len() < before {
         row.finish_deleting();
@@ -194,7 +198,7 @@ pub(super) fn forget(
 
 impl ReplicaRow {
     /// Returns what distinguishes it from every other replica that its container ever had.
-    pub(crate) fn life(&self) -> (DatanodeId, Generation) {
+    pub(crate) fn key(&self) -> (DatanodeId, Generation) {
         (self.datanode, self.generation)
     }
 }
@@ -213,8 +217,8 @@ impl ContainerRow {
     }
 
     /// Whether this replica holds every acknowledged block.
-    pub(crate) fn is_valid(&self, life: (DatanodeId, Generation)) -> bool {
-        self.valid().any(|replica| replica.life() == life)
+    pub(crate) fn is_valid(&self, key: (DatanodeId, Generation)) -> bool {
+        self.valid().any(|replica| replica.key() == key)
     }
 
     /// Changes a VALID replica, unless it is the last one.
@@ -226,7 +230,7 @@ impl ContainerRow {
     ) -> bool {
         let is_last = self.valid().count() <= 1 && !wire::planted::last_valid_marked_invalid();
         let found = self.replicas.iter_mut().find(|replica| {
-            replica.life() == (datanode, generation) && replica.state == ReplicaState::Valid
+            replica.key() == (datanode, generation) && replica.state == ReplicaState::Valid
         });
         match found {
             Some(replica) if !is_last => {

@@ -24,11 +24,13 @@ pub(super) fn add(batch: &mut WriteBatch<'_>, command: &AddTokenKey) -> Result<R
         .filter(|(key, _)| key.expires_ms <= command.now_ms)
         .map(|(key, _)| key.id)
         .collect();
+
     let now_ms = advance_clock(batch, command.now_ms)?;
     let id = next_number(batch, meta::LAST_TOKEN_KEY)?;
     let row =
         TokenKeyRow { secret: command.secret, created_ms: now_ms, expires_ms: command.expires_ms };
     save(batch, TOKEN_KEY, &id.to_be_bytes(), &row)?;
+
     for id in expired {
         batch.delete(TOKEN_KEY, &u64::from(id).to_be_bytes())?;
     }

@@ -15,17 +15,17 @@ use proptest::prelude::*;
 use wire::block::{DatanodeAddress, Replication, TokenKey};
 use wire::ids::{BlockId, ClusterId, ContainerId, DatanodeId, Generation, LocalId};
 use wire::scm::{
-    BlocksReadBack, CheckBlocks, ContainerState, DatanodeAction, DatanodeCommand, Degraded,
-    DiskReport, GrantLease, LiveBlockList, LogDeletions, ReplicaCondition, ReplicaReport,
-    WantedBlockList,
+    BlockListRequest, BlocksReadBack, CheckBlocks, ContainerState, DatanodeAction, DatanodeCommand,
+    DegradeDecision, DiskReport, GrantLease, LiveBlockList, LogDeletions, ReplicaCondition,
+    ReplicaReport,
 };
 
 use crate::command::{self, Command};
 use crate::config::ScmConfig;
-use crate::fleet::{Fleet, Life, News};
-use crate::orders::{Voice, note_orders};
-use crate::prepare::{Scene, cut_deletions, datanodes};
-use crate::replication::{Findings, next_operational, watch_copies};
+use crate::fleet::{DatanodeReport, Fleet, StoredReplicaId};
+use crate::orders::{CommandSigner, note_orders};
+use crate::prepare::{ClusterView, datanodes, split_deletions};
+use crate::replication::{ReplicationFindings, next_operational, watch_copies};
 use crate::schema::{
     CONTAINER, ContainerRow, OperationalState, ReplicaRow, ReplicaState, TABLES, active_containers,
     containers_with_deletions, parse_number, scan, tended_containers,
@@ -37,7 +37,7 @@ const SECOND_NS: u64 = 1_000_000_000;
 
 /// A replica on a datanode.
 #[derive(Debug, Clone, Default)]
-struct Stored {
+struct ModelReplica {
     blocks: BTreeSet<u64>,
     /// Whether a block that is not in `blocks` is damaged, not missing. The next full read notices
     /// that.
@@ -49,7 +49,7 @@ struct Stored {
     source: Option<(DatanodeId, Generation)>,
 }
 
-impl Stored {
+impl ModelReplica {
     fn is_whole(&self) -> bool {
         matches!(self.condition, ReplicaCondition::Whole | ReplicaCondition::CopyVerified)
             && !self.is_damaged
@@ -57,36 +57,36 @@ impl Stored {
 }
 
 #[derive(Debug, Default)]
-struct Machine {
+struct ModelDatanode {
     is_alive: bool,
     incarnation: u64,
     term: u64,
-    replicas: BTreeMap<Life, Stored>,
-    answers: BTreeMap<Life, ReplicaCondition>,
-    buried: BTreeMap<ContainerId, Generation>,
+    replicas: BTreeMap<StoredReplicaId, ModelReplica>,
+    absence_reports: BTreeMap<StoredReplicaId, ReplicaCondition>,
+    tombstones: BTreeMap<ContainerId, Generation>,
     has_lost: bool,
     /// The reports that SCM received last. Heartbeats report only containers that have changed
     /// since.
-    told: Vec<ReplicaReport>,
+    last_reports: Vec<ReplicaReport>,
 }
 
 /// A block that a writer has written and not committed.
 #[derive(Debug)]
-struct Pending {
+struct UncommittedBlock {
     block: BlockId,
     members: BTreeSet<DatanodeId>,
     acknowledged: BTreeSet<DatanodeId>,
 }
 
-struct World {
+struct ClusterModel {
     store: MemoryStore,
     config: ScmConfig,
     fleet: Fleet,
     term: u64,
     now_ns: u64,
     seed: u64,
-    machines: BTreeMap<DatanodeId, Machine>,
-    pending: Vec<Pending>,
+    machines: BTreeMap<DatanodeId, ModelDatanode>,
+    pending: Vec<UncommittedBlock>,
     acknowledged: BTreeMap<ContainerId, BTreeSet<u64>>,
     /// Orders that are still on their way to a datanode.
     late: Vec<(DatanodeId, DatanodeCommand)>,
@@ -96,19 +96,22 @@ struct World {
     has_rot: bool,
     /// Replicas that were listed again after their rows were removed. An earlier order to drop them
     /// may still arrive.
-    relisted: BTreeSet<(DatanodeId, Life)>,
+    relisted: BTreeSet<(DatanodeId, StoredReplicaId)>,
 }
 
 fn node(number: u64) -> DatanodeId {
     DatanodeId(uuid::Uuid::from_u128(u128::from(number) + 1))
 }
 
-impl World {
+impl ClusterModel {
     fn new() -> Self {
         let mut config = ScmConfig::new("unused".into(), ClusterId::default());
         config.repair_copies_max = 3;
         let machines = (0..NODES).map(|number| {
-            (node(number), Machine { is_alive: true, incarnation: 1, ..Machine::default() })
+            (
+                node(number),
+                ModelDatanode { is_alive: true, incarnation: 1, ..ModelDatanode::default() },
+            )
         });
         let mut world = Self {
             store: MemoryStore::new(TABLES),
@@ -126,6 +129,7 @@ impl World {
             has_rot: false,
             relisted: BTreeSet::new(),
         };
+
         for number in 0..NODES {
             world.heartbeat(node(number), false);
         }
@@ -146,9 +150,9 @@ impl World {
         crate::schema::container(&self.store.view(), id).unwrap().unwrap()
     }
 
-    fn decide<T>(&self, decide: impl FnOnce(&Scene<'_, consensus::ReadView>) -> T) -> T {
+    fn decide<T>(&self, decide: impl FnOnce(&ClusterView<'_, consensus::ReadView>) -> T) -> T {
         let view = self.store.view();
-        let scene = Scene {
+        let cluster = ClusterView {
             rows: &view,
             fleet: &self.fleet,
             config: &self.config,
@@ -156,7 +160,7 @@ impl World {
             now_ms: self.now_ns / 1_000_000,
             now_ns: self.now_ns,
         };
-        decide(&scene)
+        decide(&cluster)
     }
 
     fn apply(&mut self, command: Command) -> Reply {
@@ -166,8 +170,10 @@ impl World {
                 &self.machines[&copy.source.0].replicas.get(&(copy.container, copy.source.1));
             assert!(source.is_none_or(|source| source.is_sealed), "an unsealed replica is copied");
         }
+
         let text = format!("{command:?}");
         let reply = self.store.write(|batch| apply(batch, command)).unwrap();
+
         for (id, row) in self.rows() {
             let had_valid = before.get(&id).is_some_and(|row| row.valid().count() > 0);
             let is_retired =
@@ -187,14 +193,16 @@ impl World {
             let Some(acknowledged) = self.acknowledged.get(&id) else { continue };
             if self.has_rot {
                 let stored = self.machines.values().flat_map(|machine| &machine.replicas);
-                let held =
-                    stored.filter(|(life, _)| life.0 == id).flat_map(|(_, stored)| &stored.blocks);
+                let held = stored
+                    .filter(|(replica_id, _)| replica_id.0 == id)
+                    .flat_map(|(_, stored)| &stored.blocks);
                 assert!(
                     acknowledged.is_subset(&held.copied().collect()),
                     "{row:?} lost a block after {after}"
                 );
                 continue;
             }
+
             for replica in row.valid() {
                 let machine = &self.machines[&replica.datanode];
                 match machine.replicas.get(&(id, replica.generation)) {
@@ -221,13 +229,15 @@ impl World {
         }
     }
 
-    fn reports(machine: &Machine) -> Vec<ReplicaReport> {
-        let stored = machine.replicas.iter().map(|(life, stored)| (*life, stored.clone()));
-        let answers = machine.answers.iter().map(|(life, condition)| {
-            (*life, Stored { condition: *condition, ..Stored::default() })
+    fn reports(machine: &ModelDatanode) -> Vec<ReplicaReport> {
+        let stored =
+            machine.replicas.iter().map(|(replica_id, stored)| (*replica_id, stored.clone()));
+        let absence_reports = machine.absence_reports.iter().map(|(replica_id, condition)| {
+            (*replica_id, ModelReplica { condition: *condition, ..ModelReplica::default() })
         });
+
         stored
-            .chain(answers)
+            .chain(absence_reports)
             .map(|((container, generation), stored)| ReplicaReport {
                 container,
                 generation,
@@ -250,26 +260,28 @@ impl World {
         if !machine.is_alive {
             return;
         }
+
         let all = Self::reports(machine);
-        machine.answers.clear();
+        machine.absence_reports.clear();
         let incarnation = machine.incarnation;
-        let told = std::mem::take(&mut machine.told);
-        machine.told = Self::reports(machine);
+        let last_reports = std::mem::take(&mut machine.last_reports);
+        machine.last_reports = Self::reports(machine);
         let named: BTreeSet<ContainerId> = all
             .iter()
-            .filter(|report| !told.contains(report))
-            .chain(told.iter().filter(|report| !all.contains(report)))
+            .filter(|report| !last_reports.contains(report))
+            .chain(last_reports.iter().filter(|report| !all.contains(report)))
             .map(|report| report.container)
             .collect();
         let changed: Vec<ReplicaReport> =
             all.iter().filter(|report| named.contains(&report.container)).cloned().collect();
+
         let disk = DiskReport {
             path: "disk0".to_owned(),
             capacity_bytes: 1 << 40,
             available_bytes: 1 << 39,
             is_failed: false,
         };
-        let news = |replicas: Vec<ReplicaReport>| News {
+        let node_report = |replicas: Vec<ReplicaReport>| DatanodeReport {
             incarnation,
             disks: vec![disk.clone()],
             replicas,
@@ -277,7 +289,7 @@ impl World {
             sequence: 0,
         };
         let address = DatanodeAddress { id, address: None };
-        if !self.fleet.heartbeat(id, news(changed), self.now_ns) {
+        if !self.fleet.heartbeat(id, node_report(changed), self.now_ns) {
             let command = command::RegisterDatanode {
                 datanode: address.clone(),
                 incarnation,
@@ -287,50 +299,56 @@ impl World {
                 rack: String::new(),
             };
             self.apply(Command::RegisterDatanode(command));
-            self.fleet.register(address, news(all), self.now_ns);
+            self.fleet.register(address, node_report(all), self.now_ns);
         }
-        for command in self.decide(|scene| scene.attention(named).unwrap()) {
+
+        for command in self.decide(|cluster| cluster.reconcile_commands(named).unwrap()) {
             self.apply(command);
         }
+
         let key = TokenKey { id: 1, secret: [1; 32], expires_ms: u64::MAX };
-        let voice = Voice { term: self.term, key: Some(&key) };
-        let orders = self.decide(|scene| scene.orders(id, &voice).unwrap());
+        let signer = CommandSigner { term: self.term, key: Some(&key) };
+        let orders = self.decide(|cluster| cluster.orders(id, &signer).unwrap());
         note_orders(&mut self.fleet, id, &orders, self.now_ns);
-        assert!(orders.unheard_of.is_empty());
+        assert!(orders.never_opened.is_empty());
         for command in orders.commands {
             if is_late {
                 self.late.push((id, command));
             } else {
-                self.obey(id, command);
+                self.execute(id, command);
             }
         }
     }
 
-    fn obey(&mut self, id: DatanodeId, command: DatanodeCommand) {
+    fn execute(&mut self, id: DatanodeId, command: DatanodeCommand) {
         let machine = self.machines.get_mut(&id).unwrap();
         if !machine.is_alive || command.term < machine.term {
             return;
         }
+
         machine.term = command.term;
         let (container, generation) = (command.container, command.generation);
-        let life = (container, generation);
+        let replica_id = (container, generation);
         match command.action {
             DatanodeAction::Close => {
-                let is_buried =
-                    machine.buried.get(&container).is_some_and(|dead| *dead >= generation);
-                let has_any = machine.replicas.keys().any(|life| life.0 == container);
-                if let Some(stored) = machine.replicas.get_mut(&life) {
+                let has_tombstone =
+                    machine.tombstones.get(&container).is_some_and(|dead| *dead >= generation);
+                let has_any = machine.replicas.keys().any(|replica_id| replica_id.0 == container);
+                if let Some(stored) = machine.replicas.get_mut(&replica_id) {
                     stored.is_sealed |= stored.is_whole() || stored.is_damaged;
-                } else if is_buried {
-                    machine.answers.insert(life, ReplicaCondition::Dropped);
+                } else if has_tombstone {
+                    machine.absence_reports.insert(replica_id, ReplicaCondition::Dropped);
                 } else if generation == Generation(1) && !machine.has_lost && !has_any {
-                    machine.replicas.insert(life, Stored { is_sealed: true, ..Stored::default() });
+                    machine.replicas.insert(
+                        replica_id,
+                        ModelReplica { is_sealed: true, ..ModelReplica::default() },
+                    );
                 } else if !has_any {
-                    machine.answers.insert(life, ReplicaCondition::Lost);
+                    machine.absence_reports.insert(replica_id, ReplicaCondition::Lost);
                 }
             }
             DatanodeAction::DeleteBlocks { transaction, blocks, purged } => {
-                if let Some(stored) = machine.replicas.get_mut(&life)
+                if let Some(stored) = machine.replicas.get_mut(&replica_id)
                     && transaction == stored.deletion_done.max(purged) + 1
                 {
                     blocks.iter().for_each(|block| {
@@ -341,7 +359,7 @@ impl World {
             }
             DatanodeAction::CheckBlocks(_) => unreachable!("nobody asks for it here"),
             DatanodeAction::ReadBack { ticket, blocks } => {
-                let stored = machine.replicas.get_mut(&life);
+                let stored = machine.replicas.get_mut(&replica_id);
                 let Some(stored) =
                     stored.filter(|stored| stored.condition != ReplicaCondition::Lost)
                 else {
@@ -351,59 +369,59 @@ impl World {
                 stored.is_damaged |= stored.has_rot;
                 let unreadable =
                     blocks.live_ids().filter(|local| !stored.blocks.contains(&local.0)).collect();
-                let answer =
+                let reply =
                     BlocksReadBack { datanode: id, container, generation, ticket, unreadable };
-                self.fleet.read_backs.take_answer(answer, self.now_ns);
+                self.fleet.read_backs.record_result(reply, self.now_ns);
             }
             DatanodeAction::DeleteReplica => {
-                let doomed: Vec<Life> = machine
+                let doomed: Vec<StoredReplicaId> = machine
                     .replicas
                     .keys()
                     .filter(|there| there.0 == container && there.1 <= generation)
                     .copied()
                     .collect();
-                for life in doomed {
-                    let stored = machine.replicas.remove(&life).unwrap();
+                for replica_id in doomed {
+                    let stored = machine.replicas.remove(&replica_id).unwrap();
                     let is_copy = matches!(stored.condition, ReplicaCondition::Copying { .. });
-                    if !is_copy && !self.relisted.contains(&(id, life)) {
-                        Self::check_not_needed(&self.store, id, life);
+                    if !is_copy && !self.relisted.contains(&(id, replica_id)) {
+                        Self::check_not_needed(&self.store, id, replica_id);
                     }
                 }
                 let has_later = machine.replicas.keys().any(|there| there.0 == container);
                 if !has_later {
-                    machine.buried.insert(container, generation);
-                    machine.answers.insert(life, ReplicaCondition::Dropped);
+                    machine.tombstones.insert(container, generation);
+                    machine.absence_reports.insert(replica_id, ReplicaCondition::Dropped);
                 }
                 self.check_still_held(container);
             }
             DatanodeAction::CopyReplica { source, source_generation, .. } => {
-                let is_buried =
-                    machine.buried.get(&container).is_some_and(|dead| *dead >= generation);
+                let has_tombstone =
+                    machine.tombstones.get(&container).is_some_and(|dead| *dead >= generation);
                 let has_later = machine
                     .replicas
                     .keys()
                     .any(|there| there.0 == container && there.1 >= generation);
-                if !is_buried && !has_later {
-                    let stored = Stored {
+                if !has_tombstone && !has_later {
+                    let stored = ModelReplica {
                         condition: ReplicaCondition::Copying { received_bytes: 0 },
                         source: Some((source.id, source_generation)),
-                        ..Stored::default()
+                        ..ModelReplica::default()
                     };
-                    machine.replicas.insert(life, stored);
+                    machine.replicas.insert(replica_id, stored);
                 }
             }
         }
     }
 
     /// Checks that a dropped replica is logged as DELETING, or does not belong to the container.
-    fn check_not_needed(store: &MemoryStore, id: DatanodeId, life: Life) {
-        let row = crate::schema::container(&store.view(), life.0).unwrap().unwrap();
+    fn check_not_needed(store: &MemoryStore, id: DatanodeId, replica_id: StoredReplicaId) {
+        let row = crate::schema::container(&store.view(), replica_id.0).unwrap().unwrap();
         let ours: Option<&ReplicaRow> =
-            row.replicas.iter().find(|replica| replica.life() == (id, life.1));
+            row.replicas.iter().find(|replica| replica.key() == (id, replica_id.1));
         assert!(
             ours.is_none_or(|replica| replica.state == ReplicaState::Deleting),
             "{ours:?} of {} was dropped",
-            life.0
+            replica_id.0
         );
     }
 
@@ -427,7 +445,7 @@ impl World {
         let holds = |replica: &&ReplicaRow| {
             let stored =
                 self.machines[&replica.datanode].replicas.get(&(container, replica.generation));
-            stored.is_some_and(Stored::is_whole)
+            stored.is_some_and(ModelReplica::is_whole)
         };
         row.valid().filter(holds).count()
     }
@@ -437,30 +455,34 @@ impl World {
         if !self.machines[&id].is_alive {
             return;
         }
-        let copying: Vec<(Life, (DatanodeId, Generation))> = self.machines[&id]
+        let copying: Vec<(StoredReplicaId, (DatanodeId, Generation))> = self.machines[&id]
             .replicas
             .iter()
             .filter(|(_, stored)| matches!(stored.condition, ReplicaCondition::Copying { .. }))
-            .map(|(life, stored)| (*life, stored.source.unwrap()))
+            .map(|(replica_id, stored)| (*replica_id, stored.source.unwrap()))
             .collect();
-        for (life, (source, source_generation)) in copying {
+
+        for (replica_id, (source, source_generation)) in copying {
             let there = self.machines.get_mut(&source).unwrap();
-            if let Some(original) = there.replicas.get_mut(&(life.0, source_generation)) {
+            if let Some(original) = there.replicas.get_mut(&(replica_id.0, source_generation)) {
                 original.is_damaged |= original.has_rot;
             }
             let original =
-                there.replicas.get(&(life.0, source_generation)).filter(|_| there.is_alive);
+                there.replicas.get(&(replica_id.0, source_generation)).filter(|_| there.is_alive);
             let copied =
                 original.filter(|original| original.is_whole() && original.is_sealed).cloned();
+
             let machine = self.machines.get_mut(&id).unwrap();
             match copied {
                 Some(copied) => {
-                    machine.replicas.retain(|there, _| there.0 != life.0);
+                    machine.replicas.retain(|there, _| there.0 != replica_id.0);
                     let condition = ReplicaCondition::CopyVerified;
-                    machine.replicas.insert(life, Stored { condition, source: None, ..copied });
+                    machine
+                        .replicas
+                        .insert(replica_id, ModelReplica { condition, source: None, ..copied });
                 }
                 None => {
-                    let stored = machine.replicas.get_mut(&life).unwrap();
+                    let stored = machine.replicas.get_mut(&replica_id).unwrap();
                     stored.condition = ReplicaCondition::CopyFailed;
                 }
             }
@@ -469,7 +491,7 @@ impl World {
 
     /// Answers SCM's questions as OM, with at most two blocks in a list.
     fn list_live_blocks(&mut self) {
-        for WantedBlockList { container, first, ticket } in
+        for BlockListRequest { container, first, ticket } in
             self.fleet.read_backs.wanted_lists(self.now_ns)
         {
             let live = self
@@ -480,7 +502,7 @@ impl World {
             let live: Vec<_> = live.take(2).map(|local| (LocalId(*local), 1)).collect();
             let last = live.get(1).map_or(LocalId(u64::MAX), |(local, _)| *local);
             let blocks = CheckBlocks { container, first, last, live };
-            self.fleet.read_backs.take_list(LiveBlockList { ticket, blocks }, self.now_ns);
+            self.fleet.read_backs.record_list(LiveBlockList { ticket, blocks }, self.now_ns);
         }
     }
 
@@ -506,7 +528,7 @@ impl World {
     }
 
     /// Damages or removes a block of that container, unnoticed.
-    fn rot(&mut self, id: DatanodeId, block: u64, is_damage: bool) -> &mut Stored {
+    fn rot(&mut self, id: DatanodeId, block: u64, is_damage: bool) -> &mut ModelReplica {
         self.has_rot = true;
         let stored = self.machines.get_mut(&id).unwrap().replicas.values_mut().next().unwrap();
         assert!(stored.blocks.remove(&block));
@@ -515,12 +537,13 @@ impl World {
     }
 
     fn tick(&mut self) {
-        for command in self.decide(|scene| scene.keep_unlisted().unwrap()) {
+        for command in self.decide(|cluster| cluster.keep_unlisted().unwrap()) {
             if let Command::KeepReplica(keep) = &command {
                 self.relisted.insert((keep.replica.0, (keep.container, keep.replica.1)));
             }
             self.apply(command);
         }
+
         watch_copies(&mut self.fleet, &self.store.view(), self.now_ns).unwrap();
         let view = self.store.view();
         let mut busy: BTreeSet<ContainerId> =
@@ -528,22 +551,24 @@ impl World {
         busy.extend(tended_containers(&view).unwrap());
         busy.extend(containers_with_deletions(&view).unwrap());
         drop(view);
-        for command in self.decide(|scene| scene.attention(busy).unwrap()) {
+        for command in self.decide(|cluster| cluster.reconcile_commands(busy).unwrap()) {
             self.apply(command);
         }
+
         let rows = self.rows();
-        let (commands, findings) = self.decide(|scene| {
-            let mut findings = Findings::default();
+        let (commands, findings) = self.decide(|cluster| {
+            let mut findings = ReplicationFindings::default();
             let mut commands = Vec::new();
             for (id, row) in &rows {
-                findings.add(scene, *id, row);
-                commands.extend(scene.tend(*id, row));
+                findings.add(cluster, *id, row);
+                commands.extend(cluster.replica_commands(*id, row));
             }
             (commands, findings)
         });
         for command in commands {
             self.apply(command);
         }
+
         for (id, row) in datanodes(&self.store.view()).unwrap() {
             let needing = findings.by_node.get(&id).map_or(0, |counts| counts.1);
             if let Some((operational, until_ms)) =
@@ -552,13 +577,16 @@ impl World {
                 self.set(id, operational, until_ms);
             }
         }
+
         self.seed += 1;
         let seed = self.seed;
         let plan =
-            self.decide(|scene| scene.plan_read_backs(&findings.to_read_back, seed).unwrap());
+            self.decide(|cluster| cluster.plan_read_backs(&findings.to_read_back, seed).unwrap());
         self.fleet.read_backs.update(plan, self.now_ns);
         self.list_live_blocks();
-        for command in self.decide(|scene| scene.begin_copies(&findings.shortages, seed).unwrap()) {
+        for command in
+            self.decide(|cluster| cluster.begin_copies(&findings.shortages, seed).unwrap())
+        {
             self.apply(command);
         }
     }
@@ -572,40 +600,46 @@ impl World {
             avoid_datanodes: Vec::new(),
         };
         let seed = self.seed;
-        let grant = self.decide(|scene| scene.grant(&request, seed).unwrap());
+        let grant = self.decide(|cluster| cluster.grant(&request, seed).unwrap());
         let Reply::Lease(lease) = self.apply(Command::GrantLease(grant.command)) else { return };
+
         self.next_block += 1;
         let block = BlockId { container: lease.container, local: LocalId(self.next_block) };
         let members: BTreeSet<DatanodeId> =
             lease.pipeline.members.iter().map(|member| member.id).collect();
+
         let mut acknowledged = BTreeSet::new();
         for (at, member) in members.iter().enumerate() {
             let machine = self.machines.get_mut(member).unwrap();
-            let is_buried = machine.buried.contains_key(&lease.container);
-            let life = (lease.container, lease.generation);
-            let has_other =
-                machine.replicas.keys().any(|there| there.0 == life.0 && there.1 != life.1);
+            let has_tombstone = machine.tombstones.contains_key(&lease.container);
+            let replica_id = (lease.container, lease.generation);
+            let has_other = machine
+                .replicas
+                .keys()
+                .any(|there| there.0 == replica_id.0 && there.1 != replica_id.1);
             if !machine.is_alive
                 || mask & (1 << at) != 0
-                || is_buried
+                || has_tombstone
                 || has_other
                 || machine.has_lost
             {
                 continue;
             }
-            let stored = machine.replicas.entry(life).or_default();
+            let stored = machine.replicas.entry(replica_id).or_default();
             if !stored.is_sealed && stored.is_whole() {
                 stored.blocks.insert(block.local.0);
                 acknowledged.insert(*member);
             }
         }
-        self.pending.push(Pending { block, members, acknowledged });
+
+        self.pending.push(UncommittedBlock { block, members, acknowledged });
     }
 
     fn commit(&mut self, which: usize) {
         if self.pending.is_empty() {
             return;
         }
+
         let pending = self.pending.swap_remove(which % self.pending.len());
         let container = pending.block.container;
         let is_safe = pending.acknowledged == pending.members || {
@@ -615,8 +649,10 @@ impl World {
                 acknowledged: pending.acknowledged.iter().copied().collect(),
                 now_ms: self.now_ns / 1_000_000,
             };
-            self.apply(Command::DegradeContainer(command)) == Reply::Degraded(Degraded::Accepted)
+            self.apply(Command::DegradeContainer(command))
+                == Reply::Degraded(DegradeDecision::Accepted)
         };
+
         if is_safe {
             self.acknowledged.entry(container).or_default().insert(pending.block.local.0);
             self.check("a commit");
@@ -632,10 +668,11 @@ impl World {
             })
             .collect();
         let Some(block) = blocks.get(which % blocks.len().max(1)).copied() else { return };
+
         self.acknowledged.get_mut(&block.container).unwrap().remove(&block.local.0);
         self.deletion_batch += 1;
         for command in
-            cut_deletions(&LogDeletions { batch: self.deletion_batch, blocks: vec![block] })
+            split_deletions(&LogDeletions { batch: self.deletion_batch, blocks: vec![block] })
         {
             self.apply(command);
         }
@@ -665,6 +702,7 @@ impl World {
         if !is_bearable || is_copied {
             return;
         }
+
         let machine = self.machines.get_mut(&id).unwrap();
         for stored in machine.replicas.values_mut() {
             if is_lost {
@@ -714,7 +752,7 @@ impl World {
             23 => {
                 if !self.late.is_empty() {
                     let (id, command) = self.late.swap_remove(usize::from(b) % self.late.len());
-                    self.obey(id, command);
+                    self.execute(id, command);
                 }
             }
             24 => {
@@ -725,7 +763,7 @@ impl World {
                 self.now_ns += SECOND_NS;
             }
             25 => self.retire(),
-            26 => self.wish(id, b),
+            26 => self.set_datanode(id, b),
             // The datanode loses its index and rebuilds it from the container files.
             _ => {
                 let replicas = &mut self.machines.get_mut(&id).unwrap().replicas;
@@ -736,7 +774,7 @@ impl World {
 
     /// Applies an operator's request, for one datanode at a time: the others must suffice for all
     /// containers.
-    fn wish(&mut self, id: DatanodeId, which: u8) {
+    fn set_datanode(&mut self, id: DatanodeId, which: u8) {
         let nodes = datanodes(&self.store.view()).unwrap();
         let is_other_out = nodes
             .iter()
@@ -769,10 +807,11 @@ impl World {
         if machine.is_alive {
             return;
         }
+
         machine.is_alive = true;
         machine.incarnation += 1;
         machine.term = 0;
-        machine.answers.clear();
+        machine.absence_reports.clear();
         machine.replicas.retain(|_, stored| {
             !matches!(
                 stored.condition,
@@ -790,6 +829,7 @@ impl World {
         for number in 0..NODES {
             self.set(node(number), OperationalState::InService, None);
         }
+
         for _ in 0..120 {
             for number in 0..NODES {
                 self.revive(node(number));
@@ -801,6 +841,7 @@ impl World {
             // before repairs.
             self.now_ns += 4 * SECOND_NS;
         }
+
         for (id, row) in self.rows() {
             match row.state {
                 ContainerState::Deleted => assert!(row.replicas.is_empty()),
@@ -819,10 +860,14 @@ impl World {
                     assert!(!has_blocks, "container {id} is still {state:?}: {row:?}");
                 }
             }
+
             for (machine, stored) in &self.machines {
-                let extra = stored.replicas.keys().filter(|life| {
-                    life.0 == id
-                        && !row.replicas.iter().any(|replica| replica.life() == (*machine, life.1))
+                let extra = stored.replicas.keys().filter(|replica_id| {
+                    replica_id.0 == id
+                        && !row
+                            .replicas
+                            .iter()
+                            .any(|replica| replica.key() == (*machine, replica_id.1))
                 });
                 assert_eq!(
                     extra.count(),
@@ -841,7 +886,7 @@ fn steps() -> impl Strategy<Value = Steps> {
 }
 
 fn run(steps: Steps) {
-    let mut world = World::new();
+    let mut world = ClusterModel::new();
     for step in steps {
         world.step(step);
         world.check("a step");
@@ -850,7 +895,11 @@ fn run(steps: Steps) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 60, max_shrink_iters: 3000, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: 60,
+        max_shrink_iters: 3000,
+        ..ProptestConfig::default()
+    })]
 
     #[test]
     fn replicas_are_safe_and_come_to_their_target(steps in steps()) {
@@ -859,18 +908,23 @@ proptest! {
 
     /// For each block, a bit of `rot` says which replicas lose it. One always keeps it.
     #[test]
-    fn the_last_good_copy_of_a_block_stays(rot in [0..7u8, 0..7u8, 0..7u8], damaged in 0..16u8, steps in steps()) {
-        let mut world = World::new();
+    fn the_last_good_copy_of_a_block_stays(
+        rot in [0..7u8, 0..7u8, 0..7u8],
+        damaged in 0..16u8,
+        steps in steps(),
+    ) {
+        let mut world = ClusterModel::new();
         for (at, id) in world.sealed_container().into_iter().enumerate() {
             for (block, _) in (2..).zip(rot).filter(|(_, mask)| mask & (1 << at) != 0) {
                 world.rot(id, block, damaged < 8 && damaged & (1 << at) != 0);
             }
         }
+
         for (kind, a, b) in steps {
             match kind {
                 // In place of writes and lost disks, repair gets time to do harm.
                 8..=10 => (0..b % 8).for_each(|_| world.round()),
-                11..=13 | 22 => world.wish(node(u64::from(a) % NODES), b),
+                11..=13 | 22 => world.set_datanode(node(u64::from(a) % NODES), b),
                 _ => world.step((kind, a, b)),
             }
             world.check("a step");
@@ -882,7 +936,7 @@ proptest! {
 /// replaced.
 #[test]
 fn a_failed_copy_leaves_the_replica_that_it_was_to_replace() {
-    let mut world = World::new();
+    let mut world = ClusterModel::new();
     let members = world.sealed_container();
     for spare in (0..NODES).map(node).filter(|id| !members.contains(id)) {
         world.set(spare, OperationalState::Decommissioned, None);
@@ -948,6 +1002,7 @@ mod slow {
             "copy_without_verify",
             "last_valid_marked_invalid",
         ];
+
         let missed: Vec<&str> = bugs
             .into_iter()
             .filter(|bug| {

@@ -14,12 +14,14 @@ use wire::scm::{
 };
 use wire::status::Status;
 
-use crate::rig::{CLUSTER, Cluster, DAY_MS, HandClock, config, members_of, registration, replica};
+use crate::harness::{
+    CLUSTER, DAY_MS, ManualClock, TestScm, config, members_of, registration, replica,
+};
 
 #[tokio::test]
 async fn lease_needs_a_datanode_and_repeats_are_one() {
     let dir = tempfile::tempdir().unwrap();
-    let cluster = Cluster::open(dir.path()).await;
+    let cluster = TestScm::open(dir.path()).await;
     let refused = cluster.grant(Replication::One, 1, &[]).await.unwrap_err();
     assert_eq!(refused.status, Status::Retry);
     assert_eq!(refused.message, "replication ONE awaits 1 datanode (0 of 1 can be written)");
@@ -50,7 +52,7 @@ async fn lease_needs_a_datanode_and_repeats_are_one() {
 #[tokio::test]
 async fn silent_datanode_gets_no_new_writes() {
     let dir = tempfile::tempdir().unwrap();
-    let cluster = Cluster::open(dir.path()).await;
+    let cluster = TestScm::open(dir.path()).await;
     cluster.register(1, 10).await;
     cluster.grant(Replication::One, 1, &[]).await.unwrap();
     cluster.clock.advance_ms(5000);
@@ -63,7 +65,7 @@ async fn silent_datanode_gets_no_new_writes() {
 #[tokio::test]
 async fn foreign_cluster_and_unknown_life_are_refused() {
     let dir = tempfile::tempdir().unwrap();
-    let cluster = Cluster::open(dir.path()).await;
+    let cluster = TestScm::open(dir.path()).await;
     let foreign = registration(ClusterId(Uuid::from_u128(78)), 1, 10);
     assert_eq!(call_scm(&*cluster.scm, foreign).await.unwrap_err().status, Status::Invalid);
     assert!(cluster.heartbeat(1, 10, Vec::new()).await.register_again);
@@ -76,7 +78,7 @@ async fn foreign_cluster_and_unknown_life_are_refused() {
 #[tokio::test]
 async fn full_container_is_sealed_and_its_leases_end() {
     let dir = tempfile::tempdir().unwrap();
-    let cluster = Cluster::open(dir.path()).await;
+    let cluster = TestScm::open(dir.path()).await;
     cluster.register(1, 10).await;
     let lease = cluster.grant(Replication::One, 1, &[]).await.unwrap();
     let mut report = replica(lease.container);
@@ -113,10 +115,10 @@ async fn full_container_is_sealed_and_its_leases_end() {
 #[tokio::test]
 async fn containers_open_up_to_the_wanted_number_and_never_beyond_the_limit() {
     let dir = tempfile::tempdir().unwrap();
-    let clock = Arc::new(HandClock::default());
+    let clock = Arc::new(ManualClock::default());
     let mut narrow = config(dir.path());
     (narrow.open_containers, narrow.open_containers_max) = (2, 3);
-    let cluster = Cluster::open_with(narrow, clock).await;
+    let cluster = TestScm::open_with(narrow, clock).await;
     cluster.register(1, 10).await;
     let mut containers = Vec::new();
     for request in 1..=4 {
@@ -133,17 +135,18 @@ async fn containers_open_up_to_the_wanted_number_and_never_beyond_the_limit() {
     cluster.heartbeat(1, 10, vec![replica(ContainerId(1)), report]).await;
     assert_eq!(cluster.grant(Replication::One, 6, &[1, 2, 3]).await.unwrap().container.0, 4);
     let reply = cluster.heartbeat(1, 10, Vec::new()).await;
-    let told: Vec<_> =
+    let sent: Vec<_> =
         reply.commands.iter().map(|command| (command.container.0, &command.action)).collect();
-    assert_eq!(told, [(2, &DatanodeAction::Close)]);
+    assert_eq!(sent, [(2, &DatanodeAction::Close)]);
     cluster.scm.shutdown().await;
 }
 
 #[tokio::test]
 async fn failed_disks_and_unhealthy_or_sealed_replicas_take_no_writes() {
     let dir = tempfile::tempdir().unwrap();
-    let cluster = Cluster::open(dir.path()).await;
+    let cluster = TestScm::open(dir.path()).await;
     cluster.register(1, 10).await;
+
     for (request, is_sealed, is_unhealthy) in [(1, true, false), (2, false, true)] {
         let lease = cluster.grant(Replication::One, request, &[]).await.unwrap();
         let report = ReplicaReport { is_sealed, is_unhealthy, ..replica(lease.container) };
@@ -155,6 +158,7 @@ async fn failed_disks_and_unhealthy_or_sealed_replicas_take_no_writes() {
             call_scm(&*cluster.scm, SyncLeases { held, ended }).await.unwrap().end,
             [lease.id]
         );
+
         // A report about another generation of the replica says nothing about this one.
         let stray = ReplicaReport {
             generation: Generation(9),
@@ -165,6 +169,7 @@ async fn failed_disks_and_unhealthy_or_sealed_replicas_take_no_writes() {
         let again = cluster.grant(Replication::One, request + 20, &[]).await.unwrap();
         assert_eq!(again.container, other.container);
     }
+
     let mut broken = registration(CLUSTER, 1, 11);
     broken.disks[0].is_failed = true;
     call_scm(&*cluster.scm, broken).await.unwrap();
@@ -176,7 +181,7 @@ async fn failed_disks_and_unhealthy_or_sealed_replicas_take_no_writes() {
 #[tokio::test]
 async fn faults_one_after_the_other_leave_a_place_to_write_at_once() {
     let dir = tempfile::tempdir().unwrap();
-    let cluster = Cluster::of_three(dir.path()).await;
+    let cluster = TestScm::of_three(dir.path()).await;
     let wide = cluster.grant(Replication::Three, 1, &[]).await.unwrap();
     assert_eq!(cluster.ends(&[&wide]).await, []);
 
@@ -225,7 +230,8 @@ async fn faults_one_after_the_other_leave_a_place_to_write_at_once() {
 #[tokio::test]
 async fn narrow_containers_stay_for_a_while_when_many_are_opened() {
     let dir = tempfile::tempdir().unwrap();
-    let cluster = Cluster::of_three(dir.path()).await;
+    let cluster = TestScm::of_three(dir.path()).await;
+
     let mut opened = Vec::new();
     let mut last = None;
     for request in 1..=20 {
@@ -236,6 +242,7 @@ async fn narrow_containers_stay_for_a_while_when_many_are_opened() {
         opened.push(lease.container);
         last = Some(lease);
     }
+
     let last = last.unwrap();
     for (second, expected) in [(6, vec![]), (60, vec![last.id])] {
         cluster.clock.advance_ms(second * 1000);
@@ -251,7 +258,7 @@ async fn narrow_containers_stay_for_a_while_when_many_are_opened() {
 #[tokio::test]
 async fn full_datanodes_take_writes_only_if_nobody_else_can() {
     let dir = tempfile::tempdir().unwrap();
-    let cluster = Cluster::of_three(dir.path()).await;
+    let cluster = TestScm::of_three(dir.path()).await;
     let narrowed = cluster.grant(Replication::Three, 1, &[]).await.unwrap();
     assert_eq!(narrowed.pipeline.members.len(), 3);
 
@@ -284,7 +291,7 @@ async fn full_datanodes_take_writes_only_if_nobody_else_can() {
 #[tokio::test]
 async fn what_is_nearly_full_or_has_failed_others_takes_writes_rather_than_what_has_just_failed() {
     let dir = tempfile::tempdir().unwrap();
-    let cluster = Cluster::of_three(dir.path()).await;
+    let cluster = TestScm::of_three(dir.path()).await;
     let mut full = registration(CLUSTER, 1, 1);
     full.disks[0].available_bytes = 1000;
     call_scm(&*cluster.scm, full.clone()).await.unwrap();
@@ -325,7 +332,8 @@ async fn what_is_nearly_full_or_has_failed_others_takes_writes_rather_than_what_
 #[tokio::test]
 async fn a_writer_between_two_failures_gets_a_lease_that_lasts() {
     let dir = tempfile::tempdir().unwrap();
-    let cluster = Cluster::of_three(dir.path()).await;
+    let cluster = TestScm::of_three(dir.path()).await;
+
     let old = cluster.grant_around(1, 1).await;
     assert_eq!(members_of(&old), [2, 3]);
     cluster.clock.advance_ms(1000);
@@ -338,10 +346,12 @@ async fn a_writer_between_two_failures_gets_a_lease_that_lasts() {
         }
     };
     beat().await;
+
     // Another writer has failed at 3. Most writers can use 1 and 2, so leases with 3 end.
     cluster.complain(&wide, 3).await;
     beat().await;
     assert_eq!(cluster.ends(&[&old]).await, [old.id]);
+
     // A writer that failed at 1 has only 2 and 3 left, and keeps its lease on them.
     let lease = cluster.grant_around(3, 1).await;
     assert_eq!(members_of(&lease), [2, 3]);
@@ -356,7 +366,7 @@ async fn a_writer_between_two_failures_gets_a_lease_that_lasts() {
 #[tokio::test]
 async fn a_full_datanode_is_no_better_than_one_that_failed() {
     let dir = tempfile::tempdir().unwrap();
-    let cluster = Cluster::open(dir.path()).await;
+    let cluster = TestScm::open(dir.path()).await;
     let mut full = registration(CLUSTER, 1, 1);
     full.disks[0].available_bytes = 0;
     call_scm(&*cluster.scm, full).await.unwrap();
@@ -370,20 +380,23 @@ async fn a_full_datanode_is_no_better_than_one_that_failed() {
 #[tokio::test]
 async fn full_disks_are_told_as_such() {
     let dir = tempfile::tempdir().unwrap();
-    let cluster = Cluster::open(dir.path()).await;
+    let cluster = TestScm::open(dir.path()).await;
     let compare = async || {
         let request = SyncLeases { held: Vec::new(), ended: Vec::new() };
         call_scm(&*cluster.scm, request).await.unwrap().is_space_short
     };
+
     let mut node = registration(CLUSTER, 1, 1);
     call_scm(&*cluster.scm, node.clone()).await.unwrap();
     assert!(!compare().await);
     assert_eq!(call_scm(&*cluster.scm, GetScmOverview {}).await.unwrap().without_room, []);
+
     (node.incarnation, node.disks[0].available_bytes) = (2, 0);
     call_scm(&*cluster.scm, node).await.unwrap();
     assert!(compare().await);
     let without_room = call_scm(&*cluster.scm, GetScmOverview {}).await.unwrap().without_room;
     assert_eq!(without_room, [Replication::One], "of three more than space is missing");
+
     let refused = cluster.grant(Replication::One, 1, &[]).await.unwrap_err();
     assert_eq!(
         (refused.status, refused.message.as_str()),
@@ -395,14 +408,16 @@ async fn full_disks_are_told_as_such() {
 #[tokio::test]
 async fn leases_on_a_silent_datanode_end_though_the_third_was_complained_of() {
     let dir = tempfile::tempdir().unwrap();
-    let cluster = Cluster::of_three(dir.path()).await;
+    let cluster = TestScm::of_three(dir.path()).await;
     let lease = cluster.grant(Replication::Three, 1, &[]).await.unwrap();
     let other = cluster.grant(Replication::Three, 2, &[lease.container.0]).await.unwrap();
+
     cluster.complain(&other, 3).await;
     cluster.clock.advance_ms(5000);
     for number in [1, 3] {
         cluster.heartbeat(number, 1, vec![]).await;
     }
+
     assert_eq!(
         cluster.ends(&[&lease]).await,
         [lease.id],
@@ -415,7 +430,7 @@ async fn leases_on_a_silent_datanode_end_though_the_third_was_complained_of() {
 #[tokio::test]
 async fn beside_nearly_full_datanodes_one_container_serves_many_grants() {
     let dir = tempfile::tempdir().unwrap();
-    let cluster = Cluster::open(dir.path()).await;
+    let cluster = TestScm::open(dir.path()).await;
     for number in 1..=4 {
         let mut registration = registration(CLUSTER, number, 1);
         if number > 2 {
@@ -423,6 +438,7 @@ async fn beside_nearly_full_datanodes_one_container_serves_many_grants() {
         }
         call_scm(&*cluster.scm, registration).await.unwrap();
     }
+
     // This writer has failed at 1, and 2 alone is too few for a container. So the nearly full ones
     // are used too.
     let mut containers = Vec::new();
@@ -439,7 +455,7 @@ async fn beside_nearly_full_datanodes_one_container_serves_many_grants() {
 #[tokio::test]
 async fn deletions_reach_the_datanode_until_it_has_passed_them() {
     let dir = tempfile::tempdir().unwrap();
-    let cluster = Cluster::open(dir.path()).await;
+    let cluster = TestScm::open(dir.path()).await;
     cluster.register(1, 10).await;
     let lease = cluster.grant(Replication::One, 1, &[]).await.unwrap();
     let block = |local| BlockId { container: lease.container, local: LocalId(local) };
@@ -478,9 +494,10 @@ async fn deletions_reach_the_datanode_until_it_has_passed_them() {
 #[tokio::test]
 async fn dead_datanodes_containers_close_and_nothing_is_lost() {
     let dir = tempfile::tempdir().unwrap();
-    let cluster = Cluster::open(dir.path()).await;
+    let cluster = TestScm::open(dir.path()).await;
     cluster.register(1, 10).await;
     let lease = cluster.grant(Replication::One, 1, &[]).await.unwrap();
+
     cluster.clock.advance_ms(60_000);
     cluster.register(2, 20).await;
     let status = cluster.scm.status().unwrap();
@@ -495,13 +512,13 @@ async fn dead_datanodes_containers_close_and_nothing_is_lost() {
 #[tokio::test]
 async fn restart_keeps_grants_and_keys_and_asks_for_registration() {
     let dir = tempfile::tempdir().unwrap();
-    let cluster = Cluster::open(dir.path()).await;
+    let cluster = TestScm::open(dir.path()).await;
     let keys = cluster.register(1, 10).await.token_keys;
     let lease = cluster.grant(Replication::One, 1, &[]).await.unwrap();
     cluster.scm.shutdown().await;
     drop(cluster);
 
-    let cluster = Cluster::open(dir.path()).await;
+    let cluster = TestScm::open(dir.path()).await;
     assert!(cluster.heartbeat(1, 10, Vec::new()).await.register_again);
     assert_eq!(cluster.register(1, 11).await.token_keys, keys);
     let second = cluster.grant(Replication::One, 2, &[]).await.unwrap();
@@ -515,12 +532,13 @@ async fn keys_rotate_daily_and_datanodes_learn_them_before_om_signs() {
     let dir = tempfile::tempdir().unwrap();
     let mut quick = config(dir.path());
     quick.heartbeat_interval_ms = 5;
-    let clock = Arc::new(HandClock::default());
-    let cluster = Cluster::open_with(quick, clock).await;
+    let clock = Arc::new(ManualClock::default());
+    let cluster = TestScm::open_with(quick, clock).await;
     // Ready means that SCM leads. Its worker may not have made the first key yet.
     while cluster.register(1, 10).await.token_keys.is_empty() {
         tokio::task::yield_now().await;
     }
+
     cluster.clock.advance_ms(DAY_MS);
     // The worker notices by itself that a day has passed. Wait for its key.
     let keys = loop {
@@ -530,6 +548,7 @@ async fn keys_rotate_daily_and_datanodes_learn_them_before_om_signs() {
         }
         tokio::task::yield_now().await;
     };
+
     let sync = SyncLeases { held: Vec::new(), ended: Vec::new() };
     let signing = call_scm(&*cluster.scm, sync.clone()).await.unwrap().token_keys;
     assert_eq!(signing, keys[..1]);
@@ -541,16 +560,16 @@ async fn keys_rotate_daily_and_datanodes_learn_them_before_om_signs() {
 #[tokio::test]
 async fn keys_rotate_and_expire_after_a_start_with_the_clock_ahead() {
     let dir = tempfile::tempdir().unwrap();
-    let ahead = Arc::new(HandClock::default());
+    let ahead = Arc::new(ManualClock::default());
     ahead.advance_ms(3650 * DAY_MS);
-    let cluster = Cluster::open_with(config(dir.path()), ahead).await;
+    let cluster = TestScm::open_with(config(dir.path()), ahead).await;
     let first = cluster.register(1, 10).await.token_keys.remove(0);
     cluster.scm.shutdown().await;
     drop(cluster);
 
     let mut quick = config(dir.path());
     quick.heartbeat_interval_ms = 5;
-    let cluster = Cluster::open_with(quick, Arc::default()).await;
+    let cluster = TestScm::open_with(quick, Arc::default()).await;
     let expires_ms = first.expires_ms - 3650 * DAY_MS;
     let wait_for = async |expiries: &[u64]| {
         for _ in 0..10_000 {

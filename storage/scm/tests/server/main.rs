@@ -3,7 +3,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed expectation ends the test")]
 
+mod harness;
 mod leases;
 mod operators;
 mod replicas;
-mod rig;

@@ -8,12 +8,12 @@ use wire::block::Replication;
 use wire::clock::Clock;
 use wire::ids::{ContainerId, DatanodeId};
 use wire::operator::{
-    CloseContainer, ContainerHealth, DatanodeWish, GetGroup, GetRepair, GetScmOverview,
+    CloseContainer, ContainerHealth, DatanodeChange, GetGroup, GetRepair, GetScmOverview,
     ListContainers, ListDatanodes, ListPipelines, SetDatanode,
 };
 use wire::status::Status;
 
-use crate::rig::{CLUSTER, Cluster, Fleet, config, registration};
+use crate::harness::{CLUSTER, TestFleet, TestScm, config, registration};
 
 /// Runs a future, and counts how often it is polled. Other tasks have their turn in between.
 async fn turns<T>(work: impl Future<Output = T>) -> (T, usize) {
@@ -31,9 +31,9 @@ async fn looks_at_all_containers_let_others_have_their_turn() {
     const CONTAINERS: usize = 40;
     let dir = tempfile::tempdir().unwrap();
     let mut small = config(dir.path());
-    (small.look_step, small.open_containers, small.open_containers_max) =
+    (small.scan_batch_size, small.open_containers, small.open_containers_max) =
         (1, CONTAINERS, CONTAINERS);
-    let cluster = Cluster::open_with(small, Arc::default()).await;
+    let cluster = TestScm::open_with(small, Arc::default()).await;
     cluster.register(1, 1).await;
     for request in 1..=CONTAINERS as u64 {
         cluster.grant(Replication::One, request, &[]).await.unwrap();
@@ -48,7 +48,7 @@ async fn looks_at_all_containers_let_others_have_their_turn() {
     };
     let none = ListContainers { health: Some(ContainerHealth::Missing), ..all.clone() };
     let datanode = DatanodeId(Uuid::from_u128(1));
-    let wish = SetDatanode { datanode, wish: DatanodeWish::Decommission, force: false };
+    let decommission = SetDatanode { datanode, wish: DatanodeChange::Decommission, force: false };
 
     let (listed, listing) = turns(call_scm(scm, ListDatanodes {})).await;
     assert_eq!(listed.unwrap()[0].containers, CONTAINERS as u64);
@@ -60,11 +60,11 @@ async fn looks_at_all_containers_let_others_have_their_turn() {
     assert_eq!(missing.unwrap(), []);
     let (overview, viewing) = turns(call_scm(scm, GetScmOverview {})).await;
     assert_eq!(overview.unwrap().open, CONTAINERS as u64);
-    let (refused, wishing) = turns(call_scm(scm, wish)).await;
+    let (refused, decommissioning) = turns(call_scm(scm, decommission)).await;
     assert!(
         refused.unwrap_err().message.starts_with("40 containers (1, 2, 3, 4, 5, ...) would stay")
     );
-    for count in [listing, repairing, finding, missed, viewing, wishing] {
+    for count in [listing, repairing, finding, missed, viewing, decommissioning] {
         assert!(count >= CONTAINERS, "{count}");
     }
     cluster.scm.shutdown().await;
@@ -73,7 +73,7 @@ async fn looks_at_all_containers_let_others_have_their_turn() {
 #[tokio::test(start_paused = true)]
 async fn second_process_with_one_id_and_wrong_clocks_are_refused() {
     let dir = tempfile::tempdir().unwrap();
-    let cluster = Cluster::open(dir.path()).await;
+    let cluster = TestScm::open(dir.path()).await;
     let at = |port: u16, incarnation| {
         let mut registration = registration(CLUSTER, 1, incarnation);
         registration.datanode.address =
@@ -104,19 +104,22 @@ async fn second_process_with_one_id_and_wrong_clocks_are_refused() {
 #[tokio::test(start_paused = true)]
 async fn operators_see_what_there_is() {
     let dir = tempfile::tempdir().unwrap();
-    let fleet = Fleet::open(dir.path(), 1).await;
+    let fleet = TestFleet::open(dir.path(), 1).await;
     let scm = fleet.cluster.scm.clone();
     let group = call_scm(&*scm, GetGroup {}).await.unwrap();
     assert_eq!((&*group.group, group.leader), ("scm", Some(1)));
+
     let overview = call_scm(&*scm, GetScmOverview {}).await.unwrap();
     assert_eq!(
         overview.awaiting,
         ["replication THREE awaits 2 more datanodes (1 of 3 can be written)"]
     );
+
     let lease = fleet.cluster.grant(Replication::One, 1, &[]).await.unwrap();
     let pipelines = call_scm(&*scm, ListPipelines {}).await.unwrap();
     assert_eq!(pipelines.len(), 1);
     assert_eq!(pipelines[0].containers, [lease.container]);
+
     let list = ListContainers {
         after: ContainerId(0),
         max: 10,
@@ -127,6 +130,7 @@ async fn operators_see_what_there_is() {
     assert_eq!(call_scm(&*scm, list.clone()).await.unwrap().len(), 1);
     let missing = ListContainers { health: Some(ContainerHealth::Missing), ..list };
     assert_eq!(call_scm(&*scm, missing).await.unwrap(), []);
+
     let refused = call_scm(&*scm, CloseContainer { container: ContainerId(9) }).await.unwrap_err();
     assert_eq!(refused.status, Status::NotFound);
     scm.shutdown().await;

@@ -7,25 +7,25 @@ use wire::block::Replication;
 use wire::clock::Clock;
 use wire::ids::{BlockId, ContainerId, DatanodeId, Generation, LocalId};
 use wire::operator::{
-    CloseContainer, ContainerDetails, ContainerHealth, DatanodeWish, GetRepair, GetScmOverview,
+    CloseContainer, ContainerDetails, ContainerHealth, DatanodeChange, GetRepair, GetScmOverview,
     ListContainers, ListDatanodes, ListUnreadableBlocks, LivenessInfo, OperationalInfo,
     RaiseReplication, SetDatanode,
 };
 use wire::scm::{
-    CheckBlocks, ContainerState, DatanodeAction, DegradeContainer, Degraded, GENERATION_UNKNOWN,
-    ListRetirable, LogDeletions, RegisterDatanode, ReplicaCondition, ReplicaReport,
-    RetireContainer, SyncLeases,
+    CheckBlocks, ContainerState, DatanodeAction, DegradeContainer, DegradeDecision,
+    GENERATION_UNKNOWN, ListRetirable, LogDeletions, RegisterDatanode, ReplicaCondition,
+    ReplicaReport, RetireContainer, SyncLeases,
 };
 use wire::status::Status;
 
-use crate::rig::{
-    CLUSTER, Cluster, Fleet, fleet_config, is_whole_on, registration, replica, valid_on,
+use crate::harness::{
+    CLUSTER, TestFleet, TestScm, fleet_config, is_whole_on, registration, replica, valid_on,
 };
 
 #[tokio::test(start_paused = true)]
 async fn dead_node_is_replaced_after_the_delay_and_its_return_drops_the_excess() {
     let dir = tempfile::tempdir().unwrap();
-    let mut fleet = Fleet::open(dir.path(), 4).await;
+    let mut fleet = TestFleet::open(dir.path(), 4).await;
     let (container, members) = fleet.closed(1).await;
     let (dead, spare) = (members[0], (1..=4).find(|number| !members.contains(number)).unwrap());
     fleet.silent = vec![dead];
@@ -58,7 +58,7 @@ async fn dead_node_is_replaced_after_the_delay_and_its_return_drops_the_excess()
 #[tokio::test(start_paused = true)]
 async fn degraded_container_comes_back_to_three_on_the_same_nodes() {
     let dir = tempfile::tempdir().unwrap();
-    let mut fleet = Fleet::open(dir.path(), 3).await;
+    let mut fleet = TestFleet::open(dir.path(), 3).await;
     let lease = fleet.cluster.grant(Replication::Three, 1, &[]).await.unwrap();
     let container = lease.container;
     for number in 1..=3 {
@@ -73,21 +73,24 @@ async fn degraded_container_comes_back_to_three_on_the_same_nodes() {
         acknowledged: ids(acknowledged),
         failed: ids(&[3]),
     };
+
     let scm = fleet.cluster.scm.clone();
     for (generation, acknowledged, expected) in [
-        (2, &[1, 2][..], Degraded::Refused),
-        (1, &[1], Degraded::Refused),
-        (1, &[1, 2], Degraded::Accepted),
-        (1, &[1, 2], Degraded::Accepted),
-        (1, &[1, 3], Degraded::Refused),
+        (2, &[1, 2][..], DegradeDecision::Refused),
+        (1, &[1], DegradeDecision::Refused),
+        (1, &[1, 2], DegradeDecision::Accepted),
+        (1, &[1, 2], DegradeDecision::Accepted),
+        (1, &[1, 3], DegradeDecision::Refused),
     ] {
         assert_eq!(call_scm(&*scm, degrade(generation, acknowledged)).await.unwrap(), expected);
     }
+
     // Writers can go on at once, without the datanode that failed.
     let next = fleet.cluster.grant(Replication::Three, 2, &[]).await.unwrap();
     let members: Vec<u128> =
         next.pipeline.members.iter().map(|member| member.id.0.as_u128()).collect();
     assert_eq!(members, [1, 2]);
+
     fleet.until(container, |details| is_whole_on(details, &[1, 2, 3])).await;
     let details = fleet.details(container).await;
     let copied = details.replicas.iter().find(|replica| replica.datanode.0.as_u128() == 3).unwrap();
@@ -102,8 +105,9 @@ async fn degraded_container_comes_back_to_three_on_the_same_nodes() {
 #[tokio::test(start_paused = true)]
 async fn lost_and_damaged_replicas_are_replaced_at_once() {
     let dir = tempfile::tempdir().unwrap();
-    let mut fleet = Fleet::open(dir.path(), 3).await;
+    let mut fleet = TestFleet::open(dir.path(), 3).await;
     let (container, _) = fleet.closed(1).await;
+
     fleet.held.get_mut(&(2, container.0)).unwrap().condition = ReplicaCondition::Lost;
     fleet
         .until(container, |details| {
@@ -111,6 +115,7 @@ async fn lost_and_damaged_replicas_are_replaced_at_once() {
                 && details.replicas.iter().any(|replica| replica.generation == Generation(2))
         })
         .await;
+
     // Only its own node can take a new replica, so the damaged one is invalidated and copied anew.
     fleet.held.get_mut(&(3, container.0)).unwrap().is_unhealthy = true;
     fleet
@@ -118,6 +123,7 @@ async fn lost_and_damaged_replicas_are_replaced_at_once() {
             details.health == [ContainerHealth::Unhealthy] || !is_whole_on(details, &[1, 2, 3])
         })
         .await;
+
     fleet.held.get_mut(&(3, container.0)).unwrap().is_unhealthy = false;
     fleet
         .until(container, |details| {
@@ -130,11 +136,12 @@ async fn lost_and_damaged_replicas_are_replaced_at_once() {
 #[tokio::test(start_paused = true)]
 async fn a_replica_whose_deletion_number_was_lost_is_kept_and_told_the_next_deletion() {
     let dir = tempfile::tempdir().unwrap();
-    let mut fleet = Fleet::open(dir.path(), 3).await;
+    let mut fleet = TestFleet::open(dir.path(), 3).await;
     let (container, _) = fleet.closed(1).await;
     let has_done = |details: &ContainerDetails, transaction| {
         details.replicas.iter().all(|replica| replica.deletion_done == transaction)
     };
+
     for batch in 1..=2 {
         let blocks = vec![BlockId { container, local: LocalId(batch) }];
         call_scm(&*fleet.cluster.scm, LogDeletions { batch, blocks }).await.unwrap();
@@ -158,7 +165,7 @@ async fn a_replica_whose_deletion_number_was_lost_is_kept_and_told_the_next_dele
 #[tokio::test(start_paused = true)]
 async fn container_of_one_rack_is_spread_once_another_rack_can_take_it() {
     let dir = tempfile::tempdir().unwrap();
-    let mut fleet = Fleet::open(dir.path(), 3).await;
+    let mut fleet = TestFleet::open(dir.path(), 3).await;
     let in_rack = |number, rack: &str| RegisterDatanode {
         rack: rack.to_owned(),
         ..registration(CLUSTER, number, 1)
@@ -210,15 +217,15 @@ async fn container_of_one_rack_is_spread_once_another_rack_can_take_it() {
 #[tokio::test(start_paused = true)]
 async fn decommissioned_node_is_emptied_then_forgotten() {
     let dir = tempfile::tempdir().unwrap();
-    let mut fleet = Fleet::open(dir.path(), 4).await;
+    let mut fleet = TestFleet::open(dir.path(), 4).await;
     let (container, members) = fleet.closed(1).await;
     let leaving = members[0];
-    let refused = fleet.wish(leaving, DatanodeWish::Forget, false).await.unwrap_err();
+    let refused = fleet.set_datanode(leaving, DatanodeChange::Forget, false).await.unwrap_err();
     assert_eq!(refused.status, Status::Invalid);
     assert!(refused.message.contains("neither dead nor decommissioned"), "{refused}");
     assert_eq!(fleet.info(leaving).await.containers_needing_it, 1);
 
-    fleet.wish(leaving, DatanodeWish::Decommission, false).await.unwrap();
+    fleet.set_datanode(leaving, DatanodeChange::Decommission, false).await.unwrap();
     let others: Vec<u128> = (1..=4).filter(|number| *number != leaving).collect();
     fleet
         .until(container, |details| others.iter().all(|other| valid_on(details).contains(other)))
@@ -237,10 +244,11 @@ async fn decommissioned_node_is_emptied_then_forgotten() {
     );
 
     // Without another datanode, too few would be left.
-    let refused = fleet.wish(others[0], DatanodeWish::Decommission, false).await.unwrap_err();
+    let refused =
+        fleet.set_datanode(others[0], DatanodeChange::Decommission, false).await.unwrap_err();
     assert!(refused.message.starts_with("1 container (1) would stay below"), "{refused}");
     for force in [false, true] {
-        let refused = fleet.wish(leaving, DatanodeWish::Forget, force).await.unwrap_err();
+        let refused = fleet.set_datanode(leaving, DatanodeChange::Forget, force).await.unwrap_err();
         assert_eq!(refused.status, Status::Invalid);
         assert!(refused.message.contains("switch it off first"), "{refused}");
     }
@@ -250,7 +258,7 @@ async fn decommissioned_node_is_emptied_then_forgotten() {
     let scm = fleet.cluster.scm.clone();
     let datanode = DatanodeId(Uuid::from_u128(leaving));
     let forgetting =
-        call_scm(&*scm, SetDatanode { datanode, wish: DatanodeWish::Forget, force: false });
+        call_scm(&*scm, SetDatanode { datanode, wish: DatanodeChange::Forget, force: false });
     let silence = async {
         for _ in 0..5 {
             tokio::time::sleep(std::time::Duration::from_secs(1)).await;
@@ -266,18 +274,21 @@ async fn decommissioned_node_is_emptied_then_forgotten() {
 #[tokio::test(start_paused = true)]
 async fn of_two_decommissioned_at_once_one_is_refused() {
     let dir = tempfile::tempdir().unwrap();
-    let mut fleet = Fleet::open(dir.path(), 4).await;
+    let mut fleet = TestFleet::open(dir.path(), 4).await;
     let (_, members) = fleet.closed(1).await;
-    for wish in [DatanodeWish::Decommission, DatanodeWish::Maintenance { until_ms: None }] {
-        let first = fleet.wish(members[0], DatanodeWish::Decommission, false);
-        let (first, second) = tokio::join!(first, fleet.wish(members[1], wish, false));
+
+    for change in [DatanodeChange::Decommission, DatanodeChange::Maintenance { until_ms: None }] {
+        let first = fleet.set_datanode(members[0], DatanodeChange::Decommission, false);
+        let (first, second) = tokio::join!(first, fleet.set_datanode(members[1], change, false));
         let granted = [first.is_ok(), second.is_ok()];
-        match wish {
-            DatanodeWish::Decommission => assert_eq!(granted, [true, false], "three must be left"),
+        match change {
+            DatanodeChange::Decommission => {
+                assert_eq!(granted, [true, false], "three must be left")
+            }
             _ => assert_eq!(granted, [true, true], "two are enough while one is away"),
         }
         for number in &members {
-            fleet.wish(*number, DatanodeWish::Recommission, false).await.unwrap();
+            fleet.set_datanode(*number, DatanodeChange::Recommission, false).await.unwrap();
         }
     }
     fleet.cluster.scm.shutdown().await;
@@ -286,7 +297,7 @@ async fn of_two_decommissioned_at_once_one_is_refused() {
 #[tokio::test(start_paused = true)]
 async fn what_a_forced_forget_gave_up_is_missing_until_its_keys_are_deleted() {
     let dir = tempfile::tempdir().unwrap();
-    let mut fleet = Fleet::open(dir.path(), 1).await;
+    let mut fleet = TestFleet::open(dir.path(), 1).await;
     let scm = fleet.cluster.scm.clone();
     // One container is closed and one is open. Both are on the only datanode.
     let (closed, open) = (ContainerId(1), ContainerId(2));
@@ -311,14 +322,14 @@ async fn what_a_forced_forget_gave_up_is_missing_until_its_keys_are_deleted() {
     }
     (fleet.count, fleet.silent) = (3, vec![1]);
     fleet.until(open, |details| details.state == ContainerState::Closing).await;
-    let refused = fleet.wish(1, DatanodeWish::Forget, false).await.unwrap_err();
+    let refused = fleet.set_datanode(1, DatanodeChange::Forget, false).await.unwrap_err();
     assert!(refused.message.starts_with("2 containers (1, 2) have no other replica"), "{refused}");
     let after = ContainerId(0);
     assert_eq!(call_scm(&*scm, ListRetirable { after, max: 10 }).await.unwrap(), []);
 
-    fleet.wish(1, DatanodeWish::Forget, true).await.unwrap();
+    fleet.set_datanode(1, DatanodeChange::Forget, true).await.unwrap();
     assert_eq!(
-        fleet.wish(1, DatanodeWish::Forget, true).await.unwrap_err().status,
+        fleet.set_datanode(1, DatanodeChange::Forget, true).await.unwrap_err().status,
         Status::NotFound
     );
     scm.shutdown().await;
@@ -326,7 +337,7 @@ async fn what_a_forced_forget_gave_up_is_missing_until_its_keys_are_deleted() {
     drop(std::mem::take(&mut fleet.held));
 
     // A new leader, which has not seen the datanode's silence, reports both as missing too.
-    fleet.cluster = Cluster::open_with(fleet_config(dir.path()), fleet.cluster.clock.clone()).await;
+    fleet.cluster = TestScm::open_with(fleet_config(dir.path()), fleet.cluster.clock.clone()).await;
     let scm = fleet.cluster.scm.clone();
     fleet.beat().await;
     assert_eq!(call_scm(&*scm, GetRepair {}).await.unwrap().missing, 2);
@@ -364,10 +375,10 @@ async fn what_a_forced_forget_gave_up_is_missing_until_its_keys_are_deleted() {
 #[tokio::test(start_paused = true)]
 async fn maintenance_waits_for_safety_and_ends_by_itself() {
     let dir = tempfile::tempdir().unwrap();
-    let mut fleet = Fleet::open(dir.path(), 3).await;
+    let mut fleet = TestFleet::open(dir.path(), 3).await;
     let (container, _) = fleet.closed(1).await;
     let until_ms = Some(fleet.cluster.clock.now_ms() + 3_000_000);
-    fleet.wish(1, DatanodeWish::Maintenance { until_ms }, false).await.unwrap();
+    fleet.set_datanode(1, DatanodeChange::Maintenance { until_ms }, false).await.unwrap();
     for _ in 0..2000 {
         if fleet.info(1).await.operational == OperationalInfo::Maintenance {
             break;
@@ -383,8 +394,10 @@ async fn maintenance_waits_for_safety_and_ends_by_itself() {
     assert_eq!(details.health, [ContainerHealth::Healthy], "two elsewhere are enough for a while");
     assert!(is_whole_on(&details, &[1, 2, 3]));
     assert_eq!(fleet.info(1).await.liveness, LivenessInfo::Dead);
-    let refused =
-        fleet.wish(2, DatanodeWish::Maintenance { until_ms: None }, false).await.unwrap_err();
+    let refused = fleet
+        .set_datanode(2, DatanodeChange::Maintenance { until_ms: None }, false)
+        .await
+        .unwrap_err();
     assert!(refused.message.contains("1 other datanodes are in service"), "{refused}");
 
     fleet.cluster.clock.advance_ms(3_000_000);
@@ -402,10 +415,11 @@ async fn maintenance_waits_for_safety_and_ends_by_itself() {
 #[tokio::test(start_paused = true)]
 async fn containers_of_one_are_raised_to_three() {
     let dir = tempfile::tempdir().unwrap();
-    let mut fleet = Fleet::open(dir.path(), 3).await;
+    let mut fleet = TestFleet::open(dir.path(), 3).await;
     let lease = fleet.cluster.grant(Replication::One, 1, &[]).await.unwrap();
     let member = lease.pipeline.members[0].id.0.as_u128();
     fleet.held.insert((member, lease.container.0), replica(lease.container));
+
     let scm = fleet.cluster.scm.clone();
     let after = ContainerId(0);
     assert_eq!(call_scm(&*scm, RaiseReplication { after, max: 10 }).await.unwrap().containers, 1);
@@ -417,7 +431,7 @@ async fn containers_of_one_are_raised_to_three() {
 #[tokio::test(start_paused = true)]
 async fn retired_container_is_dropped_everywhere() {
     let dir = tempfile::tempdir().unwrap();
-    let mut fleet = Fleet::open(dir.path(), 3).await;
+    let mut fleet = TestFleet::open(dir.path(), 3).await;
     let (container, _) = fleet.closed(1).await;
     let scm = fleet.cluster.scm.clone();
     let after = ContainerId(0);
@@ -451,7 +465,7 @@ async fn retired_container_is_dropped_everywhere() {
 #[tokio::test]
 async fn a_file_that_cannot_be_read_is_dropped_only_when_its_container_is_gone() {
     let dir = tempfile::tempdir().unwrap();
-    let cluster = Cluster::open(dir.path()).await;
+    let cluster = TestScm::open(dir.path()).await;
     cluster.register(1, 1).await;
     let lease = cluster.grant(Replication::One, 1, &[]).await.unwrap();
     let unreadable = ReplicaReport {
@@ -459,6 +473,7 @@ async fn a_file_that_cannot_be_read_is_dropped_only_when_its_container_is_gone()
         condition: ReplicaCondition::Lost,
         ..replica(lease.container)
     };
+
     let mut drops = Vec::new();
     for _ in 0..3 {
         cluster.clock.advance_ms(6000);
@@ -470,6 +485,7 @@ async fn a_file_that_cannot_be_read_is_dropped_only_when_its_container_is_gone()
                 .filter(|command| command.action == DatanodeAction::DeleteReplica),
         );
     }
+
     assert_eq!(drops, [], "it may be the last, and readable after the next start");
     cluster.scm.shutdown().await;
 }
@@ -477,7 +493,7 @@ async fn a_file_that_cannot_be_read_is_dropped_only_when_its_container_is_gone()
 #[tokio::test(start_paused = true)]
 async fn blocks_are_unreadable_if_no_replica_within_reach_has_them() {
     let dir = tempfile::tempdir().unwrap();
-    let cluster = Cluster::of_three(dir.path()).await;
+    let cluster = TestScm::of_three(dir.path()).await;
     let scm = cluster.scm.clone();
     let container = cluster.grant(Replication::Three, 1, &[]).await.unwrap().container;
     let unreadable = async || {
@@ -506,13 +522,13 @@ async fn blocks_are_unreadable_if_no_replica_within_reach_has_them() {
     call_scm(&*scm, check(container)).await.unwrap();
     call_scm(&*scm, check(ContainerId(77))).await.unwrap();
     assert_eq!(unreadable().await, [(container.0, 7), (77, 1), (77, 2)]);
-    let told = async |number| {
+    let sent = async |number| {
         let commands = cluster.heartbeat(number, 1, Vec::new()).await.commands;
         let checks =
-            commands.iter().filter(|told| matches!(told.action, DatanodeAction::CheckBlocks(_)));
+            commands.iter().filter(|sent| matches!(sent.action, DatanodeAction::CheckBlocks(_)));
         checks.count()
     };
-    assert_eq!((told(1).await, told(1).await, told(2).await, told(3).await), (1, 0, 1, 1));
+    assert_eq!((sent(1).await, sent(1).await, sent(2).await, sent(3).await), (1, 0, 1, 1));
     let nothing = CheckBlocks { live: Vec::new(), ..check(ContainerId(77)) };
     call_scm(&*scm, nothing).await.unwrap();
     assert_eq!(unreadable().await, [(container.0, 7)]);
@@ -522,7 +538,7 @@ async fn blocks_are_unreadable_if_no_replica_within_reach_has_them() {
 #[tokio::test(start_paused = true)]
 async fn a_dead_node_with_the_last_copy_of_a_block_keeps_it_even_if_it_is_forgotten() {
     let dir = tempfile::tempdir().unwrap();
-    let mut fleet = Fleet::open(dir.path(), 4).await;
+    let mut fleet = TestFleet::open(dir.path(), 4).await;
     let (container, members) = fleet.closed(1).await;
     let dead = members[0];
     fleet.silent = vec![dead];
@@ -536,9 +552,9 @@ async fn a_dead_node_with_the_last_copy_of_a_block_keeps_it_even_if_it_is_forgot
     }
     assert!(valid_on(&fleet.details(container).await).contains(&dead));
 
-    let refused = fleet.wish(dead, DatanodeWish::Forget, false).await.unwrap_err();
+    let refused = fleet.set_datanode(dead, DatanodeChange::Forget, false).await.unwrap_err();
     assert!(refused.message.contains("keys would be lost"), "{refused}");
-    fleet.wish(dead, DatanodeWish::Forget, true).await.unwrap();
+    fleet.set_datanode(dead, DatanodeChange::Forget, true).await.unwrap();
     fleet.silent.clear();
     fleet.until(container, |details| valid_on(details).contains(&dead)).await;
     assert_eq!(fleet.held[&(dead, container.0)].generation, Generation(1));
@@ -548,7 +564,7 @@ async fn a_dead_node_with_the_last_copy_of_a_block_keeps_it_even_if_it_is_forgot
 #[tokio::test(start_paused = true)]
 async fn no_copy_replaces_the_last_copy_of_a_block_on_a_disk_that_is_out_of_service() {
     let dir = tempfile::tempdir().unwrap();
-    let mut fleet = Fleet::open(dir.path(), 3).await;
+    let mut fleet = TestFleet::open(dir.path(), 3).await;
     let (container, _) = fleet.closed(1).await;
     let away = (1, container.0);
     fleet.with_failed_disk = vec![1];

@@ -13,8 +13,8 @@ use wire::scm::ContainerState;
 
 use super::{
     add_token_key, begin_copy, close, datanode, decommission, degrade, delete, delete_replicas,
-    end_copy, forget_datanode, forget_replicas, give_back, grant, invalidate, life,
-    make_up_for_loss, pass, raise, register, retire, seal, set_datanode,
+    end_copy, forget_datanode, forget_replicas, give_back, grant, invalidate, make_up_for_loss,
+    pass, raise, register, replica_key, retire, seal, set_datanode,
 };
 use crate::command::{Command, KeepReplica, ReinstateReplica};
 use crate::schema::{
@@ -41,6 +41,7 @@ fn check<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(name: &s
         println!("SAMPLE {name} {digits}");
         return;
     }
+
     let is_changed = SAMPLES_V2.lines().any(|line| line.split(' ').next() == Some(name));
     assert_eq!(
         message_pack::decode::<T>(&sample(SAMPLES_V1, name)).unwrap(),
@@ -59,6 +60,7 @@ fn check_v2<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(name:
         println!("SAMPLE2 {name} {digits}");
         return;
     }
+
     let is_changed = SAMPLES_V3.lines().any(|line| line.split(' ').next() == Some(name));
     assert_eq!(
         message_pack::decode::<T>(&sample(SAMPLES_V2, name)).unwrap(),
@@ -72,7 +74,7 @@ fn check_v2<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(name:
 
 #[test]
 fn commands_of_the_third_version_decode() {
-    let (container, replica) = (ContainerId(4), life(3, 2));
+    let (container, replica) = (ContainerId(4), replica_key(3, 2));
     let commands = [
         ("set_datanode", decommission(3, 4)),
         ("make_up_for_loss", make_up_for_loss(&[(4, &[3])], 9, 5)),
@@ -87,6 +89,7 @@ fn commands_of_the_third_version_decode() {
         ),
         ("set_clock_back", Command::SetClockBack(5)),
     ];
+
     for (name, command) in commands {
         let bytes = encode(&command);
         if std::env::var_os("PRINT_SAMPLES").is_some() {
@@ -127,6 +130,7 @@ fn commands_of_the_second_version_decode() {
         ),
         ("forget_datanode", forget_datanode(3, &[4], true)),
     ];
+
     for (name, command) in commands {
         check_v2(name, &command);
     }
@@ -139,7 +143,7 @@ fn rows_of_the_second_version_decode() {
         generation: Generation(2),
         index: 0,
         state: ReplicaState::Copying,
-        source: Some(life(1, 1)),
+        source: Some(replica_key(1, 1)),
     };
     let container = ContainerRow {
         state: ContainerState::Closed,
@@ -156,6 +160,7 @@ fn rows_of_the_second_version_decode() {
     };
     check_v2("container", &container);
     check_v2("tended", &());
+
     let datanode = DatanodeRow {
         address: None,
         incarnation: 5,
@@ -210,6 +215,7 @@ fn rows_of_the_first_version_decode() {
     };
     check("container", &container);
     check("active", &());
+
     let disks = vec![DiskRow { path: "disk0".to_owned(), capacity_bytes: 1 << 40 }];
     let address = Some(std::net::SocketAddr::from(([127, 0, 0, 1], 7000)).into());
     let operational = OperationalState::InService;
@@ -224,6 +230,7 @@ fn rows_of_the_first_version_decode() {
         maintenance_until_ms: None,
     };
     check("datanode", &datanode_row);
+
     check(
         "pipeline",
         &PipelineRow { replication: Replication::Three, members: vec![datanode(1), datanode(2)] },

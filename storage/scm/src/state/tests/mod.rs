@@ -16,11 +16,11 @@ use crate::command::{self, Command};
 use crate::schema::{self, TABLES};
 
 /// A state machine without Raft.
-struct Core {
+struct TestScmState {
     store: MemoryStore,
 }
 
-impl Core {
+impl TestScmState {
     fn new() -> Self {
         Self { store: MemoryStore::new(TABLES) }
     }
@@ -125,12 +125,12 @@ fn add_token_key(after: u32, now_ms: u64) -> Command {
     Command::AddTokenKey(command::AddTokenKey { secret: [7; 32], expires_ms, after, now_ms })
 }
 
-fn life(number: u64, generation: u64) -> (DatanodeId, Generation) {
+fn replica_key(number: u64, generation: u64) -> (DatanodeId, Generation) {
     (datanode(number), Generation(generation))
 }
 
-fn lives(members: &[(u64, u64)]) -> Vec<(DatanodeId, Generation)> {
-    members.iter().map(|(number, generation)| life(*number, *generation)).collect()
+fn replica_keys(members: &[(u64, u64)]) -> Vec<(DatanodeId, Generation)> {
+    members.iter().map(|(number, generation)| replica_key(*number, *generation)).collect()
 }
 
 fn degrade(container: u64, generation: u64, acknowledged: &[u64], now_ms: u64) -> Command {
@@ -147,28 +147,28 @@ fn retire(container: u64) -> Command {
 }
 
 fn invalidate(container: u64, replicas: &[(u64, u64)], now_ms: u64) -> Command {
-    let (container, replicas) = (ContainerId(container), lives(replicas));
+    let (container, replicas) = (ContainerId(container), replica_keys(replicas));
     Command::InvalidateReplicas(command::InvalidateReplicas { container, replicas, now_ms })
 }
 
 fn begin_copy(container: u64, source: (u64, u64), target: u64) -> Command {
-    let (container, source) = (ContainerId(container), life(source.0, source.1));
+    let (container, source) = (ContainerId(container), replica_key(source.0, source.1));
     Command::BeginCopy(command::BeginCopy { container, source, target: datanode(target) })
 }
 
 fn end_copy(container: u64, target: (u64, u64), deletion_done: u64) -> Command {
-    let (datanode, generation) = life(target.0, target.1);
+    let (datanode, generation) = replica_key(target.0, target.1);
     let container = ContainerId(container);
     Command::EndCopy(command::EndCopy { container, datanode, generation, deletion_done })
 }
 
 fn delete_replicas(container: u64, replicas: &[(u64, u64)]) -> Command {
-    let (container, replicas) = (ContainerId(container), lives(replicas));
+    let (container, replicas) = (ContainerId(container), replica_keys(replicas));
     Command::DeleteReplicas(command::DeleteReplicas { container, replicas })
 }
 
 fn forget_replicas(container: u64, replicas: &[(u64, u64)]) -> Command {
-    let (container, replicas) = (ContainerId(container), lives(replicas));
+    let (container, replicas) = (ContainerId(container), replica_keys(replicas));
     Command::ForgetReplicas(command::ForgetReplicas { container, replicas })
 }
 
@@ -230,9 +230,10 @@ fn make_up_for_loss(known: &[(u64, &[u64])], last_number: u64, now_ms: u64) -> C
 /// The lost end of the log had containers 2 and up, and leases of container 1.
 #[test]
 fn no_id_is_granted_again_after_a_loss() {
-    let mut core = Core::new();
+    let mut core = TestScmState::new();
     core.apply(&register(1));
     let Reply::Lease(first) = core.apply(&grant(1, None, &[1], 5)) else { panic!("refused") };
+
     core.apply_twice(&make_up_for_loss(&[(1, &[1]), (2, &[1])], 100, 6));
     for id in [1, 2] {
         let row = core.container(id);
@@ -242,6 +243,7 @@ fn no_id_is_granted_again_after_a_loss() {
             "container {id}"
         );
     }
+
     // This names container 1, which would have granted ids that were lent already.
     let Reply::Lease(next) = core.apply(&grant(2, Some(1), &[1], 7)) else { panic!("refused") };
     assert!(next.container.0 > 100 && next.id.0 > 100, "{next:?} after {first:?}");

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 use wire::scm::ContainerState;
 
-use super::{Core, Reply, close, delete, give_back, grant, pass, register, seal};
+use super::{Reply, TestScmState, close, delete, give_back, grant, pass, register, seal};
 use crate::command::Command;
 
 fn commands() -> impl Strategy<Value = Command> {
@@ -38,21 +38,23 @@ proptest! {
 
     #[test]
     fn ids_and_numbers_never_return(commands in prop::collection::vec(commands(), 1..60)) {
-        let mut core = Core::new();
+        let mut core = TestScmState::new();
         for node in 1..=3 {
             core.apply(&register(node));
         }
+
         let mut granted: BTreeMap<u64, BTreeSet<(u64, u64, u64)>> = BTreeMap::new();
         let mut states: BTreeMap<u64, (u8, u64, u64)> = BTreeMap::new();
         for command in &commands {
             if let Reply::Lease(lease) = core.apply_twice(command) {
-                granted.entry(lease.container.0).or_default().insert((lease.first.0, lease.count, lease.id.0));
+                let range = (lease.first.0, lease.count, lease.id.0);
+                granted.entry(lease.container.0).or_default().insert(range);
             }
+
             let view = core.store.view();
             for id in 1..=9 {
-                let Some(row) = crate::schema::container(&view, wire::ids::ContainerId(id)).unwrap() else {
-                    continue;
-                };
+                let row = crate::schema::container(&view, wire::ids::ContainerId(id)).unwrap();
+                let Some(row) = row else { continue };
                 let rank = match row.state {
                     ContainerState::Open => 0,
                     ContainerState::Closing => 1,
@@ -61,23 +63,35 @@ proptest! {
                 };
                 let now = (rank, row.next_local.0, row.last_deletion);
                 let before = states.insert(id, now).unwrap_or((0, 0, 0));
-                prop_assert!(before.0 <= now.0 && before.1 <= now.1 && before.2 <= now.2, "{before:?} {now:?}");
+                prop_assert!(
+                    before.0 <= now.0 && before.1 <= now.1 && before.2 <= now.2,
+                    "{before:?} {now:?}"
+                );
                 prop_assert!(row.purged_deletion <= row.last_deletion);
                 // All transactions that were not passed are kept, and no others.
-                let kept: Vec<u64> =
-                    core.deletions().keys().filter(|(of, _)| *of == id).map(|(_, number)| *number).collect();
+                let kept: Vec<u64> = core
+                    .deletions()
+                    .keys()
+                    .filter(|(of, _)| *of == id)
+                    .map(|(_, number)| *number)
+                    .collect();
                 let expected: Vec<u64> = (row.purged_deletion + 1..=row.last_deletion).collect();
                 prop_assert_eq!(kept, expected);
             }
+
             let active = crate::schema::active_containers(&view).unwrap();
             for (id, (rank, ..)) in &states {
                 prop_assert_eq!(active.contains(&wire::ids::ContainerId(*id)), *rank < 2);
             }
         }
+
         for (container, ranges) in granted {
             let mut next = 1;
             for (first, count, lease) in ranges {
-                prop_assert!(first >= next, "container {container} lease {lease} grants {first} again");
+                prop_assert!(
+                    first >= next,
+                    "container {container} lease {lease} grants {first} again"
+                );
                 next = first + count;
             }
         }

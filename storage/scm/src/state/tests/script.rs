@@ -9,19 +9,19 @@ use goldenscript::{Command as Line, Context, Runner};
 use wire::ids::ContainerId;
 
 use super::{
-    Core, Reply, add_token_key, begin_copy, close, decommission, degrade, delete, delete_replicas,
-    end_copy, forget_datanode, forget_replicas, give_back, grant, invalidate, pass, raise,
-    register, retire, seal,
+    Reply, TestScmState, add_token_key, begin_copy, close, decommission, degrade, delete,
+    delete_replicas, end_copy, forget_datanode, forget_replicas, give_back, grant, invalidate,
+    pass, raise, register, retire, seal,
 };
 use crate::schema::{LEASE, ReplicaState};
 use crate::state::{live_keys, locate};
 
-struct ScriptRunner(Core);
+struct ScriptRunner(TestScmState);
 
 /// A command line as the runner takes it. Arguments are read one by one.
-struct Words(Line);
+struct ScriptLine(Line);
 
-impl TryFrom<&Line> for Words {
+impl TryFrom<&Line> for ScriptLine {
     type Error = Box<dyn Error>;
 
     fn try_from(line: &Line) -> Result<Self, Self::Error> {
@@ -29,7 +29,7 @@ impl TryFrom<&Line> for Words {
     }
 }
 
-impl Words {
+impl ScriptLine {
     fn list(&self, key: &str) -> Vec<u64> {
         let mut args = self.0.consume_args();
         let text = args.take_key(key).unwrap_or_default();
@@ -42,7 +42,7 @@ impl Words {
 
     /// Parses `3g1-4g2`: the replica of generation 1 on node 3, and the one of generation 2 on
     /// node 4.
-    fn lives(&self, key: &str) -> Vec<(u64, u64)> {
+    fn replica_keys(&self, key: &str) -> Vec<(u64, u64)> {
         let mut args = self.0.consume_args();
         let text = args.take_key(key).unwrap_or_default();
         let words = text.split('-').filter(|word| !word.is_empty());
@@ -60,9 +60,9 @@ impl Words {
 }
 
 impl Runner for ScriptRunner {
-    type Command = Words;
+    type Command = ScriptLine;
 
-    fn run(&mut self, words: &Words, _: &Context) -> Result<String, Box<dyn Error>> {
+    fn run(&mut self, words: &ScriptLine, _: &Context) -> Result<String, Box<dyn Error>> {
         let core = &mut self.0;
         let now_ms = words.number("at").unwrap_or(1000);
         let reply = match words.0.name.as_str() {
@@ -107,25 +107,29 @@ impl Runner for ScriptRunner {
             "raise" => core.apply_twice(&raise(&[words.need("container")], now_ms)),
             "invalidate" => core.apply_twice(&invalidate(
                 words.need("container"),
-                &words.lives("replicas"),
+                &words.replica_keys("replicas"),
                 now_ms,
             )),
             "begin-copy" => {
-                let source = words.lives("source")[0];
+                let source = words.replica_keys("source")[0];
                 core.apply(&begin_copy(words.need("container"), source, words.need("target")))
             }
             "end-copy" => {
                 let done = words.number("done").unwrap_or(0);
                 core.apply_twice(&end_copy(
                     words.need("container"),
-                    words.lives("replica")[0],
+                    words.replica_keys("replica")[0],
                     done,
                 ))
             }
-            "drop" => core
-                .apply_twice(&delete_replicas(words.need("container"), &words.lives("replicas"))),
-            "dropped" => core
-                .apply_twice(&forget_replicas(words.need("container"), &words.lives("replicas"))),
+            "drop" => core.apply_twice(&delete_replicas(
+                words.need("container"),
+                &words.replica_keys("replicas"),
+            )),
+            "dropped" => core.apply_twice(&forget_replicas(
+                words.need("container"),
+                &words.replica_keys("replicas"),
+            )),
             "forget-datanode" => core.apply_twice(&forget_datanode(
                 words.need("node"),
                 &words.list("containers"),
@@ -147,6 +151,7 @@ impl Runner for ScriptRunner {
             }
             other => return Err(format!("no command {other}").into()),
         };
+
         Ok(match reply {
             Reply::Done => "done\n".to_owned(),
             Reply::NoContainer => "no container\n".to_owned(),
@@ -166,7 +171,7 @@ impl Runner for ScriptRunner {
     }
 }
 
-fn show_container(core: &Core, id: u64) -> String {
+fn show_container(core: &TestScmState, id: u64) -> String {
     let row = core.container(id);
     let mut text = format!(
         "{:?} next id {} deletions {} passed {} created {} closing {}\n",
@@ -177,6 +182,7 @@ fn show_container(core: &Core, id: u64) -> String {
         row.created_ms,
         row.closing_ms
     );
+
     for replica in &row.replicas {
         let (node, generation) = (replica.datanode.0.as_u128(), replica.generation);
         let _ = write!(text, "  replica on {node} generation {generation}");
@@ -188,6 +194,7 @@ fn show_container(core: &Core, id: u64) -> String {
             (state, None) => writeln!(text, " {}", format!("{state:?}").to_uppercase()),
         };
     }
+
     let readable = locate(&core.store.view(), ContainerId(id))
         .unwrap()
         .map(|location| location.replicas.len());
@@ -198,7 +205,7 @@ fn show_container(core: &Core, id: u64) -> String {
     text
 }
 
-fn show_leases(core: &Core) -> String {
+fn show_leases(core: &TestScmState) -> String {
     let mut text = String::new();
     core.store
         .view()
@@ -217,7 +224,7 @@ fn show_leases(core: &Core) -> String {
     text
 }
 
-fn show_deletions(core: &Core) -> String {
+fn show_deletions(core: &TestScmState) -> String {
     let lines = core.deletions().into_iter().map(|((container, transaction), blocks)| {
         format!("container {container} transaction {transaction}: {blocks:?}\n")
     });
@@ -226,7 +233,7 @@ fn show_deletions(core: &Core) -> String {
 
 fn run(name: &str) {
     let path = format!("{}/testscripts/{name}", env!("CARGO_MANIFEST_DIR"));
-    goldenscript::run(&mut ScriptRunner(Core::new()), path).unwrap();
+    goldenscript::run(&mut ScriptRunner(TestScmState::new()), path).unwrap();
 }
 
 #[test]

@@ -5,8 +5,8 @@ import { useEffect, useState } from "preact/hooks";
 import type { AccessDecision, CheckAccess, RefusedRequest } from "./admin-api";
 import { admin } from "./api";
 import { BUCKET_ACTIONS, OBJECT_ACTIONS } from "./actions";
-import { Name, Problem, Time } from "./parts";
-import { type Place, address, go } from "./place";
+import { Name, Problem, Time } from "./components";
+import { type Route, address, go } from "./route";
 import { Field, text } from "./setting";
 
 /** Begins with a capital letter and ends with a full stop. */
@@ -86,7 +86,7 @@ export function WhoCan({ bucket = "" }: { bucket?: string }) {
   );
 }
 
-export function WhyRefused({ place }: { place: Place }) {
+export function WhyRefused({ place }: { place: Route }) {
   const [refusal, setRefusal] = useState<RefusedRequest>();
   const [problem, setProblem] = useState<unknown>();
   const id = place.request;

@@ -1,12 +1,12 @@
-//! How commands reach the admin API: at which address, with which proof, and trusting which
+//! How commands reach the admin API: at which address, with which signature, and trusting which
 //! certificate authority.
 //!
 //! What the command line does not say is taken from a node's configuration (`--config`), or else
 //! from the data directory of a server on this machine.
 //!
 //! Invariants:
-//! * The cluster's key is never sent. The proof is made from it but reveals nothing of it, and an
-//!   `https` address is called only if an authority confirms its certificate.
+//! * The cluster's key is never sent. The signature is made from it but reveals nothing of it, and
+//!   an `https` address is called only if an authority confirms its certificate.
 //! * A refusal keeps its code, so that scripts can tell refusals apart by exit code
 //!   ([`exit_code`]).
 //!
@@ -18,18 +18,18 @@ use std::sync::Arc;
 use admin_api::{Client, Refusal};
 use anyhow::{Context, bail};
 use clap::Args;
-use http_client::{ClientTls, Trust, system_authorities};
+use http_client::{ClientTls, TrustStore, system_authorities};
 use node::Endpoints;
 use node::config::Config;
 use node::files::read_json;
-use node::identity::Cluster;
+use node::identity::ClusterIdentity;
 use wire::cluster_key::ClusterKey;
 
 use crate::data_dir::DATA_DIR_DEFAULT;
 
 /// Arguments of every command that asks the admin API.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct ReachArgs {
+pub(crate) struct ConnectionArgs {
     /// A node's configuration, which names its operators' port, cluster key and authority.
     #[arg(long, global = true, value_name = "NODE_TOML", env = "FERROZONE_CONFIG")]
     pub(crate) config: Option<PathBuf>,
@@ -52,7 +52,7 @@ pub(crate) struct ReachArgs {
     pub(crate) json: bool,
 }
 
-impl ReachArgs {
+impl ConnectionArgs {
     /// Finds the address, the key and the authority, and returns a client that uses them.
     pub(crate) fn client(&self) -> anyhow::Result<Client> {
         let config = match &self.config {
@@ -62,17 +62,21 @@ impl ReachArgs {
         let url = match (&self.admin, &config) {
             (Some(url), _) => url.trim_end_matches('/').to_owned(),
             (None, Some(config)) => of_config(config)?,
-            (None, None) => of_data_dir(&self.data_dir)?,
+            (None, None) => url_from_data_dir(&self.data_dir)?,
         };
         let address: http::Uri = url.parse().with_context(|| format!("{url} is no URL"))?;
+
         let key_file = self.key_file(config.as_ref());
-        let cluster = Cluster::load(&key_file)?;
+        let cluster = ClusterIdentity::load(&key_file)?;
 
         let tls: Option<Arc<dyn ClientTls>> = match address.scheme_str() {
             Some("http") => None,
             Some("https") => {
                 let authority = authority(self.ca.clone(), config.as_ref(), Some(&key_file))?;
-                Some(Trust::open(&authority, Some(certified_name(&address, config.as_ref())?))?)
+                Some(TrustStore::open(
+                    &authority,
+                    Some(certified_name(&address, config.as_ref())?),
+                )?)
             }
             _ => bail!(
                 "{address} is no URL of an operators' port: write http://HOST:PORT or \
@@ -108,7 +112,7 @@ pub(crate) fn exit_code(refusal: &Refusal) -> u8 {
 pub(crate) const EXIT_CODES: &str = "Exit codes: 0 done; 1 failed; 2 wrong arguments; 3 refused, \
                                      since the state does not allow it or data would be lost \
                                      (the message says what, and whether --force overrides it); \
-                                     4 no such thing; 5 not let in; 6 no answer, try again; 7 \
+                                     4 no such thing; 5 access denied; 6 no answer, try again; 7 \
                                      the outcome is not known, look before trying again; 78 a \
                                      configuration that cannot be used.";
 
@@ -116,19 +120,21 @@ pub(crate) const EXIT_CODES: &str = "Exit codes: 0 done; 1 failed; 2 wrong argum
 fn of_config(config: &Config) -> anyhow::Result<String> {
     let mut address = config.admin.address;
     if address.port() == 0 {
-        return of_data_dir(&config.data_dir);
+        return url_from_data_dir(&config.data_dir);
     }
+
     if address.ip().is_unspecified() {
         address.set_ip(match address.ip() {
             std::net::IpAddr::V4(_) => std::net::Ipv4Addr::LOCALHOST.into(),
             std::net::IpAddr::V6(_) => std::net::Ipv6Addr::LOCALHOST.into(),
         });
     }
+
     let scheme = if config.admin.certificate.is_some() { "https" } else { "http" };
     Ok(format!("{scheme}://{address}"))
 }
 
-fn of_data_dir(data_dir: &Path) -> anyhow::Result<String> {
+fn url_from_data_dir(data_dir: &Path) -> anyhow::Result<String> {
     let file = Endpoints::file(data_dir);
     let endpoints: Option<Endpoints> = read_json(&file)?;
     Ok(endpoints
@@ -205,6 +211,7 @@ mod tests {
         let config = config(dir.path(), "data_dir = \"data\"\n[admin]\naddress = \"127.0.0.1:0\"");
         let error = of_config(&config).unwrap_err().to_string();
         assert!(error.contains("name a node by --config"), "{error}");
+
         std::fs::create_dir(dir.path().join("data")).unwrap();
         let endpoints = r#"{"s3":"http://127.0.0.1:1","admin":"http://127.0.0.1:2","region":"r"}"#;
         std::fs::write(dir.path().join("data/endpoints.json"), endpoints).unwrap();
@@ -220,6 +227,7 @@ mod tests {
              advertise = \"g1:9\"\n[[meta]]\nname = \"m\"\nraft_id = 1\naddress = \"m:1\"\n\
              incarnation = \"00000000-0000-0000-0000-000000000001\"",
         );
+
         let name =
             |address: &str, config| certified_name(&address.parse().unwrap(), config).unwrap();
         assert_eq!(name("https://127.0.0.1:9001", Some(&config)), "g1");

@@ -22,7 +22,7 @@ use wire::block::{
 use wire::clock;
 use wire::ids::{BlockId, ContainerId, Generation, LeaseId, SessionId};
 use wire::limits::BLOCK_TOKEN_LIFE_MS;
-use wire::scm::{LocateContainers, WantedBlockList};
+use wire::scm::{BlockListRequest, LocateContainers};
 use wire::status::{Failure, Status};
 
 use crate::locations::LocationCache;
@@ -32,22 +32,22 @@ use crate::workers::LifecycleMemory;
 
 /// How long a location from SCM is trusted. Replicas move when nodes fail. A reader that finds none
 /// of them has the location looked up again.
-const LOCATION_LIFE_MS: u64 = 10_000;
+const LOCATION_TTL_MS: u64 = 10_000;
 /// How long a call to SCM may take.
-const SCM_DEADLINE: Duration = Duration::from_secs(10);
+const SCM_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many times SCM is asked for a container without readable replicas.
-const LOCATE_TURNS: u32 = 10;
+const LOCATE_ATTEMPTS: u32 = 10;
 /// Pause between these calls. A datanode registers within a second of its start.
 const LOCATE_PAUSE: Duration = Duration::from_millis(100);
 /// How long a read waits for token keys. After that the caller is told to try again.
-const TOKEN_KEYS_WAIT: Duration = Duration::from_secs(2);
+const TOKEN_KEYS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of damaged rows that workers skip in one term.
 const DAMAGED_ROWS_MAX: usize = 10_000;
 /// How long a container is avoided. After this time it has left OPEN.
 const AVOID_MS: u64 = 60_000;
 /// How long SCM is not asked again after it had no lease that avoids the failed datanodes. By then
 /// it has declared them dead, or they are back.
-const AROUND_PAUSE_MS: u64 = 2000;
+const AVOIDING_LEASE_PAUSE_MS: u64 = 2000;
 /// A token key should stay valid for at least this long, so that it outlives two tokens.
 const KEY_LIFE_LEFT_MS: u64 = 2 * BLOCK_TOKEN_LIFE_MS;
 
@@ -59,11 +59,11 @@ pub(crate) struct LeaderMemory {
     /// Maximum size of a block, which write tokens state.
     block_bytes_max: u64,
     token_keys: RwLock<Vec<TokenKey>>,
-    of_leases: RwLock<BTreeMap<ContainerId, ContainerLocation>>,
-    located: Mutex<LocationCache>,
-    demand: Mutex<Demand>,
+    lease_locations: RwLock<BTreeMap<ContainerId, ContainerLocation>>,
+    location_cache: Mutex<LocationCache>,
+    demand: Mutex<LeaseDemand>,
     /// When each session was last heard of, in steady milliseconds.
-    heard: Mutex<BTreeMap<SessionId, u64>>,
+    last_seen: Mutex<BTreeMap<SessionId, u64>>,
     /// Locked while leases are compared with SCM, and while a lease is granted and logged.
     /// Otherwise the comparison could find a lease that is granted but not logged yet, and return
     /// it.
@@ -76,15 +76,15 @@ pub(crate) struct LeaderMemory {
     /// Whether a datanode is short of space, as SCM last reported.
     is_space_short: AtomicBool,
     /// The lists of live blocks that SCM last asked for and that were not sent yet.
-    pub(crate) wanted_lists: Mutex<Vec<WantedBlockList>>,
+    pub(crate) wanted_lists: Mutex<Vec<BlockListRequest>>,
     /// Wakes the lease keeper.
-    pub(crate) wanted: Notify,
+    pub(crate) keeper_wakeup: Notify,
     /// Counts changes of leases and token keys.
     changed: watch::Sender<u64>,
 }
 
 #[derive(Default)]
-struct Demand {
+struct LeaseDemand {
     replications: BTreeSet<Replication>,
     /// The cluster's default replication, as last seen.
     expected: Option<Replication>,
@@ -94,14 +94,14 @@ struct Demand {
     avoid: BTreeMap<ContainerId, u64>,
     /// Until when SCM is not asked again for a lease that avoids failed datanodes, in steady
     /// milliseconds.
-    around_paused: BTreeMap<Replication, u64>,
+    avoiding_paused_until: BTreeMap<Replication, u64>,
     /// Request numbers of grants that are not logged yet. A repeated request has the same number.
     grants: BTreeMap<Replication, u64>,
     /// Why there are no more leases of a type. With None: why leases cannot be compared with SCM.
-    awaited: BTreeMap<Option<Replication>, Failure>,
+    errors: BTreeMap<Option<Replication>, Failure>,
 }
 
-impl Demand {
+impl LeaseDemand {
     fn expect(&mut self, replication: Replication) {
         let before = self.expected.replace(replication).filter(|before| *before != replication);
         // Hold no more leases of the former type. Otherwise an unused container with one replica
@@ -123,22 +123,24 @@ impl LeaderMemory {
         block_bytes_max: u64,
     ) -> Self {
         let configured: BTreeSet<_> = replications.iter().copied().collect();
-        let demand = Demand { replications: configured.clone(), configured, ..Demand::default() };
+        let demand =
+            LeaseDemand { replications: configured.clone(), configured, ..LeaseDemand::default() };
+
         Self {
             term,
             scm,
             block_bytes_max,
             token_keys: RwLock::default(),
-            of_leases: RwLock::default(),
-            located: Mutex::new(LocationCache::new(LOCATION_LIFE_MS)),
+            lease_locations: RwLock::default(),
+            location_cache: Mutex::new(LocationCache::new(LOCATION_TTL_MS)),
             demand: Mutex::new(demand),
-            heard: Mutex::default(),
+            last_seen: Mutex::default(),
             leasing: tokio::sync::Mutex::default(),
             damaged: Mutex::default(),
             lifecycle: Mutex::default(),
             is_space_short: AtomicBool::new(false),
             wanted_lists: Mutex::default(),
-            wanted: Notify::new(),
+            keeper_wakeup: Notify::new(),
             changed: watch::Sender::new(0),
         }
     }
@@ -149,7 +151,7 @@ impl LeaderMemory {
 
     /// Records that a session was heard of.
     pub(crate) fn touch(&self, session: SessionId) {
-        self.heard.lock().insert(session, steady_ms());
+        self.last_seen.lock().insert(session, steady_ms());
     }
 
     /// Returns the sessions that were silent for too long. For a session that this leader has not
@@ -160,12 +162,13 @@ impl LeaderMemory {
         silence_ms: u64,
     ) -> Vec<SessionId> {
         let now_ms = steady_ms();
-        let mut heard = self.heard.lock();
+        let mut last_seen = self.last_seen.lock();
         let in_state: BTreeSet<SessionId> = sessions.iter().copied().collect();
-        heard.retain(|session, _| in_state.contains(session));
+        last_seen.retain(|session, _| in_state.contains(session));
+
         // A session may have been heard of after the clock was read. It then counts as not silent.
         let is_silent = |session: &SessionId| {
-            now_ms.saturating_sub(*heard.entry(*session).or_insert(now_ms)) > silence_ms
+            now_ms.saturating_sub(*last_seen.entry(*session).or_insert(now_ms)) > silence_ms
         };
         sessions.iter().copied().filter(is_silent).collect()
     }
@@ -181,41 +184,48 @@ impl LeaderMemory {
     }
 
     /// Whether SCM may be asked for a lease that avoids failed datanodes.
-    pub(crate) fn may_ask_around(&self, replication: Replication) -> bool {
-        self.demand.lock().around_paused.get(&replication).is_none_or(|until| *until <= steady_ms())
+    pub(crate) fn may_request_avoiding_lease(&self, replication: Replication) -> bool {
+        self.demand
+            .lock()
+            .avoiding_paused_until
+            .get(&replication)
+            .is_none_or(|until| *until <= steady_ms())
     }
 
     /// Records that SCM had no lease that avoids failed datanodes, so that it is not asked again
     /// for a while.
-    pub(crate) fn pause_around(&self, replication: Replication) {
-        self.demand.lock().around_paused.insert(replication, steady_ms() + AROUND_PAUSE_MS);
+    pub(crate) fn pause_avoiding_leases(&self, replication: Replication) {
+        self.demand
+            .lock()
+            .avoiding_paused_until
+            .insert(replication, steady_ms() + AVOIDING_LEASE_PAUSE_MS);
     }
 
     /// Records that a damaged row is skipped in this term. Returns false if it was recorded before,
     /// or if there are too many such rows.
-    pub(crate) fn give_up(&self, table: &'static str, row_key: &[u8]) -> bool {
+    pub(crate) fn mark_damaged(&self, table: &'static str, row_key: &[u8]) -> bool {
         let mut damaged = self.damaged.lock();
         damaged.len() < DAMAGED_ROWS_MAX && damaged.insert((table, row_key.to_vec()))
     }
 
     /// Whether this row is skipped in this term.
-    pub(crate) fn is_given_up(&self, table: &'static str, row_key: &[u8]) -> bool {
+    pub(crate) fn is_marked_damaged(&self, table: &'static str, row_key: &[u8]) -> bool {
         let damaged = self.damaged.lock();
         !damaged.is_empty() && damaged.contains(&(table, row_key.to_vec()))
     }
 
-    /// Returns the rows that were given up.
-    pub(crate) fn all_given_up(&self) -> Vec<(&'static str, Vec<u8>)> {
+    /// Returns the rows that are marked as damaged.
+    pub(crate) fn damaged_rows(&self) -> Vec<(&'static str, Vec<u8>)> {
         self.damaged.lock().iter().cloned().collect()
     }
 
     /// Forgets a damaged row that was deleted.
-    pub(crate) fn clear_given_up(&self, table: &'static str, row_key: &[u8]) {
+    pub(crate) fn unmark_damaged(&self, table: &'static str, row_key: &[u8]) {
         self.damaged.lock().remove(&(table, row_key.to_vec()));
     }
 
-    /// How many rows were given up.
-    pub(crate) fn given_up(&self) -> usize {
+    /// Returns how many rows are marked as damaged.
+    pub(crate) fn damaged_count(&self) -> usize {
         self.damaged.lock().len()
     }
 
@@ -224,7 +234,7 @@ impl LeaderMemory {
         &self,
         request: C,
     ) -> Result<C::Reply, Failure> {
-        match tokio::time::timeout(SCM_DEADLINE, call_scm(self.scm.as_ref(), request)).await {
+        match tokio::time::timeout(SCM_TIMEOUT, call_scm(self.scm.as_ref(), request)).await {
             Ok(outcome) => outcome,
             Err(_) => Err(Failure::new(Status::Retry, "scm does not answer")),
         }
@@ -238,13 +248,13 @@ impl LeaderMemory {
 
     /// Records that leases of this type are needed and which containers to avoid, and wakes the
     /// lease keeper.
-    pub(crate) fn want(&self, replication: Replication, avoid: &BTreeSet<ContainerId>) {
+    pub(crate) fn request_leases(&self, replication: Replication, avoid: &BTreeSet<ContainerId>) {
         let until = steady_ms() + AVOID_MS;
         let mut demand = self.demand.lock();
         demand.replications.insert(replication);
         demand.avoid.extend(avoid.iter().map(|container| (*container, until)));
         drop(demand);
-        self.wanted.notify_one();
+        self.keeper_wakeup.notify_one();
     }
 
     /// Returns the replication types of which leases are needed, and the containers to avoid.
@@ -256,30 +266,32 @@ impl LeaderMemory {
     }
 
     /// Records why there are no more leases of a type, or with `of` None, why leases cannot be
-    /// compared with SCM. `awaited` is None if all is well.
-    pub(crate) fn set_awaited(&self, of: Option<Replication>, awaited: Option<Failure>) {
+    /// compared with SCM. `lease_error` is None if all is well.
+    pub(crate) fn set_lease_error(&self, of: Option<Replication>, lease_error: Option<Failure>) {
         // Wake the callers that wait for a lease, because they should not wait for space.
-        let is_full = awaited.as_ref().is_some_and(|awaited| awaited.status == Status::DiskFull);
+        let is_full = lease_error.as_ref().is_some_and(|error| error.status == Status::DiskFull);
+
         let mut demand = self.demand.lock();
-        match awaited {
-            Some(awaited) => demand.awaited.insert(of, awaited),
-            None => demand.awaited.remove(&of),
+        match lease_error {
+            Some(lease_error) => demand.errors.insert(of, lease_error),
+            None => demand.errors.remove(&of),
         };
         drop(demand);
+
         if is_full {
             self.changed.send_modify(|count| *count += 1);
         }
     }
 
     /// Returns why there are no more leases of a type.
-    pub(crate) fn awaited_of(&self, replication: Replication) -> Option<Failure> {
-        let awaited = &self.demand.lock().awaited;
-        awaited.get(&Some(replication)).or_else(|| awaited.get(&None)).cloned()
+    pub(crate) fn lease_error_of(&self, replication: Replication) -> Option<Failure> {
+        let errors = &self.demand.lock().errors;
+        errors.get(&Some(replication)).or_else(|| errors.get(&None)).cloned()
     }
 
     /// Returns a reason why there are no more leases, for operators.
-    pub(crate) fn awaited(&self) -> Option<String> {
-        self.demand.lock().awaited.values().next().map(Failure::to_string)
+    pub(crate) fn lease_error(&self) -> Option<String> {
+        self.demand.lock().errors.values().next().map(Failure::to_string)
     }
 
     /// Returns a receiver that sees every change of leases or token keys.
@@ -291,7 +303,7 @@ impl LeaderMemory {
     pub(crate) fn set_leases(&self, leases: &[(LeaseId, LeaseRow)]) {
         let open = leases.iter().filter(|(_, row)| !row.is_ended);
         let locations = open.map(|(_, row)| (row.container, location_of(row))).collect();
-        *self.of_leases.write() = locations;
+        *self.lease_locations.write() = locations;
         self.changed.send_modify(|count| *count += 1);
     }
 
@@ -334,10 +346,11 @@ impl LeaderMemory {
         if self.check_token_keys().is_ok() {
             return Ok(());
         }
-        self.wanted.notify_one();
+
+        self.keeper_wakeup.notify_one();
         let arrived = changed.wait_for(|_| self.check_token_keys().is_ok());
         // The next line checks whether the keys have arrived.
-        let _ = tokio::time::timeout(TOKEN_KEYS_WAIT, arrived).await;
+        let _ = tokio::time::timeout(TOKEN_KEYS_TIMEOUT, arrived).await;
         self.check_token_keys()
     }
 
@@ -369,6 +382,7 @@ impl LeaderMemory {
     ) -> Result<Vec<BlockToken>, Failure> {
         let key = self.signing_key()?;
         let expires_ms = clock::now_ms() + BLOCK_TOKEN_LIFE_MS;
+
         let token_of = |(block, length): (BlockId, u64)| {
             let claim = BlockClaim {
                 operation: BlockOperation::Read,
@@ -397,21 +411,22 @@ impl LeaderMemory {
         let mut found = Vec::with_capacity(containers.len());
         let mut missing = Vec::new();
         for container in containers {
-            match self.known(container) {
+            match self.cached_location(container) {
                 Some(location) => found.push(location),
                 None => missing.push(container),
             }
         }
-        for turn in 0..LOCATE_TURNS {
+
+        for attempt in 0..LOCATE_ATTEMPTS {
             if missing.is_empty() {
                 break;
             }
-            if turn > 0 {
+            if attempt > 0 {
                 tokio::time::sleep(LOCATE_PAUSE).await;
             }
             // After a start the datanodes may still be registering, so a container can be missing
             // at first.
-            for location in self.ask_locations(&missing).await? {
+            for location in self.fetch_locations(&missing).await? {
                 if !location.replicas.is_empty() {
                     missing.retain(|container| *container != location.container);
                     found.push(location);
@@ -423,26 +438,27 @@ impl LeaderMemory {
 
     /// Returns the known location of a container. SCM's last answer is preferred to the pipeline of
     /// a lease, because a member of the pipeline may have failed since.
-    fn known(&self, container: ContainerId) -> Option<ContainerLocation> {
-        let located = self.located.lock().get(container, steady_ms());
-        located.or_else(|| self.of_leases.read().get(&container).cloned())
+    fn cached_location(&self, container: ContainerId) -> Option<ContainerLocation> {
+        let location_cache = self.location_cache.lock().get(container, steady_ms());
+        location_cache.or_else(|| self.lease_locations.read().get(&container).cloned())
     }
 
     /// Asks SCM where containers are, and replaces what was known about them.
-    pub(crate) async fn ask_locations(
+    pub(crate) async fn fetch_locations(
         &self,
         containers: &[ContainerId],
     ) -> Result<Vec<ContainerLocation>, Failure> {
         let locations = self.call(LocateContainers { containers: containers.to_vec() }).await?;
+
         let now_ms = steady_ms();
-        let mut located = self.located.lock();
+        let mut location_cache = self.location_cache.lock();
         for container in containers {
-            located.remove(*container);
+            location_cache.remove(*container);
         }
         for location in &locations {
             // Do not remember that a container has no replicas. This may change in a moment.
             if !location.replicas.is_empty() {
-                located.insert(location.clone(), now_ms);
+                location_cache.insert(location.clone(), now_ms);
             }
         }
         Ok(locations)
@@ -450,8 +466,8 @@ impl LeaderMemory {
 
     /// Forgets where a container is, after some of its replicas were excluded.
     pub(crate) fn forget_location(&self, container: ContainerId) {
-        self.located.lock().remove(container);
-        self.of_leases.write().remove(&container);
+        self.location_cache.lock().remove(container);
+        self.lease_locations.write().remove(&container);
     }
 }
 
@@ -476,17 +492,20 @@ mod tests {
 
     #[test]
     fn what_is_no_longer_expected_is_held_ready_no_longer() {
-        let mut demand = Demand::default();
+        let mut demand = LeaseDemand::default();
         demand.expect(Replication::One);
         demand.expect(Replication::One);
         assert_eq!(demand.replications, [Replication::One].into());
         demand.expect(Replication::Three);
         assert_eq!(demand.replications, [Replication::Three].into());
+
         // A type that somebody wanted stays, unless it was the expected one.
         demand.replications.insert(Replication::One);
         demand.expect(Replication::Three);
         assert_eq!(demand.replications, [Replication::One, Replication::Three].into());
-        let mut configured = Demand { configured: [Replication::One].into(), ..Demand::default() };
+
+        let mut configured =
+            LeaseDemand { configured: [Replication::One].into(), ..LeaseDemand::default() };
         configured.expect(Replication::One);
         configured.expect(Replication::Three);
         assert_eq!(configured.replications, [Replication::One, Replication::Three].into());

@@ -1,5 +1,5 @@
 //! Test support: a datanode on a simulated disk, and an SCM that the test controls.
-#![allow(dead_code, unreachable_pub, reason = "each test binary uses a part of the rig")]
+#![allow(dead_code, unreachable_pub, reason = "each test binary uses a part of it")]
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -21,7 +21,7 @@ use wire::datanode::{FetchReplica, ReadBlock, WriteBlock};
 use wire::ids::{BlockId, ClusterId, ContainerId, Generation, LocalId, SessionId};
 use wire::scm::ReplicaReport;
 use wire::scm::{
-    DatanodeAction, DatanodeCommand, HeartbeatReply, Registered, ScmReply, ScmRequest,
+    DatanodeAction, DatanodeCommand, HeartbeatReply, RegistrationReply, ScmReply, ScmRequest,
 };
 use wire::status::{Failure, Status};
 use wire::world::World;
@@ -62,7 +62,7 @@ impl ScmService for FakeScm {
         self.requests.lock().push(request.clone());
         let commands = std::mem::take(&mut *self.commands.lock());
         match request {
-            ScmRequest::RegisterDatanode(_) => Ok(ScmReply::RegisterDatanode(Registered {
+            ScmRequest::RegisterDatanode(_) => Ok(ScmReply::RegisterDatanode(RegistrationReply {
                 token_keys: vec![key()],
                 heartbeat_interval_ms: self.interval_ms.load(Ordering::SeqCst).max(10),
                 commands,
@@ -82,7 +82,7 @@ impl ScmService for FakeScm {
 }
 
 #[derive(Clone)]
-pub struct Rig {
+pub struct TestDatanode {
     pub disk: SimulatedDisk,
     pub config: DatanodeConfig,
     pub datanode: Datanode,
@@ -145,6 +145,7 @@ pub fn simulated_with<F: Future>(
         })));
         test.await
     }));
+
     drop(runtime);
     wire::world::install(None);
     outcome
@@ -171,7 +172,7 @@ pub fn position_of(hay: &[u8], needle: &[u8]) -> u64 {
         .expect("the bytes are in the file") as u64
 }
 
-impl Rig {
+impl TestDatanode {
     pub async fn new() -> Self {
         Self::with(|_| {}).await
     }
@@ -187,12 +188,13 @@ impl Rig {
         config.index_flush_ms = 5;
         config.index_checkpoint_ms = 20;
         set(&mut config);
+
         let scm = Arc::new(FakeScm::default());
         let datanode = open(&config, &disk).await;
         let datanodes = Arc::new(Datanodes::local_only());
-        let rig = Self { disk, config, datanode, scm, datanodes };
-        rig.start().await;
-        rig
+        let node = Self { disk, config, datanode, scm, datanodes };
+        node.start().await;
+        node
     }
 
     async fn start(&self) {
@@ -200,11 +202,12 @@ impl Rig {
         let probe = self.write_request(u64::MAX, 0, 1);
         let mut bad = probe.clone();
         bad.token.claim.count = 0;
+
         // The datanode is registered once it denies a bad token. Before that it answers that it is
         // not ready.
-        self.until_async(async |rig| {
+        self.until_async(async |node| {
             let run = ChunkRun::new(Bytes::from_static(b"x"));
-            rig.datanode
+            node.datanode
                 .write_small_block(bad.clone(), run)
                 .await
                 .err()
@@ -304,6 +307,7 @@ impl Rig {
             .chunks(1 << 20)
             .map(|run| Ok(ChunkRun::new(Bytes::copy_from_slice(run))))
             .collect();
+
         let body = Box::pin(futures_util::stream::iter(runs));
         let receipt = self.datanode.write_block(request, body).await?;
         Ok(entry(block, receipt))
@@ -347,6 +351,7 @@ impl Rig {
             generation: Generation(1),
             token: self.token(BlockOperation::CopyReplica, container),
         };
+
         let mut pieces = self.datanode.fetch_replica(request).await?;
         let mut count = 0;
         while let Some(piece) = pieces.next().await {
@@ -363,7 +368,7 @@ impl Rig {
     }
 
     pub async fn until(&self, condition: impl Fn(&Self) -> bool) {
-        self.until_async(async |rig| condition(rig)).await;
+        self.until_async(async |node| condition(node)).await;
     }
 
     pub async fn until_async(&self, condition: impl AsyncFn(&Self) -> bool) {

@@ -12,12 +12,13 @@ use wire::block::{BlockOperation, DatanodeAddress, Replication};
 use wire::clock::Clock;
 use wire::ids::{ClusterId, ContainerId, DatanodeId, Generation, LeaseId, LocalId};
 use wire::operator::{
-    CloseContainer, ContainerDetails, DatanodeWish, GetContainers, ListDatanodes, SetDatanode,
+    CloseContainer, ContainerDetails, DatanodeChange, GetContainers, ListDatanodes, SetDatanode,
 };
 use wire::scm::{
-    BlocksReadBack, CheckBlocks, ContainerState, DatanodeAction, DegradeContainer, Degraded,
-    DiskReport, GrantLease, Heartbeat, HeartbeatReply, Lease, LiveBlockList, RegisterDatanode,
-    Registered, ReplicaCondition, ReplicaReport, SyncLeases, WantedBlockList,
+    BlockListRequest, BlocksReadBack, CheckBlocks, ContainerState, DatanodeAction,
+    DegradeContainer, DegradeDecision, DiskReport, GrantLease, Heartbeat, HeartbeatReply, Lease,
+    LiveBlockList, RegisterDatanode, RegistrationReply, ReplicaCondition, ReplicaReport,
+    SyncLeases,
 };
 use wire::status::Failure;
 
@@ -26,15 +27,15 @@ pub(crate) const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// A clock that only the test moves.
 #[derive(Default)]
-pub(crate) struct HandClock(AtomicU64);
+pub(crate) struct ManualClock(AtomicU64);
 
-impl HandClock {
+impl ManualClock {
     pub(crate) fn advance_ms(&self, ms: u64) {
         self.0.fetch_add(ms, Ordering::SeqCst);
     }
 }
 
-impl Clock for HandClock {
+impl Clock for ManualClock {
     fn now_ms(&self) -> u64 {
         1_700_000_000_000 + self.0.load(Ordering::SeqCst)
     }
@@ -44,24 +45,24 @@ impl Clock for HandClock {
     }
 }
 
-pub(crate) struct Cluster {
+pub(crate) struct TestScm {
     pub(crate) scm: Arc<Scm>,
-    pub(crate) clock: Arc<HandClock>,
+    pub(crate) clock: Arc<ManualClock>,
 }
 
-impl Cluster {
+impl TestScm {
     pub(crate) async fn open(dir: &Path) -> Self {
-        let clock = Arc::new(HandClock::default());
+        let clock = Arc::new(ManualClock::default());
         Self::open_with(config(dir), clock).await
     }
 
-    pub(crate) async fn open_with(config: ScmConfig, clock: Arc<HandClock>) -> Self {
+    pub(crate) async fn open_with(config: ScmConfig, clock: Arc<ManualClock>) -> Self {
         let scm = Scm::open_with(config, clock.clone()).await.unwrap();
         scm.wait_ready().await.unwrap();
         Self { scm, clock }
     }
 
-    /// Opens a cluster with the datanodes 1, 2 and 3, each in its first life.
+    /// Opens a cluster with the datanodes 1, 2 and 3, each in its first incarnation.
     pub(crate) async fn of_three(dir: &Path) -> Self {
         let cluster = Self::open(dir).await;
         for number in 1..=3 {
@@ -70,7 +71,7 @@ impl Cluster {
         cluster
     }
 
-    pub(crate) async fn register(&self, number: u128, incarnation: u64) -> Registered {
+    pub(crate) async fn register(&self, number: u128, incarnation: u64) -> RegistrationReply {
         call_scm(&*self.scm, registration(CLUSTER, number, incarnation)).await.unwrap()
     }
 
@@ -140,7 +141,7 @@ impl Cluster {
             acknowledged: members.map(|number| DatanodeId(Uuid::from_u128(number))).collect(),
             failed: vec![DatanodeId(Uuid::from_u128(failed))],
         };
-        assert_eq!(call_scm(&*self.scm, request).await.unwrap(), Degraded::Accepted);
+        assert_eq!(call_scm(&*self.scm, request).await.unwrap(), DegradeDecision::Accepted);
     }
 }
 
@@ -196,25 +197,31 @@ pub(crate) fn members_of(lease: &Lease) -> Vec<u128> {
 }
 
 /// Replicas as the test's datanodes hold them, by datanode number and container.
-pub(crate) type Held = std::collections::BTreeMap<(u128, u64), ReplicaReport>;
+pub(crate) type HeldReplicas = std::collections::BTreeMap<(u128, u64), ReplicaReport>;
 
 /// A cluster whose datanodes carry out every order at once.
-pub(crate) struct Fleet {
-    pub(crate) cluster: Cluster,
-    pub(crate) held: Held,
+pub(crate) struct TestFleet {
+    pub(crate) cluster: TestScm,
+    pub(crate) held: HeldReplicas,
     pub(crate) silent: Vec<u128>,
     /// Datanodes that report a second disk, which is out of service.
     pub(crate) with_failed_disk: Vec<u128>,
     pub(crate) count: u128,
 }
 
-impl Fleet {
+impl TestFleet {
     pub(crate) async fn open(dir: &Path, count: u128) -> Self {
-        let cluster = Cluster::open_with(fleet_config(dir), Arc::default()).await;
+        let cluster = TestScm::open_with(fleet_config(dir), Arc::default()).await;
         for number in 1..=count {
             cluster.register(number, 1).await;
         }
-        Self { cluster, held: Held::new(), silent: Vec::new(), with_failed_disk: Vec::new(), count }
+        Self {
+            cluster,
+            held: HeldReplicas::new(),
+            silent: Vec::new(),
+            with_failed_disk: Vec::new(),
+            count,
+        }
     }
 
     /// Answers as OM that block 1 is live in each container that SCM asks for.
@@ -222,7 +229,7 @@ impl Fleet {
         let scm = &*self.cluster.scm;
         let synced =
             call_scm(scm, SyncLeases { held: Vec::new(), ended: Vec::new() }).await.unwrap();
-        for WantedBlockList { container, first, ticket } in synced.wanted_lists {
+        for BlockListRequest { container, first, ticket } in synced.wanted_lists {
             let blocks = CheckBlocks {
                 container,
                 first,
@@ -241,6 +248,7 @@ impl Fleet {
             if self.silent.contains(&number) {
                 continue;
             }
+
             let reports: Vec<_> = self
                 .held
                 .iter()
@@ -259,6 +267,7 @@ impl Fleet {
                 let registered = call_scm(&*self.cluster.scm, registration).await.unwrap();
                 reply.commands = registered.commands;
             }
+
             self.held.retain(|key, report| {
                 key.0 != number || report.condition != ReplicaCondition::Dropped
             });
@@ -307,18 +316,19 @@ impl Fleet {
                 self.held.insert(key, report);
             }
         }
+
         self.cluster.clock.advance_ms(1000);
     }
 
-    /// Repeats heartbeats until the container is as wished. The worker runs meanwhile.
+    /// Repeats heartbeats until the container meets the condition. The worker runs meanwhile.
     pub(crate) async fn until(
         &mut self,
         container: ContainerId,
-        is_wished: impl Fn(&ContainerDetails) -> bool,
+        condition: impl Fn(&ContainerDetails) -> bool,
     ) {
         for _ in 0..2000 {
             self.beat().await;
-            if is_wished(&self.details(container).await) {
+            if condition(&self.details(container).await) {
                 return;
             }
             tokio::time::sleep(std::time::Duration::from_millis(1)).await;
@@ -344,10 +354,10 @@ impl Fleet {
         (lease.container, members)
     }
 
-    pub(crate) async fn wish(
+    pub(crate) async fn set_datanode(
         &self,
         number: u128,
-        wish: DatanodeWish,
+        wish: DatanodeChange,
         force: bool,
     ) -> Result<(), Failure> {
         let datanode = DatanodeId(Uuid::from_u128(number));

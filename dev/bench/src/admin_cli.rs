@@ -1,6 +1,6 @@
 //! Containers and datanodes of a cluster under test, as `ferrozone admin` shows them.
 //!
-//! Not here: waiting for the nodes themselves (`whole`).
+//! Not here: waiting for the nodes themselves (`health`).
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -12,7 +12,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 /// Time between two checks. Each one starts a process.
-const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The fields of a container that are needed here.
 #[derive(Debug, Clone, Deserialize)]
@@ -50,12 +50,12 @@ impl Container {
     /// Returns whether it is healthy and has at least this many good replicas. If it is closed,
     /// their datanodes must confirm that. The replica of an open container only appears with the
     /// first block written to it.
-    pub(crate) fn is_whole(&self, replicas: usize) -> bool {
-        let stands = |replica: &&Replica| match self.state.as_str() {
+    pub(crate) fn is_healthy(&self, replicas: usize) -> bool {
+        let is_usable = |replica: &&Replica| match self.state.as_str() {
             "Open" => replica.state == "valid" && replica.liveness == "live",
             _ => replica.is_sealed_healthy(),
         };
-        self.health == ["healthy"] && self.replicas.iter().filter(stands).count() >= replicas
+        self.health == ["healthy"] && self.replicas.iter().filter(is_usable).count() >= replicas
     }
 
     /// Returns the replica on a datanode if it is valid.
@@ -75,11 +75,11 @@ pub(crate) struct Datanode {
 }
 
 /// Runs `ferrozone admin` against a cluster.
-pub(crate) struct Asker<'a> {
+pub(crate) struct AdminCli<'a> {
     pub(crate) binary: &'a Path,
 }
 
-impl Asker<'_> {
+impl AdminCli<'_> {
     /// Runs `ferrozone admin` and returns what it prints.
     pub(crate) fn admin(&self, cluster: &Cluster, words: &[&str]) -> Result<String> {
         let mut command = std::process::Command::new(self.binary);
@@ -116,6 +116,7 @@ impl Asker<'_> {
                 None => break,
             }
         }
+
         all.retain(|container| container.state != "Deleting" && container.state != "Deleted");
         Ok(all)
     }
@@ -137,33 +138,37 @@ impl Asker<'_> {
 
     /// Waits until every container has this many healthy replicas and the cluster reports no
     /// problem. While a new leader is being found there may be no answer, so it asks again.
-    pub(crate) fn wait_whole(
+    pub(crate) fn wait_healthy(
         &self,
         cluster: &Cluster,
         replicas: usize,
         deadline: Duration,
     ) -> Result<Vec<Container>> {
-        let mut lacks = String::new();
-        let waited = wait_until_every(LOOK_INTERVAL, "every container whole", deadline, || {
+        let mut problem = String::new();
+        let waited = wait_until_every(POLL_INTERVAL, "every container whole", deadline, || {
             let containers = match self.containers(cluster) {
                 Ok(containers) => containers,
                 Err(error) => {
-                    lacks = format!("{error:#}");
+                    problem = format!("{error:#}");
                     return Ok(None);
                 }
             };
-            if let Some(poor) = containers.iter().find(|container| !container.is_whole(replicas)) {
-                lacks = format!("{poor:?}");
+
+            if let Some(unhealthy) =
+                containers.iter().find(|container| !container.is_healthy(replicas))
+            {
+                problem = format!("{unhealthy:?}");
                 return Ok(None);
             }
+
             let status = self.json(cluster, &["status"])?;
             if status["problems"].as_array().is_some_and(|problems| !problems.is_empty()) {
-                lacks = status["problems"].to_string();
+                problem = status["problems"].to_string();
                 return Ok(None);
             }
             Ok(Some(containers))
         });
-        waited.with_context(|| format!("last seen: {lacks}"))
+        waited.with_context(|| format!("last seen: {problem}"))
     }
 }
 

@@ -1,9 +1,9 @@
-//! Checks who may call the admin API: whoever proves the cluster key (nodes, and the command line
-//! beside a node's files) or the root credentials (`curl --aws-sigv4 "aws:amz:REGION:s3"`, other
-//! tools).
+//! Checks who may call the admin API: whoever signs with the cluster key (nodes, and the command
+//! line beside a node's files) or the root credentials (`curl --aws-sigv4 "aws:amz:REGION:s3"`,
+//! other tools).
 //!
-//! The proof ([`admin_api::signature`]) is checked before the body is read, and then the body is
-//! checked against the digest. Root's signature covers the query, so root sends the challenge
+//! The signature ([`admin_api::signature`]) is checked before the body is read, and then the body
+//! is checked against the digest. Root's signature covers the query, so root sends the challenge
 //! there: `?challenge=...`.
 //!
 //! A node does not know by which names it is reached, so its challenge identifies it. A captured
@@ -12,10 +12,10 @@
 //! call to another node; HTTPS prevents that.
 //!
 //! Invariants:
-//! * A proof is accepted once. Its nonce (for root: its signature) is remembered as long as the
-//!   proof would be valid. When the memory for nonces is full, calls are refused and no nonce is
-//!   forgotten.
-//! * A proof for calls between nodes is not valid here, and the reverse, because their purposes
+//! * A signature is accepted once. Its nonce (for root: its signature) is remembered as long as the
+//!   signature would be valid. When the memory for nonces is full, calls are refused and no nonce
+//!   is forgotten.
+//! * A signature for calls between nodes is not valid here, and the reverse, because their purposes
 //!   differ.
 //!
 //! Not here: other users (only root administers); secrets in OM (the API must work without a
@@ -25,7 +25,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use admin_api::signature::{PURPOSE, SCHEME, signed_parts};
-use client::http::{Seat, Sender, Throttle};
+use client::http::{ClientOrigin, Throttle, UserSlot};
 use http::header::AUTHORIZATION;
 use http::request::Parts;
 use parking_lot::Mutex;
@@ -39,9 +39,10 @@ use crate::error::ApiError;
 /// The query parameter with the challenge. Root sends it there because root's signature covers the
 /// query.
 const CHALLENGE_PARAMETER: &str = "challenge";
-/// Maximum number of proofs remembered per window. Only people and scripts call, so this is plenty.
+/// Maximum number of signatures remembered per window. Only people and scripts call, so this is
+/// plenty.
 const NONCES_MAX: usize = 1 << 16;
-/// The longest time for which a proof of either kind may be valid: SigV4 allows 15 minutes each
+/// The longest time for which a signature of either kind may be valid: SigV4 allows 15 minutes each
 /// way.
 const WINDOW_MS: u64 = 30 * 60 * 1000;
 
@@ -49,7 +50,7 @@ type Nonce = [u8; 16];
 
 /// The root user's credentials.
 #[derive(Clone)]
-pub struct Root {
+pub struct RootCredentials {
     /// Access key id.
     pub access_key: String,
     /// Secret access key.
@@ -60,20 +61,20 @@ pub struct Root {
     pub throttle: Arc<Throttle>,
 }
 
-impl std::fmt::Debug for Root {
+impl std::fmt::Debug for RootCredentials {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Root({}, ***)", self.access_key)
+        write!(f, "RootCredentials({}, ***)", self.access_key)
     }
 }
 
-/// What the body must match for the proof to be valid.
+/// What the body must match for the signature to be valid.
 #[derive(Debug)]
-pub(crate) enum BodyProof {
+pub(crate) enum SignedBody {
     Digest([u8; SECRET_BYTES]),
     Payload(auth::PayloadHash),
 }
 
-impl BodyProof {
+impl SignedBody {
     pub(crate) fn check(&self, body: &[u8]) -> Result<(), ApiError> {
         let digest = body_digest(body);
         let is_right = match self {
@@ -88,28 +89,28 @@ impl BodyProof {
     }
 }
 
-/// Checks proofs. There is one per process, because it remembers nonces.
+/// Checks signatures. There is one per process, because it remembers nonces.
 #[derive(Debug)]
-pub(crate) struct Verifier {
+pub(crate) struct AdminVerifier {
     key: ClusterKey,
-    root: Option<Root>,
+    root: Option<RootCredentials>,
     /// Identifies this process. Drawn when it starts.
     challenge: String,
-    seen: Mutex<Seen>,
+    seen: Mutex<NonceCache>,
 }
 
-/// Proofs accepted in this window and in the last one.
+/// Signatures accepted in this window and in the last one.
 #[derive(Debug, Default)]
-struct Seen {
+struct NonceCache {
     since_ms: UnixMs,
     current: HashSet<Nonce>,
     previous: HashSet<Nonce>,
 }
 
-impl Verifier {
-    pub(crate) fn new(key: ClusterKey, root: Option<Root>) -> Self {
+impl AdminVerifier {
+    pub(crate) fn new(key: ClusterKey, root: Option<RootCredentials>) -> Self {
         let challenge = hex::encode(wire::random::array::<16>());
-        Self { key, root, challenge, seen: Mutex::new(Seen::default()) }
+        Self { key, root, challenge, seen: Mutex::new(NonceCache::default()) }
     }
 
     pub(crate) fn challenge(&self) -> &str {
@@ -130,8 +131,8 @@ impl Verifier {
         }
     }
 
-    /// Checks the proof in a call's head.
-    pub(crate) fn verify(&self, head: &Parts, now_ms: UnixMs) -> Result<BodyProof, ApiError> {
+    /// Checks the signature in a call's head.
+    pub(crate) fn verify(&self, head: &Parts, now_ms: UnixMs) -> Result<SignedBody, ApiError> {
         let mut given = head.headers.get_all(AUTHORIZATION).iter();
         let (Some(value), None) = (given.next(), given.next()) else {
             return Err(ApiError::Unauthenticated(
@@ -139,15 +140,17 @@ impl Verifier {
                  as root by SigV4",
             ));
         };
+
         let text =
             value.to_str().map_err(|_| ApiError::Unauthenticated("the proof is malformed"))?;
         let (nonce, body) = match text.strip_prefix(SCHEME) {
             Some(fields) => self.verify_key(head, fields, now_ms)?,
             None => self.verify_root(head, now_ms)?,
         };
+
         self.seen.lock().insert(nonce, now_ms)?;
-        if let Some(seat) = head.extensions.get::<Seat>() {
-            seat.take(if text.starts_with(SCHEME) { "cluster key" } else { "root" });
+        if let Some(user_slot) = head.extensions.get::<UserSlot>() {
+            user_slot.charge_to(if text.starts_with(SCHEME) { "cluster key" } else { "root" });
         }
         Ok(body)
     }
@@ -157,43 +160,48 @@ impl Verifier {
         head: &Parts,
         fields: &str,
         now_ms: UnixMs,
-    ) -> Result<(Nonce, BodyProof), ApiError> {
+    ) -> Result<(Nonce, SignedBody), ApiError> {
         let malformed = ApiError::Unauthenticated("the proof is malformed");
         let fields: BTreeMap<&str, &str> =
             fields.split(',').filter_map(|field| field.trim().split_once('=')).collect();
         let field = |name: &str| fields.get(name).copied().ok_or_else(|| malformed.clone());
+
         if field("cluster")? != self.key.id.to_string() {
             return Err(ApiError::Unauthenticated(
                 "the proof is of another cluster: is this its cluster file?",
             ));
         }
+
         let time_ms: UnixMs = field("time")?.parse().map_err(|_| malformed.clone())?;
         let nonce: Nonce = bytes_of(field("nonce")?).ok_or_else(|| malformed.clone())?;
         let digest: [u8; SECRET_BYTES] =
             bytes_of(field("digest")?).ok_or_else(|| malformed.clone())?;
         let challenge = field(CHALLENGE_PARAMETER)?;
         let mac: [u8; SECRET_BYTES] = bytes_of(field("mac")?).ok_or(malformed)?;
+
         let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
         let time = time_ms.to_be_bytes();
-        let proven = signed_parts(head.method.as_str(), path, &digest, &time, &nonce, challenge);
-        if !self.key.verify(PURPOSE, &proven, &mac) {
+        let signed = signed_parts(head.method.as_str(), path, &digest, &time, &nonce, challenge);
+        if !self.key.verify(PURPOSE, &signed, &mac) {
             return Err(ApiError::Unauthenticated(
                 "the proof is wrong: is the cluster key the same?",
             ));
         }
+
         if now_ms.abs_diff(time_ms) > CLOCK_SKEW_MS {
             return Err(ApiError::Unauthenticated(
                 "the proof is too old or too new: check the clocks",
             ));
         }
         self.check_challenge(Some(challenge))?;
-        Ok((nonce, BodyProof::Digest(digest)))
+        Ok((nonce, SignedBody::Digest(digest)))
     }
 
-    fn verify_root(&self, head: &Parts, now_ms: UnixMs) -> Result<(Nonce, BodyProof), ApiError> {
+    fn verify_root(&self, head: &Parts, now_ms: UnixMs) -> Result<(Nonce, SignedBody), ApiError> {
         let Some(root) = &self.root else {
             return Err(ApiError::Unauthenticated("the proof is malformed"));
         };
+
         let settings = auth::SignatureSettings {
             region: root.region.clone(),
             ..auth::SignatureSettings::default()
@@ -206,13 +214,14 @@ impl Verifier {
         else {
             return Err(wrong());
         };
+
         // This comes first. Otherwise root's secret could be tried under any number of access keys,
         // each with its own limit.
         if presented.access_key() != root.access_key {
             return Err(wrong());
         }
 
-        let sender = head.extensions.get::<Sender>().copied().unwrap_or_default();
+        let sender = head.extensions.get::<ClientOrigin>().copied().unwrap_or_default();
         let mut attempt = root.throttle.begin(sender, &root.access_key)?;
         let key = auth::SigningKey::derive(
             &auth::SecretKey::new(root.secret_key.clone()),
@@ -227,20 +236,22 @@ impl Verifier {
                 "the body must be signed: send x-amz-content-sha256",
             ));
         };
+
         let query = head.uri.query().unwrap_or_default().split('&');
         self.check_challenge(
             query
                 .filter_map(|part| part.split_once('='))
                 .find_map(|(name, value)| (name == CHALLENGE_PARAMETER).then_some(value)),
         )?;
+
         let mut nonce = Nonce::default();
         // Hash the signature and not the header's text, which an extra blank would change.
         nonce.copy_from_slice(&Sha256::digest(presented.signature())[..16]);
-        Ok((nonce, BodyProof::Payload(hash.clone())))
+        Ok((nonce, SignedBody::Payload(hash.clone())))
     }
 }
 
-impl Seen {
+impl NonceCache {
     fn insert(&mut self, nonce: Nonce, now_ms: UnixMs) -> Result<(), ApiError> {
         if now_ms.saturating_sub(self.since_ms) >= WINDOW_MS {
             let is_next = now_ms.saturating_sub(self.since_ms) < 2 * WINDOW_MS;
@@ -249,6 +260,7 @@ impl Seen {
             self.current.clear();
             self.since_ms = now_ms;
         }
+
         if self.current.len() >= NONCES_MAX {
             return Err(ApiError::Forbidden("too many calls at once"));
         }

@@ -5,8 +5,8 @@ import { useEffect, useMemo, useRef, useState } from "preact/hooks";
 import type { BlockLocation, KeyLocation, ReplicaInfo } from "./admin-api";
 import { Failure, admin } from "./api";
 import { byName, count, joined, size, visible } from "./format";
-import { Name, Problem, Size } from "./parts";
-import type { Place } from "./place";
+import { Name, Problem, Size } from "./components";
+import type { Route } from "./route";
 import { BucketHead } from "./setting";
 import { liveness } from "./status";
 
@@ -27,7 +27,7 @@ const LINE_PX_MAX = 16;
 const BROKEN_PX = 2;
 
 /** Consecutive blocks in the same container. */
-type Run = {
+type BlockRun = {
   start: number;
   length: number;
   blocks: number;
@@ -46,8 +46,8 @@ function nameOf(replica: ReplicaInfo): string {
   return replica.node || replica.datanode.slice(0, 8);
 }
 
-function runsOf(blocks: BlockLocation[]): Run[] {
-  const runs: Run[] = [];
+function runsOf(blocks: BlockLocation[]): BlockRun[] {
+  const runs: BlockRun[] = [];
   for (const { start, length, container, replicas } of blocks) {
     const last = runs[runs.length - 1];
     if (last?.container === container) {
@@ -67,7 +67,7 @@ function runsOf(blocks: BlockLocation[]): Run[] {
 }
 
 /** Says whether the object can be read, and what may fail before it cannot. */
-export function verdict(runs: Run[]): { isReadable: boolean; text: string } {
+export function verdict(runs: BlockRun[]): { isReadable: boolean; text: string } {
   const good = runs.map((run) => [
     ...new Set(run.replicas.filter((replica) => !trouble(replica)).map(nameOf)),
   ]);
@@ -89,7 +89,7 @@ export function verdict(runs: Run[]): { isReadable: boolean; text: string } {
   };
 }
 
-export function Where({ place }: { place: Place }) {
+export function Where({ place }: { place: Route }) {
   const { bucket = "", key = "" } = place;
   const [blocks, setBlocks] = useState<BlockLocation[]>();
   const [isCut, setCut] = useState(false);
@@ -157,7 +157,7 @@ type Box = {
 type Line = { from: string; to: string; bytes: number; isBroken: boolean };
 
 /** Makes the boxes and lines of the drawing. */
-function graph(name: string, runs: Run[]) {
+function graph(name: string, runs: BlockRun[]) {
   const boxes = new Map<string, Box>();
   const rows = [0, 0, 0, 0];
   const lines = new Map<string, Line>();
@@ -197,7 +197,7 @@ function graph(name: string, runs: Run[]) {
   };
 }
 
-function Drawing({ name, runs }: { name: string; runs: Run[] }) {
+function Drawing({ name, runs }: { name: string; runs: BlockRun[] }) {
   const [lit, setLit] = useState("");
   const { boxes, lines, total, height } = useMemo(() => graph(name, runs), [name, runs]);
   const path = useMemo(() => pathOf(lit, lines), [lit, lines]);
@@ -302,7 +302,7 @@ function pathOf(id: string, lines: Line[]): Set<string> {
   return found;
 }
 
-function Table({ runs }: { runs: Run[] }) {
+function Table({ runs }: { runs: BlockRun[] }) {
   return (
     <div class="wide" tabIndex={0} role="region" aria-label="Replicas">
       <table class="replicas">

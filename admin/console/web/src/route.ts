@@ -3,7 +3,7 @@
 
 import { useLayoutEffect, useState } from "preact/hooks";
 
-export type Place = {
+export type Route = {
   page: string;
   bucket?: string;
   prefix?: string;
@@ -20,21 +20,21 @@ export type Place = {
   pages?: string;
 };
 
-function read(): Place {
+function read(): Route {
   const [page, query] = location.hash.replace(/^#\/?/, "").split("?", 2);
   return { ...Object.fromEntries(new URLSearchParams(query)), page: page || "overview" };
 }
 
-export function address({ page, ...rest }: Place): string {
+export function address({ page, ...rest }: Route): string {
   const query = new URLSearchParams(Object.entries(rest).filter((pair) => pair[1])).toString();
   return `#/${page}${query && "?"}${query}`;
 }
 
-export function go(place: Place) {
+export function go(place: Route) {
   location.hash = address(place);
 }
 
-export function usePlace(): Place {
+export function useRoute(): Route {
   const [place, setPlace] = useState(read);
   // An ordinary effect runs a frame later and would miss a change in between.
   useLayoutEffect(() => {

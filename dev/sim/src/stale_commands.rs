@@ -1,8 +1,8 @@
-//! Orders of SCM to datanodes, and late ones among them that were meant for an earlier generation
+//! Commands of SCM to datanodes, and late ones among them that were meant for an earlier generation
 //! of the replica.
 //!
 //! While this is on, new deletions reach a datanode as if they had been ordered for the generation
-//! before, and the real orders are lost. SCM repeats them later. The datanode must not carry them
+//! before, and the real commands are lost. SCM repeats them later. The datanode must not carry them
 //! out. Names on disks and numbers of transactions are the same for both generations. If the
 //! datanode obeyed, its next report shows that.
 //!
@@ -18,44 +18,44 @@ use wire::scm::{
     BlocksReadBack, DatanodeAction, DatanodeCommand, ReplicaCondition, ReplicaReport, ScmReply,
 };
 
-/// Records deletion orders, and changes them while it is on.
+/// Records deletion commands, and changes them while it is on.
 #[derive(Default)]
-pub(crate) struct Orders {
+pub(crate) struct StaleCommands {
     is_on: AtomicBool,
-    shared: Mutex<Shared>,
+    shared: Mutex<DeletionTracker>,
 }
 
 #[derive(Default)]
-struct Shared {
-    replicas: BTreeMap<(NodeIndex, ContainerId, Generation), Known>,
-    wrong: Vec<String>,
+struct DeletionTracker {
+    replicas: BTreeMap<(NodeIndex, ContainerId, Generation), ReplicaDeletions>,
+    violations: Vec<String>,
     /// Answers to read-backs that name unreadable blocks, until the audit has judged them.
     read_backs: Vec<(NodeIndex, BlocksReadBack)>,
 }
 
 /// What is known of a whole replica.
 #[derive(Default)]
-struct Known {
-    /// The last deletion whose real order reached it.
+struct ReplicaDeletions {
+    /// The last deletion whose real command reached it.
     delivered: u64,
-    /// The first deletion after it whose order came for another generation.
-    aged: Option<u64>,
+    /// The first deletion after it whose command came for another generation.
+    stale: Option<u64>,
 }
 
-impl Orders {
+impl StaleCommands {
     pub(crate) fn set_on(&self, is_on: bool) {
         self.is_on.store(is_on, Ordering::Relaxed);
     }
 
     /// Returns deletions that were done although they were ordered for another generation.
-    pub(crate) fn take_wrong(&self) -> Vec<String> {
-        std::mem::take(&mut self.shared.lock().wrong)
+    pub(crate) fn take_violations(&self) -> Vec<String> {
+        std::mem::take(&mut self.shared.lock().violations)
     }
 
     /// Records the answer of `node` to a read-back.
-    pub(crate) fn note_read_back(&self, node: NodeIndex, answer: &BlocksReadBack) {
-        if !answer.unreadable.is_empty() {
-            self.shared.lock().read_backs.push((node, answer.clone()));
+    pub(crate) fn note_read_back(&self, node: NodeIndex, response: &BlocksReadBack) {
+        if !response.unreadable.is_empty() {
+            self.shared.lock().read_backs.push((node, response.clone()));
         }
     }
 
@@ -70,6 +70,7 @@ impl Orders {
         for report in reports {
             shared.check(node, report);
         }
+
         let commands = match reply {
             ScmReply::Heartbeat(heartbeat) => &mut heartbeat.commands,
             ScmReply::RegisterDatanode(registered) => &mut registered.commands,
@@ -80,36 +81,38 @@ impl Orders {
                 continue;
             };
             let (transaction, is_on) = (*transaction, self.is_on.load(Ordering::Relaxed));
-            // A replica that is still being copied gets deletions from its source, without an
-            // order.
-            let Some(known) =
+            // A replica that is still being copied gets deletions from its source, without a
+            // command.
+            let Some(deletions) =
                 shared.replicas.get_mut(&(node, command.container, command.generation))
             else {
                 continue;
             };
-            if is_on && transaction > known.delivered {
-                known.aged.get_or_insert(transaction);
-                age(command);
+
+            if is_on && transaction > deletions.delivered {
+                deletions.stale.get_or_insert(transaction);
+                make_stale(command);
             } else {
-                known.delivered = known.delivered.max(transaction);
-                known.aged = known.aged.filter(|aged| *aged > transaction);
+                deletions.delivered = deletions.delivered.max(transaction);
+                deletions.stale = deletions.stale.filter(|stale| *stale > transaction);
             }
         }
     }
 }
 
-impl Shared {
+impl DeletionTracker {
     fn check(&mut self, node: NodeIndex, report: &ReplicaReport) {
         let replica = (node, report.container, report.generation);
         if report.condition != ReplicaCondition::Whole {
             return;
         }
-        let known = self.replicas.entry(replica).or_default();
-        known.delivered = known.delivered.max(report.deletion_done);
-        if let Some(aged) = known.aged.filter(|aged| report.deletion_done >= *aged) {
-            known.aged = None;
-            self.wrong.push(format!(
-                "datanode {node} did deletion {aged} of container {} in life {:?}, which was \
+
+        let deletions = self.replicas.entry(replica).or_default();
+        deletions.delivered = deletions.delivered.max(report.deletion_done);
+        if let Some(stale) = deletions.stale.filter(|stale| report.deletion_done >= *stale) {
+            deletions.stale = None;
+            self.violations.push(format!(
+                "datanode {node} did deletion {stale} of container {} in life {:?}, which was \
                  ordered of another life",
                 report.container, report.generation
             ));
@@ -117,7 +120,7 @@ impl Shared {
     }
 }
 
-/// Turns the order into one for the generation before.
-fn age(command: &mut DatanodeCommand) {
+/// Turns the command into one for the generation before.
+fn make_stale(command: &mut DatanodeCommand) {
     command.generation = Generation(command.generation.0.wrapping_sub(1));
 }

@@ -22,13 +22,13 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri};
 use percent_encoding::percent_decode_str;
 use serde::Deserialize;
 
-use crate::Settings;
-use crate::refusal::Refusal;
-use crate::routes::{Answer, Call, Console, json, read_body};
+use crate::ConsoleSettings;
+use crate::error::ConsoleError;
+use crate::routes::{Console, HandlerResult, SessionRequest, json, read_body};
 
 /// The headers of a browser's request that S3 gets, besides `x-amz-`. Browsers add others by
 /// themselves, and some of them, such as Cache-Control, would be stored with an object.
-const PASSED: [HeaderName; 12] = [
+const PASSED_HEADERS: [HeaderName; 12] = [
     CONTENT_DISPOSITION,
     CONTENT_ENCODING,
     CONTENT_LANGUAGE,
@@ -43,9 +43,9 @@ const PASSED: [HeaderName; 12] = [
     USER_AGENT,
 ];
 /// From these the gateway learns a browser's address, if it trusts the proxy that sends them.
-const FORWARDED: [&str; 2] = ["x-forwarded-for", "x-forwarded-proto"];
+const FORWARDED_HEADERS: [&str; 2] = ["x-forwarded-for", "x-forwarded-proto"];
 /// Kinds of content that cannot run anything, whatever their bytes are.
-const MEDIA: [&str; 3] = ["image/", "audio/", "video/"];
+const MEDIA_TYPES: [&str; 3] = ["image/", "audio/", "video/"];
 /// How long a shared link may work. S3 allows no more.
 const SHARE_S_MAX: u64 = 7 * 24 * 3600;
 /// Maximum size of the admin API's challenge in bytes.
@@ -53,18 +53,20 @@ const CHALLENGE_BYTES_MAX: usize = 256;
 /// Maximum size of the body of a call to the admin API, which takes no more.
 const CALL_BYTES_MAX: usize = 64 << 10;
 const NONCE: HeaderName = HeaderName::from_static("x-ferrozone-nonce");
-const BAD_TARGET: Refusal = Refusal::BadRequest("The request names no target.");
+const BAD_TARGET: ConsoleError = ConsoleError::BadRequest("The request names no target.");
 
 /// Passes a request on to S3.
-pub(crate) async fn s3(console: &Console, call: Call) -> Answer {
+pub(crate) async fn s3(console: &Console, call: SessionRequest) -> HandlerResult {
     let target = target_of(call.request.uri())?;
     let (head, body) = call.request.into_parts();
+
     let mut headers = HeaderMap::new();
     for (name, value) in &head.headers {
-        if PASSED.contains(name) || name.as_str().starts_with("x-amz-") {
+        if PASSED_HEADERS.contains(name) || name.as_str().starts_with("x-amz-") {
             headers.append(name, value.clone());
         }
     }
+
     // The gateway reads the body as it comes, so its digest is not known yet. It never leaves this
     // process.
     call.session.keys.sign(
@@ -74,18 +76,19 @@ pub(crate) async fn s3(console: &Console, call: Call) -> Answer {
         SignableBody::UnsignedPayload,
     )?;
     copy_forwarded(&head.headers, &mut headers);
+
     let mut request = Request::new(body);
     *request.method_mut() = head.method.clone();
     *request.uri_mut() = target.into();
     *request.headers_mut() = headers;
-    let mut answer = console.backend.s3(request, call.peer).await;
-    disarm(&head.method, answer.headers_mut());
-    Ok(answer)
+    let mut response = console.backend.s3(request, call.peer).await;
+    sandbox_response(&head.method, response.headers_mut());
+    Ok(response)
 }
 
 /// Copies the headers in which a proxy describes the browser's connection.
 pub(crate) fn copy_forwarded(from: &HeaderMap, to: &mut HeaderMap) {
-    for name in FORWARDED.map(HeaderName::from_static) {
+    for name in FORWARDED_HEADERS.map(HeaderName::from_static) {
         for value in from.get_all(&name) {
             to.append(&name, value.clone());
         }
@@ -93,22 +96,23 @@ pub(crate) fn copy_forwarded(from: &HeaderMap, to: &mut HeaderMap) {
 }
 
 /// Makes the ticket for a preview or a download.
-pub(crate) fn ticket(call: &Call) -> Answer {
+pub(crate) fn ticket(call: &SessionRequest) -> HandlerResult {
     let ticket = call.session.ticket(target_of(call.request.uri())?.as_str());
     Ok(Json(serde_json::json!({ "ticket": ticket })).into_response())
 }
 
 /// Keeps a browser from showing an object as a page of the console, or running it as its script:
 /// whoever may write an object would otherwise act for all who open it.
-fn disarm(method: &Method, headers: &mut HeaderMap) {
+fn sandbox_response(method: &Method, headers: &mut HeaderMap) {
     headers
         .insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox; default-src 'none'"));
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+
     let content_type =
         headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
     // Of several types in one header, browsers take the last.
-    let is_media =
-        MEDIA.iter().any(|kind| content_type.starts_with(kind)) && !content_type.contains(',');
+    let is_media = MEDIA_TYPES.iter().any(|kind| content_type.starts_with(kind))
+        && !content_type.contains(',');
     // The answer to a HEAD tells the real type and has no body.
     if *method != Method::HEAD && !is_media {
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
@@ -116,14 +120,17 @@ fn disarm(method: &Method, headers: &mut HeaderMap) {
 }
 
 /// Passes a call on to the admin API, which lets only the root user in.
-pub(crate) async fn admin(console: &Console, call: Call) -> Answer {
+pub(crate) async fn admin(console: &Console, call: SessionRequest) -> HandlerResult {
     let target = target_of(call.request.uri())?;
-    let mut question = Request::new(Body::empty());
-    *question.uri_mut() = Uri::from_static("/api/v1/challenge");
-    let challenge = console.backend.admin(question).await;
+
+    // The signature must cover the challenge of the admin API.
+    let mut challenge_request = Request::new(Body::empty());
+    *challenge_request.uri_mut() = Uri::from_static("/api/v1/challenge");
+    let challenge = console.backend.admin(challenge_request).await;
     let challenge = to_bytes(challenge.into_body(), CHALLENGE_BYTES_MAX).await.unwrap_or_default();
-    let joint = if target.query().is_some() { '&' } else { '?' };
-    let target = format!("{target}{joint}challenge={}", String::from_utf8_lossy(&challenge));
+    let separator = if target.query().is_some() { '&' } else { '?' };
+    let target = format!("{target}{separator}challenge={}", String::from_utf8_lossy(&challenge));
+
     let (head, body) = call.request.into_parts();
     let body = read_body(body, CALL_BYTES_MAX).await?;
     // The admin API takes a signature only once, and those of two equal calls in the same second
@@ -136,12 +143,13 @@ pub(crate) async fn admin(console: &Console, call: Call) -> Answer {
         &mut headers,
         SignableBody::Bytes(&body),
     )?;
+
     let mut request = Request::new(Body::from(body));
     *request.method_mut() = head.method;
     *request.headers_mut() = headers;
-    // If there is no admin API here, its answer to the question was a text that is no part of a
+    // If there is no admin API here, the challenge is an error text that is not valid in a
     // URL.
-    *request.uri_mut() = target.parse().map_err(|_| Refusal::Unavailable)?;
+    *request.uri_mut() = target.parse().map_err(|_| ConsoleError::Unavailable)?;
     Ok(console.backend.admin(request).await)
 }
 
@@ -152,12 +160,12 @@ pub(crate) fn split_ticket(uri: &Uri) -> (&str, Option<&str>) {
 }
 
 /// Returns the target that a request names.
-pub(crate) fn target_of(uri: &Uri) -> Result<PathAndQuery, Refusal> {
+pub(crate) fn target_of(uri: &Uri) -> Result<PathAndQuery, ConsoleError> {
     let given = split_ticket(uri).0.strip_prefix("to=").ok_or(BAD_TARGET)?;
     target(&percent_decode_str(given).decode_utf8().map_err(|_| BAD_TARGET)?)
 }
 
-fn target(text: &str) -> Result<PathAndQuery, Refusal> {
+fn target(text: &str) -> Result<PathAndQuery, ConsoleError> {
     if !text.starts_with('/') {
         return Err(BAD_TARGET);
     }
@@ -165,25 +173,26 @@ fn target(text: &str) -> Result<PathAndQuery, Refusal> {
 }
 
 #[derive(Deserialize)]
-struct Share {
+struct ShareRequest {
     to: String,
     expires_s: u64,
 }
 
 /// Makes a link by which anybody may read an object for a time.
-pub(crate) async fn share(console: &Console, call: Call) -> Answer {
+pub(crate) async fn share(console: &Console, call: SessionRequest) -> HandlerResult {
     let s3_url = s3_url(&console.settings, call.request.headers());
-    let Share { to, expires_s } = json(call.request.into_body()).await?;
+    let ShareRequest { to, expires_s } = json(call.request.into_body()).await?;
     if !(1..=SHARE_S_MAX).contains(&expires_s) {
-        return Err(Refusal::BadRequest("A link can work for seven days at most."));
+        return Err(ConsoleError::BadRequest("A link can work for seven days at most."));
     }
+
     let url = format!("{}{}", s3_url.trim_end_matches('/'), target(&to)?);
     let url = call.session.keys.share(&url, Duration::from_secs(expires_s))?;
     Ok(Json(serde_json::json!({ "url": url })).into_response())
 }
 
 /// Returns the URL of S3 for people who read the console under its present name.
-pub(crate) fn s3_url(settings: &Settings, headers: &HeaderMap) -> String {
+pub(crate) fn s3_url(settings: &ConsoleSettings, headers: &HeaderMap) -> String {
     if let Some(url) = &settings.s3_url {
         return url.clone();
     }

@@ -3,9 +3,9 @@
 //!
 //! Invariants:
 //! * Existing files are not touched. The temporary name is new, and renaming never replaces a file,
-//!   unless [`FreshFile::begin_replacing`] allowed it.
-//! * After a power cut the complete file has its name, or none has, unless [`FreshFile::name`] was
-//!   called.
+//!   unless [`AtomicFile::begin_replacing`] allowed it.
+//! * After a power cut the complete file has its name, or none has, unless [`AtomicFile::rename`]
+//!   was called.
 //!
 //! Not here: files that a server rewrites (`identity::write_json`).
 
@@ -26,65 +26,67 @@ const READ_BYTES: usize = 1 << 20;
 /// and file systems allow 255.
 const REPEATED_NAME_BYTES_MAX: usize = 232;
 
-/// A file that does not have its final name yet. If it is dropped before `keep`, it is deleted,
-/// unless it was begun by [`FreshFile::resume`].
-pub(crate) struct FreshFile {
+/// A file that does not have its final name yet. If it is dropped before `commit`, it is deleted,
+/// unless it was begun by [`AtomicFile::resume`].
+pub(crate) struct AtomicFile {
     part: NamedTempFile,
-    place: PathBuf,
+    target: PathBuf,
     may_replace: bool,
 }
 
-impl FreshFile {
-    /// Begins a file that will be named `place`, which must not exist. The umask restricts `mode`,
+impl AtomicFile {
+    /// Begins a file that will be named `target`, which must not exist. The umask restricts `mode`,
     /// as for `open`.
-    pub(crate) fn begin(place: &Path, mode: u32) -> anyhow::Result<Self> {
-        if place.symlink_metadata().is_ok() {
-            bail!("{} exists: name another file", place.display());
+    pub(crate) fn begin(target: &Path, mode: u32) -> anyhow::Result<Self> {
+        if target.symlink_metadata().is_ok() {
+            bail!("{} exists: name another file", target.display());
         }
-        Ok(Self { may_replace: false, ..Self::begin_replacing(place, mode)? })
+        Ok(Self { may_replace: false, ..Self::begin_replacing(target, mode)? })
     }
 
-    /// Begins a file that will be named `place`, and replaces an existing file of that name.
-    pub(crate) fn begin_replacing(place: &Path, mode: u32) -> anyhow::Result<Self> {
+    /// Begins a file that will be named `target`, and replaces an existing file of that name.
+    pub(crate) fn begin_replacing(target: &Path, mode: u32) -> anyhow::Result<Self> {
         let name =
-            place.file_name().with_context(|| format!("{} names no file", place.display()))?;
+            target.file_name().with_context(|| format!("{} names no file", target.display()))?;
         let prefix = hidden_name(name);
         let part = tempfile::Builder::new()
             .prefix(&prefix)
             .suffix(".part")
             .permissions(Permissions::from_mode(mode))
-            .tempfile_in(directory(place))
-            .with_context(|| format!("create a file in {}", directory(place).display()))?;
-        Ok(Self { part, place: place.to_owned(), may_replace: true })
+            .tempfile_in(directory(target))
+            .with_context(|| format!("create a file in {}", directory(target).display()))?;
+        Ok(Self { part, target: target.to_owned(), may_replace: true })
     }
 
-    /// Begins or continues a file that will be named `place`, and replaces an existing file of that
-    /// name.
+    /// Begins or continues a file that will be named `target`, and replaces an existing file of
+    /// that name.
     ///
-    /// If the program ends before `keep`, what was written stays under its temporary name, and the
-    /// next call with the same `version` of the content continues it.
-    pub(crate) fn resume(place: &Path, mode: u32, version: &str) -> anyhow::Result<Self> {
+    /// If the program ends before `commit`, what was written stays under its temporary name, and
+    /// the next call with the same `version` of the content continues it.
+    pub(crate) fn resume(target: &Path, mode: u32, version: &str) -> anyhow::Result<Self> {
         let name =
-            place.file_name().with_context(|| format!("{} names no file", place.display()))?;
+            target.file_name().with_context(|| format!("{} names no file", target.display()))?;
         let version: String =
             version.chars().filter(char::is_ascii_alphanumeric).take(16).collect();
         let mut part = hidden_name(name);
         part.push(format!(".{version}.part"));
-        let path = directory(place).join(part);
+        let path = directory(target).join(part);
+
         let file = File::options().read(true).append(true).create(true).mode(mode).open(&path);
         let file = file.with_context(|| format!("open {}", path.display()))?;
         if file.try_lock().is_err() {
             bail!("another program is writing {}", path.display());
         }
+
         let mut part = NamedTempFile::from_parts(file, TempPath::try_from_path(path)?);
         part.disable_cleanup(true);
-        Ok(Self { part, place: place.to_owned(), may_replace: true })
+        Ok(Self { part, target: target.to_owned(), may_replace: true })
     }
 
-    /// Passes what was written earlier to `take`, and returns its length.
-    pub(crate) fn read(&self, take: impl FnMut(&[u8])) -> anyhow::Result<u64> {
-        read_all(self.part.as_file(), take)
-            .with_context(|| format!("read what there is of {}", self.place.display()))
+    /// Passes what was written earlier to `consume`, and returns its length.
+    pub(crate) fn read(&self, consume: impl FnMut(&[u8])) -> anyhow::Result<u64> {
+        read_all(self.part.as_file(), consume)
+            .with_context(|| format!("read what there is of {}", self.target.display()))
     }
 
     /// Deletes the file, also if it could be continued.
@@ -95,60 +97,67 @@ impl FreshFile {
     /// Sets when the content was last changed. Later writes change it again.
     pub(crate) fn set_modified(&self, time: SystemTime) -> anyhow::Result<()> {
         let set = self.part.as_file().set_modified(time);
-        set.with_context(|| format!("set the time of {}", self.place.display()))
+        set.with_context(|| format!("set the time of {}", self.target.display()))
     }
 
     /// Appends bytes.
     pub(crate) fn write(&mut self, bytes: &[u8]) -> anyhow::Result<()> {
-        self.part.write_all(bytes).with_context(|| format!("write {}", self.place.display()))
+        self.part.write_all(bytes).with_context(|| format!("write {}", self.target.display()))
     }
 
     /// Makes the file durable and gives it its name.
-    pub(crate) fn keep(self) -> anyhow::Result<()> {
-        self.part.as_file().sync_all().with_context(|| format!("sync {}", self.place.display()))?;
-        let place = self.place.clone();
-        self.name()?;
-        sync_directory(directory(&place))
+    pub(crate) fn commit(self) -> anyhow::Result<()> {
+        self.part
+            .as_file()
+            .sync_all()
+            .with_context(|| format!("sync {}", self.target.display()))?;
+        let target = self.target.clone();
+        self.rename()?;
+        sync_directory(directory(&target))
     }
 
     /// Gives the file its name, though it is not durable yet. Returns the file.
-    pub(crate) fn name(self) -> anyhow::Result<File> {
-        let Self { part, place, may_replace } = self;
-        let named = if may_replace { part.persist(&place) } else { part.persist_noclobber(&place) };
+    pub(crate) fn rename(self) -> anyhow::Result<File> {
+        let Self { part, target, may_replace } = self;
+        let named =
+            if may_replace { part.persist(&target) } else { part.persist_noclobber(&target) };
         named
             .map_err(|failed| failed.error)
-            .with_context(|| format!("name the file {}", place.display()))
+            .with_context(|| format!("name the file {}", target.display()))
     }
 }
 
-/// A directory without its final name, readable only by its owner. If it is dropped before `keep`,
-/// it is deleted.
-pub(crate) struct FreshDirectory {
+/// A directory without its final name, readable only by its owner. If it is dropped before
+/// `commit`, it is deleted.
+pub(crate) struct AtomicDirectory {
     part: TempDir,
-    place: PathBuf,
+    target: PathBuf,
 }
 
-impl FreshDirectory {
-    /// Begins a directory that will be named `place`, which must not exist. Its parent directories
+impl AtomicDirectory {
+    /// Begins a directory that will be named `target`, which must not exist. Its parent directories
     /// are created.
-    pub(crate) fn begin(place: &Path) -> anyhow::Result<Self> {
-        let name =
-            place.file_name().with_context(|| format!("{} names no directory", place.display()))?;
+    pub(crate) fn begin(target: &Path) -> anyhow::Result<Self> {
+        let name = target
+            .file_name()
+            .with_context(|| format!("{} names no directory", target.display()))?;
         let mut prefix = hidden_name(name);
         prefix.push(".");
-        let above = directory(place);
+        let above = directory(target);
         fs::create_dir_all(above)
             .with_context(|| format!("create directory {}", above.display()))?;
 
         // The temporary name is shortened, so a name that is too long would otherwise fail only at
         // the end.
-        place.try_exists().with_context(|| format!("create a directory in {}", above.display()))?;
+        target
+            .try_exists()
+            .with_context(|| format!("create a directory in {}", above.display()))?;
         let part = tempfile::Builder::new()
             .prefix(&prefix)
             .permissions(Permissions::from_mode(0o700))
             .tempdir_in(above)
             .with_context(|| format!("create a directory in {}", above.display()))?;
-        Ok(Self { part, place: place.to_owned() })
+        Ok(Self { part, target: target.to_owned() })
     }
 
     /// Returns the directory where its files are to be made.
@@ -157,30 +166,31 @@ impl FreshDirectory {
     }
 
     /// Makes all its files durable and gives it its name.
-    pub(crate) fn keep(self) -> anyhow::Result<()> {
-        let Self { part, place } = self;
+    pub(crate) fn commit(self) -> anyhow::Result<()> {
+        let Self { part, target } = self;
         sync_all(part.path())?;
-        if place.symlink_metadata().is_ok() {
+        if target.symlink_metadata().is_ok() {
             // Without this check, renaming would replace an empty directory.
-            bail!("{} has come into being meanwhile", place.display());
+            bail!("{} has come into being meanwhile", target.display());
         }
-        fs::rename(part.path(), &place)
-            .with_context(|| format!("name the directory {}", place.display()))?;
+
+        fs::rename(part.path(), &target)
+            .with_context(|| format!("name the directory {}", target.display()))?;
         // The directory has moved, so there is no temporary one to delete.
         let _ = part.keep();
-        sync_directory(directory(&place))
+        sync_directory(directory(&target))
     }
 }
 
-/// Passes the content of a file to `take`, piece by piece, and returns its length.
-pub(crate) fn read_all(mut file: &File, mut take: impl FnMut(&[u8])) -> std::io::Result<u64> {
+/// Passes the content of a file to `consume`, piece by piece, and returns its length.
+pub(crate) fn read_all(mut file: &File, mut consume: impl FnMut(&[u8])) -> std::io::Result<u64> {
     let mut buffer = vec![0; READ_BYTES];
     let mut length = 0;
     loop {
         match file.read(&mut buffer)? {
             0 => return Ok(length),
             count => {
-                take(&buffer[..count]);
+                consume(&buffer[..count]);
                 length += count as u64;
             }
         }
@@ -240,22 +250,23 @@ mod tests {
     #[test]
     fn file_appears_whole_and_touches_no_other() {
         let dir = tempfile::tempdir().unwrap();
-        let place = dir.path().join("report.txt");
+        let target = dir.path().join("report.txt");
         for other in ["report.part", "report.txt.part", "report"] {
             std::fs::write(dir.path().join(other), "the user's").unwrap();
         }
         let before = names(dir.path());
-        let mut file = FreshFile::begin(&place, 0o600).unwrap();
+
+        let mut file = AtomicFile::begin(&target, 0o600).unwrap();
         file.write(b"half").unwrap();
-        assert!(!place.exists());
+        assert!(!target.exists());
         drop(file);
         assert_eq!(names(dir.path()), before);
 
-        let mut file = FreshFile::begin(&place, 0o600).unwrap();
+        let mut file = AtomicFile::begin(&target, 0o600).unwrap();
         file.write(b"whole").unwrap();
-        file.keep().unwrap();
-        assert_eq!(std::fs::read(&place).unwrap(), b"whole");
-        assert_eq!(std::fs::metadata(&place).unwrap().permissions().mode() & 0o777, 0o600);
+        file.commit().unwrap();
+        assert_eq!(std::fs::read(&target).unwrap(), b"whole");
+        assert_eq!(std::fs::metadata(&target).unwrap().permissions().mode() & 0o777, 0o600);
         for other in &before {
             assert_eq!(std::fs::read(dir.path().join(other)).unwrap(), b"the user's", "{other}");
         }
@@ -265,62 +276,64 @@ mod tests {
     #[test]
     fn an_unfinished_file_is_continued() {
         let dir = tempfile::tempdir().unwrap();
-        let place = dir.path().join("report.txt");
-        let mut file = FreshFile::resume(&place, 0o600, "\"v1\"").unwrap();
+        let target = dir.path().join("report.txt");
+        let mut file = AtomicFile::resume(&target, 0o600, "\"v1\"").unwrap();
         file.write(b"half").unwrap();
-        assert!(FreshFile::resume(&place, 0o600, "\"v1\"").is_err(), "it is in use");
+        assert!(AtomicFile::resume(&target, 0o600, "\"v1\"").is_err(), "it is in use");
         drop(file);
-        assert!(!place.exists());
+        assert!(!target.exists());
 
-        FreshFile::resume(&place, 0o600, "v2").unwrap().discard();
-        let mut file = FreshFile::resume(&place, 0o600, "\"v1\"").unwrap();
+        AtomicFile::resume(&target, 0o600, "v2").unwrap().discard();
+        let mut file = AtomicFile::resume(&target, 0o600, "\"v1\"").unwrap();
         let mut present = Vec::new();
         assert_eq!(file.read(|bytes| present.extend_from_slice(bytes)).unwrap(), 4);
         assert_eq!(present, b"half");
         file.write(b" and half").unwrap();
         file.set_modified(std::time::UNIX_EPOCH).unwrap();
-        file.keep().unwrap();
-        assert_eq!(std::fs::read(&place).unwrap(), b"half and half");
-        assert_eq!(place.metadata().unwrap().modified().unwrap(), std::time::UNIX_EPOCH);
+        file.commit().unwrap();
+        assert_eq!(std::fs::read(&target).unwrap(), b"half and half");
+        assert_eq!(target.metadata().unwrap().modified().unwrap(), std::time::UNIX_EPOCH);
         assert_eq!(names(dir.path()), ["report.txt"]);
     }
 
     #[test]
     fn directory_appears_whole_or_not_at_all() {
         let dir = tempfile::tempdir().unwrap();
-        let place = dir.path().join("above/cluster");
-        let fresh = FreshDirectory::begin(&place).unwrap();
-        fs::create_dir(fresh.path().join("node")).unwrap();
-        fs::write(fresh.path().join("node/file"), "half").unwrap();
-        assert!(!place.exists());
-        drop(fresh);
+        let target = dir.path().join("above/cluster");
+        let staging = AtomicDirectory::begin(&target).unwrap();
+        fs::create_dir(staging.path().join("node")).unwrap();
+        fs::write(staging.path().join("node/file"), "half").unwrap();
+        assert!(!target.exists());
+        drop(staging);
         assert_eq!(names(&dir.path().join("above")), [""; 0]);
 
-        let fresh = FreshDirectory::begin(&place).unwrap();
-        fs::create_dir(fresh.path().join("node")).unwrap();
-        fs::write(fresh.path().join("node/file"), "whole").unwrap();
-        fresh.keep().unwrap();
-        assert_eq!(fs::read(place.join("node/file")).unwrap(), b"whole");
-        assert_eq!(fs::metadata(&place).unwrap().permissions().mode() & 0o777, 0o700);
+        let staging = AtomicDirectory::begin(&target).unwrap();
+        fs::create_dir(staging.path().join("node")).unwrap();
+        fs::write(staging.path().join("node/file"), "whole").unwrap();
+        staging.commit().unwrap();
+        assert_eq!(fs::read(target.join("node/file")).unwrap(), b"whole");
+        assert_eq!(fs::metadata(&target).unwrap().permissions().mode() & 0o777, 0o700);
         assert_eq!(names(&dir.path().join("above")), ["cluster"]);
 
-        let late = FreshDirectory::begin(&place).unwrap();
-        assert!(late.keep().unwrap_err().to_string().contains("meanwhile"));
-        assert!(place.join("node/file").exists());
+        let late = AtomicDirectory::begin(&target).unwrap();
+        assert!(late.commit().unwrap_err().to_string().contains("meanwhile"));
+        assert!(target.join("node/file").exists());
     }
 
     #[test]
     fn what_is_there_is_never_replaced() {
         let dir = tempfile::tempdir().unwrap();
-        let place = dir.path().join("report.txt");
-        let mut file = FreshFile::begin(&place, 0o666).unwrap();
+        let target = dir.path().join("report.txt");
+        let mut file = AtomicFile::begin(&target, 0o666).unwrap();
         file.write(b"new").unwrap();
-        std::fs::write(&place, "came first").unwrap();
-        let error = format!("{:#}", file.keep().unwrap_err());
+        std::fs::write(&target, "came first").unwrap();
+
+        let error = format!("{:#}", file.commit().unwrap_err());
         assert!(error.contains("report.txt"), "{error}");
-        assert_eq!(std::fs::read(&place).unwrap(), b"came first");
+        assert_eq!(std::fs::read(&target).unwrap(), b"came first");
         assert_eq!(names(dir.path()), ["report.txt"]);
-        let error = FreshFile::begin(&place, 0o666).map(|_| ()).unwrap_err().to_string();
+
+        let error = AtomicFile::begin(&target, 0o666).map(|_| ()).unwrap_err().to_string();
         assert!(error.contains("exists"), "{error}");
     }
 }

@@ -6,7 +6,7 @@ use http::StatusCode;
 
 /// Why the console did not pass a request on.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Refusal {
+pub(crate) enum ConsoleError {
     #[error("You are not signed in, or your session has ended.")]
     NoSession,
     #[error("This request came from another site.")]
@@ -25,7 +25,7 @@ pub(crate) enum Refusal {
     Unavailable,
 }
 
-impl IntoResponse for Refusal {
+impl IntoResponse for ConsoleError {
     fn into_response(self) -> Response {
         let (status, code) = match self {
             Self::NoSession => (StatusCode::UNAUTHORIZED, "no_session"),

@@ -4,9 +4,9 @@ import { useEffect, useRef, useState } from "preact/hooks";
 import { type Entry, copy, remove, versioning } from "./api";
 import { each, gather } from "./bulk";
 import { count, size, visible } from "./format";
-import { Confirm, Problem } from "./parts";
+import { Confirm, Problem } from "./components";
 
-type Verb = "Delete" | "Copy" | "Move";
+type BulkAction = "Delete" | "Copy" | "Move";
 type Marker = { key: string; marker: string };
 const PAST = { Delete: "Deleted", Copy: "Copied", Move: "Moved" };
 const PRESENT = { Delete: "Deleting", Copy: "Copying", Move: "Moving" };
@@ -23,7 +23,7 @@ type Props = {
 };
 
 export function Chosen({ bucket, prefix, entries, onEnd }: Props) {
-  const [asking, setAsking] = useState<{ verb: Verb; objects: Entry[] }>();
+  const [asking, setAsking] = useState<{ verb: BulkAction; objects: Entry[] }>();
   const [progress, setProgress] = useState("");
   const [outcome, setOutcome] = useState("");
   const [undo, setUndo] = useState<Marker[]>([]);
@@ -49,14 +49,14 @@ export function Chosen({ bucket, prefix, entries, onEnd }: Props) {
     }
     setProgress("");
   };
-  const ask = (verb: Verb) =>
+  const ask = (verb: BulkAction) =>
     run("Counting", async (signal) => {
       const objects = await gather(bucket, entries, signal);
       const canUndo = verb === "Delete" && (await versioning(bucket).catch(() => "")) === "Enabled";
       if (canUndo) await act(verb, objects);
       else setAsking({ verb, objects });
     });
-  const act = async (verb: Verb, objects: Entry[]) => {
+  const act = async (verb: BulkAction, objects: Entry[]) => {
     const to = place.current?.value.trim().replace(/^(s3:\/)?\//, "") ?? "";
     setAsking(undefined);
     const [target = "", ...folders] = to.split("/");

@@ -1,0 +1,250 @@
+//! Limits the connections that are not authenticated yet, so that they cannot keep others out.
+//!
+//! Anyone who can reach a port can open connections and send nothing. So a connection waits in the
+//! pending list until its first call with a valid signature. On an internal port the signature is
+//! made with the cluster key; on the S3 port it is made with a user's key. A caller with a key
+//! needs only a moment for that. When too many connections wait, the oldest one from the address
+//! with the most is closed. A caller with a key is authenticated long before its turn comes.
+//!
+//! Invariants:
+//! * At most `pending_max` connections wait, at most `per_address_max` of them from one address.
+//!   Authenticated connections do not count.
+//!
+//! Not here: signatures (see `auth`), the accept loop (see `serve`).
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, VecDeque};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+/// Number of leading bits that name an IPv6 network. Whoever has one address has the whole network,
+/// so it counts as one.
+const NETWORK_BITS: u32 = 64;
+
+/// The connections that are not authenticated yet.
+#[derive(Debug)]
+pub struct PendingConnections {
+    pending_max: usize,
+    per_address_max: usize,
+    queues: Mutex<PendingQueues>,
+}
+
+#[derive(Debug, Default)]
+struct PendingQueues {
+    /// By address. The oldest connection of each comes first.
+    waiting: BTreeMap<IpAddr, VecDeque<(u64, Arc<Notify>)>>,
+    count: usize,
+    next: u64,
+}
+
+/// A connection's place in the pending list. Clones share it, and the last one to be dropped gives
+/// it back.
+#[derive(Debug, Clone)]
+pub struct PendingSlot(Arc<PendingEntry>);
+
+#[derive(Debug)]
+struct PendingEntry {
+    pending: Arc<PendingConnections>,
+    address: IpAddr,
+    number: u64,
+    is_authenticated: AtomicBool,
+    evicted: Arc<Notify>,
+}
+
+impl PendingConnections {
+    /// Creates a pending list in which at most `pending_max` connections wait, at most
+    /// `per_address_max` of them from one address.
+    pub fn new(pending_max: usize, per_address_max: usize) -> Arc<Self> {
+        let (pending_max, per_address_max) = (pending_max.max(1), per_address_max.max(1));
+        Arc::new(Self { pending_max, per_address_max, queues: Mutex::default() })
+    }
+
+    /// Adds a connection. If there are too many, another one is evicted.
+    pub fn enter(self: &Arc<Self>, address: IpAddr) -> PendingSlot {
+        let address = network_of(address);
+        let evicted = Arc::new(Notify::new());
+        let mut queues = self.queues.lock();
+        if queues.waiting.get(&address).is_some_and(|waiting| waiting.len() >= self.per_address_max)
+        {
+            queues.evict(address);
+        } else if queues.count >= self.pending_max {
+            queues.evict_one();
+        }
+
+        queues.next += 1;
+        queues.count += 1;
+        let number = queues.next;
+        queues.waiting.entry(address).or_default().push_back((number, evicted.clone()));
+        drop(queues);
+
+        let is_authenticated = AtomicBool::new(false);
+        PendingSlot(Arc::new(PendingEntry {
+            pending: self.clone(),
+            address,
+            number,
+            is_authenticated,
+            evicted,
+        }))
+    }
+
+    /// Evicts a connection because the port is full. Returns false if none waits.
+    pub fn evict_one(&self) -> bool {
+        self.queues.lock().evict_one()
+    }
+}
+
+impl PendingQueues {
+    /// Evicts the oldest connection of the addresses that have the most.
+    fn evict_one(&mut self) -> bool {
+        let fullest = self.waiting.iter().max_by_key(|(_, waiting)| {
+            (waiting.len(), Reverse(waiting.front().map(|(number, _)| *number)))
+        });
+        let Some((&address, _)) = fullest else { return false };
+        self.evict(address);
+        true
+    }
+
+    fn evict(&mut self, address: IpAddr) {
+        let oldest = self.waiting.get_mut(&address).and_then(VecDeque::pop_front);
+        if let Some((_, evicted)) = oldest {
+            evicted.notify_one();
+            self.forget(address);
+        }
+    }
+
+    /// Counts one connection of this address less.
+    fn forget(&mut self, address: IpAddr) {
+        self.count -= 1;
+        if self.waiting.get(&address).is_some_and(VecDeque::is_empty) {
+            self.waiting.remove(&address);
+        }
+    }
+
+    fn leave(&mut self, connection: &PendingEntry) {
+        let Some(waiting) = self.waiting.get_mut(&connection.address) else { return };
+        if let Ok(index) = waiting.binary_search_by_key(&connection.number, |(number, _)| *number) {
+            waiting.remove(index);
+            self.forget(connection.address);
+        }
+    }
+}
+
+impl PendingSlot {
+    /// Records that a call with a valid signature has come, so the connection leaves the pending
+    /// list.
+    pub fn mark_authenticated(&self) {
+        if !self.0.is_authenticated.swap(true, Ordering::AcqRel) {
+            self.0.pending.queues.lock().leave(&self.0);
+        }
+    }
+
+    pub(super) fn is_authenticated(&self) -> bool {
+        self.0.is_authenticated.load(Ordering::Acquire)
+    }
+
+    /// Resolves when the connection must be closed to make room. Never resolves for an
+    /// authenticated connection.
+    pub async fn evicted(&self) {
+        self.0.evicted.notified().await;
+        if self.is_authenticated() {
+            // The connection was authenticated at the last moment and may stay.
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
+impl Drop for PendingEntry {
+    fn drop(&mut self) {
+        if !*self.is_authenticated.get_mut() {
+            let pending = self.pending.clone();
+            pending.queues.lock().leave(self);
+        }
+    }
+}
+
+/// Returns the address that stands for a client: its own, or that of its IPv6 network.
+pub fn network_of(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V6(address) => {
+            IpAddr::V6((address.to_bits() >> NETWORK_BITS << NETWORK_BITS).into())
+        }
+        address => address,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    const PENDING_MAX: usize = 1024;
+    const PENDING_PER_ADDRESS_MAX: usize = 512;
+
+    fn address(last: u8) -> IpAddr {
+        IpAddr::from([10, 0, 0, last])
+    }
+
+    fn is_evicted(pending_slot: &PendingSlot) -> bool {
+        pending_slot.evicted().now_or_never().is_some()
+    }
+
+    #[test]
+    fn the_oldest_of_an_address_makes_room_and_proven_ones_stay() {
+        let pending = PendingConnections::new(PENDING_MAX, PENDING_PER_ADDRESS_MAX);
+        let proven = pending.enter(address(1));
+        proven.mark_authenticated();
+        let mut waiting: Vec<_> =
+            (0..PENDING_PER_ADDRESS_MAX).map(|_| pending.enter(address(1))).collect();
+        assert!(!waiting.iter().any(is_evicted));
+
+        waiting.push(pending.enter(address(1)));
+        assert!(is_evicted(&waiting[0]) && !waiting[1..].iter().any(is_evicted));
+        assert!(proven.is_authenticated() && !is_evicted(&proven));
+
+        // Other addresses are not affected, and a connection that leaves makes room.
+        let other = pending.enter(address(2));
+        waiting.drain(..2);
+        waiting.push(pending.enter(address(1)));
+        assert!(!waiting.iter().chain([&other]).any(is_evicted));
+    }
+
+    #[test]
+    fn of_all_addresses_the_one_with_the_most_makes_room() {
+        let pending = PendingConnections::new(PENDING_MAX, PENDING_PER_ADDRESS_MAX);
+        let few: Vec<_> = (0..PENDING_MAX - PENDING_PER_ADDRESS_MAX).map(|_| address(1)).collect();
+        let mut all: Vec<_> = few.into_iter().map(|address| pending.enter(address)).collect();
+        all.pop();
+        let single = pending.enter(address(3));
+        let many: Vec<_> =
+            (0..PENDING_PER_ADDRESS_MAX).map(|_| pending.enter(address(2))).collect();
+
+        let next = pending.enter(address(4));
+        assert!(is_evicted(&many[0]) && !is_evicted(&single) && !is_evicted(&next));
+        assert!(!all.iter().any(is_evicted));
+
+        drop((all, many, single, next));
+        let queues = pending.queues.lock();
+        assert_eq!((queues.count, queues.waiting.len()), (0, 0));
+    }
+
+    #[test]
+    fn among_equal_addresses_the_oldest_makes_room() {
+        let pending = PendingConnections::new(2, 2);
+        let all = [1, 9, 2].map(|last| pending.enter(address(last)));
+        assert_eq!(all.each_ref().map(is_evicted), [true, false, false]);
+        assert_eq!([(); 3].map(|()| pending.evict_one()), [true, true, false]);
+    }
+
+    #[test]
+    fn an_ipv6_network_counts_as_one_address() {
+        let of = |text: &str| network_of(text.parse().unwrap());
+        assert_eq!(of("2001:db8::1"), of("2001:db8::ffff:1"));
+        assert_ne!(of("2001:db8::1"), of("2001:db8:0:1::1"));
+        assert_eq!(of("::ffff:10.0.0.7"), of("10.0.0.7"));
+    }
+}

@@ -1,0 +1,104 @@
+//! Limits the authenticated connections of the operators' port and of the console's, so that no
+//! user can take them all.
+//!
+//! A connection that leaves the pending list takes a user slot in the name of its user. When there
+//! are too many, the user with the most user slots loses the connection whose last request is the
+//! oldest. It does not matter why a connection is held: it may be idle, send its body slowly, or
+//! not read its answer.
+//!
+//! Invariant: a user loses a connection only if no other user has more.
+//!
+//! Not here: unauthenticated connections (see `pending`), the S3 port (gateway).
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::pending::PendingSlot;
+
+/// The authenticated connections of a port.
+#[derive(Debug)]
+pub(super) struct UserSlots {
+    slots_max: usize,
+    /// The user of each connection and the signal that closes it, in the order of their last
+    /// requests.
+    charged: Mutex<Vec<(String, Weak<Notify>)>>,
+}
+
+/// A connection's claim to a user slot. Handlers find it among the extensions of a request.
+#[derive(Debug, Clone)]
+pub struct UserSlot {
+    user_slots: Arc<UserSlots>,
+    pending_slot: PendingSlot,
+    lost: Arc<Notify>,
+}
+
+impl UserSlots {
+    pub(super) fn new(slots_max: usize) -> Arc<Self> {
+        Arc::new(Self { slots_max: slots_max.max(1), charged: Mutex::default() })
+    }
+
+    /// Returns the user slot of a new connection, which is not taken yet.
+    pub(super) fn offer(self: &Arc<Self>, pending_slot: PendingSlot) -> UserSlot {
+        UserSlot { user_slots: self.clone(), pending_slot, lost: Arc::default() }
+    }
+}
+
+impl UserSlot {
+    /// Records that a request was authenticated as `user`, who is charged for the connection
+    /// from now on.
+    pub fn charge_to(&self, user: &str) {
+        self.pending_slot.mark_authenticated();
+        let own = Arc::downgrade(&self.lost);
+        let mut charged = self.user_slots.charged.lock();
+        charged.retain(|(_, other)| other.strong_count() > 0 && !other.ptr_eq(&own));
+        charged.push((user.to_owned(), own));
+        if charged.len() <= self.user_slots.slots_max {
+            return;
+        }
+
+        let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+        for (user, _) in charged.iter() {
+            *counts.entry(user).or_default() += 1;
+        }
+        let most = counts.values().max();
+        let oldest = charged.iter().position(|(user, _)| counts.get(user.as_str()) == most);
+        if let Some(lost) = oldest.and_then(|oldest| charged.remove(oldest).1.upgrade()) {
+            lost.notify_one();
+        }
+    }
+
+    /// Resolves when the connection must be closed to make room.
+    pub(super) async fn lost(&self) {
+        self.lost.notified().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+    use crate::http::PendingConnections;
+
+    #[test]
+    fn the_user_with_the_most_loses_the_least_recently_used() {
+        let (pending, user_slots) = (PendingConnections::new(1, 1), UserSlots::new(3));
+        let connect = |user| {
+            let user_slot = user_slots.offer(pending.enter([10, 0, 0, 1].into()));
+            user_slot.charge_to(user);
+            user_slot
+        };
+        drop(connect("gone"));
+        let all = ["root", "greedy", "greedy"].map(connect);
+        all[1].charge_to("greedy");
+
+        connect("new");
+        assert_eq!(
+            all.map(|user_slot| user_slot.lost().now_or_never().is_some()),
+            [false, false, true]
+        );
+    }
+}

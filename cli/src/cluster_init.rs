@@ -67,7 +67,7 @@ enum ClusterCommand {
     AddNode(AddNodeArgs),
     /// Rebuild the metadata of a lost cluster from backups, on one node.
     Restore(crate::backup::RestoreArgs),
-    /// Bring back a stopped server whose metadata log is damaged, up to the damage.
+    /// Restore a stopped server whose metadata log is damaged, up to the damage.
     Salvage(crate::salvage::SalvageArgs),
 }
 

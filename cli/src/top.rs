@@ -41,13 +41,13 @@ pub(crate) struct TopArgs {
     )]
     every: u64,
     #[command(flatten)]
-    reach: ConnectionArgs,
+    connection: ConnectionArgs,
 }
 
 /// Shows the cluster until a signal ends it, or once if nobody is watching.
 pub(crate) async fn run(args: TopArgs) -> anyhow::Result<ExitCode> {
-    let api = args.reach.client()?;
-    if args.reach.json {
+    let api = args.connection.client()?;
+    if args.connection.json {
         let status = serde_json::to_value(api.call(GetStatus {}).await?)?;
         write_out(format!("{status:#}\n").as_bytes())?;
         return Ok(ExitCode::SUCCESS);

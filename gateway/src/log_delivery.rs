@@ -164,6 +164,8 @@ async fn deliver_one(
         }
         Err(error) if is_last || lines.since.elapsed() > AGE_MAX => {
             tracing::warn!(bucket = %lines.bucket, %error, "an access log was lost");
+            let message = format!("an access log of {} was lost: {error}", lines.bucket);
+            deliveries.state.lock().failure = Some(Failure::new(Status::Internal, message));
             lines.count_as_lost("failed");
         }
         Err(error) => {

@@ -17,7 +17,7 @@ use anyhow::Context;
 use axum::Router;
 use client::http::{Throttle, serve_operators};
 use platform::memory;
-use platform::worker::Workers;
+use platform::worker::{self, Workers};
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -57,6 +57,7 @@ pub struct Node {
     s3_task: Option<ServerTask>,
     console_task: Option<ServerTask>,
     admin_task: ServerTask,
+    space_history: Option<JoinHandle<()>>,
     /// Closes the ports of S3 and the console.
     draining: CancellationToken,
     /// Closes all ports when it is dropped.
@@ -138,6 +139,7 @@ impl Node {
             s3_task: None,
             console_task,
             admin_task,
+            space_history: None,
             draining,
             stop_guard,
         };
@@ -159,7 +161,8 @@ impl Node {
             let gateway =
                 s3::open_gateway(config, cluster, root, roles, readiness, throttle).await?;
             self.gateway.set(&gateway);
-            roles.workers.start(&self.gateway, SpaceHistory(roles.scm.clone()));
+            let history = SpaceHistory(roles.scm.clone());
+            self.space_history = Some(roles.workers.start(&self.gateway, history));
 
             let tls = self.certificates.s3.clone();
             let serve = |listener| tokio::spawn(gateway.serve(listener, tls, draining.clone()));
@@ -190,6 +193,7 @@ impl Node {
     pub async fn shutdown(self) -> anyhow::Result<()> {
         self.readiness.wait_for("nothing: the server is stopping");
         self.draining.cancel();
+        worker::stop(Vec::from_iter(self.space_history)).await;
         if let Some(task) = self.s3_task {
             task.await.context("gateway task")?.context("serve S3")?;
         }

@@ -2,7 +2,6 @@
 //!
 //! While SCM does not answer, every worker stays as it is.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +10,7 @@ use client::service::call_scm;
 use platform::worker::{Progress, Spec, Worker, Workers};
 use tokio::sync::Notify;
 use wire::host::HostPort;
-use wire::status::{Failure, Status};
+use wire::status::Failure;
 use wire::worker::{REPORT_INTERVAL_MS, ReportWorkers};
 
 pub(crate) struct WorkerReport {
@@ -26,7 +25,6 @@ impl Worker for WorkerReport {
     fn spec(&self, _: &ScmClient) -> Spec {
         Spec {
             essential: Some("it pauses and resumes the other workers"),
-            is_quiet: true,
             ..Spec::new("worker-report", "reports", Duration::from_millis(REPORT_INTERVAL_MS))
         }
     }
@@ -39,11 +37,7 @@ impl Worker for WorkerReport {
             workers: report.statuses(),
         };
 
-        let paused = match call_scm(&**scm, request).await {
-            // An older SCM cannot decode the call, and has no pauses either.
-            Err(failure) if failure.status == Status::Invalid => BTreeSet::new(),
-            result => result?,
-        };
+        let paused = call_scm(&**scm, request).await?;
         report.set_paused(&paused);
         Ok(Progress::done(1))
     }

@@ -107,6 +107,12 @@ def test_a_pause_stops_deletion_and_survives_a_crash(make_server):
     server.kill()
     server.start()
     assert_deletion_is_paused(server)
+
+    def has_backlog():
+        with urllib.request.urlopen(f"{server.admin}/metrics") as response:
+            return re.search(rb"meta_deletion_backlog_blocks [1-9]", response.read())
+
+    wait_until("the backlog in the metrics", has_backlog, 90)
     resume_deletion(server)
 
 

@@ -1,8 +1,9 @@
 //! The typed client of the admin API.
 //!
-//! Each call first asks for the node's challenge and then sends the signed request. Nothing is
-//! retried. Every failure is a [`Refusal`]: the node's own, or one with the code `unreachable`,
-//! `unavailable`, `outcome_unknown`, `bad_request` or `bad_response`.
+//! Each call first asks for the node's challenge and then sends the signed request. It is repeated
+//! only if a node refuses it as made for another one, which can happen behind a balancer. Every
+//! failure is a [`Refusal`]: the node's own, or one with the code `unreachable`, `unavailable`,
+//! `outcome_unknown`, `bad_request` or `bad_response`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,21 +19,25 @@ use wire::cluster_key::ClusterKey;
 use wire::ids::ClusterId;
 
 use crate::endpoint::{ByteStream, Endpoint, Refusal, has_body};
-use crate::signature::{CHALLENGE_PATH, sign};
+use crate::signature::{CHALLENGE_PATH, WRONG_CHALLENGE, sign};
 
 /// Maximum size of a response in bytes. A page of a thousand containers takes about a MiB.
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
 /// Maximum size of the node's challenge in bytes. A real one has 32 digits.
 const CHALLENGE_BYTES_MAX: usize = 1 << 10;
-/// How long a node may be silent in a call. A change of membership waits for replicas to catch up.
+/// Time limit of a JSON call, and of each piece of a download. A change of membership
+/// waits for replicas to catch up.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait for a connection and the node's challenge. A connection alone says nothing,
 /// because the kernel accepts connections even for a stopped process.
 const CHALLENGE_TIMEOUT: Duration = Duration::from_secs(4);
+/// Maximum number of attempts to get the challenge and the request to the same node.
+const ATTEMPTS_MAX: usize = 5;
 
 /// A client of one node's admin API.
 pub struct Client {
-    http: http_client::Client,
+    address: http_client::Endpoint,
+    config: Config,
     key: ClusterKey,
 }
 
@@ -44,7 +49,7 @@ impl Client {
         key: ClusterKey,
     ) -> Self {
         let config = Config { tls, response_timeout: RESPONSE_TIMEOUT, ..Config::default() };
-        Self { http: http_client::Client::new(address, config), key }
+        Self { address, config, key }
     }
 
     /// Returns the id of the cluster whose key is used.
@@ -74,10 +79,10 @@ impl Client {
             "outcome_unknown" => Refusal::new("unavailable", refusal.message),
             _ => refusal,
         };
-        let transport_error = |error| repeatable(self.transport_error(error));
+        let transport_error = |error| repeatable(self.transport_error(&Method::GET, error));
 
         let request = EncodedRequest::new(E::ROUTE, serde_json::to_value(request));
-        let mut response = self.send(request).await.map_err(repeatable)?;
+        let mut response = self.send(&request).await.map_err(repeatable)?;
         while let Some(piece) = response.chunk().await.map_err(transport_error)? {
             write(&piece)?;
         }
@@ -85,43 +90,60 @@ impl Client {
     }
 
     async fn exchange(&self, request: EncodedRequest) -> Result<Value, Refusal> {
-        self.read_json(self.send(request).await?).await
+        let call = async { self.read_json(&request.method, self.send(&request).await?).await };
+        let late = |_| self.transport_error(&request.method, Error::Timeout(RESPONSE_TIMEOUT));
+        timeout(RESPONSE_TIMEOUT, call).await.map_err(late)?
+    }
+
+    /// Sends a request, and repeats it if it reached another node than the challenge came from.
+    async fn send(&self, request: &EncodedRequest) -> Result<Response, Refusal> {
+        for _ in 1..ATTEMPTS_MAX {
+            match self.send_once(request).await {
+                Err(refusal) if is_wrong_challenge(&refusal) => {}
+                result => return result,
+            }
+        }
+        self.send_once(request).await
     }
 
     /// Signs and sends a request. Returns the response if its status is a success.
-    async fn send(&self, request: EncodedRequest) -> Result<Response, Refusal> {
+    async fn send_once(&self, request: &EncodedRequest) -> Result<Response, Refusal> {
+        // A new client has no connections to other nodes behind the same address.
+        let http = http_client::Client::new(self.address.clone(), self.config.clone());
         let silent =
             |_| self.unreachable(&format!("it was silent for {} s", CHALLENGE_TIMEOUT.as_secs()));
-        let challenge = timeout(CHALLENGE_TIMEOUT, self.challenge()).await.map_err(silent)??;
+        let challenge =
+            timeout(CHALLENGE_TIMEOUT, self.challenge(&http)).await.map_err(silent)??;
 
         let EncodedRequest { method, target, body } = request;
         let signature =
-            sign(&self.key, &challenge, method.as_str(), &target, body.as_bytes(), clock::now_ms());
+            sign(&self.key, &challenge, method.as_str(), target, body.as_bytes(), clock::now_ms());
         let request = Request::builder()
             .method(method)
-            .uri(&target)
+            .uri(target)
             .header(CONTENT_TYPE, "application/json")
             .header(AUTHORIZATION, signature)
-            .body(full(body))
+            .body(full(body.clone()))
             .map_err(|error| {
                 Refusal::new("bad_request", format!("{target} is no path: {error}"))
             })?;
 
-        let response = self.http.send(request).await.map_err(|error| match error {
-            Error::Timeout(_) => self.transport_error(error),
-            _ => self.unreachable(&error.reason()),
+        let response = http.send(request).await.map_err(|error| match error {
+            Error::Connect { .. } => self.unreachable(&error.reason()),
+            Error::Transport(_) if *method == Method::GET => self.unreachable(&error.reason()),
+            _ => self.transport_error(method, error),
         })?;
         if response.head.status.is_success() {
             return Ok(response);
         }
-        Err(serde_json::from_value(self.read_json(response).await?)
+        Err(serde_json::from_value(self.read_json(method, response).await?)
             .unwrap_or_else(version_mismatch))
     }
 
-    async fn challenge(&self) -> Result<String, Refusal> {
+    async fn challenge(&self, http: &http_client::Client) -> Result<String, Refusal> {
         let unreachable = |error: Error| self.unreachable(&error.reason());
         let request = Request::get(CHALLENGE_PATH).body(full("")).expect("the path is valid");
-        let response = self.http.send(request).await.map_err(unreachable)?;
+        let response = http.send(request).await.map_err(unreachable)?;
 
         let status = response.head.status;
         let body = response.collect(CHALLENGE_BYTES_MAX).await.map_err(unreachable)?;
@@ -129,21 +151,25 @@ impl Client {
         challenge.ok_or_else(|| self.wrong_port(status))
     }
 
-    async fn read_json(&self, response: Response) -> Result<Value, Refusal> {
+    async fn read_json(&self, method: &Method, response: Response) -> Result<Value, Refusal> {
         let status = response.head.status;
         let body = response
             .collect(RESPONSE_BYTES_MAX)
             .await
-            .map_err(|error| self.transport_error(error))?;
+            .map_err(|error| self.transport_error(method, error))?;
         serde_json::from_slice(&body).map_err(|_| self.wrong_port(status))
     }
 
-    fn transport_error(&self, error: Error) -> Refusal {
-        let address = self.http.endpoint();
+    fn transport_error(&self, method: &Method, error: Error) -> Refusal {
+        let address = &self.address;
         match error {
             Error::Timeout(limit) => Refusal::new(
                 "outcome_unknown",
                 format!("{address} did not answer within {} s", limit.as_secs()),
+            ),
+            Error::Transport(_) if *method != Method::GET => Refusal::new(
+                "outcome_unknown",
+                format!("the connection to {address} broke during the call: {}", error.reason()),
             ),
             _ => Refusal::new(
                 "bad_response",
@@ -156,7 +182,7 @@ impl Client {
         let message = format!(
             "no answer from {}: {reason}; is the node up, and is this its operators' port \
              (admin.address)?",
-            self.http.endpoint()
+            self.address
         );
         Refusal::new("unreachable", message)
     }
@@ -165,10 +191,14 @@ impl Client {
         let message = format!(
             "{} answered {status}, not as the admin API does: is it the operators' port of a node \
              whose node.roles has admin, and has it started?",
-            self.http.endpoint()
+            self.address
         );
         Refusal::new("unreachable", message)
     }
+}
+
+fn is_wrong_challenge(refusal: &Refusal) -> bool {
+    refusal.code == "unauthenticated" && refusal.message.contains(WRONG_CHALLENGE)
 }
 
 fn version_mismatch(error: serde_json::Error) -> Refusal {

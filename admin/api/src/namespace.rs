@@ -138,14 +138,16 @@ impl Endpoint for GetBucket {
 
 /// Changes the quota of a bucket.
 #[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
 pub struct SetBucketQuota {
     /// The volume.
     pub volume: BucketName,
     /// The bucket.
     pub bucket: BucketName,
-    /// The new quota.
-    #[serde(flatten)]
-    pub quota: Quota,
+    /// The maximum size of all keys in bytes, before replication.
+    pub bytes: Option<u64>,
+    /// The maximum number of keys in a bucket, or of buckets in a volume.
+    pub count: Option<u64>,
 }
 
 impl Endpoint for SetBucketQuota {

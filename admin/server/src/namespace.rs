@@ -99,7 +99,8 @@ async fn get_bucket(context: &AdminContext, request: GetBucket) -> ApiResult<Nam
 }
 
 async fn set_quota(context: &AdminContext, request: SetBucketQuota) -> ApiResult<()> {
-    let SetBucketQuota { volume, bucket, quota } = request;
+    let SetBucketQuota { volume, bucket, bytes, count } = request;
+    let quota = operator::Quota { bytes, count };
     context.om(operator::SetBucketQuota { volume, name: bucket, quota }).await
 }
 

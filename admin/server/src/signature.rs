@@ -24,7 +24,7 @@
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
-use admin_api::signature::{PURPOSE, SCHEME, signed_parts};
+use admin_api::signature::{PURPOSE, SCHEME, WRONG_CHALLENGE, signed_parts};
 use client::http::{ClientOrigin, Throttle, UserSlot};
 use http::header::AUTHORIZATION;
 use http::request::Parts;
@@ -120,10 +120,7 @@ impl AdminVerifier {
     fn check_challenge(&self, given: Option<&str>) -> Result<(), ApiError> {
         match given {
             Some(given) if given == self.challenge => Ok(()),
-            Some(_) => Err(ApiError::Unauthenticated(
-                "the call was made for another node, or for this one before it was started anew: \
-                 ask /api/v1/challenge again",
-            )),
+            Some(_) => Err(ApiError::Unauthenticated(WRONG_CHALLENGE)),
             None => Err(ApiError::Unauthenticated(
                 "the call is made for no node in particular: send ?challenge= with what \
                  /api/v1/challenge answers",

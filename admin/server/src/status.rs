@@ -5,6 +5,7 @@
 //!
 //! Invariant: the same answers give the same problems in the same order.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use admin_api::{ClusterStatus, Damage, GetStatus, KeyRef, Problem, Service, Severity};
@@ -15,7 +16,7 @@ use wire::block::Replication;
 use wire::clock::{self, UnixMs};
 use wire::group::{GroupInfo, MemberRole};
 use wire::operator::{
-    DamagedRow, DatanodeInfo, GetLifecycle, GetOmOverview, GetRepair, GetScmOverview,
+    DamagedRow, DatanodeInfo, GetLifecyclePaused, GetOmOverview, GetRepair, GetScmOverview,
     ListDatanodes, LivenessInfo, OmOverview, OperationalInfo,
 };
 use wire::scm::DiskReport;
@@ -54,7 +55,7 @@ async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<ClusterStatus> {
     let repair = with_timeout(context.scm(GetRepair {}));
     let damage = with_timeout(damage::find(context, KEYS_NAMED_MAX));
     let paused = with_timeout(context.scm(ListPausedWorkers {}));
-    let lifecycle = with_timeout(context.om(GetLifecycle {}));
+    let lifecycle = with_timeout(context.om(GetLifecyclePaused {}));
     let ((om_group, scm_group), om, scm, datanodes, repair, paused, lifecycle, damage) =
         join!(join(om_group, scm_group), om, scm, datanodes, repair, paused, lifecycle, damage);
 
@@ -65,11 +66,11 @@ async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<ClusterStatus> {
         ("scm", scm.as_ref().err()),
         ("scm", datanodes.as_ref().err()),
         ("scm", repair.as_ref().err()),
-        ("scm", paused.as_ref().err()),
     ]);
 
+    let services_answer = problems.is_empty();
     if let Err(error) = &damage
-        && problems.is_empty()
+        && services_answer
     {
         let what = format!("the search for damage failed: {error}");
         problems.push(warning(
@@ -78,8 +79,24 @@ async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<ClusterStatus> {
         ));
     }
 
-    problems.extend(paused.iter().flatten().map(|name| paused_worker(name)));
-    if lifecycle.is_ok_and(|lifecycle| lifecycle.is_paused) {
+    if services_answer {
+        problems.extend(
+            paused
+                .as_ref()
+                .err()
+                .map(|error| unreadable_pause("pausable workers cannot start", error)),
+        );
+        problems.extend(
+            lifecycle
+                .as_ref()
+                .err()
+                .map(|error| unreadable_pause("lifecycle rules may not run", error)),
+        );
+    }
+
+    let paused = paused.unwrap_or_default();
+    problems.extend(paused.iter().map(|name| paused_worker(name)));
+    if lifecycle == Ok(true) {
         problems.push(paused_worker(LIFECYCLE_WORKER));
     }
 
@@ -93,7 +110,7 @@ async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<ClusterStatus> {
         repair: repair.ok(),
         damage: damage.ok(),
     };
-    Ok(diagnose(status, clock::now_ms(), context.disk_full_percent))
+    Ok(diagnose(status, &paused, clock::now_ms(), context.disk_full_percent))
 }
 
 async fn with_timeout<T>(call: impl Future<Output = Result<T, ApiError>>) -> Result<T, String> {
@@ -133,6 +150,22 @@ fn paused_worker(name: &str) -> Problem {
     )
 }
 
+fn unreadable_pause(effect: &str, error: &str) -> Problem {
+    warning(
+        format!("{effect}, because it is unknown whether they are paused: {error}"),
+        "ask again; if a row is damaged, see docs/limitations.md on metadata and backups",
+    )
+}
+
+/// Returns the advice to resume a worker if it is paused, and `promise` if it is not.
+fn unless_paused(paused: &BTreeSet<String>, name: &str, promise: &str) -> String {
+    if paused.contains(name) {
+        format!("{name} is paused: ferrozone admin workers resume {name}")
+    } else {
+        promise.to_owned()
+    }
+}
+
 fn critical(what: impl Into<String>, action: impl Into<String>) -> Problem {
     Problem { severity: Severity::Critical, what: what.into(), action: action.into() }
 }
@@ -142,15 +175,20 @@ fn warning(what: impl Into<String>, action: impl Into<String>) -> Problem {
 }
 
 /// Adds the problems that the answers show. Disks that are fuller than `disk_full_percent` are one.
-fn diagnose(mut status: ClusterStatus, now_ms: UnixMs, disk_full_percent: u64) -> ClusterStatus {
+fn diagnose(
+    mut status: ClusterStatus,
+    paused: &BTreeSet<String>,
+    now_ms: UnixMs,
+    disk_full_percent: u64,
+) -> ClusterStatus {
     let mut problems = Vec::new();
     for group in status.om_group.iter().chain(&status.scm_group) {
         check_group(group, &mut problems);
     }
 
-    let space_advice = free_space_advice(status.om.as_ref(), now_ms);
+    let space_advice = free_space_advice(status.om.as_ref(), paused, now_ms);
     for datanode in &status.datanodes {
-        check_datanode(datanode, disk_full_percent, &space_advice, &mut problems);
+        check_datanode(datanode, paused, disk_full_percent, &space_advice, &mut problems);
     }
 
     if let Some(scm) = &status.scm {
@@ -194,8 +232,12 @@ fn diagnose(mut status: ClusterStatus, now_ms: UnixMs, disk_full_percent: u64) -
         if repairable > 0 {
             problems.push(warning(
                 count(repairable, "with a damaged replica"),
-                "replaced by itself from a whole one: ferrozone admin container list --health \
-                 unhealthy",
+                unless_paused(
+                    paused,
+                    "repair",
+                    "replaced by itself from a whole one: ferrozone admin container list \
+                     --health unhealthy",
+                ),
             ));
         }
 
@@ -208,15 +250,20 @@ fn diagnose(mut status: ClusterStatus, now_ms: UnixMs, disk_full_percent: u64) -
                     repair.beyond_repair,
                     "with a damaged replica and no whole one to repair it from",
                 ),
-                "no key that is left is known to be hurt. Copy what must not be lost: ferrozone \
-                 admin container list --health unhealthy, then ferrozone admin container keys ID",
+                "no key that is left is known to be affected. Copy what must not be lost: \
+                 ferrozone admin container list --health unhealthy, then ferrozone admin \
+                 container keys ID",
             ));
         }
 
         if repair.under_replicated > 0 {
             problems.push(warning(
                 count(repair.under_replicated, "with too few replicas"),
-                "they are copied as soon as enough datanodes answer: ferrozone admin repair",
+                unless_paused(
+                    paused,
+                    "repair",
+                    "they are copied as soon as enough datanodes answer: ferrozone admin repair",
+                ),
             ));
         }
     }
@@ -233,7 +280,11 @@ fn diagnose(mut status: ClusterStatus, now_ms: UnixMs, disk_full_percent: u64) -
         if age_ms > grace_ms.saturating_add(DELETION_LATE_MS) {
             problems.push(warning(
                 format!("freed blocks have waited {} h for their deletion", age_ms / 3_600_000),
-                "space comes back once SCM and the datanodes that hold them answer",
+                unless_paused(
+                    paused,
+                    "deletion",
+                    "space comes back once SCM and the datanodes that hold them answer",
+                ),
             ));
         }
     }
@@ -374,7 +425,7 @@ fn check_group(group: &GroupInfo, problems: &mut Vec<Problem>) {
 }
 
 /// Says what to do about full disks, and how much space becomes free without any action.
-fn free_space_advice(om: Option<&OmOverview>, now_ms: UnixMs) -> String {
+fn free_space_advice(om: Option<&OmOverview>, paused: &BTreeSet<String>, now_ms: UnixMs) -> String {
     let advice = match om {
         Some(om) if om.keys == 0 => "add disks or datanodes",
         _ => "add disks or datanodes, or delete keys",
@@ -385,11 +436,12 @@ fn free_space_advice(om: Option<&OmOverview>, now_ms: UnixMs) -> String {
 
     let grace_ms = om.delete_grace_ms.unwrap_or(DELETE_GRACE_DEFAULT_MS);
     let left_ms = newest_ms.saturating_add(grace_ms).saturating_sub(now_ms);
-    format!(
-        "{} of deleted data come free by themselves within {} min; or {advice}",
+    let promise = format!(
+        "{} of deleted data come free by themselves within {} min",
         size(om.deletion_bytes),
         left_ms / 60_000 + 1
-    )
+    );
+    format!("{}; or {advice}", unless_paused(paused, "deletion", &promise))
 }
 
 /// Formats a size as `1.5 GiB` or `20 MiB`.
@@ -422,6 +474,7 @@ fn full_datanode(datanode: &DatanodeInfo) -> Option<String> {
 
 fn check_datanode(
     datanode: &DatanodeInfo,
+    paused: &BTreeSet<String>,
     disk_full_percent: u64,
     space_advice: &str,
     problems: &mut Vec<Problem>,
@@ -451,7 +504,8 @@ fn check_datanode(
                      {name}"
                 )
             } else {
-                "start it; what it holds is copied from elsewhere if it stays away".to_owned()
+                let promise = "what it holds is copied from elsewhere if it stays away";
+                format!("start it; {}", unless_paused(paused, "repair", promise))
             };
             let held = datanode.containers;
             problems.push(warning(
@@ -472,10 +526,11 @@ fn check_datanode(
 
     for disk in &datanode.disks {
         if disk.is_failed {
+            let promise = "its containers are copied from elsewhere meanwhile";
+            let repair = unless_paused(paused, "repair", promise);
             problems.push(warning(
                 format!("disk {} of datanode {name} has failed", disk.path),
-                "replace it and restart the datanode; its containers are copied from elsewhere \
-                 meanwhile",
+                format!("replace it and restart the datanode; {repair}"),
             ));
         } else if is_fuller(disk, disk_full_percent) {
             problems.push(warning(
@@ -633,7 +688,7 @@ mod tests {
             let mut status = status_of(om);
             (status.scm, status.datanodes) =
                 (Some(scm.clone()), vec![datanode.clone(), with_free_space.clone()]);
-            let problems = diagnose(status, 10 * 60_000, 90).problems;
+            let problems = diagnose(status, &BTreeSet::new(), 10 * 60_000, 90).problems;
             let what =
                 "too many datanodes are full (n: 20 MiB left): objects that do not fit are refused";
             assert_eq!(problems[0], critical(what, action));
@@ -655,7 +710,7 @@ mod tests {
             at_risk: Default::default(),
         });
 
-        let status = diagnose(status, 0, 90);
+        let status = diagnose(status, &BTreeSet::new(), 0, 90);
         assert!(
             status.problems[0].what.starts_with("1000 keys cannot be read"),
             "{:?}",
@@ -727,11 +782,20 @@ mod tests {
     }
 
     #[test]
+    fn paused_deletion_is_not_promised() {
+        let (om, paused) = (overview(1, None), BTreeSet::from(["deletion".to_owned()]));
+        let advice = "deletion is paused: ferrozone admin workers resume deletion";
+        assert!(free_space_advice(Some(&om), &paused, 0).starts_with(advice));
+        let late = diagnose(status_of(om), &paused, 2 * DELETION_LATE_MS, 90);
+        assert_eq!(late.problems[0].action, advice);
+    }
+
+    #[test]
     fn deletion_is_late_only_beyond_its_grace() {
         const HOUR_MS: u64 = 3_600_000;
         let is_late = |age_ms: u64, delete_grace_ms| {
             let status = status_of(overview(1, delete_grace_ms));
-            !diagnose(status, age_ms, 90).problems.is_empty()
+            !diagnose(status, &BTreeSet::new(), age_ms, 90).problems.is_empty()
         };
         assert!(!is_late(20 * HOUR_MS, Some(24 * HOUR_MS)), "a day's grace");
         assert!(is_late(27 * HOUR_MS, Some(24 * HOUR_MS)));

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use admin_api::{GetWorkers, SetWorkerPaused, WorkerInfo, WorkerList, WorkerState};
 use tokio::time::timeout;
-use wire::operator::{GetLifecycle, PauseLifecycle};
+use wire::operator::{GetLifecyclePaused, PauseLifecycle};
 use wire::worker::{
     LIFECYCLE_WORKER, ListPausedWorkers, ListWorkers, PauseWorker, REPORT_STALE_MS, WorkerActivity,
 };
@@ -23,18 +23,21 @@ pub(crate) fn routes() -> Vec<Route> {
 }
 
 async fn list(context: &AdminContext, _: GetWorkers) -> ApiResult<WorkerList> {
-    let lifecycle = timeout(OM_TIMEOUT, context.om(GetLifecycle {})).await;
-    let is_lifecycle_paused = lifecycle.ok().and_then(Result::ok).map(|status| status.is_paused);
+    let is_lifecycle_paused = match timeout(OM_TIMEOUT, context.om(GetLifecyclePaused {})).await {
+        Ok(answer) => answer.map_err(|error| error.to_string()),
+        Err(_) => Err("om does not answer".to_owned()),
+    };
     let mut paused = context.scm(ListPausedWorkers {}).await?;
-    if is_lifecycle_paused == Some(true) {
+    if is_lifecycle_paused == Ok(true) {
         paused.insert(LIFECYCLE_WORKER.to_owned());
     }
 
     let mut workers = Vec::new();
     for report in context.scm(ListWorkers {}).await? {
         for worker in report.workers {
-            let is_known = report.age_ms < REPORT_STALE_MS
-                && (worker.name != LIFECYCLE_WORKER || is_lifecycle_paused.is_some());
+            let pause_error =
+                is_lifecycle_paused.clone().err().filter(|_| worker.name == LIFECYCLE_WORKER);
+            let is_known = report.age_ms < REPORT_STALE_MS && pause_error.is_none();
             let state = match (worker.activity, paused.contains(&worker.name)) {
                 _ if !is_known => WorkerState::Unknown,
                 (WorkerActivity::Paused, true) => WorkerState::Paused,
@@ -56,7 +59,7 @@ async fn list(context: &AdminContext, _: GetWorkers) -> ApiResult<WorkerList> {
                 backlog: worker.backlog.filter(|_| is_running),
                 rate_limit: worker.rate_limit,
                 last_turn_ms: worker.last_turn_ms,
-                last_error: worker.last_error,
+                last_error: worker.last_error.or(pause_error),
             });
         }
     }

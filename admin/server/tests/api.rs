@@ -206,6 +206,7 @@ impl OmService for FakeServices {
             Q::ListEncryptionKeys(_) => OmReply::ListEncryptionKeys(Vec::new()),
             Q::ChangeEncryptionKey(_) => OmReply::ChangeEncryptionKey(()),
             Q::WhereKey(_) => OmReply::WhereKey(key_blocks()),
+            Q::GetLifecyclePaused(_) => OmReply::GetLifecyclePaused(false),
             Q::GetLifecycle(_) => OmReply::GetLifecycle(LifecycleStatus {
                 removed: LifecycleCounts::default(),
                 buckets: 0,
@@ -849,6 +850,15 @@ fn captured(api: &TestApi, method: &str, path: &str) -> impl Fn() -> Request<Bod
         request.headers_mut().insert("authorization", signature.clone());
         request
     }
+}
+
+#[tokio::test]
+async fn quota_with_an_unknown_field_is_refused() {
+    let api = api();
+    let path = "/api/v1/volumes/abc/buckets/abc/quota";
+    let (status, json) = api.call("PUT", path, r#"{"byte":5}"#).await;
+    assert_eq!(status, StatusCode::BAD_REQUEST, "{json}");
+    assert_eq!(*api.fake.calls.lock(), Vec::<String>::new());
 }
 
 #[tokio::test]

@@ -73,9 +73,10 @@ pub(crate) struct PageArgs {
 }
 
 impl PageArgs {
-    /// Returns `after` for a list that is ordered by numeric ids.
+    /// Returns `after` for a list that is ordered by numeric ids. Empty means the first page.
     fn after_id(&self) -> anyhow::Result<Option<u64>> {
-        self.after.as_deref().map(str::parse).transpose().context("--after takes an id")
+        let after = self.after.as_deref().filter(|after| !after.is_empty());
+        after.map(str::parse).transpose().context("--after takes an id")
     }
 }
 

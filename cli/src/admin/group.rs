@@ -29,7 +29,7 @@ pub(super) enum GroupCommand {
         #[command(flatten)]
         peer: NewPeerArgs,
         #[command(flatten)]
-        patience: CatchUpArgs,
+        catch_up: CatchUpArgs,
     },
     /// Remove a member. Its raft id is never used again; to return, the node needs new files.
     RemovePeer {
@@ -127,9 +127,9 @@ pub(super) async fn run(
     match command {
         GroupCommand::Show => show(context, service).await,
         GroupCommand::Members => show_members(context, service).await,
-        GroupCommand::AddPeer { peer, patience } => {
+        GroupCommand::AddPeer { peer, catch_up } => {
             let member = peer.member(context, service)?;
-            membership::add(context, service, &member, &patience).await?;
+            membership::add(context, service, &member, &catch_up).await?;
             show_members(context, service).await
         }
         GroupCommand::RemovePeer { peer, force } => {

@@ -46,7 +46,7 @@ use crate::connection::{ConnectionArgs, EXIT_CODES};
 #[command(after_help = EXIT_CODES)]
 pub(crate) struct AdminArgs {
     #[command(flatten)]
-    reach: ConnectionArgs,
+    connection: ConnectionArgs,
     #[command(subcommand)]
     command: AdminCommand,
 }
@@ -71,7 +71,7 @@ enum AdminCommand {
         #[arg(value_name = "NODE_TOML")]
         new: PathBuf,
         #[command(flatten)]
-        patience: membership::CatchUpArgs,
+        catch_up: membership::CatchUpArgs,
     },
     /// Remove a node from both groups. The data on its datanode is not touched.
     RemoveNode {
@@ -90,7 +90,7 @@ enum AdminCommand {
         #[arg(value_name = "NODE_TOML")]
         new: PathBuf,
         #[command(flatten)]
-        patience: membership::CatchUpArgs,
+        catch_up: membership::CatchUpArgs,
     },
     /// List datanodes, decommission them, or take them out for maintenance.
     #[command(subcommand)]
@@ -140,20 +140,20 @@ enum AdminCommand {
 
 /// Runs a command.
 pub(crate) async fn run(args: AdminArgs) -> anyhow::Result<ExitCode> {
-    let context = CliContext { api: args.reach.client()?, is_json: args.reach.json };
+    let context = CliContext { api: args.connection.client()?, is_json: args.connection.json };
 
     match args.command {
         AdminCommand::Status { check } => return status::run(&context, check).await,
         AdminCommand::Om(command) => group::run_om(&context, command).await?,
         AdminCommand::Scm(command) => group::run(&context, Service::Scm, command).await?,
-        AdminCommand::AddNode { new, patience } => {
-            membership::add_node(&context, &new, None, &patience).await?;
+        AdminCommand::AddNode { new, catch_up } => {
+            membership::add_node(&context, &new, None, &catch_up).await?;
         }
         AdminCommand::RemoveNode { node, force } => {
             membership::remove_node(&context, &node, force).await?
         }
-        AdminCommand::ReplaceNode { old, new, patience } => {
-            membership::add_node(&context, &new, Some(&old), &patience).await?;
+        AdminCommand::ReplaceNode { old, new, catch_up } => {
+            membership::add_node(&context, &new, Some(&old), &catch_up).await?;
         }
         AdminCommand::Datanode(command) => datanode::run(&context, command).await?,
         AdminCommand::Container(command) => container::run(&context, command).await?,

@@ -39,7 +39,7 @@ pub(crate) struct DoctorArgs {
     #[arg(long, value_name = "URL")]
     public_url: Option<String>,
     #[command(flatten)]
-    reach: ConnectionArgs,
+    connection: ConnectionArgs,
 }
 
 /// How serious a finding is.
@@ -95,11 +95,11 @@ impl Finding {
 
 /// Makes all checks and prints what they found.
 pub(crate) async fn run(args: DoctorArgs) -> anyhow::Result<ExitCode> {
-    let mut config = Config::load(args.reach.config.as_deref(), std::env::vars())?;
-    if args.reach.config.is_none() {
-        config.data_dir = args.reach.data_dir.clone();
+    let mut config = Config::load(args.connection.config.as_deref(), std::env::vars())?;
+    if args.connection.config.is_none() {
+        config.data_dir = args.connection.data_dir.clone();
     }
-    let is_running = match args.reach.client() {
+    let is_running = match args.connection.client() {
         Ok(api) => api.call(GetStatus {}).await.is_ok(),
         Err(_) => false,
     };
@@ -112,9 +112,10 @@ pub(crate) async fn run(args: DoctorArgs) -> anyhow::Result<ExitCode> {
         false => findings.extend(machine::ports(&config)),
     }
     findings.extend(network::peers(&config).await);
-    findings.extend(network::s3(&config, args.public_url.as_deref(), args.reach.ca.clone()).await);
+    findings
+        .extend(network::s3(&config, args.public_url.as_deref(), args.connection.ca.clone()).await);
 
-    let text = match args.reach.json {
+    let text = match args.connection.json {
         true => serde_json::to_string_pretty(&findings)? + "\n",
         false => findings.iter().map(Finding::text).collect(),
     };

@@ -118,7 +118,8 @@ async fn change_quota(
     let (volume, bucket) = parse_bucket(address)?;
     let current =
         context.api.call(GetBucket { volume: volume.clone(), bucket: bucket.clone() }).await?;
-    context.api.call(SetBucketQuota { volume, bucket, quota: change(current.quota) }).await?;
+    let Quota { bytes, count } = change(current.quota);
+    context.api.call(SetBucketQuota { volume, bucket, bytes, count }).await?;
     info(context, address).await
 }
 

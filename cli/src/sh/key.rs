@@ -91,7 +91,7 @@ pub(super) enum KeyCommand {
         #[arg(long, default_value_t = 100)]
         max: usize,
     },
-    /// Bring back a deleted key, or all deleted keys with a prefix.
+    /// Restore a deleted key, or all deleted keys with a prefix.
     ///
     /// Each gets its newest version again. This copies no data and deletes nothing. A key whose
     /// versions were all deleted for good cannot come back.

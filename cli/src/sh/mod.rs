@@ -27,7 +27,7 @@ use crate::connection::{ConnectionArgs, EXIT_CODES};
 #[command(after_help = EXIT_CODES)]
 pub(crate) struct ShArgs {
     #[command(flatten)]
-    reach: ConnectionArgs,
+    connection: ConnectionArgs,
     #[command(subcommand)]
     command: ShCommand,
 }
@@ -48,10 +48,10 @@ enum ShCommand {
 /// Runs a command.
 pub(crate) async fn run(args: ShArgs) -> anyhow::Result<ExitCode> {
     if let ShCommand::Key(command) = args.command {
-        key::run(&args.reach, command).await?;
+        key::run(&args.connection, command).await?;
         return Ok(ExitCode::SUCCESS);
     }
-    let context = CliContext { api: args.reach.client()?, is_json: args.reach.json };
+    let context = CliContext { api: args.connection.client()?, is_json: args.connection.json };
     match args.command {
         ShCommand::Volume(command) => volume::run(&context, command).await?,
         ShCommand::Bucket(command) => bucket::run(&context, command).await?,

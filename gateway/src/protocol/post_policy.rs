@@ -124,9 +124,8 @@ impl PostPolicy {
         // The policy must mention the bucket and every field that needs a condition.
         let is_covered = |name: &str| {
             let mut conditions = self.conditions.iter();
-            conditions.any(
-                |condition| matches!(condition, PostCondition::Field { field, .. } if field == name),
-            )
+            conditions
+                .any(|each| matches!(each, PostCondition::Field { field, .. } if field == name))
         };
         let needs_none = |name: &str| {
             FREE_FIELDS.contains(&name)

@@ -160,7 +160,8 @@ proptest! {
     fn urls_presigned_by_amazons_signer_verify_until_they_expire(draft in draft()) {
         let head = received(draft.sign(SignatureLocation::QueryParams));
         prop_assert_eq!(authenticate(&head).unwrap().scheme(), SignatureScheme::QueryV4);
-        let after = authenticate_at(&head, NOW_MS + 3_600_000, &SignatureSettings::default()).unwrap_err();
+        let after =
+            authenticate_at(&head, NOW_MS + 3_600_000, &SignatureSettings::default()).unwrap_err();
         prop_assert_eq!(after.to_string(), "Request has expired");
     }
 

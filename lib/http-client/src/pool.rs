@@ -14,6 +14,7 @@ use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
 use hyper_util::client::legacy::{self, ResponseFuture};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::timeout;
 use tower::Service;
 
 use crate::Body;
@@ -31,7 +32,7 @@ const KEEPALIVE_RETRIES: u32 = 3;
 pub struct PoolConfig {
     /// TLS for `https` URLs, which are refused without it.
     pub tls: Option<Arc<dyn ClientTls>>,
-    /// Maximum time to open a TCP connection.
+    /// Maximum time to look up the name and open a TCP connection.
     pub connect_timeout: Duration,
     /// How long sent data may stay unacknowledged, and how long a connection may be silent before
     /// TCP probes it. `None` leaves both to the system.
@@ -53,6 +54,7 @@ impl Pool {
         tcp.enforce_http(false);
         // The last piece of a request must not wait for an acknowledgement of the one before.
         tcp.set_nodelay(true);
+        // hyper-util divides this among a name's addresses, but does not count the look-up.
         tcp.set_connect_timeout(Some(config.connect_timeout));
         if config.tcp_timeout.is_some() {
             tcp.set_tcp_user_timeout(config.tcp_timeout);
@@ -65,7 +67,7 @@ impl Pool {
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(config.idle_timeout)
             .pool_max_idle_per_host(config.idle_per_host_max)
-            .build(Connector { tcp, tls: config.tls });
+            .build(Connector { tcp, tls: config.tls, connect_timeout: config.connect_timeout });
         Self(client)
     }
 
@@ -90,12 +92,13 @@ impl Connection for Box<dyn Stream> {
 struct Connector {
     tcp: HttpConnector<Resolver>,
     tls: Option<Arc<dyn ClientTls>>,
+    connect_timeout: Duration,
 }
 
 impl Connector {
     async fn connect(mut self, uri: Uri) -> io::Result<TokioIo<Box<dyn Stream>>> {
-        let stream = self.tcp.call(uri.clone()).await.map_err(|error| io_cause(&error))?;
-        let stream = stream.into_inner();
+        let stream = timeout(self.connect_timeout, self.tcp.call(uri.clone())).await?;
+        let stream = stream.map_err(|error| io_cause(&error))?.into_inner();
         if uri.scheme() != Some(&Scheme::HTTPS) {
             return Ok(TokioIo::new(Box::new(stream)));
         }

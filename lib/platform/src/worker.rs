@@ -344,7 +344,7 @@ impl Entry {
         match status {
             _ if spec.is_quiet || previous_error.as_ref() == Some(&error) => {}
             // These are expected while another service starts, is busy or elects a leader.
-            Status::Retry | Status::NotLeader | Status::Unknown => {
+            Status::Retry | Status::NotLeader | Status::NotReady | Status::Unknown => {
                 tracing::info!(worker, error, "a worker waits");
             }
             _ => tracing::warn!(worker, error, "a worker's turn failed; it tries again"),

@@ -577,6 +577,7 @@ pub struct DamagedKeyDeleted {
 
 /// The limits of a volume or bucket. None means no limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
 pub struct Quota {
     /// The maximum size of all keys in bytes, before replication.
     pub bytes: Option<u64>,
@@ -713,6 +714,10 @@ impl LifecycleCounts {
         self.objects + self.noncurrent + self.lone_markers + self.uploads + self.moved
     }
 }
+
+/// Asks whether lifecycle rules are paused. Unlike [`GetLifecycle`], it reads only one row.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GetLifecyclePaused {}
 
 /// Asks what the lifecycle worker did, and what it does next.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

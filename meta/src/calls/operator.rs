@@ -14,9 +14,9 @@ use consensus::{ReadView, Rows, StoreError};
 use wire::om::{LAYOUT_PAGE_ENTRIES_MAX, Rejection, VersionName};
 use wire::operator::{
     ClockReport, ContainerKeys, DamagedKeyDeleted, DamagedRow, DamagedRows, DeleteDamagedKey,
-    GetLifecycle, GetOmOverview, KeyBlocks, KeyOfBlock, LifecyclePreview, LifecycleStatus,
-    ListContainerKeys, ListDamagedRows, ListKeysOfBlocks, ListNamespaceBuckets, ListVolumes,
-    NamespaceBucket, OmOverview, PAGE_MAX, PreviewLifecycle, VolumeInfo, WhereKey,
+    GetLifecycle, GetLifecyclePaused, GetOmOverview, KeyBlocks, KeyOfBlock, LifecyclePreview,
+    LifecycleStatus, ListContainerKeys, ListDamagedRows, ListKeysOfBlocks, ListNamespaceBuckets,
+    ListVolumes, NamespaceBucket, OmOverview, PAGE_MAX, PreviewLifecycle, VolumeInfo, WhereKey,
 };
 use wire::worker::LIFECYCLE_WORKER;
 
@@ -25,7 +25,8 @@ use crate::calls::clock;
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
 use crate::state::schema::{
-    LOAN, SESSION, SessionRow, TABLES, UPLOAD_ORDER, USAGE, UsageRow, VOLUME, WORK, decode,
+    LOAN, META, META_LIFECYCLE_PAUSED, SESSION, SessionRow, TABLES, UPLOAD_ORDER, USAGE, UsageRow,
+    VOLUME, WORK, decode,
 };
 use crate::state::usage::volume_usage_key;
 use crate::state::{
@@ -93,6 +94,13 @@ impl Handle for GetLifecycle {
         let workers = om.config().workers.report().statuses();
         let worker = workers.into_iter().find(|worker| worker.name == LIFECYCLE_WORKER);
         Ok(LifecycleStatus { error: worker.and_then(|worker| worker.last_error), ..status })
+    }
+}
+
+impl Handle for GetLifecyclePaused {
+    async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<bool, CallError> {
+        let row = om.view().await?.row::<u64>(META, META_LIFECYCLE_PAUSED);
+        Ok(row.map_err(|error| om.store_error(&error))?.is_some())
     }
 }
 

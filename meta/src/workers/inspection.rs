@@ -17,6 +17,7 @@
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::time::Duration;
 
 use consensus::{ReadView, Rows, StoreError, Table};
 use platform::task;
@@ -42,6 +43,8 @@ const LIST_BYTES: u64 = 512 << 20;
 const ROWS_PER_SECOND: u64 = 20_000;
 /// Milliseconds between two turns that find nothing to do.
 const INTERVAL_MS: u64 = 1000;
+/// How long a failed list is reported while SCM asks for no list, in milliseconds.
+const FAILURE_KEPT_MS: u64 = 60_000;
 /// Pause between two complete passes, in milliseconds.
 const PAUSE_MS: u64 = 24 * 3600 * 1000;
 
@@ -117,28 +120,37 @@ impl Worker for Inspection {
 }
 
 /// Sends the lists of live blocks that SCM has asked for.
-pub(super) struct BlockLists;
+#[derive(Default)]
+pub(super) struct BlockLists {
+    /// The failure of the last turn that had work, and its time in steady milliseconds.
+    failure: Option<(Failure, u64)>,
+}
 
 impl Worker for BlockLists {
     type Owner = Om;
 
     fn spec(&self, _: &Om) -> Spec {
         let essential = Some("repair and decommission wait for its lists");
-        Spec { essential, is_quiet: true, ..spec("block-lists", "lists", INTERVAL_MS) }
+        Spec { essential, ..Spec::new("block-lists", "lists", Duration::from_millis(INTERVAL_MS)) }
     }
 
     async fn turn(&mut self, om: &Arc<Om>) -> Result<Progress, Failure> {
         let memory = om.leading()?;
         let wanted_lists = std::mem::take(&mut *memory.wanted_lists.lock());
 
-        let mut result = Ok(Progress::done(wanted_lists.len() as u64));
+        let (count, now_ms) = (wanted_lists.len() as u64, clock::steady_ns() / 1_000_000);
+        self.failure.take_if(|(_, then_ms)| count > 0 || now_ms > *then_ms + FAILURE_KEPT_MS);
         for request in wanted_lists {
             // SCM asks again for a list that was not sent.
             if let Err(failure) = send_list(om, &memory, request).await {
-                result = Err(failure);
+                let message = format!("the list of container {}: {failure}", request.container.0);
+                self.failure = Some((Failure { message, ..failure }, now_ms));
             }
         }
-        result
+        match &self.failure {
+            Some((failure, _)) => Err(failure.clone()),
+            None => Ok(Progress::done(count)),
+        }
     }
 }
 

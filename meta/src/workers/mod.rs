@@ -57,7 +57,7 @@ pub(crate) fn start(om: &Arc<Om>, memory: Arc<LeaderMemory>) -> Vec<JoinHandle<(
         workers.start(om, upload_count::UploadCount::default()),
         workers.start(om, retire::ContainerRetirement::default()),
         workers.start(om, lifecycle::LifecycleWorker),
-        workers.start(om, inspection::BlockLists),
+        workers.start(om, inspection::BlockLists::default()),
         workers.start(om, inspection::Inspection::default()),
     ]
 }

@@ -118,6 +118,9 @@ impl Worker for SessionExpiry {
                 None => mark_damaged(om, memory, SESSION, &session.to_be_bytes()),
             }
         }
+
+        // This worker cannot be paused, so it keeps the metric current while deletion is.
+        measure_backlog(om)?;
         Ok(Progress::done(done))
     }
 }
@@ -262,11 +265,16 @@ impl Worker for DeletionHandover {
             done += hand_over_batch(om, memory, &handover).await?;
         }
 
-        let backlog = deletion::backlog(&om.applied_view()?, BACKLOG_COUNTED_MAX);
-        let (count, _) = backlog.map_err(|error| om.fault(&error))?;
-        om.metrics().deletion_backlog.set(count as f64);
-        Ok(Progress { backlog: Some(count as u64), ..queue_progress(done) })
+        Ok(Progress { backlog: Some(measure_backlog(om)?), ..queue_progress(done) })
     }
+}
+
+/// Counts the freed blocks that wait for their deletion, and updates the metric.
+fn measure_backlog(om: &Om) -> Result<u64, Failure> {
+    let backlog = deletion::backlog(&om.applied_view()?, BACKLOG_COUNTED_MAX);
+    let (count, _) = backlog.map_err(|error| om.fault(&error))?;
+    om.metrics().deletion_backlog.set(count as f64);
+    Ok(count as u64)
 }
 
 async fn hand_over_batch(

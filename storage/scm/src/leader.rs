@@ -348,7 +348,7 @@ impl Scm {
         leader: &ScmLeader,
         view: &ReadView,
         mut after: ContainerId,
-        mut visit: impl FnMut(&ClusterView<'_, ReadView>, ContainerId, &ContainerRow) -> ControlFlow<()>
+        mut visit: impl FnMut(&ClusterView<ReadView>, ContainerId, &ContainerRow) -> ControlFlow<()>
         + Send,
     ) -> Result<(), Failure> {
         loop {

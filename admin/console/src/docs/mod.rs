@@ -214,7 +214,8 @@ fn with_layout(name: &str, page: &Page, query: &str) -> String {
 <header>
 <a class="name" href="{first}">Ferrozone documentation</a>
 <form action="{up}search" role="search">
-<input type="search" name="q" value="{query}" maxlength="{longest}" placeholder="Search" aria-label="Search the documentation">
+<input type="search" name="q" value="{query}" maxlength="{longest}"
+ placeholder="Search" aria-label="Search the documentation">
 <button>Search</button>
 </form>
 <a href="{up}../">Console</a>
@@ -319,9 +320,10 @@ mod tests {
     fn the_first_page_lists_every_page() {
         let navigation = render::navigation(file(INDEX_FILE).unwrap());
         let listed = |name: &str| {
-            navigation.iter().any(
-                |entry| matches!(entry, render::NavigationEntry::Page { address, .. } if address == name),
-            )
+            navigation.iter().any(|entry| {
+                matches!(entry, render::NavigationEntry::Page { address, .. }
+                    if address == name)
+            })
         };
         for (name, _) in FILES {
             let name = name.split('/').next().unwrap();

@@ -274,7 +274,8 @@ impl LogSurvey {
     }
 
     fn continues(&self, found: &DecodedRecord<'_>) -> bool {
-        let is_opening = matches!(found.record, LogRecord::Opened { previous } if previous + 1 == self.next_number);
+        let is_opening = matches!(found.record, LogRecord::Opened { previous }
+            if previous + 1 == self.next_number);
         found.number == self.next_number || (is_opening && found.number > self.next_number)
     }
 

@@ -44,9 +44,10 @@ use crate::ids::{SessionId, WriteId};
 use crate::names::BucketName;
 use crate::operator::{
     ContainerKeys, DamagedKeyDeleted, DamagedRows, DeleteDamagedKey, GetGroup, GetLifecycle,
-    GetOmOverview, KeyBlocks, KeyOfBlock, LifecyclePreview, LifecycleStatus, ListContainerKeys,
-    ListDamagedRows, ListKeysOfBlocks, ListNamespaceBuckets, ListVolumes, NamespaceBucket,
-    OmOverview, PreviewLifecycle, Quota, TimeConfirmed, TransferLeadership, VolumeInfo, WhereKey,
+    GetLifecyclePaused, GetOmOverview, KeyBlocks, KeyOfBlock, LifecyclePreview, LifecycleStatus,
+    ListContainerKeys, ListDamagedRows, ListKeysOfBlocks, ListNamespaceBuckets, ListVolumes,
+    NamespaceBucket, OmOverview, PreviewLifecycle, Quota, TimeConfirmed, TransferLeadership,
+    VolumeInfo, WhereKey,
 };
 use crate::scm::DegradeDecision;
 
@@ -121,6 +122,7 @@ service_calls! {
     change ChangeEncryptionKey => (),
     read ListEncryptionKeys => Vec<EncryptionKeyInfo>,
     change PauseLifecycle => (),
+    read GetLifecyclePaused => bool,
 }
 
 // Operators' requests that OM logs as commands. Their fields are a stored format.

@@ -3,27 +3,37 @@
 use std::error::Error;
 use std::time::Duration;
 
-use aws_sdk_s3::Client;
 use aws_sdk_s3::config::{Config, Credentials, Region};
 use aws_sdk_s3::error::ProvideErrorMetadata;
 use aws_sdk_s3::presigning::PresigningConfig;
 use aws_sdk_s3::primitives::ByteStream;
 use aws_sdk_s3::types::{
-    BucketVersioningStatus, ChecksumAlgorithm, ChecksumMode, CompletedMultipartUpload, CompletedPart, Delete,
-    ObjectIdentifier, VersioningConfiguration,
+    BucketVersioningStatus, ChecksumAlgorithm, ChecksumMode, CompletedMultipartUpload,
+    CompletedPart, Delete, ObjectIdentifier, VersioningConfiguration,
 };
+use aws_sdk_s3::Client;
 
 type Outcome<T = ()> = Result<T, Box<dyn Error>>;
 
 const MIB: usize = 1 << 20;
 
 async fn read(client: &Client, bucket: &str, key: &str) -> Outcome<Vec<u8>> {
-    let answer =
-        client.get_object().bucket(bucket).key(key).checksum_mode(ChecksumMode::Enabled).send().await?;
+    let answer = client
+        .get_object()
+        .bucket(bucket)
+        .key(key)
+        .checksum_mode(ChecksumMode::Enabled)
+        .send()
+        .await?;
     Ok(answer.body.collect().await?.to_vec())
 }
 
-async fn put(client: &Client, bucket: &str, key: &str, body: &'static str) -> Outcome<Option<String>> {
+async fn put(
+    client: &Client,
+    bucket: &str,
+    key: &str,
+    body: &'static str,
+) -> Outcome<Option<String>> {
     let body = ByteStream::from_static(body.as_bytes());
     Ok(client.put_object().bucket(bucket).key(key).body(body).send().await?.version_id)
 }
@@ -35,13 +45,18 @@ async fn parts(
     algorithm: ChecksumAlgorithm,
     body: &[u8],
 ) -> Outcome {
-    let upload =
-        client.create_multipart_upload().bucket(bucket).key(key).checksum_algorithm(algorithm.clone());
+    let upload = client
+        .create_multipart_upload()
+        .bucket(bucket)
+        .key(key)
+        .checksum_algorithm(algorithm.clone());
     let upload = upload.send().await?.upload_id.ok_or("no upload id")?;
     let mut parts = Vec::new();
     for (number, part) in (1..).zip(body.chunks(5 * MIB)) {
-        let call = client.upload_part().bucket(bucket).key(key).upload_id(&upload).part_number(number);
-        let done = call.checksum_algorithm(algorithm.clone()).body(part.to_vec().into()).send().await?;
+        let call =
+            client.upload_part().bucket(bucket).key(key).upload_id(&upload).part_number(number);
+        let done =
+            call.checksum_algorithm(algorithm.clone()).body(part.to_vec().into()).send().await?;
         let part = CompletedPart::builder()
             .part_number(number)
             .set_e_tag(done.e_tag)
@@ -88,8 +103,14 @@ async fn main() -> Outcome {
     put(client, bucket, name, "small").await?;
     assert_eq!(read(client, bucket, name).await?, b"small");
     for algorithm in ["CRC32", "CRC32C", "CRC64NVME", "SHA256"] {
-        parts(client, bucket, &format!("parts/{algorithm}"), ChecksumAlgorithm::from(algorithm), &big)
-            .await?;
+        parts(
+            client,
+            bucket,
+            &format!("parts/{algorithm}"),
+            ChecksumAlgorithm::from(algorithm),
+            &big,
+        )
+        .await?;
         assert!(read(client, bucket, &format!("parts/{algorithm}")).await? == big, "{algorithm}");
     }
     let range = client.get_object().bucket(bucket).key("parts/CRC32").range(format!(
@@ -120,8 +141,14 @@ async fn main() -> Outcome {
     assert_eq!(objects.len(), 5);
     delete(client, bucket, objects).await?;
 
-    let versioning = VersioningConfiguration::builder().status(BucketVersioningStatus::Enabled).build();
-    client.put_bucket_versioning().bucket(bucket).versioning_configuration(versioning).send().await?;
+    let versioning =
+        VersioningConfiguration::builder().status(BucketVersioningStatus::Enabled).build();
+    client
+        .put_bucket_versioning()
+        .bucket(bucket)
+        .versioning_configuration(versioning)
+        .send()
+        .await?;
     let old = put(client, bucket, "k", "old").await?;
     put(client, bucket, "k", "new").await?;
     client.delete_object().bucket(bucket).key("k").send().await?;

@@ -315,7 +315,11 @@ export type ObjectDetails = {
 };
 
 /** Everything about one version of an object. */
-export async function details(bucket: string, key: string, versionId?: string): Promise<ObjectDetails> {
+export async function details(
+  bucket: string,
+  key: string,
+  versionId?: string,
+): Promise<ObjectDetails> {
   const { headers } = await s3(target(bucket, key, { versionId }), { method: "HEAD" });
   const tagging = xml(await (await s3(target(bucket, key, { versionId, tagging: "" }))).text());
   const prefix = "x-amz-meta-";

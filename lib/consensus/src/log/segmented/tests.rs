@@ -518,7 +518,8 @@ proptest! {
 fn what_a_failed_sync_left_in_memory_is_not_believed() {
     for seed in 0..40 {
         let disk = SimulatedDisk::new(64 << 20);
-        let config = || LogConfig { disk: Arc::new(disk.clone()), ..config(Path::new(".")) };
+        let unused = tempfile::tempdir().unwrap();
+        let config = || LogConfig { disk: Arc::new(disk.clone()), ..config(unused.path()) };
         let mut log = SegmentedLog::create(config()).unwrap();
         fill(&mut log, 5, 900);
         log.append(&[entry(6, 1, 3000), entry(7, 1, 3000)], &hard_state(1, 5)).unwrap();

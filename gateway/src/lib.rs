@@ -50,5 +50,7 @@ pub use access::gateway::Gateway;
 pub use config::GatewayConfig;
 pub use key_service::KeyService;
 pub use logs::access_log::AccessLog;
+#[doc(hidden)]
+pub use protocol::fuzz::is_valid_document;
 pub use protocol::lifecycle::read_file as read_lifecycle_file;
 pub use proxies::TrustedProxies;

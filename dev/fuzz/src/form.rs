@@ -16,6 +16,11 @@ use crate::input::{SEPARATOR, piece_size, split};
 use crate::server::Server;
 use crate::signature::{ACCESS_KEY, sign_v2};
 
+/// A valid policy that allows any value of the field `NAME`.
+pub(crate) const POLICY: &str = r#"{"expiration":"2099-01-01T00:00:00Z","conditions":[
+    {"bucket":"objects"},["eq","$key","a/b.txt"],["content-length-range",1,100],
+    ["starts-with","$NAME",""]]}"#;
+
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let fields = [
         ("acl", "private"),
@@ -25,14 +30,12 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
         ("x-amz-meta-name", "${filename}"),
         ("tagging", "<Tagging><TagSet><Tag><Key>k</Key><Value>v</Value></Tag></TagSet></Tagging>"),
     ];
-    let policy = r#"{"expiration":"2099-01-01T00:00:00Z","conditions":[{"bucket":"objects"},
-        ["eq","$key","a/b.txt"],["content-length-range",1,100],["starts-with","$NAME",""]]}"#;
     let file = "--edge\r\nContent-Disposition: form-data; name=\"file\"; filename=\"b.txt\"; \
                 filename*=utf-8''%62.txt\r\n\r\nhello\r\n--edg\r\n--edge--\r\n";
 
     let seed = |(name, value)| {
         let form = field("key", "a/${filename}") + &field(name, value) + file;
-        let sections = ["multipart/form-data; boundary=edge", &policy.replace("NAME", name), &form];
+        let sections = ["multipart/form-data; boundary=edge", &POLICY.replace("NAME", name), &form];
         sections.map(str::as_bytes).join(SEPARATOR)
     };
     fields.map(seed).into()

@@ -9,6 +9,7 @@
 mod backup;
 mod chunked;
 mod container;
+mod documents;
 mod form;
 mod input;
 mod pages;
@@ -30,6 +31,7 @@ use crate::server::Server;
 pub const TARGETS: &[Target] = &[
     Target { name: "signature", seeds: signature::seeds, function: Direct(signature::run) },
     Target { name: "chunked", seeds: chunked::seeds, function: Direct(chunked::run) },
+    Target { name: "documents", seeds: documents::seeds, function: Direct(documents::run) },
     Target { name: "xml", seeds: xml::seeds, function: WithServer(xml::run) },
     Target { name: "form", seeds: form::seeds, function: WithServer(form::run) },
     Target { name: "policy", seeds: policy::seeds, function: Direct(policy::run) },

@@ -11,7 +11,7 @@ use anyhow::{Context, Result, ensure};
 use crate::server::Server;
 
 /// Request lines, each with a valid body.
-static REQUESTS: LazyLock<Vec<(&str, &str)>> = LazyLock::new(|| {
+pub(crate) static REQUESTS: LazyLock<Vec<(&str, &str)>> = LazyLock::new(|| {
     let paragraphs = include_str!("../seeds/xml.txt").split("\n\n");
     paragraphs.map(|text| text.split_once('\n').expect("a request has a body")).collect()
 });

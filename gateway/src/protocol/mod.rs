@@ -11,6 +11,7 @@ pub(crate) mod encoded_word;
 pub(crate) mod encryption;
 pub(crate) mod error;
 pub(crate) mod form;
+pub(crate) mod fuzz;
 pub(crate) mod head;
 pub(crate) mod headers;
 pub(crate) mod ids;

@@ -75,6 +75,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "meta",
             "scm",
             "datanode",
+            "gateway",
             "node",
         ],
     ),

@@ -108,11 +108,13 @@ def test_a_pause_stops_deletion_and_survives_a_crash(make_server):
     server.start()
     assert_deletion_is_paused(server)
 
-    def has_backlog():
-        with urllib.request.urlopen(f"{server.admin}/metrics") as response:
+    def has_backlog(url):
+        with urllib.request.urlopen(f"{url}/metrics") as response:
             return re.search(rb"meta_deletion_backlog_blocks [1-9]", response.read())
 
-    wait_until("the backlog in the metrics", has_backlog, 90)
+    # In a cluster, only OM's leader has this metric.
+    urls = [f"http://{node.admin}" for node in getattr(server, "nodes", [])] or [server.admin]
+    wait_until("the backlog in the metrics", lambda: any(map(has_backlog, urls)), 90)
     resume_deletion(server)
 
 

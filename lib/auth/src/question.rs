@@ -132,7 +132,7 @@ pub struct RequestProperties<'a> {
     pub is_secure: bool,
     /// How it was signed. None if it was not.
     pub signature: Option<SignatureInfo>,
-    /// How its body is protected, as [`PayloadMode::text`](crate::Payload::text) says it.
+    /// How its body is protected, as [`PayloadMode::text`](crate::PayloadMode::text) says it.
     pub payload: Option<&'a str>,
     /// The `Referer` header.
     pub referer: Option<&'a [u8]>,

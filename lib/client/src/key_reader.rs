@@ -6,6 +6,7 @@
 //!   the others by turns; those that failed recently come last
 //!     `- no data for a second, or an error --> the next one, from the same byte on
 //!     `- none left --> ask OM where the container is now, once per block --> try each of those
+//!     `- none left --> try those that reported damage again, for one chunk at a time
 //!     `- none left --> the stream ends with an error
 //! ```
 //!
@@ -164,6 +165,11 @@ struct BlockSlice {
     is_renewed: bool,
     /// The failure so far that gives most hope.
     failure: Option<Failure>,
+    /// The replicas that have reported damage. They may still have the chunk that is needed next.
+    damaged: Vec<ReplicaLocation>,
+    /// Where in the object the damaged replicas were last tried again. Once that has happened, the
+    /// block is read chunk by chunk, because a request fails if any of its chunks is damaged.
+    retried_at: Option<u64>,
 }
 
 struct OpenSlice {
@@ -292,20 +298,24 @@ impl KeyCursor {
             };
 
             // Continue from the same byte at the next replica.
-            let OpenSlice { mut slice, body, .. } = open;
+            let OpenSlice { mut slice, replica, body, .. } = open;
             drop(body);
-            self.failed(&mut slice, datanode, failure);
+            self.failed(&mut slice, replica, failure);
             self.open = Some(self.open_slice(slice).await?);
         }
         Ok(None)
     }
 
-    fn failed(&self, slice: &mut BlockSlice, datanode: DatanodeId, failure: Failure) {
+    fn failed(&self, slice: &mut BlockSlice, replica: ReplicaLocation, failure: Failure) {
+        let datanode = replica.datanode.id;
         tracing::warn!(block = %slice.entry.block, %datanode, %failure, "a replica failed a read");
         metrics::read_replica_failed();
         // If only the replica is gone, that says nothing about its datanode.
         if failure.status != Status::NotFound {
             self.reader.failed.note(datanode);
+        }
+        if failure.status == Status::Corrupt && !slice.damaged.contains(&replica) {
+            slice.damaged.push(replica);
         }
         slice.note(failure);
     }
@@ -337,9 +347,11 @@ impl KeyCursor {
                 let timeout = slice.timeout();
                 let offset = slice.entry.offset + (self.position - slice.start);
                 let skip = offset % CHUNK_BYTES as u64;
+                let piece_bytes =
+                    if slice.retried_at.is_some() { CHUNK_BYTES as u64 } else { self.piece_bytes };
                 let length = (slice.entry.length - (self.position - slice.start))
                     .min(self.end - self.position)
-                    .min(self.piece_bytes - skip);
+                    .min(piece_bytes - skip);
 
                 match with_timeout(self.open_at(&slice, replica.clone(), length), timeout).await {
                     Some(Ok(body)) => {
@@ -356,18 +368,22 @@ impl KeyCursor {
                         self.renew_tokens(&mut slice).await;
                         slice.replicas.push_front(replica);
                     }
-                    Some(Err(failure)) => self.failed(&mut slice, datanode, failure),
-                    None => self.failed(&mut slice, datanode, timed_out(datanode)),
+                    Some(Err(failure)) => self.failed(&mut slice, replica, failure),
+                    None => self.failed(&mut slice, replica, timed_out(datanode)),
                 }
             }
 
-            if slice.is_refreshed {
+            if !slice.is_refreshed {
+                self.refresh(&mut slice).await;
+            } else if !slice.damaged.is_empty() && slice.retried_at != Some(self.position) {
+                slice.retried_at = Some(self.position);
+                slice.replicas.extend(slice.damaged.drain(..));
+            } else {
                 let block = slice.entry.block;
                 let no_replica =
                     || Failure::new(Status::Retry, format!("no replica of block {block} is known"));
                 return Err(slice.failure.unwrap_or_else(no_replica));
             }
-            self.refresh(&mut slice).await;
         }
     }
 
@@ -478,6 +494,8 @@ impl KeyCursor {
                 is_refreshed: false,
                 is_renewed: false,
                 failure: None,
+                damaged: Vec::new(),
+                retried_at: None,
             });
         }
     }

@@ -62,6 +62,19 @@ impl ReadFixture {
 }
 
 #[tokio::test(start_paused = true)]
+async fn each_chunk_comes_from_any_replica_that_has_it() {
+    let fixture = fixture().await;
+    (0..3).for_each(|at| fixture.holder(at).set(Mode::HasIntactChunks(at)));
+    fixture.reads_all().await;
+    let (range, _) = fixture.read(70_000, 400_000, None).await;
+    assert!(range.unwrap() == pattern(LENGTH)[70_000..400_000]);
+
+    // Now every third chunk is intact nowhere.
+    fixture.holder(2).set(Mode::HasDamagedChunks(2));
+    assert_eq!(fixture.read(0, LENGTH, None).await.0.unwrap_err().status, Status::Corrupt);
+}
+
+#[tokio::test(start_paused = true)]
 async fn failed_replicas_are_left_and_remembered() {
     for mode in [
         Mode::Hangs,

@@ -59,6 +59,10 @@ pub enum Mode {
     Refuses(Status),
     /// Acknowledges with a wrong digest.
     WrongDigest,
+    /// Fails each read of a chunk whose number leaves this remainder when divided by 3.
+    HasDamagedChunks(usize),
+    /// Fails each read of a chunk unless its number leaves this remainder when divided by 3.
+    HasIntactChunks(usize),
 }
 
 /// A datanode.
@@ -201,6 +205,14 @@ impl DatanodeService for MemoryDatanode {
         let to = ((request.offset + request.length) as usize)
             .next_multiple_of(CHUNK_BYTES)
             .min(data.len());
+        let is_damaged = |number: usize| match self.mode() {
+            Mode::HasDamagedChunks(remainder) => number % 3 == remainder,
+            Mode::HasIntactChunks(remainder) => number % 3 != remainder,
+            _ => false,
+        };
+        if (from / CHUNK_BYTES..to.div_ceil(CHUNK_BYTES)).any(is_damaged) {
+            return Err(Failure::new(Status::Corrupt, "a chunk fails its check"));
+        }
         let runs: Vec<_> = data[from..to]
             .chunks(2 * CHUNK_BYTES)
             .map(|run| Ok(ChunkRun::new(Bytes::copy_from_slice(run))))

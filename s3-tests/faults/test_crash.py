@@ -18,8 +18,8 @@ from harness.server import SMALL_SIZES, merged
 
 SOURCE = pathlib.Path(__file__).parents[2] / "lib/wire/src/failpoint.rs"
 # Steps that a single node never reaches, because it has no other node to copy replicas or snapshots
-# from.
-IN_CLUSTERS_ONLY = ("datanode_copy_", "consensus_snapshot_")
+# from. test_repair.py tries those of a repair.
+IN_CLUSTERS_ONLY = ("datanode_copy_", "datanode_repair_", "consensus_snapshot_")
 NAMES = [
     name
     for name in re.findall(r'^    "([a-z_]+)",$', SOURCE.read_text(), re.MULTILINE)

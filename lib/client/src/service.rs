@@ -97,8 +97,8 @@ pub trait DatanodeService: Send + Sync + 'static {
         Err(Failure::new(Status::Internal, "this datanode cannot be asked"))
     }
 
-    /// Sends a whole sealed replica, so that another datanode can copy it: a head, blocks, an end.
-    /// Chunks are checked before they are sent. A damaged one ends the stream with `Corrupt`.
+    /// Sends a sealed replica or a part of it to another datanode: a head, blocks, an end. Chunks
+    /// are checked before they are sent, and damaged ones are skipped.
     async fn fetch_replica(&self, request: FetchReplica) -> Result<ReplicaStream, Failure> {
         let message = format!("container {} cannot be copied from here yet", request.container);
         Err(Failure::new(Status::Internal, message))

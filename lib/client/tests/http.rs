@@ -453,7 +453,8 @@ fn replica() -> Vec<Result<ReplicaPiece, Failure>> {
 
 fn fetch_request(container: u64) -> FetchReplica {
     let token = token(BlockOperation::CopyReplica);
-    FetchReplica { container: ContainerId(container), generation: Generation(1), token }
+    let scope = wire::datanode::FetchScope::Replica;
+    FetchReplica { container: ContainerId(container), generation: Generation(1), token, scope }
 }
 
 #[tokio::test]
@@ -466,6 +467,29 @@ async fn replica_arrives_as_it_was_sent() {
     assert_eq!(arrived, replica());
     let refused = server.datanode().fetch_replica(fetch_request(2)).await.err().unwrap();
     assert_eq!(refused, Failure::new(Status::Refused, "the replica is not sealed"));
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn skipped_chunks_and_blocks_count_as_sent() {
+    let fake = Arc::new(FakeDatanode::default());
+    let server = Server::start(fake.clone()).await;
+    let send = async |crcs: Vec<u32>, ids: Vec<LocalId>| {
+        let mut pieces = replica();
+        pieces[3] = Ok(ReplicaPiece::SkippedChunks(crcs));
+        pieces.splice(4..6, [Ok(ReplicaPiece::SkippedBlocks(ids))]);
+        *fake.replica.lock() = pieces.clone();
+        let arrived = server.datanode().fetch_replica(fetch_request(1)).await.unwrap();
+        let arrived: Vec<_> = arrived.collect().await;
+        assert!(arrived == pieces || arrived.last().unwrap().is_err());
+        arrived.last().unwrap().clone().map(drop).map_err(|failure| failure.status)
+    };
+
+    let crc = run(2, CHUNK_BYTES).crcs[0];
+    assert_eq!(send(vec![crc], vec![LocalId(2)]).await, Ok(()));
+    assert_eq!(send(vec![crc ^ 1], vec![LocalId(2)]).await, Err(Status::Corrupt));
+    assert_eq!(send(vec![crc, crc], vec![LocalId(2)]).await, Err(Status::Invalid));
+    assert_eq!(send(vec![crc], vec![LocalId(2); 9]).await, Err(Status::Invalid));
     server.stop().await;
 }
 

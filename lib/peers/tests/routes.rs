@@ -170,8 +170,12 @@ async fn call(path: &str, transport: Arc<Transport>, peer: HostPort) {
         PING_PATH => drop(datanode.ping().await),
         REPLICA_PATH => {
             let token = token(BlockOperation::CopyReplica);
-            let request =
-                FetchReplica { container: ContainerId(1), generation: Generation(1), token };
+            let request = FetchReplica {
+                container: ContainerId(1),
+                generation: Generation(1),
+                token,
+                scope: wire::datanode::FetchScope::Replica,
+            };
             drop(datanode.fetch_replica(request).await);
         }
         PEER_MESSAGES_PATH => {

@@ -83,7 +83,7 @@ pub enum BlockOperation {
     Write,
     /// Read the blocks of the range.
     Read,
-    /// Copy a whole sealed replica. SCM makes such tokens for datanodes only. The range is ignored.
+    /// Fetch from a sealed replica. SCM makes such tokens for datanodes only. The range is ignored.
     CopyReplica,
 }
 

@@ -1,6 +1,8 @@
 //! Requests to a datanode and its answers. The data of a block is sent separately, as runs of
 //! chunks.
 
+use std::ops::Range;
+
 use serde::{Deserialize, Serialize};
 
 use crate::block::{BlockToken, Replication};
@@ -48,8 +50,8 @@ pub struct ReadBlock {
     pub digest: BlockDigest,
 }
 
-/// Fetches a whole sealed replica, to copy it to another datanode. The answer is a stream of
-/// [`ReplicaPiece`]s.
+/// Fetches a sealed replica or a part of it, for a copy or a repair on another datanode. The answer
+/// is a stream of [`ReplicaPiece`]s.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FetchReplica {
     /// The container.
@@ -59,7 +61,28 @@ pub struct FetchReplica {
     pub generation: Generation,
     /// Permission from SCM to fetch the replica. Its operation is `CopyReplica`.
     pub token: BlockToken,
+    /// What to send.
+    pub scope: FetchScope,
 }
+
+/// The part of a replica that a [`FetchReplica`] asks for.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FetchScope {
+    /// All blocks with their data.
+    Replica,
+    /// The ids of all blocks, as [`ReplicaPiece::SkippedBlocks`].
+    BlockIds,
+    /// One block, if the replica has it.
+    Block {
+        /// The block's local id.
+        local: LocalId,
+        /// The numbers of the chunks whose data is wanted. The others are skipped.
+        chunks: Range<u64>,
+    },
+}
+
+/// The maximum number of chunks or blocks that one piece skips.
+pub const SKIPPED_MAX: usize = 1024;
 
 /// A piece of a replica that is sent to another datanode.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -71,13 +94,13 @@ pub enum ReplicaPiece {
         /// The last deletion transaction that the replica has made durable. It holds for the copy
         /// too.
         deletion_done: u64,
-        /// The number of blocks that follow.
+        /// The number of blocks that follow, including skipped ones.
         block_count: u64,
         /// The total length of these blocks in bytes. The receiver needs it to check its free space
         /// and to report progress.
         used_bytes: u64,
     },
-    /// The start of a block.
+    /// The start of a block. Runs and skipped chunks follow, which together cover all of it.
     Block {
         /// The block's local id.
         local: LocalId,
@@ -88,6 +111,11 @@ pub enum ReplicaPiece {
     },
     /// The next chunks of the block, with their CRCs.
     Run(ChunkRun),
+    /// The CRCs of the block's next chunks, whose data is damaged or was not asked for.
+    SkippedChunks(Vec<u32>),
+    /// Blocks of which nothing is sent, because their chunk list is damaged or only their ids were
+    /// asked for.
+    SkippedBlocks(Vec<LocalId>),
     /// The last piece. A stream that ends without it is incomplete.
     End,
 }

@@ -25,6 +25,9 @@ pub const NAMES: &[&str] = &[
     "datanode_copy_synced",
     "datanode_copy_sealed",
     "datanode_copy_named",
+    // Datanode: repairing blocks of a replica.
+    "datanode_repair_synced",
+    "datanode_repair_committed",
     // Gateway: committing a key whose blocks are written.
     "gateway_before_commit_key",
     "gateway_after_commit_key",

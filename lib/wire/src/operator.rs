@@ -305,8 +305,8 @@ pub struct RepairInfo {
     /// The number of containers with all replicas in one rack although there are more racks.
     #[serde(default)]
     pub mis_placed: u64,
-    /// The number of `unhealthy` containers that cannot be repaired, because they have no healthy
-    /// replica.
+    /// The number of `unhealthy` containers that cannot be repaired: some data is intact on no
+    /// reachable replica, or there is no node for a new one.
     #[serde(default)]
     pub beyond_repair: u64,
 }

@@ -6,7 +6,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::block::{
-    BlockToken, ContainerLocation, DatanodeAddress, Pipeline, Replication, TokenKey,
+    BlockToken, ContainerLocation, DatanodeAddress, Pipeline, ReplicaLocation, Replication,
+    TokenKey,
 };
 use crate::call::service_calls;
 use crate::clock::UnixMs;
@@ -220,6 +221,8 @@ pub struct BlocksReadBack {
     /// All listed blocks that are missing or damaged. Every byte of the others was read from the
     /// disk and is right.
     pub unreadable: Vec<LocalId>,
+    /// The damaged blocks of which something is left, each with the numbers of its intact chunks.
+    pub intact_chunks: Vec<(LocalId, Vec<u32>)>,
 }
 
 service_calls! {
@@ -386,6 +389,25 @@ pub struct ReplicaReport {
     /// the first [`UNREADABLE_BLOCKS_MAX`], in ascending order.
     #[serde(default)]
     pub unreadable: Vec<LocalId>,
+    /// What SCM needs to decide on repairs.
+    #[serde(default)]
+    pub repair: RepairReport,
+}
+
+/// The part of a [`ReplicaReport`] that concerns repair.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct RepairReport {
+    /// The wrapping sum of the digests of all blocks. Replicas with the same blocks have the same
+    /// sum.
+    pub digest_sum: u64,
+    /// Whether only a new copy helps, because the damage is outside the blocks or the disk has no
+    /// space for a repair.
+    pub needs_replacement: bool,
+    /// The ticket of the last [`DatanodeAction::RepairReplica`] that did all that was possible, or
+    /// 0 if there was none since the datanode's start.
+    pub finished_ticket: u64,
+    /// The number of blocks that repairs have improved or found whole since the datanode's start.
+    pub changed_blocks: u64,
 }
 
 /// The maximum number of unreadable blocks that a datanode remembers for a replica.
@@ -449,7 +471,7 @@ pub enum DatanodeAction {
     /// Delete the replica, which SCM has logged as DELETING. A replica with a lower generation than
     /// the command's is deleted too, but one with a higher generation is kept.
     DeleteReplica,
-    /// Copy a whole sealed replica from `source`. The copy gets the generation
+    /// Copy all that is intact of the sealed replica on `source`. The copy gets the generation
     /// [`DatanodeCommand::generation`]. SCM has logged it as COPYING. A repeat has no effect while
     /// the copy is in progress or complete.
     CopyReplica {
@@ -471,6 +493,33 @@ pub enum DatanodeAction {
         /// The blocks.
         blocks: CheckBlocks,
     },
+    /// Rewrite the blocks that this sealed replica lacks or cannot read.
+    RepairReplica(RepairOrder),
+}
+
+/// The arguments of [`DatanodeAction::RepairReplica`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RepairOrder {
+    /// The number to report as [`RepairReport::finished_ticket`]. It is never 0.
+    pub ticket: u64,
+    /// The other VALID replicas that can be reached.
+    pub sources: Vec<RepairSource>,
+    /// Permission to fetch from them. The token's operation is `CopyReplica`.
+    pub token: BlockToken,
+    /// Every VALID replica has done the deletion transactions up to this number, even if it reports
+    /// a lower one.
+    pub purged: u64,
+    /// The maximum speed in bytes per second, or 0 for no limit.
+    pub bytes_per_second: u64,
+}
+
+/// A replica from which a repair may take chunks.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RepairSource {
+    /// Where it is.
+    pub replica: ReplicaLocation,
+    /// Whether it has other blocks than the replica under repair, by the sums of their digests.
+    pub has_other_blocks: bool,
 }
 
 /// A container as operators see it.

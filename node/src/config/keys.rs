@@ -204,7 +204,11 @@ pub(super) const KEYS: &[(&str, &str)] = &[
         "scm.repair_delay",
         "a dead datanode's containers are copied after this; at once if one replica is left",
     ),
-    ("scm.repair_bandwidth", "bytes a second that all copies together may take; 0B sets no limit"),
+    (
+        "scm.repair_bandwidth",
+        "bytes a second for all copies together, and again for all repairs of blocks; 0B sets no \
+         limit",
+    ),
     ("scm.copies_max", "copies of containers under way at once"),
     ("datanode.dirs", "one directory per disk"),
     ("datanode.reserve", "free space left on each disk"),

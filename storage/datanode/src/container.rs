@@ -18,7 +18,8 @@
 //! Lock order: `growth` before `state`, and the disk's index writer before `state`.
 //!
 //! Invariants:
-//! * A local id is written at most once, and never after it was deleted.
+//! * A local id is written at most once, and never after it was deleted. Only a repair gives a block
+//!   another extent.
 //! * Zeros are written only at or above `zeroed_end`, under `growth`. No space there is allocated
 //!   meanwhile.
 //!
@@ -31,7 +32,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use wire::ids::{BlockId, ContainerId, Generation, LocalId};
-use wire::scm::{ReplicaCondition, ReplicaReport, UNREADABLE_BLOCKS_MAX};
+use wire::scm::{RepairReport, ReplicaCondition, ReplicaReport, UNREADABLE_BLOCKS_MAX};
 
 use crate::deletion::BlockDeletion;
 use crate::disk::Disk;
@@ -39,6 +40,8 @@ use crate::error::BlockError;
 use crate::extent::{ContainerHeader, ExtentHeader, PAGE_BYTES};
 use crate::index::{ContainerRow, Extent, IndexBatch, IndexError};
 use crate::layout::ContainerLayout;
+use crate::metrics;
+use crate::repair::RepairState;
 use platform::disk::{BlockFile, OpenMode, is_process_error, write_zeros};
 
 /// Number of zero bytes written per hold of the growth lock. A writer that needs the lock waits no
@@ -82,8 +85,11 @@ pub(crate) struct ContainerInner {
     /// Whether the replica was dropped.
     pub(crate) is_dropped: bool,
     /// Whether there is damage beyond single blocks: in the header, in rows of the index, in
-    /// unreadable places.
+    /// unreadable places. Only a new copy mends that.
     pub(crate) is_damaged: bool,
+    /// How often a damaged block did not fit into `damaged_blocks`. Unless this is 0, a repair
+    /// checks every block.
+    pub(crate) unlisted_damage: u64,
     /// Blocks whose stored bytes are damaged. Like `missing_blocks`, at most
     /// `UNREADABLE_BLOCKS_MAX`.
     pub(crate) damaged_blocks: BTreeSet<LocalId>,
@@ -97,7 +103,10 @@ pub(crate) struct ContainerInner {
     pub(crate) suspects: Vec<(LocalId, Extent)>,
     pub(crate) used_bytes: u64,
     pub(crate) block_count: u64,
+    /// The wrapping sum of the digests of all blocks.
+    pub(crate) digest_sum: u64,
     pub(crate) deletion_done: u64,
+    pub(crate) repair: RepairState,
     /// Number of copies being made from this replica. Nothing is punched meanwhile.
     pub(crate) fetches: u32,
     /// Ids with a write under way.
@@ -107,7 +116,7 @@ pub(crate) struct ContainerInner {
     /// Durable blocks that are not in the index yet.
     pub(crate) recent: BTreeMap<LocalId, Extent>,
     /// Ids that must not be written, because their blocks were deleted. Used only while the
-    /// container is open.
+    /// container is open or under repair.
     pub(crate) deleted: HashSet<LocalId>,
     /// Extents of deleted blocks that are still to be punched, perhaps after their last reader has
     /// finished.
@@ -130,7 +139,37 @@ impl ContainerInner {
     /// Returns whether damage is known. A replica is healthy again once its damaged blocks are
     /// deleted.
     pub(crate) fn is_unhealthy(&self) -> bool {
-        self.is_damaged || !self.damaged_blocks.is_empty()
+        self.is_damaged || !self.damaged_blocks.is_empty() || self.unlisted_damage > 0
+    }
+
+    /// Adds a block to `damaged_blocks` if there is room. Returns whether it was not known before.
+    pub(crate) fn add_damaged(&mut self, local: LocalId) -> bool {
+        if self.damaged_blocks.contains(&local) {
+            return false;
+        }
+        if self.damaged_blocks.len() < UNREADABLE_BLOCKS_MAX {
+            self.damaged_blocks.insert(local);
+        } else {
+            self.unlisted_damage += 1;
+        }
+        true
+    }
+
+    /// Adds a block to `missing_blocks` if there is room. Returns whether it did.
+    pub(crate) fn add_missing(&mut self, local: LocalId) -> bool {
+        self.missing_blocks.len() < UNREADABLE_BLOCKS_MAX && self.missing_blocks.insert(local)
+    }
+
+    /// Counts a new block.
+    pub(crate) fn add_block(&mut self, extent: &Extent) {
+        self.used_bytes += extent.length;
+        self.block_count += 1;
+        self.digest_sum = self.digest_sum.wrapping_add(extent.digest.0);
+    }
+
+    /// Returns the suspect extents with this id.
+    pub(crate) fn suspects_of(&self, local: LocalId) -> Vec<Extent> {
+        self.suspects.iter().filter(|(id, _)| *id == local).map(|(_, extent)| *extent).collect()
     }
 
     /// Returns the offset below which every extent is in the index, in `recent`, or the remains of
@@ -302,6 +341,46 @@ impl Container {
             reservation.release_surplus()?;
         }
         Ok(WriteAdmission::Reserved(reservation))
+    }
+
+    /// Allocates an extent for a repair at the end of the sealed file. It may take half of the
+    /// disk's reserve. It blocks.
+    pub(crate) fn reserve_for_repair(
+        self: &Arc<Self>,
+        local: LocalId,
+        length: u64,
+    ) -> Result<ExtentReservation, BlockError> {
+        let (file, size) = (self.file()?, self.layout.extent_bytes(length));
+        let _growth = self.growth.lock();
+        if !self.disk.has_space_for_repair(size)? {
+            return Err(BlockError::DiskFull);
+        }
+
+        let offset = {
+            let mut state = self.state.lock();
+            let offset = take(&mut state, local, size);
+            state.allocated_end = state.allocated_end.max(state.next_offset);
+            offset
+        };
+        let header = ExtentHeader {
+            block: self.block(local),
+            generation: self.header.generation,
+            nonce: wire::random::u64(),
+            reserved: length,
+            is_exact: true,
+        };
+        let reservation = ExtentReservation {
+            container: self.clone(),
+            header,
+            offset,
+            size,
+            backed_end: offset + size,
+            is_settled: false,
+        };
+
+        file.allocate(offset, size)
+            .map_err(|error| self.disk.io_failed("grow a container", error))?;
+        Ok(reservation)
     }
 
     /// Like [`Self::allocate`], but makes the file longer without taking disk space. Also returns
@@ -545,20 +624,18 @@ impl Container {
 
     /// Records damage to one block and reports the block to SCM.
     pub(crate) fn record_damaged_block(self: &Arc<Self>, local: LocalId, what: &str) {
-        let (is_new, is_named) = {
-            let mut state = self.state.lock();
-            let has_space = state.damaged_blocks.len() < UNREADABLE_BLOCKS_MAX;
-            let is_new = has_space && state.damaged_blocks.insert(local);
-            (is_new, state.damaged_blocks.contains(&local))
-        };
+        if self.state.lock().add_damaged(local) {
+            metrics::damage_found();
+            tracing::error!(block = %self.block(local), what, "stored block is damaged");
+            self.disk.mark_dirty(self);
+        }
+    }
 
-        if !is_named {
-            return self.record_damage(what);
+    /// Records that a block is not here although somebody expects it, and reports it to SCM.
+    pub(crate) fn record_missing_block(self: &Arc<Self>, local: LocalId) {
+        if self.state.lock().add_missing(local) {
+            self.disk.mark_dirty(self);
         }
-        if is_new {
-            tracing::error!(block = %self.block(local), what, "container replica is damaged");
-        }
-        self.disk.mark_dirty(self);
     }
 
     /// Replaces what is known to be missing among the ids of the range `among`.
@@ -628,6 +705,8 @@ impl Container {
             damaged_blocks: state.damaged_blocks.clone(),
             missing_blocks: state.missing_blocks.clone(),
             is_damaged: state.is_damaged,
+            has_unlisted_damage: state.unlisted_damage > 0,
+            digest_sum: Some(state.digest_sum),
         };
 
         if let Some(deletion) = deletion {
@@ -638,6 +717,8 @@ impl Container {
             row.block_count = row.block_count.saturating_sub(deletion.removed.len() as u64);
             row.suspect_pages = row.suspect_pages.saturating_sub(suspect);
             row.deletion_done = deletion.transaction;
+            let digests = deletion.removed.iter().map(|(_, extent)| extent.digest.0);
+            row.digest_sum = Some(digests.fold(state.digest_sum, u64::wrapping_sub));
         }
         row
     }
@@ -675,6 +756,7 @@ impl Container {
         let row = self.row(&state, Some(deletion));
         (state.used_bytes, state.block_count) = (row.used_bytes, row.block_count);
         (state.suspect_pages, state.deletion_done) = (row.suspect_pages, row.deletion_done);
+        state.digest_sum = row.digest_sum.unwrap_or_default();
         state.to_punch.extend(deletion.removed.iter().chain(&deletion.suspects));
         state.suspects.retain(|suspect| !deletion.suspects.contains(suspect));
     }
@@ -708,6 +790,12 @@ impl Container {
                 .into_iter()
                 .take(UNREADABLE_BLOCKS_MAX)
                 .collect(),
+            repair: RepairReport {
+                digest_sum: state.digest_sum,
+                needs_replacement: state.is_damaged || state.repair.lacks_space,
+                finished_ticket: state.repair.finished_ticket,
+                changed_blocks: state.repair.changed_blocks,
+            },
         }
     }
 }
@@ -715,7 +803,8 @@ impl Container {
 /// The generation that SCM opens containers with. Copies have higher ones.
 pub(crate) const FIRST_GENERATION: Generation = Generation(1);
 
-const EMPTY_EXTENT: Extent =
+/// Stands for an extent that is not known yet.
+pub(crate) const EMPTY_EXTENT: Extent =
     Extent { offset: 0, size: 0, length: 0, digest: wire::chunk::BlockDigest(0) };
 
 fn take(state: &mut ContainerInner, local: LocalId, size: u64) -> u64 {
@@ -796,6 +885,14 @@ impl ExtentReservation {
         Ok(())
     }
 
+    /// Makes `extent` the one that readers of a repaired block get. Call only after its bytes were
+    /// synced and read back.
+    pub(crate) fn settle_repair(mut self, state: &mut ContainerInner, extent: Extent) {
+        self.is_settled = true;
+        state.in_flight.remove(&self.offset);
+        state.recent.insert(self.local(), extent);
+    }
+
     /// Records the block as durable. Call only after its bytes were synced.
     pub(crate) fn settle(mut self, extent: Extent) -> Result<(), BlockError> {
         let container = self.container.clone();
@@ -809,8 +906,7 @@ impl ExtentReservation {
         state.in_flight.remove(&self.offset);
         state.writing.remove(&self.local());
         state.recent.insert(self.local(), extent);
-        state.used_bytes += extent.length;
-        state.block_count += 1;
+        state.add_block(&extent);
         drop(state);
 
         container.disk.mark_dirty(&container);

@@ -12,17 +12,20 @@
 //! crash kept its rows out of the index: then the next start reads the whole file. The seal stores
 //! the deletion number that the copy inherits.
 //!
+//! A copy takes what is intact of its one source. It records what the source skipped as damaged or
+//! missing, and a repair then gets that from the other replicas (`repair`).
+//!
 //! Invariants:
 //! * A copy becomes a replica only after it was read back from the medium and matched the source's
 //!   digests.
 //! * An older replica of the container stays until the new one is verified and durably has its
-//!   final name.
+//!   final name. It is not replaced if it has a chunk that the source skipped.
 //! * A copy that fails before its file has the final name leaves nothing behind but a report to
 //!   SCM.
 //!
 //! Not here: the sending end (`fetch`), when to copy what (SCM).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,11 +36,11 @@ use platform::disk::{BlockFile, OpenMode};
 use platform::task;
 use tokio::sync::Semaphore;
 use wire::block::{BlockToken, DatanodeAddress, Replication};
-use wire::chunk::BlockDigest;
-use wire::datanode::{FetchReplica, ReplicaPiece};
+use wire::chunk::{BlockDigest, chunk_count};
+use wire::datanode::{FetchReplica, FetchScope, ReplicaPiece};
 use wire::ids::{BlockId, ContainerId, Generation, LocalId};
-use wire::limits::BLOCK_BYTES_MAX;
-use wire::scm::{ReplicaCondition, ReplicaReport};
+use wire::limits::{BLOCK_BYTES_MAX, CHUNK_BYTES};
+use wire::scm::{RepairReport, ReplicaCondition, ReplicaReport};
 use wire::status::{Failure, Status};
 
 use crate::container::{Container, ContainerInner, file_name};
@@ -51,7 +54,7 @@ use crate::index::{Extent, IndexBatch};
 use crate::layout::{ContainerLayout, LAYOUT_CURRENT, layout};
 use crate::metrics;
 use crate::node::DatanodeInner;
-use crate::recovery::read_whole;
+use crate::stored_block::{ExtentReader, StoredBlock};
 use crate::write::check_run;
 
 /// Suffix of the file name of a copy that is not verified yet.
@@ -158,6 +161,7 @@ impl CopyRegistry {
             condition: ReplicaCondition::Copying { received_bytes: 0 },
             disk: String::new(),
             unreadable: Vec::new(),
+            repair: RepairReport::default(),
         };
         let bytes_per_second = order.bytes_per_second;
         let copy = CopyState { report, is_cancelled: false, bytes_per_second, failed_at_ns: None };
@@ -277,21 +281,13 @@ async fn receive(
     begun_ns: u64,
 ) -> Result<u64, BlockError> {
     node.copies.check(order.container)?;
-    let source = datanodes.get(&order.source).map_err(BlockError::Stream)?;
     let request = FetchReplica {
         container: order.container,
         generation: order.source_generation,
         token: order.token.clone(),
+        scope: FetchScope::Replica,
     };
-    let fetched = tokio::time::timeout(SOURCE_TIMEOUT, source.fetch_replica(request)).await;
-    let mut pieces = fetched.map_err(|_| source_timed_out())?.map_err(BlockError::Stream)?;
-
-    let ReplicaPiece::Head { replication, deletion_done, block_count, used_bytes } =
-        next(&mut pieces).await?
-    else {
-        return Err(BlockError::Invalid("a replica begins with its head"));
-    };
-    let head = SourceSummary { replication, deletion_done, block_count, used_bytes };
+    let (head, mut pieces) = open_source(datanodes, &order.source, request).await?;
 
     let (task_node, task_order) = (node.clone(), order.clone());
     let created = task::spawn_blocking(move || CopyFile::create(task_node, &task_order, head));
@@ -317,11 +313,30 @@ async fn receive(
     Ok(bytes)
 }
 
+/// Sends `request` to `source`. Returns the head of the answer and the pieces after it.
+pub(crate) async fn open_source(
+    datanodes: &Datanodes,
+    source: &DatanodeAddress,
+    request: FetchReplica,
+) -> Result<(SourceSummary, ReplicaStream), BlockError> {
+    let source = datanodes.get(source).map_err(BlockError::Stream)?;
+    let fetched = tokio::time::timeout(SOURCE_TIMEOUT, source.fetch_replica(request)).await;
+    let mut pieces = fetched.map_err(|_| source_timed_out())?.map_err(BlockError::Stream)?;
+
+    let ReplicaPiece::Head { replication, deletion_done, block_count, used_bytes } =
+        next(&mut pieces).await?
+    else {
+        return Err(BlockError::Invalid("a replica begins with its head"));
+    };
+    Ok((SourceSummary { replication, deletion_done, block_count, used_bytes }, pieces))
+}
+
 fn source_timed_out() -> BlockError {
     BlockError::Stream(Failure::new(Status::Retry, "the source of a copy is silent"))
 }
 
-async fn next(pieces: &mut ReplicaStream) -> Result<ReplicaPiece, BlockError> {
+/// Waits for the next piece of a source.
+pub(crate) async fn next(pieces: &mut ReplicaStream) -> Result<ReplicaPiece, BlockError> {
     let piece = tokio::time::timeout(SOURCE_TIMEOUT, pieces.next())
         .await
         .map_err(|_| source_timed_out())?;
@@ -368,10 +383,11 @@ impl CopyThrottle {
     }
 }
 
+/// The content of [`ReplicaPiece::Head`].
 #[derive(Debug, Clone, Copy)]
-struct SourceSummary {
+pub(crate) struct SourceSummary {
     replication: Replication,
-    deletion_done: u64,
+    pub(crate) deletion_done: u64,
     block_count: u64,
     used_bytes: u64,
 }
@@ -391,6 +407,10 @@ struct CopyFile {
     received: u64,
     current: Option<IncomingBlock>,
     extents: Vec<(LocalId, Extent)>,
+    /// The chunks that the source skipped, by block. They are written as zeros.
+    lost_chunks: BTreeMap<LocalId, BTreeSet<u64>>,
+    /// The blocks that the source skipped.
+    skipped: Vec<LocalId>,
     is_named: bool,
 }
 
@@ -454,6 +474,8 @@ impl CopyFile {
             received: 0,
             current: None,
             extents: Vec::new(),
+            lost_chunks: BTreeMap::new(),
+            skipped: Vec::new(),
             is_named: false,
             disk: disk.clone(),
             node,
@@ -479,24 +501,22 @@ impl CopyFile {
                 Ok(true)
             }
             ReplicaPiece::Run(run) => {
-                let Some(current) = &mut self.current else {
-                    return Err(BlockError::Invalid("bytes without a block"));
-                };
-                let at = self.position + self.buffer.len() as u64;
-                let before = at - current.offset - self.layout.data_offset();
+                let (current, before) = self.current_block()?;
                 check_run(&run, before, current.length)?;
-                self.buffer.extend_from_slice(&run.data);
-                current.crcs.extend_from_slice(&run.crcs);
-                self.received += run.data.len() as u64;
-                if before + run.data.len() as u64 == current.length {
-                    self.end_block()?;
+                self.append(&run.data, &run.crcs).map(|()| true)
+            }
+            ReplicaPiece::SkippedChunks(crcs) => self.skip_chunks(&crcs).map(|()| true),
+            ReplicaPiece::SkippedBlocks(ids) => {
+                self.skipped.extend(ids);
+                match self.current.is_none() && self.block_count() <= self.head.block_count {
+                    true => Ok(true),
+                    false => Err(BlockError::Invalid("a skipped block does not follow")),
                 }
-                Ok(true)
             }
             ReplicaPiece::End => {
                 let is_all = self.current.is_none()
-                    && self.extents.len() as u64 == self.head.block_count
-                    && self.received == self.head.used_bytes;
+                    && self.block_count() == self.head.block_count
+                    && (self.received == self.head.used_bytes || !self.skipped.is_empty());
                 if is_all {
                     Ok(false)
                 } else {
@@ -504,6 +524,46 @@ impl CopyFile {
                 }
             }
         }
+    }
+
+    /// Returns the number of blocks that have arrived or were skipped.
+    fn block_count(&self) -> u64 {
+        (self.extents.len() + self.skipped.len()) as u64
+    }
+
+    /// Returns the block that is arriving, and the number of its bytes so far.
+    fn current_block(&self) -> Result<(&IncomingBlock, u64), BlockError> {
+        let current = self.current.as_ref().ok_or(BlockError::Invalid("bytes without a block"))?;
+        let at = self.position + self.buffer.len() as u64;
+        Ok((current, at - current.offset - self.layout.data_offset()))
+    }
+
+    /// Appends chunks to the block that is arriving.
+    fn append(&mut self, data: &[u8], crcs: &[u32]) -> Result<(), BlockError> {
+        let (current, before) = self.current_block()?;
+        let is_last = before + data.len() as u64 == current.length;
+
+        self.buffer.extend_from_slice(data);
+        self.received += data.len() as u64;
+        if let Some(current) = &mut self.current {
+            current.crcs.extend_from_slice(crcs);
+        }
+        if is_last { self.end_block() } else { Ok(()) }
+    }
+
+    /// Appends zeros in place of chunks that are damaged at the source.
+    fn skip_chunks(&mut self, crcs: &[u32]) -> Result<(), BlockError> {
+        for crc in crcs {
+            let (current, before) = self.current_block()?;
+            if !before.is_multiple_of(CHUNK_BYTES as u64) {
+                return Err(BlockError::Invalid("a skipped chunk follows a short one"));
+            }
+            let length = (current.length - before).min(CHUNK_BYTES as u64) as usize;
+            let local = current.header.block.local;
+            self.lost_chunks.entry(local).or_default().insert(chunk_count(before));
+            self.append(&vec![0; length], &[*crc])?;
+        }
+        Ok(())
     }
 
     fn begin_block(
@@ -514,7 +574,7 @@ impl CopyFile {
     ) -> Result<(), BlockError> {
         let is_next = self.current.is_none()
             && self.extents.last().is_none_or(|(last, _)| *last < local)
-            && (self.extents.len() as u64) < self.head.block_count
+            && self.block_count() < self.head.block_count
             && (1..=BLOCK_BYTES_MAX).contains(&length)
             && self.received + length <= self.head.used_bytes;
         if !is_next {
@@ -594,6 +654,8 @@ impl CopyFile {
             self.verify()?;
         }
 
+        self.check_older()?;
+
         let seal = encode_seal(&self.header, end, self.head.deletion_done);
         self.file.write_at(PAGE_BYTES, &[&seal]).map_err(failed)?;
         self.sync()?;
@@ -639,22 +701,16 @@ impl CopyFile {
                 self.node.copies.check(id)?;
             }
 
-            let block = BlockId { container: id, local: *local };
-            let bytes = self.read_back(extent.offset, self.layout.header_bytes())?;
-            let header = self.layout.decode_header(&bytes, extent.offset, &self.header.salt);
-            let header = header.filter(|header| {
-                header.block == block && self.layout.extent_bytes(header.reserved) == extent.size
-            });
-            let Some(header) = header else {
-                return Err(BlockError::Corrupt(
-                    block,
-                    "its copy was not read back as it was written",
-                ));
+            let reader = ExtentReader {
+                disk: self.disk.clone(),
+                file: self.file.clone(),
+                header: self.header,
+                layout: self.layout,
+                local: *local,
+                extent: *extent,
             };
-
-            let whole = read_whole(&*self.file, &self.header, self.layout, &header, extent.offset)
-                .map_err(|error| self.disk.read_failed("read a copy back", error))?;
-            if whole != Some(*extent) {
+            if !reader.is_as_written(self.lost_chunks.get(local).unwrap_or(&BTreeSet::new()))? {
+                let block = BlockId { container: id, local: *local };
                 return Err(BlockError::Corrupt(
                     block,
                     "its copy was not read back as it was written",
@@ -665,6 +721,30 @@ impl CopyFile {
             if read_back - reported >= PROGRESS_REPORT_BYTES {
                 reported = read_back;
                 self.node.copies.report_progress(&self.node, id, self.received + read_back);
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if the replica that this copy would replace has a chunk that the source skipped. The
+    /// source has then been damaged since SCM had it read back.
+    fn check_older(&self) -> Result<(), BlockError> {
+        let Some(older) = self.node.containers.read().get(&self.id()).cloned() else {
+            return Ok(());
+        };
+        for local in self.lost_chunks.keys().chain(&self.skipped) {
+            let stored = StoredBlock::find(&older, *local)?;
+            let Some(list) = stored.list()? else { continue };
+            let lost_here = stored.lost_chunks(&list)?;
+            let has_more = match self.lost_chunks.get(local) {
+                Some(lost) => !lost.is_subset(&lost_here),
+                None => (lost_here.len() as u64) < list.count(),
+            };
+            if has_more {
+                return Err(BlockError::Refused(
+                    self.id(),
+                    "its source lacks data that is intact here",
+                ));
             }
         }
         Ok(())
@@ -714,17 +794,25 @@ impl CopyFile {
 
         // `creating` is released here, since writing the rows may take seconds. No replica of this
         // container can be created or dropped meanwhile, because its copy still counts as running.
-        let state = ContainerInner {
+        let mut state = ContainerInner {
             next_offset: end,
             zeroed_end: end,
             allocated_end: end,
             is_sealed: true,
-            used_bytes: self.received,
-            block_count: self.extents.len() as u64,
             deletion_done: self.head.deletion_done,
             ..ContainerInner::default()
         };
         let extents = std::mem::take(&mut self.extents);
+        for (_, extent) in &extents {
+            state.add_block(extent);
+        }
+        for local in self.lost_chunks.keys() {
+            state.add_damaged(*local);
+        }
+        for local in &self.skipped {
+            state.add_missing(*local);
+        }
+
         let container = Arc::new(Container::new(
             self.header,
             self.layout,

@@ -7,7 +7,7 @@
 //! removed. Space is never reused, so punching again after a crash is harmless.
 //!
 //! Invariants:
-//! * An extent is punched only if its header names the block, or if it is all zeros already.
+//! * An extent is punched only if its header or trailer names the block, or if it begins with zeros.
 //! * Repeating a deletion transaction changes nothing.
 
 use std::io;
@@ -23,6 +23,7 @@ use crate::error::BlockError;
 use crate::extent::{PAGE_BYTES, encode_seal};
 use crate::index::{Extent, IndexBatch, IndexError};
 use crate::metrics;
+use crate::stored_block::ExtentReader;
 
 /// A deletion that is being committed to the index.
 pub(crate) struct BlockDeletion<'a> {
@@ -64,7 +65,7 @@ pub(crate) fn delete_blocks(
                     "an earlier deletion is not done here",
                 ));
             }
-            if !state.is_sealed {
+            if !state.is_sealed || state.repair.is_running {
                 state.deleted.extend(blocks);
             }
             let recent: Vec<Option<Extent>> =
@@ -159,26 +160,23 @@ fn is_punchable(
     local: LocalId,
     extent: &Extent,
 ) -> Result<bool, BlockError> {
-    let layout = container.layout;
-    let page = container
-        .file()?
-        .read_at(extent.offset, layout.header_bytes())
-        .map_err(|error| container.read_failed(error))?;
-    if page.iter().all(|byte| *byte == 0) {
+    let reader = ExtentReader::new(container, local, *extent)?;
+    if reader.has_header()? || reader.has_trailer()? {
+        return Ok(true);
+    }
+    let head = reader.read(0, container.layout.header_bytes() as u64)?;
+    if head.as_ref().is_some_and(|head| head.iter().all(|byte| *byte == 0)) {
         return Ok(true);
     }
 
-    let header = layout.decode_header(&page, extent.offset, &container.header.salt);
-    let is_valid = header.is_some_and(|header| {
-        header.block == container.block(local)
-            && header.generation == container.header.generation
-            && layout.extent_bytes(header.reserved) == extent.size
-    });
-    if !is_valid {
-        container
-            .record_damage("the extent of a deleted block does not begin with its header: kept");
+    // A bad sector takes both ends of a small block. That costs its space, and nothing else.
+    let (head, salt) = (head.unwrap_or_default(), &container.header.salt);
+    if container.layout.decode_header(&head, extent.offset, salt).is_some() {
+        container.record_damage("the extent of a deleted block belongs to another block: kept");
+    } else {
+        tracing::info!(block = %container.block(local), "kept the space of a damaged extent");
     }
-    Ok(is_valid)
+    Ok(false)
 }
 
 /// Stops taking blocks and seals the container durably once no write is under way. Call it again

@@ -252,14 +252,6 @@ impl Disk {
         BlockError::Unreadable
     }
 
-    /// Takes back the count of an error that a read-back has met. Read-backs meet the same bad
-    /// sectors again and again, and must not take the rest of the disk out of service.
-    pub(crate) fn discount_read_error(&self) {
-        let _ = self
-            .read_errors
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| count.checked_sub(1));
-    }
-
     /// Checks that the disk is still there and still the same. It reads the identity from the
     /// medium, through a file opened for writing, to notice a disk that was pulled out, unmounted,
     /// replaced or remounted read-only.
@@ -309,6 +301,12 @@ impl Disk {
     /// Returns whether the reserve stays free if `bytes` more are used.
     pub(crate) fn has_space(&self, bytes: u64) -> Result<bool, BlockError> {
         Ok(self.space()?.available >= bytes + self.reserve)
+    }
+
+    /// Returns whether half of the reserve stays free if `bytes` more are used. A full disk must
+    /// still be repaired, and a repair soon frees as much as it takes.
+    pub(crate) fn has_space_for_repair(&self, bytes: u64) -> Result<bool, BlockError> {
+        Ok(self.space()?.available >= bytes + (self.reserve / 2).max(2 * INDEX_FREE_BYTES_MIN))
     }
 
     /// Returns an error if there may be too little space for the index. Removes the ballast first

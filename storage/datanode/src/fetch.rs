@@ -1,4 +1,4 @@
-//! Sends a replica to another datanode, which copies it.
+//! Sends a replica, or a part of it, to another datanode for a copy or a repair.
 //!
 //! The deletion number and the list of blocks are read together under the lock that deletions
 //! commit under, so the list is exactly the state after that deletion. Nothing is punched while the
@@ -10,12 +10,12 @@
 //!
 //! Invariants:
 //! * Only a sealed replica is sent, because blocks are still being added to an open one.
-//! * A replica with an incomplete extent is not sent unless the index or OM has decided about that
-//!   block's id. Otherwise the copy might lack an acknowledged block.
-//! * Every chunk is checked before it is sent. Damage ends the stream.
+//! * Every chunk is checked before it is sent. Damage is recorded and skipped, so that it does not
+//!   keep the rest from being copied.
 //!
-//! Not here: the receiving end (`copy`).
+//! Not here: the receiving ends (`copy`, `repair`).
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use client::service::ReplicaStream;
@@ -23,8 +23,8 @@ use futures_util::StreamExt;
 use platform::task;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinHandle;
-use wire::chunk::chunk_count;
-use wire::datanode::{FetchReplica, ReplicaPiece};
+use wire::chunk::ChunkRun;
+use wire::datanode::{FetchReplica, FetchScope, ReplicaPiece, SKIPPED_MAX};
 use wire::ids::LocalId;
 use wire::status::Failure;
 
@@ -32,7 +32,8 @@ use crate::container::Container;
 use crate::error::BlockError;
 use crate::index::Extent;
 use crate::node::DatanodeInner;
-use crate::read::{RUN_CHUNKS, StoredBlockReader, WHOLE_READ_BYTES_MAX};
+use crate::read::RUN_CHUNKS;
+use crate::stored_block::{ChunkList, StoredBlock};
 
 /// Maximum number of replicas sent at once. Each keeps its list of blocks in memory: 50 MB if all
 /// blocks are small.
@@ -47,15 +48,18 @@ pub(crate) async fn fetch(
     node: &Arc<DatanodeInner>,
     request: FetchReplica,
 ) -> Result<ReplicaStream, BlockError> {
-    let permit = node.fetches.clone().try_acquire_owned().map_err(|_| BlockError::Overloaded)?;
+    let permit = match request.scope {
+        FetchScope::Block { .. } => None,
+        _ => Some(node.fetches.clone().try_acquire_owned().map_err(|_| BlockError::Overloaded)?),
+    };
     let container = node.container(request.container)?;
     if container.header.generation != request.generation {
         return Err(BlockError::NoContainer(request.container));
     }
 
-    let begun = task::spawn_blocking(move || ReplicaSender::begin(container, permit));
+    let begun =
+        task::spawn_blocking(move || ReplicaSender::begin(container, request.scope, permit));
     let (sender, head) = begun.await.map_err(|_| BlockError::Stopping)??;
-    tracing::info!(container = %request.container, "sending a replica");
 
     let batches = futures_util::stream::unfold(Some(read_ahead(sender)), async |ahead| {
         let outcome = ahead?.await;
@@ -95,29 +99,36 @@ fn read_ahead(mut sender: ReplicaSender) -> JoinHandle<PieceBatch> {
 /// The state of sending one replica.
 struct ReplicaSender {
     container: Arc<Container>,
-    blocks: std::vec::IntoIter<(LocalId, Extent)>,
-    current: Option<PartlySentBlock>,
+    scope: FetchScope,
+    /// The blocks that are still to be sent, with their rows. A block without a row has only
+    /// suspect extents.
+    blocks: std::vec::IntoIter<(LocalId, Option<Extent>)>,
+    current: Option<OutgoingBlock>,
     is_done: bool,
-    _permit: OwnedSemaphorePermit,
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
-/// A large block that has been sent in part.
-struct PartlySentBlock {
-    reader: StoredBlockReader,
-    crcs: Vec<u32>,
+/// A block that is being sent.
+struct OutgoingBlock {
+    local: LocalId,
+    stored: StoredBlock,
+    list: ChunkList,
+    /// The chunks whose data was asked for.
+    wanted: Range<u64>,
+    /// The number of the next chunk.
     next: u64,
-    end: u64,
 }
 
 impl ReplicaSender {
     fn begin(
         container: Arc<Container>,
-        permit: OwnedSemaphorePermit,
+        scope: FetchScope,
+        permit: Option<OwnedSemaphorePermit>,
     ) -> Result<(Self, ReplicaPiece), BlockError> {
         let (id, disk) = (container.id(), container.disk.clone());
         disk.check(id)?;
         let _writer = disk.index_writer.lock();
-        let (deletion_done, suspects) = {
+        let deletion_done = {
             let mut state = container.state.lock();
             if state.is_dropped {
                 return Err(BlockError::NoContainer(id));
@@ -126,12 +137,13 @@ impl ReplicaSender {
                 return Err(BlockError::Refused(id, "its replica here is not sealed"));
             }
             state.fetches += 1;
-            (state.deletion_done, state.suspects.clone())
+            state.deletion_done
         };
 
         // From here on, dropping `sender` lowers `fetches` again.
         let mut sender = Self {
             container,
+            scope,
             blocks: Vec::new().into_iter(),
             current: None,
             is_done: false,
@@ -139,20 +151,20 @@ impl ReplicaSender {
         };
 
         let (mut blocks, mut used_bytes) = (Vec::new(), 0);
-        let corrupt = disk.index.visit_blocks(id, |local, extent| {
-            used_bytes += extent.length;
-            blocks.push((local, extent));
-        });
-        if corrupt.map_err(|error| BlockError::Index(error.to_string()))? > 0 {
-            sender.container.record_damage("rows of the index are corrupt");
-            return Err(BlockError::Damaged(id, "rows of its index are corrupt"));
-        }
-
-        // Rows are sorted by id.
-        let is_known =
-            |local: &LocalId| blocks.binary_search_by_key(local, |(local, _)| *local).is_ok();
-        if suspects.iter().any(|(local, _)| !is_known(local)) {
-            return Err(BlockError::Damaged(id, "it holds blocks that are not whole"));
+        if let FetchScope::Block { local, .. } = sender.scope {
+            let stored = StoredBlock::find(&sender.container, local)?;
+            if let Some(extent) = stored.extent() {
+                used_bytes = extent.length;
+                blocks.push((local, stored.indexed.as_ref().map(|reader| reader.extent)));
+            }
+        } else {
+            let corrupt = disk.index.visit_blocks(id, |local, extent| {
+                used_bytes += extent.length;
+                blocks.push((local, Some(extent)));
+            });
+            if corrupt.map_err(|error| BlockError::Index(error.to_string()))? > 0 {
+                sender.container.record_damage("rows of the index are corrupt");
+            }
         }
 
         let block_count = blocks.len() as u64;
@@ -164,44 +176,81 @@ impl ReplicaSender {
     fn next_batch(&mut self) -> Result<Vec<ReplicaPiece>, BlockError> {
         let (mut pieces, mut bytes) = (Vec::new(), 0);
         while bytes < BATCH_BYTES && pieces.len() < BATCH_PIECES && !self.is_done {
-            if let Some(current) = &mut self.current {
-                let end = current.end.min(current.next + RUN_CHUNKS);
-                let run = current.reader.read_run(&current.crcs, current.next, end)?;
-                bytes += run.data.len();
-                pieces.push(ReplicaPiece::Run(run));
-                current.next = end;
-                if end == current.end {
-                    self.current = None;
-                }
-                continue;
-            }
-
-            let Some((local, extent)) = self.blocks.next() else {
+            if let Some(mut current) = self.current.take() {
+                bytes += current.send_chunks(&self.container, &mut pieces)?;
+                self.current = (current.next < current.list.count()).then_some(current);
+            } else if self.blocks.len() == 0 {
                 pieces.push(ReplicaPiece::End);
                 self.is_done = true;
-                break;
-            };
-            let reader = StoredBlockReader::whole(self.container.pin_known(local, extent)?);
-            pieces.push(ReplicaPiece::Block {
-                local,
-                length: extent.length,
-                digest: extent.digest,
-            });
-            if extent.size <= WHOLE_READ_BYTES_MAX {
-                let run = reader.read_at_once()?;
-                bytes += run.data.len();
-                pieces.push(ReplicaPiece::Run(run));
             } else {
-                let crcs = reader.read_crcs()?;
-                self.current = Some(PartlySentBlock {
-                    reader,
-                    crcs,
-                    next: 0,
-                    end: chunk_count(extent.length),
-                });
+                pieces.extend(self.next_block()?);
             }
         }
         Ok(pieces)
+    }
+
+    /// Begins the next block, or skips it.
+    fn next_block(&mut self) -> Result<Option<ReplicaPiece>, BlockError> {
+        let wanted = match &self.scope {
+            FetchScope::Replica => 0..u64::MAX,
+            FetchScope::Block { chunks, .. } => chunks.clone(),
+            FetchScope::BlockIds => {
+                let ids = self.blocks.by_ref().take(SKIPPED_MAX).map(|(local, _)| local);
+                return Ok(Some(ReplicaPiece::SkippedBlocks(ids.collect())));
+            }
+        };
+        let Some((local, indexed)) = self.blocks.next() else { return Ok(None) };
+
+        let stored = StoredBlock::new(&self.container, local, indexed)?;
+        let Some(list) = stored.list()? else {
+            record_damage(&self.container, local, &stored);
+            return Ok(Some(ReplicaPiece::SkippedBlocks(vec![local])));
+        };
+        let piece = ReplicaPiece::Block { local, length: list.length, digest: list.digest };
+        self.current = Some(OutgoingBlock { local, stored, list, wanted, next: 0 });
+        Ok(Some(piece))
+    }
+}
+
+impl OutgoingBlock {
+    /// Adds the next chunks to `pieces`. Returns the number of bytes of data.
+    fn send_chunks(
+        &mut self,
+        container: &Arc<Container>,
+        pieces: &mut Vec<ReplicaPiece>,
+    ) -> Result<usize, BlockError> {
+        let (first, count) = (self.next, self.list.count());
+        if !self.wanted.contains(&first) {
+            let until = if first < self.wanted.start { self.wanted.start } else { count };
+            self.next = count.min(until).min(first + SKIPPED_MAX as u64);
+            let crcs = &self.list.crcs[first as usize..self.next as usize];
+            pieces.push(ReplicaPiece::SkippedChunks(crcs.to_vec()));
+            return Ok(0);
+        }
+
+        self.next = count.min(self.wanted.end).min(first + RUN_CHUNKS);
+        let crcs = &self.list.crcs[first as usize..self.next as usize];
+        let chunks = self.stored.chunks(&self.list, first..self.next)?;
+        let bytes = chunks.iter().flatten().map(|chunk| chunk.len()).sum();
+        if chunks.iter().all(Option::is_some) {
+            let data = chunks.into_iter().flatten().collect::<Vec<_>>().concat().into();
+            pieces.push(ReplicaPiece::Run(ChunkRun { data, crcs: crcs.to_vec() }));
+            return Ok(bytes);
+        }
+
+        record_damage(container, self.local, &self.stored);
+        pieces.extend(chunks.into_iter().zip(crcs).map(|(chunk, crc)| match chunk {
+            Some(data) => ReplicaPiece::Run(ChunkRun { data, crcs: vec![*crc] }),
+            None => ReplicaPiece::SkippedChunks(vec![*crc]),
+        }));
+        Ok(bytes)
+    }
+}
+
+/// Records damage to a block, unless it has no row. A write that a crash cut off is no damage.
+fn record_damage(container: &Arc<Container>, local: LocalId, stored: &StoredBlock) {
+    if stored.indexed.is_some() {
+        container.record_damaged_block(local, "it cannot be sent whole");
     }
 }
 

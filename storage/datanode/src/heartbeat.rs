@@ -31,7 +31,7 @@ use crate::deletion;
 use crate::disk::ChangedContainers;
 use crate::error::BlockError;
 use crate::node::DatanodeInner;
-use crate::verify;
+use crate::{repair, verify};
 
 /// Heartbeat interval in milliseconds until SCM has sent its own.
 const INTERVAL_FIRST_MS: u64 = 200;
@@ -269,7 +269,7 @@ pub(crate) async fn command_loop(
             continue;
         }
 
-        // Copies and read-backs take long, so other commands do not wait for them.
+        // Copies, repairs and read-backs take long, so other commands do not wait for them.
         let task = match (copy_order(&command), command.action) {
             (Some(order), _) => {
                 platform::task::spawn(copy::run(node.clone(), datanodes.clone(), order))
@@ -283,6 +283,10 @@ pub(crate) async fn command_loop(
                     blocks,
                 );
                 platform::task::spawn(read)
+            }
+            (None, DatanodeAction::RepairReplica(order)) => {
+                let replica = (command.container, command.generation);
+                platform::task::spawn(repair::run(node.clone(), datanodes.clone(), replica, order))
             }
             (None, _) => continue,
         };
@@ -319,7 +323,7 @@ impl DatanodeInner {
     }
 }
 
-/// Carries out or refuses one command. Returns whether a copy or a read-back must be started.
+/// Carries out or refuses one command. Returns whether a task must be started for it.
 fn execute_command(node: &DatanodeInner, command: DatanodeCommand) -> bool {
     let (id, generation) = (command.container, command.generation);
     let mut needs_task = false;
@@ -351,6 +355,10 @@ fn execute_command(node: &DatanodeInner, command: DatanodeCommand) -> bool {
         }
         DatanodeAction::ReadBack { ticket, .. } => {
             needs_task = node.read_backs.admit(*ticket);
+            Ok(())
+        }
+        DatanodeAction::RepairReplica(_) => {
+            needs_task = node.repairs.admit(id);
             Ok(())
         }
         DatanodeAction::CopyReplica { .. } => {

@@ -99,6 +99,12 @@ pub(crate) struct ContainerRow {
     /// Whether damage was found beyond `damaged_blocks`. Rows of earlier versions lack this field.
     #[serde(default)]
     pub(crate) is_damaged: bool,
+    /// Whether more blocks are damaged than `damaged_blocks` can name.
+    #[serde(default)]
+    pub(crate) has_unlisted_damage: bool,
+    /// The wrapping sum of the digests of the live blocks. Rows of earlier versions lack it.
+    #[serde(default)]
+    pub(crate) digest_sum: Option<u64>,
 }
 
 /// An error of the index. The text is for logs.

@@ -13,6 +13,7 @@
 //! * `platform::disk`: the interface to disks; `platform::simulated`: a disk in memory that forgets
 //!   unsynced data.
 //! * `fetch`, `copy`: sending a replica to another datanode, and copying one from there.
+//! * `repair`: rewriting damaged and missing blocks; `stored_block`: reading what is left of one.
 //! * `verify`: reading a block back from its disk, and checking that all live blocks are here.
 //! * `members`: the list of a datanode's disks, by which a missing disk is noticed.
 //!
@@ -40,7 +41,9 @@ mod node;
 mod open;
 mod read;
 pub mod recovery;
+mod repair;
 mod service;
+mod stored_block;
 mod verify;
 mod write;
 

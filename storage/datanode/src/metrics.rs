@@ -33,7 +33,7 @@ pub(crate) fn blocks_deleted(count: u64) {
     counter!("datanode_blocks_deleted_total").increment(count);
 }
 
-/// Counts a failed check of stored bytes.
+/// Counts a stored block that was found damaged.
 pub(crate) fn damage_found() {
     counter!("datanode_damage_found_total").increment(1);
 }
@@ -63,4 +63,10 @@ pub(crate) fn copy_done(bytes: u64) {
 /// Counts a copy that failed.
 pub(crate) fn copy_failed() {
     counter!("datanode_copies_failed_total").increment(1);
+}
+
+/// Counts blocks that a repair has made whole, and their bytes.
+pub(crate) fn blocks_repaired(count: u64, bytes: u64) {
+    counter!("datanode_blocks_repaired_total").increment(count);
+    counter!("datanode_repaired_bytes_total").increment(bytes);
 }

@@ -11,7 +11,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::Semaphore;
 use wire::block::{BlockClaim, DatanodeAddress, Replication, TokenKey};
 use wire::ids::{ContainerId, DatanodeId, Generation};
-use wire::scm::{DiskReport, ReplicaCondition, ReplicaReport};
+use wire::scm::{DiskReport, RepairReport, ReplicaCondition, ReplicaReport};
 
 use crate::config::DatanodeConfig;
 use crate::container::Container;
@@ -26,6 +26,7 @@ use crate::housekeeping::{Housekeeping, IndexFlush};
 use crate::layout::LAYOUT_CURRENT;
 use crate::metrics;
 use crate::open::{ExcludedDisks, create_container, open_disks};
+use crate::repair::RepairQueue;
 use crate::verify::ReadBackQueue;
 use platform::actor::ActorExit;
 use platform::disk::{Directory, DiskIo};
@@ -64,6 +65,8 @@ pub(crate) struct DatanodeInner {
     pub(crate) copies: CopyRegistry,
     /// Read-backs that SCM has ordered.
     pub(crate) read_backs: ReadBackQueue,
+    /// Repairs that SCM has ordered.
+    pub(crate) repairs: RepairQueue,
     /// Limits the number of replicas sent to other datanodes at once.
     pub(crate) fetches: Arc<Semaphore>,
     /// Reports on absent replicas that commands have named, kept until SCM has received them.
@@ -141,6 +144,7 @@ impl Datanode {
                 creating: Mutex::new(()),
                 copies: CopyRegistry::new(copies_max),
                 read_backs: ReadBackQueue::new(),
+                repairs: RepairQueue::new(),
                 fetches: Arc::new(Semaphore::new(FETCHES_MAX)),
                 absence_reports: Mutex::default(),
                 keys: RwLock::default(),
@@ -484,6 +488,7 @@ impl DatanodeInner {
             condition,
             disk: String::new(),
             unreadable: Vec::new(),
+            repair: RepairReport::default(),
         };
 
         self.absence_reports.lock().insert(id, report);

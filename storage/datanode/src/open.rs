@@ -24,7 +24,7 @@ use std::sync::Arc;
 use uuid::Uuid;
 use wire::block::Replication;
 use wire::ids::{ContainerId, DatanodeId, Generation, LocalId};
-use wire::scm::{DiskReport, GENERATION_UNKNOWN, ReplicaCondition, ReplicaReport};
+use wire::scm::{DiskReport, GENERATION_UNKNOWN, RepairReport, ReplicaCondition, ReplicaReport};
 
 use crate::config::DatanodeConfig;
 use crate::container::{Container, ContainerInner, container_of, file_name};
@@ -35,7 +35,7 @@ use crate::error::{BlockError, OpenError};
 use crate::extent::{ContainerHeader, PAGE_BYTES, Salt, Seal, decode_seal};
 use crate::file_cache::FileCache;
 use crate::identity::{self, Identity};
-use crate::index::{ContainerRow, Index, IndexBatch, IndexError};
+use crate::index::{ContainerRow, Extent, Index, IndexBatch, IndexError};
 use crate::layout::{LAYOUT_CURRENT, layout};
 use crate::members;
 use crate::metrics;
@@ -435,6 +435,7 @@ fn lost_report(container: ContainerId, row: Option<&ContainerRow>, disk: &str) -
         condition: ReplicaCondition::Lost,
         disk: disk.to_owned(),
         unreadable: Vec::new(),
+        repair: RepairReport::default(),
     }
 }
 
@@ -527,10 +528,21 @@ fn recover_container(
         state.suspects.extend(disk.index.suspects_of(id).map_err(index_failed)?);
     }
 
-    // A seal is written only after the index knows the whole container, so a row that knows less is
-    // an outdated one.
+    if row.as_ref().is_some_and(|row| row.digest_sum.is_none()) {
+        let sum = &mut state.digest_sum;
+        let add = |_, extent: Extent| *sum = sum.wrapping_add(extent.digest.0);
+        disk.index.visit_blocks(id, add).map_err(index_failed)?;
+    }
+
+    // A seal is written only after the index knows the whole container. So a row that knows less is
+    // outdated, or a repair was interrupted after it had made the file longer.
+    let sealed_end =
+        seal.map(|seal| seal.end.max(state.allocated_end.next_multiple_of(PAGE_BYTES)));
     let is_row_old =
-        seal.as_ref().zip(row.as_ref()).is_some_and(|(seal, row)| row.checkpoint_end < seal.end);
+        sealed_end.zip(row.as_ref()).is_some_and(|(end, row)| row.checkpoint_end < end);
+    if is_row_old {
+        file.sync_data().map_err(failed)?;
+    }
     if is_header_right && (row.is_none() || is_row_old || (!is_sealed && !was_clean)) {
         let from = row.as_ref().map_or(first, |row| row.checkpoint_end);
         let mut known = Vec::new();
@@ -555,14 +567,14 @@ fn recover_container(
         state.is_damaged |= is_unreadable;
     }
 
-    if let Some(seal) = seal {
-        state.next_offset = state.next_offset.max(seal.end);
-    }
+    state.next_offset = state.next_offset.max(sealed_end.unwrap_or(0));
     state.zeroed_end = state.zeroed_end.max(state.next_offset);
     if !state.is_sealed {
         state.deleted = deleted;
     }
-    let is_to_seal = !state.is_sealed && (!was_clean || is_unreadable);
+    // If the row knows of a seal, its page is damaged and is written again.
+    let had_seal = row.as_ref().is_some_and(|row| row.is_sealed) || header.is_copy;
+    let is_to_seal = !state.is_sealed && (!was_clean || is_unreadable || had_seal);
     state.is_closing = is_to_seal;
 
     let container = Container::new(header, rules, disk.clone(), file as Arc<dyn BlockFile>, state);
@@ -584,8 +596,7 @@ fn record_scan(
     let mut suspects = found.suspects;
     for (local, extent) in found.found {
         if !deleted.contains(&local) && !is_indexed(index, id, local)? {
-            state.used_bytes += extent.length;
-            state.block_count += 1;
+            state.add_block(&extent);
             batch.put_blocks.push((id, local, extent));
         } else {
             // For a deleted id, this is a write that the deletion overtook. For an indexed id, the
@@ -643,7 +654,10 @@ fn state_of(row: Option<&ContainerRow>, seal: Option<Seal>, first: u64) -> Conta
         zeroed_end: row.zeroed_end,
         // Rows of earlier versions lack `is_damaged`: there, unhealthy without damaged blocks means
         // damage elsewhere.
-        is_damaged: row.is_damaged || (row.is_unhealthy && row.damaged_blocks.is_empty()),
+        is_damaged: row.is_damaged
+            || (row.is_unhealthy && row.damaged_blocks.is_empty() && !row.has_unlisted_damage),
+        unlisted_damage: u64::from(row.has_unlisted_damage),
+        digest_sum: row.digest_sum.unwrap_or_default(),
         damaged_blocks: row.damaged_blocks.clone(),
         missing_blocks: row.missing_blocks.clone(),
         suspect_pages: row.suspect_pages,

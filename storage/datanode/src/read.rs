@@ -34,7 +34,11 @@ pub(crate) async fn read(
     container: Arc<Container>,
     request: ReadBlock,
 ) -> Result<ChunkStream, BlockError> {
-    let pinned = container.pin(request.block.local)?;
+    let pinned = container.pin(request.block.local).inspect_err(|error| {
+        if matches!(error, BlockError::NoBlock(_)) {
+            container.record_missing_block(request.block.local);
+        }
+    })?;
     let end = request.offset.checked_add(request.length);
     if request.length == 0 || end.is_none_or(|end| end > request.block_length) {
         return Err(BlockError::Invalid("the range is not inside the block"));
@@ -49,10 +53,14 @@ pub(crate) async fn read(
 
     let reader =
         Arc::new(StoredBlockReader { pinned, offset: request.offset, length: request.length });
-    let stream = if extent.size <= WHOLE_READ_BYTES_MAX {
-        reader.read_whole().await?
-    } else {
+    let stream = if extent.size > WHOLE_READ_BYTES_MAX {
         reader.read_runs().await?
+    } else {
+        match reader.clone().read_whole().await {
+            // The bad sector may lie outside the range.
+            Err(BlockError::Unreadable) => reader.read_runs().await?,
+            read => read?,
+        }
     };
     metrics::block_read();
     Ok(Box::pin(stream.inspect_ok(|run| metrics::bytes_read(run.data.len() as u64))))
@@ -86,8 +94,6 @@ impl StoredBlockReader {
     }
 
     fn damaged(&self, what: &'static str) -> BlockError {
-        metrics::damage_found();
-        tracing::error!(block = %self.block(), what, "stored block is damaged");
         self.container().record_damaged_block(self.pinned.local, what);
         BlockError::Corrupt(self.block(), what)
     }
@@ -110,10 +116,16 @@ impl StoredBlockReader {
         container.disk.check(container.id())?;
         let bytes = container.file()?.read_at(offset, length).map_err(|error| {
             // An error such as a lack of memory says nothing about the block.
-            if !is_process_error(&error) {
-                container.record_damaged_block(self.pinned.local, "its bytes cannot be read");
+            if is_process_error(&error) {
+                return BlockError::Short(error);
             }
-            container.read_failed(error)
+            // Each block counts once against the disk, however often it is read.
+            if container.state.lock().damaged_blocks.contains(&self.pinned.local) {
+                container.disk.probe();
+                return BlockError::Unreadable;
+            }
+            container.record_damaged_block(self.pinned.local, "its bytes cannot be read");
+            container.disk.read_failed("read a container", error)
         })?;
         if bytes.len() < length { Err(self.damaged("its file ends early")) } else { Ok(bytes) }
     }
@@ -131,12 +143,6 @@ impl StoredBlockReader {
             }
         };
         Ok(Box::pin(futures_util::stream::iter([Ok(self.run_of(bytes)?)])))
-    }
-
-    /// Reads the whole block into one run. For small blocks.
-    pub(crate) fn read_at_once(&self) -> Result<ChunkRun, BlockError> {
-        let extent = self.pinned.extent;
-        self.run_of(self.read_at(extent.offset, extent.size as usize)?)
     }
 
     /// Returns the requested chunks from the bytes of a whole extent.

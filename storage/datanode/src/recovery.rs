@@ -26,7 +26,7 @@ use wire::chunk::{BlockDigest, chunk_count, chunk_crc};
 use wire::ids::LocalId;
 use wire::limits::CHUNK_BYTES;
 
-use crate::extent::{ContainerHeader, ExtentHeader, PAGE_BYTES, decode_crcs};
+use crate::extent::{ContainerHeader, ExtentHeader, ExtentTrailer, PAGE_BYTES, decode_crcs};
 use crate::index::Extent;
 use crate::layout::ContainerLayout;
 use platform::disk::{BlockFile, is_process_error};
@@ -48,7 +48,8 @@ pub struct ContainerScan {
     pub found: BTreeMap<LocalId, Extent>,
     /// Number of pages that are neither zero nor part of a whole block.
     pub suspect_pages: u64,
-    /// The extents among them whose header can be read: id, offset and size.
+    /// The extents among them whose header can be read. Length and digest are 0 unless the trailer
+    /// can be read too.
     pub suspects: Vec<(LocalId, Extent)>,
     /// Number of pages or extents that the disk could not read.
     pub unreadable: u64,
@@ -132,8 +133,11 @@ pub fn scan(
                 }
             }
             None => {
-                scan.suspects
-                    .push((local, Extent { offset, size, length: 0, digest: BlockDigest(0) }));
+                // With length and digest, a repair can still use the chunks that are intact.
+                let trailer = read_trailer(file, header, layout, &extent, offset).ok().flatten();
+                let (length, digest) =
+                    trailer.map_or((0, BlockDigest(0)), |trailer| (trailer.length, trailer.digest));
+                scan.suspects.push((local, Extent { offset, size, length, digest }));
                 scan.suspect_pages += 1;
                 suspect_end = offset + size;
                 offset += PAGE_BYTES;
@@ -159,8 +163,21 @@ fn belongs_to(extent: &ExtentHeader, header: &ContainerHeader) -> bool {
     extent.block.container == header.container && extent.generation == header.generation
 }
 
+/// Returns the trailer of the extent that begins with `head`, if it is intact.
+fn read_trailer(
+    file: &dyn BlockFile,
+    header: &ContainerHeader,
+    layout: &dyn ContainerLayout,
+    head: &ExtentHeader,
+    offset: u64,
+) -> io::Result<Option<ExtentTrailer>> {
+    let end = offset + layout.extent_bytes(head.reserved);
+    let bytes = file.read_at(end - layout.trailer_bytes() as u64, layout.trailer_bytes())?;
+    Ok(layout.decode_trailer(&bytes, offset, &header.salt).filter(|trailer| trailer.fits(head)))
+}
+
 /// Returns the extent that begins with `head` if every byte of it is right.
-pub(crate) fn read_whole(
+pub fn read_whole(
     file: &dyn BlockFile,
     header: &ContainerHeader,
     layout: &dyn ContainerLayout,
@@ -169,12 +186,7 @@ pub(crate) fn read_whole(
 ) -> io::Result<Option<Extent>> {
     let size = layout.extent_bytes(head.reserved);
     let trailer_at = offset + size - layout.trailer_bytes() as u64;
-    let bytes = file.read_at(trailer_at, layout.trailer_bytes())?;
-    let Some(trailer) =
-        layout.decode_trailer(&bytes, offset, &header.salt).filter(|trailer| trailer.fits(head))
-    else {
-        return Ok(None);
-    };
+    let Some(trailer) = read_trailer(file, header, layout, head, offset)? else { return Ok(None) };
 
     let crcs_bytes = 4 * chunk_count(trailer.length) as usize;
     let crcs = decode_crcs(&file.read_at(trailer_at - crcs_bytes as u64, crcs_bytes)?);

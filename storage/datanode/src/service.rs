@@ -105,7 +105,7 @@ impl DatanodeInner {
         token.covers(operation, block, length).map_err(BlockError::Denied)
     }
 
-    /// Checks the token of a datanode that SCM ordered to copy a whole replica.
+    /// Checks the token of a datanode that SCM ordered to copy or repair a replica.
     fn check_copy_token(&self, request: &FetchReplica) -> Result<(), BlockError> {
         self.verify_token(&request.token)?;
         let claim = &request.token.claim;

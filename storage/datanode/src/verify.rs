@@ -7,7 +7,7 @@
 //! * [`run_read_back`] reads every byte of the listed blocks and tells SCM which it could not read.
 //!
 //! Invariant: a block that differs from what was acknowledged makes its replica unhealthy, and SCM
-//! replaces it.
+//! has it repaired.
 //!
 //! Not here: reads for clients (`read`), which blocks should exist (OM).
 
@@ -28,10 +28,8 @@ use crate::deletion;
 use crate::error::BlockError;
 use crate::node::{Datanode, DatanodeInner};
 use crate::read::{RUN_CHUNKS, StoredBlockReader};
+use crate::stored_block::StoredBlock;
 
-/// Maximum number of bytes of blocks found damaged earlier that one check reads again. The rest
-/// waits for the next.
-const READ_AGAIN_BYTES_MAX: u64 = 256 << 20;
 /// Maximum number of SCM's read-backs that wait or run. SCM repeats those that do not fit.
 const READ_BACKS_MAX: usize = 16;
 /// Maximum number of them that read at once, so that the disks still serve clients.
@@ -69,16 +67,11 @@ pub(crate) async fn run_read_back(
     let reported = async {
         let slot = node.read_backs.slots.acquire().await;
         let reader = node.clone();
-        let read =
-            task::spawn_blocking(move || find_unreadable(&reader, generation, &blocks)).await;
+        let read = move || find_unreadable(&reader, generation, ticket, &blocks);
+        let read = task::spawn_blocking(read).await;
         drop(slot);
 
-        let unreadable = read.map_err(|_| BlockError::Stopping)??;
-        call_scm(
-            &*scm,
-            BlocksReadBack { datanode: node.id, container, generation, ticket, unreadable },
-        )
-        .await
+        call_scm(&*scm, read.map_err(|_| BlockError::Stopping)??).await
     };
 
     if let Err(failure) = reported.await {
@@ -92,8 +85,9 @@ pub(crate) async fn run_read_back(
 fn find_unreadable(
     node: &DatanodeInner,
     generation: Generation,
+    ticket: u64,
     blocks: &CheckBlocks,
-) -> Result<Vec<LocalId>, BlockError> {
+) -> Result<BlocksReadBack, BlockError> {
     let container = node.container(blocks.container)?;
     if container.header.generation != generation {
         return Err(BlockError::NoContainer(blocks.container));
@@ -110,31 +104,32 @@ fn find_unreadable(
     }
     drop_cached(&container)?;
 
-    let (mut whole, mut missing, mut unreadable) = (BTreeSet::new(), Vec::new(), Vec::new());
+    let (mut missing, mut unreadable, mut intact_chunks) = (Vec::new(), Vec::new(), Vec::new());
     for local in blocks.live_ids() {
         if node.is_stopping() {
             return Err(BlockError::Stopping);
         }
-        match read_block(&container, local) {
-            Ok(_) => {
-                whole.insert(local);
-            }
-            Err(BlockError::NoBlock(_)) => missing.push(local),
-            // The reader has recorded the damage.
-            Err(BlockError::Corrupt(..)) => unreadable.push(local),
-            Err(BlockError::Unreadable) => {
-                container.disk.discount_read_error();
-                unreadable.push(local);
-            }
-            // Other errors say nothing about the block, and SCM must not take it for lost here.
-            Err(error) => return Err(error),
+        // An error says nothing about the block, and SCM must not take it for lost here.
+        let stored = StoredBlock::find(&container, local)?;
+        if stored.unreadable_count()? == Some(0) {
+            continue;
+        }
+
+        unreadable.push(local);
+        match stored.indexed {
+            Some(_) => container.record_damaged_block(local, "it was not read back whole"),
+            None => missing.push(local),
+        }
+        if let Some(list) = stored.list()? {
+            let lost = stored.lost_chunks(&list)?;
+            let intact = (0..list.count()).filter(|number| !lost.contains(number));
+            intact_chunks.push((local, intact.map(|number| number as u32).collect()));
         }
     }
 
-    unreadable.extend(&missing);
-    container.forget_unreadable(|local| whole.contains(&local));
     container.set_missing(blocks.first..=blocks.last, missing);
-    Ok(unreadable)
+    let (datanode, container) = (node.id, container.id());
+    Ok(BlocksReadBack { datanode, container, generation, ticket, unreadable, intact_chunks })
 }
 
 impl Datanode {
@@ -175,7 +170,7 @@ fn read_block(container: &Arc<Container>, local: LocalId) -> Result<u64, BlockEr
 }
 
 /// Checks that the blocks that OM lists as live are here. Of the blocks known to be unreadable, it
-/// forgets those that are deleted and those that can be read after all. Blocking.
+/// forgets those that are deleted. Blocking.
 pub(crate) fn check_blocks(
     container: &Arc<Container>,
     check: &CheckBlocks,
@@ -205,18 +200,5 @@ pub(crate) fn check_blocks(
         );
     }
     container.set_missing(check.first..=check.last, missing);
-
-    let damaged = container.state.lock().damaged_blocks.clone();
-    let mut budget = READ_AGAIN_BYTES_MAX;
-    for local in damaged.intersection(&live) {
-        let length = container.pin(*local).map_or(0, |pinned| pinned.extent.length);
-        if length > budget {
-            break;
-        }
-        budget -= length;
-        if read_back(container, *local).is_ok() {
-            container.forget_unreadable(|found| found == *local);
-        }
-    }
     Ok(())
 }

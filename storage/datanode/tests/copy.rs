@@ -18,7 +18,7 @@ use platform::disk::DiskIo;
 use platform::simulated::SimulatedDisk;
 use wire::block::{BlockEntry, BlockOperation, BlockToken, DatanodeAddress};
 use wire::chunk::ChunkRun;
-use wire::datanode::{BlockReceipt, FetchReplica, ReadBlock, ReplicaPiece, WriteBlock};
+use wire::datanode::{BlockReceipt, FetchReplica, FetchScope, ReadBlock, ReplicaPiece, WriteBlock};
 use wire::ids::{ContainerId, DatanodeId, Generation, LocalId};
 use wire::scm::{DatanodeAction, DatanodeCommand, ReplicaCondition, ReplicaReport, ScmRequest};
 use wire::status::{Failure, Status};
@@ -456,15 +456,47 @@ fn what_changes_on_the_way_is_never_a_copy() {
 }
 
 #[test]
-fn a_damaged_source_is_no_source() {
+fn a_copy_takes_what_is_intact_and_records_the_rest() {
     simulated(6, async {
-        let (source, blocks) = source().await;
+        let (source, mut blocks) = source().await;
         let name = "0000000000000001.container";
         let bytes = source.disk.contents(name).unwrap();
-        let at = harness::position_of(&bytes, &blocks.last().unwrap().1[..64]) + 200_000;
+        let (damaged, data) = blocks.pop().unwrap();
+        let at = harness::position_of(&bytes, &data[..64]) + 200_000;
         source.disk.damage(name, at, &[bytes[at as usize] ^ 1]);
-        fails(&target_of(&service(&source)).await).await;
-        assert!(source.report_of(CONTAINER).unwrap().is_unhealthy);
+        // This takes the chunk list of the first block too.
+        source.disk.make_unreadable(name, 8192, 1);
+        blocks.remove(0);
+
+        let target = target_of(&service(&source)).await;
+        let copied = copy(&target).await;
+        holds_all(&target, &blocks).await;
+        assert_eq!(target.read(&damaged, 200_000, 1).await.unwrap_err().status, Status::Corrupt);
+        assert!(target.read(&damaged, 0, 3 << 16).await.unwrap() == data[..3 << 16]);
+        assert!(target.read(&damaged, 4 << 16, 1000).await.unwrap() == data[4 << 16..][..1000]);
+        for report in [copied, source.report_of(CONTAINER).unwrap()] {
+            assert_eq!(report.unreadable, [LocalId(10), LocalId(99)]);
+            assert!(report.is_unhealthy && !report.repair.needs_replacement);
+        }
+    });
+}
+
+#[test]
+fn a_copy_does_not_replace_the_last_good_copy_of_a_chunk() {
+    simulated(14, async {
+        let (source, blocks) = source().await;
+        let (entry, data) = blocks.last().unwrap();
+        let name = "0000000000000001.container";
+        let at = harness::position_of(&source.disk.contents(name).unwrap(), &data[..64]);
+        source.disk.damage(name, at, &[!data[0]]);
+        let target = target_of(&service(&source)).await;
+        target.write(CONTAINER, 99, data).await.unwrap();
+
+        target.scm.command(vec![copy_command(&target, COPY, 0)]);
+        target
+            .until(|node| reported_conditions(node).contains(&ReplicaCondition::CopyFailed))
+            .await;
+        assert!(target.read(entry, 0, entry.length).await.unwrap() == *data);
     });
 }
 
@@ -584,6 +616,7 @@ fn open_replicas_other_generations_and_bad_tokens_are_refused() {
             container: ContainerId(container),
             generation: Generation(generation),
             token,
+            scope: FetchScope::Replica,
         };
         let good = |container| source.token(BlockOperation::CopyReplica, container);
         let mut forged = good(1);

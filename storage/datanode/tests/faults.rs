@@ -188,16 +188,14 @@ fn a_crash_leaves_suspects_that_are_no_damage_and_go_with_their_id() {
 
             let header_at = 8192 + 8192;
             let has_header = bytes.len() > header_at && bytes[header_at..].starts_with(b"FzBlock1");
-            let fetch = node.fetch(1).await.map(|_| ()).map_err(|failure| failure.status);
-            assert_eq!(fetch, if has_header { Err(Status::Corrupt) } else { Ok(()) });
+            assert_eq!(node.fetch(1).await, Ok(4), "a head, the whole block, its run, an end");
             if !has_header {
                 return;
             }
             seen += 1;
 
-            // The suspect is remembered, so a restart gives the same answer.
+            // The suspect is remembered, so its space is freed after a restart too.
             node.restart(true).await;
-            assert_eq!(node.fetch(1).await.err().unwrap().status, Status::Corrupt);
 
             let delete = DatanodeAction::DeleteBlocks {
                 transaction: 1,
@@ -452,10 +450,12 @@ fn damage_to_a_container_outlives_a_restart_and_its_damaged_blocks() {
             DatanodeAction::DeleteBlocks { transaction, blocks, purged: 0 }
         };
 
-        // The first extent does not begin with its header, so more of the container may be damaged.
-        node.disk.damage(NAME, 8192, &[1; 64]);
+        // The file's header is damaged, so more of the container may be.
+        node.disk.damage(NAME, 0, &[1; 64]);
+        node.restart(true).await;
         node.command(1, delete(1)).await;
-        node.until(|node| node.report_of(1).unwrap().is_unhealthy).await;
+        node.until(|node| node.report_of(1).unwrap().deletion_done == 1).await;
+        assert!(node.report_of(1).unwrap().repair.needs_replacement);
 
         let contents = node.disk.contents(NAME).unwrap();
         let at = contents.windows(64).position(|bytes| *bytes == data[..64]).unwrap();

@@ -329,23 +329,6 @@ async fn blocks_that_cannot_be_read_are_reported_until_they_are_deleted() {
 }
 
 #[tokio::test]
-async fn a_block_that_can_be_read_again_is_reported_no_longer() {
-    let node = TestDatanode::new().await;
-    let block = node.write(1, 1, &pattern(1, 5000)).await.unwrap();
-    let name = "0000000000000001.container";
-    let at = harness::position_of(&node.disk.contents(name).unwrap(), &pattern(1, 5000)[..64]);
-    node.disk.damage(name, at, &[0xff ^ pattern(1, 1)[0]]);
-    assert_eq!(node.read(&block, 0, 10).await.unwrap_err().status, Status::Corrupt);
-    assert!(node.report_of(1).unwrap().is_unhealthy);
-
-    node.disk.damage(name, at, &pattern(1, 1));
-    let (first, last) = (LocalId(0), LocalId(u64::MAX));
-    let check = CheckBlocks { container: ContainerId(1), first, last, live: vec![(LocalId(1), 1)] };
-    node.command(1, DatanodeAction::CheckBlocks(check)).await;
-    node.until(|node| !node.report_of(1).unwrap().is_unhealthy).await;
-}
-
-#[tokio::test]
 async fn a_full_container_refuses_and_says_so() {
     let node = TestDatanode::with(|config| config.container_bytes_max = 1 << 20).await;
     let mut written = 0;

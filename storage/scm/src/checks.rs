@@ -213,13 +213,17 @@ impl<R: Rows> ClusterView<'_, R> {
         let reports = row.valid().filter_map(|replica| self.stored(id, replica));
         let anywhere: BTreeSet<LocalId> =
             reports.flat_map(|report| report.unreadable.iter().copied()).collect();
+        // A block that every replica has damaged is often whole in their chunks together.
+        let lost = || match self.is_repair_exhausted(id, row) {
+            true => self.unreadable(id, row),
+            false => Vec::new(),
+        };
         match scope {
             _ if anywhere.is_empty() => Vec::new(),
-            DamageScope::AllReplicas => self.unreadable(id, row),
-            DamageScope::SomeReplicas => anywhere
-                .difference(&self.unreadable(id, row).into_iter().collect())
-                .copied()
-                .collect(),
+            DamageScope::AllReplicas => lost(),
+            DamageScope::SomeReplicas => {
+                anywhere.difference(&lost().into_iter().collect()).copied().collect()
+            }
             DamageScope::Needing(datanode) if self.needs(id, row, datanode) => {
                 anywhere.into_iter().collect()
             }
@@ -236,11 +240,14 @@ impl<R: Rows> ClusterView<'_, R> {
         datanode: DatanodeId,
     ) -> bool {
         let report = self.fleet.stored(datanode, id);
-        let may_have = |local| report.is_none_or(|report| !report.unreadable.contains(&local));
+        // A damaged block may still have a chunk that the others lack.
+        let may_have = |local| {
+            report.is_none_or(|report| report.is_unhealthy || !report.unreadable.contains(&local))
+        };
         row.kept_on(datanode).is_some() && self.unreadable(id, row).into_iter().any(may_have)
     }
 
-    /// Returns the blocks that no reachable replica can return. A replica that has not reported yet
+    /// Returns the blocks that no reachable replica has whole. A replica that has not reported yet
     /// may have them all.
     fn unreadable(&self, id: ContainerId, row: &ContainerRow) -> Vec<LocalId> {
         if matches!(row.state, ContainerState::Deleting | ContainerState::Deleted) {

@@ -69,6 +69,8 @@ pub(crate) enum OrderKind {
     Drop,
     /// With its ticket.
     ReadBack(u64),
+    /// With its ticket.
+    Repair(u64),
 }
 
 /// A copy under way, as this leader has watched it.
@@ -87,6 +89,8 @@ pub(crate) struct Fleet {
     nodes: BTreeMap<DatanodeId, RegisteredDatanode>,
     copies: BTreeMap<(DatanodeId, StoredReplicaId), CopyProgress>,
     pub(crate) read_backs: ReadBacks,
+    /// The containers whose replicas get orders to repair blocks.
+    pub(crate) repairs: Vec<ContainerId>,
 }
 
 /// What a datanode reports of itself, in registrations and heartbeats alike.
@@ -116,6 +120,7 @@ impl Fleet {
             nodes: BTreeMap::new(),
             copies: BTreeMap::new(),
             read_backs: ReadBacks::default(),
+            repairs: Vec::new(),
         }
     }
 
@@ -414,6 +419,7 @@ mod tests {
             condition: ReplicaCondition::Whole,
             disk: String::new(),
             unreadable: Vec::new(),
+            repair: Default::default(),
         };
         DatanodeReport {
             incarnation: 7,

@@ -28,6 +28,7 @@ use wire::limits::CLOCK_SKEW_MS;
 use wire::scm::DatanodeCommand;
 use wire::status::Failure;
 
+use crate::block_repair::choose_repairs;
 use crate::checks::BlockChecks;
 use crate::command::{self, Command};
 use crate::config::TOKEN_KEY_PUBLISH_MS;
@@ -152,7 +153,8 @@ impl Worker for ContainerMonitor {
     }
 }
 
-/// Begins copies of the containers that the last pass found short of replicas.
+/// Begins copies of the containers that the last pass found short of replicas, and repairs of those
+/// with damaged or missing blocks.
 struct Repair(Arc<ScmLeader>);
 
 impl Worker for Repair {
@@ -170,6 +172,7 @@ impl Worker for Repair {
         let mut begun = 0;
         if std::mem::take(&mut leader.pass.lock().is_repair_due) {
             let seed = wire::random::u64();
+            leader.fleet.lock().repairs = choose_repairs(&findings.to_repair, seed);
             let copies = scm.decide(leader, &scm.view()?, |cluster| {
                 cluster.begin_copies(&findings.shortages, seed)
             })?;
@@ -177,7 +180,7 @@ impl Worker for Repair {
             scm.propose_all(copies).await?;
         }
 
-        let backlog = Some(findings.shortages.len() as u64 - begun);
+        let backlog = Some((findings.shortages.len() + findings.to_repair.len()) as u64 - begun);
         Ok(Progress { backlog, ..Progress::done(begun) })
     }
 

@@ -13,6 +13,7 @@
 //! * `prepare`: the leader's decisions about leases and closing. `replication`: those about
 //!   replicas. `placement`: which datanodes hold them. `orders`: what datanodes must do. All of
 //!   these depend only on rows and reports.
+//! * `block_repair`: which replicas must fetch single blocks from the others.
 //! * `read_back`: the proof that a replica can be given up. `checks`: which blocks cannot be read.
 //! * `fleet`: liveness and reports. `leader`: the memory and regular work of one term. `server`:
 //!   calls in and out. `operator`: operators' calls. `status`: what operators see.
@@ -20,6 +21,7 @@
 //!
 //! Not here: which blocks are in use (only OM knows), the data of blocks (`datanode`).
 
+mod block_repair;
 mod checks;
 mod command;
 mod config;

@@ -1,4 +1,4 @@
-//! Orders to datanodes: seal, delete blocks, copy, read back, drop.
+//! Orders to datanodes: seal, delete blocks, copy, repair, read back, drop.
 //!
 //! Every order follows from logged rows that no later command takes back. A CLOSING container never
 //! opens again, a deletion transaction stays, a DELETING replica never changes its state, a
@@ -19,11 +19,12 @@
 use std::ops::ControlFlow;
 
 use consensus::{Rows, StoreError};
-use wire::block::{BlockClaim, BlockOperation, BlockToken, TokenKey};
-use wire::ids::{ContainerId, DatanodeId, LocalId, SessionId};
+use wire::block::{BlockClaim, BlockOperation, BlockToken, ReplicaLocation, TokenKey};
+use wire::ids::{ContainerId, DatanodeId, Generation, LocalId, SessionId};
 use wire::limits::{BLOCK_TOKEN_LIFE_MS, LEASE_IDS};
 use wire::scm::{
-    ContainerState, DatanodeAction, DatanodeCommand, GENERATION_UNKNOWN, ReplicaCondition,
+    ContainerState, DatanodeAction, DatanodeCommand, GENERATION_UNKNOWN, RepairOrder, RepairSource,
+    ReplicaCondition,
 };
 
 use crate::command::{Command, KeepReplica};
@@ -81,6 +82,7 @@ impl<R: Rows> ClusterView<'_, R> {
         self.tended_orders(datanode, signer, &mut orders)?;
         self.stray_orders(datanode, signer, &mut orders)?;
         self.read_back_orders(datanode, signer, &mut orders);
+        self.repair_orders(datanode, signer, &mut orders)?;
 
         let mut budget = HEARTBEAT_DELETIONS_MAX;
         for id in containers_with_deletions(self.rows)? {
@@ -199,11 +201,61 @@ impl<R: Rows> ClusterView<'_, R> {
         let (Some((source, source_generation)), Some(key)) = (replica.source, signer.key) else {
             return Ok(None);
         };
+        Ok(Some(DatanodeAction::CopyReplica {
+            source: address(self.rows, source)?,
+            source_generation,
+            token: self.fetch_token(id, row, source_generation, key),
+            bytes_per_second: self.bandwidth_share(under_way),
+        }))
+    }
 
+    fn repair_orders(
+        &self,
+        datanode: DatanodeId,
+        signer: &CommandSigner<'_>,
+        orders: &mut DatanodeOrders,
+    ) -> Result<(), StoreError> {
+        let Some(key) = signer.key else { return Ok(()) };
+        let under_way = self.fleet.repairs.len().min(self.config.repair_copies_max) as u64;
+
+        for id in self.fleet.repairs.iter().copied() {
+            let Some(row) = container(self.rows, id)? else { continue };
+            let Some(repair) = self.due_repair(id, &row, datanode) else { continue };
+            let (generation, ticket) = (repair.replica.generation, repair.ticket);
+            if !self.may_order(datanode, (id, generation), OrderKind::Repair(ticket), orders) {
+                continue;
+            }
+
+            let mut sources = Vec::new();
+            for (source, has_other_blocks) in repair.sources {
+                let datanode = address(self.rows, source.datanode)?;
+                let replica = ReplicaLocation { datanode, generation: source.generation };
+                sources.push(RepairSource { replica, has_other_blocks });
+            }
+            let order = RepairOrder {
+                ticket,
+                sources,
+                token: self.fetch_token(id, &row, generation, key),
+                purged: row.purged_deletion,
+                bytes_per_second: self.bandwidth_share(under_way),
+            };
+            orders.push(id, repair.replica, signer.term, DatanodeAction::RepairReplica(order));
+        }
+        Ok(())
+    }
+
+    /// Returns the permission to fetch from the replicas of a container.
+    fn fetch_token(
+        &self,
+        id: ContainerId,
+        row: &ContainerRow,
+        generation: Generation,
+        key: &TokenKey,
+    ) -> BlockToken {
         let claim = BlockClaim {
             operation: BlockOperation::CopyReplica,
             container: id,
-            generation: source_generation,
+            generation,
             replication: row.replication,
             first: LocalId(1),
             count: LEASE_IDS,
@@ -211,18 +263,15 @@ impl<R: Rows> ClusterView<'_, R> {
             length_max: u64::MAX,
             expires_ms: self.now_ms.saturating_add(BLOCK_TOKEN_LIFE_MS),
         };
+        BlockToken::sign(claim, key)
+    }
 
-        // 0 means no limit, so the share of a limit is at least 1.
-        let bytes_per_second = match self.config.repair_bandwidth {
+    /// Returns the bytes per second for each of `count` transfers, or 0 for no limit.
+    fn bandwidth_share(&self, count: u64) -> u64 {
+        match self.config.repair_bandwidth {
             0 => 0,
-            limit => (limit / under_way.max(1)).max(1),
-        };
-        Ok(Some(DatanodeAction::CopyReplica {
-            source: address(self.rows, source)?,
-            source_generation,
-            token: BlockToken::sign(claim, key),
-            bytes_per_second,
-        }))
+            limit => (limit / count.max(1)).max(1),
+        }
     }
 
     fn read_back_orders(
@@ -456,6 +505,7 @@ pub(crate) fn note_orders(
             DatanodeAction::DeleteReplica => OrderKind::Drop,
             DatanodeAction::CopyReplica { .. } => OrderKind::Copy,
             DatanodeAction::ReadBack { ticket, .. } => OrderKind::ReadBack(*ticket),
+            DatanodeAction::RepairReplica(order) => OrderKind::Repair(order.ticket),
             // These are never among the orders (see `checks`).
             DatanodeAction::CheckBlocks(_) => continue,
             DatanodeAction::DeleteBlocks { transaction, .. } => {

@@ -1,4 +1,4 @@
-//! Read-backs: the proof that a replica can be given up without losing a block.
+//! Read-backs: the proof that a replica can be given up without losing a chunk.
 //!
 //! ```text
 //!   Listing --OM sends a page of live blocks--> Reading
@@ -8,8 +8,8 @@
 //!
 //! A report shows only the damage that somebody has met, and only OM knows which blocks a replica
 //! should have. So all reachable replicas of a sealed container read OM's live blocks from their
-//! disks. The result is a list of *gaps*: blocks that some replicas could not read, grouped by the
-//! replicas that could.
+//! disks. The result is a list of *gaps*: blocks with chunks that some replicas could not read,
+//! grouped by the replicas that could. A block can be in several gaps.
 //!
 //! Only the leader's memory holds this. A new leader reads again before it gives anything up.
 //!
@@ -45,10 +45,7 @@ const UNDER_WAY_MAX: usize = 8;
 /// disk may hang.
 const PAGE_TIMEOUT_NS: u64 = 15 * 60 * SECOND_NS;
 /// Maximum age in nanoseconds of a result by which a replica is given up.
-const FRESH_RESULT_AGE_MAX_NS: u64 = 3600 * SECOND_NS;
-/// Nanoseconds after which a container is read again although no replica is about to go. This is
-/// long, because each read of a bad sector brings its disk closer to being taken out of service.
-const RESULT_AGE_MAX_NS: u64 = 24 * 3600 * SECOND_NS;
+const RESULT_AGE_MAX_NS: u64 = 3600 * SECOND_NS;
 /// Nanoseconds after which OM is asked again whether the blocks of a gap are live. Their keys may
 /// have been deleted.
 const CONFIRM_INTERVAL_NS: u64 = 10 * SECOND_NS;
@@ -82,7 +79,11 @@ pub(crate) struct ReadBack {
 struct ReplicaFacts {
     /// The generation of the file that its datanode has.
     stored: Option<Generation>,
-    is_unhealthy: bool,
+    needs_replacement: bool,
+    /// Damage that was found after the read-back is not in its result.
+    unreadable: Vec<LocalId>,
+    /// A repair may have closed a gap.
+    changed_blocks: u64,
     /// A datanode may lose blocks when it restarts and rebuilds its index.
     incarnation: Option<u64>,
     is_reachable: bool,
@@ -97,7 +98,7 @@ enum ReadBackStage {
     /// Waits until each reader has said which blocks of the page it cannot read.
     Reading {
         page: CheckBlocks,
-        unreadable: BTreeMap<DatanodeId, BTreeSet<LocalId>>,
+        unreadable: BTreeMap<DatanodeId, UnreadableBlocks>,
     },
     /// Waits until OM has confirmed each gap. A block that was deleted after it was listed looks
     /// missing too.
@@ -105,7 +106,10 @@ enum ReadBackStage {
     Done,
 }
 
-/// Live blocks that the same replicas could not read.
+/// The blocks that a replica could not read whole, each with its intact chunks.
+type UnreadableBlocks = BTreeMap<LocalId, BTreeSet<u32>>;
+
+/// Live blocks with a chunk that the same replicas could not read.
 #[derive(Debug, Default)]
 struct ReadBackGap {
     /// The first `UNREADABLE_BLOCKS_MAX` of them.
@@ -199,7 +203,12 @@ impl ReadBacks {
             && read_back.readers.get(&reply.datanode) == Some(&reply.generation)
             && let ReadBackStage::Reading { unreadable, .. } = &mut read_back.stage
         {
-            unreadable.insert(reply.datanode, reply.unreadable.into_iter().collect());
+            let mut blocks: UnreadableBlocks =
+                reply.unreadable.into_iter().map(|local| (local, BTreeSet::new())).collect();
+            for (local, chunks) in reply.intact_chunks {
+                blocks.entry(local).or_default().extend(chunks);
+            }
+            unreadable.insert(reply.datanode, blocks);
             read_back.end_page(now_ns);
         }
     }
@@ -241,14 +250,16 @@ impl ReadBack {
             return;
         }
 
-        for local in unreadable.values().flatten() {
-            let holders = unreadable.iter().filter(|(_, blocks)| !blocks.contains(local));
-            let gap =
-                self.gaps.entry(holders.map(|(datanode, _)| *datanode).collect()).or_default();
-            if gap.blocks.len() < UNREADABLE_BLOCKS_MAX {
-                gap.blocks.insert(*local);
-            } else {
-                gap.is_truncated = true;
+        let damaged: BTreeSet<LocalId> =
+            unreadable.values().flat_map(BTreeMap::keys).copied().collect();
+        for local in damaged {
+            for holders in chunk_holders(unreadable, local) {
+                let gap = self.gaps.entry(holders).or_default();
+                if gap.blocks.len() < UNREADABLE_BLOCKS_MAX {
+                    gap.blocks.insert(local);
+                } else {
+                    gap.is_truncated = true;
+                }
             }
         }
 
@@ -287,7 +298,7 @@ impl ReadBack {
 }
 
 impl<R: Rows> ClusterView<'_, R> {
-    /// Whether the replicas in `staying` have read back every live block that the one on `leaving`
+    /// Whether the replicas in `staying` have read back every live chunk that the one on `leaving`
     /// may still read. Every decision that gives up a replica with data asks this.
     pub(crate) fn may_give_up(
         &self,
@@ -296,6 +307,14 @@ impl<R: Rows> ClusterView<'_, R> {
         leaving: DatanodeId,
         staying: &[&ReplicaRow],
     ) -> bool {
+        let is_unhealthy =
+            || self.fleet.stored(leaving, id).is_some_and(|report| report.is_unhealthy);
+        if (wire::planted::damaged_replica_dropped() && is_unhealthy())
+            || (wire::planted::missing_block_spreads() && self.is_leaving(leaving))
+        {
+            return true;
+        }
+
         let Some(result) = self.result(id, row) else { return false };
         let staying: BTreeSet<DatanodeId> = staying
             .iter()
@@ -303,34 +322,17 @@ impl<R: Rows> ClusterView<'_, R> {
             .filter(|datanode| *datanode != leaving && result.has_read(*datanode))
             .collect();
 
+        // A repair may still recover chunks that could not be checked because their list is damaged.
+        let may_hold_any = !result.has_read(leaving) || self.is_repair_due(id, row);
         let would_be_lost = |holders: &BTreeSet<DatanodeId>| {
-            holders.is_disjoint(&staying)
-                && (holders.contains(&leaving) || !result.has_read(leaving))
+            holders.is_disjoint(&staying) && (holders.contains(&leaving) || may_hold_any)
         };
-        result.age_ns(self.now_ns) < FRESH_RESULT_AGE_MAX_NS
+        result.age_ns(self.now_ns) < RESULT_AGE_MAX_NS
             && !staying.is_empty()
             && !result.gaps.keys().any(would_be_lost)
     }
 
-    /// Whether the replica on `datanode` lacks a live block that a VALID one has read back. Blocks
-    /// that all of them lack do not count, or one lost block would leave the container without a
-    /// source for copies.
-    pub(crate) fn is_incomplete(
-        &self,
-        id: ContainerId,
-        row: &ContainerRow,
-        datanode: DatanodeId,
-    ) -> bool {
-        self.result(id, row).is_some_and(|result| {
-            result.has_read(datanode)
-                && result
-                    .gaps
-                    .keys()
-                    .any(|holders| !holders.contains(&datanode) && has_valid(row, holders))
-        })
-    }
-
-    /// Whether the replica on `datanode` has read back a live block that no VALID replica can read.
+    /// Whether the replica on `datanode` has read back a live chunk that no VALID replica can read.
     pub(crate) fn has_last_copy(
         &self,
         id: ContainerId,
@@ -372,20 +374,15 @@ impl<R: Rows> ClusterView<'_, R> {
                     row.replicas.iter().any(|replica| replica.state == ReplicaState::Copying);
                 (wanted.contains(id) || is_copied) && read_back.replicas == self.facts(*id, row)
             });
-            let Some(row) = row else {
+            if row.is_none() {
                 plan.push((*id, None));
                 continue;
-            };
+            }
 
             let is_wanted = unread.remove(id);
-            let age_max_ns = if self.awaits_read_back(*id, &row) {
-                FRESH_RESULT_AGE_MAX_NS
-            } else {
-                RESULT_AGE_MAX_NS
-            };
             if !read_back.is_done() {
                 under_way += 1;
-            } else if is_wanted && read_back.age_ns(self.now_ns) >= age_max_ns {
+            } else if is_wanted && read_back.age_ns(self.now_ns) >= RESULT_AGE_MAX_NS {
                 outdated.push((read_back.since_ns, *id));
             }
         }
@@ -428,7 +425,9 @@ impl<R: Rows> ClusterView<'_, R> {
             let liveness = self.fleet.liveness(self.config, datanode, self.now_ns);
             let facts = ReplicaFacts {
                 stored: stored.map(|report| report.generation),
-                is_unhealthy: stored.is_some_and(|report| report.is_unhealthy),
+                needs_replacement: stored.is_some_and(|report| report.repair.needs_replacement),
+                unreadable: stored.map(|report| report.unreadable.clone()).unwrap_or_default(),
+                changed_blocks: stored.map_or(0, |report| report.repair.changed_blocks),
                 incarnation: self.fleet.node(datanode).map(|node| node.incarnation),
                 is_reachable: matches!(liveness, Liveness::Live | Liveness::Silent),
                 is_dead: liveness == Liveness::Dead,
@@ -438,6 +437,22 @@ impl<R: Rows> ClusterView<'_, R> {
         });
         facts.collect()
     }
+}
+
+/// Returns the different sets of datanodes that can read a chunk of the block. The set of those that
+/// have all of it is always among them, and stands for the chunks that no damaged replica has.
+fn chunk_holders(
+    unreadable: &BTreeMap<DatanodeId, UnreadableBlocks>,
+    local: LocalId,
+) -> BTreeSet<BTreeSet<DatanodeId>> {
+    let holders = |chunk: Option<u32>| {
+        let has_chunk = |intact: &BTreeSet<u32>| chunk.is_some_and(|chunk| intact.contains(&chunk));
+        let holding =
+            unreadable.iter().filter(|(_, blocks)| blocks.get(&local).is_none_or(has_chunk));
+        holding.map(|(datanode, _)| *datanode).collect()
+    };
+    let intact = unreadable.values().filter_map(|blocks| blocks.get(&local)).flatten();
+    intact.copied().map(Some).chain([None]).map(holders).collect()
 }
 
 /// Whether one of these datanodes has a VALID replica.
@@ -486,6 +501,7 @@ mod tests {
                 generation: Generation(1),
                 ticket,
                 unreadable,
+                intact_chunks: Vec::new(),
             },
             0,
         );
@@ -522,6 +538,15 @@ mod tests {
         reply(&mut all, 2, ticket, []);
         list(&mut all, &[(2000, 1)], u64::MAX);
         assert!(all.0.is_empty());
+    }
+
+    #[test]
+    fn a_block_that_is_damaged_everywhere_has_holders_for_its_chunks() {
+        let damaged = |intact: &[u32]| [(LocalId(7), intact.iter().copied().collect())].into();
+        let unreadable =
+            [(node(1), damaged(&[0, 1])), (node(2), damaged(&[0])), (node(3), damaged(&[]))];
+        let expected = [BTreeSet::new(), [node(1)].into(), [node(1), node(2)].into()];
+        assert_eq!(chunk_holders(&unreadable.into(), LocalId(7)), expected.into());
     }
 
     #[test]

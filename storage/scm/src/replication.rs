@@ -14,14 +14,15 @@
 //! * A replica is dropped only while the target number of *others* was reported healthy in this
 //!   leader's term, by nodes that still send heartbeats.
 //! * A sealed replica that can be read is invalidated, overwritten or dropped only if those that
-//!   stay have read back every live block that it can read ([`ClusterView::may_give_up`]). A copy
+//!   stay have read back every live chunk that it can read ([`ClusterView::may_give_up`]). A copy
 //!   that is given up deletes only itself.
-//! * Only sealed replicas reported healthy in this term are copied.
+//! * Only replicas that were reported as sealed in this term are copied. A copy takes what is
+//!   intact, and `block_repair` adds the rest.
 //! * A dead node's sealed replicas stay VALID until others replace them, because nodes come back.
 //! * A node silent since this term began counts as present until it is dead, so a new leader does
 //!   not start copying.
 //!
-//! Not here: orders to datanodes (`orders`), what commands do (`state`).
+//! Not here: single damaged blocks (`block_repair`), orders to datanodes (`orders`), what commands do (`state`).
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,13 +44,13 @@ use crate::schema::{
 /// What the leader knows of a replica that is logged as VALID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ReplicaHealth {
-    /// Reported whole in this term, by a node that still sends heartbeats. Also sealed, if its
-    /// container is CLOSED.
+    /// Reported in this term, by a node that still sends heartbeats. Also sealed, if its container
+    /// is CLOSED. Single blocks may be damaged, because these are repaired in place.
     Healthy,
     /// Not known to be healthy, but nothing bad is known either.
     Present,
-    /// Damage was reported, or it lacks a live block that another one has.
-    Damaged,
+    /// It has damage that cannot be repaired in place, so it must be replaced.
+    Broken,
     /// Reported as lost, or missing from its node's reports, or on a forgotten node.
     Gone,
     /// Its node is dead.
@@ -72,8 +73,6 @@ pub(crate) struct ReplicaCounts {
     maintained: usize,
     /// Probably readable, at least in part.
     pub(crate) reachable: usize,
-    /// Healthy, on any node.
-    healthy_anywhere: usize,
     /// COPYING.
     copying: usize,
 }
@@ -114,22 +113,6 @@ impl<R: Rows> ClusterView<'_, R> {
         commands
     }
 
-    /// Whether a container needs a read-back: a replica is about to go, or one may lack blocks that
-    /// another has.
-    fn wants_read_back(&self, id: ContainerId, row: &ContainerRow) -> bool {
-        if row.state != ContainerState::Closed {
-            return false;
-        }
-        let mut lists = row
-            .valid()
-            .filter_map(|replica| self.stored(id, replica))
-            .map(|report| &report.unreadable);
-        let first = lists.next();
-        lists.any(|list| Some(list) != first)
-            || row.valid().any(|replica| self.is_incomplete(id, row, replica.datanode))
-            || self.awaits_read_back(id, row)
-    }
-
     /// Whether a replica of a sealed container is to be dropped, invalidated or overwritten if a
     /// read-back allows it.
     pub(crate) fn awaits_read_back(&self, id: ContainerId, row: &ContainerRow) -> bool {
@@ -138,9 +121,10 @@ impl<R: Rows> ClusterView<'_, R> {
                 && (self.stored(id, replica).is_some() || self.has_failed_disk(replica.datanode))
                 && self.fleet.liveness(self.config, replica.datanode, self.now_ns) != Liveness::Dead
         };
-        row.replicas.iter().any(is_replaceable)
-            || !self.surplus(id, row).is_empty()
-            || !self.damaged_in_the_way(id, row).is_empty()
+        row.state == ContainerState::Closed
+            && (row.replicas.iter().any(is_replaceable)
+                || !self.surplus(id, row).is_empty()
+                || !self.broken_in_the_way(id, row).is_empty())
     }
 
     /// Returns what a container lacks, if it lacks replicas and can be copied.
@@ -250,8 +234,9 @@ impl<R: Rows> ClusterView<'_, R> {
             // the number.
             ReplicaCondition::Whole | ReplicaCondition::CopyVerified => {
                 let is_reporting = matches!(liveness, Liveness::Live | Liveness::Silent);
-                if report.is_unhealthy || self.is_incomplete(id, row, node) {
-                    ReplicaHealth::Damaged
+                let is_planted = wire::planted::damaged_replica_dropped() && report.is_unhealthy;
+                if report.repair.needs_replacement || is_planted {
+                    ReplicaHealth::Broken
                 } else if is_reporting && (report.is_sealed || !is_closed) {
                     ReplicaHealth::Healthy
                 } else {
@@ -276,8 +261,7 @@ impl<R: Rows> ClusterView<'_, R> {
             let replica_health = self.replica_health(id, row, replica);
             let operational = self.operational(replica.datanode);
             let is_here = matches!(replica_health, ReplicaHealth::Healthy | ReplicaHealth::Present);
-            tally.reachable += usize::from(is_here || replica_health == ReplicaHealth::Damaged);
-            tally.healthy_anywhere += usize::from(replica_health == ReplicaHealth::Healthy);
+            tally.reachable += usize::from(is_here || replica_health == ReplicaHealth::Broken);
 
             match operational {
                 OperationalState::InService => {
@@ -330,7 +314,8 @@ impl<R: Rows> ClusterView<'_, R> {
         };
         let itself = operational == OperationalState::InService
             && self.replica_health(id, row, here) == ReplicaHealth::Healthy;
-        self.tally(id, row).healthy - usize::from(itself) < wanted
+        // Until a repair is finished, the others may lack chunks that it has.
+        self.tally(id, row).healthy - usize::from(itself) < wanted || self.is_repair_due(id, row)
     }
 
     /// Returns what is wrong with a container, the worst first.
@@ -351,10 +336,14 @@ impl<R: Rows> ClusterView<'_, R> {
         if tally.counted > target {
             health.push(ContainerHealth::OverReplicated);
         }
-        if row
-            .valid()
-            .any(|replica| self.replica_health(id, row, replica) == ReplicaHealth::Damaged)
-        {
+        let is_damaged = |replica: &ReplicaRow| match self.replica_health(id, row, replica) {
+            ReplicaHealth::Broken => true,
+            ReplicaHealth::Healthy | ReplicaHealth::Present => {
+                self.stored(id, replica).is_some_and(|report| report.is_unhealthy)
+            }
+            ReplicaHealth::Gone | ReplicaHealth::Dead { .. } => false,
+        };
+        if row.valid().any(is_damaged) || self.is_repair_due(id, row) {
             health.push(ContainerHealth::Unhealthy);
         }
 
@@ -380,7 +369,8 @@ impl<R: Rows> ClusterView<'_, R> {
         self.nodes.get(&id).map_or(OperationalState::InService, |node| node.operational)
     }
 
-    fn is_leaving(&self, id: DatanodeId) -> bool {
+    /// Whether a datanode is being decommissioned, or has been.
+    pub(crate) fn is_leaving(&self, id: DatanodeId) -> bool {
         matches!(
             self.operational(id),
             OperationalState::Decommissioning | OperationalState::Decommissioned
@@ -472,16 +462,17 @@ impl<R: Rows> ClusterView<'_, R> {
         (!out.is_empty() && is_one_left).then(|| self.invalidate(id, out))
     }
 
-    /// Invalidates lost and damaged replicas of a sealed container, so that their nodes can take
-    /// new ones.
+    /// Invalidates lost and broken replicas of a sealed container, so that their nodes can take new
+    /// ones.
     fn invalidate_broken(&self, id: ContainerId, row: &ContainerRow) -> Option<Command> {
-        let healthy = self.with_health(id, row, ReplicaHealth::Healthy);
-        if healthy.is_empty() {
+        let readable: Vec<_> =
+            self.readable(id, row).into_iter().map(|(replica, _)| replica).collect();
+        if readable.is_empty() {
             return None;
         }
 
-        let mut out = self.damaged_in_the_way(id, row);
-        out.retain(|replica| self.may_give_up(id, row, replica.datanode, &healthy));
+        let mut out = self.broken_in_the_way(id, row);
+        out.retain(|replica| self.may_give_up(id, row, replica.datanode, &readable));
         // One at a time, so that the other still serves what it can read.
         out.truncate(1);
         out.extend(self.with_health(id, row, ReplicaHealth::Gone));
@@ -489,23 +480,18 @@ impl<R: Rows> ClusterView<'_, R> {
             .then(|| self.invalidate(id, out.into_iter().map(ReplicaRow::key).collect()))
     }
 
-    /// Returns the damaged replicas if no other node can take a new one. Otherwise they stay VALID
-    /// until they are replaced, because they can be read in part.
-    fn damaged_in_the_way<'b>(
-        &self,
-        id: ContainerId,
-        row: &'b ContainerRow,
-    ) -> Vec<&'b ReplicaRow> {
-        let damaged = self.with_health(id, row, ReplicaHealth::Damaged);
-        if damaged.is_empty() {
-            return damaged;
-        }
-        let tally = self.tally(id, row);
-        if tally.healthy_anywhere > 0 && tally.copying == 0 && self.targets(row, 0).is_empty() {
-            damaged
-        } else {
-            Vec::new()
-        }
+    /// Returns the broken replicas whose own nodes must take the new ones, because no other node
+    /// can. Otherwise they stay VALID until they are replaced, because they can be read in part.
+    fn broken_in_the_way<'b>(&self, id: ContainerId, row: &'b ContainerRow) -> Vec<&'b ReplicaRow> {
+        let mut broken = self.with_health(id, row, ReplicaHealth::Broken);
+        broken.retain(|replica| {
+            let free = self.fleet.node(replica.datanode).and_then(|node| node.available_bytes());
+            free > self.stored(id, replica).map(|report| report.used_bytes)
+                && self.readable(id, row).len() > 1
+                && self.tally(id, row).copying == 0
+                && self.targets(row, 0).is_empty()
+        });
+        broken
     }
 
     fn with_health<'b>(
@@ -556,10 +542,10 @@ impl<R: Rows> ClusterView<'_, R> {
                 let is_done = report.condition == ReplicaCondition::CopyVerified
                     || (matches!(report.condition, ReplicaCondition::Copying { .. })
                         && wire::planted::copy_without_verify());
-                is_done && !report.is_unhealthy
+                is_done && !report.repair.needs_replacement
             });
             let has_failed = report.is_some_and(|report| {
-                report.is_unhealthy
+                report.repair.needs_replacement
                     || matches!(
                         report.condition,
                         ReplicaCondition::CopyFailed
@@ -646,7 +632,7 @@ impl<R: Rows> ClusterView<'_, R> {
             ReplicaState::Invalid => true,
             ReplicaState::Valid => match self.replica_health(id, row, replica) {
                 ReplicaHealth::Dead { .. } => !self.is_maintained(replica.datanode),
-                ReplicaHealth::Damaged => true,
+                ReplicaHealth::Broken => true,
                 _ => self.is_leaving(replica.datanode),
             },
             ReplicaState::Copying | ReplicaState::Deleting => false,
@@ -698,7 +684,7 @@ impl<R: Rows> ClusterView<'_, R> {
             .then_some(Command::ForgetReplicas(command::ForgetReplicas { container: id, replicas }))
     }
 
-    /// Returns source and target of one more copy. None if there is no healthy sealed replica or no
+    /// Returns source and target of one more copy. None if there is no sealed replica or no
     /// suitable node.
     fn choose_copy(
         &self,
@@ -707,24 +693,16 @@ impl<R: Rows> ClusterView<'_, R> {
         busy: &BTreeMap<DatanodeId, usize>,
         seed: u64,
     ) -> Result<Option<CopyPlan>, StoreError> {
-        let planted = wire::planted::copy_from_unsealed();
-        let is_source = |replica: &&ReplicaRow| {
-            let report = self.fleet.report(replica.datanode, id, replica.generation);
-            self.replica_health(id, row, replica) == ReplicaHealth::Healthy
-                && report.is_some_and(|report| report.is_sealed || planted)
-        };
         let load = |node: DatanodeId| busy.get(&node).copied().unwrap_or(0);
         // A copy does not wait for a read-back, so it takes the replica that looks most complete.
-        let source = row.valid().filter(is_source).min_by_key(|replica| {
-            let lacks = self
-                .stored(id, replica)
-                .map(|report| (report.unreadable.len(), Reverse(report.block_count)));
+        let source = self.readable(id, row).into_iter().min_by_key(|(replica, report)| {
+            let lacks = (report.unreadable.len(), report.is_unhealthy, Reverse(report.block_count));
+            let lacks = (!wire::planted::missing_block_spreads()).then_some(lacks);
             (lacks, load(replica.datanode), replica.datanode)
         });
-        let Some(source) = source else { return Ok(None) };
+        let Some((source, report)) = source else { return Ok(None) };
 
-        let report = self.fleet.report(source.datanode, id, source.generation);
-        let bytes = report.map_or(0, |report| report.written_bytes);
+        let bytes = report.written_bytes;
         let racks: BTreeSet<String> = row
             .valid()
             .filter_map(|replica| self.rack(replica.datanode))
@@ -810,13 +788,14 @@ pub(crate) struct ReplicationFindings {
     pub(crate) under_replicated: u64,
     pub(crate) over_replicated: u64,
     pub(crate) unhealthy: u64,
-    /// Unhealthy containers without a healthy replica to copy from.
+    /// Unhealthy containers for which neither a repair nor a copy can do more.
     pub(crate) beyond_repair: u64,
     pub(crate) mis_placed: u64,
     pub(crate) deleting: u64,
     /// By node: number of containers with a replica there, and how many of them need it.
     pub(crate) by_node: BTreeMap<DatanodeId, (u64, u64)>,
     pub(crate) shortages: BTreeSet<ReplicaShortage>,
+    pub(crate) to_repair: BTreeSet<ContainerId>,
     pub(crate) to_read_back: BTreeSet<ContainerId>,
 }
 
@@ -835,7 +814,12 @@ impl ReplicationFindings {
                 ContainerHealth::OverReplicated => self.over_replicated += 1,
                 ContainerHealth::Unhealthy => {
                     self.unhealthy += 1;
-                    self.beyond_repair += u64::from(cluster.tally(id, row).healthy_anywhere == 0);
+                    let tally = cluster.tally(id, row);
+                    let is_replaced = tally.copying > 0
+                        || (tally.counted < tally.reachable && !cluster.targets(row, 0).is_empty())
+                        || cluster.awaits_read_back(id, row);
+                    self.beyond_repair +=
+                        u64::from(!is_replaced && cluster.is_repair_exhausted(id, row));
                 }
                 ContainerHealth::MisPlaced => self.mis_placed += 1,
                 ContainerHealth::Healthy => {}
@@ -850,7 +834,10 @@ impl ReplicationFindings {
         }
 
         self.shortages.extend(cluster.shortage(id, row));
-        if cluster.wants_read_back(id, row) {
+        if cluster.is_repair_due(id, row) {
+            self.to_repair.insert(id);
+        }
+        if cluster.awaits_read_back(id, row) {
             self.to_read_back.insert(id);
         }
     }

@@ -10,6 +10,7 @@
 //!   6 receipt | signature, 32 bytes | MessagePack: answer |. Ends the stream.
 //!   7 replica MessagePack: replication, deletion done, blocks, bytes
 //!   8 block   MessagePack: local id, length, digest
+//!   9 skipped MessagePack: the CRCs of chunks, or the ids of blocks, whose data is not sent
 //! ```
 //!
 //! Invariants:
@@ -42,6 +43,7 @@ const GO: u8 = 5;
 const RECEIPT: u8 = 6;
 const REPLICA: u8 = 7;
 const BLOCK: u8 = 8;
+const SKIPPED: u8 = 9;
 
 /// Size of a receipt's signature in bytes.
 const MAC_BYTES: usize = 32;
@@ -66,6 +68,8 @@ pub(crate) enum Frame {
     Replica(Bytes),
     /// The head of a block in a replica, still encoded.
     Block(Bytes),
+    /// Chunks or blocks of a replica whose data is not sent, still encoded.
+    Skipped(Bytes),
 }
 
 /// Encodes the head frame of a request.
@@ -91,6 +95,11 @@ pub(crate) fn encode_replica(message: &[u8]) -> Bytes {
 /// Encodes the frame that a block of a replica begins with.
 pub(crate) fn encode_block(message: &[u8]) -> Bytes {
     encode_frame(BLOCK, message)
+}
+
+/// Encodes the frame that stands for chunks or blocks whose data is not sent.
+pub(crate) fn encode_skipped(message: &[u8]) -> Bytes {
+    encode_frame(SKIPPED, message)
 }
 
 /// Encodes the part of a run frame that comes before the data. The data is sent after it without a
@@ -190,7 +199,7 @@ where
         let kind = self.buffer[0];
         let length = u32::from_le_bytes(self.buffer[4..8].try_into().expect("four bytes")) as usize;
         let length_max = match kind {
-            HEAD | ERROR | RECEIPT | REPLICA | BLOCK => MESSAGE_BYTES_MAX,
+            HEAD | ERROR | RECEIPT | REPLICA | BLOCK | SKIPPED => MESSAGE_BYTES_MAX,
             RUN => RUN_PAYLOAD_MAX,
             END => 8,
             GO => 0,
@@ -220,6 +229,7 @@ where
             },
             REPLICA => Ok(Frame::Replica(payload)),
             BLOCK => Ok(Frame::Block(payload)),
+            SKIPPED => Ok(Frame::Skipped(payload)),
             _ => Ok(Frame::Error(decode_message(&payload)?)),
         }
     }

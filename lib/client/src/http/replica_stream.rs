@@ -1,14 +1,14 @@
-//! Sends whole sealed replicas from one datanode to another over HTTP.
+//! Sends sealed replicas, or parts of them, from one datanode to another over HTTP.
 //!
 //! ```text
 //!   POST /block/v1/replica
-//!   head(FetchReplica) -->   <-- replica, block run .. block run .. end | error
+//!   head(FetchReplica) -->   <-- replica, block run skipped .. block run .. end | error
 //! ```
 //!
 //! Invariants:
 //! * The receiver gets the pieces only in the right order: a head, then as many blocks as the head
-//!   announced, each with as many bytes as it announced, then an end. Anything else ends the stream
-//!   with a failure.
+//!   announced, each with as many chunks as it announced, then an end. Skipped blocks and chunks
+//!   count too. Anything else ends the stream with a failure.
 //! * Every chunk is checked against its CRC before it is passed on. The CRCs of every block are
 //!   checked against its digest before the next block or the end is passed on.
 //! * A copy is complete only when its end has arrived.
@@ -20,17 +20,17 @@ use futures_util::{Stream, StreamExt, stream};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use wire::block::Replication;
-use wire::chunk::BlockDigest;
+use wire::chunk::{BlockDigest, chunk_count};
 use wire::datanode::ReplicaPiece;
 use wire::ids::{BlockId, ContainerId, LocalId};
-use wire::limits::BLOCK_BYTES_MAX;
+use wire::limits::{BLOCK_BYTES_MAX, CHUNK_BYTES};
 use wire::message::Message;
 use wire::status::{Failure, Status};
 
 use super::READ_IDLE_DEADLINE;
 use super::frame::{
     Frame, FrameReader, decode_message, encode_block, encode_end, encode_error, encode_replica,
-    encode_run_head,
+    encode_run_head, encode_skipped,
 };
 use crate::service::ReplicaStream;
 
@@ -51,7 +51,14 @@ struct BlockHead {
     digest: BlockDigest,
 }
 
-wire::messages! { ReplicaHead, BlockHead }
+/// Chunks or blocks whose data is not sent.
+#[derive(Debug, Serialize, Deserialize)]
+enum Skipped {
+    Chunks(Vec<u32>),
+    Blocks(Vec<LocalId>),
+}
+
+wire::messages! { ReplicaHead, BlockHead, Skipped }
 
 /// Encodes the pieces of a replica as frames.
 pub(crate) fn pieces_of(replica: ReplicaStream) -> impl Stream<Item = Bytes> + Send {
@@ -86,6 +93,10 @@ fn frames_of(piece: ReplicaPiece, total: &mut u64) -> Result<([Bytes; 2], bool),
             *total += run.data.len() as u64;
             ([encode_run_head(&run), run.data], false)
         }
+        ReplicaPiece::SkippedChunks(crcs) => {
+            single(encode_skipped(&Skipped::Chunks(crcs).encode()))
+        }
+        ReplicaPiece::SkippedBlocks(ids) => single(encode_skipped(&Skipped::Blocks(ids).encode())),
         ReplicaPiece::End => ([encode_end(*total), Bytes::new()], true),
     })
 }
@@ -175,11 +186,33 @@ where
                 block.crcs.extend_from_slice(&run.crcs);
                 Ok(Some(ReplicaPiece::Run(run)))
             }
+            (Frame::Skipped(message), Some(_), _) => self.skip(decode_message(&message)?).map(Some),
             (Frame::End, Some(0), _) => {
                 self.check_block()?;
                 Ok(Some(ReplicaPiece::End))
             }
             _ => Err(malformed("a frame out of turn")),
+        }
+    }
+
+    /// Counts skipped chunks or blocks as received.
+    fn skip(&mut self, skipped: Skipped) -> Result<ReplicaPiece, Failure> {
+        match skipped {
+            Skipped::Chunks(crcs) => {
+                let count = crcs.len() as u64;
+                let block = self.block.as_mut().filter(|block| count <= chunk_count(block.left));
+                let block = block.ok_or_else(|| malformed("more chunks than announced"))?;
+                block.left = block.left.saturating_sub(count * CHUNK_BYTES as u64);
+                block.crcs.extend_from_slice(&crcs);
+                Ok(ReplicaPiece::SkippedChunks(crcs))
+            }
+            Skipped::Blocks(ids) => {
+                self.check_block()?;
+                let left = self.blocks_left.and_then(|left| left.checked_sub(ids.len() as u64));
+                self.blocks_left =
+                    Some(left.ok_or_else(|| malformed("more blocks than announced"))?);
+                Ok(ReplicaPiece::SkippedBlocks(ids))
+            }
         }
     }
 

@@ -17,7 +17,7 @@ use platform::disk::DiskIo;
 use platform::simulated::SimulatedDisk;
 use wire::block::{BlockClaim, BlockEntry, BlockOperation, BlockToken, Replication, TokenKey};
 use wire::chunk::ChunkRun;
-use wire::datanode::{FetchReplica, ReadBlock, WriteBlock};
+use wire::datanode::{FetchReplica, FetchScope, ReadBlock, WriteBlock};
 use wire::ids::{BlockId, ClusterId, ContainerId, Generation, LocalId, SessionId};
 use wire::scm::ReplicaReport;
 use wire::scm::{
@@ -350,6 +350,7 @@ impl TestDatanode {
             container: ContainerId(container),
             generation: Generation(1),
             token: self.token(BlockOperation::CopyReplica, container),
+            scope: FetchScope::Replica,
         };
 
         let mut pieces = self.datanode.fetch_replica(request).await?;

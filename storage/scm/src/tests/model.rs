@@ -16,10 +16,11 @@ use wire::block::{DatanodeAddress, Replication, TokenKey};
 use wire::ids::{BlockId, ClusterId, ContainerId, DatanodeId, Generation, LocalId};
 use wire::scm::{
     BlockListRequest, BlocksReadBack, CheckBlocks, ContainerState, DatanodeAction, DatanodeCommand,
-    DegradeDecision, DiskReport, GrantLease, LiveBlockList, LogDeletions, ReplicaCondition,
-    ReplicaReport,
+    DegradeDecision, DiskReport, GrantLease, LiveBlockList, LogDeletions, RepairOrder,
+    RepairReport, ReplicaCondition, ReplicaReport,
 };
 
+use crate::block_repair::choose_repairs;
 use crate::command::{self, Command};
 use crate::config::ScmConfig;
 use crate::fleet::{DatanodeReport, Fleet, StoredReplicaId};
@@ -39,11 +40,14 @@ const SECOND_NS: u64 = 1_000_000_000;
 #[derive(Debug, Clone, Default)]
 struct ModelReplica {
     blocks: BTreeSet<u64>,
-    /// Whether a block that is not in `blocks` is damaged, not missing. The next full read notices
-    /// that.
-    has_rot: bool,
+    /// Blocks that are not in `blocks` because they are damaged, not missing.
+    rotten: BTreeSet<u64>,
+    /// Blocks that a read-back or a copy did not find.
+    unreadable: BTreeSet<u64>,
+    repair: RepairReport,
     is_sealed: bool,
     deletion_done: u64,
+    /// Whether it has damage that only a new copy mends.
     is_damaged: bool,
     condition: ReplicaCondition,
     source: Option<(DatanodeId, Generation)>,
@@ -247,10 +251,19 @@ impl ClusterModel {
                 used_bytes: 4096 * stored.blocks.len() as u64,
                 block_count: stored.blocks.len() as u64,
                 deletion_done: stored.deletion_done,
-                is_unhealthy: stored.is_damaged,
+                is_unhealthy: stored.is_damaged || !stored.rotten.is_disjoint(&stored.unreadable),
                 condition: stored.condition,
                 disk: String::new(),
-                unreadable: Vec::new(),
+                unreadable: stored.unreadable.iter().copied().map(LocalId).collect(),
+                repair: RepairReport {
+                    digest_sum: stored
+                        .blocks
+                        .union(&stored.rotten)
+                        .map(|block| 1 << (block % 50))
+                        .sum(),
+                    needs_replacement: stored.is_damaged,
+                    ..stored.repair
+                },
             })
             .collect()
     }
@@ -353,6 +366,8 @@ impl ClusterModel {
                 {
                     blocks.iter().for_each(|block| {
                         stored.blocks.remove(&block.0);
+                        stored.rotten.remove(&block.0);
+                        stored.unreadable.remove(&block.0);
                     });
                     stored.deletion_done = transaction;
                 }
@@ -366,13 +381,21 @@ impl ClusterModel {
                     return;
                 };
                 stored.is_sealed = true;
-                stored.is_damaged |= stored.has_rot;
-                let unreadable =
+                let unreadable: Vec<_> =
                     blocks.live_ids().filter(|local| !stored.blocks.contains(&local.0)).collect();
-                let reply =
-                    BlocksReadBack { datanode: id, container, generation, ticket, unreadable };
+                stored.unreadable.extend(unreadable.iter().map(|local| local.0));
+                let intact_chunks = Vec::new();
+                let reply = BlocksReadBack {
+                    datanode: id,
+                    container,
+                    generation,
+                    ticket,
+                    unreadable,
+                    intact_chunks,
+                };
                 self.fleet.read_backs.record_result(reply, self.now_ns);
             }
+            DatanodeAction::RepairReplica(order) => self.repair(id, replica_id, &order),
             DatanodeAction::DeleteReplica => {
                 let doomed: Vec<StoredReplicaId> = machine
                     .replicas
@@ -411,6 +434,38 @@ impl ClusterModel {
                 }
             }
         }
+    }
+
+    /// Gives a replica the blocks that it is known to lack or that only its sources list.
+    fn repair(&mut self, id: DatanodeId, replica_id: StoredReplicaId, order: &RepairOrder) {
+        let Some(mut ours) = self.machines[&id].replicas.get(&replica_id).cloned() else { return };
+        let mut is_finished = true;
+        for source in &order.sources {
+            let machine = &self.machines[&source.replica.datanode.id];
+            let theirs = machine.replicas.get(&(replica_id.0, source.replica.generation));
+            let Some(theirs) = theirs.filter(|theirs| {
+                machine.is_alive
+                    && theirs.condition != ReplicaCondition::Lost
+                    && theirs.deletion_done.max(order.purged) >= ours.deletion_done
+            }) else {
+                is_finished = false;
+                continue;
+            };
+
+            for block in &theirs.blocks - &ours.blocks {
+                let is_listed = source.has_other_blocks && !ours.rotten.contains(&block);
+                if ours.unreadable.remove(&block) || is_listed {
+                    ours.blocks.insert(block);
+                    ours.rotten.remove(&block);
+                    ours.repair.changed_blocks += 1;
+                }
+            }
+        }
+
+        if is_finished {
+            ours.repair.finished_ticket = order.ticket;
+        }
+        self.machines.get_mut(&id).unwrap().replicas.insert(replica_id, ours);
     }
 
     /// Checks that a dropped replica is logged as DELETING, or does not belong to the container.
@@ -465,21 +520,28 @@ impl ClusterModel {
         for (replica_id, (source, source_generation)) in copying {
             let there = self.machines.get_mut(&source).unwrap();
             if let Some(original) = there.replicas.get_mut(&(replica_id.0, source_generation)) {
-                original.is_damaged |= original.has_rot;
+                original.unreadable.extend(&original.rotten);
             }
             let original =
                 there.replicas.get(&(replica_id.0, source_generation)).filter(|_| there.is_alive);
-            let copied =
-                original.filter(|original| original.is_whole() && original.is_sealed).cloned();
+            let copied = original
+                .filter(|original| {
+                    original.condition != ReplicaCondition::Lost && original.is_sealed
+                })
+                .cloned();
 
             let machine = self.machines.get_mut(&id).unwrap();
+            let mut older = machine.replicas.iter().filter(|(there, _)| there.0 == replica_id.0);
+            let copied = copied
+                .filter(|copied| older.all(|(_, older)| older.blocks.is_disjoint(&copied.rotten)));
             match copied {
                 Some(copied) => {
                     machine.replicas.retain(|there, _| there.0 != replica_id.0);
                     let condition = ReplicaCondition::CopyVerified;
-                    machine
-                        .replicas
-                        .insert(replica_id, ModelReplica { condition, source: None, ..copied });
+                    let (is_damaged, repair) = (false, RepairReport::default());
+                    let copy =
+                        ModelReplica { condition, source: None, is_damaged, repair, ..copied };
+                    machine.replicas.insert(replica_id, copy);
                 }
                 None => {
                     let stored = machine.replicas.get_mut(&replica_id).unwrap();
@@ -532,7 +594,7 @@ impl ClusterModel {
         self.has_rot = true;
         let stored = self.machines.get_mut(&id).unwrap().replicas.values_mut().next().unwrap();
         assert!(stored.blocks.remove(&block));
-        stored.has_rot |= is_damage;
+        stored.rotten.extend(is_damage.then_some(block));
         stored
     }
 
@@ -584,6 +646,7 @@ impl ClusterModel {
             self.decide(|cluster| cluster.plan_read_backs(&findings.to_read_back, seed).unwrap());
         self.fleet.read_backs.update(plan, self.now_ns);
         self.list_live_blocks();
+        self.fleet.repairs = choose_repairs(&findings.to_repair, seed);
         for command in
             self.decide(|cluster| cluster.begin_copies(&findings.shortages, seed).unwrap())
         {
@@ -929,6 +992,14 @@ proptest! {
             }
             world.check("a step");
         }
+
+        // Once the damage is known, every replica gets every block.
+        for stored in world.machines.values_mut().flat_map(|machine| machine.replicas.values_mut()) {
+            stored.unreadable.extend(&stored.rotten);
+        }
+        world.settle();
+        world.has_rot = false;
+        world.check("the repair");
     }
 }
 
@@ -956,10 +1027,12 @@ fn a_failed_copy_leaves_the_replica_that_it_was_to_replace() {
     world.rot(members[2], 3, true);
     (0..40).for_each(|_| world.round());
     world.check("the copy");
-    assert!(
-        world.row(ContainerId(1)).is_valid((members[0], Generation(1))),
-        "clients can read block 3"
-    );
+    let row = world.row(ContainerId(1));
+    let has_block = |replica: &ReplicaRow| {
+        let replicas = &world.machines[&replica.datanode].replicas;
+        replicas[&(ContainerId(1), replica.generation)].blocks.contains(&3)
+    };
+    assert!(row.valid().any(has_block), "clients can read block 3");
 }
 
 /// A copy was to replace an INVALID replica, but the order for it never arrived and the container

@@ -188,6 +188,7 @@ pub(crate) fn replica(container: ContainerId) -> ReplicaReport {
         condition: wire::scm::ReplicaCondition::Whole,
         disk: String::new(),
         unreadable: Vec::new(),
+        repair: Default::default(),
     }
 }
 
@@ -289,6 +290,7 @@ impl TestFleet {
                         report.generation = command.generation;
                         (report.is_sealed, report.condition) =
                             (true, ReplicaCondition::CopyVerified);
+                        report.repair = Default::default();
                         let original = self.held.get(&(source.id.0.as_u128(), key.1));
                         report.unreadable = original
                             .map(|original| original.unreadable.clone())
@@ -305,8 +307,25 @@ impl TestFleet {
                             generation: command.generation,
                             ticket,
                             unreadable: report.unreadable.clone(),
+                            intact_chunks: Vec::new(),
                         };
                         call_scm(&*self.cluster.scm, answer).await.unwrap();
+                    }
+                    DatanodeAction::RepairReplica(order) => {
+                        let sources = order
+                            .sources
+                            .iter()
+                            .map(|source| source.replica.datanode.id.0.as_u128());
+                        if sources.clone().any(|source| self.silent.contains(&source)) {
+                            continue;
+                        }
+                        let before = report.unreadable.len();
+                        for source in sources.map(|source| &self.held[&(source, key.1)]) {
+                            report.unreadable.retain(|local| source.unreadable.contains(local));
+                        }
+                        report.is_unhealthy &= !report.unreadable.is_empty();
+                        report.repair.changed_blocks += (before - report.unreadable.len()) as u64;
+                        report.repair.finished_ticket = order.ticket;
                     }
                     // The test's datanodes have no blocks at all.
                     DatanodeAction::CheckBlocks(check) => {

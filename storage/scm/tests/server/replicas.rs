@@ -116,19 +116,20 @@ async fn lost_and_damaged_replicas_are_replaced_at_once() {
         })
         .await;
 
-    // Only its own node can take a new replica, so the damaged one is invalidated and copied anew.
-    fleet.held.get_mut(&(3, container.0)).unwrap().is_unhealthy = true;
-    fleet
-        .until(container, |details| {
-            details.health == [ContainerHealth::Unhealthy] || !is_whole_on(details, &[1, 2, 3])
-        })
-        .await;
+    // A damaged block is repaired in place.
+    let has_generation = |details: &ContainerDetails| {
+        details.replicas.iter().any(|replica| replica.generation == Generation(3))
+    };
+    let damaged = fleet.held.get_mut(&(3, container.0)).unwrap();
+    (damaged.is_unhealthy, damaged.unreadable) = (true, vec![LocalId(1)]);
+    fleet.until(container, |details| details.health == [ContainerHealth::Healthy]).await;
+    assert!(fleet.held[&(3, container.0)].unreadable.is_empty());
+    assert!(!has_generation(&fleet.details(container).await));
 
-    fleet.held.get_mut(&(3, container.0)).unwrap().is_unhealthy = false;
+    // Only its own node can take a new replica, so a broken one is invalidated and copied anew.
+    fleet.held.get_mut(&(3, container.0)).unwrap().repair.needs_replacement = true;
     fleet
-        .until(container, |details| {
-            is_whole_on(details, &[1, 2, 3]) && details.health == [ContainerHealth::Healthy]
-        })
+        .until(container, |details| is_whole_on(details, &[1, 2, 3]) && has_generation(details))
         .await;
     fleet.cluster.scm.shutdown().await;
 }
@@ -493,23 +494,23 @@ async fn a_file_that_cannot_be_read_is_dropped_only_when_its_container_is_gone()
 #[tokio::test(start_paused = true)]
 async fn blocks_are_unreadable_if_no_replica_within_reach_has_them() {
     let dir = tempfile::tempdir().unwrap();
-    let cluster = TestScm::of_three(dir.path()).await;
-    let scm = cluster.scm.clone();
-    let container = cluster.grant(Replication::Three, 1, &[]).await.unwrap().container;
+    let mut fleet = TestFleet::open(dir.path(), 3).await;
+    let (container, _) = fleet.closed(1).await;
+    let scm = fleet.cluster.scm.clone();
     let unreadable = async || {
         let list = ListUnreadableBlocks { after: None, max: 10, scope: Default::default() };
         let found = call_scm(&*scm, list).await.unwrap();
         found.into_iter().map(|block| (block.container.0, block.local.0)).collect::<Vec<_>>()
     };
-    let lacks = |blocks: &[u64]| {
-        let unreadable = blocks.iter().copied().map(LocalId).collect();
-        vec![ReplicaReport { replication: Replication::Three, unreadable, ..replica(container) }]
-    };
-    cluster.heartbeat(1, 1, lacks(&[3, 5, 7])).await;
-    cluster.heartbeat(2, 1, lacks(&[5, 7, 9])).await;
-    assert_eq!(unreadable().await, [], "the third has not spoken of it yet");
-    cluster.heartbeat(3, 1, lacks(&[7])).await;
+    for (number, blocks) in [(1, vec![3, 5, 7]), (2, vec![5, 7, 9]), (3, vec![7])] {
+        let report = fleet.held.get_mut(&(number, container.0)).unwrap();
+        report.unreadable = blocks.into_iter().map(LocalId).collect();
+        fleet.cluster.heartbeat(number, 1, vec![report.clone()]).await;
+    }
+    assert_eq!(unreadable().await, [], "its chunks may be intact on different replicas");
+    fleet.until(container, |details| details.health == [ContainerHealth::Healthy]).await;
     assert_eq!(unreadable().await, [(container.0, 7)]);
+    let cluster = &fleet.cluster;
 
     // OM names blocks that are in use. Each datanode is told once to check them. A missing
     // container has none of them.
@@ -558,6 +559,8 @@ async fn a_dead_node_with_the_last_copy_of_a_block_keeps_it_even_if_it_is_forgot
     fleet.silent.clear();
     fleet.until(container, |details| valid_on(details).contains(&dead)).await;
     assert_eq!(fleet.held[&(dead, container.0)].generation, Generation(1));
+    fleet.until(container, |details| details.health == [ContainerHealth::Healthy]).await;
+    assert!(fleet.held.values().all(|replica| replica.unreadable.is_empty()), "{:?}", fleet.held);
     fleet.cluster.scm.shutdown().await;
 }
 
@@ -586,8 +589,7 @@ async fn no_copy_replaces_the_last_copy_of_a_block_on_a_disk_that_is_out_of_serv
     fleet.with_failed_disk.clear();
     fleet.held.get_mut(&away).unwrap().condition = ReplicaCondition::Whole;
     let is_repaired = |details: &ContainerDetails| {
-        let copies = details.replicas.iter().filter(|replica| replica.generation != Generation(1));
-        is_whole_on(details, &[1, 2, 3]) && copies.count() == 2
+        is_whole_on(details, &[1, 2, 3]) && details.health == [ContainerHealth::Healthy]
     };
     fleet.until(container, is_repaired).await;
     assert!(fleet.held.values().all(|replica| replica.unreadable.is_empty()), "{:?}", fleet.held);

@@ -1,0 +1,379 @@
+//! Repairs the blocks that a sealed replica lacks or cannot read.
+//!
+//! ```text
+//!   blocks to look at: those known to be damaged or missing, and those that only a source lists
+//!     `- whole after all --> forget the damage
+//!     `- take each chunk from this replica, or else from the first source that has it intact
+//!          `- better than before --> a new extent at the file's end --> sync, read back, commit
+//! ```
+//!
+//! A repair costs about as many writes as the block is long. If a chunk is intact nowhere, the rest
+//! of its block is still stored, and the block stays marked as damaged.
+//!
+//! A repair is *finished* when every source has answered for all that is still lacking. Only then
+//! is its ticket reported, which tells SCM that the same order would not help again.
+//!
+//! Invariants:
+//! * A deleted block does not come back. A block that is not here is taken only from a source that
+//!   has done at least the deletions that this replica had done when the repair began. Later
+//!   deletions bar their ids until the repair ends.
+//! * No intact chunk is given up (see `extent`).
+//!
+//! Not here: when a replica is repaired (SCM), finding damage (`read`, `verify`), the sending end
+//! (`fetch`).
+
+mod extent;
+mod sources;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::service::Datanodes;
+use parking_lot::Mutex;
+use platform::task;
+use tokio::sync::Semaphore;
+use wire::clock;
+use wire::ids::{ContainerId, Generation, LocalId};
+use wire::scm::RepairOrder;
+
+use self::extent::{NewExtent, RepairedBlock};
+use self::sources::Sources;
+use crate::container::Container;
+use crate::error::BlockError;
+use crate::node::DatanodeInner;
+use crate::stored_block::{ChunkList, StoredBlock};
+
+/// Maximum number of repairs that wait or run. SCM repeats orders that do not fit.
+const REPAIRS_MAX: usize = 16;
+/// Maximum number of them that run at once, so that the disks still serve clients.
+const RUNNING_MAX: usize = 2;
+/// Nanoseconds for which orders are ignored after a repair of the container did not finish.
+const RETRY_NS: u64 = 10 * 1_000_000_000;
+/// Number of rewritten blocks after which they are committed together.
+const BATCH_BLOCKS: usize = 256;
+/// Number of rewritten bytes after which they are committed. Until then they take space twice.
+const BATCH_BYTES: u64 = 16 << 20;
+
+/// What a replica remembers of its repairs since the start of the process.
+#[derive(Debug, Default)]
+pub(crate) struct RepairState {
+    /// Whether a repair is running. Deletions bar their ids meanwhile.
+    pub(crate) is_running: bool,
+    /// Whether the last repair found the disk full.
+    pub(crate) lacks_space: bool,
+    /// See [`wire::scm::RepairReport::finished_ticket`].
+    pub(crate) finished_ticket: u64,
+    /// See [`wire::scm::RepairReport::changed_blocks`].
+    pub(crate) changed_blocks: u64,
+}
+
+/// The repairs that SCM has ordered.
+pub(crate) struct RepairQueue {
+    /// For each container, from when on another order is accepted, on the steady clock. This is
+    /// `u64::MAX` while a repair waits or runs.
+    blocked_until_ns: Mutex<BTreeMap<ContainerId, u64>>,
+    slots: Semaphore,
+}
+
+impl RepairQueue {
+    pub(crate) fn new() -> Self {
+        Self { blocked_until_ns: Mutex::default(), slots: Semaphore::new(RUNNING_MAX) }
+    }
+
+    /// Records an order. Returns false if it is a repeat or the queue is full.
+    pub(crate) fn admit(&self, container: ContainerId) -> bool {
+        let now_ns = clock::steady_ns();
+        let mut blocked = self.blocked_until_ns.lock();
+        blocked.retain(|_, until_ns| *until_ns > now_ns);
+
+        let is_admitted = blocked.len() < REPAIRS_MAX && !blocked.contains_key(&container);
+        if is_admitted {
+            blocked.insert(container, u64::MAX);
+        }
+        is_admitted
+    }
+
+    fn end(&self, container: ContainerId, is_finished: bool) {
+        let until_ns = if is_finished { 0 } else { clock::steady_ns() + RETRY_NS };
+        self.blocked_until_ns.lock().insert(container, until_ns);
+    }
+}
+
+/// Carries out an order that [`RepairQueue::admit`] accepted.
+pub(crate) async fn run(
+    node: Arc<DatanodeInner>,
+    datanodes: Arc<Datanodes>,
+    (id, generation): (ContainerId, Generation),
+    order: RepairOrder,
+) {
+    let slot = node.repairs.slots.acquire().await;
+    let repaired = async {
+        let container = node.container(id)?;
+        if container.header.generation != generation {
+            return Err(BlockError::NoContainer(id));
+        }
+        Repair::begin(container, datanodes, order).await?.run().await
+    };
+    let outcome = repaired.await;
+    drop(slot);
+
+    match &outcome {
+        Ok(()) => {}
+        Err(
+            error @ (BlockError::Stream(_) | BlockError::NoContainer(_) | BlockError::Stopping),
+        ) => {
+            tracing::info!(container = %id, %error, "a repair was put off");
+        }
+        Err(error) => tracing::warn!(container = %id, %error, "a repair failed"),
+    }
+    node.repairs.end(id, outcome.is_ok());
+    node.changes.add(id);
+    node.changes.urgent.notify_one();
+}
+
+/// Runs work that blocks.
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, BlockError> + Send + 'static,
+) -> Result<T, BlockError> {
+    task::spawn_blocking(work).await.map_err(|_| BlockError::Stopping)?
+}
+
+/// The repair of one replica.
+struct Repair {
+    container: Arc<Container>,
+    sources: Sources,
+    ticket: u64,
+    bytes_per_second: u64,
+    /// Blocks that are rewritten but not committed.
+    batch: Vec<RepairedBlock>,
+    /// Why a later attempt may achieve more.
+    obstacle: Option<BlockError>,
+}
+
+impl Repair {
+    async fn begin(
+        container: Arc<Container>,
+        datanodes: Arc<Datanodes>,
+        order: RepairOrder,
+    ) -> Result<Self, BlockError> {
+        blocking(move || {
+            // Under this lock, every deletion is either in the number or still has to bar its ids.
+            let deletion_done = {
+                let _writer = container.disk.index_writer.lock();
+                let mut state = container.state.lock();
+                if !state.is_sealed {
+                    return Err(BlockError::Refused(container.id(), "it is not sealed"));
+                }
+                state.repair.is_running = true;
+                state.deletion_done
+            };
+
+            Ok(Self {
+                ticket: order.ticket,
+                bytes_per_second: order.bytes_per_second,
+                sources: Sources::new(datanodes, container.id(), order, deletion_done),
+                container,
+                batch: Vec::new(),
+                obstacle: None,
+            })
+        })
+        .await
+    }
+
+    async fn run(mut self) -> Result<(), BlockError> {
+        let container = self.container.clone();
+        let (known, unlisted) = {
+            let state = container.state.lock();
+            (&state.damaged_blocks | &state.missing_blocks, state.unlisted_damage)
+        };
+
+        // Known damage comes first, which makes room in its list for what is found later.
+        let reader = container.clone();
+        blocking(move || reader.file()?.drop_cached(u64::MAX).map_err(BlockError::from_io)).await?;
+        self.repair_all(known.iter().copied()).await?;
+
+        // Then come the blocks that only sources have, and all of ours if damage is not listed.
+        let mut others = self.sources.block_ids(&mut self.obstacle).await;
+        if !others.is_empty() || unlisted > 0 {
+            let reader = container.clone();
+            others = blocking(move || {
+                let listed = reader.disk.index.visit_blocks(reader.id(), |local, _| {
+                    let _ = if unlisted > 0 { others.insert(local) } else { others.remove(&local) };
+                });
+                listed.map(|_| others).map_err(|error| BlockError::Index(error.to_string()))
+            })
+            .await?;
+        }
+        self.repair_all(others.difference(&known).copied()).await?;
+
+        let mut state = container.state.lock();
+        state.repair.lacks_space = matches!(self.obstacle, Some(BlockError::DiskFull));
+        if let Some(obstacle) = self.obstacle.take() {
+            drop(state);
+            return Err(obstacle);
+        }
+        if state.unlisted_damage == unlisted {
+            state.unlisted_damage = 0;
+        }
+        state.repair.finished_ticket = self.ticket;
+        drop(state);
+        container.disk.mark_dirty(&container);
+        Ok(())
+    }
+
+    async fn repair_all(
+        &mut self,
+        blocks: impl Iterator<Item = LocalId>,
+    ) -> Result<(), BlockError> {
+        for local in blocks {
+            match self.repair_block(local).await {
+                // Smaller blocks may still fit, and the commit frees space.
+                Err(BlockError::DiskFull) => {
+                    self.obstacle = Some(BlockError::DiskFull);
+                    self.commit().await?;
+                }
+                done => done?,
+            }
+
+            let bytes: u64 = self.batch.iter().map(RepairedBlock::length).sum();
+            if self.batch.len() >= BATCH_BLOCKS || bytes >= BATCH_BYTES {
+                self.commit().await?;
+            }
+        }
+        self.commit().await
+    }
+
+    /// Commits the batch, and waits as long as the bandwidth limit demands for it.
+    async fn commit(&mut self) -> Result<(), BlockError> {
+        if self.batch.is_empty() {
+            return Ok(());
+        }
+        let (container, batch) = (self.container.clone(), std::mem::take(&mut self.batch));
+        let bytes: u64 = batch.iter().map(RepairedBlock::length).sum();
+        blocking(move || extent::commit(&container, batch)).await?;
+
+        if let Some(wait_ms) = (bytes * 1000).checked_div(self.bytes_per_second) {
+            tokio::time::sleep(Duration::from_millis(wait_ms)).await;
+        }
+        Ok(())
+    }
+
+    /// Adds a new extent of the block to the batch, if that is better than what clients can read.
+    async fn repair_block(&mut self, local: LocalId) -> Result<(), BlockError> {
+        let container = self.container.clone();
+        let Some(block) = blocking(move || DamagedBlock::examine(&container, local)).await? else {
+            return Ok(());
+        };
+
+        let mut obstacle = None;
+        let repaired = self.rewrite(local, &block, &mut obstacle).await?;
+        if !repaired.as_ref().is_some_and(RepairedBlock::is_whole) {
+            self.obstacle = self.obstacle.take().or(obstacle);
+            match block.stored.indexed {
+                Some(_) => self.container.record_damaged_block(local, "it is not whole"),
+                None if self.container.state.lock().deleted.contains(&local) => {}
+                None => self.container.record_missing_block(local),
+            }
+        }
+        self.batch.extend(repaired);
+        Ok(())
+    }
+
+    /// Writes a block from all of its intact chunks. Returns None if that would gain nothing. If a
+    /// source cannot be used, `obstacle` says why.
+    async fn rewrite(
+        &mut self,
+        local: LocalId,
+        block: &DamagedBlock,
+        obstacle: &mut Option<BlockError>,
+    ) -> Result<Option<RepairedBlock>, BlockError> {
+        let Some(list) = self.chunk_list(local, block, obstacle).await? else { return Ok(None) };
+        let (stored, own_list) = (block.stored.clone(), list.clone());
+        let lacking = blocking(move || stored.lost_chunks(&own_list)).await?;
+
+        // Write the chunks that only sources have.
+        let mut extent = NewExtent::new(self.container.clone(), local, list, lacking);
+        for source in 0..self.sources.count() {
+            let Some(wanted) = extent.lacking_range() else { break };
+            let fetched = self.sources.fetch(source, local, &block.stored, wanted, obstacle).await;
+            let Some(mut fetched) = fetched else { continue };
+            while let Some((first, data)) = self.sources.next_run(&mut fetched, obstacle).await {
+                extent =
+                    blocking(move || extent.write_fetched(first, &data).map(|()| extent)).await?;
+            }
+        }
+
+        // Add our own chunks.
+        if !extent.is_better_than(block.unreadable_count) {
+            return Ok(None);
+        }
+        let stored = block.stored.clone();
+        blocking(move || extent.finish(&stored)).await.map(Some)
+    }
+
+    /// Returns the block's chunk list: our own, a source's, or one computed from our data.
+    async fn chunk_list(
+        &mut self,
+        local: LocalId,
+        block: &DamagedBlock,
+        obstacle: &mut Option<BlockError>,
+    ) -> Result<Option<ChunkList>, BlockError> {
+        if block.list.is_some() {
+            return Ok(block.list.clone());
+        }
+        for source in 0..self.sources.count() {
+            if let Some(list) = self.sources.list(source, local, &block.stored, obstacle).await {
+                return Ok(Some(list));
+            }
+        }
+        let stored = block.stored.clone();
+        blocking(move || stored.computed_list()).await
+    }
+}
+
+impl Drop for Repair {
+    fn drop(&mut self) {
+        let mut state = self.container.state.lock();
+        state.repair.is_running = false;
+        state.deleted = Default::default();
+    }
+}
+
+/// A block that this replica lacks or does not have whole.
+struct DamagedBlock {
+    stored: Arc<StoredBlock>,
+    /// Our chunk list, if it is intact.
+    list: Option<ChunkList>,
+    /// See [`StoredBlock::unreadable_count`].
+    unreadable_count: Option<u64>,
+}
+
+impl DamagedBlock {
+    /// Reads a block. If it is whole, forgets its damage and returns None. Blocking.
+    fn examine(container: &Arc<Container>, local: LocalId) -> Result<Option<Self>, BlockError> {
+        let stored = StoredBlock::find(container, local)?;
+        let unreadable_count = stored.unreadable_count()?;
+        if let (Some(indexed), Some(0)) = (&stored.indexed, unreadable_count)
+            && indexed.has_header()?
+            && indexed.has_trailer()?
+        {
+            let mut state = container.state.lock();
+            let was_known =
+                state.damaged_blocks.remove(&local) | state.missing_blocks.remove(&local);
+            state.repair.changed_blocks += u64::from(was_known);
+            drop(state);
+            container.disk.mark_dirty(container);
+            return Ok(None);
+        }
+
+        // The block may have been deleted just as its damage was found.
+        if matches!(container.pin(local), Err(BlockError::NoBlock(_))) {
+            container.state.lock().damaged_blocks.remove(&local);
+        }
+        Ok(Some(Self { list: stored.list()?, stored: Arc::new(stored), unreadable_count }))
+    }
+}
+
+/// The ids of blocks, ascending.
+type BlockIds = BTreeSet<LocalId>;

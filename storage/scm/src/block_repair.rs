@@ -1,0 +1,114 @@
+//! Decides which replicas must repair single blocks.
+//!
+//! A sealed replica needs a repair if it reports damaged or missing blocks, or if another one has
+//! done the same deletions and has a different sum of digests. It then fetches what it lacks from
+//! the other VALID replicas. This changes no row and gives nothing up, so it is not logged.
+//!
+//! The *ticket* of an order is a hash of everything that the outcome depends on. A datanode reports
+//! the ticket of its last finished repair. If that is still the current one, what is left cannot be
+//! repaired, and no order is sent until something changes.
+//!
+//! Not here: the repair itself (`datanode`), replacing whole replicas (`replication`).
+
+use std::collections::BTreeSet;
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use consensus::Rows;
+use wire::ids::{ContainerId, DatanodeId};
+use wire::scm::{ContainerState, ReplicaReport};
+
+use crate::fleet::Liveness;
+use crate::prepare::ClusterView;
+use crate::schema::{ContainerRow, ReplicaRow};
+
+/// Milliseconds after which a repair that could not help is tried again. A sector may have become
+/// readable, or more chunks of a damaged block may have been lost.
+const RETRY_MS: u64 = 24 * 3600 * 1000;
+/// Maximum number of containers for which repairs are ordered at a time.
+const CONTAINERS_MAX: usize = 64;
+
+/// A repair that a replica has not finished yet.
+pub(crate) struct DueRepair<'a> {
+    pub(crate) replica: &'a ReplicaRow,
+    pub(crate) ticket: u64,
+    /// The other readable replicas, and whether each has other blocks.
+    pub(crate) sources: Vec<(&'a ReplicaRow, bool)>,
+}
+
+impl<R: Rows> ClusterView<'_, R> {
+    /// Returns the VALID replicas that are sealed and can be read now, at least in part.
+    pub(crate) fn readable<'b>(
+        &self,
+        id: ContainerId,
+        row: &'b ContainerRow,
+    ) -> Vec<(&'b ReplicaRow, &ReplicaReport)> {
+        let is_reporting = |replica: &&ReplicaRow| {
+            let liveness = self.fleet.liveness(self.config, replica.datanode, self.now_ns);
+            matches!(liveness, Liveness::Live | Liveness::Silent)
+        };
+        let reporting = row.valid().filter(is_reporting);
+        let stored = reporting.filter_map(|replica| Some((replica, self.stored(id, replica)?)));
+        stored
+            .filter(|(_, report)| report.is_sealed || wire::planted::copy_from_unsealed())
+            .collect()
+    }
+
+    /// Whether a replica of the container has a repair to do.
+    pub(crate) fn is_repair_due(&self, id: ContainerId, row: &ContainerRow) -> bool {
+        row.valid().any(|replica| self.due_repair(id, row, replica.datanode).is_some())
+    }
+
+    /// Returns the repair that the replica on `datanode` has to do.
+    pub(crate) fn due_repair<'b>(
+        &self,
+        id: ContainerId,
+        row: &'b ContainerRow,
+        datanode: DatanodeId,
+    ) -> Option<DueRepair<'b>> {
+        if row.state != ContainerState::Closed {
+            return None;
+        }
+        let readable = self.readable(id, row);
+        let (replica, ours) = *readable.iter().find(|(replica, _)| replica.datanode == datanode)?;
+
+        // Deleting a block that both have leaves the difference as it is.
+        let deletions = |report: &ReplicaReport| report.deletion_done.max(row.purged_deletion);
+        let difference = |theirs: &ReplicaReport| match deletions(theirs) == deletions(ours) {
+            true => theirs.repair.digest_sum.wrapping_sub(ours.repair.digest_sum),
+            false => 0,
+        };
+        let differs = readable.iter().any(|(_, theirs)| difference(theirs) != 0);
+        let is_planted = (wire::planted::damaged_replica_dropped() && ours.is_unhealthy)
+            || (wire::planted::missing_block_spreads() && !ours.is_unhealthy);
+        if is_planted || (!differs && !ours.is_unhealthy && ours.unreadable.is_empty()) {
+            return None;
+        }
+
+        let mut hasher = DefaultHasher::new();
+        (self.now_ms / RETRY_MS).hash(&mut hasher);
+        for (replica, report) in &readable {
+            let state = (&report.unreadable, report.repair.changed_blocks, difference(report));
+            (replica.key(), state).hash(&mut hasher);
+        }
+        let ticket = hasher.finish() | 1;
+
+        let others = readable.iter().filter(|(other, _)| other.datanode != datanode);
+        let sources = others.map(|(other, report)| (*other, difference(report) != 0)).collect();
+        (ticket != ours.repair.finished_ticket).then_some(DueRepair { replica, ticket, sources })
+    }
+
+    /// Whether repair has done all that it can: every VALID replica that may still exist can be
+    /// read, and none has a repair to do.
+    pub(crate) fn is_repair_exhausted(&self, id: ContainerId, row: &ContainerRow) -> bool {
+        row.state == ContainerState::Closed
+            && self.readable(id, row).len() == self.tally(id, row).reachable
+            && !self.is_repair_due(id, row)
+    }
+}
+
+/// Chooses the containers to repair next. It begins at a random one, so that repairs that never
+/// finish do not hold up the others.
+pub(crate) fn choose_repairs(due: &BTreeSet<ContainerId>, seed: u64) -> Vec<ContainerId> {
+    let first = seed.checked_rem(due.len() as u64).unwrap_or(0) as usize;
+    due.iter().cycle().skip(first).take(due.len().min(CONTAINERS_MAX)).copied().collect()
+}

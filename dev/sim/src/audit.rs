@@ -8,12 +8,12 @@
 //!   space       a key or upload owns every block in the block table; datanodes hold exactly these
 //!               blocks, and no files of containers that SCM does not count there (G1)
 //!   intact      every block in the table can be read from every VALID replica; damaged replicas
-//!               are replaced (G2)
+//!               are repaired (G2)
 //! ```
 //!
 //! Some things must hold all the time and are watched during the load. Datanodes execute no
 //! commands for other generations of a replica. Terms and votes never go back. In a gentle run no
-//! replica is left out. A read-back finds only the damage that was done on purpose.
+//! replica is left out. Read-backs and repairs find only the damage that was done on purpose.
 //!
 //! Not here: the answers given during the load (crate `checker`).
 
@@ -29,10 +29,12 @@ use wire::ids::{BlockId, ContainerId, DatanodeId, LocalId};
 use wire::operator::{
     ContainerDetails, ContainerHealth, GetGroup, ListContainerKeys, ListContainers, PAGE_MAX,
 };
-use wire::scm::{BlocksReadBack, ContainerState};
+use wire::scm::ContainerState;
 
 use crate::gateway::RequestOptions;
+use crate::rot;
 use crate::run::Run;
+use crate::stale_commands::LackingBlocks;
 use crate::workload::perform;
 
 /// How soon after the last fault gateways must serve again (A1; elections, sessions,
@@ -53,6 +55,7 @@ const TERM_INTERVAL: Duration = Duration::from_millis(300);
 pub(crate) async fn audit(run: &Rc<Run>) {
     check_stale_commands(run);
     serves(run).await;
+    within(run, "rot is not healed", REPAIR_TIMEOUT, rot::healed).await;
     reads(run).await;
     within(run, "state machines differ", CONVERGENCE_TIMEOUT, converged).await;
     within(run, "redundancy is not restored", REPAIR_TIMEOUT, redundancy).await;
@@ -203,7 +206,8 @@ async fn converged(run: Rc<Run>) -> Result<(), String> {
     Ok(())
 }
 
-async fn containers(run: &Run) -> Result<Vec<ContainerDetails>, String> {
+/// Returns all containers.
+pub(crate) async fn containers(run: &Run) -> Result<Vec<ContainerDetails>, String> {
     let scm = run.cluster.scm();
     let mut all: Vec<ContainerDetails> = Vec::new();
     loop {
@@ -238,7 +242,7 @@ async fn redundancy(run: Rc<Run>) -> Result<(), String> {
 
 /// Returns the blocks of a container in the block table, and one that no key or upload names, if
 /// there is one.
-async fn owned(run: &Run, container: ContainerId) -> Result<OwnedBlocks, String> {
+pub(crate) async fn owned(run: &Run, container: ContainerId) -> Result<OwnedBlocks, String> {
     let om = run.cluster.om();
     let mut owned = OwnedBlocks::default();
     let mut after = LocalId(0);
@@ -262,8 +266,9 @@ async fn owned(run: &Run, container: ContainerId) -> Result<OwnedBlocks, String>
 
 /// The result of [`owned`].
 #[derive(Default)]
-struct OwnedBlocks {
-    blocks: BTreeMap<LocalId, u64>,
+pub(crate) struct OwnedBlocks {
+    /// The length of each block in bytes.
+    pub(crate) blocks: BTreeMap<LocalId, u64>,
     orphan: Option<LocalId>,
 }
 
@@ -314,7 +319,7 @@ async fn space(run: Rc<Run>) -> Result<(), String> {
 }
 
 /// Checks that every VALID replica returns every block unchanged. One that was damaged on purpose
-/// is reported when it is read, and must be replaced in time. Any other damage is a violation at
+/// is reported when it is read, and must be repaired in time. Any other damage is a violation at
 /// once.
 async fn intact(run: Rc<Run>) -> Result<(), String> {
     let nodes: BTreeMap<DatanodeId, NodeIndex> = run
@@ -348,7 +353,7 @@ async fn intact(run: Rc<Run>) -> Result<(), String> {
                     "block {block} on node {index}, life {:?}: {wrong}",
                     replica.generation
                 );
-                if run.cluster.is_rotten(index, container.container, replica.generation) {
+                if run.cluster.is_rotten(container.container) {
                     waiting = Err(what);
                     break;
                 }
@@ -364,37 +369,39 @@ async fn intact(run: Rc<Run>) -> Result<(), String> {
     }
 }
 
-/// Watches what read-backs find. Repair replaces a VALID replica that a bug has left incomplete, so
-/// [`intact`] would come too late to see it.
+/// Watches what read-backs and repairs find. Repair completes a VALID replica that a bug has left
+/// incomplete, so [`intact`] would come too late to see it.
 pub(crate) async fn watch_read_backs(run: Rc<Run>) {
     while !run.has_failed() {
         tokio::time::sleep(TERM_INTERVAL).await;
-        for (index, response) in run.cluster.failed_read_backs() {
-            if let Some(local) = lost_block(&run, index, &response).await {
-                let block = BlockId { container: response.container, local };
+        for lacking in run.cluster.take_lacking() {
+            if let Some(local) = lost_block(&run, &lacking).await {
+                let (block, node) = (BlockId { container: lacking.container, local }, lacking.node);
                 run.violation(format!(
-                    "a VALID replica lacks what it promised: block {block} on node {index}"
+                    "a VALID replica lacks what it promised: block {block} on node {node}"
                 ));
             }
         }
     }
 }
 
-/// Returns a block that a VALID replica could not read although it is still live and nobody damaged
-/// it.
-async fn lost_block(run: &Run, index: NodeIndex, response: &BlocksReadBack) -> Option<LocalId> {
-    let all = containers(run).await.ok()?;
-    let container = all.iter().find(|details| details.container == response.container)?;
-    let is_valid = container.replicas.iter().any(|replica| {
-        (replica.datanode, replica.generation) == (response.datanode, response.generation)
-            && replica.state == "valid"
-    });
-    if !is_valid || run.cluster.is_rotten(index, response.container, response.generation) {
+/// Returns a block that a VALID replica lacked although it is still live and nobody damaged it.
+async fn lost_block(run: &Run, lacking: &LackingBlocks) -> Option<LocalId> {
+    if run.cluster.is_rotten(lacking.container) {
         return None;
     }
+    // OM is asked first, because a replica is left out before a block that it lacks is committed.
+    let live = owned(run, lacking.container).await.ok()?.blocks;
+    let local = lacking.blocks.iter().copied().find(|local| live.contains_key(local))?;
 
-    let live = owned(run, response.container).await.ok()?.blocks;
-    response.unreadable.iter().copied().find(|local| live.contains_key(local))
+    let all = containers(run).await.ok()?;
+    let container = all.iter().find(|details| details.container == lacking.container)?;
+    let datanode = run.cluster.datanode(lacking.node)?.id();
+    let is_valid = container.replicas.iter().any(|replica| {
+        (replica.datanode, replica.generation) == (datanode, lacking.generation)
+            && replica.state == "valid"
+    });
+    is_valid.then_some(local)
 }
 
 fn check_stale_commands(run: &Run) {

@@ -40,7 +40,7 @@ use uuid::Uuid;
 use wire::block::{DatanodeAddress, Replication};
 use wire::group::{GroupInfo, Member};
 use wire::host::HostPort;
-use wire::ids::{ClusterId, ContainerId, Generation};
+use wire::ids::{ClusterId, ContainerId};
 use wire::lifecycle::Day;
 use wire::operator::GetGroup;
 use wire::status::{Failure, Status};
@@ -49,7 +49,7 @@ use crate::gateway::SimulatedGateway;
 use crate::network::Network;
 use crate::run::Run;
 use crate::services::{Link, NodeServices, ServiceRegistry, SimulatedPeers};
-use crate::stale_commands::StaleCommands;
+use crate::stale_commands::{LackingBlocks, StaleCommands};
 use crate::trace::Trace;
 use crate::world::SimulatedWorld;
 
@@ -192,8 +192,8 @@ pub(crate) struct Cluster {
     /// Whether each node should be up. It may still be starting.
     should_run: RefCell<BTreeMap<NodeIndex, bool>>,
     stale_commands: Arc<StaleCommands>,
-    /// Replicas whose bytes were damaged on purpose.
-    rotten: RefCell<BTreeSet<(NodeIndex, ContainerId, Generation)>>,
+    /// Containers whose bytes were damaged on purpose. Copies may inherit the damage.
+    rotten: RefCell<BTreeSet<ContainerId>>,
 }
 
 impl Cluster {
@@ -576,9 +576,9 @@ impl Cluster {
         self.stale_commands.take_violations()
     }
 
-    /// Returns the answers to read-backs that have named unreadable blocks since the last call.
-    pub(crate) fn failed_read_backs(&self) -> Vec<(NodeIndex, wire::scm::BlocksReadBack)> {
-        self.stale_commands.take_read_backs()
+    /// Returns what replicas were found to lack since the last call.
+    pub(crate) fn take_lacking(&self) -> Vec<LackingBlocks> {
+        self.stale_commands.take_lacking()
     }
 
     /// Removes all faults of all disks.
@@ -617,7 +617,7 @@ impl Cluster {
                 true => disk.rot(&name, offset as u64, &bytes),
                 false => disk.damage(&name, offset as u64, &bytes),
             }
-            self.rotten.borrow_mut().insert((DATANODE_FIRST, header.container, header.generation));
+            self.note_rot(header.container);
             self.trace.line(format!("rot at byte {offset} of {name}"));
         }
     }
@@ -633,14 +633,23 @@ impl Cluster {
             .collect()
     }
 
-    /// Whether [`Self::rot`] may have damaged this replica.
-    pub(crate) fn is_rotten(
-        &self,
-        index: NodeIndex,
-        container: ContainerId,
-        generation: Generation,
-    ) -> bool {
-        self.rotten.borrow().contains(&(index, container, generation))
+    /// Returns the disks of all datanodes.
+    pub(crate) fn data_disks(&self) -> Vec<(NodeIndex, SimulatedDisk)> {
+        let disks = self.disks.borrow();
+        let of_datanodes = disks.range(DATANODE_FIRST..);
+        of_datanodes
+            .flat_map(|(node, disks)| disks.iter().map(|disk| (*node, disk.clone())))
+            .collect()
+    }
+
+    /// Records that a replica of the container was damaged on purpose.
+    pub(crate) fn note_rot(&self, container: ContainerId) {
+        self.rotten.borrow_mut().insert(container);
+    }
+
+    /// Whether a replica of the container was damaged on purpose.
+    pub(crate) fn is_rotten(&self, container: ContainerId) -> bool {
+        self.rotten.borrow().contains(&container)
     }
 
     /// Flips bits in the files of copies that a datanode is receiving. Returns whether there were

@@ -3,8 +3,8 @@
 //!
 //! Every seed picks which kinds of fault a run has and how often each comes. So rare combinations
 //! come up undisturbed by common ones, and some runs are dense in one kind. Faults stay within what
-//! the program promises to survive: at most one replica of any data is damaged on disk, and then no
-//! node stays away until it is given up.
+//! the program promises to survive: `Rot` damages at most one replica of any data, and then no
+//! node stays away until it is given up. `RotOfReplicas` leaves one good copy of each chunk.
 //!
 //! A *gentle* run has only faults that must not cost any replica its place: full disks, closing
 //! containers, new leaders, wrong clocks. SCM may not mark any replica INVALID there, and
@@ -24,7 +24,7 @@ use platform::node::{self, NodeIndex};
 use rand::Rng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand_chacha::ChaCha8Rng;
-use wire::ids::ContainerId;
+use wire::ids::{ContainerId, DatanodeId};
 use wire::operator::{
     CloseContainer, DatanodeChange, ListContainers, ListDatanodes, SetDatanode, TransferLeadership,
 };
@@ -33,7 +33,7 @@ use wire::scm::ContainerState;
 use crate::cluster::{CrashKind, SKEW_MS_MAX};
 use crate::network::NetworkConditions;
 use crate::run::Run;
-use crate::seed;
+use crate::{rot, seed};
 
 /// How long an operator's call may take.
 const OPERATOR_TIMEOUT: Duration = Duration::from_secs(10);
@@ -109,6 +109,9 @@ pub(crate) enum FaultKind {
     /// Gateways lose a datanode for a moment, while clients are in the middle of writing long
     /// bodies.
     CutUnderWriters,
+    /// Several replicas of a container lose bits, sectors and whole blocks. Often one of their
+    /// datanodes is decommissioned or loses power next.
+    RotOfReplicas,
 }
 
 const KINDS: &[FaultKind] = &[
@@ -230,6 +233,15 @@ impl FaultSwarm {
         if writers && !self.is_gentle && !self.has(FaultKind::Rot) {
             self.kinds.push((FaultKind::CutUnderWriters, weight));
         }
+    }
+
+    /// Adds rot on several replicas, as often as all other kinds together. It replaces `Rot`, which
+    /// could hit the last good copy.
+    pub(crate) fn add_rot(&mut self) {
+        self.kinds.retain(|(kind, _)| *kind != FaultKind::Rot);
+        let weight = self.kinds.iter().map(|(_, weight)| weight).sum::<u32>().max(1);
+        self.kinds.push((FaultKind::RotOfReplicas, weight));
+        self.is_gentle = false;
     }
 
     fn choose(&self, rng: &mut ChaCha8Rng) -> FaultKind {
@@ -363,7 +375,7 @@ async fn inject_fault(run: &Rc<Run>, kind: FaultKind, rng: &mut ChaCha8Rng) {
         FaultKind::RotOfCopies => rot_copies(run, datanode, rng).await,
         FaultKind::Transfer => transfer(run, rng).await,
         FaultKind::Close => close_one(run, rng).await,
-        FaultKind::Decommission => decommission(run, pause, rng).await,
+        FaultKind::Decommission => decommission_any(run, pause, rng).await,
         FaultKind::StaleCommands => {
             cluster.set_stale_commands(true);
             tokio::time::sleep(pause).await;
@@ -378,6 +390,27 @@ async fn inject_fault(run: &Rc<Run>, kind: FaultKind, rng: &mut ChaCha8Rng) {
             cluster.network.lose_responses(0);
         }
         FaultKind::CutUnderWriters => cut_under_writers(run, datanode, rng).await,
+        FaultKind::RotOfReplicas => rot_replicas(run, pause, rng).await,
+    }
+}
+
+async fn rot_replicas(run: &Rc<Run>, pause: Duration, rng: &mut ChaCha8Rng) {
+    let mut rotten = tokio::time::timeout(OPERATOR_TIMEOUT, rot::inject(run, rng)).await;
+    // Only closed containers rot.
+    if rng.random_ratio(1, 4) || rotten.as_ref().is_ok_and(Vec::is_empty) {
+        close_one(run, rng).await;
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        rotten = tokio::time::timeout(OPERATOR_TIMEOUT, rot::inject(run, rng)).await;
+    }
+    let Some((datanode, node)) = rotten.unwrap_or_default().choose(rng).copied() else { return };
+
+    match rng.random_range(0..4) {
+        0 => {}
+        1 => {
+            tokio::time::sleep(pause / 4).await;
+            restart(run, &[node], CrashKind::PowerLost, pause, rng);
+        }
+        _ => decommission(run, datanode, pause).await,
     }
 }
 
@@ -555,14 +588,18 @@ async fn close_one(run: &Rc<Run>, rng: &mut ChaCha8Rng) {
     let _ = tokio::time::timeout(OPERATOR_TIMEOUT, closed).await;
 }
 
-async fn decommission(run: &Rc<Run>, pause: Duration, rng: &mut ChaCha8Rng) {
+async fn decommission_any(run: &Rc<Run>, pause: Duration, rng: &mut ChaCha8Rng) {
     let scm = run.cluster.scm();
     let chosen = async {
         let all = call_scm(&*scm, ListDatanodes {}).await.ok()?;
         all.choose(rng).map(|info| info.datanode.id)
     };
     let Ok(Some(datanode)) = tokio::time::timeout(OPERATOR_TIMEOUT, chosen).await else { return };
+    decommission(run, datanode, pause).await;
+}
 
+async fn decommission(run: &Rc<Run>, datanode: DatanodeId, pause: Duration) {
+    let scm = run.cluster.scm();
     let begin =
         call_scm(&*scm, SetDatanode { datanode, wish: DatanodeChange::Decommission, force: false });
     let _ = tokio::time::timeout(OPERATOR_TIMEOUT, begin).await;

@@ -22,7 +22,7 @@
 //! | `cluster` | nodes, their restarts and disks |
 //! | `network`, `services` | calls between nodes |
 //! | `gateway`, `workload` | clients and their requests |
-//! | `faults`, `stale_commands` | what goes wrong |
+//! | `faults`, `rot`, `stale_commands` | what goes wrong |
 //! | `audit` | the checks at the end (the crate `checker` judges the answers) |
 //! | `planted` | at which seeds planted bugs are found |
 //! | `world`, `seed`, `trace` | time, randomness, the record |
@@ -35,6 +35,7 @@ mod faults;
 mod gateway;
 mod network;
 mod planted;
+mod rot;
 mod run;
 mod seed;
 mod services;
@@ -71,6 +72,9 @@ struct Args {
     /// Simulated minutes of load.
     #[arg(long, default_value_t = 10)]
     minutes: u64,
+    /// Lets replicas rot in every run, not only in a quarter of them.
+    #[arg(long)]
+    rot: bool,
     /// Switches a planted bug on.
     #[arg(long)]
     bug: Option<String>,
@@ -154,6 +158,7 @@ fn run_one(seed: u64, args: &Args) -> ExitCode {
         seed,
         &RunOptions {
             minutes: args.minutes,
+            has_rot: args.rot,
             is_verbose: args.trace,
             prints_messages: args.messages,
         },
@@ -207,6 +212,7 @@ fn run_many(seeds: &str, args: &Args) -> anyhow::Result<ExitCode> {
             if let Some(bug) = &args.bug {
                 command.args(["--bug", bug]);
             }
+            command.args(args.rot.then_some("--rot"));
             command.stdout(Stdio::piped());
             let runs = (0..times).map(|_| command.spawn()).collect::<Result<_, _>>()?;
             running.push_back((next, runs));

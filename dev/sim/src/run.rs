@@ -21,6 +21,7 @@ use tokio::task::LocalSet;
 use crate::cluster::{Cluster, ClusterShape};
 use crate::faults::{self, FaultSwarm};
 use crate::network::NetworkConditions;
+use crate::rot::{self, RottenBlocks};
 use crate::trace::Trace;
 use crate::workload::{self, WorkloadPlan};
 use crate::world::SimulatedWorld;
@@ -41,6 +42,8 @@ const VIOLATIONS_MAX: usize = 20;
 #[derive(Debug, Clone)]
 pub(crate) struct RunOptions {
     pub(crate) minutes: u64,
+    /// Lets replicas rot, whatever the seed draws.
+    pub(crate) has_rot: bool,
     /// Prints every trace line as it happens.
     pub(crate) is_verbose: bool,
     /// Prints every message between nodes.
@@ -56,6 +59,7 @@ pub(crate) struct Run {
     pub(crate) plan: WorkloadPlan,
     pub(crate) swarm: FaultSwarm,
     pub(crate) history: Arc<Mutex<History>>,
+    pub(crate) rotten_blocks: RefCell<RottenBlocks>,
     load_over: Cell<bool>,
     is_busy: Cell<bool>,
     is_read_heavy: Cell<bool>,
@@ -197,6 +201,10 @@ async fn play(seed: u64, options: RunOptions) -> RunResult {
     swarm.draw_more(&mut seed::stream(seed, "more kinds"));
     swarm.draw_of_consensus(&mut seed::stream(seed, "kinds of consensus"));
     swarm.draw_of_data(&mut seed::stream(seed, "kinds of data"));
+    if options.has_rot || (!swarm.is_gentle && seed::stream(seed, "rot").random_ratio(1, 4)) {
+        swarm.add_rot();
+        plan.prepare_for_rot();
+    }
     if swarm.spares_replicas() {
         shape.knobs.never_dead();
     }
@@ -219,6 +227,7 @@ async fn play(seed: u64, options: RunOptions) -> RunResult {
         plan,
         swarm,
         history,
+        rotten_blocks: RefCell::default(),
         load_over: Cell::new(false),
         is_busy: Cell::new(false),
         is_read_heavy: Cell::new(false),
@@ -253,6 +262,7 @@ async fn load(run: &Rc<Run>, options: &RunOptions) {
 
     tokio::task::spawn_local(audit::watch_terms(run.clone()));
     tokio::task::spawn_local(audit::watch_read_backs(run.clone()));
+    tokio::task::spawn_local(rot::watch(run.clone()));
     let faults = tokio::task::spawn_local(faults::inject_faults(run.clone()));
     if run.swarm.is_gentle {
         tokio::task::spawn_local(audit::watch_gently(run.clone()));

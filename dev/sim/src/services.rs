@@ -24,7 +24,7 @@ use platform::node::{self, NodeIndex};
 use platform::task;
 use tokio::sync::mpsc;
 use wire::chunk::ChunkRun;
-use wire::datanode::{BlockReceipt, FetchReplica, ReadBlock, ReplicaPiece, WriteBlock};
+use wire::datanode::{BlockReceipt, FetchReplica, FetchScope, ReadBlock, ReplicaPiece, WriteBlock};
 use wire::group::Member;
 use wire::host::HostPort;
 use wire::om::{OmReply, OmRequest};
@@ -239,6 +239,9 @@ impl DatanodeService for Link {
     }
 
     async fn fetch_replica(&self, request: FetchReplica) -> Result<ReplicaStream, Failure> {
+        if let FetchScope::Block { local, .. } = request.scope {
+            self.stale_commands.note_repair(self.from, request.container, local);
+        }
         let link = self.clone();
         let serve = move || {
             let (link, request) = (link.clone(), request.clone());

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use platform::node::NodeIndex;
-use wire::ids::{ContainerId, Generation};
+use wire::ids::{ContainerId, Generation, LocalId};
 use wire::scm::{
     BlocksReadBack, DatanodeAction, DatanodeCommand, ReplicaCondition, ReplicaReport, ScmReply,
 };
@@ -29,8 +29,18 @@ pub(crate) struct StaleCommands {
 struct DeletionTracker {
     replicas: BTreeMap<(NodeIndex, ContainerId, Generation), ReplicaDeletions>,
     violations: Vec<String>,
-    /// Answers to read-backs that name unreadable blocks, until the audit has judged them.
-    read_backs: Vec<(NodeIndex, BlocksReadBack)>,
+    /// What read-backs and repairs found lacking, until the audit has judged it.
+    lacking: Vec<LackingBlocks>,
+    /// The generations of the replicas that were ordered to repair themselves.
+    repairing: BTreeMap<(NodeIndex, ContainerId), Generation>,
+}
+
+/// Blocks that a replica could not read back, or that it fetched for a repair.
+pub(crate) struct LackingBlocks {
+    pub(crate) node: NodeIndex,
+    pub(crate) container: ContainerId,
+    pub(crate) generation: Generation,
+    pub(crate) blocks: Vec<LocalId>,
 }
 
 /// What is known of a whole replica.
@@ -54,14 +64,24 @@ impl StaleCommands {
 
     /// Records the answer of `node` to a read-back.
     pub(crate) fn note_read_back(&self, node: NodeIndex, response: &BlocksReadBack) {
+        let BlocksReadBack { container, generation, .. } = *response;
         if !response.unreadable.is_empty() {
-            self.shared.lock().read_backs.push((node, response.clone()));
+            let blocks = response.unreadable.clone();
+            self.shared.lock().lacking.push(LackingBlocks { node, container, generation, blocks });
         }
     }
 
-    /// Returns the answers that have named unreadable blocks since the last call.
-    pub(crate) fn take_read_backs(&self) -> Vec<(NodeIndex, BlocksReadBack)> {
-        std::mem::take(&mut self.shared.lock().read_backs)
+    /// Records that `node` fetches a block for a repair.
+    pub(crate) fn note_repair(&self, node: NodeIndex, container: ContainerId, local: LocalId) {
+        let mut shared = self.shared.lock();
+        if let Some(generation) = shared.repairing.get(&(node, container)).copied() {
+            shared.lacking.push(LackingBlocks { node, container, generation, blocks: vec![local] });
+        }
+    }
+
+    /// Returns what replicas were found to lack since the last call.
+    pub(crate) fn take_lacking(&self) -> Vec<LackingBlocks> {
+        std::mem::take(&mut self.shared.lock().lacking)
     }
 
     /// Handles SCM's answer to a report of `node`, on its way back.
@@ -77,6 +97,9 @@ impl StaleCommands {
             _ => return,
         };
         for command in commands {
+            if matches!(command.action, DatanodeAction::RepairReplica(_)) {
+                shared.repairing.insert((node, command.container), command.generation);
+            }
             let DatanodeAction::DeleteBlocks { transaction, .. } = &command.action else {
                 continue;
             };

@@ -112,6 +112,14 @@ impl WorkloadPlan {
         }
     }
 
+    /// Makes sure that there are replicated blocks of several chunks, and keys that stay.
+    pub(crate) fn prepare_for_rot(&mut self) {
+        self.single = self.single.min(20);
+        self.bytes_max = self.bytes_max.max(8000) * 3;
+        self.large = self.large.max(3);
+        self.cold = self.cold.max(5);
+    }
+
     /// Returns all keys of versioned buckets.
     pub(crate) fn versioned_keys(&self) -> Vec<KeyIndex> {
         let keys_from = |first| first..first + self.version_keys;

@@ -37,6 +37,7 @@ use crate::{OperationsArguments, TestArguments};
 /// change.
 const SOME_SEEDS: &[&str] = &["--seeds", "1..11", "--minutes", "1"];
 const MORE_SEEDS: &[&str] = &["--seeds", "11..41", "--minutes", "1"];
+const ROT_SEEDS: &[&str] = &["--seeds", "41..61", "--minutes", "2", "--rot"];
 /// Power, networks and disks fail in these. Two runs of a seed must give the same result.
 const SEEDS_TWICE: &[&str] = &["--seeds", "201..205", "--minutes", "2", "--twice"];
 /// A simulator that finds nothing proves nothing: each planted bug must be caught at its known
@@ -80,7 +81,7 @@ pub(crate) fn run(workspace: &Workspace, arguments: &TestArguments, stages: &mut
 
     if with_simulator {
         let runs: &[_] = if arguments.full {
-            &[SOME_SEEDS, MORE_SEEDS, SEEDS_TWICE, PLANTED_BUGS]
+            &[SOME_SEEDS, MORE_SEEDS, ROT_SEEDS, SEEDS_TWICE, PLANTED_BUGS]
         } else {
             &[SOME_SEEDS]
         };

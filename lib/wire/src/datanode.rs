@@ -113,8 +113,8 @@ pub enum ReplicaPiece {
     Run(ChunkRun),
     /// The CRCs of the block's next chunks, whose data is damaged or was not asked for.
     SkippedChunks(Vec<u32>),
-    /// Blocks of which nothing is sent, because their chunk list is damaged or only their ids were
-    /// asked for.
+    /// Blocks of which nothing is sent, because their row or chunk list is lost, or only their ids
+    /// were asked for.
     SkippedBlocks(Vec<LocalId>),
     /// The last piece. A stream that ends without it is incomplete.
     End,

@@ -506,8 +506,8 @@ pub struct RepairOrder {
     pub sources: Vec<RepairSource>,
     /// Permission to fetch from them. The token's operation is `CopyReplica`.
     pub token: BlockToken,
-    /// Every VALID replica has done the deletion transactions up to this number, even if it reports
-    /// a lower one.
+    /// SCM has forgotten the deletion transactions up to this number. A source counts as having
+    /// done them, because it may have lost its number with its index.
     pub purged: u64,
     /// The maximum speed in bytes per second, or 0 for no limit.
     pub bytes_per_second: u64,

@@ -160,6 +160,17 @@ impl ContainerInner {
         self.missing_blocks.len() < UNREADABLE_BLOCKS_MAX && self.missing_blocks.insert(local)
     }
 
+    /// Returns whether a deleted id could still be written, by a client or by a repair.
+    pub(crate) fn bars_deleted(&self) -> bool {
+        !self.is_sealed || self.repair.is_running
+    }
+
+    /// Returns whether only a new copy can mend the damage.
+    fn needs_replacement(&self) -> bool {
+        let lacks_blocks = self.is_unhealthy() || !self.missing_blocks.is_empty();
+        self.is_damaged || (self.repair.lacks_space && lacks_blocks)
+    }
+
     /// Counts a new block.
     pub(crate) fn add_block(&mut self, extent: &Extent) {
         self.used_bytes += extent.length;
@@ -792,7 +803,7 @@ impl Container {
                 .collect(),
             repair: RepairReport {
                 digest_sum: state.digest_sum,
-                needs_replacement: state.is_damaged || state.repair.lacks_space,
+                needs_replacement: state.needs_replacement(),
                 finished_ticket: state.repair.finished_ticket,
                 changed_blocks: state.repair.changed_blocks,
             },

@@ -12,8 +12,8 @@
 //! crash kept its rows out of the index: then the next start reads the whole file. The seal stores
 //! the deletion number that the copy inherits.
 //!
-//! A copy takes what is intact of its one source. It records what the source skipped as damaged or
-//! missing, and a repair then gets that from the other replicas (`repair`).
+//! A copy takes what is intact of its one source. It records blocks with skipped chunks as damaged,
+//! and a repair then gets all that it lacks from the other replicas (`repair`).
 //!
 //! Invariants:
 //! * A copy becomes a replica only after it was read back from the medium and matched the source's
@@ -734,7 +734,7 @@ impl CopyFile {
         };
         for local in self.lost_chunks.keys().chain(&self.skipped) {
             let stored = StoredBlock::find(&older, *local)?;
-            let Some(list) = stored.list()? else { continue };
+            let Some(list) = stored.recovered_list()? else { continue };
             let lost_here = stored.lost_chunks(&list)?;
             let has_more = match self.lost_chunks.get(local) {
                 Some(lost) => !lost.is_subset(&lost_here),
@@ -808,9 +808,6 @@ impl CopyFile {
         }
         for local in self.lost_chunks.keys() {
             state.add_damaged(*local);
-        }
-        for local in &self.skipped {
-            state.add_missing(*local);
         }
 
         let container = Arc::new(Container::new(

@@ -65,7 +65,7 @@ pub(crate) fn delete_blocks(
                     "an earlier deletion is not done here",
                 ));
             }
-            if !state.is_sealed || state.repair.is_running {
+            if state.bars_deleted() {
                 state.deleted.extend(blocks);
             }
             let recent: Vec<Option<Extent>> =
@@ -95,7 +95,7 @@ pub(crate) fn delete_blocks(
                 .collect(),
             ..IndexBatch::default()
         };
-        if !container.state.lock().is_sealed {
+        if container.state.lock().bars_deleted() {
             batch.put_deleted = batch.remove_blocks.clone();
         }
 

@@ -15,6 +15,7 @@
 //!
 //! Not here: the receiving ends (`copy`, `repair`).
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -167,6 +168,14 @@ impl ReplicaSender {
             }
         }
 
+        // A suspect may be a committed block. The copy must not replace a replica that has it.
+        if sender.scope == FetchScope::Replica {
+            let suspects = sender.container.state.lock().suspects.clone();
+            let mut ids: BTreeSet<LocalId> = suspects.into_iter().map(|(local, _)| local).collect();
+            ids.retain(|local| blocks.binary_search_by_key(local, |(id, _)| *id).is_err());
+            blocks.extend(ids.into_iter().map(|local| (local, None)));
+        }
+
         let block_count = blocks.len() as u64;
         sender.blocks = blocks.into_iter();
         let replication = sender.container.header.replication;
@@ -200,6 +209,9 @@ impl ReplicaSender {
             }
         };
         let Some((local, indexed)) = self.blocks.next() else { return Ok(None) };
+        if indexed.is_none() && self.scope == FetchScope::Replica {
+            return Ok(Some(ReplicaPiece::SkippedBlocks(vec![local])));
+        }
 
         let stored = StoredBlock::new(&self.container, local, indexed)?;
         let Some(list) = stored.list()? else {

@@ -567,7 +567,9 @@ fn recover_container(
         state.is_damaged |= is_unreadable;
     }
 
-    state.next_offset = state.next_offset.max(sealed_end.unwrap_or(0));
+    // A repair must not overwrite extents that could not be searched for.
+    let used_end = if is_header_right { sealed_end } else { Some(state.allocated_end) };
+    state.next_offset = state.next_offset.max(used_end.unwrap_or(0).next_multiple_of(PAGE_BYTES));
     state.zeroed_end = state.zeroed_end.max(state.next_offset);
     if !state.is_sealed {
         state.deleted = deleted;
@@ -668,8 +670,8 @@ fn state_of(row: Option<&ContainerRow>, seal: Option<Seal>, first: u64) -> Conta
     }
 }
 
-/// Makes a stand-in for a damaged header page. It is enough for reads through the index and is
-/// never used for writes.
+/// Makes a stand-in for a damaged header page. It is enough for reads through the index.
+/// Extents that a repair writes with it can be found only through the index too.
 fn header_of_row(id: ContainerId, row: &ContainerRow) -> ContainerHeader {
     ContainerHeader {
         layout: LAYOUT_CURRENT,

@@ -149,7 +149,9 @@ impl ExtentReader {
     fn computed_list(&self) -> Result<Option<ChunkList>, BlockError> {
         let mut crcs = Vec::new();
         for number in 0..chunk_count(self.extent.length) {
-            let Some(data) = self.data(&(number..number + 1))? else { return Ok(None) };
+            let Some(data) = self.data(self.extent.length, &(number..number + 1))? else {
+                return Ok(None);
+            };
             crcs.push(chunk_crc(&data));
         }
         Ok(self.checked(crcs))
@@ -159,8 +161,8 @@ impl ExtentReader {
         ChunkList::checked(self.block(), self.extent.length, self.extent.digest, crcs)
     }
 
-    fn data(&self, chunks: &Range<u64>) -> Result<Option<Bytes>, BlockError> {
-        let bytes = byte_range(self.extent.length, chunks);
+    fn data(&self, length: u64, chunks: &Range<u64>) -> Result<Option<Bytes>, BlockError> {
+        let bytes = byte_range(length, chunks);
         let read = self.read(self.layout.data_offset() + bytes.start, bytes.end - bytes.start);
         Ok(read?.map(Bytes::from))
     }
@@ -171,13 +173,13 @@ impl ExtentReader {
         list: &ChunkList,
         chunks: Range<u64>,
     ) -> Result<Vec<Option<Bytes>>, BlockError> {
-        let mut all = self.data(&chunks)?;
+        let mut all = self.data(list.length, &chunks)?;
         let mut found = Vec::new();
         for number in chunks {
             let chunk = match &mut all {
                 Some(all) => Some(all.split_to(all.len().min(CHUNK_BYTES))),
                 // One bad sector fails the whole read, so each chunk is tried by itself.
-                None => self.data(&(number..number + 1))?,
+                None => self.data(list.length, &(number..number + 1))?,
             };
             found.push(chunk.filter(|chunk| list.matches(number, chunk)));
         }
@@ -239,9 +241,7 @@ impl StoredBlock {
         indexed: Option<Extent>,
     ) -> Result<Self, BlockError> {
         let pin = container.pin_known(local, EMPTY_EXTENT)?;
-        let mut suspects = container.state.lock().suspects_of(local);
-        // A suspect has a length only if its trailer is intact.
-        suspects.retain(|suspect| suspect.length > 0);
+        let suspects = container.state.lock().suspects_of(local);
 
         let reader = |extent| ExtentReader::new(container, local, extent);
         Ok(Self {
@@ -251,15 +251,19 @@ impl StoredBlock {
         })
     }
 
-    /// Returns the extent that says which length and digest the block has.
+    /// Returns the extent that says which length and digest the block has. A suspect says that only
+    /// if its trailer is intact.
     pub(crate) fn extent(&self) -> Option<Extent> {
-        self.indexed.as_ref().or(self.suspects.last()).map(|reader| reader.extent)
+        self.all().map(|reader| reader.extent).find(|extent| extent.length > 0)
+    }
+
+    fn all(&self) -> impl Iterator<Item = &ExtentReader> {
+        self.indexed.iter().chain(self.suspects.iter().rev())
     }
 
     fn readers(&self) -> impl Iterator<Item = &ExtentReader> {
         let digest = self.extent().map(|extent| extent.digest);
-        let all = self.indexed.iter().chain(&self.suspects);
-        all.filter(move |reader| Some(reader.extent.digest) == digest)
+        self.all().filter(move |reader| Some(reader.extent.digest) == digest)
     }
 
     /// Returns the chunk list, if an extent has it intact.
@@ -272,6 +276,11 @@ impl StoredBlock {
         self.readers().find_map(|reader| reader.computed_list().transpose()).transpose()
     }
 
+    /// Returns the stored chunk list, or else the computed one.
+    pub(crate) fn recovered_list(&self) -> Result<Option<ChunkList>, BlockError> {
+        self.list()?.map_or_else(|| self.computed_list(), |list| Ok(Some(list)))
+    }
+
     /// Returns these chunks, with None for each one that no extent has intact.
     pub(crate) fn chunks(
         &self,
@@ -279,7 +288,7 @@ impl StoredBlock {
         chunks: Range<u64>,
     ) -> Result<Vec<Option<Bytes>>, BlockError> {
         let mut found: Vec<Option<Bytes>> = chunks.clone().map(|_| None).collect();
-        for reader in self.readers() {
+        for reader in self.all() {
             if found.iter().all(Option::is_some) {
                 break;
             }

@@ -120,7 +120,7 @@ fn find_unreadable(
             Some(_) => container.record_damaged_block(local, "it was not read back whole"),
             None => missing.push(local),
         }
-        if let Some(list) = stored.list()? {
+        if let Some(list) = stored.recovered_list()? {
             let lost = stored.lost_chunks(&list)?;
             let intact = (0..list.count()).filter(|number| !lost.contains(number));
             intact_chunks.push((local, intact.map(|number| number as u32).collect()));

@@ -474,30 +474,36 @@ fn a_copy_takes_what_is_intact_and_records_the_rest() {
         assert_eq!(target.read(&damaged, 200_000, 1).await.unwrap_err().status, Status::Corrupt);
         assert!(target.read(&damaged, 0, 3 << 16).await.unwrap() == data[..3 << 16]);
         assert!(target.read(&damaged, 4 << 16, 1000).await.unwrap() == data[4 << 16..][..1000]);
-        for report in [copied, source.report_of(CONTAINER).unwrap()] {
-            assert_eq!(report.unreadable, [LocalId(10), LocalId(99)]);
-            assert!(report.is_unhealthy && !report.repair.needs_replacement);
-        }
+        let original = source.report_of(CONTAINER).unwrap();
+        assert_eq!(original.unreadable, [LocalId(10), LocalId(99)]);
+        assert_eq!(copied.unreadable, [LocalId(99)]);
+        assert_ne!(copied.repair.digest_sum, original.repair.digest_sum);
     });
 }
 
 #[test]
 fn a_copy_does_not_replace_the_last_good_copy_of_a_chunk() {
-    simulated(14, async {
-        let (source, blocks) = source().await;
-        let (entry, data) = blocks.last().unwrap();
-        let name = "0000000000000001.container";
-        let at = harness::position_of(&source.disk.contents(name).unwrap(), &data[..64]);
-        source.disk.damage(name, at, &[!data[0]]);
-        let target = target_of(&service(&source)).await;
-        target.write(CONTAINER, 99, data).await.unwrap();
+    for loses_index in [false, true] {
+        simulated(14, async {
+            let (mut source, blocks) = source().await;
+            let (entry, data) = blocks.last().unwrap();
+            let name = "0000000000000001.container";
+            let at = harness::position_of(&source.disk.contents(name).unwrap(), &data[..64]);
+            source.disk.damage(name, at, &[!data[0]]);
+            if loses_index {
+                source.disk.remove("index.redb").unwrap();
+                source.restart(true).await;
+            }
+            let target = target_of(&service(&source)).await;
+            target.write(CONTAINER, 99, data).await.unwrap();
 
-        target.scm.command(vec![copy_command(&target, COPY, 0)]);
-        target
-            .until(|node| reported_conditions(node).contains(&ReplicaCondition::CopyFailed))
-            .await;
-        assert!(target.read(entry, 0, entry.length).await.unwrap() == *data);
-    });
+            target.scm.command(vec![copy_command(&target, COPY, 0)]);
+            target
+                .until(|node| reported_conditions(node).contains(&ReplicaCondition::CopyFailed))
+                .await;
+            assert!(target.read(entry, 0, entry.length).await.unwrap() == *data);
+        });
+    }
 }
 
 #[test]

@@ -188,7 +188,8 @@ fn a_crash_leaves_suspects_that_are_no_damage_and_go_with_their_id() {
 
             let header_at = 8192 + 8192;
             let has_header = bytes.len() > header_at && bytes[header_at..].starts_with(b"FzBlock1");
-            assert_eq!(node.fetch(1).await, Ok(4), "a head, the whole block, its run, an end");
+            // A head, the whole block, its run and an end. The suspect is only named.
+            assert_eq!(node.fetch(1).await, Ok(4 + usize::from(has_header)));
             if !has_header {
                 return;
             }

@@ -183,6 +183,8 @@ fn a_missing_block_is_found_by_comparison() {
 fn chunks_are_taken_from_extents_that_a_rebuilt_index_left_out() {
     simulated(3, async {
         let mut replicas = Replicas::new(2).await;
+        // The first one has lost its trailer too, and with it the block's length and digest.
+        replicas.flip(0, 2, 303_104 - 64 - 1);
         for node in 0..2 {
             replicas.flip(node, 2, node as i64 * CHUNK as i64 + 99);
             replicas.lose_index(node).await;
@@ -288,6 +290,7 @@ fn a_repair_is_not_finished_without_its_sources_or_without_space() {
         assert!(replicas.report(0).repair.needs_replacement);
 
         replicas.nodes[0].disk.set_capacity(space.capacity);
+        tokio::time::sleep(Duration::from_secs(120)).await;
         assert!(replicas.repair(1).await);
         assert!(!replicas.report(0).repair.needs_replacement);
         replicas.assert_whole().await;

@@ -58,6 +58,13 @@ impl<R: Rows> ClusterView<'_, R> {
         row.valid().any(|replica| self.due_repair(id, row, replica.datanode).is_some())
     }
 
+    /// Whether a repair is due and will finish by itself. That of a broken replica may never.
+    pub(crate) fn awaits_repair(&self, id: ContainerId, row: &ContainerRow) -> bool {
+        self.readable(id, row).into_iter().any(|(replica, report)| {
+            !report.repair.needs_replacement && self.due_repair(id, row, replica.datanode).is_some()
+        })
+    }
+
     /// Returns the repair that the replica on `datanode` has to do.
     pub(crate) fn due_repair<'b>(
         &self,

@@ -323,7 +323,7 @@ impl<R: Rows> ClusterView<'_, R> {
             .collect();
 
         // A repair may still recover chunks that could not be checked because their list is damaged.
-        let may_hold_any = !result.has_read(leaving) || self.is_repair_due(id, row);
+        let may_hold_any = !result.has_read(leaving) || self.awaits_repair(id, row);
         let would_be_lost = |holders: &BTreeSet<DatanodeId>| {
             holders.is_disjoint(&staying) && (holders.contains(&leaving) || may_hold_any)
         };

@@ -315,7 +315,7 @@ impl<R: Rows> ClusterView<'_, R> {
         let itself = operational == OperationalState::InService
             && self.replica_health(id, row, here) == ReplicaHealth::Healthy;
         // Until a repair is finished, the others may lack chunks that it has.
-        self.tally(id, row).healthy - usize::from(itself) < wanted || self.is_repair_due(id, row)
+        self.tally(id, row).healthy - usize::from(itself) < wanted || self.awaits_repair(id, row)
     }
 
     /// Returns what is wrong with a container, the worst first.

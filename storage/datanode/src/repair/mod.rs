@@ -41,6 +41,7 @@ use self::extent::{NewExtent, RepairedBlock};
 use self::sources::Sources;
 use crate::container::Container;
 use crate::error::BlockError;
+use crate::index::IndexBatch;
 use crate::node::DatanodeInner;
 use crate::stored_block::{ChunkList, StoredBlock};
 
@@ -48,8 +49,10 @@ use crate::stored_block::{ChunkList, StoredBlock};
 const REPAIRS_MAX: usize = 16;
 /// Maximum number of them that run at once, so that the disks still serve clients.
 const RUNNING_MAX: usize = 2;
-/// Nanoseconds for which orders are ignored after a repair of the container did not finish.
-const RETRY_NS: u64 = 10 * 1_000_000_000;
+/// Nanoseconds for which orders are ignored after a source could not be used.
+const SOURCE_RETRY_NS: u64 = 10 * 1_000_000_000;
+/// Nanoseconds for which orders are ignored after a repair failed here, mostly for lack of space.
+const FAILURE_RETRY_NS: u64 = 120 * 1_000_000_000;
 /// Number of rewritten blocks after which they are committed together.
 const BATCH_BLOCKS: usize = 256;
 /// Number of rewritten bytes after which they are committed. Until then they take space twice.
@@ -87,16 +90,16 @@ impl RepairQueue {
         let mut blocked = self.blocked_until_ns.lock();
         blocked.retain(|_, until_ns| *until_ns > now_ns);
 
-        let is_admitted = blocked.len() < REPAIRS_MAX && !blocked.contains_key(&container);
+        let admitted = blocked.values().filter(|until_ns| **until_ns == u64::MAX).count();
+        let is_admitted = admitted < REPAIRS_MAX && !blocked.contains_key(&container);
         if is_admitted {
             blocked.insert(container, u64::MAX);
         }
         is_admitted
     }
 
-    fn end(&self, container: ContainerId, is_finished: bool) {
-        let until_ns = if is_finished { 0 } else { clock::steady_ns() + RETRY_NS };
-        self.blocked_until_ns.lock().insert(container, until_ns);
+    fn end(&self, container: ContainerId, retry_ns: u64) {
+        self.blocked_until_ns.lock().insert(container, clock::steady_ns() + retry_ns);
     }
 }
 
@@ -118,16 +121,20 @@ pub(crate) async fn run(
     let outcome = repaired.await;
     drop(slot);
 
-    match &outcome {
-        Ok(()) => {}
+    let retry_ns = match outcome {
+        Ok(()) => 0,
         Err(
             error @ (BlockError::Stream(_) | BlockError::NoContainer(_) | BlockError::Stopping),
         ) => {
             tracing::info!(container = %id, %error, "a repair was put off");
+            SOURCE_RETRY_NS
         }
-        Err(error) => tracing::warn!(container = %id, %error, "a repair failed"),
-    }
-    node.repairs.end(id, outcome.is_ok());
+        Err(error) => {
+            tracing::warn!(container = %id, %error, "a repair failed");
+            FAILURE_RETRY_NS
+        }
+    };
+    node.repairs.end(id, retry_ns);
     node.changes.add(id);
     node.changes.urgent.notify_one();
 }
@@ -166,7 +173,14 @@ impl Repair {
                     return Err(BlockError::Refused(container.id(), "it is not sealed"));
                 }
                 state.repair.is_running = true;
-                state.deletion_done
+                let deletion_done = state.deletion_done;
+                drop(state);
+
+                // The ids that the last repair barred are not needed. If they stay, they do no harm.
+                let clear =
+                    IndexBatch { clear_deleted: Some(container.id()), ..IndexBatch::default() };
+                let _ = container.disk.flush_index_with(clear, false, None);
+                deletion_done
             };
 
             Ok(Self {
@@ -227,15 +241,7 @@ impl Repair {
         blocks: impl Iterator<Item = LocalId>,
     ) -> Result<(), BlockError> {
         for local in blocks {
-            match self.repair_block(local).await {
-                // Smaller blocks may still fit, and the commit frees space.
-                Err(BlockError::DiskFull) => {
-                    self.obstacle = Some(BlockError::DiskFull);
-                    self.commit().await?;
-                }
-                done => done?,
-            }
-
+            self.repair_block(local).await?;
             let bytes: u64 = self.batch.iter().map(RepairedBlock::length).sum();
             if self.batch.len() >= BATCH_BLOCKS || bytes >= BATCH_BYTES {
                 self.commit().await?;
@@ -267,7 +273,14 @@ impl Repair {
         };
 
         let mut obstacle = None;
-        let repaired = self.rewrite(local, &block, &mut obstacle).await?;
+        let repaired = match self.rewrite(local, &block, &mut obstacle).await {
+            // Smaller blocks may still fit.
+            Err(BlockError::DiskFull) => {
+                self.obstacle = Some(BlockError::DiskFull);
+                None
+            }
+            repaired => repaired?,
+        };
         if !repaired.as_ref().is_some_and(RepairedBlock::is_whole) {
             self.obstacle = self.obstacle.take().or(obstacle);
             match block.stored.indexed {

@@ -89,6 +89,11 @@ impl AtomicFile {
             .with_context(|| format!("read what there is of {}", self.target.display()))
     }
 
+    /// Returns the file, to read what was written.
+    pub(crate) fn as_file(&self) -> &File {
+        self.part.as_file()
+    }
+
     /// Deletes the file, also if it could be continued.
     pub(crate) fn discard(mut self) {
         self.part.disable_cleanup(false);

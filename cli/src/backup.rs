@@ -1,62 +1,56 @@
-//! Backups of the metadata: saves them in files, and restores directories from them.
+//! Restores the directories of OM and SCM from a backup of the metadata.
 //!
 //! ```text
-//!   ferrozone admin om backup FILE  --> admin API of a node with OM --> the replica's rows
-//!       --> FILE, whole or not at all
-//!   ferrozone cluster restore --config node.toml --om FILE --scm FILE
-//!       --> fresh directories of one voter each
+//!   ferrozone admin backup FILE --> admin API of a node with OM and SCM --> the replicas' rows
+//!       --> FILE, verified or not at all
+//!   ferrozone cluster restore FILE --config node.toml --> fresh directories of one voter each
 //! ```
 //!
-//! Both groups are restored together. SCM's backup must be the newer one, because OM's rows name
-//! containers of SCM.
+//! Both groups are restored together, also from the separate files of `admin om backup` and `admin
+//! scm backup`.
 //!
-//! Not here: the file's format (`consensus`), adding more nodes afterwards
-//! (`admin::membership`).
+//! Invariant: a restore verifies the whole backup before it changes a directory, and it deletes
+//! nothing.
+//!
+//! Not here: the file's format (`node::backup_file`), saving backups (`admin::backup`), adding
+//! more nodes afterwards (`admin::membership`).
 
-use std::fs::File;
-use std::io::BufReader;
-use std::path::{Path, PathBuf};
+use std::fs::{self, File};
+use std::path::PathBuf;
 
-use admin_api::{Client, GetBackup, Service};
-use anyhow::Context;
+use anyhow::{Context, bail};
 use clap::Args;
 use consensus::BackupInfo;
+use node::backup_file::{BackupPair, REPLACED_PREFIX, is_beside_metadata};
 use node::config::Config;
 use node::identity::ClusterIdentity;
 use node::{SetupError, offline};
+use wire::clock;
 
-use crate::atomic_file::AtomicFile;
-
-/// Saves a group's backup in `file`, which must not exist. Returns its length.
-pub(crate) async fn save(api: &Client, group: Service, file: &Path) -> anyhow::Result<u64> {
-    // The backup holds encrypted secrets and the names of all users and keys.
-    let mut out = AtomicFile::begin(file, 0o600)?;
-    let mut length = 0;
-    api.download(GetBackup { group }, |piece| {
-        length += piece.len() as u64;
-        out.write(piece)
-    })
-    .await?;
-    out.commit()?;
-    Ok(length)
-}
+use crate::show::time;
 
 /// Arguments of `ferrozone cluster restore`.
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
-    /// Configuration of the node that will hold the metadata. It must be new, as `cluster add-node`
-    /// makes it.
+    /// The backup, from `ferrozone admin backup` or from `backup.dir`.
+    #[arg(value_name = "FILE", required_unless_present = "om", conflicts_with_all = ["om", "scm"])]
+    file: Option<PathBuf>,
+    /// Configuration of the node that will hold the metadata. In a cluster it must be a new node,
+    /// as `cluster add-node` makes it.
     #[arg(long, value_name = "NODE_TOML")]
     config: Option<PathBuf>,
     /// Data directory of a single server, with its cluster.json.
-    #[arg(long, value_name = "DIR", conflicts_with = "config", required_unless_present = "config")]
+    #[arg(long, value_name = "DIR", required_unless_present = "config")]
     data_dir: Option<PathBuf>,
-    /// Backup of OM.
-    #[arg(long, value_name = "FILE")]
-    om: PathBuf,
-    /// Backup of SCM, made after that of OM.
-    #[arg(long, value_name = "FILE")]
-    scm: PathBuf,
+    /// Replace the metadata that a stopped single server still has. It is moved aside, not deleted.
+    #[arg(long)]
+    replace: bool,
+    /// A separate backup of OM, instead of FILE.
+    #[arg(long, value_name = "FILE", requires = "scm")]
+    om: Option<PathBuf>,
+    /// A separate backup of SCM, made after that of OM.
+    #[arg(long, value_name = "FILE", requires = "om")]
+    scm: Option<PathBuf>,
 }
 
 /// Restores the directories of both groups.
@@ -71,42 +65,110 @@ pub(crate) fn restore(args: &RestoreArgs) -> anyhow::Result<String> {
         format!("the backup's cluster key is needed: put cluster.json at {}", file.display())
     })?;
 
-    // Restore SCM first, because OM's rows refer to its containers.
+    // Check the whole backup.
+    let paths = [&args.file, &args.om, &args.scm].into_iter().flatten();
+    let files: Vec<File> = paths
+        .map(|path| File::open(path).with_context(|| format!("open {}", path.display())))
+        .collect::<Result<_, _>>()?;
+    let pair = match files.as_slice() {
+        [both] => BackupPair::in_file(both),
+        [om, scm] => BackupPair::in_files(om, scm),
+        _ => bail!("name one backup, or one each of OM and SCM"),
+    };
+    let verified = pair.and_then(|pair| Ok((pair, pair.verify()?)));
+    let (pair, [om, scm]) = verified.context("the backup cannot be used; nothing was changed")?;
+    if om.cluster_id != cluster.id.0 {
+        bail!(
+            "the backup is of cluster {}, but {} is of cluster {}; nothing was changed",
+            om.cluster_id,
+            file.display(),
+            cluster.id
+        );
+    }
+
+    let moved = make_room(&config, args.replace)?;
     let scm_config = offline::scm_config(&config, &cluster)?;
-    let scm = scm::restore(&scm_config, &mut open(&args.scm)?);
-    let scm = scm.with_context(|| format!("restore SCM from {}", args.scm.display()))?;
-
+    scm::restore(&scm_config, &mut pair.scm()).context("restore SCM")?;
     let om_config = offline::om_config(&config, &cluster)?;
-    let om = meta::restore(&om_config, &mut open(&args.om)?);
-    let om = om.with_context(|| format!("restore OM from {}", args.om.display()))?;
+    meta::restore(&om_config, &mut pair.om()).with_context(|| {
+        format!("restore OM (empty {} before you try again)", config.scm_dir().display())
+    })?;
 
-    Ok(summary(&om, &scm))
+    Ok(moved + &summary(&om, &scm))
 }
 
-fn open(file: &Path) -> anyhow::Result<BufReader<File>> {
-    let opened = File::open(file).with_context(|| format!("open {}", file.display()))?;
-    Ok(BufReader::new(opened))
+/// Makes sure that the directories of OM and SCM hold no metadata. Returns a text that says where
+/// the old metadata went.
+fn make_room(config: &Config, may_replace: bool) -> anyhow::Result<String> {
+    let mut occupied = Vec::new();
+    for dir in [config.om_dir(), config.scm_dir()].into_iter().filter(|dir| dir.is_dir()) {
+        // The lock is held until `disk` is dropped.
+        let disk = consensus::directory(&dir)?;
+        if !disk.lock().with_context(|| format!("lock {}", dir.display()))? {
+            bail!("{} is in use: stop the server first", dir.display());
+        }
+
+        let mut names = disk.list().with_context(|| format!("list {}", dir.display()))?;
+        names.retain(|name| !is_beside_metadata(name));
+        if !names.is_empty() {
+            occupied.push((dir, disk, names));
+        }
+    }
+
+    if let Some((dir, ..)) = occupied.first() {
+        if config.is_cluster() {
+            bail!(
+                "{} is not empty. Restore a cluster on a new node: ferrozone cluster add-node",
+                dir.display()
+            );
+        }
+        if !may_replace {
+            bail!(
+                "{} holds metadata, which may be newer than the backup. To move it aside and \
+                 restore the backup, add --replace",
+                dir.display()
+            );
+        }
+    }
+
+    // The directories themselves may be mount points, so only their contents are moved.
+    let aside = format!("{REPLACED_PREFIX}{}", clock::now_ms());
+    let mut text = String::new();
+    for (dir, disk, names) in &occupied {
+        let target = dir.join(&aside);
+        let move_all = || {
+            fs::create_dir(&target)?;
+            names.iter().try_for_each(|name| fs::rename(dir.join(name), target.join(name)))?;
+            File::open(&target)?.sync_all()?;
+            disk.sync_names()
+        };
+        move_all().with_context(|| format!("move the old metadata to {}", target.display()))?;
+        text += &format!("The old metadata is now in {}.\n", target.display());
+    }
+    Ok(text)
 }
 
 fn summary(om: &BackupInfo, scm: &BackupInfo) -> String {
     let mut text = format!(
-        "Restored OM up to command {} and SCM up to command {}. This node alone votes in both \
-         groups: start it, then add others (ferrozone cluster add-node, ferrozone admin om \
-         add-peer, scm add-peer).\nWhat was written after the backups is lost, and keys deleted \
-         or overwritten since may name blocks that are gone.\n",
-        om.applied_index, scm.applied_index
+        "Restored the metadata of {}: OM up to command {} and SCM up to command {}.\nWhat was \
+         written after that is lost, and keys that were deleted or overwritten since may name \
+         blocks that are gone.\nStart this node and all datanodes, then follow `ferrozone admin \
+         status`. No data is deleted or moved until you run `ferrozone admin confirm-restore`.\n",
+        time(om.taken_ms),
+        om.applied_index,
+        scm.applied_index
     );
 
     if scm.taken_ms < om.taken_ms {
         text.push_str(
-            "WARNING: SCM's backup is older than OM's: keys may lie in containers that SCM does \
-             not know. Take SCM's last.\n",
+            "WARNING: SCM's backup is older than OM's. Keys in the containers that it does not \
+             know can be read only once their datanodes have reported them.\n",
         );
     }
     if om.members.len() > 1 {
         text.push_str(
-            "The old members of both groups must stay stopped; they are not listened to any \
-             more.\n",
+            "This node alone votes in both groups: add others (ferrozone cluster add-node, \
+             ferrozone admin add-node). The old members must stay stopped.\n",
         );
     }
     text

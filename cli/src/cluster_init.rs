@@ -65,7 +65,7 @@ enum ClusterCommand {
     Init(InitArgs),
     /// Make the files of one more node for a cluster.
     AddNode(AddNodeArgs),
-    /// Rebuild the metadata of a lost cluster from backups, on one node.
+    /// Restore the metadata of a server or a cluster from a backup, on one node.
     Restore(crate::backup::RestoreArgs),
     /// Restore a stopped server whose metadata log is damaged, up to the damage.
     Salvage(crate::salvage::SalvageArgs),

@@ -38,6 +38,7 @@ mod tests {
             "ferrozone env --data-dir d",
             "ferrozone cluster salvage --data-dir d",
             "ferrozone cluster restore --data-dir d --om o --scm s",
+            "ferrozone cluster restore backup --data-dir d --replace",
             "ferrozone admin --data-dir d status",
             "ferrozone admin status --data-dir d",
             "ferrozone sh volume list --data-dir d",

@@ -81,7 +81,8 @@ pub(crate) fn run(args: &SalvageArgs) -> anyhow::Result<String> {
     let aside: String = aside.iter().map(|path| format!("  {}\n", path.display())).collect();
     Ok(format!(
         "Done: the server can be started. The damaged files are kept; delete them when nothing \
-         is missed:\n{aside}"
+         is missed:\n{aside}The data of lost writes may keep its space until you run: ferrozone \
+         admin confirm-restore\n"
     ))
 }
 

@@ -97,6 +97,10 @@ mod tests {
                     }))
                 }
                 ScmRequest::ListRetirable(_) => Ok(ScmReply::ListRetirable(Vec::new())),
+                ScmRequest::ListContainers(_) => Ok(ScmReply::ListContainers(Vec::new())),
+                ScmRequest::TakeOrphanCandidates(_) => {
+                    Ok(ScmReply::TakeOrphanCandidates(Default::default()))
+                }
                 ScmRequest::CheckBlocks(_) => Ok(ScmReply::CheckBlocks(())),
                 other => panic!("om asked scm {}", other.name()),
             }

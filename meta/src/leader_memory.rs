@@ -28,7 +28,7 @@ use wire::status::{Failure, Status};
 use crate::locations::LocationCache;
 use crate::state::Lent;
 use crate::state::schema::LeaseRow;
-use crate::workers::LifecycleMemory;
+use crate::workers::{LifecycleMemory, ReconciliationMemory};
 
 /// How long a location from SCM is trusted. Replicas move when nodes fail. A reader that finds none
 /// of them has the location looked up again.
@@ -73,6 +73,8 @@ pub(crate) struct LeaderMemory {
     damaged: Mutex<BTreeSet<(&'static str, Vec<u8>)>>,
     /// What the lifecycle worker remembers.
     pub(crate) lifecycle: Mutex<LifecycleMemory>,
+    /// What the reconciliation shares with operators.
+    pub(crate) reconciliation: ReconciliationMemory,
     /// Whether a datanode is short of space, as SCM last reported.
     is_space_short: AtomicBool,
     /// The lists of live blocks that SCM last asked for and that were not sent yet.
@@ -138,6 +140,7 @@ impl LeaderMemory {
             leasing: tokio::sync::Mutex::default(),
             damaged: Mutex::default(),
             lifecycle: Mutex::default(),
+            reconciliation: ReconciliationMemory::default(),
             is_space_short: AtomicBool::new(false),
             wanted_lists: Mutex::default(),
             keeper_wakeup: Notify::new(),

@@ -18,6 +18,8 @@ pub(crate) struct Metrics {
     pub(crate) command_seconds: Histogram,
     /// Blocks handed to SCM for deletion.
     pub(crate) blocks_handed_over: Counter,
+    /// Blocks that reconciliation has freed, because no key owns them.
+    pub(crate) orphans_freed: Counter,
     /// Freed blocks that SCM has not taken over yet, counted up to a limit.
     pub(crate) deletion_backlog: Gauge,
     /// What lifecycle rules have removed, by kind.
@@ -40,6 +42,7 @@ impl Metrics {
             failures: counter!("meta_failures_total"),
             command_seconds: histogram!("meta_command_seconds"),
             blocks_handed_over: counter!("meta_deletion_blocks_total"),
+            orphans_freed: counter!("meta_orphans_freed_total"),
             deletion_backlog: gauge!("meta_deletion_backlog_blocks"),
             expired: ["object", "noncurrent", "lone_marker", "upload"]
                 .map(|kind| counter!("meta_lifecycle_removed_total", "kind" => kind)),

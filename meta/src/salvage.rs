@@ -4,6 +4,8 @@
 //! The datanodes may have blocks whose ids were lent by lost commands. So the command that follows
 //! the cut ends all leases that the rest of the log knows, and none of their ids is lent again.
 //! Leases that only the lost part knew are returned by the first comparison with SCM.
+//! The blocks of the lost commits become orphans, which are kept until an operator confirms
+//! the loss.
 //!
 //! Not here: the log (consensus), asking the operator (cli).
 
@@ -17,7 +19,7 @@ use wire::scm::Lease;
 
 use crate::config::OmConfig;
 use crate::server::group_config;
-use crate::state::command::{AddLease, Command, EndLeases, Stamp};
+use crate::state::command::{AddLease, Command, NoteSalvage, Stamp};
 use crate::state::schema::BLOCK;
 use crate::state::{OmState, RowsExt, lease};
 
@@ -103,7 +105,7 @@ impl StoppedOm {
     /// If the directory cannot be read or written.
     pub fn salvage(self) -> Result<Vec<String>, OpenError> {
         let leases = self.leases().map_err(|source| self.0.unreadable(source))?;
-        let end = EndLeases { leases: leases.iter().map(|lease| lease.id).collect() };
+        let end = NoteSalvage { leases: leases.iter().map(|lease| lease.id).collect() };
         self.0.salvage(Command::from(end).encode(Stamp::at(clock::now_ms())).to_vec())
     }
 }

@@ -8,6 +8,7 @@
 //! * [`config`], [`identity`], `endpoints`, [`files`]: what a node is told, and what it keeps;
 //! * `data_dir`, `foreign_data`, `mount_check`: checks of directories before a start;
 //! * `roles`, `contacts`, [`offline`]: OM, SCM and the datanode, and their links to other nodes;
+//! * [`backup_file`], `backup_schedule`: the file of a backup, and making one regularly;
 //! * `worker_report`: tells SCM about the background workers, and pauses those that it names;
 //! * `listeners`, `s3`, `vault`, `admin_port`, `backup`, `console`: the ports and what they serve.
 //!
@@ -16,6 +17,8 @@
 
 mod admin_port;
 mod backup;
+pub mod backup_file;
+mod backup_schedule;
 pub mod config;
 mod console;
 mod contacts;

@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 use anyhow::bail;
 use datanode::identity::IDENTITY_NAME;
 
+use crate::backup_file::is_beside_metadata;
 use crate::config::{Config, Role};
 use crate::files::{read_json, write_json, write_unless_disk_full};
 use crate::identity::cluster_of_data;
@@ -109,10 +110,10 @@ fn names(config: &Config) -> BTreeSet<String> {
     data_dirs(config).into_iter().map(|(name, _)| name).collect()
 }
 
-/// Returns whether a directory is missing or holds only what an empty file system or a refused
-/// start leaves.
+/// Returns whether a directory is missing or holds only what an empty file system, a refused start
+/// or an interrupted restore leaves.
 fn is_empty(dir: &Path) -> bool {
-    let is_nothing = |name: &OsStr| name == "lost+found" || name == "lock";
+    let is_nothing = |name: &OsStr| name.to_str().is_some_and(is_beside_metadata);
     match std::fs::read_dir(dir) {
         Ok(entries) => entries.flatten().all(|entry| is_nothing(&entry.file_name())),
         // Whoever opens the directory reports any other error better.

@@ -24,6 +24,8 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use wire::cluster_key::ClusterKey;
 
 use crate::admin_port::{self, AdminApi};
+use crate::backup::LocalBackups;
+use crate::backup_schedule::BackupSchedule;
 use crate::config::{Config, Role};
 use crate::console::{self, LocalGateway, SpaceHistory};
 use crate::endpoints::Endpoints;
@@ -58,6 +60,8 @@ pub struct Node {
     console_task: Option<ServerTask>,
     admin_task: ServerTask,
     space_history: Option<JoinHandle<()>>,
+    backups: Arc<LocalBackups>,
+    backup_schedule: Option<JoinHandle<()>>,
     /// Closes the ports of S3 and the console.
     draining: CancellationToken,
     /// Closes all ports when it is dropped.
@@ -133,6 +137,8 @@ impl Node {
             certificates,
             readiness,
             throttle: Arc::default(),
+            backups: Arc::new(roles.backups()),
+            backup_schedule: None,
             roles,
             gateway,
             s3_listener: listeners.s3,
@@ -169,6 +175,9 @@ impl Node {
             self.s3_task = self.s3_listener.take().map(serve);
         }
 
+        let schedule = BackupSchedule::of(config, cluster.id);
+        self.backup_schedule = schedule.map(|worker| roles.workers.start(&self.backups, worker));
+
         write_unless_disk_full(&Endpoints::file(&config.data_dir), &self.endpoints)?;
         readiness.set_ready();
         Ok(())
@@ -193,7 +202,7 @@ impl Node {
     pub async fn shutdown(self) -> anyhow::Result<()> {
         self.readiness.wait_for("nothing: the server is stopping");
         self.draining.cancel();
-        worker::stop(Vec::from_iter(self.space_history)).await;
+        worker::stop(self.space_history.into_iter().chain(self.backup_schedule).collect()).await;
         if let Some(task) = self.s3_task {
             task.await.context("gateway task")?.context("serve S3")?;
         }
@@ -226,7 +235,7 @@ impl Node {
             owner,
             config.admin.disk_full_percent,
         );
-        operators.set_backups(Arc::new(roles.backups()));
+        operators.set_backups(self.backups.clone());
         operators.set_gateways(roles.gateways(gateway.clone()));
         Ok(admin::api_router(operators))
     }

@@ -537,7 +537,12 @@ impl Network {
 impl Roles {
     /// Returns the backups of the replicas in this process.
     pub(crate) fn backups(&self) -> LocalBackups {
-        LocalBackups { om: self.om_role.clone(), scm: self.scm_role.clone() }
+        LocalBackups {
+            om: self.om_role.clone(),
+            scm: self.scm_role.clone(),
+            om_client: self.om.clone(),
+            scm_client: self.scm.clone(),
+        }
     }
 }
 

@@ -144,5 +144,6 @@ def test_keys_whose_data_is_gone_after_a_restore_are_critical(make_server):
         body_of(s3, "box", name) == pattern(100_000, seed=12 + at)
         for at, name in enumerate(names[12:])
     )
+    admin(server, "confirm-restore")
     wait_until("all is well once they are deleted", lambda: is_healthy(server))
     server.stop()

@@ -50,6 +50,7 @@ ONE_PROCESS_ONLY = [
         "test_repair.py",
         "starts the clusters that it needs, and single servers for what they must refuse",
     ),
+    ("test_restore.py", "restores single servers in place, and starts the clusters that it needs"),
     ("test_damaged_pages.py", "damages the databases of the one server there is"),
     (
         "test_disk.py",

@@ -12,6 +12,7 @@ mod gateway;
 mod group;
 mod namespace;
 mod om;
+mod reconcile;
 mod scm;
 pub mod signature;
 mod status;

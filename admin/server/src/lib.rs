@@ -12,6 +12,7 @@
 //! * `access`: says why a request was refused, and what a user may do. The gateways know.
 //! * `activity`: shows what all gateways have done lately, over time and request by request.
 //! * `damage`: finds what is damaged beyond repair, and names the affected keys.
+//! * `restore`: reconciliation, the confirmation of a restore, and warnings about backups.
 //! * `status`: lists the cluster's problems first, with advice.
 //! * `workers`: lists, pauses and resumes the background workers of all nodes.
 //! * `error`: errors with status, code and message.
@@ -41,6 +42,7 @@ mod namespace;
 mod om;
 mod openapi;
 mod operation;
+mod restore;
 mod routes;
 mod scm;
 mod signature;
@@ -69,6 +71,7 @@ fn all_routes() -> impl Iterator<Item = routes::Route> {
         namespace::routes(),
         om::routes(),
         openapi::routes(),
+        restore::routes(),
         scm::routes(),
         status::routes(),
         workers::routes(),

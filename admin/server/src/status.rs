@@ -26,6 +26,7 @@ use crate::api::AdminContext;
 use crate::damage;
 use crate::error::{ApiError, ApiResult};
 use crate::group;
+use crate::restore;
 use crate::routes::Route;
 
 /// A service that has not answered after this long is reported as silent. Elections take one to two
@@ -56,8 +57,10 @@ async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<ClusterStatus> {
     let damage = with_timeout(damage::find(context, KEYS_NAMED_MAX));
     let paused = with_timeout(context.scm(ListPausedWorkers {}));
     let lifecycle = with_timeout(context.om(GetLifecyclePaused {}));
+    let lifecycle = join(lifecycle, with_timeout(restore::problems(context)));
     let ((om_group, scm_group), om, scm, datanodes, repair, paused, lifecycle, damage) =
         join!(join(om_group, scm_group), om, scm, datanodes, repair, paused, lifecycle, damage);
+    let (lifecycle, restore) = lifecycle;
 
     let mut problems = unresponsive_services(&[
         ("om", om_group.as_ref().err()),
@@ -92,6 +95,15 @@ async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<ClusterStatus> {
                 .err()
                 .map(|error| unreadable_pause("lifecycle rules may not run", error)),
         );
+    }
+
+    match restore {
+        Ok(found) => problems.extend(found),
+        Err(error) if services_answer => problems.push(warning(
+            format!("the state of restores and backups is unknown: {error}"),
+            "ask again; if it fails again, look at the log of the leaders of om and scm",
+        )),
+        Err(_) => {}
     }
 
     let paused = paused.unwrap_or_default();

@@ -40,8 +40,7 @@ pub(super) enum GroupCommand {
         #[arg(long)]
         force: bool,
     },
-    /// Save a backup of its metadata in a file, for `ferrozone cluster restore`. Back up OM first,
-    /// then SCM.
+    /// Save a backup of only this service's metadata. `ferrozone admin backup` saves both.
     Backup {
         /// File to create. It must not exist.
         file: PathBuf,
@@ -139,7 +138,7 @@ pub(super) async fn run(
             show_members(context, service).await
         }
         GroupCommand::Backup { file } => {
-            let length = crate::backup::save(&context.api, service, &file).await?;
+            let length = super::backup::save(&context.api, service, &file).await?;
             let output = json!({ "file": file, "bytes": length });
             context.done(
                 &output,

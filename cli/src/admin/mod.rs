@@ -4,7 +4,8 @@
 //! * `status`: problems, then the cluster at a glance. `group`: OM, SCM and their Raft groups.
 //!   `membership`: adding and removing members. `datanode`, `container`, `repair`, `locate`
 //!   (`where`), `damage`: one resource each. `access`: who may do what. `encryption_key`: keys of
-//!   the built-in key service. `workers`: background jobs.
+//!   the built-in key service. `workers`: background jobs. `reconcile`: orphans and restores.
+//!   `backup`: saving the metadata.
 //!
 //! A command calls the API, then shows a table for people, or with `--json` the API's own answer.
 //! The functions that make the text depend only on the answer and the current time, so that tests
@@ -18,6 +19,7 @@
 //! Not here: reaching the API and exit codes (`connection`), the namespace (`sh`).
 
 mod access;
+mod backup;
 pub(crate) mod container;
 mod damage;
 mod datanode;
@@ -26,6 +28,7 @@ mod group;
 mod lifecycle;
 mod locate;
 mod membership;
+mod reconcile;
 mod repair;
 mod status;
 mod workers;
@@ -125,6 +128,17 @@ enum AdminCommand {
     EncryptionKey(encryption_key::EncryptionKeyCommand),
     /// Show what is damaged beyond repair: keys that cannot be read, and damaged rows of metadata.
     Damage,
+    /// Save the metadata of OM and SCM in one file and verify it, for `ferrozone cluster restore`.
+    Backup {
+        /// File to create. It must not exist.
+        file: PathBuf,
+    },
+    /// Confirm that the restored or salvaged metadata is the one to keep. The data of objects that
+    /// it does not know is then deleted.
+    ConfirmRestore,
+    /// Compare the metadata with the datanodes: find missing blocks, and free those of no key.
+    #[command(subcommand)]
+    Reconcile(reconcile::ReconcileCommand),
     /// Delete a key whose metadata is damaged, or its damaged versions. Refused if it can be
     /// deleted as usual.
     DeleteDamaged {
@@ -167,6 +181,9 @@ pub(crate) async fn run(args: AdminArgs) -> anyhow::Result<ExitCode> {
         AdminCommand::Access(command) => access::run(&context, command).await?,
         AdminCommand::EncryptionKey(command) => encryption_key::run(&context, command).await?,
         AdminCommand::Damage => damage::run(&context).await?,
+        AdminCommand::Backup { file } => backup::save_both(&context, &file).await?,
+        AdminCommand::ConfirmRestore => reconcile::confirm_restore(&context).await?,
+        AdminCommand::Reconcile(command) => reconcile::run(&context, command).await?,
         AdminCommand::DeleteDamaged { key } => damage::delete(&context, &key).await?,
         AdminCommand::Get { path } => print_json(&context.api.get_json(path).await?)?,
     }

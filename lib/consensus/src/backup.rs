@@ -42,6 +42,7 @@ use crate::group::open::{create_log, open_reserve, state_config};
 use crate::machine::StateMachine;
 use crate::peer::SnapshotStream;
 use crate::replica::ReplicaDir;
+use crate::state::snapshot::check::check_stream;
 use crate::state::snapshot::{
     ReceiverSlot, SNAPSHOT_HEAD_BYTES_MAX, SNAPSHOT_PIECE_BYTES, SnapshotHead, SnapshotReceiver,
     SnapshotSource,
@@ -142,6 +143,19 @@ impl Backup {
             }
         }))
     }
+}
+
+/// Reads a backup of `group` to its end and checks all that a restore would. Blocking.
+///
+/// # Errors
+/// Says what is wrong with the backup.
+pub fn verify_backup(group: &str, file: &mut dyn Read) -> Result<BackupInfo, RestoreError> {
+    let (manifest, head) = read_preface(file)?;
+    if manifest.group != group {
+        return Err(RestoreError::Group { found: manifest.group, expected: group.to_owned() });
+    }
+    check_stream(&head, file)?;
+    Ok(info_of(manifest, &head))
 }
 
 /// Makes the directory of a sole voter from a backup. `config` names the group, its fresh

@@ -23,6 +23,7 @@ pub mod om;
 pub mod operator;
 pub mod planted;
 pub mod random;
+pub mod reconcile;
 pub mod scm;
 pub mod segments;
 pub mod status;

@@ -19,6 +19,9 @@ use crate::operator::{
     PipelineInfo, RaiseReplication, RepairInfo, ReplicationRaised, ScmOverview, SetDatanode,
     TransferLeadership,
 };
+use crate::reconcile::{
+    ConfirmRestore, GetRestoreUnconfirmed, OrphanCandidates, TakeOrphanCandidates, UnlistedBlocks,
+};
 use crate::worker::{ListPausedWorkers, ListWorkers, NodeWorkers, PauseWorker, ReportWorkers};
 
 /// The state of a container. It only moves forward in this order.
@@ -158,7 +161,8 @@ pub struct ListRetirable {
 pub const CHECKED_BLOCKS_MAX: usize = 16_384;
 
 /// OM sends the live blocks of a container. The datanodes check whether they have them and report
-/// those that are missing (see [`ReplicaReport::unreadable`]).
+/// those that are missing (see [`ReplicaReport::unreadable`]). They answer with the blocks that
+/// they have beyond the list (see [`UnlistedBlocks`]).
 ///
 /// This finds blocks that were lost unnoticed, for example because an older
 /// backup of the metadata was restored.
@@ -255,6 +259,10 @@ service_calls! {
     read GetScmOverview => ScmOverview,
     read CheckBlocks => (),
     read ListUnreadableBlocks => Vec<BlockId>,
+    once UnlistedBlocks => (),
+    once TakeOrphanCandidates => OrphanCandidates,
+    read GetRestoreUnconfirmed => bool,
+    once ConfirmRestore => bool,
     once LiveBlockList => (),
     once BlocksReadBack => (),
     once ReportWorkers => BTreeSet<String>,

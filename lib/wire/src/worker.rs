@@ -9,6 +9,8 @@ use crate::host::HostPort;
 
 /// The name of the lifecycle worker. Its pause is stored in OM, that of all others in SCM.
 pub const LIFECYCLE_WORKER: &str = "lifecycle";
+/// The name of the worker that makes scheduled backups. The status warns if it fails or is late.
+pub const BACKUP_WORKER: &str = "backup";
 /// Milliseconds between two reports of a process.
 pub const REPORT_INTERVAL_MS: u64 = 1000;
 /// The age in milliseconds at which a report no longer shows what a process does.

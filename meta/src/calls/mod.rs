@@ -16,6 +16,7 @@ mod key;
 mod listing;
 mod loan;
 mod operator;
+mod reconcile;
 mod user;
 mod validate;
 

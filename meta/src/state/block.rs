@@ -124,7 +124,7 @@ pub(crate) fn drop_reference(
     txn.put(BLOCK, &row_key, &BlockRow { references, owner: next, bucket, key: Some(key), ..row })
 }
 
-/// Frees an id that was lent but never committed. Writes two rows.
+/// Frees an id that was lent but has no owner. Writes two rows.
 pub(crate) fn free_lent(txn: &mut Txn<'_, '_>, block: BlockId) -> Result<(), StoreError> {
     let row = BlockRow {
         state: BlockState::Freed,

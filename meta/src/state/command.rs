@@ -31,6 +31,7 @@ use wire::operator::{
     ConfirmTime, CreateNamespaceBucket, CreateVolume, DeleteNamespaceBucket, DeleteVolume,
     PauseLifecycle, SetBucketQuota, SetDefaultReplication, SetVolume,
 };
+use wire::reconcile::ConfirmRestore;
 use wire::scm::Lease;
 
 use crate::state::schema::{LifecycleRow, UsageRow};
@@ -183,6 +184,23 @@ pub(crate) struct CountUploads {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RetireContainer {
     pub(crate) container: ContainerId,
+}
+
+/// Free those of these blocks that no row accounts for.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FreeOrphans {
+    pub(crate) container: ContainerId,
+    /// Blocks that a datanode has reported.
+    pub(crate) blocks: Vec<LocalId>,
+    /// The leases of the container, as SCM knows them.
+    pub(crate) leases: Vec<LeaseId>,
+}
+
+/// Note that commands were lost, because a damaged log was cut or OM began anew. It ends these
+/// leases, and keeps orphans until an operator confirms the loss.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct NoteSalvage {
+    pub(crate) leases: Vec<LeaseId>,
 }
 
 /// Delete what is damaged of a key. The command says what is damaged, because apply must not depend
@@ -383,6 +401,9 @@ commands! {
     42 => PauseLifecycle,
     43 => ConfirmTime,
     44 => CountUploads,
+    45 => FreeOrphans,
+    46 => ConfirmRestore,
+    47 => NoteSalvage,
 }
 
 /// MessagePack's markers of arrays with two and three elements. The array around a body is written

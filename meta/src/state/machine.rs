@@ -77,7 +77,7 @@ impl StateMachine for OmState {
     }
 
     fn restored(batch: &mut WriteBatch<'_>, now_ms: UnixMs) -> Result<(), StoreError> {
-        restored::raise_counts(batch, now_ms)
+        restored::begin(batch, now_ms)
     }
 
     fn recovered(&mut self, view: &ReadView) -> Result<(), StoreError> {

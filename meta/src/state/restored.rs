@@ -1,4 +1,8 @@
-//! Raises counts of changes when a backup is restored.
+//! The rows of an OM that was restored from a backup or salvaged.
+//!
+//! The ids of the backup's leases and loans may have been written since, so a restore ends all
+//! leases and sessions. It also sets a mark that stops all deletion of blocks and all lifecycle
+//! rules until an operator confirms the restore. Until then a better backup can still be restored.
 //!
 //! Gateways cache buckets, users and access keys, each with the count of changes at which they read
 //! it. A backup has smaller counts, so later changes could reach a cached count with other content.
@@ -7,17 +11,72 @@
 //!
 //! Invariant: this runs before the restored replica has peers, so all replicas get the same rows.
 
-use consensus::{Rows, StoreError, WriteBatch};
+use consensus::{Priority, Rows, StoreError, WriteBatch};
 use wire::clock::UnixMs;
+use wire::reconcile::ConfirmRestore;
 
+use crate::state::command::{Apply, EndLeases, NoteSalvage};
 use crate::state::schema::{
-    ACCESS, ACCESS_KEY, ACCESS_USER, AccessKeyRow, META, META_ACCESS_VERSION, META_DEFAULTS,
-    META_HANDOVER_BATCH, UserRow, access_row_key, encode,
+    ACCESS, ACCESS_KEY, ACCESS_USER, AccessKeyRow, LEASE, LeaseRow, META, META_ACCESS_VERSION,
+    META_DEFAULTS, META_HANDOVER, META_HANDOVER_BATCH, META_RESTORED, META_SALVAGED, SESSION,
+    SessionRow, UserRow, WORK, WORK_NOW, Work, WorkRow, access_row_key, encode, work_row_key,
 };
-use crate::state::{ClusterSettings, RowsExt, end_of};
+use crate::state::{ClusterSettings, RowsExt, StateError, Txn, end_of, session};
+
+/// Prepares the rows of a restored backup.
+pub(super) fn begin(batch: &mut WriteBatch<'_>, now_ms: UnixMs) -> Result<(), StoreError> {
+    batch.put(META, META_RESTORED, &encode(&now_ms))?;
+    end_leases_and_sessions(batch, now_ms)?;
+
+    // A batch that was on its way to SCM is chosen again, under a new number.
+    batch.delete(META, META_HANDOVER)?;
+    raise_counts(batch, now_ms)
+}
+
+/// Whether a restore waits for its confirmation.
+pub(crate) fn is_unconfirmed(rows: &impl Rows) -> Result<bool, StoreError> {
+    rows.contains(META, META_RESTORED)
+}
+
+/// Returns whether a restore or a salvage was waiting for the confirmation.
+impl Apply for ConfirmRestore {
+    type Output = bool;
+    const PRIORITY: Priority = Priority::Freeing;
+
+    fn apply(self, txn: &mut Txn) -> Result<bool, StateError> {
+        Ok(txn.delete(META, META_RESTORED)? | txn.delete(META, META_SALVAGED)?)
+    }
+}
+
+impl Apply for NoteSalvage {
+    type Output = ();
+    const PRIORITY: Priority = Priority::Freeing;
+
+    fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
+        let now_ms = txn.now_ms;
+        txn.put(META, META_SALVAGED, &now_ms)?;
+        EndLeases { leases: self.leases }.apply(txn)
+    }
+}
+
+fn end_leases_and_sessions(batch: &mut WriteBatch<'_>, now_ms: UnixMs) -> Result<(), StoreError> {
+    for (row_key, row) in batch.rows::<LeaseRow>(LEASE, &[], None, usize::MAX)? {
+        batch.put(LEASE, &row_key, &encode(&LeaseRow { is_ended: true, ..row }))?;
+    }
+
+    for (row_key, row) in batch.rows::<SessionRow>(SESSION, &[], None, usize::MAX)? {
+        let Some(session) = session::id_of(&row_key).filter(|_| !row.is_ended) else { continue };
+        batch.put(SESSION, &row_key, &encode(&SessionRow { is_ended: true, ..row }))?;
+
+        // A session's id is the index of the command that opened it, which queued no work.
+        let work = WorkRow { queued_ms: now_ms, work: Work::Session { session } };
+        batch.put(WORK, &work_row_key(WORK_NOW, session.0, 0), &encode(&work))?;
+    }
+    Ok(())
+}
 
 /// Raises the counts in the rows of a restored backup.
-pub(crate) fn raise_counts(batch: &mut WriteBatch<'_>, now_ms: UnixMs) -> Result<(), StoreError> {
+fn raise_counts(batch: &mut WriteBatch<'_>, now_ms: UnixMs) -> Result<(), StoreError> {
     let raised = |count: u64| now_ms.max(count + 1);
     let ClusterSettings { access_version, mut defaults } = batch.current()?;
     let access_version = raised(access_version);

@@ -142,6 +142,12 @@ pub(crate) const META_VERSION_ID_KEY: &[u8] = b"version_id_key";
 pub(crate) const META_LIFECYCLE: &[u8] = b"lifecycle";
 /// The number 1 while an operator has paused lifecycle rules.
 pub(crate) const META_LIFECYCLE_PAUSED: &[u8] = b"lifecycle_paused";
+/// The time of a restore, until an operator has confirmed it.
+pub(crate) const META_RESTORED: &[u8] = b"restored";
+/// The time at which the log was salvaged, until an operator has confirmed that.
+pub(crate) const META_SALVAGED: &[u8] = b"salvaged";
+/// The number of orphans that were freed.
+pub(crate) const META_ORPHANS_FREED: &[u8] = b"orphans_freed";
 
 /// The queue of work that is done at once.
 pub(crate) const WORK_NOW: u8 = 0;

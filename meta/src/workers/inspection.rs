@@ -1,10 +1,6 @@
 //! The inspection reads every row of OM once in a leader's term and then once a day, so that damage
-//! is found before somebody needs the row. It also tells SCM which blocks are in use, and datanodes
-//! check that they have them.
-//!
-//! Without it, operators would hear from users about damaged rows and missing blocks. Blocks are
-//! missing after an older backup of the metadata was restored, because it names blocks that were
-//! deleted since.
+//! is found before somebody needs the row. Without it, operators would hear from users about
+//! damaged rows.
 //!
 //! SCM also asks for the live blocks of single containers, before it gives up one of their
 //! replicas.
@@ -12,8 +8,8 @@
 //! Damaged rows are recorded only on a sole voter. A replica with peers ends itself when it meets
 //! one (see `server`), and the inspection must not end several replicas at once.
 //!
-//! Not here: what happens about missing blocks (SCM tells operators), how damaged rows are removed
-//! (see `state::damage`).
+//! Not here: missing blocks (see `reconciliation`), how damaged rows are removed (see
+//! `state::damage`).
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -23,7 +19,7 @@ use consensus::{ReadView, Rows, StoreError, Table};
 use platform::task;
 use platform::worker::{Progress, Spec, Worker};
 use wire::clock;
-use wire::ids::{BlockId, LocalId};
+use wire::ids::{BlockId, ContainerId, LocalId};
 use wire::scm::{BlockListRequest, CHECKED_BLOCKS_MAX, CheckBlocks, LiveBlockList};
 use wire::status::{Failure, Status};
 
@@ -61,8 +57,6 @@ struct InspectionCursor {
 #[derive(Default)]
 struct InspectionPage {
     damaged: Vec<(Table, Vec<u8>)>,
-    /// Lists of live blocks, each with the row key at which it begins.
-    checks: Vec<(Vec<u8>, CheckBlocks)>,
     rows: usize,
     /// None at the end of the last table.
     next: Option<InspectionCursor>,
@@ -97,15 +91,6 @@ impl Worker for Inspection {
         if !om.has_peers() {
             for (table, row_key) in page.damaged {
                 om.count_damaged(memory, table, &[row_key]);
-            }
-        }
-
-        for (from, check) in page.checks {
-            if let Err(failure) = memory.call(check).await {
-                // SCM is unavailable or busy. The next turn makes this list again.
-                tracing::debug!(%failure, "scm takes no list of live blocks");
-                self.next = InspectionCursor { table: BLOCK.index(), from, not_before_ms: 0 };
-                return Ok(Progress::done(0));
             }
         }
 
@@ -168,7 +153,16 @@ async fn send_list(
 
 /// Returns the next live blocks of one container. A block with a damaged row counts as live.
 fn list_live(rows: &impl Rows, request: BlockListRequest) -> Result<CheckBlocks, StoreError> {
-    let BlockListRequest { container, first, .. } = request;
+    list_live_within(rows, request.container, request.first, LIST_BYTES)
+}
+
+/// Like [`list_live`], for a list that ends after `bytes_max` bytes of blocks.
+pub(super) fn list_live_within(
+    rows: &impl Rows,
+    container: ContainerId,
+    first: LocalId,
+    bytes_max: u64,
+) -> Result<CheckBlocks, StoreError> {
     let mut list = CheckBlocks { container, first, last: LocalId(u64::MAX), live: Vec::new() };
     let [from, to] = [first, list.last].map(|local| BlockId { container, local }.to_row_key());
 
@@ -181,7 +175,7 @@ fn list_live(rows: &impl Rows, request: BlockListRequest) -> Result<CheckBlocks,
             bytes += row.map_or(0, |row| row.length);
         }
         count += 1;
-        if count < CHECKED_BLOCKS_MAX && bytes < LIST_BYTES {
+        if count < CHECKED_BLOCKS_MAX && bytes < bytes_max {
             return ControlFlow::Continue(());
         }
         list.last = local;
@@ -219,13 +213,9 @@ fn read_page(view: &ReadView, mut cursor: InspectionCursor) -> Result<Inspection
     let mut page = InspectionPage::default();
     while let Some(table) = TABLES.get(cursor.table) {
         let from = std::mem::take(&mut cursor.from);
-        let mut live = (*table == BLOCK).then(|| LiveBlocks::begin(&from));
-        let scanned = view.scan(*table, &from, None, &mut |row_key, value| {
+        let scanned = view.scan(*table, &from, None, &mut |row_key, _| {
             page.rows += 1;
             cursor.from = after(row_key);
-            if let Some(live) = &mut live {
-                live.take(row_key, value);
-            }
             if page.rows < ROWS_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
         let is_finished = match scanned {
@@ -239,9 +229,6 @@ fn read_page(view: &ReadView, mut cursor: InspectionCursor) -> Result<Inspection
             Err(error) => return Err(error),
         };
 
-        if let Some(live) = live {
-            page.checks.extend(live.end(is_finished));
-        }
         if is_finished {
             cursor = InspectionCursor { table: cursor.table + 1, ..InspectionCursor::default() };
         }
@@ -253,84 +240,9 @@ fn read_page(view: &ReadView, mut cursor: InspectionCursor) -> Result<Inspection
     Ok(page)
 }
 
-/// Makes lists of the blocks in use from consecutive rows of `block`.
-struct LiveBlocks {
-    done: Vec<(Vec<u8>, CheckBlocks)>,
-    open: Option<(Vec<u8>, CheckBlocks)>,
-    count: usize,
-    /// Where the rows begin.
-    from: Vec<u8>,
-}
-
-impl LiveBlocks {
-    fn begin(from: &[u8]) -> Self {
-        Self { done: Vec::new(), open: None, count: 0, from: from.to_vec() }
-    }
-
-    fn take(&mut self, row_key: &[u8], value: &[u8]) {
-        // Skip rows that do not decode.
-        let (Some(id), Ok(row)) =
-            (row_key.first_chunk(), decode::<BlockRow>(BLOCK, row_key, value))
-        else {
-            return;
-        };
-        let block = BlockId::from_row_key(*id);
-
-        let is_other =
-            self.open.as_ref().is_some_and(|(_, open)| open.container != block.container);
-        if is_other {
-            self.close(LocalId(u64::MAX));
-        } else if self.count >= CHECKED_BLOCKS_MAX {
-            self.close(LocalId(block.local.0.saturating_sub(1)));
-        }
-
-        let (_, open) = self.open.get_or_insert_with(|| {
-            // Within a container, a list begins where the last one ended.
-            let last =
-                self.done.last().map(|(_, last)| (last.container, last.last.0.saturating_add(1)));
-            let begun = self.from.first_chunk().map(|from| {
-                let (begun, is_behind) =
-                    (BlockId::from_row_key(*from), self.from.len() > from.len());
-                (begun.container, begun.local.0.saturating_add(u64::from(is_behind)))
-            });
-            let first = match last.or(begun) {
-                Some((container, first)) if container == block.container => LocalId(first),
-                _ => LocalId(0),
-            };
-            let check = CheckBlocks {
-                container: block.container,
-                first,
-                last: block.local,
-                live: Vec::new(),
-            };
-            (row_key.to_vec(), check)
-        });
-
-        open.last = block.local;
-        if row.state != BlockState::Owned {
-            return;
-        }
-        self.count += 1;
-        push_live(open, block.local);
-    }
-
-    fn close(&mut self, last: LocalId) {
-        self.count = 0;
-        self.done.extend(self.open.take().map(|(from, open)| (from, CheckBlocks { last, ..open })));
-    }
-
-    /// Returns the lists. The last one extends to the end of its container only if no row can
-    /// follow.
-    fn end(mut self, is_finished: bool) -> Vec<(Vec<u8>, CheckBlocks)> {
-        let last = self.open.as_ref().map_or(LocalId(0), |(_, open)| open.last);
-        self.close(if is_finished { LocalId(u64::MAX) } else { last });
-        self.done
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use wire::ids::{BucketId, ContainerId, WriteId};
+    use wire::ids::{BucketId, WriteId};
 
     use super::*;
     use crate::state::schema::encode;
@@ -381,32 +293,5 @@ mod tests {
         assert_eq!(list(0), check(2, 0, 4, &[(1, 1), (3, 2)]));
         assert_eq!(list(5), check(2, 5, u64::MAX, &[(7, 1)]));
         assert_eq!(list(8), check(2, 8, u64::MAX, &[]));
-    }
-
-    #[test]
-    fn lists_cover_their_containers_without_a_gap() {
-        let rows =
-            [(1, 5, true), (1, 6, true), (1, 7, false), (1, 9, true), (2, 4, false), (3, 1, true)];
-        let list = |begun: &[u8], rows: &[(u64, u64, bool)], is_finished| {
-            let mut live = LiveBlocks::begin(begun);
-            for (container, local, is_live) in rows {
-                let id = BlockId { container: ContainerId(*container), local: LocalId(*local) };
-                let state = if *is_live { BlockState::Owned } else { BlockState::Freed };
-                live.take(&id.to_row_key(), &encode(&row(state)));
-            }
-            live.end(is_finished).into_iter().map(|(_, check)| check).collect::<Vec<_>>()
-        };
-
-        let whole = [
-            check(1, 0, u64::MAX, &[(5, 2), (9, 1)]),
-            check(2, 0, u64::MAX, &[]),
-            check(3, 0, u64::MAX, &[(1, 1)]),
-        ];
-        assert_eq!(list(&[], &rows, true), whole);
-
-        // Read in two turns.
-        assert_eq!(list(&[], &rows[..2], false), [check(1, 0, 6, &[(5, 2)])]);
-        let begun = after(&BlockId { container: ContainerId(1), local: LocalId(6) }.to_row_key());
-        assert_eq!(list(&begun, &rows[2..4], true), [check(1, 7, u64::MAX, &[(9, 1)])]);
     }
 }

@@ -22,7 +22,7 @@ use super::spec;
 use crate::error::failure_of;
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
-use crate::state::command::{AddLease, DropLeases, EndLeases, InitDefaults};
+use crate::state::command::{AddLease, DropLeases, EndLeases, InitDefaults, NoteSalvage};
 use crate::state::schema::{LeaseRow, META, META_DEFAULTS};
 use crate::state::{RowsExt, lease};
 
@@ -32,7 +32,17 @@ const IDS_LOW: u64 = LEASE_IDS / 8;
 const LEASES_AT_ONCE_MAX: usize = 256;
 
 /// Compares leases with SCM, then asks for what is missing.
-pub(super) struct LeaseKeeper(pub(super) Arc<LeaderMemory>);
+pub(super) struct LeaseKeeper {
+    memory: Arc<LeaderMemory>,
+    /// Whether this is OM's first leader, and has not compared its leases yet.
+    is_new: bool,
+}
+
+impl LeaseKeeper {
+    pub(super) fn new(memory: Arc<LeaderMemory>) -> Self {
+        Self { memory, is_new: false }
+    }
+}
 
 impl Worker for LeaseKeeper {
     type Owner = Om;
@@ -43,11 +53,12 @@ impl Worker for LeaseKeeper {
     }
 
     async fn turn(&mut self, om: &Arc<Om>) -> Result<Progress, Failure> {
-        let memory = &*self.0;
+        let memory = &*self.memory;
         let _leasing = memory.leasing.lock().await;
-        learn_defaults(om, memory).await?;
+        self.is_new |= learn_defaults(om, memory).await?;
 
-        let synced = sync(om, memory).await;
+        let synced = sync(om, memory, self.is_new).await;
+        self.is_new &= synced.is_err();
         memory.set_lease_error(None, synced.as_ref().err().cloned());
         let topped_up = top_up_all(om, memory).await;
 
@@ -57,13 +68,13 @@ impl Worker for LeaseKeeper {
     }
 
     fn wake_signal(&self) -> Option<&Notify> {
-        Some(&self.0.keeper_wakeup)
+        Some(&self.memory.keeper_wakeup)
     }
 }
 
 /// Learns the default replication, for which leases are held ahead of need. The first leader of a
-/// cluster sets it.
-async fn learn_defaults(om: &Om, memory: &LeaderMemory) -> Result<(), Failure> {
+/// cluster sets it. Returns whether this is that leader.
+async fn learn_defaults(om: &Om, memory: &LeaderMemory) -> Result<bool, Failure> {
     let view = om.applied_view()?;
     let is_named = view.contains(META, META_DEFAULTS).map_err(|error| om.fault(&error))?;
     let current = view.current().map_err(|error| om.fault(&error))?;
@@ -75,7 +86,7 @@ async fn learn_defaults(om: &Om, memory: &LeaderMemory) -> Result<(), Failure> {
         om.propose(InitDefaults { replication }).await.map_err(failure_of)?;
     }
     memory.expect(replication);
-    Ok(())
+    Ok(!is_named)
 }
 
 fn publish(om: &Om, memory: &LeaderMemory) -> Result<Vec<(LeaseId, LeaseRow)>, Failure> {
@@ -88,7 +99,7 @@ fn leases(om: &Om) -> Result<Vec<(LeaseId, LeaseRow)>, Failure> {
     lease::all(&om.applied_view()?).map_err(|error| om.fault(&error))
 }
 
-async fn sync(om: &Om, memory: &LeaderMemory) -> Result<u64, Failure> {
+async fn sync(om: &Om, memory: &LeaderMemory, is_new: bool) -> Result<u64, Failure> {
     let leases = leases(om)?;
     let of_state = |is_ended: bool| {
         let ids = leases.iter().filter(move |(_, row)| row.is_ended == is_ended).map(|(id, _)| *id);
@@ -99,6 +110,14 @@ async fn sync(om: &Om, memory: &LeaderMemory) -> Result<u64, Failure> {
     returned.truncate(LEASES_AT_ONCE_MAX);
 
     let synced = memory.call(SyncLeases { held, ended: returned.clone() }).await?;
+    if is_new && !synced.unknown_to_om.is_empty() {
+        // SCM has served an earlier OM, whose blocks would all look like orphans.
+        tracing::warn!(
+            "om began anew: the blocks of the former one are kept until confirm-restore"
+        );
+        om.propose(NoteSalvage { leases: Vec::new() }).await.map_err(failure_of)?;
+    }
+
     memory.set_token_keys(synced.token_keys);
     memory.set_space_short(synced.is_space_short);
     *memory.wanted_lists.lock() = synced.wanted_lists;

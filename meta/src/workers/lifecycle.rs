@@ -246,6 +246,7 @@ impl Worker for LifecycleWorker {
         om.group()
             .view()
             .is_ok_and(|view| matches!(view.row::<u64>(META, META_LIFECYCLE_PAUSED), Ok(Some(_))))
+            || super::is_restore_unconfirmed(om)
     }
 }
 

@@ -19,6 +19,7 @@ mod inspection;
 mod lease_keeper;
 mod lifecycle;
 mod reclaim;
+mod reconciliation;
 mod retire;
 mod upload_count;
 
@@ -31,11 +32,13 @@ use wire::status::{Failure, Status};
 
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
+use crate::state::restored;
 
 pub(crate) use lease_keeper::lease_avoiding;
 pub(crate) use lifecycle::{
     LifecycleMemory, preview as preview_lifecycle, status as lifecycle_status,
 };
+pub(crate) use reconciliation::{RECONCILIATION_WORKER, ReconciliationMemory, orphan_hold};
 
 /// The longest pause before a failed turn is repeated.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -48,7 +51,7 @@ const BACKLOG_COUNTED_MAX: usize = 10_000;
 pub(crate) fn start(om: &Arc<Om>, memory: Arc<LeaderMemory>) -> Vec<JoinHandle<()>> {
     let workers = &om.config().workers;
     vec![
-        workers.start(om, lease_keeper::LeaseKeeper(memory)),
+        workers.start(om, lease_keeper::LeaseKeeper::new(memory.clone())),
         workers.start(om, reclaim::SessionExpiry),
         workers.start(om, reclaim::LoanExpiry::default()),
         workers.start(om, reclaim::WorkQueue::default()),
@@ -59,6 +62,7 @@ pub(crate) fn start(om: &Arc<Om>, memory: Arc<LeaderMemory>) -> Vec<JoinHandle<(
         workers.start(om, lifecycle::LifecycleWorker),
         workers.start(om, inspection::BlockLists::default()),
         workers.start(om, inspection::Inspection::default()),
+        workers.start(om, reconciliation::Reconciliation::new(memory)),
     ]
 }
 
@@ -71,6 +75,12 @@ fn spec(name: &'static str, unit: &'static str, interval_ms: u64) -> Spec {
 /// Describes a turn that took `done` items from a queue. If it reached its limit, more are waiting.
 fn queue_progress(done: u64) -> Progress {
     Progress { has_more: done >= STEPS_MAX as u64, ..Progress::done(done) }
+}
+
+/// Whether a restore waits for its confirmation. Workers that delete are paused meanwhile. If the
+/// row cannot be read, their commands fail and report that.
+fn is_restore_unconfirmed(om: &Om) -> bool {
+    om.group().view().is_ok_and(|view| restored::is_unconfirmed(&view).unwrap_or(false))
 }
 
 /// Fails if the clock may be wrong. Workers that act on the age of rows call it first.

@@ -267,6 +267,10 @@ impl Worker for DeletionHandover {
 
         Ok(Progress { backlog: Some(measure_backlog(om)?), ..queue_progress(done) })
     }
+
+    fn is_paused_by(&self, om: &Om) -> bool {
+        super::is_restore_unconfirmed(om)
+    }
 }
 
 /// Counts the freed blocks that wait for their deletion, and updates the metric.

@@ -71,6 +71,10 @@ impl Worker for ContainerRetirement {
         }
         failed.map_or(Ok(Progress::done(done)), Err)
     }
+
+    fn is_paused_by(&self, om: &Om) -> bool {
+        super::is_restore_unconfirmed(om)
+    }
 }
 
 async fn retire_one(

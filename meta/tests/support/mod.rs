@@ -165,6 +165,10 @@ impl ScmService for FakeScm {
                 state.checked.push(request);
                 Ok(ScmReply::CheckBlocks(()))
             }
+            ScmRequest::ListContainers(_) => Ok(ScmReply::ListContainers(Vec::new())),
+            ScmRequest::TakeOrphanCandidates(_) => {
+                Ok(ScmReply::TakeOrphanCandidates(Default::default()))
+            }
             other => panic!("om asked scm {}", other.name()),
         }
     }

@@ -214,6 +214,13 @@ pub(super) const KEYS: &[(&str, &str)] = &[
     ("datanode.reserve", "free space left on each disk"),
     ("datanode.growth_step", "container files grow by this"),
     ("datanode.heartbeat_interval", "how often the datanode reports to SCM"),
+    (
+        "backup.dir",
+        "directory for scheduled backups of the metadata, best on another disk; without it none \
+         are made. Only nodes with OM and SCM use it",
+    ),
+    ("backup.interval", "time between two scheduled backups"),
+    ("backup.keep", "how many scheduled backups of this node are kept"),
     ("users.id", "[[users]]: canonical id, as in <Owner><ID>"),
     ("users.display_name", "[[users]]: as in <Owner><DisplayName>"),
     ("users.email", "[[users]]: e-mail address, optional"),

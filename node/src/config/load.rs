@@ -73,6 +73,7 @@ impl Config {
             &mut self.internal.ca,
             &mut self.om.dir,
             &mut self.scm.dir,
+            &mut self.backup.dir,
         ];
         for path in single.into_iter().flatten().chain(&mut self.datanode.dirs) {
             *path = dir.join(&*path);

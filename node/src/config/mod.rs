@@ -18,7 +18,7 @@ mod units;
 mod validate;
 
 pub use sections::{
-    Admin, ClusterFiles, Config, Console, Datanode, Internal, Node, Om, Replicas, S3, Scm,
+    Admin, Backup, ClusterFiles, Config, Console, Datanode, Internal, Node, Om, Replicas, S3, Scm,
     Transport, User, Vault,
 };
 pub use topology::{Group, GroupMembership, MetaNode, Role};
@@ -67,6 +67,7 @@ mod tests {
             &mut config.internal.certificate,
             &mut config.internal.key,
             &mut config.internal.ca,
+            &mut config.backup.dir,
         ] {
             option.clone_from(&path);
         }

@@ -37,6 +37,7 @@ pub struct Config {
     pub om: Om,
     pub scm: Scm,
     pub datanode: Datanode,
+    pub backup: Backup,
     pub meta: Vec<MetaNode>,
     pub users: Vec<User>,
 }
@@ -57,6 +58,7 @@ impl Default for Config {
             om: Om::default(),
             scm: Scm::default(),
             datanode: Datanode::default(),
+            backup: Backup::default(),
             meta: Vec::new(),
             users: Vec::new(),
         }
@@ -374,6 +376,22 @@ impl Default for Datanode {
             growth_step: Size(64 << 20),
             heartbeat_interval: Span(Duration::from_secs(1)),
         }
+    }
+}
+
+/// Settings of scheduled backups.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Backup {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dir: Option<PathBuf>,
+    pub interval: Span,
+    pub keep: usize,
+}
+
+impl Default for Backup {
+    fn default() -> Self {
+        Self { dir: None, interval: Span(Duration::from_secs(86_400)), keep: 7 }
     }
 }
 

@@ -8,6 +8,7 @@ use anyhow::{Context, bail};
 use wire::lifecycle::Day;
 
 use super::sections::Config;
+use super::topology::Role;
 
 impl Config {
     /// Refuses settings that would not work, and says why.
@@ -49,6 +50,7 @@ impl Config {
         self.single_replica_classes()?;
         self.check_domains()?;
         self.check_console()?;
+        self.check_backup()?;
         if self.s3.body_memory.0 < 8 << 20 {
             bail!("s3.body_memory must be at least 8MiB");
         }
@@ -99,6 +101,20 @@ impl Config {
                      (s3.website_domains). Give one of them another domain"
                 );
             }
+        }
+        Ok(())
+    }
+
+    /// Refuses a schedule that would make or keep no backups.
+    fn check_backup(&self) -> anyhow::Result<()> {
+        if self.backup.keep == 0 {
+            bail!("backup.keep must be at least 1");
+        }
+        if self.backup.interval.as_ms() < 1000 {
+            bail!("backup.interval must be at least 1s");
+        }
+        if self.backup.dir.is_some() && self.has_role(Role::Om) != self.has_role(Role::Scm) {
+            bail!("backup.dir needs a node whose node.roles has both om and scm");
         }
         Ok(())
     }

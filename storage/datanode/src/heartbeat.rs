@@ -31,7 +31,7 @@ use crate::deletion;
 use crate::disk::ChangedContainers;
 use crate::error::BlockError;
 use crate::node::DatanodeInner;
-use crate::{repair, verify};
+use crate::{reconcile, repair, verify};
 
 /// Heartbeat interval in milliseconds until SCM has sent its own.
 const INTERVAL_FIRST_MS: u64 = 200;
@@ -288,6 +288,11 @@ pub(crate) async fn command_loop(
                 let replica = (command.container, command.generation);
                 platform::task::spawn(repair::run(node.clone(), datanodes.clone(), replica, order))
             }
+            (None, DatanodeAction::CheckBlocks(check)) => {
+                let Ok(replica) = node.container(command.container) else { continue };
+                let report = reconcile::report_unlisted(node.id, replica, scm.clone(), check);
+                platform::task::spawn(report)
+            }
             (None, _) => continue,
         };
         let mut tasks = node.tasks.lock();
@@ -340,6 +345,7 @@ fn execute_command(node: &DatanodeInner, command: DatanodeCommand) -> bool {
         DatanodeAction::DeleteReplica => drop_replica(node, id, generation),
         DatanodeAction::CheckBlocks(check) => match node.container(id) {
             Ok(found) if found.header.generation == generation => {
+                needs_task = true;
                 verify::check_blocks(&found, check)
             }
             // The replica is not here, as its reports tell SCM. There is nothing to check.

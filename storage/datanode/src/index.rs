@@ -26,7 +26,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::ops::Bound;
+use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -346,6 +346,23 @@ impl Index {
             let local = LocalId(row_key);
             decode_extent(container, local, value).map(|extent| visit(local, extent)).is_some()
         })
+    }
+
+    /// Returns the first `count_max` ids in a range that have a row, even a corrupt one.
+    pub(crate) fn block_ids(
+        &self,
+        container: ContainerId,
+        among: RangeInclusive<LocalId>,
+        count_max: usize,
+    ) -> Result<Vec<LocalId>, IndexError> {
+        let read = || {
+            let txn = self.database.begin_read().map_err(fail)?;
+            let table = txn.open_table(BLOCK).map_err(fail)?;
+            let range = (container.0, among.start().0)..=(container.0, among.end().0);
+            let rows = table.range(range).map_err(fail)?.take(count_max);
+            rows.map(|row| Ok(LocalId(row.map_err(fail)?.0.value().1))).collect::<Result<_, _>>()
+        };
+        read().map_err(|error| prefer_io_error(&self.io_error, error))
     }
 
     /// Returns all open deletion intents of a container.

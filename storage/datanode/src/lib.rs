@@ -15,6 +15,7 @@
 //! * `fetch`, `copy`: sending a replica to another datanode, and copying one from there.
 //! * `repair`: rewriting damaged and missing blocks; `stored_block`: reading what is left of one.
 //! * `verify`: reading a block back from its disk, and checking that all live blocks are here.
+//! * `reconcile`: reporting the blocks that OM does not list as live.
 //! * `members`: the list of a datanode's disks, by which a missing disk is noticed.
 //!
 //! Not here: HTTP (`client::http` serves any `DatanodeService`), which blocks should live (OM),
@@ -40,6 +41,7 @@ mod metrics;
 mod node;
 mod open;
 mod read;
+mod reconcile;
 pub mod recovery;
 mod repair;
 mod service;

@@ -329,6 +329,33 @@ async fn blocks_that_cannot_be_read_are_reported_until_they_are_deleted() {
 }
 
 #[tokio::test]
+async fn blocks_that_a_list_leaves_out_are_reported_and_kept() {
+    let mut node = TestDatanode::new().await;
+    let unlisted = node.write(1, 2, &pattern(2, 100)).await.unwrap();
+    for local in [1, 3, 9] {
+        node.write(1, local, &pattern(local, 100)).await.unwrap();
+    }
+    // These are in the index after the restart, and the next one is only in memory.
+    node.restart(true).await;
+    node.write(1, 4, &pattern(4, 100)).await.unwrap();
+
+    let (first, last, live) = (LocalId(2), LocalId(8), vec![(LocalId(3), 1)]);
+    let check = CheckBlocks { container: ContainerId(1), first, last, live };
+    node.command(1, DatanodeAction::CheckBlocks(check)).await;
+    let answer = |node: &TestDatanode| {
+        node.scm.requests.lock().iter().find_map(|request| match request {
+            wire::scm::ScmRequest::UnlistedBlocks(page) => Some(page.clone()),
+            _ => None,
+        })
+    };
+    node.until(|node| answer(node).is_some()).await;
+
+    let page = answer(&node).unwrap();
+    assert_eq!((page.blocks, page.is_last), (vec![LocalId(2), LocalId(4)], true));
+    assert!(node.read(&unlisted, 0, 100).await.unwrap() == pattern(2, 100));
+}
+
+#[tokio::test]
 async fn a_full_container_refuses_and_says_so() {
     let node = TestDatanode::with(|config| config.container_bytes_max = 1 << 20).await;
     let mut written = 0;

@@ -135,6 +135,8 @@ impl Scm {
             return Ok(());
         }
 
+        // The container may have been adopted since the last list.
+        checks.gone.remove(&check.container);
         if checks.waiting.len() >= WAITING_MAX {
             return Err(Failure::new(
                 Status::Retry,

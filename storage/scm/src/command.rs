@@ -62,6 +62,10 @@ pub(crate) enum Command {
     SetClockBack(UnixMs),
     /// Pauses or resumes a background worker in all processes.
     PauseWorker(PauseWorker),
+    /// Lists replicas that are newer than the rows of a restored backup.
+    AdoptReplicas(AdoptReplicas),
+    /// Lets deletions and copies go on after a restore.
+    ConfirmRestore,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -231,6 +235,25 @@ pub(crate) struct MakeUpForLoss {
     /// A number that no container and no lease has exceeded.
     pub(crate) last_number: u64,
     pub(crate) now_ms: UnixMs,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct AdoptReplicas {
+    pub(crate) datanode: DatanodeId,
+    pub(crate) replicas: Vec<FoundReplica>,
+    pub(crate) now_ms: UnixMs,
+}
+
+/// A replica as its datanode has reported it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FoundReplica {
+    pub(crate) container: ContainerId,
+    pub(crate) generation: Generation,
+    pub(crate) replication: Replication,
+    /// False if it was reported as lost.
+    pub(crate) is_readable: bool,
+    pub(crate) is_sealed: bool,
+    pub(crate) deletion_done: u64,
 }
 
 /// A container as OM knows it.

@@ -251,6 +251,11 @@ impl Fleet {
         now_ns.saturating_sub(last_report_ns) / 1_000_000
     }
 
+    /// Returns how many milliseconds ago this leader began.
+    pub(crate) fn age_ms(&self, now_ns: u64) -> u64 {
+        now_ns.saturating_sub(self.since_ns) / 1_000_000
+    }
+
     /// Classifies how long the datanode has been silent.
     pub(crate) fn liveness(&self, config: &ScmConfig, id: DatanodeId, now_ns: u64) -> Liveness {
         let silence_ms = self.silence_ms(id, now_ns);

@@ -36,6 +36,7 @@ use crate::error::store_failure;
 use crate::fleet::Fleet;
 use crate::metrics;
 use crate::orders::{CommandSigner, note_orders};
+use crate::orphans::UnlistedQueue;
 use crate::prepare::{ClusterView, datanodes};
 use crate::replication::{ReplicationFindings, next_operational, watch_copies};
 use crate::schema::{
@@ -63,6 +64,8 @@ pub(crate) struct ScmLeader {
     pass: Mutex<ContainerPass>,
     /// Blocks that datanodes are asked to check.
     pub(crate) checks: Mutex<BlockChecks>,
+    /// Blocks that datanodes have and OM did not list.
+    pub(crate) unlisted: Mutex<UnlistedQueue>,
     /// Wakes [`Repair`].
     pass_ended: Notify,
     pub(crate) worker_reports: Mutex<WorkerReports>,
@@ -92,6 +95,7 @@ impl ScmLeader {
             rotating: tokio::sync::Mutex::default(),
             pass: Mutex::default(),
             checks: Mutex::default(),
+            unlisted: Mutex::default(),
             pass_ended: Notify::new(),
             worker_reports: Mutex::new(WorkerReports::new(now_ns)),
         }
@@ -176,8 +180,10 @@ impl Worker for Repair {
             let copies = scm.decide(leader, &scm.view()?, |cluster| {
                 cluster.begin_copies(&findings.shortages, seed)
             })?;
-            begun = copies.len() as u64;
-            scm.propose_all(copies).await?;
+            if !scm.is_restore_unconfirmed()? {
+                begun = copies.len() as u64;
+                scm.propose_all(copies).await?;
+            }
         }
 
         let backlog = Some((findings.shortages.len() + findings.to_repair.len()) as u64 - begun);
@@ -200,6 +206,7 @@ impl Scm {
         watch_copies(&mut leader.fleet.lock(), &view, now_ns)
             .map_err(|error| store_failure(&error))?;
         self.propose_all(self.decide(leader, &view, |cluster| cluster.keep_unlisted())?).await?;
+        self.propose_all(self.decide(leader, &view, |cluster| cluster.invalidate_moved())?).await?;
         self.reconcile(leader, None).await?;
         self.advance_pass(leader).await?;
 
@@ -310,6 +317,9 @@ impl Scm {
 
     async fn propose_all(&self, commands: Vec<Command>) -> Result<(), Failure> {
         for command in commands {
+            if command.awaits_confirmation() && self.is_restore_unconfirmed()? {
+                continue;
+            }
             log_state_change(&command);
             if let Reply::Refused(why) = self.propose(command, Priority::Freeing).await? {
                 tracing::debug!(why, "a decision came too late");
@@ -341,7 +351,7 @@ impl Scm {
         note_orders(&mut leader.fleet.lock(), datanode, &orders, self.clock().steady_ns());
         let mut commands = orders.commands;
         commands.extend(self.due_checks(leader, datanode)?);
-        Ok(commands)
+        self.restored_orders(leader, datanode, commands)
     }
 
     /// Calls `visit` for every container after `after`, ascending, until it breaks. Works in steps.

@@ -17,6 +17,7 @@
 //! * `read_back`: the proof that a replica can be given up. `checks`: which blocks cannot be read.
 //! * `fleet`: liveness and reports. `leader`: the memory and regular work of one term. `server`:
 //!   calls in and out. `operator`: operators' calls. `status`: what operators see.
+//! * `orphans`: blocks that OM did not list. `restore`: adopting replicas after a restore.
 //! * `worker_reports`: what all processes have said about their workers.
 //!
 //! Not here: which blocks are in use (only OM knows), the data of blocks (`datanode`).
@@ -31,10 +32,12 @@ mod leader;
 mod metrics;
 mod operator;
 mod orders;
+mod orphans;
 mod placement;
 mod prepare;
 mod read_back;
 mod replication;
+mod restore;
 mod salvage;
 mod schema;
 mod server;
@@ -65,4 +68,5 @@ pub fn is_row_or_command(bytes: &[u8]) -> bool {
         || decode::<schema::DeletionRow>(bytes).is_ok()
         || decode::<schema::DeletionBatchRow>(bytes).is_ok()
         || decode::<schema::TokenKeyRow>(bytes).is_ok()
+        || decode::<schema::RestoreRow>(bytes).is_ok()
 }

@@ -58,6 +58,8 @@ pub(crate) mod meta {
     pub(crate) const DELETION_BATCH: &[u8] = b"deletion_batch";
     /// The names of the paused workers. The row is absent if there are none.
     pub(crate) const PAUSED_WORKERS: &[u8] = b"paused_workers";
+    /// The last restore from a backup. The row is absent if there was none.
+    pub(crate) const RESTORE: &[u8] = b"restore";
 }
 
 /// Upper limit of a container's local ids. 2^32 blocks of one chunk are far beyond any container
@@ -189,6 +191,17 @@ pub(crate) struct DeletionBatchRow {
     pub(crate) fingerprint: u64,
     /// Number of its commands that are applied.
     pub(crate) parts_done: u32,
+}
+
+/// The last restore from a backup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RestoreRow {
+    /// No container, lease, generation or deletion of the lost group had a higher number.
+    pub(crate) floor: u64,
+    /// The last container that the backup knew.
+    pub(crate) last_container: ContainerId,
+    /// Whether an operator has confirmed the restore.
+    pub(crate) is_confirmed: bool,
 }
 
 /// A block token key.

@@ -262,12 +262,21 @@ impl Scm {
         Ok(LeasesSynced { end, unknown_to_om, token_keys, is_space_short, wanted_lists })
     }
 
-    async fn log_deletions(&self, request: LogDeletions) -> Result<(), Failure> {
+    async fn log_deletions(
+        &self,
+        leader: &ScmLeader,
+        request: LogDeletions,
+    ) -> Result<(), Failure> {
         for command in split_deletions(&request) {
-            if self.propose(command, Priority::Freeing).await? == Reply::OutOfOrder {
-                return Err(Failure::new(Status::Retry, "two deletion batches of one number met"));
-            }
+            let why = match self.propose(command, Priority::Freeing).await? {
+                Reply::OutOfOrder => "two deletion batches of one number met",
+                Reply::Refused(why) => why,
+                _ => continue,
+            };
+            return Err(Failure::new(Status::Retry, why));
         }
+
+        leader.unlisted.lock().forget(&request.blocks);
         failpoint::hit("scm_deletion_logged");
         metrics::deletions_logged(request.blocks.len());
         Ok(())
@@ -392,6 +401,7 @@ impl Scm {
             self.propose(Command::RegisterDatanode(command), Priority::Freeing).await?;
         }
         tracing::info!(datanode = %id, replicas = request.replicas.len(), "datanode registered");
+        self.adopt(id, &request.replicas).await?;
 
         let node_report = DatanodeReport {
             incarnation: request.incarnation,
@@ -463,6 +473,11 @@ impl Scm {
                 off_ms,
                 "the clock of a datanode is off: it gets no new writes; set it by NTP"
             );
+        }
+
+        let incarnation = leader.fleet.lock().node(id).map(|node| node.incarnation);
+        if incarnation == Some(request.incarnation) {
+            self.adopt(id, &request.replicas).await?;
         }
 
         let named: BTreeSet<ContainerId> =
@@ -570,7 +585,9 @@ impl ScmService for Scm {
             Q::GetGroup(_) => Ok(A::GetGroup(self.group.info())),
             Q::GrantLease(request) => self.grant_lease(leader, request).await.map(A::GrantLease),
             Q::SyncLeases(request) => self.sync_leases(leader, request).await.map(A::SyncLeases),
-            Q::LogDeletions(request) => self.log_deletions(request).await.map(A::LogDeletions),
+            Q::LogDeletions(request) => {
+                self.log_deletions(leader, request).await.map(A::LogDeletions)
+            }
             Q::LocateContainers(request) => {
                 self.locate_containers(request).await.map(A::LocateContainers)
             }
@@ -604,7 +621,17 @@ impl ScmService for Scm {
             Q::ListPipelines(_) => self.list_pipelines().await.map(A::ListPipelines),
             Q::GetRepair(_) => self.get_repair(leader).await.map(A::GetRepair),
             Q::GetScmOverview(_) => self.get_overview(leader).await.map(A::GetScmOverview),
-            Q::CheckBlocks(request) => self.check_blocks(leader, request).await.map(A::CheckBlocks),
+            Q::CheckBlocks(request) => {
+                self.check_and_await(leader, request).await.map(A::CheckBlocks)
+            }
+            Q::UnlistedBlocks(page) => self.queue_unlisted(leader, &page).map(A::UnlistedBlocks),
+            Q::TakeOrphanCandidates(_) => {
+                self.take_orphan_candidates(leader).await.map(A::TakeOrphanCandidates)
+            }
+            Q::GetRestoreUnconfirmed(_) => {
+                self.get_restore_unconfirmed().await.map(A::GetRestoreUnconfirmed)
+            }
+            Q::ConfirmRestore(_) => self.confirm_restore().await.map(A::ConfirmRestore),
             Q::ListUnreadableBlocks(request) => {
                 self.list_unreadable(leader, request).await.map(A::ListUnreadableBlocks)
             }

@@ -12,6 +12,7 @@ use crate::config::ScmConfig;
 use crate::fleet::{Fleet, Liveness};
 use crate::placement::awaited;
 use crate::prepare::ClusterView;
+use crate::replication::ReplicaHealth;
 use crate::schema::{
     CONTAINER, ContainerRow, DATANODE, DELETION, DatanodeRow, LEASE, OperationalState,
     parse_datanode, parse_number, scan,
@@ -132,7 +133,8 @@ pub(crate) fn datanodes(
 }
 
 /// Returns containers after `after` that OM may find empty: CLOSED ones whose reports show few
-/// bytes in use, and those that are only on forgotten datanodes, which will never report.
+/// bytes in use, and those whose replicas are all gone, for example because the container was
+/// deleted after the backup that was restored.
 pub(crate) fn retirable<R: Rows>(
     cluster: &ClusterView<'_, R>,
     after: ContainerId,
@@ -154,7 +156,10 @@ pub(crate) fn retirable<R: Rows>(
             .map(|report| report.used_bytes)
             .max();
 
-        let is_given_up = || row.valid().all(|replica| cluster.is_forgotten(replica.datanode));
+        let is_given_up = || {
+            row.valid()
+                .all(|replica| cluster.replica_health(id, &row, replica) == ReplicaHealth::Gone)
+        };
         let is_candidate = match row.state {
             ContainerState::Closed => used.is_some_and(|used| used <= few) || is_given_up(),
             // It will never be sealed.

@@ -296,6 +296,10 @@ impl ScmService for GrantingScm {
             })),
             ScmRequest::LogDeletions(_) => Ok(ScmReply::LogDeletions(())),
             ScmRequest::ListRetirable(_) => Ok(ScmReply::ListRetirable(Vec::new())),
+            ScmRequest::ListContainers(_) => Ok(ScmReply::ListContainers(Vec::new())),
+            ScmRequest::TakeOrphanCandidates(_) => {
+                Ok(ScmReply::TakeOrphanCandidates(Default::default()))
+            }
             other => Err(Failure::new(
                 Status::Internal,
                 format!("the tests' SCM does not answer {}", other.name()),

@@ -27,6 +27,8 @@
 //! Not here: when a snapshot is sent (see `driver::snapshots`), how it comes in (see `incoming`),
 //! what the log does about it (see `driver::install`).
 
+pub(crate) mod check;
+
 use std::io;
 use std::ops::ControlFlow;
 use std::path::PathBuf;

@@ -49,6 +49,9 @@ use crate::operator::{
     NamespaceBucket, OmOverview, PreviewLifecycle, Quota, TimeConfirmed, TransferLeadership,
     VolumeInfo, WhereKey,
 };
+use crate::reconcile::{
+    ConfirmRestore, GetReconciliation, ReconciliationStatus, StartReconciliation,
+};
 use crate::scm::DegradeDecision;
 
 service_calls! {
@@ -123,6 +126,9 @@ service_calls! {
     read ListEncryptionKeys => Vec<EncryptionKeyInfo>,
     change PauseLifecycle => (),
     read GetLifecyclePaused => bool,
+    once StartReconciliation => (),
+    read GetReconciliation => ReconciliationStatus,
+    once ConfirmRestore => bool,
 }
 
 // Operators' requests that OM logs as commands. Their fields are a stored format.

@@ -382,6 +382,14 @@ fn commands() -> Vec<Command> {
         .into(),
         wire::operator::ConfirmTime {}.into(),
         command::CountUploads { uploads: vec![(BucketId(3), upload)] }.into(),
+        command::FreeOrphans {
+            container: ContainerId(8),
+            blocks: vec![LocalId(300)],
+            leases: Vec::new(),
+        }
+        .into(),
+        wire::reconcile::ConfirmRestore {}.into(),
+        command::NoteSalvage { leases: vec![LeaseId(5)] }.into(),
     ]
 }
 

@@ -15,7 +15,7 @@ use proptest::test_runner::TestRunner;
 use serde_bytes::ByteBuf;
 use wire::block::Replication;
 use wire::clock::UnixMs;
-use wire::ids::LeaseId;
+use wire::ids::{ContainerId, LeaseId};
 use wire::names::{BucketName, KeyName};
 use wire::om::{
     BucketRef, ConfigKind, CreateBucket, CreateUpload, DeleteBucket, DeleteBucketConfig,
@@ -32,8 +32,10 @@ use super::versions::{self, ModelHarness, Op};
 use super::{invariants, user};
 use crate::state::bucket::s3_volume;
 use crate::state::command::{self, Command};
+use crate::state::loan;
 use crate::state::schema::{
-    BLOCK, BlockRow, BlockState, Data, KEY, KeyRow, UPLOAD_DONE, UploadDoneRow, encode, key_row_key,
+    BLOCK, BlockRow, BlockState, Data, KEY, KeyRow, UPLOAD_DONE, UploadDoneRow, encode,
+    key_row_key, pair,
 };
 use crate::state::{Reply, RowsExt, damage, version};
 
@@ -130,6 +132,9 @@ fn other_commands(harness: &mut ModelHarness) -> Vec<Command> {
         command::NoteLifecycle { progress: Default::default() }.into(),
         PauseLifecycle { is_paused: true }.into(),
         command::CountUploads { uploads: Vec::new() }.into(),
+        free_known_blocks(harness).into(),
+        command::NoteSalvage { leases: Vec::new() }.into(),
+        wire::reconcile::ConfirmRestore {}.into(),
         wire::operator::ConfirmTime {}.into(),
         command::SetEncryptionKey {
             key: "k".into(),
@@ -144,6 +149,14 @@ fn other_commands(harness: &mut ModelHarness) -> Vec<Command> {
         }
         .into(),
     ]
+}
+
+/// Returns the command that calls all blocks with a row in the first container orphans.
+fn free_known_blocks(harness: &ModelHarness) -> command::FreeOrphans {
+    let view = harness.workload.core.view();
+    let rows = view.rows::<BlockRow>(BLOCK, &pair(1, 0), Some(&pair(2, 0)), 200).unwrap();
+    let blocks = rows.iter().map(|(row_key, _)| loan::first_of(row_key).1).collect();
+    command::FreeOrphans { container: ContainerId(1), blocks, leases: Vec::new() }
 }
 
 fn completed_uploads(harness: &ModelHarness) -> Vec<ByteBuf> {

@@ -7,6 +7,7 @@ mod lifecycle;
 mod listing;
 mod locks;
 mod model;
+mod orphans;
 mod script;
 mod time;
 mod upload_usage;

@@ -64,7 +64,7 @@ pub(super) fn open(
     Ok((id, row))
 }
 
-fn new_row(
+pub(super) fn new_row(
     batch: &mut WriteBatch<'_>,
     replication: Replication,
     members: Vec<DatanodeId>,

@@ -6,7 +6,8 @@
 //! ```
 //!
 //! Invariants:
-//! * The numbers of a container ascend by one, from 1, and are never reused.
+//! * The numbers of a container ascend by one, from 1, and are never reused. Only a restore skips
+//!   numbers.
 //! * A transaction is kept until every VALID and COPYING replica has done it.
 //! * A batch is logged once: its parts are applied in order, each one once.
 //!

@@ -12,6 +12,7 @@ mod deletion;
 mod lease;
 mod pipeline;
 mod replica;
+mod restore;
 #[cfg(test)]
 mod tests;
 mod token_key;
@@ -24,6 +25,7 @@ use wire::scm::{DegradeDecision, Lease};
 use wire::worker::PauseWorker;
 
 pub(crate) use self::container::{FIRST_GENERATION, address, locate, replicas_min};
+pub(crate) use self::restore::{is_unconfirmed, last_restore};
 pub(crate) use self::token_key::live_keys;
 use crate::command::Command;
 use crate::schema::{META, TABLES, load, meta, save};
@@ -60,10 +62,18 @@ impl StateMachine for ScmState {
         );
         apply(batch, command)
     }
+
+    fn restored(batch: &mut WriteBatch<'_>, now_ms: UnixMs) -> Result<(), StoreError> {
+        restore::begin(batch, now_ms)
+    }
 }
 
 /// Applies one command.
 pub(crate) fn apply(batch: &mut WriteBatch<'_>, command: Command) -> Result<Reply, StoreError> {
+    if command.awaits_confirmation() && is_unconfirmed(batch)? {
+        return Ok(Reply::Refused("the restore is not confirmed"));
+    }
+
     match command {
         Command::GrantLease(command) => lease::grant(batch, command),
         Command::ReturnLeases(command) => lease::give_back(batch, &command.leases),
@@ -88,6 +98,8 @@ pub(crate) fn apply(batch: &mut WriteBatch<'_>, command: Command) -> Result<Repl
         Command::MakeUpForLoss(command) => container::make_up_for_loss(batch, command),
         Command::SetClockBack(now_ms) => set_clock_back(batch, now_ms),
         Command::PauseWorker(command) => pause_worker(batch, command),
+        Command::AdoptReplicas(command) => restore::adopt(batch, &command),
+        Command::ConfirmRestore => restore::confirm(batch),
     }
 }
 

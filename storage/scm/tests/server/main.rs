@@ -7,3 +7,4 @@ mod harness;
 mod leases;
 mod operators;
 mod replicas;
+mod restore;

@@ -2,6 +2,7 @@
 
 mod format;
 mod property;
+mod restore;
 mod script;
 
 use std::collections::BTreeMap;

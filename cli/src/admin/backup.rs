@@ -1,0 +1,70 @@
+//! `admin backup`, `admin om backup` and `admin scm backup`: save the metadata in a file.
+//!
+//! Invariant: the file exists whole or not at all.
+//!
+//! Not here: the file's format (`node::backup_file`), scheduled backups (`node`), the restore
+//! (`crate::backup`).
+
+use std::path::Path;
+
+use admin_api::{Client, GetBackup, GetGroup, Service};
+use anyhow::Context;
+use node::backup_file::{sync_and_verify, trailer};
+use serde_json::json;
+
+use super::CliContext;
+use crate::atomic_file::AtomicFile;
+use crate::show::size;
+
+/// Only the owner may read a backup. It holds encrypted secrets and the names of users and keys.
+const BACKUP_MODE: u32 = 0o600;
+
+/// Saves a group's backup in `file`, which must not exist. Returns its length.
+pub(super) async fn save(api: &Client, group: Service, file: &Path) -> anyhow::Result<u64> {
+    let mut out = AtomicFile::begin(file, BACKUP_MODE)?;
+    let length = download(api, group, &mut out).await?;
+    out.commit()?;
+    Ok(length)
+}
+
+/// Saves the backups of both groups in `file`, which must not exist, and verifies them.
+pub(super) async fn save_both(context: &CliContext, file: &Path) -> anyhow::Result<()> {
+    let mut out = AtomicFile::begin(file, BACKUP_MODE)?;
+    let om_bytes = download(&context.api, Service::Om, &mut out).await?;
+    download(&context.api, Service::Scm, &mut out).await?;
+    out.write(&trailer(om_bytes))?;
+
+    let [om, _] = sync_and_verify(out.as_file())?;
+    let bytes = out.as_file().metadata().context("look at the backup")?.len();
+    out.commit()?;
+
+    // A node that is cut off from the others still serves its own replicas.
+    let mut is_current = true;
+    for group in [Service::Om, Service::Scm] {
+        let info = context.api.call(GetGroup { group }).await;
+        is_current &= info.is_ok_and(|info| info.leader.is_some());
+    }
+
+    let mut text = format!(
+        "{} of metadata are in {}, and verified. Keep the cluster's key (cluster.json) too, \
+         because a restore needs it.",
+        size(bytes),
+        file.display()
+    );
+    if !is_current {
+        text += "\nWARNING: this node knows no leader, so the backup may lack recent changes.";
+    }
+    let output =
+        json!({ "file": file, "bytes": bytes, "taken_ms": om.taken_ms, "is_current": is_current });
+    context.done(&output, &text)
+}
+
+async fn download(api: &Client, group: Service, out: &mut AtomicFile) -> anyhow::Result<u64> {
+    let mut length = 0;
+    api.download(GetBackup { group }, |piece| {
+        length += piece.len() as u64;
+        out.write(piece)
+    })
+    .await?;
+    Ok(length)
+}

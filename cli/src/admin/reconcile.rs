@@ -1,0 +1,104 @@
+//! `ferrozone admin reconcile | confirm-restore`: compares the metadata with the datanodes.
+
+use std::time::Duration;
+
+use admin_api::Refusal;
+use clap::Subcommand;
+use tokio::time::sleep;
+use wire::clock::{self, UnixMs};
+use wire::reconcile::{
+    ConfirmRestore, GetReconciliation, OrphanHold, ReconciliationStatus, StartReconciliation,
+};
+
+use super::CliContext;
+use crate::show::{ago, count, fields};
+
+/// How often `--wait` checks whether the pass has ended.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+#[derive(Debug, Subcommand)]
+pub(super) enum ReconcileCommand {
+    /// Begin a pass now. Otherwise one runs each day.
+    Start {
+        /// Wait until the pass has ended, and show what it found.
+        #[arg(long)]
+        wait: bool,
+    },
+    /// Show what the last pass found, and how many orphans were freed.
+    Status,
+}
+
+pub(super) async fn run(context: &CliContext, command: ReconcileCommand) -> anyhow::Result<()> {
+    let ReconcileCommand::Start { wait } = command else {
+        return context.show(GetReconciliation {}, |status| text(status, clock::now_ms())).await;
+    };
+
+    context.api.call(StartReconciliation {}).await?;
+    loop {
+        let status = context.api.call(GetReconciliation {}).await?;
+        if status.is_paused {
+            let message = "the pass waits until you run: ferrozone admin workers resume \
+                           reconciliation";
+            return Err(Refusal::conflict(message).into());
+        }
+        if !wait {
+            return context.done(&(), "A pass has begun: ferrozone admin reconcile status");
+        }
+        if !status.is_running {
+            return context.print(&status, &text(&status, clock::now_ms()));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+pub(super) async fn confirm_restore(context: &CliContext) -> anyhow::Result<()> {
+    let confirmed = context.api.call(ConfirmRestore {}).await?;
+    let text = if confirmed.was_awaited {
+        "Confirmed. Blocks that no key owns are now freed, and deleted after om.delete_grace: \
+         ferrozone admin reconcile status"
+    } else {
+        "No restore or salvage was waiting for a confirmation."
+    };
+    context.done(&confirmed, text)
+}
+
+fn text(status: &ReconciliationStatus, now_ms: UnixMs) -> String {
+    let state = match (status.is_paused, status.is_running) {
+        (true, _) => "paused",
+        (_, true) => "a pass is under way",
+        _ => "idle",
+    };
+    let mut lines = vec![
+        ("state", state.to_owned()),
+        (
+            "orphans freed",
+            format!("{} since the cluster began", count(status.orphans_freed, "block")),
+        ),
+    ];
+
+    if let Some(pass) = &status.last_pass {
+        let (ended, containers) = (ago(pass.ended_ms, now_ms), count(pass.containers, "container"));
+        let freed = count(pass.freed, "block");
+        lines.push(("last pass", format!("{ended}: checked {containers}, freed {freed}")));
+        if pass.held > 0 {
+            let held = count(pass.held, "block");
+            lines.push(("kept", format!("up to {held} that no key seems to own")));
+        }
+        if pass.unanswered > 0 {
+            let lists = count(pass.unanswered, "list");
+            lines.push(("not checked", format!("{lists} of blocks that a replica did not answer")));
+        }
+    }
+
+    if let Some(hold) = status.hold {
+        let why = match hold {
+            OrphanHold::Restore => "the restore is confirmed: ferrozone admin confirm-restore",
+            OrphanHold::Salvage => {
+                "the loss of metadata is confirmed: ferrozone admin confirm-restore"
+            }
+            OrphanHold::DamagedRows => "the metadata has no damaged rows: ferrozone admin damage",
+        };
+        lines.push(("on hold", format!("no orphan is freed until {why}")));
+    }
+    fields(&lines) + "Keys whose blocks are missing: ferrozone admin damage\n"
+}

@@ -1,0 +1,128 @@
+//! Calls that bring the metadata and the datanodes into agreement: reconciliation, and the
+//! confirmation of a restore.
+//!
+//! ```text
+//!   OM --CheckBlocks--> SCM --order--> datanode
+//!   OM <--TakeOrphanCandidates-- SCM <--UnlistedBlocks-- datanode
+//! ```
+//!
+//! Not here: the list of live blocks ([`crate::scm::CheckBlocks`]).
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::clock::UnixMs;
+use crate::ids::{ContainerId, DatanodeId, LeaseId, LocalId};
+
+/// The maximum number of blocks in an [`UnlistedBlocks`].
+pub const UNLISTED_BLOCKS_MAX: usize = 16_384;
+/// The maximum number of blocks in an [`OrphanCandidates`]. One command of OM frees them, and it
+/// writes two rows for each.
+pub const ORPHAN_CANDIDATES_MAX: usize = 200;
+
+/// A datanode answers [`crate::scm::CheckBlocks`] with the blocks that it has and OM did not list.
+/// They may have been committed since, so they are only candidates for deletion.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnlistedBlocks {
+    /// The datanode.
+    pub datanode: DatanodeId,
+    /// The container.
+    pub container: ContainerId,
+    /// The lowest id that OM's list covers. It tells the lists of a container apart.
+    pub first: LocalId,
+    /// The blocks, at most [`UNLISTED_BLOCKS_MAX`].
+    pub blocks: Vec<LocalId>,
+    /// Whether this page completes the answer.
+    pub is_last: bool,
+}
+
+/// OM takes blocks that datanodes have reported as unlisted. If the answer is lost, the next pass
+/// finds them again.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TakeOrphanCandidates {}
+
+/// The answer to [`TakeOrphanCandidates`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OrphanCandidates {
+    /// The container of the blocks.
+    pub container: ContainerId,
+    /// The blocks, at most [`ORPHAN_CANDIDATES_MAX`]. SCM has granted their ids.
+    pub blocks: Vec<LocalId>,
+    /// The leases of the container that have not been returned. OM may not have logged them yet.
+    pub leases: Vec<LeaseId>,
+    /// Whether more blocks wait, or datanodes have yet to answer.
+    pub has_more: bool,
+    /// The number of answers that SCM has stopped waiting for since the last call.
+    pub unanswered: u64,
+}
+
+/// Begins a pass of reconciliation, which looks for missing blocks and frees orphans. If a pass is
+/// under way, another one follows it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct StartReconciliation {}
+
+/// Asks what reconciliation has done.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct GetReconciliation {}
+
+/// The answer to [`GetReconciliation`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ReconciliationStatus {
+    /// The number of orphans that were freed since the cluster began.
+    pub orphans_freed: u64,
+    /// Whether a pass is under way or about to begin.
+    pub is_running: bool,
+    /// Whether an operator has paused the worker.
+    pub is_paused: bool,
+    /// The last pass that the present leader has completed.
+    pub last_pass: Option<ReconciliationPass>,
+    /// Why no orphans are freed at present.
+    pub hold: Option<OrphanHold>,
+}
+
+/// What a pass of reconciliation found.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ReconciliationPass {
+    /// When it ended.
+    pub ended_ms: UnixMs,
+    /// The number of containers that it checked.
+    pub containers: u64,
+    /// The number of orphans that it freed.
+    pub freed: u64,
+    /// The number of blocks that looked like orphans but were kept, because they were being
+    /// written, had just been committed, or were waiting for their deletion.
+    pub in_use: u64,
+    /// The number of blocks that look like orphans but were kept because of a hold. Each replica
+    /// may count separately.
+    pub held: u64,
+    /// The number of lists that a replica did not answer.
+    pub unanswered: u64,
+}
+
+/// Why orphans are not freed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum OrphanHold {
+    /// The metadata was restored, and no operator has confirmed that.
+    Restore,
+    /// OM's log was salvaged or OM began anew, and no operator has confirmed that.
+    Salvage,
+    /// OM has damaged rows, which could hide the owner of a block.
+    DamagedRows,
+}
+
+/// Asks SCM whether it was restored from a backup that no operator has confirmed yet.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GetRestoreUnconfirmed {}
+
+/// Confirms that the restored or salvaged metadata is the one to keep. Blocks that it does not name
+/// are then deleted, and replicas are moved again. OM logs this request as a command.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ConfirmRestore {}
+
+/// The answer of the admin API to [`ConfirmRestore`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RestoreConfirmed {
+    /// Whether a restore or a salvage was waiting for the confirmation.
+    pub was_awaited: bool,
+}

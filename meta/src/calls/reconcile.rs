@@ -1,0 +1,51 @@
+//! Answers to operators about reconciliation, and the confirmation of a restore.
+//!
+//! Not here: the passes themselves (see `workers::reconciliation`).
+
+use client::service::CallError;
+use wire::reconcile::{
+    ConfirmRestore, GetReconciliation, ReconciliationStatus, StartReconciliation,
+};
+use wire::worker::WorkerActivity;
+
+use super::Handle;
+use crate::leader_memory::LeaderMemory;
+use crate::server::Om;
+use crate::state::orphan;
+use crate::workers::{RECONCILIATION_WORKER, orphan_hold};
+
+impl Handle for StartReconciliation {
+    async fn handle(self, _: &Om, memory: &LeaderMemory) -> Result<(), CallError> {
+        memory.reconciliation.request_pass();
+        Ok(())
+    }
+}
+
+impl Handle for GetReconciliation {
+    async fn handle(
+        self,
+        om: &Om,
+        memory: &LeaderMemory,
+    ) -> Result<ReconciliationStatus, CallError> {
+        // The rows are read second, so that they include all that a finished pass has freed.
+        let (is_running, last_pass) = memory.reconciliation.progress();
+        let (orphans_freed, hold) =
+            om.read(|view| Ok((orphan::freed_count(view)?, orphan_hold(view, memory)?))).await?;
+
+        let is_paused = om.config().workers.report().statuses().iter().any(|worker| {
+            worker.name == RECONCILIATION_WORKER && worker.activity == WorkerActivity::Paused
+        });
+        Ok(ReconciliationStatus { orphans_freed, is_running, is_paused, last_pass, hold })
+    }
+}
+
+impl Handle for ConfirmRestore {
+    async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<bool, CallError> {
+        let was_awaited = om.propose(self).await?;
+        if was_awaited {
+            tracing::info!("an operator confirmed the restore");
+            memory.reconciliation.request_pass();
+        }
+        Ok(was_awaited)
+    }
+}

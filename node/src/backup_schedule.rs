@@ -1,0 +1,239 @@
+//! Makes backups of the metadata in `backup.dir`, one in each `backup.interval`.
+//!
+//! The names of the files are the only record: each has the cluster, the node and the time. So the
+//! schedule survives restarts, and several nodes can share a directory.
+//!
+//! Invariants:
+//! * A file gets its name only after it was synced, read back and verified.
+//! * Older backups are deleted only after that, and only those of this node and cluster.
+//! * Nothing is written or deleted while a restore is unconfirmed, because the operator may still
+//!   need one of the backups.
+//!
+//! Not here: the file's format (`backup_file`), warnings (the admin API reads the worker's status).
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context;
+use client::service::call_scm;
+use futures_util::StreamExt;
+use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::tz::Offset;
+use platform::disk::make_private;
+use platform::task;
+use platform::worker::{Progress, Spec, Worker};
+use wire::clock::{self, UnixMs};
+use wire::ids::ClusterId;
+use wire::reconcile::GetRestoreUnconfirmed;
+use wire::status::{Failure, Status};
+use wire::worker::BACKUP_WORKER;
+
+use crate::backup::LocalBackups;
+use crate::backup_file::{sync_and_verify, trailer};
+use crate::config::{Config, Group, Role};
+
+/// The longest rest between two looks at the directory.
+const LOOK_INTERVAL: Duration = Duration::from_secs(60);
+/// The longest rest after a failure. Each attempt may read all metadata.
+const RETRY_INTERVAL: Duration = Duration::from_secs(300);
+/// The time in a file's name, in UTC.
+const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
+/// The end of a file's name.
+const SUFFIX: &str = ".backup";
+
+/// The backups of one node in a directory.
+#[derive(Clone)]
+struct BackupDir {
+    path: PathBuf,
+    /// What the names of this node's backups begin with.
+    prefix: String,
+}
+
+impl BackupDir {
+    /// Returns the times of the backups, the newest first. Creates the directory if it is missing.
+    fn list(&self) -> anyhow::Result<Vec<UnixMs>> {
+        let list = || {
+            make_private(&self.path)?;
+            let mut times = Vec::new();
+            for entry in fs::read_dir(&self.path)? {
+                times.extend(entry?.file_name().to_str().and_then(|name| self.time_of(name)));
+            }
+            times.sort_unstable_by(|a, b| b.cmp(a));
+            anyhow::Ok(times)
+        };
+        list().with_context(|| format!("list {}", self.path.display()))
+    }
+
+    fn file(&self, time_ms: UnixMs) -> PathBuf {
+        self.path.join(format!("{}{}{SUFFIX}", self.prefix, time_text(time_ms)))
+    }
+
+    fn time_of(&self, name: &str) -> Option<UnixMs> {
+        let text = name.strip_prefix(&self.prefix)?.strip_suffix(SUFFIX)?;
+        let time = Offset::UTC.to_timestamp(DateTime::strptime(TIME_FORMAT, text).ok()?).ok()?;
+        u64::try_from(time.as_millisecond()).ok().filter(|time_ms| time_text(*time_ms) == text)
+    }
+
+    /// Returns the file that is being written. It always has the same name, so crashes leave at
+    /// most one.
+    fn part(&self) -> PathBuf {
+        self.path.join(format!(".{}part", self.prefix))
+    }
+
+    /// Verifies and names the written file. Then deletes all but the `keep` newest backups.
+    fn commit(&self, part: &File, time_ms: UnixMs, keep: usize) -> anyhow::Result<()> {
+        sync_and_verify(part)?;
+        let file = self.file(time_ms);
+        fs::rename(self.part(), &file).with_context(|| format!("name {}", file.display()))?;
+        File::open(&self.path).and_then(|dir| dir.sync_all()).context("sync the directory")?;
+        tracing::info!(file = %file.display(), "made a backup");
+
+        // The new backup stays even if a clock that was ahead has given others a later date.
+        let others = self.list()?.into_iter().map(|time_ms| self.file(time_ms));
+        for old in others.filter(|other| *other != file).skip(keep.saturating_sub(1)) {
+            fs::remove_file(&old).with_context(|| format!("delete {}", old.display()))?;
+        }
+        Ok(())
+    }
+}
+
+fn time_text(time_ms: UnixMs) -> String {
+    let time = i64::try_from(time_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
+    time.unwrap_or(Timestamp::MAX).strftime(TIME_FORMAT).to_string()
+}
+
+/// The worker that makes the backups. Its backlog is the number of backups that are overdue.
+pub(crate) struct BackupSchedule {
+    dir: BackupDir,
+    interval: Duration,
+    keep: usize,
+    has_begun: bool,
+}
+
+impl BackupSchedule {
+    /// Returns the worker, if this node makes scheduled backups.
+    pub(crate) fn of(config: &Config, cluster: ClusterId) -> Option<Self> {
+        let has_metadata = config.has_role(Role::Om) && config.has_role(Role::Scm);
+        let path = config.backup.dir.clone().filter(|_| has_metadata)?;
+
+        let (cluster, ..) = cluster.0.as_fields();
+        let node = config.node.name.replace('/', "-");
+        let dir = BackupDir { path, prefix: format!("ferrozone-{cluster:08x}-{node}-") };
+        let (interval, keep) = (config.backup.interval.0, config.backup.keep);
+        Some(Self { dir, interval, keep, has_begun: false })
+    }
+
+    async fn back_up_if_due(&self, backups: &LocalBackups) -> anyhow::Result<Progress> {
+        let dir = self.dir.clone();
+        let times = task::spawn_blocking(move || dir.list()).await??;
+
+        // A backup with a date in the future must not put off the next one.
+        let now_ms = clock::now_ms();
+        let newest_ms = times.into_iter().find(|time_ms| *time_ms <= now_ms);
+        let interval_ms = self.interval.as_millis() as u64;
+        let due = newest_ms.map_or(1, |newest_ms| (now_ms - newest_ms) / interval_ms);
+        if due == 0 {
+            return Ok(Progress { backlog: Some(0), ..Progress::done(0) });
+        }
+        if call_scm(&*backups.scm_client, GetRestoreUnconfirmed {}).await? {
+            return Ok(Progress { backlog: Some(due), ..Progress::done(0) });
+        }
+
+        let written = self.back_up(backups, now_ms).await;
+        if written.is_err() {
+            // The file may have filled the disk. If it stays, the next attempt reuses it.
+            let part = self.dir.part();
+            let _ = task::spawn_blocking(move || fs::remove_file(part)).await;
+        }
+        written.with_context(|| match newest_ms {
+            Some(newest_ms) => format!("the last good backup is from {}", time_text(newest_ms)),
+            None => "there is no backup yet".to_owned(),
+        })?;
+        Ok(Progress { backlog: Some(0), ..Progress::done(1) })
+    }
+
+    async fn back_up(&self, backups: &LocalBackups, now_ms: UnixMs) -> anyhow::Result<()> {
+        let part = self.dir.part();
+        let created = task::spawn_blocking(move || {
+            // The backup holds encrypted secrets and the names of all users and keys.
+            let mut options = File::options();
+            let opened = options.read(true).write(true).create(true).truncate(true).mode(0o600);
+            opened.open(&part).with_context(|| format!("create {}", part.display()))
+        });
+        let file = Arc::new(created.await??);
+
+        let om_bytes = append_backup(&file, backups, Group::Om).await?;
+        append_backup(&file, backups, Group::Scm).await?;
+        append(&file, trailer(om_bytes)).await?;
+
+        let (dir, keep) = (self.dir.clone(), self.keep);
+        task::spawn_blocking(move || dir.commit(&file, now_ms, keep)).await?
+    }
+}
+
+impl Worker for BackupSchedule {
+    type Owner = LocalBackups;
+
+    fn spec(&self, _: &LocalBackups) -> Spec {
+        let spec = Spec::new(BACKUP_WORKER, "backups", LOOK_INTERVAL.min(self.interval / 10));
+        Spec { retry_interval: RETRY_INTERVAL.min(self.interval), ..spec }
+    }
+
+    async fn turn(&mut self, backups: &Arc<LocalBackups>) -> Result<Progress, Failure> {
+        // The first turn is empty. Its time lets the status see if the directory hangs.
+        if !std::mem::replace(&mut self.has_begun, true) {
+            return Ok(Progress { has_more: true, ..Progress::done(0) });
+        }
+        let progress = self.back_up_if_due(backups).await;
+        progress.map_err(|error| Failure::new(Status::Internal, format!("{error:#}")))
+    }
+}
+
+/// Appends the backup of a group to a file, and returns its length.
+async fn append_backup(
+    file: &Arc<File>,
+    backups: &LocalBackups,
+    group: Group,
+) -> anyhow::Result<u64> {
+    // A node that is cut off would replace its good backups by copies of one old state.
+    let mut pieces = backups.stream(group, true).context("this node has no such replica")?;
+    let mut length = 0;
+    while let Some(piece) = pieces.next().await {
+        let piece = piece?;
+        length += piece.len() as u64;
+        append(file, piece).await?;
+    }
+    Ok(length)
+}
+
+async fn append(file: &Arc<File>, bytes: impl AsRef<[u8]> + Send + 'static) -> anyhow::Result<()> {
+    let file = file.clone();
+    let written = task::spawn_blocking(move || (&*file).write_all(bytes.as_ref())).await?;
+    written.context("write the backup")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_that_does_not_verify_gets_no_name_and_deletes_no_other() {
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = BackupDir { path: temporary.path().to_owned(), prefix: "a-".to_owned() };
+        fs::write(dir.file(1000), "old").unwrap();
+        fs::write(dir.file(2000), "old").unwrap();
+        for foreign in ["a-b-19700101T000003Z.backup", "a-19700101T000004Z.backup.gz", "a-x.backup"]
+        {
+            fs::write(dir.path.join(foreign), "").unwrap();
+        }
+
+        fs::write(dir.part(), [b"damaged".as_slice(), &trailer(3)].concat()).unwrap();
+        assert!(dir.commit(&File::open(dir.part()).unwrap(), 5000, 1).is_err());
+        assert_eq!(dir.list().unwrap(), [2000, 1000]);
+    }
+}

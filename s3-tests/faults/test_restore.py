@@ -1,0 +1,470 @@
+"""Backups restore, a restore adopts what the datanodes hold, and reconciliation frees orphans."""
+
+import concurrent.futures
+import contextlib
+import itertools
+import json
+import shutil
+import subprocess
+import threading
+
+import pytest
+
+from harness.admin import admin, is_healthy, problems, run
+from harness.clients import body_of, client_of, keys_of, pattern
+from harness.cluster import Cluster
+from harness.damage import flip
+from harness.server import SMALL_SIZES, binary, merged
+from harness.waiting import wait_until
+
+DEADLINE_S = 120
+QUICK_DEATH = merged(SMALL_SIZES, {"scm": {"stale_after": "6s", "dead_after": "8s"}})
+SEEDS = itertools.count(1)
+
+
+def put(s3, names, size=50_000):
+    """Stores a body of its own under each name, and returns the bodies."""
+    bodies = {name: pattern(size, seed=next(SEEDS)) for name in names}
+    for name, body in bodies.items():
+        s3.put_object(Bucket="box", Key=name, Body=body)
+    return bodies
+
+
+def numbered(prefix, count):
+    return [f"{prefix}{number:03}" for number in range(count)]
+
+
+def with_bucket(server):
+    s3 = client_of(server)
+    s3.create_bucket(Bucket="box")
+    return s3
+
+
+def check_bodies(server, bodies):
+    s3 = client_of(server)
+    for name, body in bodies.items():
+        assert body_of(s3, "box", name) == body, name
+
+
+def stored(directory, bodies):
+    """Returns the names of the bodies that are in a container file below the directory."""
+    contents = []
+    for path in directory.rglob("*.container"):
+        with contextlib.suppress(FileNotFoundError):
+            contents.append(path.read_bytes())
+    return {name for name, body in bodies.items() if any(body[:64] in each for each in contents)}
+
+
+def answer(server, *words):
+    return json.loads(admin(server, *words, "--json"))
+
+
+def reconcile(server):
+    return answer(server, "reconcile", "start", "--wait")
+
+
+def problem_about(server, text):
+    return next((problem for problem in problems(server) if text in problem["what"]), None)
+
+
+def ferrozone(*words):
+    return subprocess.run([binary(), *map(str, words)], capture_output=True, text=True, timeout=90)
+
+
+def restore(server, *words):
+    return ferrozone("cluster", "restore", "--data-dir", server.data, *words)
+
+
+def restart_from(server, backup):
+    server.stop()
+    restored = restore(server, backup, "--replace")
+    assert restored.returncode == 0, restored.stderr
+    server.start()
+
+
+@contextlib.contextmanager
+def load(server, threads=3):
+    """Writes, overwrites and deletes keys meanwhile. Yields the bodies that must remain."""
+    bodies, has_ended = {}, threading.Event()
+
+    def work(thread):
+        s3 = client_of(server)
+        for turn in itertools.count():
+            if has_ended.is_set():
+                return
+            bodies.update(put(s3, [f"load{thread}-{turn}", f"again{thread}"], size=5000))
+            if turn % 3 == 2:
+                del bodies[f"load{thread}-{turn - 1}"]
+                s3.delete_object(Bucket="box", Key=f"load{thread}-{turn - 1}")
+
+    with concurrent.futures.ThreadPoolExecutor(threads) as pool:
+        running = [pool.submit(work, thread) for thread in range(threads)]
+        try:
+            wait_until("the load's first keys", lambda: len(bodies) > 20)
+            yield bodies
+        finally:
+            has_ended.set()
+    for thread in running:
+        thread.result()
+
+
+@pytest.mark.slow
+def test_a_single_server_is_backed_up_and_restored_by_one_command_each(make_server):
+    server = make_server(SMALL_SIZES).start()
+    s3 = with_bucket(server)
+    old = put(s3, numbered("old", 4))
+    backup = server.directory / "first.backup"
+    assert "verified" in admin(server, "backup", str(backup))
+    assert "exists" in run(server, "backup", str(backup)).stderr
+
+    # Each deletion raises the datanode's deletion number above that of the backup.
+    for name in numbered("brief", 3):
+        brief = put(s3, [name])
+        s3.delete_object(Bucket="box", Key=name)
+        wait_until("the deletion", lambda brief=brief: not stored(server.data, brief))
+    late = put(s3, numbered("late", 3))
+
+    # Neither a running server nor a damaged backup nor a missing --replace changes anything.
+    assert "stop the server" in restore(server, backup, "--replace").stderr
+    server.stop()
+    for offset in (backup.stat().st_size // 2, backup.stat().st_size - 20):
+        flip(backup, offset)
+        assert "nothing was changed" in restore(server, backup, "--replace").stderr
+        flip(backup, offset)
+    assert "add --replace" in restore(server, backup).stderr
+    assert not list(server.data.rglob("replaced-*"))
+
+    restored = restore(server, backup, "--replace")
+    assert restored.returncode == 0 and "confirm-restore" in restored.stdout, restored.stderr
+    assert len(list(server.data.glob("*/replaced-*/state.redb"))) == 2
+    server.start()
+    s3 = client_of(server)
+    assert keys_of(s3, "box") == sorted(old)
+    check_bodies(server, old)
+
+    # Until the confirmation nothing is deleted, not even what a client deletes.
+    new = put(s3, ["new"])
+    s3.delete_object(Bucket="box", Key="old000")
+    deleted = {"old000": old.pop("old000")}
+    found = reconcile(server)
+    assert (found["hold"], found["orphans_freed"]) == ("restore", 0)
+    assert "confirm-restore" in problem_about(server, "restore is not confirmed")["action"]
+    assert stored(server.data, late | deleted) == set(late | deleted)
+
+    assert "Confirmed" in admin(server, "confirm-restore")
+    wait_until("the space of these blocks", lambda: not stored(server.data, late | deleted))
+    wait_until("all is well", lambda: is_healthy(server))
+    check_bodies(server, old | new)
+    assert "No restore" in admin(server, "confirm-restore")
+
+
+@pytest.mark.slow
+def test_a_wrong_restore_is_undone_by_restoring_a_newer_backup(make_server):
+    server = make_server(SMALL_SIZES).start()
+    s3 = with_bucket(server)
+    bodies = put(s3, ["first"])
+    admin(server, "backup", str(server.directory / "older"))
+    bodies |= put(s3, numbered("large", 8), size=3 << 20)
+    admin(server, "backup", str(server.directory / "newer"))
+
+    restart_from(server, server.directory / "older")
+    assert reconcile(server)["last_pass"]["held"] > 0
+    mistaken = put(client_of(server), ["mistaken"])
+
+    restart_from(server, server.directory / "newer")
+    bodies |= put(client_of(server), ["last"])
+    admin(server, "confirm-restore")
+    wait_until("the space of the other history", lambda: not stored(server.data, mistaken))
+    check_bodies(server, bodies)
+
+
+@pytest.mark.slow
+def test_scheduled_backups_are_bounded_warn_when_they_fail_and_restore(make_server, tmp_path):
+    directory = tmp_path / "backups"
+    schedule = {"backup": {"dir": str(directory), "interval": "1s", "keep": 2}}
+    server = make_server(merged(SMALL_SIZES, schedule)).start()
+    bodies = put(with_bucket(server), numbered("key", 5))
+
+    def backups():
+        return sorted(directory.glob("ferrozone-*.backup"))
+
+    first = wait_until("a backup", backups)[-1]
+    foreign = directory / "other.backup"
+    foreign.write_text("kept")
+    wait_until("its deletion", lambda: not first.exists())
+    assert is_healthy(server)
+
+    # A directory in the place of the temporary file makes every attempt fail.
+    obstacle = directory / f".{first.name.rsplit('-', 1)[0]}-part"
+
+    def obstruct():
+        with contextlib.suppress(FileExistsError):
+            obstacle.mkdir()
+        return obstacle.is_dir()
+
+    wait_until("a moment between two backups", obstruct)
+    failure = wait_until("the warning", lambda: problem_about(server, "scheduled backups of node"))
+    assert "the last good backup is from" in failure["what"]
+    assert len(backups()) == 2 and foreign.exists()
+    obstacle.rmdir()
+    wait_until("the end of the warning", lambda: is_healthy(server))
+
+    server.stop()
+    kept = backups()
+    for service in ("om", "scm"):
+        shutil.rmtree(server.data / service)
+    restored = restore(server, kept[-1])
+    assert restored.returncode == 0, restored.stderr
+    server.start()
+    check_bodies(server, bodies)
+
+    # The backups stay as they are while the operator may still need them.
+    wait_until("the warning", lambda: problem_about(server, "is overdue"))
+    assert backups() == kept
+    admin(server, "confirm-restore")
+    wait_until("the next backup", lambda: backups() != kept and is_healthy(server))
+
+
+@pytest.mark.slow
+def test_100_planted_orphans_are_freed_under_load_and_no_live_block(make_server):
+    server = make_server(SMALL_SIZES).start()
+    s3 = with_bucket(server)
+    admin(server, "workers", "pause", "reconciliation")
+    mixed = put(s3, numbered("key", 200))
+    live = {name: mixed[name] for name in list(mixed)[::2]}
+    orphans = {name: mixed[name] for name in list(mixed)[1::2]}
+
+    # The disk returns with its old contents after half of the keys were deleted.
+    disk, image = server.data / "disk1", server.directory / "image"
+    server.stop()
+    subprocess.run(["cp", "-a", disk, image], check=True)
+    s3 = client_of(server.start())
+    for name in orphans:
+        s3.delete_object(Bucket="box", Key=name)
+
+    def is_all_deleted():
+        status = answer(server, "status")
+        queues = ("deletion_backlog", "work_backlog")
+        return not any(map(status["om"].get, queues)) and status["scm"]["deletions_pending"] == 0
+
+    wait_until("the deletions", lambda: not stored(disk, orphans) and is_all_deleted())
+    server.stop()
+    shutil.rmtree(disk)
+    image.rename(disk)
+    server.start()
+    assert stored(disk, orphans) == set(orphans)
+    assert "workers resume" in run(server, "reconcile", "start", "--wait").stderr
+
+    with load(server) as written:
+        admin(server, "workers", "resume", "reconciliation")
+        wait_until("the worker", lambda: not answer(server, "reconcile", "status")["is_paused"])
+        for _ in range(10):
+            reconcile(server)
+        wait_until("the space of the orphans", lambda: not stored(disk, orphans))
+
+    assert "100 blocks since" in admin(server, "reconcile", "status")
+    wait_until("the deletions", is_all_deleted)
+    check_bodies(server, live | written)
+
+
+@pytest.mark.slow
+def test_a_put_that_commits_after_the_list_was_made_keeps_its_block(make_server):
+    # A list waits for the next heartbeat, so keys are committed between the list and the answer.
+    server = make_server(merged(SMALL_SIZES, {"datanode": {"heartbeat_interval": "2s"}})).start()
+    s3 = with_bucket(server)
+    bodies, names = {}, (f"key{number}" for number in itertools.count())
+
+    def put_until_the_pass_ends():
+        bodies.update(put(s3, itertools.islice(names, 10), size=5000))
+        status = answer(server, "reconcile", "status")
+        return not status["is_running"] and status["last_pass"]
+
+    def unlisted_blocks_in_a_pass():
+        admin(server, "reconcile", "start")
+        return wait_until("the end of the pass", put_until_the_pass_ends)["in_use"]
+
+    # At most one of these blocks was still being written.
+    wait_until("committed blocks that no list names", lambda: unlisted_blocks_in_a_pass() > 1, 60)
+    assert reconcile(server)["orphans_freed"] == 0
+    check_bodies(server, bodies)
+
+
+@pytest.mark.slow
+def test_an_om_that_begins_anew_frees_nothing_without_a_confirmation(make_server):
+    server = make_server(SMALL_SIZES).start()
+    bodies = put(with_bucket(server), numbered("key", 3))
+    server.stop()
+    shutil.rmtree(server.data / "om")
+    (server.data / "lived.json").write_text('["scm", "disk disk1"]')
+
+    put(with_bucket(server.start()), ["new"])
+    found = reconcile(server)
+    assert (found["hold"], found["last_pass"]["held"]) == ("salvage", 3)
+    admin(server, "confirm-restore")
+    wait_until("the space of the old blocks", lambda: not stored(server.data, bodies))
+
+
+@pytest.fixture
+def make_cluster(tmp_path):
+    made = []
+
+    def make(datanodes, config):
+        roles = ["meta"] + ["datanode"] * datanodes + ["gateway"]
+        made.append(Cluster(tmp_path / "cluster", config, roles=roles))
+        return made[-1].start()
+
+    yield make
+    for cluster in made:
+        cluster.end()
+
+
+def block_of(cluster, key):
+    return answer(cluster, "where", f"s3://box/{key}")["blocks"][0]
+
+
+def holders(cluster, key, state="valid"):
+    """Returns the datanodes whose replica of the key's container is in this state."""
+    replicas = block_of(cluster, key)["replicas"]
+    names = {replica["node"] for replica in replicas if replica["state"] == state}
+    return [node for node in cluster.of_role("datanode") if node.name in names]
+
+
+def kill(node):
+    node.process.kill()
+    node.process.wait(30)
+
+
+def start(cluster, node):
+    cluster.launch_node(node)
+    wait_until(f"the start of {node.name}", node.is_ready, DEADLINE_S)
+
+
+def restore_cluster(cluster, backup):
+    """Replaces the meta node by a new one at its address. The other nodes keep running."""
+    (meta,) = cluster.of_role("meta")
+    kill(meta)
+    meta.name = "restored"
+    words = ["--host", meta.internal, "--name", meta.name, "--roles", "om,scm,admin"]
+    added = ferrozone("cluster", "add-node", "--from", cluster.directory / "cluster", *words)
+    assert added.returncode == 0, added.stderr
+
+    words = ["--config", cluster.config_file(meta), "--data-dir", cluster.data / meta.name]
+    restored = ferrozone("cluster", "restore", backup, *words)
+    assert restored.returncode == 0, restored.stderr
+    start(cluster, meta)
+
+
+@pytest.mark.slow
+def test_a_restore_adopts_containers_that_moved_since_the_backup(make_cluster):
+    cluster = make_cluster(6, QUICK_DEATH)
+    datanodes = cluster.of_role("datanode")
+    leaving, staying = datanodes[:3], datanodes[3:]
+    for node in staying:
+        admin(cluster, "datanode", "maintenance", node.name, "--force")
+    s3 = with_bucket(cluster)
+
+    def is_written_to_the_first_three():
+        put(s3, ["probe"])
+        nodes, container = holders(cluster, "probe"), block_of(cluster, "probe")["container"]
+        s3.delete_object(Bucket="box", Key="probe")
+        if nodes != leaving:
+            admin(cluster, "container", "close", str(container))
+        return nodes == leaving
+
+    # The backup has closed containers and an open one, all on the first three datanodes.
+    wait_until("a container on three datanodes", is_written_to_the_first_three, DEADLINE_S)
+    old = put(s3, numbered("old", 10), size=2 << 20)
+    assert len({block_of(cluster, key)["container"] for key in old}) > 1
+    for node in staying:
+        admin(cluster, "datanode", "recommission", node.name)
+    backup = cluster.directory / "cluster.backup"
+    admin(cluster, "backup", str(backup))
+
+    # Afterwards blocks are deleted, all containers move, and new ones are opened.
+    for name in numbered("brief", 3):
+        brief = put(s3, [name])
+        s3.delete_object(Bucket="box", Key=name)
+        wait_until("the deletion", lambda brief=brief: not stored(cluster.data, brief))
+    late = put(s3, ["beside the old"])
+    for node in leaving:
+        admin(cluster, "datanode", "decommission", node.name, "--wait")
+    late |= put(s3, numbered("late", 3))
+    assert all(holders(cluster, key) == staying for key in old)
+
+    # A new term shows whether datanodes that keep running obey the restored SCM.
+    (meta,) = cluster.of_role("meta")
+    for _ in range(2):
+        kill(meta)
+        start(cluster, meta)
+    wait_until("the datanodes", lambda: is_healthy(cluster), DEADLINE_S)
+    reconcile(cluster)
+
+    absent = staying[-1]
+    kill(absent)
+    restore_cluster(cluster, backup)
+
+    def is_on(nodes):
+        return all(holders(cluster, key) == nodes for key in old)
+
+    wait_until("the adoption", lambda: is_on(staying[:-1]), DEADLINE_S)
+    check_bodies(cluster, old)
+    assert reconcile(cluster)["orphans_freed"] == 0
+    status = answer(cluster, "status")
+    assert status["repair"]["missing"] == 0 and not status["repair"]["copies"]
+    assert not status["damage"]["unreadable_keys"] and not status["damage"]["at_risk"]["keys"]
+    assert all(problem["severity"] == "warning" for problem in status["problems"])
+    assert not any("delete the" in problem["action"] for problem in status["problems"])
+    assert is_on(staying[:-1]) and stored(cluster.data, late) == set(late)
+
+    # The late datanode is adopted too, and each replica serves every key alone.
+    start(cluster, absent)
+    wait_until("the adoption of the late datanode", lambda: is_on(staying), DEADLINE_S)
+    for alone in staying:
+        others = [node for node in staying if node is not alone]
+        for node in others:
+            kill(node)
+        check_bodies(cluster, old)
+        for node in others:
+            start(cluster, node)
+
+    def has_equal_deletion_numbers(key):
+        replicas = block_of(cluster, key)["replicas"]
+        return len({each["deletion_done"] for each in replicas if each["state"] == "valid"}) == 1
+
+    wait_until("equal numbers", lambda: all(map(has_equal_deletion_numbers, old)), DEADLINE_S)
+    s3.delete_object(Bucket="box", Key="old000")
+    deleted = {"old000": old.pop("old000")}
+    new = put(s3, ["new"])
+    assert stored(cluster.data, late | deleted) == set(late | deleted)
+
+    admin(cluster, "confirm-restore")
+    wait_until("the space", lambda: not stored(cluster.data, late | deleted), DEADLINE_S)
+    wait_until("all is well", lambda: is_healthy(cluster), DEADLINE_S)
+    check_bodies(cluster, old | new)
+
+
+@pytest.mark.slow
+def test_a_replica_that_the_backup_shows_as_copying_may_be_the_only_one(make_cluster):
+    config = merged(QUICK_DEATH, {"scm": {"repair_bandwidth": "1MiB"}})
+    cluster = make_cluster(2, config)
+    admin(cluster, "om", "set-replication", "one")
+    bodies = put(with_bucket(cluster), ["key"], size=4 << 20)
+    (source,) = holders(cluster, "key")
+
+    admin(cluster, "datanode", "decommission", source.name)
+    (target,) = wait_until("the copy", lambda: holders(cluster, "key", "copying"), DEADLINE_S)
+    backup = cluster.directory / "cluster.backup"
+    admin(cluster, "backup", str(backup))
+    assert holders(cluster, "key", "copying") == [target], "the backup came too late"
+    wait_until("the move", lambda: not stored(cluster.data / source.name, bodies), DEADLINE_S)
+
+    # The only replica stays away until SCM has given up its datanode, and the operator confirms.
+    kill(target)
+    restore_cluster(cluster, backup)
+    wait_until("its death", lambda: problem_about(cluster, f"{target.name} is dead"), DEADLINE_S)
+    admin(cluster, "confirm-restore")
+    start(cluster, target)
+
+    wait_until("the adoption", lambda: holders(cluster, "key") == [target], DEADLINE_S)
+    wait_until("all is well", lambda: is_healthy(cluster), DEADLINE_S)
+    check_bodies(cluster, bodies)

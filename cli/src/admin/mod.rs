@@ -1,11 +1,11 @@
 //! `ferrozone admin`: shows and controls a cluster through the admin API. Each resource has its own
 //! commands.
 //!
+//! * `backup`: saving the metadata in a file.
 //! * `status`: problems, then the cluster at a glance. `group`: OM, SCM and their Raft groups.
 //!   `membership`: adding and removing members. `datanode`, `container`, `repair`, `locate`
 //!   (`where`), `damage`: one resource each. `access`: who may do what. `encryption_key`: keys of
 //!   the built-in key service. `workers`: background jobs. `reconcile`: orphans and restores.
-//!   `backup`: saving the metadata.
 //!
 //! A command calls the API, then shows a table for people, or with `--json` the API's own answer.
 //! The functions that make the text depend only on the answer and the current time, so that tests

@@ -60,12 +60,12 @@ pub fn key() -> TokenKey {
 impl ScmService for FakeScm {
     async fn handle(&self, request: ScmRequest) -> Result<ScmReply, Failure> {
         self.requests.lock().push(request.clone());
-        let commands = std::mem::take(&mut *self.commands.lock());
+        let take_commands = || std::mem::take(&mut *self.commands.lock());
         match request {
             ScmRequest::RegisterDatanode(_) => Ok(ScmReply::RegisterDatanode(RegistrationReply {
                 token_keys: vec![key()],
                 heartbeat_interval_ms: self.interval_ms.load(Ordering::SeqCst).max(10),
-                commands,
+                commands: take_commands(),
                 newest_container: ContainerId(match self.newest.load(Ordering::SeqCst) {
                     0 => NEWEST,
                     newest => newest,
@@ -74,7 +74,7 @@ impl ScmService for FakeScm {
             ScmRequest::Heartbeat(_) => Ok(ScmReply::Heartbeat(HeartbeatReply {
                 register_again: self.has_forgotten.swap(false, Ordering::SeqCst),
                 token_keys: vec![key()],
-                commands,
+                commands: take_commands(),
             })),
             _ => Err(Failure::new(Status::Invalid, "not asked here")),
         }

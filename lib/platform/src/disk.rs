@@ -14,11 +14,12 @@
 use std::fmt::Debug;
 use std::fs::{DirBuilder, DirEntry, File, OpenOptions, Permissions};
 use std::io::{self, IoSlice, IoSliceMut};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::fs::{Advice, FallocateFlags, FlockOperation, fallocate};
+use rustix::fs::{Advice, FallocateFlags, FlockOperation, Mode, OFlags, fallocate};
 use rustix::io::{Errno, ReadWriteFlags, retry_on_intr};
 
 /// Size and free space of a disk, in bytes.
@@ -61,6 +62,10 @@ pub trait BlockFile: Debug + Send + Sync + 'static {
         Ok(None)
     }
 
+    /// Like [`Self::read_at`], but reads from the medium. What is cached stays cached where the
+    /// file system allows that. The range must have been synced.
+    fn read_uncached(&self, offset: u64, length: usize) -> io::Result<Vec<u8>>;
+
     /// Writes `parts`, one after the other, at `offset`.
     fn write_at(&self, offset: u64, parts: &[&[u8]]) -> io::Result<()>;
 
@@ -72,7 +77,8 @@ pub trait BlockFile: Debug + Send + Sync + 'static {
     /// writes may find the disk full.
     fn reserve(&self, offset: u64, length: u64) -> io::Result<()>;
 
-    /// Frees the space of a range, which then reads as zeros.
+    /// Frees the space of a range, which then reads as zeros. Without [`DiskIo::can_punch`] the
+    /// range is overwritten with zeros and keeps its space.
     fn punch(&self, offset: u64, length: u64) -> io::Result<()>;
 
     /// Hints that this range will not be written again, so that the system may begin to write it to
@@ -126,7 +132,20 @@ pub trait DiskIo: Debug + Send + Sync + 'static {
 
     /// Returns size and free space.
     fn space(&self) -> io::Result<DiskSpace>;
+
+    /// Returns whether [`BlockFile::punch`] frees space on this disk.
+    fn can_punch(&self) -> bool;
 }
+
+/// Returns whether the file system of an empty file, which is open for writing, can punch holes.
+/// This needs no free space. Other errors are left to the calls that meet them again.
+pub fn can_punch(empty: &File) -> bool {
+    let punched = retry_on_intr(|| fallocate(empty, PUNCH_FLAGS, 0, DIRECT_ALIGNMENT as u64));
+    !matches!(punched, Err(Errno::OPNOTSUPP | Errno::NOSYS))
+}
+
+/// The flags that make `fallocate` punch a hole.
+const PUNCH_FLAGS: FallocateFlags = FallocateFlags::PUNCH_HOLE.union(FallocateFlags::KEEP_SIZE);
 
 /// Whether an error is a problem of this process and says nothing about the disk or peer where it
 /// occurred: too many open files, too little memory, a signal. The same call succeeds once that has
@@ -287,6 +306,10 @@ impl DiskIo for Directory {
         let stat = rustix::fs::statvfs(&self.path)?;
         Ok(space_of(stat.f_blocks, stat.f_bfree, stat.f_bavail, stat.f_frsize))
     }
+
+    fn can_punch(&self) -> bool {
+        can_punch(&self.lock)
+    }
 }
 
 /// Calculates the space from a file system's block counts. We cannot use the blocks that are
@@ -300,6 +323,44 @@ fn space_of(blocks: u64, free: u64, available: u64, block_bytes: u64) -> DiskSpa
 #[derive(Debug)]
 struct SystemFile {
     file: File,
+}
+
+impl SystemFile {
+    /// Reads with `O_DIRECT`. Returns None if the system does not offer that for this file.
+    fn read_direct(&self, offset: u64, length: usize) -> io::Result<Option<Vec<u8>>> {
+        // The flag would also apply to other users of this handle, so the file is opened again. Its
+        // name may belong to another file by now.
+        let path = format!("/proc/self/fd/{}", self.file.as_raw_fd());
+        let flags = OFlags::RDONLY | OFlags::DIRECT | OFlags::CLOEXEC;
+        let direct = match rustix::fs::open(path, flags, Mode::empty()).map_err(io::Error::from) {
+            Ok(direct) => direct,
+            Err(error) if is_process_error(&error) => return Err(error),
+            Err(_) => return Ok(None),
+        };
+
+        // Offset, length and the address in memory must all be aligned.
+        let skipped = (offset % DIRECT_ALIGNMENT as u64) as usize;
+        let span = (skipped + length).next_multiple_of(DIRECT_ALIGNMENT);
+        let mut buffer = vec![0; span + DIRECT_ALIGNMENT];
+        let address = buffer.as_ptr().addr();
+        let start = address.next_multiple_of(DIRECT_ALIGNMENT) - address;
+
+        let mut done = 0;
+        while done < span && done.is_multiple_of(DIRECT_ALIGNMENT) {
+            let position = offset - skipped as u64 + done as u64;
+            match rustix::io::pread(&direct, &mut buffer[start + done..start + span], position) {
+                Ok(0) => break,
+                Ok(count) => done += count,
+                Err(Errno::INTR) => {}
+                Err(Errno::INVAL) => return Ok(None),
+                Err(error) => return Err(error.into()),
+            }
+        }
+
+        buffer.truncate(start + done.clamp(skipped, skipped + length));
+        buffer.drain(..start + skipped);
+        Ok(Some(buffer))
+    }
 }
 
 impl BlockFile for SystemFile {
@@ -355,6 +416,19 @@ impl BlockFile for SystemFile {
         }
     }
 
+    fn read_uncached(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+        if let Some(bytes) = self.read_direct(offset, length)? {
+            return Ok(bytes);
+        }
+
+        // Drop the folios of just this range from the cache instead.
+        let start = offset - offset % FOLIO_BYTES_MAX;
+        let end = (offset + length as u64 + 1).next_multiple_of(FOLIO_BYTES_MAX);
+        let span = std::num::NonZeroU64::new(end - start);
+        rustix::fs::fadvise(&self.file, start, span, Advice::DontNeed)?;
+        self.read_at(offset, length)
+    }
+
     fn write_at(&self, offset: u64, parts: &[&[u8]]) -> io::Result<()> {
         let total: usize = parts.iter().map(|part| part.len()).sum();
         let mut done = 0;
@@ -402,11 +476,10 @@ impl BlockFile for SystemFile {
     }
 
     fn punch(&self, offset: u64, length: u64) -> io::Result<()> {
-        let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-        match retry_on_intr(|| fallocate(&self.file, flags, offset, length)) {
+        match retry_on_intr(|| fallocate(&self.file, PUNCH_FLAGS, offset, length)) {
             Ok(()) => Ok(()),
             // Without holes the data must go all the same, so it is overwritten.
-            Err(Errno::OPNOTSUPP) => write_zeros(self, offset, length),
+            Err(Errno::OPNOTSUPP | Errno::NOSYS) => write_zeros(self, offset, length),
             Err(error) => Err(error.into()),
         }
     }
@@ -446,6 +519,9 @@ impl BlockFile for SystemFile {
 
 /// Maximum size of a folio, the unit in which Linux caches files.
 const FOLIO_BYTES_MAX: u64 = 4 << 20;
+
+/// The alignment in bytes that direct reads need on disks with the largest usual sectors.
+const DIRECT_ALIGNMENT: usize = 4096;
 
 /// Number of zeros written at once.
 const ZEROS_BYTES: usize = 256 << 10;
@@ -495,6 +571,23 @@ mod tests {
         assert!(disk.space().unwrap().capacity > 0);
         std::fs::remove_dir_all(dir.path().join("made")).unwrap();
         assert!(disk.space().is_err(), "a directory that is gone is noticed");
+    }
+
+    #[test]
+    fn an_uncached_read_returns_any_range_of_the_file_that_was_opened() {
+        let dir = tempfile::tempdir().unwrap();
+        let disk = Directory::open(dir.path()).unwrap();
+        let bytes: Vec<u8> = (0..20_000_u32).map(|number| (number % 251) as u8).collect();
+        let file = disk.open("file", OpenMode::Fresh).unwrap();
+        file.write_at(0, &[&bytes]).unwrap();
+        file.sync_all().unwrap();
+        disk.open("other", OpenMode::Fresh).unwrap();
+        disk.rename("other", "file").unwrap();
+
+        for (offset, length) in [(0, 4096), (1, 1), (4000, 9000), (16_384, 8192), (20_001, 5)] {
+            let read = file.read_uncached(offset, length).unwrap();
+            assert_eq!(read, file.read_at(offset, length).unwrap(), "{length} at {offset}");
+        }
     }
 
     fn mode(path: &Path) -> u32 {

@@ -70,6 +70,7 @@ struct SimulatedDiskState {
     /// Pages that cannot be read from the medium, as (file, page).
     unreadable: BTreeSet<(u64, u64)>,
     is_gone: bool,
+    can_punch: bool,
     trace: u64,
 }
 
@@ -323,6 +324,7 @@ impl SimulatedDisk {
             crash_at: None,
             unreadable: BTreeSet::new(),
             is_gone: false,
+            can_punch: true,
             trace: 0,
         };
         Self { shared: Arc::new(Mutex::new(shared)), epoch: AtomicU64::new(UNBOUND) }
@@ -363,6 +365,11 @@ impl SimulatedDisk {
     /// Sets the disk's size.
     pub fn set_capacity(&self, capacity: u64) {
         self.shared.lock().capacity = capacity;
+    }
+
+    /// Sets whether the disk can punch holes. If it cannot, a punch writes zeros.
+    pub fn set_can_punch(&self, can_punch: bool) {
+        self.shared.lock().can_punch = can_punch;
     }
 
     /// Returns how many syncs of files have succeeded.
@@ -528,6 +535,10 @@ impl DiskIo for SimulatedDisk {
         let used = Self::used(&shared);
         Ok(DiskSpace { capacity: shared.capacity, available: shared.capacity.saturating_sub(used) })
     }
+
+    fn can_punch(&self) -> bool {
+        self.shared.lock().can_punch
+    }
 }
 
 #[derive(Debug)]
@@ -616,6 +627,26 @@ impl BlockFile for SimulatedFile {
         Ok(())
     }
 
+    fn read_uncached(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+        let mut bytes = self.read_at(offset, length)?;
+
+        // Pages that are synced come from the medium, which may differ from the cache.
+        let shared = self.shared.lock();
+        let Some(contents) = shared.files.get(&self.file) else { return Ok(bytes) };
+        let end = offset + bytes.len() as u64;
+        for number in offset / PAGE_BYTES..end.div_ceil(PAGE_BYTES) {
+            if contents.dirty.contains(&number) {
+                continue;
+            }
+            let page = contents.durable_pages.get(&number).map_or(&ZERO_BYTES, |page| &**page);
+            let start = number * PAGE_BYTES;
+            let (from, to) = (start.max(offset), (start + PAGE_BYTES).min(end));
+            bytes[(from - offset) as usize..(to - offset) as usize]
+                .copy_from_slice(&page[(from - start) as usize..(to - start) as usize]);
+        }
+        Ok(bytes)
+    }
+
     fn write_at(&self, offset: u64, parts: &[&[u8]]) -> io::Result<()> {
         let total: usize = parts.iter().map(|part| part.len()).sum();
         let lacking = self.unallocated_pages(offset, total as u64)?;
@@ -672,6 +703,9 @@ impl BlockFile for SimulatedFile {
     }
 
     fn punch(&self, offset: u64, length: u64) -> io::Result<()> {
+        if !self.shared.lock().can_punch {
+            return crate::disk::write_zeros(self, offset, length);
+        }
         self.with(&[14, offset, length], |contents, faults| {
             if faults.writes_fail {
                 return Err(broken());

@@ -584,6 +584,7 @@ fn datanode_config(
         container_bytes_max: config.scm.container_size.0,
         growth_step: config.datanode.growth_step.0,
         reserve_bytes: config.datanode.reserve.0,
+        scrub_period_ms: config.datanode.scrub_period.as_ms(),
         open_files_max: share(defaults.open_files_max, 8),
         ..defaults
     }

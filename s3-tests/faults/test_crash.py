@@ -20,10 +20,12 @@ SOURCE = pathlib.Path(__file__).parents[2] / "lib/wire/src/failpoint.rs"
 # Steps that a single node never reaches, because it has no other node to copy replicas or snapshots
 # from. test_repair.py tries those of a repair.
 IN_CLUSTERS_ONLY = ("datanode_copy_", "datanode_repair_", "consensus_snapshot_")
+# Steps that need a file system without hole punching. test_rewrite.py crashes at them.
+WITHOUT_HOLES_ONLY = ("datanode_rewrite_",)
 NAMES = [
     name
     for name in re.findall(r'^    "([a-z_]+)",$', SOURCE.read_text(), re.MULTILINE)
-    if not name.startswith(IN_CLUSTERS_ONLY)
+    if not name.startswith(IN_CLUSTERS_ONLY + WITHOUT_HOLES_ONLY)
 ]
 
 # Frequent steps are also tried at a later occurrence, when there is more data to lose.

@@ -77,7 +77,7 @@ pub struct ClusterStatus {
     pub datanodes: Vec<DatanodeInfo>,
     /// The replication manager.
     pub repair: Option<RepairInfo>,
-    /// The first keys and rows that are damaged beyond repair. `/api/v1/damage` names all.
+    /// The first keys and rows that are damaged. `/api/v1/damage` names all.
     #[serde(default)]
     pub damage: Option<Damage>,
 }
@@ -85,15 +85,27 @@ pub struct ClusterStatus {
 /// What is known to be damaged.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Damage {
-    /// Keys with data that no datanode can provide, in order.
+    /// Keys with data that is damaged or missing on all of its replicas, in order.
     pub unreadable_keys: Vec<KeyRef>,
     /// Whether there are more such keys.
     pub has_more_keys: bool,
     /// Damaged rows of OM.
     pub rows: DamagedRows,
-    /// Keys that can be read, but whose data is damaged or missing on some of their datanodes.
+    /// Keys with data that is damaged or missing on a replica, but not known to be lost.
     #[serde(default)]
     pub at_risk: KeyList,
+    /// Keys that cannot be read now, but whose data may be intact on a datanode or disk that is
+    /// away.
+    #[serde(default)]
+    pub unreachable: KeyList,
+}
+
+impl Damage {
+    /// Returns whether any key is named because of its data.
+    pub fn names_keys(&self) -> bool {
+        let lists = [&self.unreadable_keys, &self.at_risk.keys, &self.unreachable.keys];
+        lists.iter().any(|keys| !keys.is_empty())
+    }
 }
 
 /// The first keys of a list.

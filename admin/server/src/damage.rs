@@ -1,8 +1,9 @@
 //! Finds what is damaged, and names the keys that are affected.
 //!
-//! * Keys with data that no datanode can provide. SCM knows the blocks, and OM knows their keys.
-//! * Keys with data that some of their datanodes cannot provide. They are at risk until repair has
-//!   replaced it.
+//! * Keys with data that no replica can provide are lost. SCM knows the blocks, and OM their keys.
+//! * They are only unreachable while a datanode or disk that may have the data is away. So are all
+//!   keys of a container without a reachable replica.
+//! * Keys with other damaged or missing data are at risk until repair has restored it.
 //! * Rows of OM that cannot be read. If no other replica has them, the only remedy is to delete the
 //!   key.
 //!
@@ -11,9 +12,11 @@
 use std::collections::BTreeSet;
 
 use admin_api::{Damage, GetDamage, KeyList, KeyRef};
+use wire::ids::{BlockId, ContainerId, LocalId};
 use wire::operator::{
-    DamageScope, DeleteDamagedKey, ListDamagedRows, ListKeysOfBlocks, ListUnreadableBlocks,
-    PAGE_MAX,
+    ContainerHealth, DamageScope, DatanodeInfo, DeleteDamagedKey, GetContainers, ListContainerKeys,
+    ListContainers, ListDamagedRows, ListDatanodes, ListKeysOfBlocks, ListUnreadableBlocks,
+    LivenessInfo, PAGE_MAX, ReplicaInfo,
 };
 
 use crate::api::AdminContext;
@@ -34,16 +37,60 @@ async fn get(context: &AdminContext, _: GetDamage) -> ApiResult<Damage> {
 /// Returns what is known to be damaged. See [`keys`] for `enough`.
 pub(crate) async fn find(context: &AdminContext, enough: usize) -> ApiResult<Damage> {
     let rows = context.om(ListDamagedRows { max: PAGE_MAX }).await?;
-    let unreadable = keys(context, DamageScope::AllReplicas, enough).await?;
+
+    // A block that repair gives up meanwhile moves from the first list to the second.
     let mut at_risk = keys(context, DamageScope::SomeReplicas, enough).await?;
-    at_risk.keys.retain(|key| unreadable.keys.binary_search(key).is_err());
+    let (lost, mut unreachable) = unreadable_keys(context, enough).await?;
+    add_keys_of_missing(context, &mut unreachable, enough).await?;
+    let (lost, mut unreachable) = (lost.into_list(), unreachable.into_list());
+
+    // Each key is named once, by its worst block.
+    let is_in = |list: &KeyList, key: &KeyRef| list.keys.binary_search(key).is_ok();
+    unreachable.keys.retain(|key| !is_in(&lost, key));
+    at_risk.keys.retain(|key| !is_in(&lost, key) && !is_in(&unreachable, key));
+    unreachable.truncate(enough);
     at_risk.truncate(enough);
     Ok(Damage {
-        unreadable_keys: unreadable.keys,
-        has_more_keys: unreadable.has_more,
+        unreadable_keys: lost.keys,
+        has_more_keys: lost.has_more,
         rows,
         at_risk,
+        unreachable,
     })
+}
+
+/// Keys that are being collected.
+#[derive(Default)]
+struct KeySet {
+    keys: BTreeSet<KeyRef>,
+    has_more: bool,
+}
+
+impl KeySet {
+    /// Adds the keys that need `blocks`, unless there are `enough` already.
+    async fn add(
+        &mut self,
+        context: &AdminContext,
+        blocks: Vec<BlockId>,
+        enough: usize,
+    ) -> ApiResult<()> {
+        if blocks.is_empty() {
+            return Ok(());
+        }
+        if self.keys.len() >= enough {
+            self.has_more = true;
+            return Ok(());
+        }
+
+        let named = context.om(ListKeysOfBlocks { blocks }).await?;
+        self.keys
+            .extend(named.into_iter().map(|named| KeyRef { bucket: named.bucket, key: named.key }));
+        Ok(())
+    }
+
+    fn into_list(self) -> KeyList {
+        KeyList { keys: self.keys.into_iter().collect(), has_more: self.has_more }
+    }
 }
 
 /// Returns the keys of unreadable blocks. The search ends after the page that brings their number
@@ -53,24 +100,105 @@ pub(crate) async fn keys(
     scope: DamageScope,
     enough: usize,
 ) -> ApiResult<KeyList> {
-    let mut keys = BTreeSet::new();
-    let mut after = None;
-    let mut has_more_keys = false;
+    let (mut found, mut after) = (KeySet::default(), None);
     loop {
         let blocks = context.scm(ListUnreadableBlocks { after, max: PAGE_MAX, scope }).await?;
         let is_last = blocks.len() < PAGE_MAX as usize;
         after = blocks.last().copied();
-        if !blocks.is_empty() {
-            let named = context.om(ListKeysOfBlocks { blocks }).await?;
-            keys.extend(
-                named.into_iter().map(|named| KeyRef { bucket: named.bucket, key: named.key }),
-            );
-        }
-
-        if is_last || keys.len() >= enough {
-            has_more_keys |= !is_last;
-            break;
+        found.add(context, blocks, enough).await?;
+        if is_last || found.has_more {
+            return Ok(found.into_list());
         }
     }
-    Ok(KeyList { keys: keys.into_iter().collect(), has_more: has_more_keys })
+}
+
+/// Returns the keys of blocks that no reachable replica can provide: those that are lost, and those
+/// that another replica may bring back.
+async fn unreadable_keys(context: &AdminContext, enough: usize) -> ApiResult<(KeySet, KeySet)> {
+    let (mut lost, mut unreachable) = (KeySet::default(), KeySet::default());
+    let (scope, mut after) = (DamageScope::AllReplicas, None);
+    loop {
+        let blocks = context.scm(ListUnreadableBlocks { after, max: PAGE_MAX, scope }).await?;
+        let is_last = blocks.len() < PAGE_MAX as usize;
+        after = blocks.last().copied();
+
+        let hopeful = containers_with_other_replicas(context, &blocks).await?;
+        let (away, gone) = blocks.into_iter().partition(|block| hopeful.contains(&block.container));
+        unreachable.add(context, away, enough).await?;
+        lost.add(context, gone, enough).await?;
+        if is_last || lost.has_more {
+            return Ok((lost, unreachable));
+        }
+    }
+}
+
+/// Returns the containers of `blocks` with a replica that has not said whether it can read them.
+async fn containers_with_other_replicas(
+    context: &AdminContext,
+    blocks: &[BlockId],
+) -> ApiResult<BTreeSet<ContainerId>> {
+    let mut containers: Vec<ContainerId> = blocks.iter().map(|block| block.container).collect();
+    containers.dedup();
+    if containers.is_empty() {
+        return Ok(BTreeSet::new());
+    }
+
+    let datanodes = context.scm(ListDatanodes {}).await?;
+    let mut details = context.scm(GetContainers { containers }).await?;
+    details.retain(|found| found.replicas.iter().any(|replica| may_return(replica, &datanodes)));
+    Ok(details.into_iter().map(|found| found.container).collect())
+}
+
+/// Returns whether a replica that clients cannot read now may be read again: its datanode or disk
+/// is away, or SCM keeps it in case it has the last copy of a block.
+fn may_return(replica: &ReplicaInfo, datanodes: &[DatanodeInfo]) -> bool {
+    // An operator has given up the replicas of a datanode that is not listed.
+    let Some(datanode) = datanodes.iter().find(|found| found.datanode.id == replica.datanode)
+    else {
+        return false;
+    };
+    let may_be_on = |path: &str| replica.disk.is_empty() || replica.disk == path;
+    let is_away = replica.liveness != LivenessInfo::Live
+        || datanode.disks.iter().any(|disk| disk.is_failed && may_be_on(&disk.path));
+
+    match replica.state.as_str() {
+        "valid" => is_away,
+        "invalid" => is_away || replica.is_reported,
+        _ => false,
+    }
+}
+
+/// Adds the keys in containers without a reachable replica, until there are more than `enough`.
+async fn add_keys_of_missing(
+    context: &AdminContext,
+    found: &mut KeySet,
+    enough: usize,
+) -> ApiResult<()> {
+    let health = Some(ContainerHealth::Missing);
+    let request = ListContainers {
+        after: ContainerId(0),
+        max: PAGE_MAX,
+        state: None,
+        datanode: None,
+        health,
+    };
+    let missing = context.scm(request).await?;
+    found.has_more |= missing.len() == PAGE_MAX as usize;
+
+    for container in missing.into_iter().map(|missing| missing.container) {
+        let mut after = Some(LocalId(0));
+        while let Some(last) = after {
+            if found.keys.len() > enough {
+                found.has_more = true;
+                return Ok(());
+            }
+
+            let page =
+                context.om(ListContainerKeys { container, after: last, max: PAGE_MAX }).await?;
+            after = page.blocks.last().filter(|_| page.is_truncated).map(|block| block.local);
+            let live = page.blocks.into_iter().filter(|block| !block.is_freed);
+            found.keys.extend(live.map(|block| KeyRef { bucket: block.bucket, key: block.key }));
+        }
+    }
+    Ok(())
 }

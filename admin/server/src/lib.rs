@@ -11,8 +11,9 @@
 //! * `openapi`: describes the routes to programs.
 //! * `access`: says why a request was refused, and what a user may do. The gateways know.
 //! * `activity`: shows what all gateways have done lately, over time and request by request.
-//! * `damage`: finds what is damaged beyond repair, and names the affected keys.
+//! * `damage`: finds what is damaged, and names the affected keys.
 //! * `restore`: reconciliation, the confirmation of a restore, and warnings about backups.
+//! * `scrub`: starts a scrub, and shows when each disk was last verified.
 //! * `status`: lists the cluster's problems first, with advice.
 //! * `workers`: lists, pauses and resumes the background workers of all nodes.
 //! * `error`: errors with status, code and message.
@@ -45,6 +46,7 @@ mod operation;
 mod restore;
 mod routes;
 mod scm;
+mod scrub;
 mod signature;
 mod status;
 mod workers;
@@ -73,6 +75,7 @@ fn all_routes() -> impl Iterator<Item = routes::Route> {
         openapi::routes(),
         restore::routes(),
         scm::routes(),
+        scrub::routes(),
         status::routes(),
         workers::routes(),
     ]

@@ -3,7 +3,10 @@
 //! All calls run at once and end after [`CALL_TIMEOUT`], because a page about a broken cluster must
 //! always come.
 //!
-//! Invariant: the same answers give the same problems in the same order.
+//! Invariants:
+//! * The same answers give the same problems in the same order.
+//! * There is no problem only if reports confirm all replicas of every container.
+//! * No advice promises a repair that cannot happen, or deletes a key that may be read.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,9 +20,10 @@ use wire::clock::{self, UnixMs};
 use wire::group::{GroupInfo, MemberRole};
 use wire::operator::{
     DamagedRow, DatanodeInfo, GetLifecyclePaused, GetOmOverview, GetRepair, GetScmOverview,
-    ListDatanodes, LivenessInfo, OmOverview, OperationalInfo,
+    ListDatanodes, LivenessInfo, OmOverview, OperationalInfo, Redundancy, RepairInfo,
 };
 use wire::scm::DiskReport;
+use wire::scrub::{REWRITE_WORKER, SCRUB_WORKER};
 use wire::worker::{LIFECYCLE_WORKER, ListPausedWorkers};
 
 use crate::api::AdminContext;
@@ -178,6 +182,23 @@ fn unless_paused(paused: &BTreeSet<String>, name: &str, promise: &str) -> String
     }
 }
 
+/// Returns `promise` as far as repair can keep it. It needs a second replica, and no pause.
+fn repair_outlook(paused: &BTreeSet<String>, repair: Option<&RepairInfo>, promise: &str) -> String {
+    let Redundancy { single, replicated, .. } =
+        repair.map(|repair| repair.redundancy).unwrap_or_default();
+    match (single, replicated) {
+        (0, _) => unless_paused(paused, "repair", promise),
+        (_, 0) => {
+            unless_paused(paused, "repair", "there is no second replica to restore data from")
+        }
+        _ => format!(
+            "{}; {single} {} with only one replica cannot be repaired",
+            unless_paused(paused, "repair", promise),
+            plural(single, "container")
+        ),
+    }
+}
+
 fn critical(what: impl Into<String>, action: impl Into<String>) -> Problem {
     Problem { severity: Severity::Critical, what: what.into(), action: action.into() }
 }
@@ -200,7 +221,9 @@ fn diagnose(
 
     let space_advice = free_space_advice(status.om.as_ref(), paused, now_ms);
     for datanode in &status.datanodes {
-        check_datanode(datanode, paused, disk_full_percent, &space_advice, &mut problems);
+        let repair = status.repair.as_ref();
+        check_datanode(datanode, paused, repair, &mut problems);
+        check_disks(datanode, paused, repair, disk_full_percent, &space_advice, &mut problems);
     }
 
     if let Some(scm) = &status.scm {
@@ -229,59 +252,12 @@ fn diagnose(
     }
 
     if let Some(repair) = &status.repair {
-        let count =
-            |number: u64, what: &str| format!("{number} {} {what}", plural(number, "container"));
-        if repair.missing > 0 {
-            problems.push(critical(
-                count(repair.missing, "cannot be read: no whole replica is reachable"),
-                "bring the datanodes back that hold them: ferrozone admin container list \
-                 --health missing. If they will not return, delete the affected keys: ferrozone \
-                 admin container keys ID",
-            ));
-        }
-
-        let repairable = repair.unhealthy.saturating_sub(repair.beyond_repair);
-        if repairable > 0 {
-            problems.push(warning(
-                count(repairable, "with a damaged replica"),
-                unless_paused(
-                    paused,
-                    "repair",
-                    "replaced by itself from a whole one: ferrozone admin container list \
-                     --health unhealthy",
-                ),
-            ));
-        }
-
-        let is_reported = status.damage.as_ref().is_some_and(|damage| {
-            !damage.unreadable_keys.is_empty() || !damage.at_risk.keys.is_empty()
-        });
-        if repair.beyond_repair > 0 && !is_reported {
-            problems.push(warning(
-                count(
-                    repair.beyond_repair,
-                    "with a damaged replica and no whole one to repair it from",
-                ),
-                "no key that is left is known to be affected. Copy what must not be lost: \
-                 ferrozone admin container list --health unhealthy, then ferrozone admin \
-                 container keys ID",
-            ));
-        }
-
-        if repair.under_replicated > 0 {
-            problems.push(warning(
-                count(repair.under_replicated, "with too few replicas"),
-                unless_paused(
-                    paused,
-                    "repair",
-                    "they are copied as soon as enough datanodes answer: ferrozone admin repair",
-                ),
-            ));
-        }
+        let names_keys = status.damage.as_ref().is_some_and(Damage::names_keys);
+        check_containers(repair, names_keys, paused, &mut problems);
     }
 
     if let Some(damage) = &status.damage {
-        check_damage(damage, &mut problems);
+        check_damage(damage, paused, status.repair.as_ref(), &mut problems);
     }
 
     if let Some(om) = &status.om
@@ -318,7 +294,64 @@ fn diagnose(
     status
 }
 
-fn check_damage(damage: &Damage, problems: &mut Vec<Problem>) {
+fn check_containers(
+    repair: &RepairInfo,
+    names_keys: bool,
+    paused: &BTreeSet<String>,
+    problems: &mut Vec<Problem>,
+) {
+    let count =
+        |number: u64, what: &str| format!("{number} {} {what}", plural(number, "container"));
+    let outlook = |promise: &str| repair_outlook(paused, Some(repair), promise);
+    if repair.missing > 0 {
+        problems.push(critical(
+            count(repair.missing, "cannot be read: no whole replica is reachable"),
+            "bring back the datanodes or disks that hold them: ferrozone admin container list \
+             --health missing",
+        ));
+    }
+
+    let repairable = repair.unhealthy.saturating_sub(repair.beyond_repair);
+    if repairable > 0 {
+        let promise = "repair restores what another replica has intact: ferrozone admin container \
+                       list --health unhealthy";
+        problems.push(warning(count(repairable, "with a damaged replica"), outlook(promise)));
+    }
+    if repair.beyond_repair > 0 && !names_keys {
+        problems.push(warning(
+            count(repair.beyond_repair, "with a damaged replica that repair cannot restore"),
+            "no key that is left is known to be affected. If this lasts, copy what must not be \
+             lost: ferrozone admin container list --health unhealthy, then ferrozone admin \
+             container keys ID",
+        ));
+    }
+
+    // A missing container has too few replicas too, and so has one whose only replica is broken.
+    let broken = if repair.redundancy.replicated == 0 { repair.beyond_repair } else { 0 };
+    let copyable = repair.under_replicated.saturating_sub(repair.missing + broken);
+    if copyable > 0 {
+        let promise = "they are copied once an intact replica and a datanode with room answer: \
+                       ferrozone admin repair";
+        let action = unless_paused(paused, "repair", promise);
+        problems.push(warning(count(copyable, "with too few replicas"), action));
+    }
+
+    let unconfirmed = repair.redundancy.unconfirmed;
+    if unconfirmed > 0 {
+        problems.push(warning(
+            count(unconfirmed, "with a replica on a datanode that does not report"),
+            "nothing is known of these replicas until their datanodes are back: ferrozone admin \
+             datanode list",
+        ));
+    }
+}
+
+fn check_damage(
+    damage: &Damage,
+    paused: &BTreeSet<String>,
+    repair: Option<&RepairInfo>,
+    problems: &mut Vec<Problem>,
+) {
     let keys = &damage.unreadable_keys;
     if !keys.is_empty() {
         let more = if damage.has_more_keys { "more than " } else { "" };
@@ -330,20 +363,35 @@ fn check_damage(damage: &Damage, problems: &mut Vec<Problem>) {
                 plural(number, "key"),
                 named(keys)
             ),
-            "put them again from a copy of yours, or delete them; all of them: ferrozone admin \
-             damage",
+            "put them again from a copy of yours. Without one, first download what can still be \
+             read of them; all of them: ferrozone admin damage",
+        ));
+    }
+
+    if !damage.unreachable.keys.is_empty() {
+        problems.push(critical(
+            format!(
+                "keys cannot be read now, because a replica that may have their data is not in \
+                 service: {}",
+                damage.unreachable
+            ),
+            "keep them, and bring back the datanodes or disks that are away; all of them: \
+             ferrozone admin damage",
         ));
     }
 
     if !damage.at_risk.keys.is_empty() {
+        let promise = "repair restores what any replica has intact";
         problems.push(warning(
             format!(
-                "keys are at risk, because their data is damaged or missing on some datanodes: {}",
+                "keys are at risk, because a replica of their data is damaged or missing: {}",
                 damage.at_risk
             ),
-            "they can still be read, and no datanode that they need is decommissioned. If repair \
-             does not end this, download them and put them again; all of them: ferrozone admin \
-             damage",
+            format!(
+                "{}. If this lasts, download them and put them again; all of them: ferrozone \
+                 admin damage",
+                repair_outlook(paused, repair, promise)
+            ),
         ));
     }
 
@@ -487,8 +535,7 @@ fn full_datanode(datanode: &DatanodeInfo) -> Option<String> {
 fn check_datanode(
     datanode: &DatanodeInfo,
     paused: &BTreeSet<String>,
-    disk_full_percent: u64,
-    space_advice: &str,
+    repair: Option<&RepairInfo>,
     problems: &mut Vec<Problem>,
 ) {
     let name = name_of(datanode);
@@ -516,8 +563,9 @@ fn check_datanode(
                      {name}"
                 )
             } else {
-                let promise = "what it holds is copied from elsewhere if it stays away";
-                format!("start it; {}", unless_paused(paused, "repair", promise))
+                let promise = "if it stays away, its replicas are replaced on datanodes that have \
+                               none of the same container";
+                format!("start it; {}", repair_outlook(paused, repair, promise))
             };
             let held = datanode.containers;
             problems.push(warning(
@@ -535,23 +583,54 @@ fn check_datanode(
             ));
         }
     }
+}
 
+fn check_disks(
+    datanode: &DatanodeInfo,
+    paused: &BTreeSet<String>,
+    repair: Option<&RepairInfo>,
+    disk_full_percent: u64,
+    space_advice: &str,
+    problems: &mut Vec<Problem>,
+) {
     for disk in &datanode.disks {
+        let name = format!("disk {} of datanode {}", disk.path, name_of(datanode));
         if disk.is_failed {
-            let promise = "its containers are copied from elsewhere meanwhile";
-            let repair = unless_paused(paused, "repair", promise);
+            let promise = "its replicas are replaced meanwhile where there is room";
             problems.push(warning(
-                format!("disk {} of datanode {name} has failed", disk.path),
-                format!("replace it and restart the datanode; {repair}"),
-            ));
-        } else if is_fuller(disk, disk_full_percent) {
-            problems.push(warning(
+                format!("{name} has failed"),
                 format!(
-                    "disk {} of datanode {name} is more than {disk_full_percent}% full",
-                    disk.path
+                    "replace it and restart the datanode, but keep the old disk while keys cannot \
+                     be read; {}",
+                    repair_outlook(paused, repair, promise)
                 ),
-                space_advice,
             ));
+            continue;
+        }
+
+        if is_fuller(disk, disk_full_percent) {
+            let mut what = format!("{name} is more than {disk_full_percent}% full");
+            let mut action = space_advice.to_owned();
+            if let Some(bytes) = disk.unreclaimed_bytes {
+                let promise = "there, space comes back only when half of a container is deleted \
+                               and the rest fits on the disk once more";
+                what += &format!(
+                    ". Its file system cannot punch holes, so deleted data still takes {}",
+                    size(bytes)
+                );
+                action += &format!("; {}", unless_paused(paused, REWRITE_WORKER, promise));
+            }
+            problems.push(warning(what, action));
+        }
+
+        if disk.scrub.is_overdue && datanode.liveness == LivenessInfo::Live {
+            let what = match disk.scrub.completed {
+                Some(pass) => format!("{name} was last verified on {}", date(pass.started_ms)),
+                None => format!("{name} has never been verified"),
+            };
+            let action =
+                "damage may be unnoticed until its scrub ends: ferrozone admin scrub status";
+            problems.push(warning(what, unless_paused(paused, SCRUB_WORKER, action)));
         }
     }
 }
@@ -665,7 +744,7 @@ mod tests {
             path: "d".to_owned(),
             capacity_bytes: 1 << 30,
             available_bytes: 20 << 20,
-            is_failed: false,
+            ..DiskReport::default()
         };
         let failed = DiskReport { available_bytes: 1 << 30, is_failed: true, ..disk.clone() };
         let empty = DiskReport { available_bytes: 1 << 30, ..disk.clone() };
@@ -720,6 +799,7 @@ mod tests {
             has_more_keys: false,
             rows,
             at_risk: Default::default(),
+            unreachable: Default::default(),
         });
 
         let status = diagnose(status, &BTreeSet::new(), 0, 90);
@@ -791,6 +871,55 @@ mod tests {
         );
         let all = [("om", Some(&late)), ("scm", Some(&late)), ("scm", Some(&late))];
         assert_eq!(whats(&all).len(), 2, "one word for each service");
+    }
+
+    fn repair_of(redundancy: Redundancy) -> RepairInfo {
+        RepairInfo {
+            missing: 0,
+            under_replicated: 0,
+            over_replicated: 0,
+            unhealthy: 0,
+            deleting: 0,
+            copies: Vec::new(),
+            bytes_per_second: 0,
+            mis_placed: 0,
+            beyond_repair: 0,
+            redundancy,
+        }
+    }
+
+    #[test]
+    fn replicas_that_reports_do_not_confirm_are_a_problem() {
+        let whats = |redundancy| -> Vec<String> {
+            let mut status = status_of(overview(1, None));
+            status.repair = Some(repair_of(redundancy));
+            let problems = diagnose(status, &BTreeSet::new(), 0, 90).problems;
+            problems.into_iter().map(|problem| problem.what).collect()
+        };
+
+        let well = Redundancy { replicated: 5, ..Redundancy::default() };
+        assert_eq!(whats(well), [""; 0]);
+        assert_eq!(
+            whats(Redundancy { unconfirmed: 2, ..well }),
+            ["2 containers with a replica on a datanode that does not report",]
+        );
+    }
+
+    #[test]
+    fn repair_is_promised_only_as_far_as_it_can_happen() {
+        let outlook = |paused: &[&str], single, replicated| {
+            let paused = paused.iter().map(ToString::to_string).collect();
+            let repair = repair_of(Redundancy { single, replicated, ..Redundancy::default() });
+            repair_outlook(&paused, Some(&repair), "it heals")
+        };
+
+        assert_eq!(outlook(&[], 0, 3), "it heals");
+        assert!(outlook(&["repair"], 0, 3).starts_with("repair is paused"));
+        assert!(outlook(&[], 3, 0).starts_with("there is no second replica"));
+        assert_eq!(
+            outlook(&[], 1, 3),
+            "it heals; 1 container with only one replica cannot be repaired"
+        );
     }
 
     #[test]

@@ -68,7 +68,7 @@ fn datanode(node: &str, liveness: LivenessInfo) -> DatanodeInfo {
             path: "/d1".into(),
             capacity_bytes: 1000,
             available_bytes: 50,
-            is_failed: false,
+            ..DiskReport::default()
         }],
         containers: 7,
         containers_needing_it: 1,
@@ -323,6 +323,8 @@ impl ScmService for FakeServices {
                 ScmReply::RaiseReplication(ReplicationRaised { containers: 1, next: None })
             }
             Q::ListPipelines(_) => ScmReply::ListPipelines(Vec::new()),
+            Q::StartScrub(_) => ScmReply::StartScrub(7),
+            Q::GetScrubRequest(_) => ScmReply::GetScrubRequest(7),
             Q::PauseWorker(_) => ScmReply::PauseWorker(()),
             Q::ListPausedWorkers(_) => ScmReply::ListPausedWorkers(["deletion".to_owned()].into()),
             Q::ListWorkers(_) => ScmReply::ListWorkers(vec![
@@ -340,6 +342,7 @@ impl ScmService for FakeServices {
                 copies: Vec::new(),
                 bytes_per_second: 0,
                 mis_placed: 0,
+                redundancy: Default::default(),
                 beyond_repair: 0,
             }),
             Q::ListUnreadableBlocks(_) => ScmReply::ListUnreadableBlocks(vec![BlockId {
@@ -494,8 +497,8 @@ impl TestApi {
 /// A call of each route (method, route, path, body), and the last service call that it causes.
 const CALLS: &[(&str, &str, &str, &str, &str)] = &[
     ("GET", "/api/v1/openapi", "/api/v1/openapi", "", ""),
-    ("GET", "/api/v1/status", "/api/v1/status", "", "om ListKeysOfBlocks"),
-    ("GET", "/api/v1/damage", "/api/v1/damage", "", "om ListKeysOfBlocks"),
+    ("GET", "/api/v1/status", "/api/v1/status", "", "om ListContainerKeys"),
+    ("GET", "/api/v1/damage", "/api/v1/damage", "", "om ListContainerKeys"),
     (
         "POST",
         "/api/v1/damage/delete-key",
@@ -625,6 +628,8 @@ const CALLS: &[(&str, &str, &str, &str, &str)] = &[
     ),
     ("GET", "/api/v1/pipelines", "/api/v1/pipelines", "", "scm ListPipelines"),
     ("GET", "/api/v1/repair", "/api/v1/repair", "", "scm GetRepair"),
+    ("GET", "/api/v1/scrub", "/api/v1/scrub", "", "scm ListDatanodes"),
+    ("POST", "/api/v1/scrub", "/api/v1/scrub", "", "scm StartScrub"),
     ("GET", "/api/v1/workers", "/api/v1/workers", "", "scm ListWorkers"),
     (
         "PUT",
@@ -1074,7 +1079,7 @@ async fn status_says_the_worst_first() {
         "om: 1 of 3 voters does not answer its leader: m3",
         "datanode d1 is dead: silent for 61 s, 7 containers",
         "disk /d1 of datanode d1 is more than 90% full",
-        "2 containers with too few replicas",
+        "1 container with too few replicas",
         "freed blocks have waited",
         "the worker deletion is paused",
     ] {

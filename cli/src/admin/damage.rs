@@ -1,5 +1,5 @@
-//! `ferrozone admin damage | delete-damaged`: shows what is damaged beyond repair, and deletes such
-//! keys.
+//! `ferrozone admin damage | delete-damaged`: shows what is damaged, and deletes keys whose
+//! metadata is.
 
 use admin_api::{Damage, GetDamage, KeyRef};
 use wire::operator::DeleteDamagedKey;
@@ -25,26 +25,31 @@ pub(super) async fn delete(context: &CliContext, key: &str) -> anyhow::Result<()
     context.done(&deleted, &format!("What was damaged of {key} is deleted.{kept}"))
 }
 
-fn text(damage: &Damage) -> String {
+pub(super) fn text(damage: &Damage) -> String {
     let keys = &damage.unreadable_keys;
-    if keys.is_empty() && damage.at_risk.keys.is_empty() && damage.rows.count == 0 {
-        return "Nothing is known to be damaged beyond repair.\n".to_owned();
+    if !damage.names_keys() && damage.rows.count == 0 {
+        return "No key is known to be lost or at risk.\n".to_owned();
     }
 
     let mut parts = Vec::new();
     if !keys.is_empty() {
-        let more = if damage.has_more_keys {
-            "There are more: delete or replace these first.\n"
-        } else {
-            ""
-        };
-        let head = "Keys that cannot be read: put them again from a copy, or delete them.";
+        let more = if damage.has_more_keys { "There are more.\n" } else { "" };
+        let head = "Lost keys: no replica has all of their data intact. Put them again from a \
+                    copy.\nThe damage may be in an older version, so give one up only after its \
+                    download has failed.";
         parts.push(format!("{head}\n\n{}{more}", key_table(keys)));
+    }
+
+    if !damage.unreachable.keys.is_empty() {
+        let more = if damage.unreachable.has_more { "There are more.\n" } else { "" };
+        let head = "Unreachable keys: their data may be intact on a replica that is not in \
+                    service.\nKeep them, and bring back the datanodes or disks that are away.";
+        parts.push(format!("{head}\n\n{}{more}", key_table(&damage.unreachable.keys)));
     }
 
     if !damage.at_risk.keys.is_empty() {
         let more = if damage.at_risk.has_more { "There are more.\n" } else { "" };
-        let head = "Keys at risk: some of their datanodes cannot read them. If this lasts, \
+        let head = "Keys at risk: a replica of their data is damaged or missing.\nIf this lasts, \
                     download them and put them again.";
         parts.push(format!("{head}\n\n{}{more}", key_table(&damage.at_risk.keys)));
     }
@@ -82,18 +87,21 @@ mod tests {
             unreadable_keys: vec![KeyRef { bucket: name("b"), key: name("x") }],
             has_more_keys: false,
             at_risk: Default::default(),
+            unreachable: Default::default(),
             rows: DamagedRows { count: 1, rows: vec![row] },
         };
 
         assert_eq!(
             text(&damage),
-            "Keys that cannot be read: put them again from a copy, or delete them.\n\nBUCKET  \
+            "Lost keys: no replica has all of their data intact. Put them again from a copy.\nThe \
+             damage may be in an older version, so give one up only after its download has \
+             failed.\n\nBUCKET  \
              KEY\nb       x\n\n1 row of OM's metadata cannot be read.\n\nTABLE  BUCKET  KEY\n\
              key    b       y\n"
         );
 
         (damage.unreadable_keys, damage.rows) =
             (Vec::new(), DamagedRows { count: 0, rows: Vec::new() });
-        assert_eq!(text(&damage), "Nothing is known to be damaged beyond repair.\n");
+        assert_eq!(text(&damage), "No key is known to be lost or at risk.\n");
     }
 }

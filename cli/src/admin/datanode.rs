@@ -182,7 +182,7 @@ async fn await_state(
 }
 
 /// Returns whether the same request may succeed in a moment.
-fn is_transient(refusal: &Refusal) -> bool {
+pub(super) fn is_transient(refusal: &Refusal) -> bool {
     matches!(refusal.code.as_str(), "unavailable" | "unreachable" | "outcome_unknown")
 }
 
@@ -329,7 +329,7 @@ pub(super) fn loss_text(loss: &Loss) -> String {
     text
 }
 
-fn name(datanode: &DatanodeInfo) -> String {
+pub(super) fn name(datanode: &DatanodeInfo) -> String {
     if datanode.node.is_empty() { short(&datanode.datanode.id) } else { datanode.node.clone() }
 }
 
@@ -447,6 +447,7 @@ mod tests {
                 capacity_bytes: 4 << 40,
                 available_bytes: 1 << 40,
                 is_failed: true,
+                ..DiskReport::default()
             }],
             containers: 1200,
             containers_needing_it: 3,
@@ -493,6 +494,7 @@ mod tests {
             deleting: 0,
             copies: Vec::new(),
             bytes_per_second: 0,
+            redundancy: Default::default(),
             beyond_repair: 0,
             mis_placed: 0,
         };

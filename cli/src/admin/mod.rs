@@ -6,6 +6,7 @@
 //!   `membership`: adding and removing members. `datanode`, `container`, `repair`, `locate`
 //!   (`where`), `damage`: one resource each. `access`: who may do what. `encryption_key`: keys of
 //!   the built-in key service. `workers`: background jobs. `reconcile`: orphans and restores.
+//!   `scrub`: verifying disks.
 //!
 //! A command calls the API, then shows a table for people, or with `--json` the API's own answer.
 //! The functions that make the text depend only on the answer and the current time, so that tests
@@ -30,6 +31,7 @@ mod locate;
 mod membership;
 mod reconcile;
 mod repair;
+mod scrub;
 mod status;
 mod workers;
 
@@ -106,6 +108,9 @@ enum AdminCommand {
     Pipeline(repair::PipelineCommand),
     /// Show what the replication manager is doing and what is waiting.
     Repair,
+    /// Verify all data on all disks, and show when each disk was last verified.
+    #[command(subcommand)]
+    Scrub(scrub::ScrubCommand),
     /// Show where a key's bytes are: blocks, containers, datanodes and disks, with health.
     Where {
         /// s3://bucket/key
@@ -126,7 +131,7 @@ enum AdminCommand {
     /// Manage the keys by which objects are encrypted.
     #[command(subcommand)]
     EncryptionKey(encryption_key::EncryptionKeyCommand),
-    /// Show what is damaged beyond repair: keys that cannot be read, and damaged rows of metadata.
+    /// Show the keys that are lost, unreachable or at risk, and damaged rows of metadata.
     Damage,
     /// Save the metadata of OM and SCM in one file and verify it, for `ferrozone cluster restore`.
     Backup {
@@ -173,6 +178,7 @@ pub(crate) async fn run(args: AdminArgs) -> anyhow::Result<ExitCode> {
         AdminCommand::Container(command) => container::run(&context, command).await?,
         AdminCommand::Pipeline(command) => repair::run_pipeline(&context, command).await?,
         AdminCommand::Repair => repair::run(&context).await?,
+        AdminCommand::Scrub(command) => return scrub::run(&context, command).await,
         AdminCommand::Where { key, version_id } => {
             locate::run(&context, &key, version_id).await?;
         }

@@ -133,6 +133,7 @@ mod tests {
             bytes_per_second: 128 << 20,
             beyond_repair: 0,
             mis_placed: 1,
+            redundancy: Default::default(),
         };
 
         assert_eq!(

@@ -10,9 +10,9 @@ use super::CliContext;
 use crate::show::{count, fields, printable, replicas, size, time};
 
 /// Exit code of `--check` if there are only warnings.
-const EXIT_WARNING: u8 = 10;
+pub(super) const EXIT_WARNING: u8 = 10;
 /// Exit code of `--check` if something is critical, such as data that cannot be read or written.
-const EXIT_CRITICAL: u8 = 11;
+pub(super) const EXIT_CRITICAL: u8 = 11;
 
 pub(super) async fn run(context: &CliContext, check: bool) -> anyhow::Result<ExitCode> {
     let status = context.api.call(GetStatus {}).await?;
@@ -98,6 +98,20 @@ fn overview(status: &ClusterStatus) -> Vec<(&'static str, String)> {
             (repair.copies.len() as u64, "being copied"),
         ];
         lines.push(("repair", joined(&parts)));
+    }
+
+    lines.extend(super::scrub::summary(&status.datanodes).map(|text| ("scrub", text)));
+    for datanode in &status.datanodes {
+        for disk in &datanode.disks {
+            let Some(bytes) = disk.unreclaimed_bytes else { continue };
+            let text = format!(
+                "{} of {} cannot punch holes, so containers are rewritten; deleted data takes {}",
+                disk.path,
+                super::datanode::name(datanode),
+                size(bytes)
+            );
+            lines.push(("disk", text));
+        }
     }
 
     if let Some(om) = &status.om {

@@ -109,6 +109,10 @@ pub(super) fn disks(config: &Config) -> Vec<Finding> {
         let present = if present.as_os_str().is_empty() { PathBuf::from(".") } else { present };
         let device = present.metadata().map(|found| found.dev()).unwrap_or_default();
 
+        if key == "datanode.dirs" {
+            findings.extend(hole_punching(&about, &present));
+        }
+
         if let Some(former) = measured.insert(device, key) {
             if key == "datanode.dirs" && former == key {
                 findings.push(Finding::warning(
@@ -131,6 +135,23 @@ pub(super) fn disks(config: &Config) -> Vec<Finding> {
         }
     }
     findings
+}
+
+/// Warns of a file system on which deleted blocks keep their space at first.
+fn hole_punching(about: &str, dir: &Path) -> Option<Finding> {
+    // A directory that cannot be written gets a finding of its own.
+    let file = tempfile::tempfile_in(dir).ok()?;
+    (!platform::disk::can_punch(&file)).then(|| {
+        Finding::warning(
+            about,
+            format!(
+                "the file system of {} cannot punch holes, so deleted data keeps its space until \
+                 its container is half empty and is rewritten",
+                dir.display()
+            ),
+            "use ext4, XFS, Btrfs or ZFS, or plan for twice the space of your data",
+        )
+    })
 }
 
 fn unwritable(about: &str, dir: &Path, error: &io::Error) -> Finding {

@@ -25,6 +25,7 @@ pub mod planted;
 pub mod random;
 pub mod reconcile;
 pub mod scm;
+pub mod scrub;
 pub mod segments;
 pub mod status;
 pub mod storage_class;

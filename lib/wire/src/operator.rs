@@ -309,6 +309,20 @@ pub struct RepairInfo {
     /// reachable replica, or there is no node for a new one.
     #[serde(default)]
     pub beyond_repair: u64,
+    /// What the datanodes' reports confirm of the containers' replicas.
+    #[serde(default)]
+    pub redundancy: Redundancy,
+}
+
+/// Numbers of containers, by what the datanodes' reports confirm of their replicas.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Redundancy {
+    /// Those that have enough replicas only if datanodes that do not report still hold theirs.
+    pub unconfirmed: u64,
+    /// Those with one VALID replica, which no other one can repair.
+    pub single: u64,
+    /// Those with several VALID replicas.
+    pub replicated: u64,
 }
 
 /// Asks for a summary of SCM's state.

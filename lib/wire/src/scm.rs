@@ -22,6 +22,7 @@ use crate::operator::{
 use crate::reconcile::{
     ConfirmRestore, GetRestoreUnconfirmed, OrphanCandidates, TakeOrphanCandidates, UnlistedBlocks,
 };
+use crate::scrub::{GetScrubRequest, ScrubReport, StartScrub};
 use crate::worker::{ListPausedWorkers, ListWorkers, NodeWorkers, PauseWorker, ReportWorkers};
 
 /// The state of a container. It only moves forward in this order.
@@ -256,6 +257,8 @@ service_calls! {
     change RaiseReplication => ReplicationRaised,
     read ListPipelines => Vec<PipelineInfo>,
     read GetRepair => RepairInfo,
+    change StartScrub => u64,
+    read GetScrubRequest => u64,
     read GetScmOverview => ScmOverview,
     read CheckBlocks => (),
     read ListUnreadableBlocks => Vec<BlockId>,
@@ -347,10 +350,13 @@ pub struct HeartbeatReply {
     pub token_keys: Vec<TokenKey>,
     /// The commands to carry out.
     pub commands: Vec<DatanodeCommand>,
+    /// The number of the latest [`StartScrub`], or 0 if none is known.
+    #[serde(default)]
+    pub scrub_request: u64,
 }
 
 /// The state of a datanode's disk.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DiskReport {
     /// The disk's directory in the datanode's configuration.
     pub path: String,
@@ -360,6 +366,13 @@ pub struct DiskReport {
     pub available_bytes: u64,
     /// Whether it is out of service after an error.
     pub is_failed: bool,
+    /// When it was last verified, and what was repaired on it.
+    #[serde(default)]
+    pub scrub: ScrubReport,
+    /// About how many bytes deleted blocks still take, if its file system cannot punch holes. None
+    /// if it can.
+    #[serde(default)]
+    pub unreclaimed_bytes: Option<u64>,
 }
 
 /// The generation that a datanode reports if it cannot read the replica's real

@@ -214,6 +214,7 @@ pub(super) const KEYS: &[(&str, &str)] = &[
     ("datanode.reserve", "free space left on each disk"),
     ("datanode.growth_step", "container files grow by this"),
     ("datanode.heartbeat_interval", "how often the datanode reports to SCM"),
+    ("datanode.scrub_period", "the time within which every block of a disk is read and checked"),
     (
         "backup.dir",
         "directory for scheduled backups of the metadata, best on another disk; without it none \

@@ -366,6 +366,7 @@ pub struct Datanode {
     pub reserve: Size,
     pub growth_step: Size,
     pub heartbeat_interval: Span,
+    pub scrub_period: Span,
 }
 
 impl Default for Datanode {
@@ -375,6 +376,7 @@ impl Default for Datanode {
             reserve: Size(256 << 20),
             growth_step: Size(64 << 20),
             heartbeat_interval: Span(Duration::from_secs(1)),
+            scrub_period: Span(Duration::from_secs(14 * 24 * 3600)),
         }
     }
 }

@@ -27,6 +27,12 @@ impl Config {
         if self.s3.bucket_log_interval.0.is_zero() {
             bail!("s3.bucket_log_interval must be longer than 0");
         }
+        if self.datanode.scrub_period.0.as_secs() == 0 {
+            bail!(
+                "datanode.scrub_period must be at least 1s; to stop scrubbing, run ferrozone admin \
+                 workers pause scrub"
+            );
+        }
         if self.scm.copies_max == 0 {
             bail!("scm.copies_max must be at least 1, or nothing is ever repaired");
         }

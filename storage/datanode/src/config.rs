@@ -46,6 +46,9 @@ pub struct DatanodeConfig {
     /// Milliseconds between two checkpoints of the index. This limits what must be read again after
     /// a crash.
     pub index_checkpoint_ms: u64,
+    /// Milliseconds within which the scrub reads every block of a disk. 14 days cost a disk of 20
+    /// TB a quarter of its speed at most.
+    pub scrub_period_ms: u64,
     /// The registry of the node, in which the workers run.
     pub workers: Arc<Workers>,
 }
@@ -68,6 +71,7 @@ impl DatanodeConfig {
             closing_timeout_ms: 30 * 60 * 1000,
             index_flush_ms: 200,
             index_checkpoint_ms: 5000,
+            scrub_period_ms: 14 * 24 * 60 * 60 * 1000,
             workers: Arc::default(),
         }
     }

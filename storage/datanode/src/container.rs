@@ -15,7 +15,7 @@
 //! ([`ExtentReservation::allocate_range`]). So a client cannot fill the disk by announcing bytes
 //! that it never sends.
 //!
-//! Lock order: `growth` before `state`, and the disk's index writer before `state`.
+//! Lock order: `growth` and `file` before `state`, and the disk's index writer before `state`.
 //!
 //! Invariants:
 //! * A local id is written at most once, and never after it was deleted. Only a repair gives a block
@@ -30,14 +30,16 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use wire::ids::{BlockId, ContainerId, Generation, LocalId};
 use wire::scm::{RepairReport, ReplicaCondition, ReplicaReport, UNREADABLE_BLOCKS_MAX};
 
 use crate::deletion::BlockDeletion;
 use crate::disk::Disk;
 use crate::error::BlockError;
-use crate::extent::{ContainerHeader, ExtentHeader, PAGE_BYTES};
+use crate::extent::{
+    ContainerHeader, ExtentHeader, HEADER_BYTES, PAGE_BYTES, TRAILER_BYTES, extent_bytes,
+};
 use crate::index::{ContainerRow, Extent, IndexBatch, IndexError};
 use crate::layout::ContainerLayout;
 use crate::metrics;
@@ -68,7 +70,7 @@ pub(crate) struct Container {
 }
 
 /// The mutable state of a container.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct ContainerInner {
     pub(crate) next_offset: u64,
     pub(crate) zeroed_end: u64,
@@ -123,6 +125,9 @@ pub(crate) struct ContainerInner {
     pub(crate) to_punch: Vec<(LocalId, Extent)>,
     /// Number of readers by block.
     pub(crate) pins: HashMap<LocalId, u32>,
+    /// Where the blocks lie in this file, once a rewritten file has replaced it. The replica then
+    /// counts as dropped, but it still serves the readers that have found it.
+    pub(crate) replaced: Option<BTreeMap<LocalId, Extent>>,
 }
 
 impl ContainerInner {
@@ -181,6 +186,18 @@ impl ContainerInner {
     /// Returns the suspect extents with this id.
     pub(crate) fn suspects_of(&self, local: LocalId) -> Vec<Extent> {
         self.suspects.iter().filter(|(id, _)| *id == local).map(|(_, extent)| *extent).collect()
+    }
+
+    /// Returns an upper bound of the size of a file with only the live blocks.
+    pub(crate) fn live_bytes(&self) -> u64 {
+        // An extent has a header, a trailer and a last chunk CRC, and is rounded up to whole pages.
+        let extra = (HEADER_BYTES + TRAILER_BYTES + 4) as u64 + PAGE_BYTES;
+        2 * PAGE_BYTES + extent_bytes(self.used_bytes) + self.block_count * extra
+    }
+
+    /// Returns a lower bound of the bytes in the file that belong to no live block.
+    pub(crate) fn dead_bytes(&self) -> u64 {
+        self.accounted_end().saturating_sub(self.live_bytes())
     }
 
     /// Returns the offset below which every extent is in the index, in `recent`, or the remains of
@@ -251,14 +268,26 @@ impl Container {
     /// Closes the file if nothing more will be written to it; returns whether it did. Reads under
     /// way keep it open.
     pub(crate) fn close_file_if_sealed(&self) -> bool {
+        let mut slot = self.file.lock();
         let is_idle = {
             let state = self.state.lock();
-            state.is_sealed && state.to_punch.is_empty()
+            // A file that was replaced cannot be opened again.
+            state.is_sealed && state.to_punch.is_empty() && state.replaced.is_none()
         };
         if is_idle {
-            *self.file.lock() = None;
+            *slot = None;
         }
         is_idle
+    }
+
+    /// Locks the state while `file`, which must be this replica's, is the open file.
+    pub(crate) fn lock_with_file(
+        &self,
+        file: Arc<dyn BlockFile>,
+    ) -> MutexGuard<'_, ContainerInner> {
+        let mut slot = self.file.lock();
+        *slot = Some(file);
+        self.state.lock()
     }
 
     /// Ends the writes that still wait for bytes from their clients.
@@ -286,6 +315,7 @@ impl Container {
         may_block: bool,
     ) -> Result<WriteAdmission, BlockError> {
         self.disk.check(self.id())?;
+        self.disk.scrub.note_client();
 
         // Claim the id, so that no other write can take it.
         {
@@ -575,9 +605,10 @@ impl Container {
     /// Looks up where `local` lies and keeps it from being punched while the returned value lives.
     pub(crate) fn pin(self: &Arc<Self>, local: LocalId) -> Result<PinnedBlock, BlockError> {
         self.disk.check(self.id())?;
+        self.disk.scrub.note_client();
         let recent = {
             let mut state = self.state.lock();
-            if state.is_dropped {
+            if state.is_dropped && state.replaced.is_none() {
                 return Err(BlockError::NoContainer(self.id()));
             }
             *state.pins.entry(local).or_insert(0) += 1;
@@ -589,7 +620,7 @@ impl Container {
         let mut pinned = PinnedBlock { container: self.clone(), local, extent: EMPTY_EXTENT };
         pinned.extent = match recent {
             Some(extent) => extent,
-            None => match self.disk.index.block(self.id(), local) {
+            None => match self.look_up(local) {
                 Ok(Some(extent)) => extent,
                 Ok(None) => return Err(BlockError::NoBlock(self.block(local))),
                 Err(IndexError::Io { reason, .. }) => {
@@ -605,6 +636,18 @@ impl Container {
             },
         };
         Ok(pinned)
+    }
+
+    /// Returns where a block that is in the index lies in this replica's file.
+    fn look_up(&self, local: LocalId) -> Result<Option<Extent>, IndexError> {
+        let indexed = self.disk.index.block(self.id(), local);
+        // This comes second, because a rewrite sets `replaced` before it changes the index.
+        if !self.disk.can_punch
+            && let Some(extents) = &self.state.lock().replaced
+        {
+            return Ok(extents.get(&local).copied());
+        }
+        indexed
     }
 
     /// Pins a block whose extent is known. Copies need this: they also read blocks deleted since
@@ -861,7 +904,7 @@ impl ExtentReservation {
     /// step.
     fn release_surplus(&mut self) -> Result<(), BlockError> {
         let kept_end = self.offset + UPFRONT_BYTES_MAX;
-        if self.backed_end > kept_end {
+        if self.backed_end > kept_end && self.container.disk.can_punch {
             let punched = self.container.file()?.punch(kept_end, self.backed_end - kept_end);
             punched.map_err(|error| {
                 self.container.disk.io_failed("free space ahead of a block", error)

@@ -56,6 +56,10 @@ pub(crate) fn delete_blocks(
         // the rest fails.
         let (recent, suspects) = {
             let mut state = container.state.lock();
+            // The rows of the index may describe a file that has replaced this one.
+            if state.is_dropped {
+                return Err(BlockError::NoContainer(container.id()));
+            }
             if state.deletion_done >= transaction {
                 return Ok(());
             }

@@ -38,6 +38,7 @@ use crate::file_cache::FileCache;
 use crate::group_commit::CommitQueue;
 use crate::identity::{IDENTITY_NAME, Identity};
 use crate::index::{Index, IndexBatch};
+use crate::scrub_ledger::ScrubLedger;
 use platform::actor::{self, ActorExit};
 use platform::disk::{DiskIo, DiskSpace, OpenMode, is_process_error};
 
@@ -76,6 +77,9 @@ pub(crate) struct Disk {
     pub(crate) files: Arc<FileCache>,
     pub(crate) commits: CommitQueue,
     pub(crate) index_writer: Mutex<()>,
+    pub(crate) scrub: ScrubLedger,
+    /// Whether the file system can punch holes. If it cannot, replicas are rewritten (`rewrite`).
+    pub(crate) can_punch: bool,
     config: DatanodeConfig,
     growth_step: u64,
     reserve: u64,
@@ -143,6 +147,8 @@ impl Disk {
         let page = crate::extent::PAGE_BYTES;
         let step = config.growth_step.min(space.capacity / 256).max(page).next_multiple_of(page);
         Arc::new(Self {
+            scrub: ScrubLedger::default(),
+            can_punch: io.can_punch(),
             io,
             index,
             files,
@@ -252,6 +258,12 @@ impl Disk {
         BlockError::Unreadable
     }
 
+    /// Counts repaired blocks and their bytes. The counters go into the next commit of the index.
+    /// The caller may hold the index writer.
+    pub(crate) fn record_repair(&self, blocks: u64, bytes: u64) {
+        self.scrub.add_repairs(blocks, bytes);
+    }
+
     /// Checks that the disk is still there and still the same. It reads the identity from the
     /// medium, through a file opened for writing, to notice a disk that was pulled out, unmounted,
     /// replaced or remounted read-only.
@@ -307,6 +319,12 @@ impl Disk {
     /// still be repaired, and a repair soon frees as much as it takes.
     pub(crate) fn has_space_for_repair(&self, bytes: u64) -> Result<bool, BlockError> {
         Ok(self.space()?.available >= bytes + (self.reserve / 2).max(2 * INDEX_FREE_BYTES_MIN))
+    }
+
+    /// Returns how many bytes may be used in order to free space. That includes half of the
+    /// reserve, because a full disk needs it most.
+    pub(crate) fn available_for_rewrite(&self) -> Result<u64, BlockError> {
+        Ok(self.space()?.available.saturating_sub(self.reserve / 2 + INDEX_FREE_BYTES_MIN))
     }
 
     /// Returns an error if there may be too little space for the index. Removes the ballast first
@@ -370,7 +388,14 @@ impl Disk {
 
     /// Notes that the container's row or blocks have changed and must go to the index and to SCM.
     pub(crate) fn mark_dirty(&self, container: &Arc<Container>) {
-        self.dirty.lock().entry(container.id()).or_insert_with(|| container.clone());
+        {
+            // A late reader may have marked a replica that this one has replaced.
+            let mut dirty = self.dirty.lock();
+            let marked = dirty.entry(container.id()).or_insert_with(|| container.clone());
+            if !Arc::ptr_eq(marked, container) && marked.state.lock().is_dropped {
+                *marked = container.clone();
+            }
+        }
         self.changes.add(container.id());
         self.recent_count.fetch_add(1, Ordering::Relaxed);
     }
@@ -412,6 +437,7 @@ impl Disk {
         // there is no room.
         self.check_index_space()?;
 
+        batch.put_disk_rows.extend(self.scrub.take_unsaved_repairs());
         let mut dirty = std::mem::take(&mut *self.dirty.lock());
         if let Some(deletion) = deletion {
             dirty.insert(deletion.container.id(), deletion.container.clone());
@@ -451,7 +477,9 @@ impl Disk {
     }
 
     fn has_index_work(&self) -> bool {
-        !self.dirty.lock().is_empty() || self.is_checkpoint_due()
+        !self.dirty.lock().is_empty()
+            || self.scrub.has_unsaved_repairs()
+            || self.is_checkpoint_due()
     }
 
     fn update_index(&self) -> ControlFlow<()> {

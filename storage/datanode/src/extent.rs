@@ -42,6 +42,11 @@ const FLAG_COPY: u16 = 1;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Salt(pub [u8; 16]);
 
+impl Salt {
+    /// The salt of a stand-in for a damaged header page. The real one is lost with that page.
+    pub(crate) const UNKNOWN: Self = Self([0; 16]);
+}
+
 impl std::fmt::Debug for Salt {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Salt(***)")

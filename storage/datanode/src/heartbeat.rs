@@ -140,6 +140,9 @@ async fn register(
     interval_ms: &mut u64,
     history: &mut ReportHistory,
 ) -> Result<bool, Failure> {
+    // Disks come first: a scrub must not be reported as complete before the damage that it found.
+    let disks = node.disk_reports();
+
     // This report is complete, so it covers all changes so far. Later changes are collected anew.
     let changed = node.changes.take();
     let absence_reports = node.absence_reports.lock().clone();
@@ -149,7 +152,7 @@ async fn register(
         cluster: node.config.cluster,
         datanode: DatanodeAddress { id: node.id, address: node.config.address.clone() },
         incarnation: node.incarnation,
-        disks: node.disk_reports(),
+        disks,
         replicas,
         node: node.config.node.clone(),
         rack: node.config.rack.clone(),
@@ -220,6 +223,9 @@ async fn send_heartbeat(
         history.full_at_ns = now_ns;
     }
 
+    if response.scrub_request != 0 {
+        node.scrub_request.store(response.scrub_request, Ordering::Relaxed);
+    }
     if !response.token_keys.is_empty() {
         *node.keys.write() = Arc::new(response.token_keys);
     }
@@ -347,6 +353,12 @@ fn execute_command(node: &DatanodeInner, command: DatanodeCommand) -> bool {
             Ok(found) if found.header.generation == generation => {
                 needs_task = true;
                 verify::check_blocks(&found, check)
+            }
+            // An open container looks healthy without a replica, although this one has live blocks.
+            Err(_) if !check.live.is_empty() => {
+                replica_for_command(node, id, generation).and_then(|found| {
+                    found.map_or(Ok(()), |found| verify::check_blocks(&found, check))
+                })
             }
             // The replica is not here, as its reports tell SCM. There is nothing to check.
             _ => Ok(()),

@@ -35,6 +35,7 @@ use redb::{
     Database, Durability, ReadOnlyTable, ReadableDatabase, ReadableTable, StorageBackend,
     TableDefinition, WriteTransaction,
 };
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use wire::block::Replication;
 use wire::chunk::BlockDigest;
@@ -51,6 +52,30 @@ const INTENT: TableDefinition<'static, (u64, u64), &[u8]> = TableDefinition::new
 const DELETED: TableDefinition<'static, (u64, u64), ()> = TableDefinition::new("deleted");
 const SUSPECT: TableDefinition<'static, (u64, u64), &[u8]> = TableDefinition::new("suspect");
 const TOMBSTONE: TableDefinition<'static, u64, (u64, u64)> = TableDefinition::new("tombstone");
+const DISK: TableDefinition<'static, u8, &[u8]> = TableDefinition::new("disk");
+
+/// The rows that describe the disk as a whole, with their row keys.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum DiskRow {
+    /// The progress of the scrub.
+    Scrub = 1,
+    /// The counters of repairs.
+    Repairs = 2,
+    /// The container whose rows describe its rewritten file, if any.
+    Rewrite = 3,
+}
+
+impl DiskRow {
+    /// Encodes a value of this row for [`IndexBatch::put_disk_rows`].
+    pub(crate) fn with(self, value: &impl Serialize) -> (Self, Vec<u8>) {
+        let fields = message_pack::encode(value);
+        (self, [&self.crc(&fields)[..], &fields].concat())
+    }
+
+    fn crc(self, fields: &[u8]) -> [u8; 4] {
+        extent_row_crc(ContainerId(0), LocalId(self as u64), fields).to_le_bytes()
+    }
+}
 
 /// Where a block lies in its container file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -184,6 +209,8 @@ pub(crate) struct IndexBatch {
     pub(crate) drop_container: Option<(ContainerId, Generation, UnixMs)>,
     /// Tombstones older than any valid token.
     pub(crate) remove_tombstones: Vec<ContainerId>,
+    /// Rows about the disk as a whole, made by [`DiskRow::with`].
+    pub(crate) put_disk_rows: Vec<(DiskRow, Vec<u8>)>,
 }
 
 impl Index {
@@ -221,6 +248,7 @@ impl Index {
         txn.open_table(DELETED).map_err(fail)?;
         txn.open_table(SUSPECT).map_err(fail)?;
         txn.open_table(TOMBSTONE).map_err(fail)?;
+        txn.open_table(DISK).map_err(fail)?;
         txn.commit().map_err(fail)?;
         Ok(index)
     }
@@ -297,6 +325,11 @@ impl Index {
             for container in &batch.remove_tombstones {
                 tombstones.remove(container.0).map_err(fail)?;
             }
+        }
+
+        for (row, value) in &batch.put_disk_rows {
+            let mut rows = txn.open_table(DISK).map_err(fail)?;
+            rows.insert(*row as u8, value.as_slice()).map_err(fail)?;
         }
 
         if let Some((container, generation, now_ms)) = batch.drop_container {
@@ -452,6 +485,21 @@ impl Index {
         let table = txn.open_table(CONTAINER).map_err(fail)?;
         let Some(row) = table.get(container.0).map_err(fail)? else { return Ok(None) };
         decode_container(container, row.value()).map(Some).ok_or(IndexError::Corrupt("container"))
+    }
+
+    /// Returns a row about the disk as a whole, or an error if it is corrupt.
+    pub(crate) fn disk_row<T: DeserializeOwned>(
+        &self,
+        row: DiskRow,
+    ) -> Result<Option<T>, IndexError> {
+        let txn = self.database.begin_read().map_err(fail)?;
+        let table = txn.open_table(DISK).map_err(fail)?;
+        let Some(value) = table.get(row as u8).map_err(fail)? else { return Ok(None) };
+
+        let checked =
+            value.value().split_first_chunk().filter(|(crc, rest)| **crc == row.crc(rest));
+        let decoded = checked.and_then(|(_, fields)| message_pack::decode(fields).ok());
+        decoded.map(Some).ok_or(IndexError::Corrupt("disk"))
     }
 
     /// Returns all tombstones: container, generation and time of the drop.

@@ -2,7 +2,8 @@
 //!
 //! Code map, from the caller inwards:
 //! * `node`, `service`: the datanode as a whole, and its checks of tokens; see [`Datanode`].
-//! * `heartbeat`: reports to SCM, SCM's commands. `housekeeping`: the other workers.
+//! * `heartbeat`: reports to SCM, SCM's commands. `housekeeping`: sealing, punching and probing.
+//!   `workers` starts these and the others.
 //! * `write`, `read`: writing and reading a block; `deletion`: deleting blocks, sealing containers,
 //!   dropping replicas.
 //! * `container`: space, ids and readers of one replica; `group_commit`: the shared sync; `index`:
@@ -16,6 +17,8 @@
 //! * `repair`: rewriting damaged and missing blocks; `stored_block`: reading what is left of one.
 //! * `verify`: reading a block back from its disk, and checking that all live blocks are here.
 //! * `reconcile`: reporting the blocks that OM does not list as live.
+//! * `scrub`, `scrub_ledger`: reading all blocks of a disk regularly; `extent_check`: checking one.
+//! * `rewrite`, `rewrite_recovery`: freeing space on a disk that cannot punch holes.
 //! * `members`: the list of a datanode's disks, by which a missing disk is noticed.
 //!
 //! Not here: HTTP (`client::http` serves any `DatanodeService`), which blocks should live (OM),
@@ -28,6 +31,7 @@ mod deletion;
 mod disk;
 mod error;
 pub mod extent;
+mod extent_check;
 mod fetch;
 mod file_cache;
 mod group_commit;
@@ -44,9 +48,14 @@ mod read;
 mod reconcile;
 pub mod recovery;
 mod repair;
+mod rewrite;
+mod rewrite_recovery;
+mod scrub;
+mod scrub_ledger;
 mod service;
 mod stored_block;
 mod verify;
+mod workers;
 mod write;
 
 pub use config::DatanodeConfig;

@@ -1,12 +1,12 @@
 //! The datanode as a whole: its containers on all disks, its token keys, its start and shutdown.
 //!
-//! Not here: serving callers (`service`), reporting to SCM (`heartbeat`).
+//! Not here: serving callers (`service`), reporting to SCM (`heartbeat`), the list of workers
+//! (`workers`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use client::service::{Datanodes, ScmService};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Semaphore;
 use wire::block::{BlockClaim, DatanodeAddress, Replication, TokenKey};
@@ -21,8 +21,6 @@ use crate::disk::{ChangedContainers, Disk};
 use crate::error::{BlockError, OpenError};
 use crate::extent::{ContainerHeader, Salt};
 use crate::fetch::FETCHES_MAX;
-use crate::heartbeat::{self, Heartbeats};
-use crate::housekeeping::{Housekeeping, IndexFlush};
 use crate::layout::LAYOUT_CURRENT;
 use crate::metrics;
 use crate::open::{ExcludedDisks, create_container, open_disks};
@@ -78,6 +76,8 @@ pub(crate) struct DatanodeInner {
     pub(crate) changes: Arc<ChangedContainers>,
     /// The highest term of an SCM leader that has sent a command.
     pub(crate) term: AtomicU64,
+    /// The number of the latest request for a scrub that SCM has sent, or 0.
+    pub(crate) scrub_request: AtomicU64,
     pub(crate) is_stopping: AtomicBool,
     loops: Mutex<Vec<ActorExit>>,
     pub(crate) tasks: Mutex<Vec<tokio::task::JoinHandle<()>>>,
@@ -151,6 +151,7 @@ impl Datanode {
                 is_registered: platform::watch::Sender::default(),
                 changes,
                 term: AtomicU64::new(0),
+                scrub_request: AtomicU64::new(0),
                 is_stopping: AtomicBool::new(false),
                 loops: Mutex::new(loops),
                 tasks: Mutex::default(),
@@ -166,19 +167,6 @@ impl Datanode {
     /// Returns the id and the address of this datanode.
     pub fn address(&self) -> DatanodeAddress {
         DatanodeAddress { id: self.node.id, address: self.node.config.address.clone() }
-    }
-
-    /// Starts the loops that report to SCM, carry out its commands and do housekeeping. Replicas
-    /// are copied from `datanodes`. Call it once, inside a runtime.
-    pub fn start(&self, scm: Arc<dyn ScmService>, datanodes: Arc<Datanodes>) {
-        let (commands, queue) = heartbeat::commands();
-        let (node, workers) = (&self.node, &self.node.config.workers);
-        node.tasks.lock().extend([
-            workers.start(node, Heartbeats::new(node, scm.clone(), commands)),
-            task::spawn_vital(heartbeat::command_loop(node.clone(), scm, datanodes, queue)),
-            workers.start(node, Housekeeping::new()),
-            workers.start(node, IndexFlush),
-        ]);
     }
 
     /// Waits until SCM has registered the datanode. Before that it has no token keys and refuses
@@ -263,6 +251,16 @@ impl DatanodeInner {
             }
         };
         found.ok_or_else(absent)
+    }
+
+    /// Returns the replicas on a disk, in the order of their ids.
+    pub(crate) fn containers_on(&self, disk: &Arc<Disk>) -> Vec<Arc<Container>> {
+        let containers = self.containers.read();
+        containers
+            .values()
+            .filter(|container| Arc::ptr_eq(&container.disk, disk))
+            .cloned()
+            .collect()
     }
 
     /// Returns the container named by a writer's verified claim, if it is here. Its generation must
@@ -506,13 +504,22 @@ impl DatanodeInner {
                     capacity_bytes: space.map_or(0, |space| space.capacity),
                     available_bytes: disk.available_for_blocks(),
                     is_failed: disk.is_failed(),
+                    scrub: disk.scrub.report(self.config.scrub_period_ms),
+                    unreclaimed_bytes: self.unreclaimed_bytes(disk),
                 }
             })
             .chain(self.failed_disks.iter().cloned())
             .collect();
 
         metrics::disks_failed(reports.iter().filter(|report| report.is_failed).count());
+        reports.iter().for_each(metrics::disk);
         reports
+    }
+
+    /// Returns about how many bytes deleted blocks take on a disk, or None if it punches holes.
+    fn unreclaimed_bytes(&self, disk: &Arc<Disk>) -> Option<u64> {
+        let dead = |container: &Arc<Container>| container.state.lock().dead_bytes();
+        (!disk.can_punch).then(|| self.containers_on(disk).iter().map(dead).sum())
     }
 
     pub(crate) fn replica_reports(&self) -> Vec<ReplicaReport> {

@@ -40,6 +40,7 @@ use crate::layout::{LAYOUT_CURRENT, layout};
 use crate::members;
 use crate::metrics;
 use crate::recovery::{ContainerScan, scan};
+use crate::rewrite_recovery;
 use platform::disk::{BlockFile, DiskIo, OpenMode, is_process_error};
 
 /// The name that an index gets if it could not be opened because of damage.
@@ -113,12 +114,7 @@ pub(crate) fn open_disks(
     opened.has_all_disks = identified.has_all_disks && opened.disks.len() == count;
     let failed = excluded.0.into_iter();
     opened.failed = failed
-        .map(|(path, _)| DiskReport {
-            path,
-            capacity_bytes: 0,
-            available_bytes: 0,
-            is_failed: true,
-        })
+        .map(|(path, _)| DiskReport { path, is_failed: true, ..DiskReport::default() })
         .collect();
     Ok(opened)
 }
@@ -291,7 +287,7 @@ fn open_disk(
     now_ms: u64,
 ) -> Result<OpenedDisks, OpenError> {
     let failed = |source: io::Error| OpenError::Io { disk: io.name(), source };
-    let names: BTreeSet<String> = io.list().map_err(failed)?.into_iter().collect();
+    let mut names: BTreeSet<String> = io.list().map_err(failed)?.into_iter().collect();
     let was_clean = names.contains(CLEAN_NAME);
 
     // Opening the index changes nothing in it, so a disk that cannot be opened keeps its mark of an
@@ -304,6 +300,7 @@ fn open_disk(
     }
 
     let index_failed = |error: IndexError| index_failure(&*io, error);
+    rewrite_recovery::recover(&*io, &index, &mut names, index_failed)?;
     let space = io.space().map_err(failed)?;
     let tombstones = index.tombstones().map_err(index_failed)?;
     let disk =
@@ -359,6 +356,9 @@ fn open_disk(
             opened.lost.insert(container, lost_report(container, row.as_ref(), &disk.io.name()));
         }
     }
+
+    let is_empty = opened.containers.is_empty();
+    disk.scrub.load(&disk.index, is_empty, now_ms, &mut batch).map_err(index_failed)?;
 
     // Durable before the seals are written, because a seal states that the index knows the file.
     disk.index.commit(&batch, true).map_err(index_failed)?;
@@ -681,7 +681,7 @@ fn header_of_row(id: ContainerId, row: &ContainerRow) -> ContainerHeader {
         replica_index: 0,
         is_copy: false,
         cluster: Default::default(),
-        salt: Salt([0; 16]),
+        salt: Salt::UNKNOWN,
     }
 }
 

@@ -114,6 +114,7 @@ impl StoredBlockReader {
     fn read_at(&self, offset: u64, length: usize) -> Result<Vec<u8>, BlockError> {
         let container = self.container();
         container.disk.check(container.id())?;
+        container.disk.scrub.note_client();
         let bytes = container.file()?.read_at(offset, length).map_err(|error| {
             // An error such as a lack of memory says nothing about the block.
             if is_process_error(&error) {

@@ -384,7 +384,7 @@ impl StreamWriter {
 
     /// Punches the whole pages between data and chunk list.
     fn punch_unused(&self, to: u64) -> Result<(), BlockError> {
-        if to <= self.position {
+        if to <= self.position || !self.reservation.container.disk.can_punch {
             return Ok(());
         }
         let disk = &self.reservation.container.disk;

@@ -26,7 +26,7 @@ use wire::status::{Failure, Status};
 use crate::leader::ScmLeader;
 use crate::prepare::ClusterView;
 use crate::replication::ReplicaHealth;
-use crate::schema::{ContainerRow, container};
+use crate::schema::{ContainerRow, ReplicaRow, container};
 use crate::server::Scm;
 
 /// Maximum number of checks that wait for their datanodes. OM sends further ones later.
@@ -95,14 +95,19 @@ impl BlockChecks {
             };
 
             let here = row.valid().find(|replica| replica.datanode == datanode);
-            let report = here.and_then(|here| cluster.fleet.report(datanode, id, here.generation));
-            if let Some(report) = report
+            // Only this check shows whether an unreported replica of an open container is lost, or
+            // was never written to.
+            let is_checkable = |here: &&ReplicaRow| {
+                cluster.fleet.report(datanode, id, here.generation).is_some()
+                    || (row.state == ContainerState::Open && cluster.fleet.node(datanode).is_some())
+            };
+            if let Some(here) = here.filter(is_checkable)
                 && commands.len() < HEARTBEAT_CHECKS_MAX
                 && waiting.sent_to.insert(datanode)
             {
                 commands.push(DatanodeCommand {
                     container: id,
-                    generation: report.generation,
+                    generation: here.generation,
                     term,
                     action: DatanodeAction::CheckBlocks(waiting.check.clone()),
                 });
@@ -288,7 +293,7 @@ mod tests {
     use super::*;
     use crate::config::ScmConfig;
     use crate::fleet::Fleet;
-    use crate::schema::{CONTAINER, ReplicaRow, ReplicaState, TABLES, save};
+    use crate::schema::{CONTAINER, ReplicaState, TABLES, save};
 
     #[test]
     fn a_corrupt_row_costs_only_the_check_of_its_container() {

@@ -66,6 +66,8 @@ pub(crate) enum Command {
     AdoptReplicas(AdoptReplicas),
     /// Lets deletions and copies go on after a restore.
     ConfirmRestore,
+    /// Asks all disks for a scrub, at this time.
+    StartScrub(UnixMs),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -21,7 +21,7 @@ use wire::ids::{ContainerId, DatanodeId};
 use wire::operator::{
     CloseContainer, ContainerDetails, CopyInfo, DatanodeChange, DatanodeInfo, GetContainers,
     ListContainers, LivenessInfo, OperationalInfo, PAGE_MAX, PipelineInfo, RaiseReplication,
-    RepairInfo, ReplicaInfo, ReplicationRaised, ScmOverview, SetDatanode,
+    Redundancy, RepairInfo, ReplicaInfo, ReplicationRaised, ScmOverview, SetDatanode,
 };
 use wire::scm::{ContainerState, ReplicaCondition};
 use wire::status::{Failure, Status};
@@ -332,7 +332,14 @@ impl Scm {
 
     pub(crate) async fn get_repair(&self, leader: &ScmLeader) -> Result<RepairInfo, Failure> {
         let view = self.read().await?;
-        let findings = self.collect_findings(leader, &view).await?;
+        let (mut findings, mut redundancy) =
+            (ReplicationFindings::default(), Redundancy::default());
+        self.visit_containers(leader, &view, ContainerId(0), |cluster, id, row| {
+            findings.add(cluster, id, row);
+            cluster.count_redundancy(id, row, &mut redundancy);
+            ControlFlow::Continue(())
+        })
+        .await?;
         let copies = self.decide(leader, &view, |cluster| cluster.copies())?;
 
         Ok(RepairInfo {
@@ -343,6 +350,7 @@ impl Scm {
             deleting: findings.deleting,
             copies,
             bytes_per_second: self.config().repair_bandwidth,
+            redundancy,
             mis_placed: findings.mis_placed,
             beyond_repair: findings.beyond_repair,
         })

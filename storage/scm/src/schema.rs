@@ -56,6 +56,8 @@ pub(crate) mod meta {
     pub(crate) const CLOCK: &[u8] = b"clock";
     /// How far OM's last deletion batch has been logged.
     pub(crate) const DELETION_BATCH: &[u8] = b"deletion_batch";
+    /// The number of the latest request for a scrub.
+    pub(crate) const SCRUB_REQUEST: &[u8] = b"scrub_request";
     /// The names of the paused workers. The row is absent if there are none.
     pub(crate) const PAUSED_WORKERS: &[u8] = b"paused_workers";
     /// The last restore from a backup. The row is absent if there was none.

@@ -48,7 +48,7 @@ use crate::leader::{self, ScmLeader};
 use crate::metrics;
 use crate::prepare::{split_deletions, split_returns};
 use crate::schema::{DATANODE, DatanodeRow, DiskRow, META, load, meta};
-use crate::state::{Reply, ScmState, locate, paused_workers};
+use crate::state::{Reply, ScmState, locate, paused_workers, scrub_request};
 use crate::status::{self, ScmStatus};
 
 /// Maximum number of attempts to grant a lease. One fails if its container is closed before it is
@@ -495,6 +495,7 @@ impl Scm {
                 register_again: true,
                 token_keys: Vec::new(),
                 commands: Vec::new(),
+                scrub_request: 0,
             });
         }
 
@@ -505,7 +506,20 @@ impl Scm {
             register_again: false,
             token_keys: self.checking_keys(leader).await?,
             commands: self.orders(leader, id)?,
+            // A damaged row must not fail the heartbeat. Operators see the error when they ask.
+            scrub_request: scrub_request(&self.view()?).unwrap_or(0),
         })
+    }
+
+    /// Logs a request for a scrub and returns its number. Datanodes get it with their heartbeats.
+    async fn start_scrub(&self) -> Result<u64, Failure> {
+        self.propose(Command::StartScrub(self.clock.now_ms()), Priority::Freeing).await?;
+        tracing::info!("an operator started a scrub");
+        self.scrub_request().await
+    }
+
+    async fn scrub_request(&self) -> Result<u64, Failure> {
+        scrub_request(&*self.read().await?).map_err(|error| store_failure(&error))
     }
 
     /// Returns the names of the paused workers. The view is linearizable, so that a deposed leader
@@ -620,6 +634,8 @@ impl ScmService for Scm {
             }
             Q::ListPipelines(_) => self.list_pipelines().await.map(A::ListPipelines),
             Q::GetRepair(_) => self.get_repair(leader).await.map(A::GetRepair),
+            Q::StartScrub(_) => self.start_scrub().await.map(A::StartScrub),
+            Q::GetScrubRequest(_) => self.scrub_request().await.map(A::GetScrubRequest),
             Q::GetScmOverview(_) => self.get_overview(leader).await.map(A::GetScmOverview),
             Q::CheckBlocks(request) => {
                 self.check_and_await(leader, request).await.map(A::CheckBlocks)

@@ -5,12 +5,12 @@ use std::ops::ControlFlow;
 use consensus::{GroupStatus, Rows, StoreError};
 use wire::block::{DatanodeAddress, Replication};
 use wire::ids::{ContainerId, DatanodeId};
-use wire::operator::PAGE_MAX;
+use wire::operator::{ContainerHealth, PAGE_MAX, Redundancy};
 use wire::scm::{ContainerInfo, ContainerState, DiskReport};
 
 use crate::config::ScmConfig;
 use crate::fleet::{Fleet, Liveness};
-use crate::placement::awaited;
+use crate::placement::{awaited, replicas_target};
 use crate::prepare::ClusterView;
 use crate::replication::ReplicaHealth;
 use crate::schema::{
@@ -172,6 +172,34 @@ pub(crate) fn retirable<R: Rows>(
         Ok(ControlFlow::Continue(()))
     })?;
     Ok(found)
+}
+
+impl<R: Rows> ClusterView<'_, R> {
+    /// Adds a container to `counts`. Its health says what repair must do, and trusts datanodes that
+    /// are away for a while. These counts say what is known.
+    pub(crate) fn count_redundancy(
+        &self,
+        id: ContainerId,
+        row: &ContainerRow,
+        counts: &mut Redundancy,
+    ) {
+        if row.is_retired() {
+            return;
+        }
+        counts.single += u64::from(row.valid().count() == 1);
+        counts.replicated += u64::from(row.valid().count() > 1);
+
+        let reporting = row.valid().filter(|replica| {
+            self.fleet.liveness(self.config, replica.datanode, self.now_ns) == Liveness::Live
+        });
+        let is_short = |health: &ContainerHealth| {
+            matches!(health, ContainerHealth::Missing | ContainerHealth::UnderReplicated)
+        };
+        counts.unconfirmed += u64::from(
+            reporting.count() < replicas_target(row.replication)
+                && !self.health(id, row).iter().any(is_short),
+        );
+    }
 }
 
 pub(crate) fn count(rows: &impl Rows, table: consensus::Table) -> Result<u64, StoreError> {

@@ -205,6 +205,7 @@ pub(super) fn commit(
     wire::failpoint::hit("datanode_repair_committed");
     if count > 0 {
         metrics::blocks_repaired(count, bytes);
+        disk.record_repair(count, bytes);
         tracing::info!(container = %id, blocks = count, bytes, "repaired blocks");
     }
     disk.changed(id);

@@ -59,7 +59,7 @@ const BATCH_BLOCKS: usize = 256;
 const BATCH_BYTES: u64 = 16 << 20;
 
 /// What a replica remembers of its repairs since the start of the process.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct RepairState {
     /// Whether a repair is running. Deletions bar their ids meanwhile.
     pub(crate) is_running: bool,

@@ -39,6 +39,8 @@ pub struct FakeScm {
     pub newest: AtomicU64,
     /// Whether the next heartbeat is answered with a request to register again.
     pub has_forgotten: AtomicBool,
+    /// The number of the latest request for a scrub.
+    pub scrub_request: AtomicU64,
     pub requests: Mutex<Vec<ScmRequest>>,
 }
 
@@ -75,6 +77,7 @@ impl ScmService for FakeScm {
                 register_again: self.has_forgotten.swap(false, Ordering::SeqCst),
                 token_keys: vec![key()],
                 commands: take_commands(),
+                scrub_request: self.scrub_request.load(Ordering::SeqCst),
             })),
             _ => Err(Failure::new(Status::Invalid, "not asked here")),
         }

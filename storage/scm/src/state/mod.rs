@@ -96,6 +96,7 @@ pub(crate) fn apply(batch: &mut WriteBatch<'_>, command: Command) -> Result<Repl
         Command::SetDatanode(command) => datanode::set(batch, &command),
         Command::ForgetDatanode(command) => datanode::forget(batch, &command),
         Command::MakeUpForLoss(command) => container::make_up_for_loss(batch, command),
+        Command::StartScrub(now_ms) => start_scrub(batch, now_ms),
         Command::SetClockBack(now_ms) => set_clock_back(batch, now_ms),
         Command::PauseWorker(command) => pause_worker(batch, command),
         Command::AdoptReplicas(command) => restore::adopt(batch, &command),
@@ -130,6 +131,19 @@ fn advance_clock(batch: &mut WriteBatch<'_>, now_ms: UnixMs) -> Result<UnixMs, S
         save(batch, META, meta::CLOCK, &now_ms)?;
     }
     Ok(now_ms.max(last_ms))
+}
+
+/// Returns the number of the latest request for a scrub, or 0 if there was none.
+pub(crate) fn scrub_request(rows: &impl Rows) -> Result<u64, StoreError> {
+    last_number(rows, meta::SCRUB_REQUEST)
+}
+
+/// Numbers a request for a scrub by its time, so that an SCM that was restored from a backup does
+/// not repeat a number that disks have completed.
+fn start_scrub(batch: &mut WriteBatch<'_>, now_ms: UnixMs) -> Result<Reply, StoreError> {
+    let number = now_ms.max(scrub_request(batch)? + 1);
+    save(batch, META, meta::SCRUB_REQUEST, &number)?;
+    Ok(Reply::Done)
 }
 
 /// Returns the names of the paused workers.

@@ -292,7 +292,7 @@ impl ClusterModel {
             path: "disk0".to_owned(),
             capacity_bytes: 1 << 40,
             available_bytes: 1 << 39,
-            is_failed: false,
+            ..DiskReport::default()
         };
         let node_report = |replicas: Vec<ReplicaReport>| DatanodeReport {
             incarnation,

@@ -171,7 +171,12 @@ pub(crate) fn registration(cluster: ClusterId, number: u128, incarnation: u64) -
 
 pub(crate) fn disk() -> DiskReport {
     let (capacity_bytes, available_bytes) = (1 << 40, 1 << 39);
-    DiskReport { path: "disk0".to_owned(), capacity_bytes, available_bytes, is_failed: false }
+    DiskReport {
+        path: "disk0".to_owned(),
+        capacity_bytes,
+        available_bytes,
+        ..DiskReport::default()
+    }
 }
 
 pub(crate) fn replica(container: ContainerId) -> ReplicaReport {

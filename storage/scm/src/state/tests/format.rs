@@ -103,6 +103,11 @@ fn commands_of_the_third_version_decode() {
 }
 
 #[test]
+fn the_start_of_a_scrub_keeps_its_bytes() {
+    assert_eq!(encode(&Command::StartScrub(5)), b"\x81\xaaStartScrub\x05");
+}
+
+#[test]
 fn the_pause_of_a_worker_keeps_its_bytes() {
     let pause = wire::worker::PauseWorker { name: "repair".to_owned(), is_paused: true };
     assert_eq!(encode(&Command::PauseWorker(pause)), b"\x81\xabPauseWorker\x92\xa6repair\xc3");

@@ -1,0 +1,437 @@
+//! Frees the space of deleted blocks on a disk that cannot punch holes, by rewriting replicas that
+//! are mostly empty.
+//!
+//! ```text
+//! live blocks copied to <id>.rewrite -> sealed, synced -> read back
+//!     -> one durable commit: the new rows, and the row `Rewrite` -> renamed to <id>.container
+//! ```
+//!
+//! The commit decides which file a start keeps (`rewrite_recovery`). The replica keeps its
+//! generation, so SCM takes no part.
+//!
+//! The new file gets a new [`Container`]. The old one counts as dropped, so deletions and repairs
+//! that still hold it give up and are ordered again. Its readers go on in the old file.
+//!
+//! Only sealed replicas are rewritten. An open one is reported as full once it is mostly empty, or
+//! so large that a full disk would have no room to rewrite it. SCM then closes it.
+//!
+//! Invariants:
+//! * The old file is replaced only after every live block was read back from the new one.
+//! * A replica with damage or suspects is not rewritten, so no bytes that are left of a block are
+//!   dropped.
+//!
+//! Not here: punching holes (`deletion`), copies to other datanodes (`copy`).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use platform::disk::{BlockFile, OpenMode};
+use platform::task;
+use platform::worker::{Progress, Spec, Worker};
+use wire::chunk::chunk_count;
+use wire::ids::LocalId;
+use wire::scrub::REWRITE_WORKER;
+use wire::status::{Failure, Status};
+
+use crate::container::{Container, ContainerInner, file_name};
+use crate::error::BlockError;
+use crate::extent::{ExtentHeader, ExtentTrailer, PAGE_BYTES, encode_crcs, encode_seal};
+use crate::extent_check::ExtentCheck;
+use crate::index::{DiskRow, Extent, IndexBatch};
+use crate::metrics;
+use crate::node::DatanodeInner;
+use crate::read::{RUN_CHUNKS, StoredBlockReader};
+use crate::rewrite_recovery::{no_rewrite, rewrite_name};
+
+/// The rest between two searches for a replica to rewrite.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// The rest after a failure, which may have wasted a whole copy.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// A turn begins no further block after this many bytes.
+const TURN_BYTES: u64 = 16 << 20;
+/// Minimum number of bytes that the rewrite of a sealed replica must free.
+const FREED_BYTES_MIN: u64 = 1 << 20;
+/// Minimum number of dead bytes for which an open replica is closed. Writers notice each close.
+const CLOSE_BYTES_MIN: u64 = 64 << 20;
+/// An open replica is closed at one part in this many of its disk. On a small disk, half of that
+/// fits into the part of the reserve that a rewrite may use.
+const CLOSE_SHARE: u64 = 32;
+/// Number of bytes that the index needs for a block while it has both the old and the new row.
+const ROW_BYTES: u64 = 128;
+
+/// Returns whether a rewrite frees at least `minimum` bytes, and at least as many as it writes.
+fn is_mostly_dead(state: &ContainerInner, minimum: u64) -> bool {
+    state.dead_bytes() >= state.live_bytes().max(minimum)
+}
+
+/// Returns whether nothing is being added to a replica, and all its bytes that matter are in whole
+/// blocks of the index.
+fn is_rewritable(state: &ContainerInner) -> bool {
+    state.is_sealed
+        && !state.is_dropped
+        && !state.repair.is_running
+        && state.in_flight.is_empty()
+        && state.recent.is_empty()
+        && !state.is_unhealthy()
+        && state.suspect_pages == 0
+        && state.suspects.is_empty()
+}
+
+/// The worker that rewrites replicas, one at a time.
+#[derive(Default)]
+pub(crate) struct Rewriter {
+    current: Option<Rewrite>,
+}
+
+impl Worker for Rewriter {
+    type Owner = DatanodeInner;
+
+    fn spec(&self, _: &DatanodeInner) -> Spec {
+        Spec { retry_interval: RETRY_INTERVAL, ..Spec::new(REWRITE_WORKER, "bytes", INTERVAL) }
+    }
+
+    async fn turn(&mut self, node: &Arc<DatanodeInner>) -> Result<Progress, Failure> {
+        let (node, mut current) = (node.clone(), self.current.take());
+        let turn = task::spawn_blocking(move || {
+            take_turn(&node, &mut current).map(|progress| (progress, current))
+        });
+
+        let turn = turn.await.map_err(|_| Failure::new(Status::Internal, "a rewrite panicked"))?;
+        let (progress, current) = turn?;
+        self.current = current;
+        Ok(progress)
+    }
+}
+
+/// Begins a rewrite or takes the next step of the `current` one. Blocking.
+fn take_turn(node: &DatanodeInner, current: &mut Option<Rewrite>) -> Result<Progress, BlockError> {
+    let more = |done| Progress { has_more: true, ..Progress::done(done) };
+    let best = survey(node);
+    let Some(mut rewrite) = current.take() else {
+        *current = best.map(Rewrite::begin).transpose()?;
+        return Ok(Progress { has_more: current.is_some(), ..Progress::done(0) });
+    };
+
+    let stepped = match (rewrite.to_copy.is_empty(), rewrite.is_synced) {
+        (false, _) => rewrite.copy_some().map(more),
+        (true, false) => rewrite.seal().map(|()| more(0)),
+        _ if rewrite.verified < rewrite.copied.len() => rewrite.verify_some().map(|()| more(0)),
+        _ => rewrite.install(node).map(|()| Progress { has_more: rewrite.is_committed, ..more(0) }),
+    };
+
+    // It is no failure if the replica was dropped, repaired or found damaged meanwhile.
+    if rewrite.is_committed || rewrite.is_unchanged(&rewrite.old.state.lock()) {
+        let progress = stepped?;
+        *current = (!rewrite.is_committed).then_some(rewrite);
+        return Ok(progress);
+    }
+    Ok(Progress::done(0))
+}
+
+/// Has open replicas closed where that is due. Returns the sealed one whose rewrite frees the most,
+/// among those for which there is room.
+fn survey(node: &DatanodeInner) -> Option<Arc<Container>> {
+    let mut best = None;
+    let mut best_bytes = 0;
+    for disk in node.disks.iter().filter(|disk| !disk.can_punch && !disk.is_failed()) {
+        let (Ok(space), Ok(room)) = (disk.space(), disk.available_for_rewrite()) else { continue };
+
+        for container in node.containers_on(disk) {
+            let mut state = container.state.lock();
+            let is_to_close = state.next_offset >= space.capacity / CLOSE_SHARE
+                || is_mostly_dead(&state, CLOSE_BYTES_MIN);
+            if is_to_close && !state.is_sealed && !std::mem::replace(&mut state.is_full, true) {
+                disk.changed(container.id());
+            }
+
+            let is_candidate = is_rewritable(&state)
+                && state.fetches == 0
+                && is_mostly_dead(&state, FREED_BYTES_MIN)
+                && state.live_bytes() + state.block_count * ROW_BYTES <= room;
+            if is_candidate && state.dead_bytes() > best_bytes {
+                (best, best_bytes) = (Some(container.clone()), state.dead_bytes());
+            }
+        }
+    }
+    best
+}
+
+/// A block in the new file.
+struct CopiedBlock {
+    local: LocalId,
+    from: Extent,
+    to: Extent,
+}
+
+/// The rewrite of one replica. Dropping it before its commit removes the new file.
+struct Rewrite {
+    old: Arc<Container>,
+    /// Where the old file ended at the beginning. A repair moves that end.
+    old_end: u64,
+    /// The last deletion transaction whose blocks are certainly not in the new file.
+    deletion_done: u64,
+    file: Arc<dyn BlockFile>,
+    /// Where the next extent of the new file begins.
+    end: u64,
+    /// The blocks that remain to be copied, the last one of the old file first.
+    to_copy: Vec<LocalId>,
+    copied: Vec<CopiedBlock>,
+    /// The number of copied blocks that were read back.
+    verified: usize,
+    is_synced: bool,
+    is_committed: bool,
+}
+
+impl Rewrite {
+    /// Lists the blocks and creates the new file.
+    fn begin(old: Arc<Container>) -> Result<Self, BlockError> {
+        let (id, disk) = (old.id(), old.disk.clone());
+        let (old_end, deletion_done) = {
+            let state = old.state.lock();
+            (state.next_offset, state.deletion_done)
+        };
+        let mut blocks: Vec<_> = indexed_blocks(&old)?.into_iter().collect();
+        blocks.sort_unstable_by_key(|(_, extent)| std::cmp::Reverse(extent.offset));
+
+        // A row that is left of an earlier rewrite would make a start take this file for complete.
+        {
+            let _writer = disk.index_writer.lock();
+            disk.flush_index_with(no_rewrite(), true, None)?;
+        }
+
+        let failed = |error| disk.io_failed("rewrite a container", error);
+        let rewrite = Self {
+            old_end,
+            deletion_done,
+            file: disk.io.open(&rewrite_name(id), OpenMode::Fresh).map_err(failed)?,
+            end: old.layout.first_extent(),
+            to_copy: blocks.into_iter().map(|(local, _)| local).collect(),
+            copied: Vec::new(),
+            verified: 0,
+            is_synced: false,
+            is_committed: false,
+            old,
+        };
+        rewrite.write(0, &[&rewrite.old.header.encode()])?;
+        Ok(rewrite)
+    }
+
+    fn is_unchanged(&self, state: &ContainerInner) -> bool {
+        is_rewritable(state) && state.next_offset == self.old_end
+    }
+
+    fn write(&self, offset: u64, parts: &[&[u8]]) -> Result<(), BlockError> {
+        let disk = &self.old.disk;
+        disk.check(self.old.id())?;
+        self.file.write_at(offset, parts).map_err(|error| disk.io_failed("rewrite a block", error))
+    }
+
+    /// Copies the next blocks, and returns the number of bytes written.
+    fn copy_some(&mut self) -> Result<u64, BlockError> {
+        let start = self.end;
+        while self.end - start < TURN_BYTES
+            && let Some(local) = self.to_copy.pop()
+        {
+            match self.copy_block(local) {
+                // A block that was deleted meanwhile is left out.
+                Ok(()) | Err(BlockError::NoBlock(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        self.file.start_writeback(start, self.end - start);
+        Ok(self.end - start)
+    }
+
+    /// Appends a block to the new file. Its reader checks every chunk and records damage.
+    fn copy_block(&mut self, local: LocalId) -> Result<(), BlockError> {
+        let (layout, salt) = (self.old.layout, &self.old.header.salt);
+        let pinned = self.old.pin(local)?;
+        let from = pinned.extent;
+        let to = Extent { offset: self.end, size: layout.extent_bytes(from.length), ..from };
+        if self.old.disk.available_for_rewrite()? < to.size {
+            return Err(BlockError::DiskFull);
+        }
+
+        let (block, generation) = (self.old.block(local), self.old.header.generation);
+        let (nonce, length) = (wire::random::u64(), from.length);
+        let header = ExtentHeader { block, generation, nonce, reserved: length, is_exact: true };
+        self.write(to.offset, &[&layout.encode_header(&header, to.offset, salt)])?;
+
+        let reader = StoredBlockReader::whole(pinned);
+        let crcs = reader.read_crcs()?;
+        let mut position = to.offset + layout.data_offset();
+        for first in (0..chunk_count(length)).step_by(RUN_CHUNKS as usize) {
+            let run = reader.read_run(&crcs, first, chunk_count(length).min(first + RUN_CHUNKS))?;
+            self.write(position, &[&run.data])?;
+            position += run.data.len() as u64;
+        }
+
+        let trailer = ExtentTrailer { block, generation, nonce, length, digest: from.digest };
+        let tail = [encode_crcs(&crcs), layout.encode_trailer(&trailer, to.offset, salt)].concat();
+        let padding = vec![0; (to.offset + to.size - position) as usize - tail.len()];
+        self.write(position, &[&padding, &tail])?;
+
+        self.end += to.size;
+        self.copied.push(CopiedBlock { local, from, to });
+        Ok(())
+    }
+
+    /// Seals the new file, makes it and its name durable, and reads its first pages back.
+    fn seal(&mut self) -> Result<(), BlockError> {
+        let (id, disk) = (self.old.id(), &self.old.disk);
+        let seal = encode_seal(&self.old.header, self.end, self.deletion_done);
+        self.write(PAGE_BYTES, &[&seal])?;
+
+        // This takes long, and acknowledges no other write. So it does without `Disk::sync`.
+        if let Err(error) = self.file.sync_all().and_then(|()| disk.io.sync_names()) {
+            disk.fail("sync a rewritten container", &error);
+            return Err(BlockError::DiskFailed(id));
+        }
+        wire::failpoint::hit("datanode_rewrite_synced");
+
+        if self.read_back(0, 2 * PAGE_BYTES)? != [self.old.header.encode(), seal].concat() {
+            return Err(BlockError::Damaged(id, "its new file is not what was written"));
+        }
+        self.is_synced = true;
+        Ok(())
+    }
+
+    fn read_back(&self, start: u64, end: u64) -> Result<Vec<u8>, BlockError> {
+        let read = self.file.read_uncached(start, (end - start) as usize);
+        read.map_err(|error| self.old.disk.read_failed("read a rewritten container", error))
+    }
+
+    /// Reads the next blocks of the new file back from the medium.
+    fn verify_some(&mut self) -> Result<(), BlockError> {
+        let mut bytes = 0;
+        while bytes < TURN_BYTES
+            && let Some(block) = self.copied.get(self.verified)
+        {
+            let mut check = ExtentCheck::new(block.local, block.to, self.old.layout);
+            while let range = check.next_range()
+                && !range.is_empty()
+            {
+                check.feed(&self.read_back(range.start, range.end)?);
+            }
+            if check.damage(&self.old.header).is_some() {
+                let what = "its new file is not what was written";
+                return Err(BlockError::Damaged(self.old.id(), what));
+            }
+
+            bytes += block.to.size;
+            self.verified += 1;
+        }
+        Ok(())
+    }
+
+    /// Puts the new file in the place of the old one. Does nothing while the replica is being sent
+    /// to another datanode, or if it has changed.
+    fn install(&mut self, node: &DatanodeInner) -> Result<(), BlockError> {
+        let old = self.old.clone();
+        let (id, disk) = (old.id(), &old.disk);
+        let old_file = old.file()?;
+        let _creating = node.creating.lock();
+        let _writer = disk.index_writer.lock();
+        if node.is_stopping() {
+            return Err(BlockError::Stopping);
+        }
+
+        // Every live block must be in the new file. Those deleted meanwhile are erased there too.
+        let live = indexed_blocks(&old)?;
+        let (kept, deleted): (Vec<_>, Vec<_>) =
+            self.copied.iter().partition(|block| live.get(&block.local) == Some(&block.from));
+        if kept.len() != live.len() {
+            return Err(BlockError::Refused(id, "it has changed while it was rewritten"));
+        }
+
+        // From here on, the old replica only serves readers.
+        let state = {
+            let mut state = old.lock_with_file(old_file);
+            if !self.is_unchanged(&state) || state.fetches > 0 {
+                return Ok(());
+            }
+            let new_state = ContainerInner {
+                next_offset: self.end,
+                zeroed_end: self.end,
+                allocated_end: self.end,
+                is_full: false,
+                to_punch: deleted.iter().map(|block| (block.local, block.to)).collect(),
+                pins: Default::default(),
+                ..state.clone()
+            };
+            (state.is_dropped, state.replaced) = (true, Some(live));
+            new_state
+        };
+
+        let new = Container::new(old.header, old.layout, disk.clone(), self.file.clone(), state);
+        let batch = IndexBatch {
+            purge: vec![id],
+            put_blocks: kept.iter().map(|block| (id, block.local, block.to)).collect(),
+            put_intents: deleted.iter().map(|block| (id, block.local, block.to)).collect(),
+            put_containers: vec![(id, new.row(&new.state.lock(), None))],
+            put_disk_rows: vec![DiskRow::Rewrite.with(&Some((id, self.end)))],
+            ..IndexBatch::default()
+        };
+        if let Err(error) = disk.flush_index_with(batch, true, None) {
+            // Either nothing was committed, or the disk has failed and its next start decides.
+            if !disk.is_failed() {
+                let mut state = old.state.lock();
+                (state.is_dropped, state.replaced) = (false, None);
+            }
+            return Err(error);
+        }
+        self.is_committed = true;
+        wire::failpoint::hit("datanode_rewrite_indexed");
+
+        // After any error the file's name is unknown, and only a start can complete the rewrite.
+        let named = disk.io.rename(&rewrite_name(id), &file_name(id));
+        if let Err(error) = named.and_then(|()| disk.io.sync_names()) {
+            disk.fail("name a rewritten container", &error);
+            return Err(BlockError::DiskFailed(id));
+        }
+        wire::failpoint::hit("datanode_rewrite_named");
+        // If this fails, the next start or the next rewrite clears the row.
+        let _ = disk.flush_index_with(no_rewrite(), true, None);
+
+        let new = Arc::new(new);
+        node.containers.write().insert(id, new.clone());
+        disk.files.opened(&new);
+        disk.changed(id);
+
+        let freed_bytes = self.old_end.saturating_sub(self.end);
+        metrics::rewrite_done(freed_bytes);
+        tracing::info!(container = %id, freed_bytes, "container replica rewritten");
+        Ok(())
+    }
+}
+
+impl Drop for Rewrite {
+    fn drop(&mut self) {
+        let (id, disk) = (self.old.id(), &self.old.disk);
+        if self.is_committed || disk.is_failed() {
+            return;
+        }
+        if let Err(error) = disk.io.remove(&rewrite_name(id)).and_then(|()| disk.io.sync_names()) {
+            tracing::warn!(
+                container = %id,
+                %error,
+                "the file of an unfinished rewrite stays until the next start"
+            );
+        }
+    }
+}
+
+/// Returns all blocks of a replica. Fails if a row is corrupt, because its block would be left out.
+fn indexed_blocks(container: &Arc<Container>) -> Result<BTreeMap<LocalId, Extent>, BlockError> {
+    let mut blocks = BTreeMap::new();
+    let corrupt = container.disk.index.visit_blocks(container.id(), |local, extent| {
+        blocks.insert(local, extent);
+    });
+
+    if corrupt.map_err(|error| BlockError::Index(error.to_string()))? > 0 {
+        container.record_damage("rows of the index are corrupt");
+        return Err(BlockError::Damaged(container.id(), "rows of its index are corrupt"));
+    }
+    Ok(blocks)
+}

@@ -2,11 +2,12 @@
 // what would lose data.
 
 import { useState } from "preact/hooks";
-import type { DatanodeInfo, GroupInfo } from "./admin-api";
+import type { DatanodeInfo, GroupInfo, RepairInfo } from "./admin-api";
 import { admin } from "./api";
-import { count } from "./format";
+import { count, size } from "./format";
 import { Confirm, Name, Problem, Size, Time } from "./components";
 import { Problems } from "./problems";
+import { DamagedKeys, namesKeys, Repaired, StartScrub, Verified } from "./scrub";
 import { liveness, useStatus } from "./status";
 import { Workers } from "./workers";
 
@@ -54,6 +55,7 @@ export function Cluster() {
       <Problem of={problem} />
       <Problem of={refusal} />
       <Problems of={status} />
+      <DamagedKeys status={status} />
       <h2>Datanodes</h2>
       <div class="wide" tabIndex={0} role="region" aria-label="Datanodes">
         <table class="datanodes">
@@ -144,6 +146,8 @@ export function Cluster() {
               <th>Datanode</th>
               <th>Disk</th>
               <th>State</th>
+              <th>Verified</th>
+              <th class="extra">Repaired</th>
               <th class="number">Free</th>
               <th class="number">Size</th>
             </tr>
@@ -164,6 +168,14 @@ export function Cluster() {
                       : datanode.liveness === "live"
                         ? "works"
                         : "not known"}
+                    {typeof disk.unreclaimed_bytes === "number" &&
+                      `, cannot punch holes: deleted data takes ${size(disk.unreclaimed_bytes)}`}
+                  </td>
+                  <td>
+                    <Verified disk={disk} datanode={datanode} />
+                  </td>
+                  <td class="extra">
+                    <Repaired disk={disk} />
                   </td>
                   <td class="number">{!disk.is_failed && <Size bytes={disk.available_bytes} />}</td>
                   <td class="number">
@@ -175,16 +187,12 @@ export function Cluster() {
           </tbody>
         </table>
       </div>
+      <StartScrub />
       <h2>Containers</h2>
       {scm && (
         <p>
           {scm.open} open, {scm.closing + scm.closed} full.{" "}
-          {repair &&
-            (repair.missing + repair.under_replicated + repair.unhealthy === 0 ? (
-              "All have their replicas."
-            ) : (
-              <Repair {...repair} />
-            ))}
+          {repair && <Repair {...repair} isDamaged={!status.damage || namesKeys(status.damage)} />}
         </p>
       )}
       {repair?.copies.map((copy) => (
@@ -226,15 +234,16 @@ export function Cluster() {
   );
 }
 
-function Repair(repair: { missing: number; under_replicated: number; unhealthy: number }) {
+function Repair(repair: RepairInfo & { isDamaged: boolean }) {
+  const unconfirmed = repair.redundancy?.unconfirmed ?? 0;
   const parts = [
     repair.missing > 0 && `${repair.missing} cannot be read`,
     repair.under_replicated > 0 && `${repair.under_replicated} with too few replicas`,
     repair.unhealthy > 0 && `${repair.unhealthy} with a damaged replica`,
-  ];
-  return (
-    <span class={repair.missing > 0 ? "bad" : "warning"}>{parts.filter(Boolean).join(", ")}.</span>
-  );
+    unconfirmed > 0 && `${unconfirmed} with a replica that is not reported`,
+  ].filter(Boolean);
+  if (parts.length === 0) return repair.isDamaged ? null : <>All have their replicas.</>;
+  return <span class={repair.missing > 0 ? "bad" : "warning"}>{parts.join(", ")}.</span>;
 }
 
 function members({ group, members }: GroupInfo) {

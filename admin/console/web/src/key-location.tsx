@@ -76,6 +76,13 @@ export function verdict(runs: BlockRun[]): { isReadable: boolean; text: string }
     good[0] ?? [],
   );
   if (runs.length === 0) return { isReadable: true, text: "Empty, so there is nothing to lose." };
+  // Damage is known by container, so it may be in other keys or in other chunks on each replica.
+  const answers = (replica: ReplicaInfo) => !trouble({ ...replica, is_unhealthy: false });
+  if (fewest.length === 0 && runs.every((run) => run.replicas.some(answers)))
+    return {
+      isReadable: false,
+      text: "A container with a part of it has no intact replica. The page Cluster names the keys that are affected.",
+    };
   if (fewest.length === 0)
     return { isReadable: false, text: "Not readable now: no datanode with a part of it answers." };
   if (fewest.length === 1)

@@ -143,7 +143,11 @@ function verdict({ problems, om, repair, damage }: ClusterStatus): string {
   if (problems.length === 0) return "Healthy.";
   if (problems[0]!.severity === "warning") return "Works, but needs care.";
   const isReadable =
-    om && repair?.missing === 0 && !damage?.unreadable_keys.length && !damage?.rows.count;
+    om &&
+    repair?.missing === 0 &&
+    damage?.unreadable_keys.length === 0 &&
+    !damage.unreachable?.keys.length &&
+    !damage.rows.count;
   return isReadable
     ? "Not everything can be written. All data can be read."
     : "Some data cannot be read.";

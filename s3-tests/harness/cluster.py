@@ -51,6 +51,8 @@ ONE_PROCESS_ONLY = [
         "starts the clusters that it needs, and single servers for what they must refuse",
     ),
     ("test_restore.py", "restores single servers in place, and starts the clusters that it needs"),
+    ("test_scrub.py", "damages the one copy there is, or starts the clusters that it needs"),
+    ("test_rewrite.py", "mounts a file system for the one disk there is"),
     ("test_damaged_pages.py", "damages the databases of the one server there is"),
     (
         "test_disk.py",

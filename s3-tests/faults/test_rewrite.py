@@ -1,0 +1,148 @@
+"""On a file system that cannot punch holes, the space of deleted objects still comes back."""
+
+import contextlib
+import os
+import shutil
+import subprocess
+import threading
+
+import botocore.exceptions
+import pytest
+
+from harness.admin import admin, is_healthy, problems
+from harness.clients import body_of, client_of, pattern
+from harness.server import binary
+from harness.waiting import wait_until
+
+MIB = 1 << 20
+DEADLINE_S = 120
+
+
+@pytest.fixture
+def disk_mib():
+    return 256
+
+
+@pytest.fixture
+def disk(tmp_path, disk_mib):
+    """Mounts exFAT, the usual file system of USB disks, from a loop device."""
+    if not (shutil.which("mkfs.exfat") and shutil.which("mount.exfat-fuse")):
+        assert "CI" not in os.environ, "install the system's packages exfatprogs and exfat-fuse"
+        pytest.skip("exFAT comes from the system's packages exfatprogs and exfat-fuse")
+
+    image, directory = tmp_path / "image", tmp_path / "exfat"
+    directory.mkdir()
+    with open(image, "wb") as file:
+        file.truncate(disk_mib * MIB)
+    subprocess.run(["mkfs.exfat", image], check=True, capture_output=True)
+    mount = subprocess.run(
+        ["mount", "-t", "exfat-fuse", "-o", "loop", image, directory],
+        capture_output=True,
+        text=True,
+    )
+    if mount.returncode != 0:
+        pytest.skip(f"no right to mount a loop device: {mount.stderr.strip()}")
+    yield directory
+    subprocess.run(["umount", "--lazy", directory], check=True)
+    image.unlink()
+
+
+def server_on(make_server, disk):
+    quick_deletion = {"delete_grace": "1s", "deletion_interval": "100ms"}
+    return make_server({"om": quick_deletion, "datanode": {"dirs": [str(disk / "blocks")]}})
+
+
+def used_mib(disk):
+    return shutil.disk_usage(disk).used // MIB
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("disk_mib", [1024])
+def test_overwrites_do_not_fill_the_disk(make_server, disk):
+    server = server_on(make_server, disk).start()
+    s3 = client_of(server)
+    s3.create_bucket(Bucket="box")
+
+    # Small keys stay between the overwrites, so that no container becomes empty. A client reads
+    # them all the time.
+    kept, failures, is_over = {}, [], threading.Event()
+
+    def read():
+        reader = client_of(server)
+        try:
+            while not is_over.wait(0.1):
+                for key, body in list(kept.items())[-12:]:
+                    assert body_of(reader, "box", key) == body
+        except Exception as error:
+            failures.append(error)
+
+    reading = threading.Thread(target=read)
+    reading.start()
+    peak = 0
+    try:
+        for number in range(120):
+            body, small = os.urandom(10 * MIB), pattern(1000, seed=number)
+            s3.put_object(Bucket="box", Key="large", Body=body)
+            s3.put_object(Bucket="box", Key=f"{number}", Body=small)
+            kept[f"{number}"] = small
+            peak = max(peak, used_mib(disk))
+    finally:
+        is_over.set()
+        reading.join()
+    assert not failures
+
+    wait_until("the space", lambda: used_mib(disk) < 100, DEADLINE_S)
+    print(f"120 overwrites of 10 MiB: at most {peak} MiB used, {used_mib(disk)} MiB in the end")
+    assert "cannot punch holes" in admin(server, "status") and is_healthy(server)
+    doctor = [binary(), "doctor", "--config", server.config_path]
+    found = subprocess.run(doctor, capture_output=True, text=True, cwd=server.directory).stdout
+    assert "cannot punch holes" in found, found
+
+    server.kill()
+    s3 = client_of(server.start())
+    for key, body in {**kept, "large": body}.items():
+        assert body_of(s3, "box", key) == body
+    admin(server, "scrub", "start", "--wait")
+    server.stop()
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+def test_a_full_disk_names_the_cause_and_recovers(make_server, disk):
+    server = server_on(make_server, disk).start()
+    s3 = client_of(server)
+    s3.create_bucket(Bucket="box")
+    body, stored = os.urandom(MIB), []
+    with pytest.raises(botocore.exceptions.ClientError, match="full"):
+        for number in range(300):
+            s3.put_object(Bucket="box", Key=f"{number}", Body=body)
+            stored.append(f"{number}")
+    wait_until("the cause", lambda: any("punch holes" in p["what"] for p in problems(server)))
+
+    kept = stored[::4]
+    for key in set(stored) - set(kept):
+        s3.delete_object(Bucket="box", Key=key)
+    wait_until("the space", lambda: used_mib(disk) < 128, DEADLINE_S)
+    s3.put_object(Bucket="box", Key="again", Body=body)
+    assert all(body_of(s3, "box", key) == body for key in kept)
+    server.stop()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("step", ["synced", "indexed", "named"])
+def test_a_crash_during_a_rewrite_loses_nothing(make_server, disk, step):
+    server = server_on(make_server, disk)
+    s3 = client_of(server.start({"FERROZONE_FAILPOINT": f"datanode_rewrite_{step}"}))
+    s3.create_bucket(Bucket="box")
+    bodies = {"dead": pattern(10 * MIB), "live": pattern(MIB, seed=1)}
+    for key in ("live", "dead"):
+        s3.put_object(Bucket="box", Key=key, Body=bodies[key])
+    with contextlib.suppress(botocore.exceptions.BotoCoreError):
+        s3.delete_object(Bucket="box", Key="dead")
+    wait_until("the crash", lambda: not server.is_alive(), DEADLINE_S)
+
+    assert body_of(client_of(server.start()), "box", "live") == bodies["live"]
+    wait_until("the space", lambda: used_mib(disk) < 12, DEADLINE_S)
+    admin(server, "scrub", "start", "--wait")
+    server.stop()

@@ -5,12 +5,15 @@
 
 use std::cell::RefCell;
 use std::panic;
+use std::sync::OnceLock;
 
 use crate::node::{self, NodeIndex};
 
 thread_local! {
     static ABORTED: RefCell<Vec<(NodeIndex, String)>> = const { RefCell::new(Vec::new()) };
 }
+
+static RESTART: OnceLock<fn()> = OnceLock::new();
 
 /// The payload with which a simulated abort unwinds.
 #[derive(Debug)]
@@ -26,6 +29,23 @@ pub fn abort(why: &str) -> ! {
             panic::panic_any(NodeAborted)
         }
     }
+}
+
+/// Sets how [`restart`] replaces the process by a new run of its program. The function returns only
+/// if it cannot do that. Only the program itself may decide this, so no library calls it.
+pub fn set_restart(execute: fn()) {
+    let _ = RESTART.set(execute);
+}
+
+/// Ends the process like [`abort`], because its next start can repair what is wrong. If the program
+/// has called [`set_restart`], that start follows at once.
+pub fn restart(why: &str) -> ! {
+    if node::current().is_none()
+        && let Some(execute) = RESTART.get()
+    {
+        execute();
+    }
+    abort(why)
 }
 
 /// Returns the nodes that have aborted since the last call, with the reason. For the simulator.

@@ -25,6 +25,8 @@
 //!
 //! Not here: what becomes of a damaged file (`consensus::state`, and the datanode's `index`).
 
+mod scrub;
+
 use std::fmt;
 use std::io;
 
@@ -32,6 +34,8 @@ use parking_lot::Mutex;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use crate::disk::BlockFile;
+
+pub use scrub::PageScrub;
 
 /// Size of the smallest page. Larger ones are powers of two of it.
 const PAGE_BYTES: u64 = 4096;
@@ -130,6 +134,10 @@ struct TreeLayout {
     /// It is redb's own.
     is_internal: bool,
 }
+
+/// The layout of one of our tables whose keys and values are bytes of any length.
+const BYTE_TABLE: TreeLayout =
+    TreeLayout { key_bytes: None, value_bytes: None, is_catalog: false, is_internal: false };
 
 /// A page and its checksum, as the page above it names them.
 #[derive(Debug, Clone, Copy)]
@@ -393,9 +401,7 @@ fn value_ends(page: &[u8], count: usize, tree: TreeLayout) -> Option<(usize, usi
 /// Returns the keys and values of a damaged page, if it is still a leaf of one of our tables whose
 /// rows can be told apart and whose keys are in order.
 fn rows_of(page: &[u8], tree: TreeLayout) -> Option<Vec<(&[u8], &[u8])>> {
-    let is_user_table = tree
-        == TreeLayout { key_bytes: None, value_bytes: None, is_catalog: false, is_internal: false };
-    let count = count_of(page).filter(|_| is_user_table && page[0] == LEAF)?;
+    let count = count_of(page).filter(|_| tree == BYTE_TABLE && page[0] == LEAF)?;
 
     // The ends of all keys come first, then those of all values. The bytes follow in the same
     // order.

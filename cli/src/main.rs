@@ -18,6 +18,7 @@ mod data_dir;
 mod doctor;
 mod env;
 mod manual;
+mod restart;
 mod s3;
 mod salvage;
 mod server;

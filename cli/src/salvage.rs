@@ -91,10 +91,10 @@ fn om_damage_text(om: &StoppedOm, dir: &Path) -> String {
     let (count, readable) = om.lost();
     let count = count.map_or("an unknown number of".to_owned(), |count| count.to_string());
     let mut text = format!(
-        "The log of buckets and keys in {} is damaged: {damage}.\nEverything before the damage \
-         is kept. What came after it is lost: {count} log entries from the last moments before \
-         the server stopped. A key written then may be missing or have its old content. A key \
-         deleted then may be back.\n",
+        "The log of buckets and keys in {} cannot be replayed: {damage}.\nEverything before the \
+         damage is kept. What came after it is lost: {count} log entries from the last moments \
+         before the server stopped. A key written then may be missing or have its old content. A \
+         key deleted then may be back.\n",
         dir.display()
     );
 
@@ -112,11 +112,11 @@ fn scm_damage_text(scm: &StoppedScm, dir: &Path) -> String {
     let Some(damage) = scm.damage() else { return String::new() };
     let count = scm.lost().map_or("an unknown number of".to_owned(), |count| count.to_string());
     format!(
-        "The log of containers in {} is damaged: {damage}.\nIt names no keys. Everything before \
-         the damage is kept, and {count} log entries after it are lost. The server makes up for \
-         them when it starts. Space of keys that were deleted lately may stay in use for longer. \
-         If there are several datanodes, one that missed writes in those last moments counts as \
-         complete again, and copies made from it lack data.\n",
+        "The log of containers in {} cannot be replayed: {damage}.\nIt names no keys. Everything \
+         before the damage is kept, and {count} log entries after it are lost. The server makes up \
+         for them when it starts. Space of keys that were deleted lately may stay in use for \
+         longer. If there are several datanodes, one that missed writes in those last moments \
+         counts as complete again, and copies made from it lack data.\n",
         dir.display()
     )
 }

@@ -23,6 +23,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use wire::names::BucketName;
 
 use crate::data_dir::DataDirArgs;
+use crate::restart;
 
 /// Maximum number of threads for blocking work, such as disk access. Each thread costs its stack.
 const BLOCKING_THREADS_MAX: usize = 128;
@@ -55,6 +56,7 @@ pub(crate) fn run(args: ServerArgs) -> anyhow::Result<ExitCode> {
     let config = configure(&args).context(SetupError)?;
     start_logging(&config)?;
     raise_open_files();
+    restart::allow();
 
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
@@ -137,6 +139,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
         () = stop.wait() => {}
     }
 
+    restart::forbid();
     tracing::info!("stopping: finishing open requests; a second signal ends at once");
     systemd::notify(systemd::STOPPING);
     tokio::select! {

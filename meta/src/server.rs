@@ -29,7 +29,7 @@ use wire::group::MemberRole;
 use wire::host::HostPort;
 use wire::limits::{BLOCK_TOKEN_LIFE_MS, CLOCK_SKEW_MS};
 use wire::status::{Failure, Status};
-use wire::worker::WorkerStatus;
+use wire::worker::{OM_STATE_WORKER, WorkerStatus};
 
 use crate::config::{DELETE_GRACE_DEFAULT_MS, OmConfig};
 use crate::error::{self, OmError};
@@ -101,6 +101,8 @@ pub(crate) fn group_config(config: &OmConfig) -> GroupConfig {
     let mut group_config = GroupConfig {
         log_segment_bytes: config.log_segment_bytes,
         cache_bytes: config.cache_bytes,
+        workers: config.workers.clone(),
+        worker_name: OM_STATE_WORKER,
         ..GroupConfig::new("om", config.disk.clone(), config.cluster_id.0)
     };
     config.replica.configure(&mut group_config);

@@ -1,4 +1,5 @@
-//! Damaged rows under a sole voter: what needs the row fails or waits, and everything else works.
+//! Damaged rows under a sole voter that has no copy of its state: what needs the row fails or
+//! waits, and everything else works.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot be set up has failed")]
 
@@ -35,9 +36,11 @@ fn state_file(dir: &Path) -> Option<PathBuf> {
     })
 }
 
-/// Flips a bit in the n-th row of a table.
+/// Flips a bit in the n-th row of a table, and removes the copy of the state if there is one.
 fn corrupt_row(dir: &TempDir, table: &str, at: usize) {
-    let db = redb::Database::open(state_file(dir.path()).unwrap()).unwrap();
+    let state = state_file(dir.path()).unwrap();
+    let _ = std::fs::remove_file(state.with_file_name("state.copy"));
+    let db = redb::Database::open(state).unwrap();
     let mut txn = db.begin_write().unwrap();
     txn.set_quick_repair(true);
 

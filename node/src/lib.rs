@@ -3,6 +3,9 @@
 //! [`Node::start`] opens a node, [`Node::ready`] joins the cluster and serves S3, and
 //! [`Node::shutdown`] stops it. A server with all roles is a cluster of one.
 //!
+//! A sole voter that finds its state file damaged ends the process, and the next start rebuilds the
+//! file. A program that has no supervisor calls [`platform::abort::set_restart`] for that start.
+//!
 //! Code map:
 //! * `node`: the order of start and stop;
 //! * [`config`], [`identity`], `endpoints`, [`files`]: what a node is told, and what it keeps;

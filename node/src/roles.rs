@@ -18,6 +18,7 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -359,6 +360,14 @@ fn duplicate_replica_error(
     )
 }
 
+/// Returns a text that changes with an upgrade. Builds between two releases have the same version,
+/// so it includes the length and the time of the program's file.
+fn program_identity() -> String {
+    let file = std::fs::metadata("/proc/self/exe");
+    let (length, time) = file.map_or((0, 0), |file| (file.len(), file.mtime()));
+    format!("{} {length} {time}", env!("CARGO_PKG_VERSION"))
+}
+
 /// How this node reaches others and is reached by them.
 struct Network {
     /// Certificates, if the nodes use TLS.
@@ -388,9 +397,12 @@ impl Network {
 
     /// Returns the settings of this node's replica in a group.
     fn replica_config(&self, config: &Config, group: Group) -> anyhow::Result<ReplicaConfig> {
-        let Some(membership) = config.membership(group)? else {
-            return Ok(ReplicaConfig::default());
+        let sole_voter = ReplicaConfig {
+            program: Some(program_identity()),
+            scrub_interval: Some(config.om.state_scrub_interval.0),
+            ..ReplicaConfig::default()
         };
+        let Some(membership) = config.membership(group)? else { return Ok(sole_voter) };
         let transport = self.peers.clone().map(|peers| peers as Arc<dyn PeerTransport>);
 
         let dir = config.marker_dir();
@@ -405,7 +417,7 @@ impl Network {
             join: membership.is_joining,
             transport,
             marker: Some(marker),
-            ..ReplicaConfig::default()
+            ..sole_voter
         })
     }
 

@@ -148,6 +148,7 @@ mod tests {
             state_hash: String::new(),
             members: members.collect(),
             vote: 1,
+            protection: wire::group::ProtectionInfo::default(),
         }
     }
 

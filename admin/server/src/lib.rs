@@ -43,6 +43,7 @@ mod namespace;
 mod om;
 mod openapi;
 mod operation;
+mod protection;
 mod restore;
 mod routes;
 mod scm;

@@ -24,12 +24,13 @@ use wire::operator::{
 };
 use wire::scm::DiskReport;
 use wire::scrub::{REWRITE_WORKER, SCRUB_WORKER};
-use wire::worker::{LIFECYCLE_WORKER, ListPausedWorkers};
+use wire::worker::{LIFECYCLE_WORKER, ListPausedWorkers, ListWorkers};
 
 use crate::api::AdminContext;
 use crate::damage;
 use crate::error::{ApiError, ApiResult};
 use crate::group;
+use crate::protection;
 use crate::restore;
 use crate::routes::Route;
 
@@ -54,6 +55,7 @@ pub(crate) fn routes() -> Vec<Route> {
 async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<ClusterStatus> {
     let om_group = with_timeout(group::info(context, Service::Om));
     let scm_group = with_timeout(group::info(context, Service::Scm));
+    let scm_group = join(scm_group, with_timeout(context.scm(ListWorkers {})));
     let om = with_timeout(context.om(GetOmOverview {}));
     let scm = with_timeout(context.scm(GetScmOverview {}));
     let datanodes = with_timeout(context.scm(ListDatanodes {}));
@@ -62,7 +64,7 @@ async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<ClusterStatus> {
     let paused = with_timeout(context.scm(ListPausedWorkers {}));
     let lifecycle = with_timeout(context.om(GetLifecyclePaused {}));
     let lifecycle = join(lifecycle, with_timeout(restore::problems(context)));
-    let ((om_group, scm_group), om, scm, datanodes, repair, paused, lifecycle, damage) =
+    let ((om_group, (scm_group, workers)), om, scm, datanodes, repair, paused, lifecycle, damage) =
         join!(join(om_group, scm_group), om, scm, datanodes, repair, paused, lifecycle, damage);
     let (lifecycle, restore) = lifecycle;
 
@@ -109,6 +111,8 @@ async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<ClusterStatus> {
         )),
         Err(_) => {}
     }
+    let groups = om_group.iter().chain(&scm_group);
+    problems.extend(protection::problems(groups, &workers.unwrap_or_default()));
 
     let paused = paused.unwrap_or_default();
     problems.extend(paused.iter().map(|name| paused_worker(name)));
@@ -844,6 +848,7 @@ mod tests {
                 member(4, MemberRole::Learner, false),
             ],
             vote: 0,
+            protection: wire::group::ProtectionInfo::default(),
         };
 
         let mut problems = Vec::new();

@@ -125,6 +125,7 @@ fn group(name: &str) -> GroupInfo {
         state_hash: "ab".into(),
         members: vec![member(1, true), member(2, true), member(3, false)],
         vote: 1,
+        protection: wire::group::ProtectionInfo::default(),
     }
 }
 

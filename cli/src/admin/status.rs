@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use admin_api::{ClusterStatus, GetStatus, Severity};
-use wire::group::{GroupInfo, MemberRole};
+use wire::group::{GroupInfo, MemberRole, ProtectionInfo, ProtectionState};
 use wire::operator::LivenessInfo;
 
 use super::CliContext;
@@ -50,6 +50,10 @@ fn overview(status: &ClusterStatus) -> Vec<(&'static str, String)> {
     let silent = || "no answer".to_owned();
     lines.push(("om", status.om_group.as_ref().map_or_else(silent, group)));
     lines.push(("scm", status.scm_group.as_ref().map_or_else(silent, group)));
+    for (label, group) in [("om state", &status.om_group), ("scm state", &status.scm_group)] {
+        let text = group.as_ref().and_then(|group| protection(&group.protection));
+        lines.extend(text.map(|text| (label, text)));
+    }
 
     let live =
         status.datanodes.iter().filter(|datanode| datanode.liveness == LivenessInfo::Live).count();
@@ -150,6 +154,23 @@ fn group(group: &GroupInfo) -> String {
     )
 }
 
+/// Describes how a sole voter protects its state file. Returns `None` for a replica with peers.
+fn protection(info: &ProtectionInfo) -> Option<String> {
+    let mut text = match (info.state, info.copied_ms) {
+        (ProtectionState::HasPeers, _) => return None,
+        (_, Some(copied_ms)) => format!("protected by a copy of {}", time(copied_ms)),
+        (_, None) => "protection is off".to_owned(),
+    };
+    if let Some(scrubbed_ms) = info.scrubbed_ms {
+        text += &format!("; scrubbed {}", time(scrubbed_ms));
+    }
+    if let Some(rebuilt_ms) = info.rebuilt_ms {
+        let rebuilds = count(info.rebuilds, "time");
+        text += &format!("; rebuilt after damage {rebuilds}, last {}", time(rebuilt_ms));
+    }
+    Some(text)
+}
+
 /// Lists the numbers that are not zero. `none` if all are.
 fn joined(parts: &[(u64, &str)]) -> String {
     let named: Vec<String> = parts
@@ -198,6 +219,7 @@ pub(super) mod tests {
                 member(3, MemberRole::Learner),
             ],
             vote: 2,
+            protection: ProtectionInfo::default(),
         }
     }
 

@@ -25,18 +25,17 @@ pub(crate) fn quarantine(group: &str, disk: &dyn DiskIo, why: &str) -> ! {
 /// Logs the reason and aborts. No destructor runs, because a clean close after an error would write
 /// an unknown state.
 pub(crate) fn fatal(group: &str, what: &str, error: &dyn std::error::Error) -> ! {
-    let mut causes = String::new();
-    let mut cause = Some(error);
-    while let Some(error) = cause {
-        causes.push_str(": ");
-        causes.push_str(&error.to_string());
-        cause = error.source();
-    }
-
+    let causes = format!(": {}", with_causes(error));
     tracing::error!(group, "{what}{causes}; aborting, the next start replays");
     // The reason must be visible even where no subscriber was set.
     if !tracing::dispatcher::has_been_set() && platform::node::current().is_none() {
         eprintln!("ferrozone: {group}: {what}{causes}; aborting, the next start replays");
     }
     platform::abort::abort(&format!("{group}: {what}{causes}"))
+}
+
+/// Returns the text of an error, followed by those of its causes.
+pub(crate) fn with_causes(error: &dyn std::error::Error) -> String {
+    let causes = std::iter::successors(Some(error), |error| error.source());
+    causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }

@@ -8,13 +8,17 @@
 //! number is adapted so that a checkpoint takes about 20 ms, or longer if checkpoints would
 //! otherwise take a large share of the time.
 //!
-//! A corrupt row under a sole voter fails the commands that need it and no others. Replicas with
-//! peers stop instead and are rebuilt, because two replicas that answer differently are worse than
-//! a missing one.
+//! A sole voter with a copy of its state never gets past a damaged row, because the process ends
+//! for a rebuild (see `protection`). Without a copy, the row fails the new commands that need it
+//! and no others. Replicas with peers stop instead and are replaced, because two replicas that
+//! answer differently are worse than a missing one.
 //!
 //! Invariants:
 //! * A reply leaves after its batch is committed and the shared view has expired. So its receiver
 //!   can read the write.
+//! * An entry of the replay never fails for a damaged row, because it may have been acknowledged.
+//! * A command that failed for a damaged row is never replayed together with later ones that were
+//!   acknowledged. It might succeed then, and they might be refused.
 //! * The applied index, its term, the state hash and the rows change in one transaction.
 //!
 //! Not here: durability of entries (see `driver`).
@@ -33,6 +37,7 @@ use crate::error::{ProposeError, StoreError};
 use crate::log::CHECKPOINT_ROWS_MAX;
 use crate::machine::{Entry, StateMachine};
 use crate::members::Membership;
+use crate::notes::{Note, REPLAY_BLOCKED};
 use crate::packet::StateHashMark;
 use crate::shared::{DriverInput, GroupShared, Reply};
 use crate::state::snapshot::ReceivedSnapshot;
@@ -94,6 +99,8 @@ pub(crate) struct Applier<M: StateMachine> {
     pub(crate) schedule: CheckpointSchedule,
     /// All replicas note their state hash at every index that is a multiple of this.
     pub(crate) mark_entries: u64,
+    /// Entries up to this one may have been acknowledged before the start.
+    pub(crate) replay_end: u64,
     /// Changes of membership among the entries that are being applied.
     pub(crate) changes: VecDeque<(u64, Membership)>,
 }
@@ -211,6 +218,9 @@ impl<M: StateMachine> Applier<M> {
 
         wire::failpoint::hit("consensus_batch_applied");
         self.publish(started, entries.len());
+        if outcomes.iter().any(|outcome| matches!(outcome, Err(ProposeError::Corrupt { .. }))) {
+            self.checkpoint();
+        }
         send_replies(entries, outcomes, replies);
     }
 
@@ -239,7 +249,7 @@ impl<M: StateMachine> Applier<M> {
                 Ok(reply) => Ok(reply),
                 Err(StoreError::Corrupt { table, row_key }) if sole_voter => {
                     batch.rollback_entry()?;
-                    Err(self.corrupt(entry.index, table, row_key))
+                    Err(self.corrupt(entry, table, row_key))
                 }
                 Err(error) => return Err(error),
             });
@@ -247,8 +257,12 @@ impl<M: StateMachine> Applier<M> {
 
         self.machine.finish_batch(&mut batch)?;
         let (state_hash, written) = (batch.state_hash(), batch.written());
+        let has_discarded = batch.has_discarded();
         drop(batch);
         self.finish(txn, entries, state_hash, written)?;
+        if has_discarded {
+            self.shared.protection.retry_copy();
+        }
         Ok(outcomes)
     }
 
@@ -296,6 +310,7 @@ impl<M: StateMachine> Applier<M> {
         match self.transact(alone) {
             Ok(mut outcomes) => outcomes.pop().expect("one entry has one outcome"),
             Err(StoreError::Corrupt { table, row_key }) => {
+                let failure = self.corrupt(entry, table, row_key);
                 self.reset_machine();
                 let state_hash = self.progress.state_hash;
                 let skipped =
@@ -303,7 +318,7 @@ impl<M: StateMachine> Applier<M> {
                 if let Err(error) = skipped {
                     fatal(&self.shared.name, "cannot note progress", &error);
                 }
-                Err(self.corrupt(entry.index, table, row_key))
+                Err(failure)
             }
             Err(error) => fatal(&self.shared.name, "cannot apply", &error),
         }
@@ -316,7 +331,15 @@ impl<M: StateMachine> Applier<M> {
         }
     }
 
-    fn corrupt(&self, index: u64, table: &'static str, row_key: Vec<u8>) -> ProposeError {
+    /// Fails a command that needs a corrupt row. Ends the process if the command may have been
+    /// acknowledged.
+    fn corrupt(&self, entry: &RaftEntry, table: &'static str, row_key: Vec<u8>) -> ProposeError {
+        // If all checksums fit, the machine refused the row, and did so the first time too.
+        let index = entry.index;
+        if index <= self.replay_end && self.state.database().health().has_damaged_rows() {
+            self.block_replay(entry, table);
+        }
+
         self.shared.metrics.corrupt_rows.increment(1);
         tracing::error!(
             group = %self.shared.name,
@@ -325,6 +348,19 @@ impl<M: StateMachine> Applier<M> {
             "a command needs a corrupt row and fails"
         );
         ProposeError::Corrupt { table, row_key }
+    }
+
+    /// Ends the process, and makes its next start ask the operator to salvage the log.
+    fn block_replay(&self, entry: &RaftEntry, table: &str) -> ! {
+        let group = &self.shared.name;
+        let reason = format!("entry {} needs a damaged row of table {table}", entry.index);
+        tracing::error!(group, "the replay stopped: {reason}, and the state file has no copy");
+
+        let note = Note { numbers: [entry.index, entry.term], reason };
+        if let Err(error) = note.write(&*self.shared.disk, REPLAY_BLOCKED) {
+            fatal(group, "cannot note that the replay stopped", &error);
+        }
+        platform::abort::restart(&format!("{group}: {}", note.reason))
     }
 
     fn is_sole_voter(&self) -> bool {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use platform::disk::{Directory, DiskIo};
+use platform::worker::Workers;
 use uuid::Uuid;
 use wire::group::Member;
 use wire::host::HostPort;
@@ -86,6 +87,15 @@ pub struct GroupConfig {
     pub marker: Option<ReplicaMarkers>,
     /// Entries that stay in the log for peers that are behind. Default 100,000.
     pub log_keep_entries: u64,
+    /// Identifies this program. A sole voter makes a new copy of its state when that changes,
+    /// because another program may apply old entries differently. Default: the crate's version.
+    pub program: String,
+    /// The time from one scrub of the replica's files to the next. Default 24 h.
+    pub scrub_interval: Duration,
+    /// The registry in which the worker runs that copies and scrubs the state.
+    pub workers: Arc<Workers>,
+    /// The name of that worker.
+    pub worker_name: &'static str,
 }
 
 impl std::fmt::Debug for GroupConfig {
@@ -126,6 +136,10 @@ impl GroupConfig {
             state_hash_entries: 10_000,
             marker: None,
             log_keep_entries: LOG_KEEP_ENTRIES,
+            program: env!("CARGO_PKG_VERSION").to_owned(),
+            scrub_interval: Duration::from_secs(24 * 3600),
+            workers: Arc::default(),
+            worker_name: "state",
         }
     }
 

@@ -784,6 +784,11 @@ impl<R: Send + 'static> Driver<R> {
         }
         self.complete_change();
 
+        // This is read after the checkpoint, so a copy that begins later holds that checkpoint.
+        let protection = &self.shared.protection;
+        self.node.mut_store().keep_after(protection.keep_log_after());
+        protection.note_old_log(self.node.store().log().old_bytes());
+
         if checkpoint != self.checkpoint_seen {
             self.checkpoint_seen = checkpoint;
             let index = self.recyclable(checkpoint);

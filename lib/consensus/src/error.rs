@@ -14,8 +14,8 @@ use crate::state::STATE;
 /// Reading or writing rows failed.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// The row's checksum does not fit its bytes. A sole voter fails what needs this row and goes
-    /// on; a replica with peers stops and is rebuilt.
+    /// The row's checksum does not fit its bytes. A sole voter without a copy of its state fails
+    /// what needs this row and goes on; a replica with peers stops and is replaced.
     #[error("row {} of table {table} is corrupt", hex_of(row_key))]
     Corrupt {
         /// The table's name.
@@ -195,6 +195,47 @@ pub enum OpenError {
         found: u32,
         /// The version this program writes.
         known: u32,
+    },
+    /// The state has tables that this program does not know.
+    #[error(
+        "{} has tables {found:?}, and this program does not know all of them: use the program that \
+         wrote it",
+        path.display()
+    )]
+    Tables {
+        /// The state file.
+        path: PathBuf,
+        /// Its tables.
+        found: Vec<String>,
+    },
+    /// The state file was found damaged again soon after each of several rebuilds.
+    #[error(
+        "the state file in {} was rebuilt {count} times in a row, and is damaged again: {what}. \
+         Nothing is lost, but the disk or the memory of this machine seems to be failing. Move the \
+         directory to a healthy disk or machine. The next start rebuilds the file once more",
+        dir.display()
+    )]
+    DamagedAgain {
+        /// The group's directory.
+        dir: PathBuf,
+        /// The number of rebuilds.
+        count: u64,
+        /// What was found last.
+        what: String,
+    },
+    /// The replay needs a damaged row, and there is no copy to rebuild the state from.
+    #[error(
+        "the state file in {} is damaged and has no copy: {what}. Some of the last changes before \
+         the server stopped cannot be applied, so it does not start by itself. `ferrozone cluster \
+         salvage` with this server's data directory (or `--config`) says which, and brings back \
+         everything before them. That loses less than a backup (docs/backup.md)",
+        dir.display()
+    )]
+    ReplayBlocked {
+        /// The group's directory.
+        dir: PathBuf,
+        /// The entry and the row.
+        what: String,
     },
     /// A file is damaged or contradicts another one.
     #[error("{} is damaged: {what}. {}", path.display(), advice(dir))]

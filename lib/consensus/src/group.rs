@@ -4,7 +4,11 @@
 //! Not here: its settings (see `config`), opening (see `open`), the threads' work (see `driver`,
 //! `apply`).
 
+mod copying;
+mod keeper;
 pub(crate) mod open;
+mod prepare;
+mod rebuild;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -189,11 +193,11 @@ impl<M: StateMachine> Group<M> {
     ///
     /// # Errors
     /// Says what the operator can do.
-    pub fn open(config: GroupConfig, machine: M) -> Result<Group<M>, OpenError> {
+    pub fn open(config: GroupConfig, mut machine: M) -> Result<Group<M>, OpenError> {
         config.check()?;
         check_tables(M::TABLES);
-        let opened = open::recover::<M>(&config)?;
-        open::start(config, machine, opened)
+        let prepared = prepare::prepare(&config, &mut machine)?;
+        open::start(config, machine, prepared)
     }
 
     /// Proposes a command and waits until it is applied here. Dropping the future does not cancel
@@ -353,6 +357,7 @@ impl<M: StateMachine> Group<M> {
     /// Returns the group as this replica sees it.
     pub fn info(&self) -> GroupInfo {
         let status = self.status();
+        let shared = &self.handle.shared;
         GroupInfo {
             group: self.handle.shared.name.clone(),
             raft_id: self.handle.raft_id,
@@ -365,6 +370,7 @@ impl<M: StateMachine> Group<M> {
             state_hash: format!("{:032x}", status.state_hash),
             members: self.handle.shared.member_infos.lock().clone(),
             vote: status.vote,
+            protection: shared.protection.info(shared.alone.load(Ordering::Acquire)),
         }
     }
 

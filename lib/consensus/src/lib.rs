@@ -29,6 +29,10 @@
 //! | `state` | the redb file: progress, identity, checkpoints |
 //! | `replica` | the directory: lock, identity file, creation as a whole |
 //! | `salvage` | a damaged log: what a start repairs, what an operator decides |
+//! | `protection` | whether a sole voter can rebuild its state file from a copy and the old log |
+//! | `group::copying`, `group::keeper` | make that copy; scrub the state, the copy and the log |
+//! | `group::prepare`, `group::rebuild` | what a start does about a damaged state file |
+//! | `notes` | files by which one start tells the next one about damage |
 //! | `quarantine` | a file that keeps a replica with wrong rows from being opened |
 //! | `space` | which commands pass when the disk is full |
 //! | `shared` | state that the threads and the handles share |
@@ -55,8 +59,10 @@ mod machine;
 mod marker;
 mod members;
 mod metrics;
+mod notes;
 mod packet;
 mod peer;
+mod protection;
 mod quarantine;
 mod reads;
 mod replica;

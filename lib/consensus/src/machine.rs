@@ -36,7 +36,7 @@ pub trait StateMachine: Send + 'static {
     ///
     /// # Errors
     /// A fault. A [`StoreError::Corrupt`] under a sole voter fails this command only; everything
-    /// else stops the replica.
+    /// else stops the replica. A sole voter with a copy of its state never sees a damaged row.
     fn apply(
         &mut self,
         batch: &mut WriteBatch<'_>,

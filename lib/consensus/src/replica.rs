@@ -7,6 +7,8 @@
 //!  DIR/log.*, DIR/spare.* segments (see `log`)
 //!  DIR/state.redb         rows (see `state`)
 //!  DIR/state.damaged      the state file was damaged, so the next start reads all of it
+//!  DIR/state.copy, old.*  what a sole voter rebuilds its state from (see `protection`)
+//!  DIR/rebuild.*          notes about rebuilds, and `replay.blocked` (see `notes`)
 //!  DIR/unsound            this replica was found to be wrong (see `quarantine`)
 //!  DIR/reserve            bytes to give back when the disk is full (see `space`)
 //! ```
@@ -27,6 +29,7 @@ use uuid::Uuid;
 
 use crate::error::OpenError;
 use crate::log::{ReplicaIdentity, is_log_file};
+use crate::protection::{COPY, COPY_NEW};
 use crate::space::RESERVE;
 use crate::state::{STATE, STATE_NEW};
 
@@ -197,7 +200,7 @@ impl ReplicaDir {
 
 /// Returns whether a file of this name is part of a replica.
 fn is_ours(name: &str) -> bool {
-    [STATE, STATE_NEW, RESERVE, IDENTITY_NEW].contains(&name) || is_log_file(name)
+    [STATE, STATE_NEW, RESERVE, IDENTITY_NEW, COPY, COPY_NEW].contains(&name) || is_log_file(name)
 }
 
 /// Returns the cluster whose replica a directory holds, or `None` if it holds none that this

@@ -3,6 +3,7 @@
 //! Services get it from the configuration and pass it on.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use wire::group::Member;
 
@@ -27,6 +28,10 @@ pub struct ReplicaConfig {
     pub log_keep_entries: Option<u64>,
     /// As [`GroupConfig::state_hash_entries`], if not the default.
     pub state_hash_entries: Option<u64>,
+    /// As [`GroupConfig::program`], if not the default.
+    pub program: Option<String>,
+    /// As [`GroupConfig::scrub_interval`], if not the default.
+    pub scrub_interval: Option<Duration>,
 }
 
 impl ReplicaConfig {
@@ -43,6 +48,10 @@ impl ReplicaConfig {
         config.marker.clone_from(&self.marker);
         config.log_keep_entries = self.log_keep_entries.unwrap_or(config.log_keep_entries);
         config.state_hash_entries = self.state_hash_entries.unwrap_or(config.state_hash_entries);
+        config.scrub_interval = self.scrub_interval.unwrap_or(config.scrub_interval);
+        if let Some(program) = &self.program {
+            config.program.clone_from(program);
+        }
     }
 }
 

@@ -6,6 +6,8 @@
 //!   [`OfflineReplica::salvage`] then cuts the log.
 //! * If entries may be lost and the replica has peers, the start is refused. The replica must be
 //!   replaced.
+//! * If the replay of a replica without peers needs a damaged row and its state has no copy, the
+//!   start is refused too. [`OfflineReplica::salvage`] then cuts the log before that entry.
 //!
 //! A replica with peers is never cut back. Its peers count it for entries that it would no longer
 //! hold, and it could vote twice in one term.
@@ -18,8 +20,10 @@ use crate::group::open::{log_config, open_reserve, state_config};
 use crate::log::{Log, LogConfig, LogSurvey, SegmentedLog};
 use crate::machine::StateMachine;
 use crate::members::Membership;
+use crate::notes::{Note, REPLAY_BLOCKED, remove_if_present};
+use crate::protection::COPY;
 use crate::quarantine;
-use crate::replica::ReplicaDir;
+use crate::replica::{ReplicaDir, io_error};
 use crate::state::{AppliedProgress, StateFile};
 use crate::store::ReadView;
 
@@ -89,6 +93,19 @@ fn is_alone(survey: &LogSurvey, raft_id: u64, progress: &AppliedProgress) -> boo
     membership.is_alone(raft_id) && !changes
 }
 
+/// Returns whether the entry that a note of a stopped replay names would stop the next one too.
+pub(crate) fn is_replay_blocked(
+    note: &Note,
+    state: &StateFile,
+    progress: &AppliedProgress,
+    log: &dyn Log,
+) -> bool {
+    let [index, term] = note.numbers;
+    index > progress.applied_index
+        && log.term(index) == Some(term)
+        && state.database().health().has_damaged_rows()
+}
+
 /// A group that no process has open, with what a start would find.
 pub struct OfflineReplica {
     log_config: LogConfig,
@@ -122,13 +139,21 @@ impl OfflineReplica {
         let reserve = open_reserve(config)?;
         let (state, progress) = StateFile::open(&state_config::<M>(config, &reserve))?;
         let log_config = log_config(config, &progress);
-        let damage = match open_log(&log_config, config.raft_id, &progress) {
-            Ok(_) => None,
-            Err(OpenError::NeedsSalvage { what, .. }) => Some(what),
+        let disk = &*config.disk;
+        let note =
+            Note::read(disk, REPLAY_BLOCKED).map_err(io_error("read", disk, REPLAY_BLOCKED))?;
+        let (mut damage, blocked) = match open_log(&log_config, config.raft_id, &progress) {
+            Ok(log) => (None, note.filter(|note| is_replay_blocked(note, &state, &progress, &log))),
+            Err(OpenError::NeedsSalvage { what, .. }) => (Some(what), None),
             Err(error) => return Err(error),
         };
 
-        let survey = LogSurvey::read(&log_config, (progress.applied_index, progress.applied_term))?;
+        let mut survey =
+            LogSurvey::read(&log_config, (progress.applied_index, progress.applied_term))?;
+        if let Some(Note { numbers: [index, _], reason }) = blocked {
+            survey.cut_before(index);
+            damage = Some(reason);
+        }
         Ok(Self { log_config, survey, damage, state, _replica: replica })
     }
 
@@ -169,6 +194,10 @@ impl OfflineReplica {
     /// If the directory cannot be written. It is then as before, or cut.
     pub fn salvage(self, command: Vec<u8>) -> Result<Vec<String>, OpenError> {
         let kept = self.survey.rebuild(&self.log_config, Some(command))?;
+        // The copy may hold entries that were cut. The next start makes a new one.
+        let disk = &*self.log_config.disk;
+        remove_if_present(disk, COPY).map_err(io_error("remove", disk, COPY))?;
+
         // Open the new log as a start does, so that a failure shows now.
         SegmentedLog::open(self.log_config.clone())?;
         Ok(kept)

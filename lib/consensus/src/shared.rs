@@ -11,6 +11,7 @@ use tokio::sync::oneshot;
 
 use wire::group::{Member, MemberInfo, MembershipChange};
 
+use crate::config::GroupConfig;
 use crate::driver::{InstallRequest, SnapshotEvent};
 use crate::error::{ChangeError, ProposeError, ReadError, StoreError};
 use crate::fencing::{self, PeerFencing, Probe};
@@ -18,6 +19,7 @@ use crate::group::{GroupStatus, Leadership, Priority};
 use crate::members::Membership;
 use crate::metrics::GroupMetrics;
 use crate::packet::{Packet, StateHashMark};
+use crate::protection::Protection;
 use crate::reads::ReadReply;
 use crate::state::{StateDb, view_of};
 use crate::store::{ReadView, Table};
@@ -86,6 +88,7 @@ pub(crate) struct GroupShared {
     pub(crate) disk: Arc<dyn DiskIo>,
     pub(crate) tables: &'static [Table],
     pub(crate) metrics: GroupMetrics,
+    pub(crate) protection: Arc<Protection>,
     pub(crate) status: Mutex<GroupStatus>,
     pub(crate) phase: watch::Sender<GroupPhase>,
     /// `None` once the group has stopped, which ends the receivers.
@@ -129,15 +132,15 @@ pub(crate) struct GroupShared {
 
 impl GroupShared {
     pub(crate) fn new(
-        name: &str,
-        raft_id: u64,
-        disk: Arc<dyn DiskIo>,
+        config: &GroupConfig,
         tables: &'static [Table],
         db: Arc<StateDb>,
+        protection: Arc<Protection>,
         status: GroupStatus,
         membership: Membership,
     ) -> Self {
         let leadership = Leadership { term: status.term, is_leading: false, leader: None };
+        db.health().protect(&protection);
         db.health().begin_use();
 
         GroupShared {
@@ -150,11 +153,12 @@ impl GroupShared {
             alone: AtomicBool::new(false),
             stop_wanted: AtomicBool::new(false),
             applier_ended: AtomicBool::new(false),
-            name: name.to_owned(),
-            raft_id,
-            disk,
+            name: config.name.clone(),
+            raft_id: config.raft_id,
+            disk: Arc::clone(&config.disk),
             tables,
-            metrics: GroupMetrics::new(name),
+            metrics: GroupMetrics::new(&config.name),
+            protection,
             status: Mutex::new(status),
             phase: watch::Sender::new(GroupPhase::Following),
             leading: AtomicBool::new(false),
@@ -259,6 +263,11 @@ impl GroupShared {
         }
     }
 
+    /// Returns the length of the state file, or 0 once the group has stopped.
+    pub(crate) fn state_bytes(&self) -> u64 {
+        self.db.read().as_ref().map_or(0, |db| db.length().load(Ordering::Relaxed))
+    }
+
     /// Drops the shared view. Called after a batch is committed and before its replies leave,
     /// because a reader that comes after a reply must see the write.
     pub(crate) fn expire_view(&self) {
@@ -268,6 +277,7 @@ impl GroupShared {
 
     /// Replaces the state file. Views of the old one stay valid.
     pub(crate) fn replace_db(&self, db: Arc<StateDb>) {
+        db.health().protect(&self.protection);
         db.health().begin_use();
         *self.db.write() = Some(db);
         self.expire_view();

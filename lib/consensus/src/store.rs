@@ -173,6 +173,8 @@ pub struct WriteBatch<'t> {
     state_hash: u128,
     /// The number of rows put or deleted in this batch. It decides when a checkpoint is due.
     written: u64,
+    /// A corrupt row was removed in this batch.
+    has_discarded: bool,
     scratch: Vec<u8>,
     undo: Vec<UndoRecord>,
     undo_hash: u128,
@@ -201,6 +203,7 @@ impl<'t> WriteBatch<'t> {
             open,
             state_hash,
             written: 0,
+            has_discarded: false,
             scratch: Vec::new(),
             undo: Vec::new(),
             undo_hash: state_hash,
@@ -273,6 +276,7 @@ impl<'t> WriteBatch<'t> {
             self.opened(table)?.remove(row_key.as_slice())?.map(|guard| guard.value().to_vec());
         self.undo.push(UndoRecord { table, row_key, stored });
         self.written += 1;
+        self.has_discarded = true;
         self.state_hash = self.hash_of_readable_rows()?;
         Ok(true)
     }
@@ -318,6 +322,11 @@ impl<'t> WriteBatch<'t> {
         self.written
     }
 
+    /// Returns whether a corrupt row was removed in this batch.
+    pub(crate) fn has_discarded(&self) -> bool {
+        self.has_discarded
+    }
+
     /// Subtracts the replaced row from the hash and remembers it for a rollback. Puts it back if it
     /// is corrupt.
     fn account_replaced(
@@ -335,6 +344,7 @@ impl<'t> WriteBatch<'t> {
             });
             if intact.is_none() {
                 let error = table.corrupt(&row_key);
+                report(self.health, &error);
                 self.restore(UndoRecord { table, row_key, stored })?;
                 return Err(error);
             }
@@ -361,7 +371,9 @@ impl<'t> WriteBatch<'t> {
         for row in neighbours(self.open_at(table)?, row_key)? {
             let (found, stored) = row?;
             if unseal_row(table.name, row_key, stored.value()).is_some() {
-                return Err(table.corrupt(found.value()));
+                let error = table.corrupt(found.value());
+                report(self.health, &error);
+                return Err(error);
             }
         }
         Ok(())
@@ -400,7 +412,8 @@ impl<'t> WriteBatch<'t> {
 
 impl Rows for WriteBatch<'_> {
     fn get(&self, table: Table, row_key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
-        let found = get_row(self.open_at(table)?, table, row_key)?;
+        let found = get_row(self.open_at(table)?, table, row_key)
+            .inspect_err(|error| report(self.health, error))?;
         if found.is_none() {
             self.check_missing(table, row_key)?;
         }
@@ -415,6 +428,7 @@ impl Rows for WriteBatch<'_> {
         visit: &mut RowVisitor<'_>,
     ) -> Result<(), StoreError> {
         scan_rows(self.open_at(table)?, table, from, to, visit)
+            .inspect_err(|error| report(self.health, error))
     }
 
     fn scan_back(
@@ -425,6 +439,7 @@ impl Rows for WriteBatch<'_> {
         visit: &mut RowVisitor<'_>,
     ) -> Result<(), StoreError> {
         scan_rows_back(self.open_at(table)?, table, from, to, visit)
+            .inspect_err(|error| report(self.health, error))
     }
 }
 
@@ -468,6 +483,10 @@ impl ReadView {
         crate::state::read_progress(&self.txn)
     }
 
+    fn health(&self) -> Option<&StateHealth> {
+        self.db.as_deref().map(StateDb::health)
+    }
+
     /// Returns the open table, or `None` if nothing was ever written to it.
     fn open_at(&self, table: Table) -> Result<Option<&OpenReadTable>, StoreError> {
         assert_eq!(
@@ -495,8 +514,9 @@ impl ReadView {
 impl Rows for ReadView {
     fn get(&self, table: Table, row_key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         let Some(opened) = self.open_at(table)? else { return Ok(None) };
-        let found = get_row(opened, table, row_key)?;
-        if found.is_none() && self.db.as_ref().is_some_and(|db| db.health().has_damaged_rows()) {
+        let found =
+            get_row(opened, table, row_key).inspect_err(|error| report(self.health(), error))?;
+        if found.is_none() && self.health().is_some_and(StateHealth::has_damaged_rows) {
             check_neighbours(opened, table, row_key)?;
         }
         Ok(found)
@@ -510,7 +530,8 @@ impl Rows for ReadView {
         visit: &mut RowVisitor<'_>,
     ) -> Result<(), StoreError> {
         match self.open_at(table)? {
-            Some(opened) => scan_rows(opened, table, from, to, visit),
+            Some(opened) => scan_rows(opened, table, from, to, visit)
+                .inspect_err(|error| report(self.health(), error)),
             None => Ok(()),
         }
     }
@@ -523,7 +544,8 @@ impl Rows for ReadView {
         visit: &mut RowVisitor<'_>,
     ) -> Result<(), StoreError> {
         match self.open_at(table)? {
-            Some(opened) => scan_rows_back(opened, table, from, to, visit),
+            Some(opened) => scan_rows_back(opened, table, from, to, visit)
+                .inspect_err(|error| report(self.health(), error)),
             None => Ok(()),
         }
     }
@@ -583,6 +605,13 @@ impl MemoryStore {
             opened.insert(row_key, stored.as_slice()).expect("memory does not fail");
         }
         txn.commit().expect("memory does not fail");
+    }
+}
+
+/// Reports a row that does not fit its checksum, before the caller can go on without that row.
+fn report(health: Option<&StateHealth>, error: &StoreError) {
+    if let (Some(health), StoreError::Corrupt { .. }) = (health, error) {
+        health.found_damaged_rows(error);
     }
 }
 

@@ -16,8 +16,10 @@ fn command(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
-/// Overwrites one row's stored bytes in the closed state file, as bit rot would.
+/// Overwrites one row's stored bytes in the closed state file, as bit rot would. Removes the copy
+/// from which the state would be rebuilt.
 fn rot(dir: &Path, table: &str, row_key: &[u8]) {
+    std::fs::remove_file(dir.join("state.copy")).unwrap();
     let path = dir.join("state.redb");
     let db = redb::Database::open(&path).unwrap();
     let mut txn = db.begin_write().unwrap();
@@ -220,7 +222,7 @@ async fn a_full_disk_refuses_all_but_what_frees_space() {
 async fn a_corrupt_row_fails_its_commands_and_no_others() {
     let dir = tempfile::tempdir().unwrap();
     let group = open(dir.path()).await;
-    for name in ["apple", "banana", "cherry"] {
+    for name in ["apple", "banana", "blueberry", "cherry"] {
         propose(&group, &format!("set {name} ripe")).await;
     }
     group.shutdown().await;
@@ -272,7 +274,7 @@ async fn a_corrupt_counter_fails_only_the_commands_that_count_in_it() {
 }
 
 #[tokio::test]
-async fn damage_is_refused_at_start_with_advice() {
+async fn damage_without_a_copy_is_refused_at_start_with_advice() {
     let dir = tempfile::tempdir().unwrap();
     let group = open(dir.path()).await;
     for count in 0..300 {
@@ -283,6 +285,7 @@ async fn damage_is_refused_at_start_with_advice() {
     let refused = |what: &str, damage: &dyn Fn(&Path)| {
         let copy = tempfile::tempdir().unwrap();
         copy_dir(dir.path(), copy.path());
+        std::fs::remove_file(copy.path().join("state.copy")).unwrap();
         damage(copy.path());
         let Err(error) = Group::open(config(copy.path()), Registers::new()) else {
             panic!("opened despite {what}")

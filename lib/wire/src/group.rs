@@ -6,6 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use crate::clock::UnixMs;
 use crate::host::HostPort;
 
 /// A replica of a group. If a node loses its data, it must join again with a new
@@ -76,6 +77,44 @@ pub struct GroupInfo {
     /// per term.
     #[serde(default)]
     pub vote: u64,
+    /// How its state file is protected against damage.
+    #[serde(default)]
+    pub protection: ProtectionInfo,
+}
+
+/// How the state file of a replica is protected against damage.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ProtectionInfo {
+    /// Whether the replica can rebuild its state file by itself.
+    pub state: ProtectionState,
+    /// When the copy of its state was made, if there is one.
+    pub copied_ms: Option<UnixMs>,
+    /// When the last scrub of its files ended without finding damage. None if there was none since
+    /// the replica started.
+    pub scrubbed_ms: Option<UnixMs>,
+    /// How often it has rebuilt its state file.
+    pub rebuilds: u64,
+    /// When it last did so.
+    pub rebuilt_ms: Option<UnixMs>,
+}
+
+/// Whether a replica can rebuild its state file from a copy and its log, or why it cannot.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ProtectionState {
+    /// It keeps no copy, because its peers have the same state.
+    #[default]
+    HasPeers,
+    /// It has a verified copy and the log since that copy.
+    On,
+    /// It has no copy yet, and is making one.
+    Copying,
+    /// Its disk has too little free space.
+    NoSpace,
+    /// No copy can be made, because the state is already damaged.
+    Damaged,
+    /// The last attempt to make a copy failed for another reason.
+    Failed,
 }
 
 impl GroupInfo {

@@ -11,6 +11,10 @@ use crate::host::HostPort;
 pub const LIFECYCLE_WORKER: &str = "lifecycle";
 /// The name of the worker that makes scheduled backups. The status warns if it fails or is late.
 pub const BACKUP_WORKER: &str = "backup";
+/// The name of the worker that copies and scrubs OM's state file.
+pub const OM_STATE_WORKER: &str = "om-state";
+/// The name of the worker that copies and scrubs SCM's state file.
+pub const SCM_STATE_WORKER: &str = "scm-state";
 /// Milliseconds between two reports of a process.
 pub const REPORT_INTERVAL_MS: u64 = 1000;
 /// The age in milliseconds at which a report no longer shows what a process does.

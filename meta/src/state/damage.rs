@@ -1,6 +1,9 @@
 //! Lets operators delete what is damaged of a key, so that it can be read, listed, overwritten and
 //! deleted again.
 //!
+//! This is the last resort of a sole voter that had no copy of its state when it met the damage.
+//! With a copy, `consensus` rebuilds the state before anybody sees a damaged row.
+//!
 //! ```text
 //!   key, version    An unreadable row is dropped. Its version is lost, and the one below it may
 //!                   become visible.

@@ -9,8 +9,8 @@
 //! A turn that panics is a bug, which a wrong row may have triggered. The worker reports this in
 //! its status and tries again.
 //!
-//! A damaged row does not stop the workers of a sole voter. They count the row, skip it for this
-//! term and continue. A replica with peers ends instead and is rebuilt.
+//! A damaged row does not stop the workers of a sole voter that cannot rebuild its state. They
+//! count the row, skip it for this term and continue. A replica with peers ends instead.
 //!
 //! Not here: what the commands do (see `state`).
 

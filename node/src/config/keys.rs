@@ -189,6 +189,11 @@ pub(super) const KEYS: &[(&str, &str)] = &[
         "allow a shorter om.lifecycle_day in a cluster of several hosts too",
     ),
     ("om.log_segment", "size of a segment of the Raft logs of OM and SCM"),
+    (
+        "om.state_scrub_interval",
+        "how often each replica of OM and SCM checks its state file on the disk; the same on all \
+         nodes",
+    ),
     ("scm.raft_id", "this node's number in SCM's Raft group [default: that of its [[meta]] entry]"),
     ("scm.join", "this node waits to be added to SCM's running group"),
     (

@@ -294,6 +294,7 @@ pub struct Om {
     pub lifecycle_day: Span,
     pub lifecycle_day_in_cluster: bool,
     pub log_segment: Size,
+    pub state_scrub_interval: Span,
 }
 
 impl Default for Om {
@@ -314,6 +315,7 @@ impl Default for Om {
             lifecycle_day: Span(Duration::from_secs(86_400)),
             lifecycle_day_in_cluster: false,
             log_segment: Size(64 << 20),
+            state_scrub_interval: Span(Duration::from_secs(86_400)),
         }
     }
 }

@@ -75,6 +75,8 @@ pub(crate) fn group_config(config: &ScmConfig) -> Result<GroupConfig, OpenError>
     config.replica.configure(&mut group_config);
     group_config.log_segment_bytes = config.log_segment_bytes;
     group_config.cache_bytes = config.cache_bytes;
+    group_config.workers = config.workers.clone();
+    group_config.worker_name = wire::worker::SCM_STATE_WORKER;
     Ok(group_config)
 }
 

@@ -10,7 +10,7 @@
 //! * raft's `applied` starts at the durable applied index, never at the commit index. Otherwise the
 //!   entries in between would never be applied.
 //!
-//! Not here: the threads' work (see `driver`, `apply`).
+//! Not here: a damaged state (see `prepare`), the threads' work (see `driver`, `apply`).
 
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -24,6 +24,7 @@ use raft::eraftpb::HardState;
 use tokio::runtime;
 use tokio::sync::mpsc;
 
+use super::keeper::StateKeeper;
 use super::{Group, GroupInner, GroupStatus};
 use crate::apply::{Applier, ApplyInput, CheckpointSchedule};
 use crate::config::GroupConfig;
@@ -35,12 +36,13 @@ use crate::logger::raft_logger;
 use crate::machine::StateMachine;
 use crate::marker::note_name;
 use crate::members::Membership;
+use crate::protection::Protection;
 use crate::quarantine;
 use crate::replica::{ReplicaDir, io_error};
 use crate::salvage::open_log;
 use crate::shared::{DriverInput, GroupShared};
 use crate::space::{RESERVE, SpaceReserve};
-use crate::state::{AppliedProgress, StateConfig, StateFile};
+use crate::state::{AppliedProgress, STATE, StateConfig, StateFile};
 use crate::storage::LogStore;
 
 /// The maximum bytes of entries in one message to a peer.
@@ -70,11 +72,20 @@ const INBOX_EXTRA: usize = 1024;
 
 /// What opening found.
 pub(super) struct RecoveredReplica {
-    replica: ReplicaDir,
     reserve: Arc<SpaceReserve>,
-    state: StateFile,
-    progress: AppliedProgress,
-    log: SegmentedLog,
+    pub(super) state: StateFile,
+    pub(super) progress: AppliedProgress,
+    pub(super) log: SegmentedLog,
+    // Dropped last, so that the directory stays locked until its files are closed.
+    pub(super) replica: ReplicaDir,
+}
+
+/// A replica that is ready for its threads.
+pub(super) struct PreparedReplica {
+    pub(super) recovered: RecoveredReplica,
+    pub(super) protection: Arc<Protection>,
+    /// Entries up to this one may have been acknowledged.
+    pub(super) replay_end: u64,
 }
 
 /// Opens the files in the directory, or creates them, and brings state and log together.
@@ -189,7 +200,7 @@ fn check_log_continues_state(
             "the state ends at entry {applied_index}, the log begins at {}",
             log.first_index()
         );
-        return Err(replica.damaged("log", what));
+        return Err(replica.damaged(STATE, what));
     }
 
     if log.term(applied_index) != Some(applied_term) {
@@ -207,14 +218,11 @@ fn check_log_continues_state(
 /// Starts the threads of an opened group.
 pub(super) fn start<M: StateMachine>(
     config: GroupConfig,
-    mut machine: M,
-    opened: RecoveredReplica,
+    machine: M,
+    prepared: PreparedReplica,
 ) -> Result<Group<M>, OpenError> {
-    let RecoveredReplica { replica, reserve, state, progress, log } = opened;
-    let recover = |source| OpenError::of_recovery(config.dir(), source);
-    let view = state.view().map_err(recover)?;
-    machine.recovered(&view).map_err(recover)?;
-    drop(view);
+    let PreparedReplica { recovered, protection, replay_end } = prepared;
+    let RecoveredReplica { replica, reserve, state, progress, log } = recovered;
 
     let status = status_at_start(&log, &progress);
     let me = config.me();
@@ -227,16 +235,8 @@ pub(super) fn start<M: StateMachine>(
     let alone = membership.is_alone(config.raft_id);
 
     let database = Arc::clone(state.database());
-    let disk = Arc::clone(&config.disk);
-    let shared = Arc::new(GroupShared::new(
-        &config.name,
-        config.raft_id,
-        disk,
-        M::TABLES,
-        database,
-        status,
-        membership,
-    ));
+    let shared =
+        Arc::new(GroupShared::new(&config, M::TABLES, database, protection, status, membership));
     shared.alone.store(alone, Ordering::Release);
 
     let node = make_node(&config, log, &progress)?;
@@ -250,6 +250,7 @@ pub(super) fn start<M: StateMachine>(
         shared: Arc::clone(&shared),
         schedule: CheckpointSchedule::new(config.checkpoint_interval, config.checkpoint_rows),
         mark_entries: config.state_hash_entries,
+        replay_end,
         changes: std::collections::VecDeque::new(),
     };
     let apply_tick =
@@ -349,6 +350,7 @@ fn start_applier<M: StateMachine>(
     raft: mpsc::WeakSender<DriverInput<M::Reply>>,
 ) -> Result<(), OpenError> {
     let shared = Arc::clone(&applier.shared);
+    let keeper = StateKeeper::start(config, &shared);
     let mut running = Some(applier);
     let step = move |inputs: &mut Vec<ApplyInput<M::Reply>>| {
         let Some(applier) = &mut running else { return ControlFlow::Break(()) };
@@ -356,6 +358,7 @@ fn start_applier<M: StateMachine>(
         if flow.is_break() {
             // The state file is closed before the raft thread learns of it. A full inbox wakes that
             // thread as well.
+            keeper.stop();
             running = None;
             shared.applier_ended.store(true, Ordering::Release);
             if let Some(raft) = raft.upgrade() {

@@ -16,6 +16,7 @@ use platform::disk::{BlockFile, DiskIo, OpenMode, write_zeros};
 use raft::eraftpb::HardState;
 use uuid::Uuid;
 
+use super::old::OldSegment;
 use super::record::SegmentStamp;
 use crate::error::LogError;
 use crate::space::is_full;
@@ -164,6 +165,8 @@ pub(crate) struct LogFiles {
     /// Segments by ascending epoch.
     pub(crate) segments: Vec<(u64, String)>,
     pub(crate) spares: Vec<String>,
+    /// Old segments by ascending epoch.
+    pub(crate) old: Vec<OldSegment>,
 }
 
 /// A file that waits to become a segment. It is kept open, so that a roll needs no free file
@@ -183,8 +186,10 @@ pub(crate) fn list(disk: &dyn DiskIo) -> Result<LogFiles, LogError> {
             disk.remove(&name).map_err(io_error("remove", disk, &name))?;
         } else if name.starts_with(SPARE_PREFIX) {
             listing.spares.push(name);
-        } else if let Some(hex) = name.strip_prefix(SEGMENT_PREFIX) {
-            let epoch = u64::from_str_radix(hex, 16).map_err(|_| LogError::Damaged {
+        } else if let Some(old) = OldSegment::parse(&name) {
+            listing.old.push(old);
+        } else if name.starts_with(SEGMENT_PREFIX) {
+            let epoch = epoch_of(&name).ok_or_else(|| LogError::Damaged {
                 dir: PathBuf::from(disk.name()),
                 what: format!("{name} is not the name of a segment"),
             })?;
@@ -194,6 +199,7 @@ pub(crate) fn list(disk: &dyn DiskIo) -> Result<LogFiles, LogError> {
 
     listing.segments.sort();
     listing.spares.sort();
+    listing.old.sort();
     Ok(listing)
 }
 
@@ -202,6 +208,17 @@ pub(crate) fn is_log_file(name: &str) -> bool {
     [PREPARING, REBUILT].contains(&name)
         || name.starts_with(SPARE_PREFIX)
         || name.starts_with(SEGMENT_PREFIX)
+        || OldSegment::parse(name).is_some()
+}
+
+/// Returns the epoch of the live segment that has this name, if it is the name of one.
+pub(crate) fn epoch_of(name: &str) -> Option<u64> {
+    u64::from_str_radix(name.strip_prefix(SEGMENT_PREFIX)?, 16).ok()
+}
+
+/// Returns the name that a segment gets as a spare.
+pub(crate) fn spare_name(epoch: u64) -> String {
+    format!("{SPARE_PREFIX}{epoch:016x}")
 }
 
 pub(crate) fn segment_name(epoch: u64) -> String {
@@ -257,7 +274,7 @@ pub(crate) fn retire_segment(
     epoch: u64,
     file: Arc<dyn BlockFile>,
 ) -> Result<SpareSegment, LogError> {
-    let spare = format!("{SPARE_PREFIX}{epoch:016x}");
+    let spare = spare_name(epoch);
     disk.rename(name, &spare).map_err(io_error("rename", disk, name))?;
     disk.sync_names().map_err(io_error("sync", disk, ""))?;
     Ok(SpareSegment { name: spare, file })

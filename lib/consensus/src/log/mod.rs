@@ -9,6 +9,8 @@
 //! `storage`).
 
 mod files;
+pub(crate) mod old;
+pub(crate) mod reader;
 mod record;
 mod segmented;
 mod survey;
@@ -76,6 +78,13 @@ pub(crate) trait Log: Send {
     /// Recycles every segment whose entries are all at or below `index`, which must be durable in
     /// the state.
     fn compact(&mut self, index: u64) -> Result<(), LogError>;
+
+    /// Makes [`Log::compact`] keep segments with entries after `index` as old segments, or none.
+    /// Releases old segments that are no longer needed.
+    fn keep_after(&mut self, index: Option<u64>) -> Result<(), LogError>;
+
+    /// Returns about how many bytes the old segments have that are still needed.
+    fn old_bytes(&self) -> u64;
 
     /// Starts to prepare the next segment if it is time.
     fn maintain(&mut self);

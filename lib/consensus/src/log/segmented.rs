@@ -19,6 +19,9 @@
 //! interrupted, and they are cut. After a cut the record numbers jump, so that garbage behind the
 //! cut never continues the log.
 //!
+//! **Old segments** are those that the state no longer needs but its copy does (see `old`). Opening
+//! does not read them.
+//!
 //! **A full disk** must not stop an append halfway. So a spare is always made in advance, and
 //! [`Log::admit`] says before anything is proposed whether the records will fit.
 //!
@@ -43,13 +46,15 @@ use super::Log;
 use super::files::{
     LOG_FORMAT, ReplicaIdentity, SEGMENT_HEADER_SIZE, SegmentHeader, SegmentHeaderError,
     SpareSegment, adopt_rebuilt, io_error, list, open_as_stored, open_file, prepare_spare,
-    promote_spare, remove_segment, retire_segment,
+    promote_spare, remove_segment, retire_segment, spare_name,
 };
+use super::old::OldSegment;
 use super::record::{
     CONTROL_RECORD_SIZE, DecodedRecord, LogRecord, RECORD_HEADER_SIZE, SegmentStamp, claimed_size,
     decode, to_entry,
 };
 use crate::error::LogError;
+use crate::notes::remove_if_present;
 
 /// Bytes kept free in each segment for records that are not entries: truncate, hard state, opened
 /// and seal.
@@ -85,6 +90,10 @@ pub(crate) struct SegmentedLog {
     /// Oldest first. The last one is being written. Never empty.
     segments: VecDeque<LogSegment>,
     spares: Vec<SpareSegment>,
+    /// Oldest first.
+    old: VecDeque<OldSegment>,
+    /// Segments with entries after this one are kept as old segments.
+    keep_after: Option<u64>,
     preparer: Option<SparePreparer>,
     /// A spare is being made.
     preparing: bool,
@@ -179,6 +188,7 @@ impl SegmentedLog {
 
         // Only committed entries are ever recycled, so all up to the base are committed.
         log.hard_state.commit = log.hard_state.commit.max(log.terms.base_index);
+        log.take_old(listing.old, &spares)?;
         log.take_spares(spares)?;
         log.write_opened()?;
         Ok(log)
@@ -189,6 +199,8 @@ impl SegmentedLog {
             config,
             segments: VecDeque::new(),
             spares: Vec::new(),
+            old: VecDeque::new(),
+            keep_after: None,
             preparer: None,
             preparing: false,
             prepare_failed_ns: None,
@@ -427,6 +439,20 @@ impl SegmentedLog {
         Err(self.damaged(format!("segment {} is missing", next.epoch)))
     }
 
+    /// Takes over the old segments. A rename that a power cut interrupted may have left a file with
+    /// two names. Then the other name counts.
+    fn take_old(&mut self, found: Vec<OldSegment>, spares: &[String]) -> Result<(), LogError> {
+        for old in found {
+            let is_live = self.segments.iter().any(|segment| segment.stamp.epoch == old.epoch);
+            if is_live || spares.contains(&spare_name(old.epoch)) {
+                remove_segment(&*self.config.disk, &old.name())?;
+            } else {
+                self.old.push_back(old);
+            }
+        }
+        Ok(())
+    }
+
     /// Takes over existing spares. Removes those of another size, because [`Log::admit`] counts on
     /// the configured one.
     fn take_spares(&mut self, names: Vec<String>) -> Result<(), LogError> {
@@ -618,6 +644,19 @@ impl SegmentedLog {
                 self.prepare_failed_ns = Some(wire::clock::steady_ns());
             }
         }
+    }
+
+    /// Turns an old segment into a spare if fewer than `spares_max` exist, or removes it.
+    fn release_old(&mut self, old: OldSegment, spares_max: usize) -> Result<(), LogError> {
+        let (disk, name) = (&*self.config.disk, old.name());
+        if self.spares.len() < spares_max
+            && let Ok(file) = open_file(disk, &name)
+            && file.length().is_ok_and(|size| size == self.config.segment_bytes)
+        {
+            self.spares.push(retire_segment(disk, &name, old.epoch, file)?);
+            return Ok(());
+        }
+        remove_if_present(disk, &name).map_err(io_error("remove", disk, &name))
     }
 
     /// Returns how many bytes of records are certain to fit.
@@ -833,7 +872,15 @@ impl Log for SegmentedLog {
             debug_assert!(next.offsets.is_empty() || next.first_index == base + 1);
 
             let name = oldest.name.clone();
-            if self.spares.len() < SPARES_MAX && oldest.capacity == self.config.segment_bytes {
+            if !oldest.offsets.is_empty() && self.keep_after.is_some_and(|kept| base > kept) {
+                let old =
+                    OldSegment { epoch: oldest.stamp.epoch, first: oldest.first_index, last: base };
+                let disk = &*self.config.disk;
+                let renamed = disk.rename(&name, &old.name()).and_then(|()| disk.sync_names());
+                renamed.map_err(io_error("rename", disk, &name))?;
+                self.old.push_back(old);
+            } else if self.spares.len() < SPARES_MAX && oldest.capacity == self.config.segment_bytes
+            {
                 let (epoch, file) = (oldest.stamp.epoch, oldest.file.clone());
                 let spare = retire_segment(&*self.config.disk, &name, epoch, file)?;
                 self.spares.push(spare);
@@ -846,6 +893,29 @@ impl Log for SegmentedLog {
             wire::failpoint::hit("consensus_segment_recycled");
         }
         Ok(())
+    }
+
+    fn keep_after(&mut self, index: Option<u64>) -> Result<(), LogError> {
+        self.keep_after = index;
+        while let Some(&old) = self.old.front() {
+            if index.is_some_and(|index| old.last > index) {
+                break;
+            }
+            self.old.pop_front();
+
+            // Commands wait meanwhile, so one is released at a time, unless space may be short.
+            if index.is_some() {
+                return self.release_old(old, SPARES_MAX);
+            }
+            self.release_old(old, 1)?;
+        }
+        Ok(())
+    }
+
+    fn old_bytes(&self) -> u64 {
+        let Some(index) = self.keep_after else { return 0 };
+        let needed = self.old.len() - self.old.partition_point(|old| old.last <= index);
+        needed as u64 * self.config.segment_bytes
     }
 
     fn maintain(&mut self) {

@@ -61,6 +61,8 @@ pub(crate) struct LogSurvey {
     checkpoint_term: u64,
     /// The readable entries after the checkpoint.
     entries: BTreeMap<u64, Entry>,
+    /// Entries from this one on are given up, although they may be readable.
+    cut_index: u64,
     /// The last entry before the place that was read last.
     last: u64,
     /// How many unreadable entries can have followed `last`.
@@ -83,6 +85,7 @@ impl LogSurvey {
             checkpoint,
             checkpoint_term: checkpoint.1,
             entries: BTreeMap::new(),
+            cut_index: u64::MAX,
             last: 0,
             missing: UNKNOWN,
             damaged_to: 0,
@@ -131,9 +134,14 @@ impl LogSurvey {
         Ok(survey)
     }
 
+    /// Counts this entry and all later ones as lost.
+    pub(crate) fn cut_before(&mut self, index: u64) {
+        self.cut_index = index;
+    }
+
     /// Returns the entries after the checkpoint, up to the first one that is missing.
     pub(crate) fn kept(&self) -> impl Iterator<Item = &Entry> {
-        let expected = self.checkpoint.0 + 1..;
+        let expected = self.checkpoint.0 + 1..self.cut_index;
         self.entries
             .values()
             .zip(expected)
@@ -359,7 +367,7 @@ impl LogSurvey {
 
 /// Finds the salt of a segment whose header is damaged. A record's checksum is that of its bytes,
 /// XORed with the salt. The next record confirms the salt.
-fn find_salt(bytes: &[u8], epoch: u64) -> Option<u32> {
+pub(super) fn find_salt(bytes: &[u8], epoch: u64) -> Option<u32> {
     (SEGMENT_HEADER_SIZE as usize..bytes.len().saturating_sub(RECORD_HEADER_SIZE))
         .step_by(8)
         .filter_map(|at| Some((at, salt_of(&bytes[at..], epoch)?)))

@@ -9,7 +9,7 @@
 //! redb never sees a damaged page (see `platform::pages`), except for a leaf whose rows can still
 //! be told apart, where each row's checksum decides. Damage that is found while the state is opened
 //! refuses the start. Later it ends the process, because redb cannot continue after the error, and
-//! the next start says what to do.
+//! the next start rebuilds the file or says what to do (see `health`).
 //!
 //! Not here: admission (see `space`).
 
@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use platform::disk::BlockFile;
+use platform::disk::{BlockFile, is_process_error};
 use platform::pages::{DamagedPage, PageChecks};
 use redb::StorageBackend;
 
@@ -100,10 +100,13 @@ impl StorageBackend for StateBackend {
         let read = self.checks.read(&*self.file, offset, out);
         match &read {
             Ok(None) => {}
-            Ok(Some(damage)) => self.health.found_damaged_rows(*damage),
+            Ok(Some(damage)) => self.health.found_damaged_rows(damage),
             Err(error) => {
                 if let Some(damage) = DamagedPage::behind(error) {
                     self.health.found_damage(damage);
+                } else if !is_process_error(error) {
+                    let damage = format!("the page at byte {offset} cannot be read: {error}");
+                    self.health.rebuild_if_protected(&damage);
                 }
             }
         }

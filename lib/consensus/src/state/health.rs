@@ -1,5 +1,7 @@
 //! What happens after a page of a state file was found damaged.
 //!
+//! A sole voter with a copy of its state rebuilds the file (see `protection`). For all others:
+//!
 //! | what is damaged | while the state is opened | while it is in use |
 //! | --- | --- | --- |
 //! | rows | it is opened | what needs a damaged row fails; a replica with peers is rebuilt |
@@ -12,15 +14,17 @@
 //! is there. So once there are damaged rows, a lookup that finds nothing also checks the
 //! neighbouring rows (see `store`).
 
+use std::fmt::Display;
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use platform::disk::{DiskIo, OpenMode};
 use platform::pages::DamagedPage;
 
 use crate::error::{advice, advice_for_rows};
+use crate::protection::Protection;
 
 /// The note that the state file has been damaged.
 const STATE_DAMAGED: &str = "state.damaged";
@@ -32,12 +36,31 @@ pub(crate) struct StateHealth {
     disk: Arc<dyn DiskIo>,
     in_use: AtomicBool,
     has_damaged_rows: AtomicBool,
+    /// Set once the group runs.
+    protection: OnceLock<Arc<Protection>>,
 }
 
 impl StateHealth {
     pub(crate) fn new(group: &str, disk: &Arc<dyn DiskIo>) -> Self {
-        let (in_use, has_damaged_rows) = (AtomicBool::new(false), AtomicBool::new(false));
-        StateHealth { group: group.to_owned(), disk: Arc::clone(disk), in_use, has_damaged_rows }
+        StateHealth {
+            group: group.to_owned(),
+            disk: Arc::clone(disk),
+            in_use: AtomicBool::new(false),
+            has_damaged_rows: AtomicBool::new(false),
+            protection: OnceLock::new(),
+        }
+    }
+
+    /// Reports all further damage to `protection` first.
+    pub(crate) fn protect(&self, protection: &Arc<Protection>) {
+        let _ = self.protection.set(Arc::clone(protection));
+    }
+
+    /// Ends the process for a rebuild of the state, if there is a copy to rebuild it from.
+    pub(super) fn rebuild_if_protected(&self, damage: &dyn Display) {
+        if let Some(protection) = self.protection.get() {
+            protection.found_damage(damage);
+        }
     }
 
     /// Returns whether damage was found during the last use of the state.
@@ -48,6 +71,9 @@ impl StateHealth {
     /// Notes that the state is open. From here on, damage can no longer refuse the start.
     pub(crate) fn begin_use(&self) {
         self.in_use.store(true, Ordering::Release);
+        if self.has_damaged_rows() {
+            self.log_damaged_rows(&"some rows do not fit their checksums");
+        }
     }
 
     /// Returns whether a row that is not found must be looked for twice.
@@ -65,18 +91,26 @@ impl StateHealth {
         Ok(())
     }
 
-    /// Reports a damaged leaf, whose rows are checked one by one.
-    pub(super) fn found_damaged_rows(&self, damage: DamagedPage) {
+    /// Reports a damaged row, or a damaged leaf whose rows are checked one by one.
+    pub(crate) fn found_damaged_rows(&self, damage: &dyn Display) {
+        self.rebuild_if_protected(damage);
         if !self.has_damaged_rows.swap(true, Ordering::Relaxed) {
-            let dir = self.disk.name();
-            tracing::error!(
-                group = %self.group,
-                "the state file in {dir} is damaged: {damage}. What needs a damaged row fails, \
-                 all other answers are right. {}",
-                advice_for_rows()
-            );
+            // While the state is opened, it is not known yet whether it will be rebuilt.
+            if self.in_use.load(Ordering::Acquire) {
+                self.log_damaged_rows(damage);
+            }
             self.note();
         }
+    }
+
+    fn log_damaged_rows(&self, damage: &dyn Display) {
+        tracing::error!(
+            group = %self.group,
+            "the state file in {} is damaged: {damage}. What needs a damaged row fails, all other \
+             answers are right. {}",
+            self.disk.name(),
+            advice_for_rows()
+        );
     }
 
     /// Reports other damage. Ends the process if the state is in use.
@@ -84,6 +118,8 @@ impl StateHealth {
         if !self.in_use.load(Ordering::Acquire) {
             return;
         }
+        self.rebuild_if_protected(&damage);
+
         let dir = self.disk.name();
         tracing::error!(
             group = %self.group,
@@ -95,7 +131,8 @@ impl StateHealth {
         platform::abort::abort(&format!("{}: {damage}", self.group));
     }
 
-    fn note(&self) {
+    /// Makes the next start read the whole state file.
+    pub(crate) fn note(&self) {
         let noted =
             self.disk.open(STATE_DAMAGED, OpenMode::Either).and_then(|_| self.disk.sync_names());
         if let Err(error) = noted {

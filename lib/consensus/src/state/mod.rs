@@ -25,6 +25,7 @@
 //! Not here: when to checkpoint (see `apply`), rows (see `store`).
 
 mod backend;
+pub(crate) mod copy;
 mod health;
 pub(crate) mod snapshot;
 
@@ -319,8 +320,7 @@ impl StateFile {
         if !known.iter().zip(found).all(|(known, found)| known == found)
             || found.len() > known.len()
         {
-            let what = format!("it has tables {found:?}, this program knows {known:?}");
-            return Err(damaged(config, what));
+            return Err(OpenError::Tables { path: config.path(), found: found.to_vec() });
         }
 
         if found.len() < known.len() {
@@ -521,6 +521,8 @@ fn unusable(config: &StateConfig, error: StoreError) -> OpenError {
 mod tests {
     use std::collections::BTreeMap;
 
+    use platform::disk::BlockFile;
+    use platform::pages::PageScrub;
     use platform::simulated::{DiskFaults, SimulatedDisk};
 
     use super::*;
@@ -658,7 +660,7 @@ mod tests {
         let disk = SimulatedDisk::new(64 << 20);
         drop(StateFile::create(&config(&disk, TABLES)).unwrap());
         drop(StateFile::open(&config(&disk, MORE_TABLES)).unwrap());
-        assert!(matches!(StateFile::open(&config(&disk, TABLES)), Err(OpenError::Damaged { .. })));
+        assert!(matches!(StateFile::open(&config(&disk, TABLES)), Err(OpenError::Tables { .. })));
     }
 
     type TableRows = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -818,6 +820,54 @@ mod tests {
             outcomes.get(&DamageOutcome::Refused).is_some_and(|count| *count > 5),
             "{outcomes:?}"
         );
+    }
+
+    /// Scrubs a whole file and returns the number of steps.
+    fn scrub(file: &dyn BlockFile) -> std::io::Result<u64> {
+        let (mut scrub, mut steps) = (PageScrub::default(), 0);
+        while !scrub.is_done() {
+            scrub.step(file, 32 << 10)?;
+            steps += 1;
+        }
+        Ok(steps)
+    }
+
+    #[test]
+    fn a_scrub_in_steps_checks_the_same_pages_as_a_whole_read() {
+        let (image, _) = killed();
+        let disk = SimulatedDisk::new(64 << 20);
+        let file = DiskIo::open(&disk, STATE, OpenMode::Fresh).unwrap();
+        file.write_at(0, &[&image]).unwrap();
+        assert!(scrub(&*file).unwrap() > 3);
+
+        let mut found = 0;
+        for at in (2..image.len()).step_by(4096).filter(|at| image[*at] != 0) {
+            disk.damage(STATE, at as u64, &[image[at] ^ 1]);
+            let is_damaged = at == 2 || PageChecks::default().read_all(&*file).is_err();
+            assert_eq!(scrub(&*file).is_err(), is_damaged, "byte {at}");
+            disk.damage(STATE, at as u64, &[image[at]]);
+            found += u32::from(is_damaged);
+        }
+        assert!(found > 20, "{found}");
+    }
+
+    #[test]
+    fn a_scrub_takes_no_reused_page_for_damage() {
+        let disk = SimulatedDisk::new(64 << 20);
+        let state = StateFile::create(&config(&disk, TABLES)).unwrap();
+        let file = DiskIo::open(&disk, STATE, OpenMode::Existing).unwrap();
+
+        std::thread::scope(|scope| {
+            let writer = scope.spawn(|| {
+                for index in 0..600 {
+                    put(&state, &format!("{:0200}", index * 37 % 300), index);
+                    state.checkpoint().unwrap();
+                }
+            });
+            while !writer.is_finished() {
+                scrub(&*file).unwrap();
+            }
+        });
     }
 
     #[test]

@@ -507,13 +507,26 @@ impl SnapshotReceiver {
         Ok(())
     }
 
-    /// Makes the complete snapshot durable beside the state.
-    pub(crate) fn finish(self) -> Result<ReceivedSnapshot, SnapshotError> {
+    /// Returns the complete rows with their progress, so that entries can be applied to them.
+    pub(crate) fn rows(&self) -> Result<(StateFile, AppliedProgress), SnapshotError> {
         if !self.ended {
             return Err(damaged("it ends early"));
         }
+        let state = StateFile { db: Arc::clone(&self.db), tables: self.file.config.tables };
+        Ok((state, self.head.progress()))
+    }
 
-        let progress = self.head.progress();
+    /// Makes the complete snapshot durable beside the state.
+    pub(crate) fn finish(self) -> Result<ReceivedSnapshot, SnapshotError> {
+        let (_, progress) = self.rows()?;
+        self.finish_at(progress)
+    }
+
+    /// Makes what [`Self::rows`] returned durable beside the state, with its new progress.
+    pub(crate) fn finish_at(
+        self,
+        progress: AppliedProgress,
+    ) -> Result<ReceivedSnapshot, SnapshotError> {
         let mut txn = self.db.begin_write()?;
         txn.set_quick_repair(true);
         put_row(&txn, IDENTITY, &identity_row(&self.file.config))?;

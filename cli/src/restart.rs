@@ -1,0 +1,42 @@
+//! Replaces the server's process by a new run of the same program, with the same arguments.
+//!
+//! A sole voter asks for this when it finds its state file damaged, because only a start can
+//! rebuild that file. For the data it is like a kill. The process keeps its id, so a supervisor
+//! notices nothing and none is needed.
+//!
+//! Not here: what ends a series of restarts that do not help (`consensus`).
+
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// The file of the running program, even if its name was removed or replaced since.
+const RUNNING_PROGRAM: &str = "/proc/self/exe";
+
+static IS_STOPPING: AtomicBool = AtomicBool::new(false);
+
+/// Lets the roles restart this process.
+pub(crate) fn allow() {
+    platform::abort::set_restart(execute_again);
+}
+
+/// Prevents further restarts, because the operator wants the server to end.
+pub(crate) fn forbid() {
+    IS_STOPPING.store(true, Ordering::SeqCst);
+}
+
+/// Returns only if the process was not replaced.
+fn execute_again() {
+    if IS_STOPPING.load(Ordering::SeqCst) {
+        return;
+    }
+
+    // The program's path comes first, because `ps` shows its last part as the process's name.
+    for path in std::env::current_exe().into_iter().chain([PathBuf::from(RUNNING_PROGRAM)]) {
+        let mut arguments = std::env::args_os();
+        let name = arguments.next().unwrap_or_default();
+        let error = Command::new(&path).arg0(name).args(arguments).exec();
+        tracing::warn!(%error, path = %path.display(), "could not execute the program again");
+    }
+}

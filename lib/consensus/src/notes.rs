@@ -1,0 +1,70 @@
+//! Small text files by which one start of a replica tells the next one about damage.
+//!
+//! ```text
+//!  DIR/rebuild.wanted   the state was found damaged while it was in use
+//!  DIR/rebuild.done     how often the state was rebuilt, and when last
+//!  DIR/replay.blocked   an entry of the replay needs a damaged row, and there is no copy
+//! ```
+//!
+//! Each has two numbers in its first line and a reason for people in its second. A note that a
+//! crash left empty, or that is damaged itself, reads as zeros.
+//!
+//! Not here: what is done about them (see `protection`, `group::rebuild`, `salvage`).
+
+use std::io;
+
+use platform::disk::{DiskIo, OpenMode};
+
+/// Asks the next start to rebuild the state. Its first number counts the rebuilds in a row that did
+/// not help.
+pub(crate) const REBUILD_WANTED: &str = "rebuild.wanted";
+
+/// Holds the number of rebuilds and the time of the last one.
+pub(crate) const REBUILD_DONE: &str = "rebuild.done";
+
+/// Holds the index and the term of the entry that the replay cannot apply.
+pub(crate) const REPLAY_BLOCKED: &str = "replay.blocked";
+
+/// The maximum number of bytes of a note that are read.
+const NOTE_BYTES_MAX: usize = 4096;
+
+/// The content of a note.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Note {
+    pub(crate) numbers: [u64; 2],
+    pub(crate) reason: String,
+}
+
+impl Note {
+    /// Returns the note of this name, if there is one.
+    pub(crate) fn read(disk: &dyn DiskIo, name: &str) -> io::Result<Option<Note>> {
+        let file = match disk.open(name, OpenMode::Existing) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            opened => opened?,
+        };
+        let bytes = file.read_at(0, NOTE_BYTES_MAX).unwrap_or_default();
+        let text = String::from_utf8_lossy(&bytes);
+
+        let (numbers, reason) = text.split_once('\n').unwrap_or_default();
+        let (first, second) = numbers.split_once(' ').unwrap_or_default();
+        let numbers = [first, second].map(|number| number.parse().unwrap_or(0));
+        Ok(Some(Note { numbers, reason: reason.trim_end().to_owned() }))
+    }
+
+    /// Writes the note durably.
+    pub(crate) fn write(&self, disk: &dyn DiskIo, name: &str) -> io::Result<()> {
+        let Note { numbers: [first, second], reason } = self;
+        let file = disk.open(name, OpenMode::Fresh)?;
+        file.write_at(0, &[format!("{first} {second}\n{reason}\n").as_bytes()])?;
+        file.sync_all()?;
+        disk.sync_names()
+    }
+}
+
+/// Removes a file durably, if it exists.
+pub(crate) fn remove_if_present(disk: &dyn DiskIo, name: &str) -> io::Result<()> {
+    match disk.remove(name) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.and_then(|()| disk.sync_names()),
+    }
+}

@@ -55,6 +55,9 @@ def test_a_damaged_entry_of_a_key_is_critical_and_can_be_deleted(make_server):
     with_keys(server, "well", "hurt")
     server.stop()
 
+    # With its copy, the server would rebuild the state file.
+    (server.data / "om" / "state.copy").unlink()
+
     # The ETag is stored only in the key's row.
     etag = hashlib.md5(pattern(100_000, seed=1)).digest()
     state = (server.data / "om" / "state.redb").read_bytes()

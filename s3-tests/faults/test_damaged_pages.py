@@ -1,5 +1,6 @@
-"""Damaged pages of the three databases. A killed server starts again and answers correctly, or it
-says what to do.
+"""Damaged pages of the three databases, without the copies from which OM and SCM would rebuild
+theirs (see `test_rebuild.py`). A killed server starts again and answers correctly, or it says what
+to do.
 
 Each case damages one page in a copy of the same killed server's data. A few cases run in CI. The
 following command runs a hundred for each file, with a release build, in which redb checks fewer
@@ -131,7 +132,7 @@ def test_a_damaged_page_gives_right_answers_or_advice(make_server, killed, name)
     outcomes = collections.Counter()
     for case in range(CASES):
         server = make_server(SMALL_SIZES)
-        shutil.copytree(original.data, server.data)
+        shutil.copytree(original.data, server.data, ignore=shutil.ignore_patterns("state.copy"))
         what = f"case {case} of {name}: " + damage(
             server.data / name, random.Random(f"{name} {case}")
         )

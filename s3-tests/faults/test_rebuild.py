@@ -1,0 +1,351 @@
+"""A single server rebuilds a damaged state file from its copy and its log. No test here starts a
+server again that has ended, so neither an operator nor a supervisor helps.
+
+The following command prints what the 200 random damages have hit and what followed:
+
+    cargo xtask test --over inprocess -- faults/test_rebuild.py -m slow -s
+"""
+
+import collections
+import contextlib
+import hashlib
+import json
+import os
+import random
+import re
+import signal
+import subprocess
+import urllib.request
+
+import pytest
+
+from faults.test_disk import MIB, small_disk
+from harness.admin import admin, is_healthy, problems
+from harness.clients import pattern
+from harness.cluster import Cluster
+from harness.damage import flip
+from harness.metadata_files import PAGE, checkpoint_index, live_pages, records_before
+from harness.raw import Raw
+from harness.server import SMALL_SIZES, binary, merged
+from harness.waiting import wait_until
+
+SEED = int(os.environ.get("FERROZONE_DAMAGE_SEED", "1"))
+SCRUBBING = merged(SMALL_SIZES, {"om": {"state_scrub_interval": "500ms"}})
+# OM reads its pages from the file again and again, as it does if its state is large.
+NO_CACHE = {"om": {"cache": "16KiB"}}
+UNUSABLE = 78
+# The bytes of redb's header, and of a log segment's, that are in use.
+STATE_HEADER, SEGMENT_HEADER = 320, 112
+
+
+class Store:
+    """A server, and the objects that it has acknowledged."""
+
+    def __init__(self, server):
+        self.server, self.bodies, self.writes = server.start(), {}, 0
+        self.request("PUT", "/box")
+
+    def request(self, method, target, headers=(), body=b""):
+        """Repeats a request whose connection breaks, as every SDK does. The answer must be 200."""
+
+        def attempt():
+            assert self.server.is_alive(), f"the server ended:\n{self.server.log()[-3000:]}"
+            with contextlib.suppress(OSError):
+                if answer := Raw(self.server.address).request(method, target, headers, body):
+                    return answer
+            # A server that has executed itself again listens on other free ports.
+            self.server._ready_or_dead()
+            return None
+
+        answer = wait_until(f"an answer to {method} {target}", attempt, 60)
+        assert answer.status == 200, f"{method} {target}: {answer}\n{self.server.log()[-3000:]}"
+        return answer
+
+    def write(self, count):
+        """Writes or overwrites keys. Their long metadata fills pages and log segments."""
+        for _ in range(count):
+            self.writes += 1
+            key, body = f"key-{self.writes % 150:03}", pattern(200, seed=self.writes)
+            self.request("PUT", f"/box/{key}", [("x-amz-meta-filler", "f" * 1200)], body)
+            self.bodies[key] = body
+
+    def check(self):
+        """Reads and lists every acknowledged key."""
+        for key, body in self.bodies.items():
+            assert self.request("GET", f"/box/{key}").body == body, key
+        listed = re.findall(r"<Key>([^<]*)</Key>", self.request("GET", "/box").body.decode())
+        assert listed == sorted(self.bodies)
+
+    def metric(self, name, group):
+        """Returns a counter of a group, or 0 while the server does not answer."""
+        self.server._ready_or_dead()
+        with contextlib.suppress(OSError):
+            with urllib.request.urlopen(self.server.admin + "/metrics", timeout=10) as answer:
+                line = rf'consensus_state_{name}_total{{group="{group}"}} (\d+)'
+                found = re.search(line, answer.read().decode())
+            return int(found[1]) if found else 0
+        return 0
+
+    def wait_for_scrubs(self, group, count):
+        """Waits until so many scrubs of the group's files have found nothing to repair."""
+
+        def is_scrubbed():
+            assert self.server.is_alive(), f"the server ended:\n{self.server.log()[-3000:]}"
+            return self.metric("scrubs", group) >= count
+
+        wait_until(f"a scrub of {group}", is_scrubbed, 60)
+
+
+def overwrite(path, offset, data):
+    with open(path, "r+b") as file:
+        file.seek(offset)
+        file.write(data)
+
+
+def damage_rows(server, table):
+    """Flips a bit of the last row in each leaf of one of OM's tables."""
+    state = server.data / "om" / "state.redb"
+    leaves = [page for page in live_pages(state) if page.table == table and page.values]
+    assert leaves, f"the last checkpoint has no row of {table}"
+    for page in leaves:
+        flip(state, page.offset + page.length - 1)
+
+
+def killed_before_a_checkpoint(server):
+    """Returns a killed store whose last commits are only in the log, and whose loan is older."""
+    store = Store(server)
+    directory = server.data / "om"
+    while True:
+        store.write(1)
+        # A full segment brings a checkpoint.
+        segments = set(directory.glob("log.*"))
+        while segments <= set(directory.glob("log.*")):
+            store.write(1)
+
+        before = json.loads(admin(server, "om", "members", "--json"))["applied_index"]
+        store.write(5)
+        server.kill()
+        if checkpoint_index(directory) <= before:
+            return store
+        # The timer has made another checkpoint meanwhile.
+        server.start()
+
+
+@pytest.mark.parametrize("table", ["loan", pytest.param("volume", marks=pytest.mark.slow)])
+def test_a_damaged_row_does_not_make_the_replay_refuse_commits(make_server, table):
+    server = make_server(SMALL_SIZES)
+    store = killed_before_a_checkpoint(server)
+    damage_rows(server, table)
+
+    server.start()
+    store.check()
+    store.write(1)
+    assert store.metric("rebuilds", "om") == 1
+    assert "rebuilt after damage 1 time" in admin(server, "status")
+    assert is_healthy(server)
+
+
+@pytest.mark.slow
+def test_without_a_copy_a_damaged_row_stops_the_replay_and_salvage_names_the_losses(make_server):
+    server = make_server(SMALL_SIZES)
+    store = killed_before_a_checkpoint(server)
+    damage_rows(server, "loan")
+    (server.data / "om" / "state.copy").unlink()
+
+    assert not server.try_start(), "acknowledged keys would answer 404"
+    assert server.process.returncode == UNUSABLE and "cluster salvage" in server.log()
+    words = [binary(), "cluster", "salvage", str(server.data), "--yes"]
+    said = subprocess.run(words, capture_output=True, text=True, check=True).stdout
+    lost = re.findall(r"write of s3://box/(\S+)", said)
+    assert len(lost) >= 5, said
+
+    server.start()
+    store.bodies = {key: body for key, body in store.bodies.items() if key not in lost}
+    store.check()
+    assert any("protection of its state file is off" in p["what"] for p in problems(server))
+
+
+@pytest.mark.parametrize("group", [pytest.param("om", marks=pytest.mark.slow), "scm"])
+def test_a_state_file_that_cannot_be_opened_is_rebuilt_at_the_start(make_server, group):
+    server = make_server(SMALL_SIZES)
+    store = Store(server)
+    store.write(60)
+    server.kill()
+    overwrite(server.data / group / "state.redb", 0, bytes(PAGE))
+
+    server.start()
+    store.check()
+    assert store.metric("rebuilds", group) == 1
+
+
+def test_a_page_that_a_request_finds_damaged_is_rebuilt_in_the_same_process(make_server):
+    server = make_server(merged(SMALL_SIZES, NO_CACHE))
+    store = Store(server)
+    store.write(20)
+    # Only the request shall read the page.
+    admin(server, "workers", "pause", "inspection")
+    server.stop()
+    server.start()
+
+    state = server.data / "om" / "state.redb"
+    etag = hashlib.md5(store.bodies["key-010"]).digest()
+    (page,) = [page for page in live_pages(state) if etag in b"".join(page.values.values())]
+    overwrite(state, page.offset, bytes(PAGE))
+    assert store.metric("rebuilds", "om") == 0
+
+    store.check()
+    assert store.metric("rebuilds", "om") == 1
+    with open(f"/proc/{server.process.pid}/comm") as name:
+        assert os.path.basename(binary()).startswith(name.read().strip())
+    server.stop()
+
+
+def test_short_space_turns_the_protection_off_and_status_says_so(make_server, tmp_path):
+    def unprotected():
+        return [p for p in problems(server) if "protection of its state file is off" in p["what"]]
+
+    with small_disk(tmp_path / "disk", 256 * MIB) as disk:
+        server = make_server(SMALL_SIZES, directory=disk / "server")
+        store = Store(server)
+        store.write(60)
+        assert not unprotected() and list(server.data.glob("om/old.*"))
+
+        # Writes are refused below 64 MiB, and the copies go before that.
+        stat = os.statvfs(disk)
+        with open(disk / "filler", "wb") as filler:
+            os.posix_fallocate(filler.fileno(), 0, stat.f_bavail * stat.f_frsize - 64 * MIB - PAGE)
+        wait_until("a warning for OM and for SCM", lambda: len(unprotected()) == 2)
+        assert all("too little free space" in problem["what"] for problem in unprotected())
+        assert not [*server.data.glob("*/state.copy"), *server.data.glob("*/old.*")]
+        store.check()
+
+        (disk / "filler").unlink()
+        wait_until("new copies", lambda: not unprotected())
+        store.write(5)
+        server.kill()
+        (server.data / "om" / "state.redb").unlink()
+        server.start()
+        store.check()
+        server.kill()
+
+
+@pytest.mark.slow
+def test_status_names_a_replica_with_peers_whose_scrub_finds_damage(tmp_path):
+    scrubbing = merged(SMALL_SIZES, {"om": {"state_scrub_interval": "6s"}})
+    cluster = Cluster(tmp_path, scrubbing, roles=["meta"] * 3 + ["datanode", "gateway"])
+    try:
+        cluster.start()
+        node = cluster.nodes[1]
+        state = cluster.data / node.name / "scm" / "state.redb"
+
+        def rows():
+            with contextlib.suppress(IndexError, ValueError):
+                return [page for page in live_pages(state) if page.table == "datanode"]
+
+        # The replica has this page in its cache, so only a scrub reads it again.
+        def is_reported():
+            for page in rows() or []:
+                overwrite(state, page.offset + page.length - 4, b"rot!")
+            expected = f"scm on node {node.name}: the state file"
+            return any(problem["what"].startswith(expected) for problem in problems(cluster))
+
+        wait_until("the warning", is_reported, 90)
+        assert cluster.is_alive() and not list(cluster.data.glob("*/*/state.copy"))
+    finally:
+        cluster.end()
+
+
+def range_in_use(directory, target, draw):
+    """Returns a file of the target, and the offset and length of a part of it that is in use.
+    Returns None if there is no such file now.
+    """
+    if target == "state":
+        path = directory / "state.redb"
+        pages = [(page.offset, page.length) for page in live_pages(path)]
+        return path, (0, STATE_HEADER) if draw.random() < 0.08 else draw.choice(pages)
+    if target == "copy":
+        return directory / "state.copy", (0, (directory / "state.copy").stat().st_size)
+
+    checkpoint = checkpoint_index(directory)
+    paths = sorted(directory.glob("old.*" if target == "old log" else "log.*"))
+    ends = [(path, records_before(path, checkpoint)) for path in paths]
+    if not (ends := [(path, end) for path, end in ends if end > PAGE]):
+        return None
+    path, end = draw.choice(ends)
+    return path, (0, SEGMENT_HEADER) if draw.random() < 0.1 else (PAGE, end - PAGE)
+
+
+def damage_range(path, begin, length, draw):
+    """Damages a bit, a sector or a page within a range. Returns a description for messages."""
+    at = begin + draw.randrange(length)
+    size = draw.choice([1, 512, PAGE])
+    if size == 1:
+        overwrite(path, at, bytes([path.read_bytes()[at] ^ 1 << draw.randrange(8)]))
+    else:
+        first, end = max(at // size * size, begin), min(at // size * size + size, begin + length)
+        overwrite(path, first, draw.choice([bytes, draw.randbytes])(end - first))
+    return f"{size} bytes at {at} of {path.parent.name}/{path.name}"
+
+
+def what_followed(log):
+    for words, outcome in (
+        ("The process starts again and rebuilds", "rebuilt after a restart by itself"),
+        ("was rebuilt from its copy", "rebuilt at the start"),
+        ("the log was damaged, and nothing is lost", "new log"),
+        ("the copy of the state or its log was damaged", "new copy"),
+    ):
+        if words in log:
+            return outcome
+    return "no repair needed"
+
+
+@pytest.mark.timeout(3600)
+@pytest.mark.parametrize("damages", [2, pytest.param(200, marks=pytest.mark.slow)])
+def test_every_acknowledged_key_reads_after_each_random_damage(make_server, damages):
+    """All damages hit the same directory, so each also tests the repair of the one before."""
+    server = make_server(merged(SCRUBBING, NO_CACHE))
+    store, draw = Store(server), random.Random(SEED)
+    outcomes = collections.Counter()
+    store.write(50)
+
+    while outcomes.total() < damages:
+        store.write(draw.randrange(1, 40))
+        moment = draw.choice(["after SIGTERM", "after SIGKILL", "while running"])
+        if moment == "while running":
+            # A scrub that is under way may have passed the place already.
+            scrubs = {group: store.metric("scrubs", group) + 2 for group in ("om", "scm")}
+            server.process.send_signal(signal.SIGSTOP)
+            os.waitpid(server.process.pid, os.WUNTRACED)
+        else:
+            scrubs = {"om": 1, "scm": 1}
+            server.stop() if moment == "after SIGTERM" else server.kill()
+
+        found = None
+        while not found:
+            group = draw.choice(["om", "om", "scm"])
+            target = draw.choice(["state"] * 4 + ["copy", "live log", "old log", "old log"])
+            found = range_in_use(server.data / group, target, draw)
+        path, (begin, length) = found
+        what = f"damage {outcomes.total()} {moment}: {damage_range(path, begin, length, draw)}"
+
+        server.log_path.write_text("")
+        try:
+            if server.is_alive():
+                server.process.send_signal(signal.SIGCONT)
+            else:
+                server.start()
+            store.check()
+            store.wait_for_scrubs(group, scrubs[group])
+        except AssertionError as error:
+            raise AssertionError(f"{what}: {error}") from error
+        assert "panicked" not in server.log(), f"{what}\n{server.log()[-3000:]}"
+        outcomes[target, moment, what_followed(server.log())] += 1
+
+    store.check()
+    assert is_healthy(server)
+    server.stop()
+    rebuilds = sum(count for (*_, outcome), count in outcomes.items() if "rebuilt" in outcome)
+    print(f"\n{damages} damages, {store.writes} writes, {rebuilds} rebuilds")
+    for (target, moment, outcome), count in sorted(outcomes.items()):
+        print(f"{count:4}  {target} {moment}: {outcome}")
+    assert rebuilds >= damages // 4, "most damage to a state file must hit bytes that matter"

@@ -1,23 +1,26 @@
-"""Repair and decommission never give up the last good copy of a block, and say which keys they wait
-for.
+"""Repair takes each chunk from any replica. Repair and decommission never give up the last good
+copy of a chunk.
 """
 
 import itertools
 import json
+import pathlib
+import random
+import re
 
 import pytest
 
 from harness.admin import admin, is_healthy, problems, run
 from harness.clients import body_of, client_of, pattern
 from harness.cluster import Cluster
-from harness.damage import flip
-from harness.server import SMALL_SIZES
+from harness.damage import flip, read_outcome
+from harness.server import SMALL_SIZES, merged
 from harness.waiting import wait_until
 
 BODIES = {key: pattern(100_000, seed=seed) for seed, key in enumerate(["x", "other", "third"])}
 DEADLINE_S = 120
 # See docs/formats/container.md.
-EXTENT_HEADER_BYTES, EXTENT_BYTES = 64, 102_400
+EXTENT_HEADER_BYTES, EXTENT_BYTES, CHUNK_BYTES = 64, 102_400, 65_536
 
 
 @pytest.fixture
@@ -27,25 +30,29 @@ def make_cluster(tmp_path):
     """
     made = []
 
-    def make(datanodes):
+    def make(datanodes, bodies=BODIES, config=SMALL_SIZES):
         roles = ["meta"] + ["datanode"] * datanodes + ["gateway"]
-        cluster = Cluster(tmp_path / "cluster", SMALL_SIZES, roles=roles)
+        cluster = Cluster(tmp_path / "cluster", config, roles=roles)
         made.append(cluster)
         cluster.start()
         s3 = client_of(cluster)
         s3.create_bucket(Bucket="box")
 
         # The first container may have been opened before all datanodes had registered.
-        def store():
-            for key, body in BODIES.items():
-                s3.put_object(Bucket="box", Key=key, Body=body)
-            containers = {block_of(cluster, key)["container"] for key in BODIES}
-            is_on_three = len(containers) == 1 and len(valid_nodes(cluster)) == 3
-            for container in containers:
-                admin(cluster, "container", "close", str(container))
-            return is_on_three
+        def store_first():
+            s3.put_object(Bucket="box", Key="x", Body=BODIES["x"])
+            if len(valid_nodes(cluster)) < 3:
+                admin(cluster, "container", "close", str(block_of(cluster)["container"]))
+            return (
+                len(valid_nodes(cluster)) == 3 and not block_of(cluster)["replicas"][0]["is_sealed"]
+            )
 
-        wait_until("a container on three datanodes", store, DEADLINE_S)
+        wait_until("a container on three datanodes", store_first, DEADLINE_S)
+        for key, body in bodies.items():
+            s3.put_object(Bucket="box", Key=key, Body=body)
+        container = block_of(cluster)["container"]
+        assert block_of(cluster, key)["container"] == container
+        admin(cluster, "container", "close", str(container))
         wait_until(
             "its seal",
             lambda: all(replica["is_sealed"] for replica in block_of(cluster)["replicas"]),
@@ -91,9 +98,8 @@ def lose_block(cluster, node, key):
     wait_until("the datanode's start", node.is_ready, DEADLINE_S)
 
 
-def damage_until_noticed(cluster, nodes, key, elsewhere=None, others=2):
-    """Damages `key` on one node and the key `elsewhere` on `others` more, and reads `key`. Returns
-    that node.
+def damage_until_noticed(cluster, nodes, key):
+    """Damages `key` on one node and reads it. Returns that node.
 
     Each node is tried in turn, because a reader meets only the replica that it asks first.
     """
@@ -101,20 +107,12 @@ def damage_until_noticed(cluster, nodes, key, elsewhere=None, others=2):
 
     def try_next():
         node = next(turns)
-        places = [
-            location_of(cluster, other, elsewhere)
-            for other in nodes
-            if elsewhere and other is not node
-        ][:others]
-        places.append(location_of(cluster, node, key))
-
-        for place in places:
-            flip(*place)
+        place = location_of(cluster, node, key)
+        flip(*place)
         assert body_of(client_of(cluster), "box", key) == BODIES[key]
         if "stored block is damaged" in cluster.log():
             return node
-        for place in places:
-            flip(*place)
+        flip(*place)
         return None
 
     return wait_until("a read of the damaged replica", try_next, DEADLINE_S)
@@ -137,49 +135,218 @@ def problem_with(cluster, key):
     return next((problem for problem in problems(cluster) if f"box/{key}" in problem["what"]), None)
 
 
+def wait_repaired(cluster):
+    wait_until(
+        "the repair",
+        lambda: is_healthy(cluster) and has_three_healthy_replicas(cluster),
+        DEADLINE_S,
+    )
+    check_all_keys(cluster)
+
+
+def scrub(cluster):
+    """Lets a scrub find all damage. Its exit code says that it found some."""
+    run(cluster, "scrub", "start", "--wait")
+
+
+def generations(cluster):
+    return [replica["generation"] for replica in block_of(cluster)["replicas"]]
+
+
+def written_bytes(nodes):
+    """Returns how many bytes the processes have sent to their disks."""
+    counters = [pathlib.Path(f"/proc/{node.process.pid}/io").read_text() for node in nodes]
+    return sum(int(re.search(r"^write_bytes: (\d+)", text, re.MULTILINE)[1]) for text in counters)
+
+
 @pytest.mark.slow
-def test_one_damaged_replica_is_repaired_on_three_nodes(make_cluster):
+def test_damage_that_a_client_meets_is_repaired_in_place(make_cluster):
     cluster, nodes = make_cluster(3)
     damage_until_noticed(cluster, nodes, "x")
-    wait_until(
-        "the repair",
-        lambda: is_healthy(cluster) and has_three_healthy_replicas(cluster),
-        DEADLINE_S,
-    )
-    check_all_keys(cluster)
+    wait_repaired(cluster)
+    assert generations(cluster) == [1, 1, 1]
 
 
 @pytest.mark.slow
-def test_two_damaged_replicas_are_repaired_from_the_third(make_cluster):
+@pytest.mark.parametrize(
+    "damaged",
+    [
+        pytest.param([["x"], ["other"], ["third"]], id="another object on each replica"),
+        pytest.param([["x"], ["other"], []], id="two damaged replicas beside a whole one"),
+        pytest.param([["other"], ["x"], ["x"]], id="the last good copy on a damaged replica"),
+    ],
+)
+def test_damaged_replicas_repair_each_other(make_cluster, damaged):
     cluster, nodes = make_cluster(3)
-    damage_until_noticed(cluster, nodes, "other", elsewhere="x", others=1)
-    wait_until(
-        "the repair",
-        lambda: is_healthy(cluster) and has_three_healthy_replicas(cluster),
-        DEADLINE_S,
-    )
-    check_all_keys(cluster)
+    for node, keys in zip(nodes, damaged):
+        for key in keys:
+            flip(*location_of(cluster, node, key))
+    scrub(cluster)
+    wait_repaired(cluster)
+    assert generations(cluster) == [1, 1, 1]
 
 
 @pytest.mark.slow
-def test_repair_keeps_the_last_good_copy(make_cluster):
-    cluster, nodes = make_cluster(3)
-    a = damage_until_noticed(cluster, nodes, "other", elsewhere="x")
+def test_a_decommission_ends_although_every_replica_is_damaged(make_cluster):
+    cluster, nodes = make_cluster(4)
+    for node, key in zip(nodes, BODIES):
+        flip(*location_of(cluster, node, key))
+    assert "switch it off" in admin(cluster, "datanode", "decommission", nodes[0].name, "--wait")
+    wait_repaired(cluster)
+    assert nodes[0] not in valid_nodes(cluster)
 
-    def all_damage_is_known():
-        return all(replica["is_unhealthy"] for replica in block_of(cluster)["replicas"])
 
-    wait_until("the damage that no client has met", all_damage_is_known, DEADLINE_S)
-    check_all_keys(cluster)
-    assert valid_nodes(cluster) == nodes
-    assert "at risk" in problem_with(cluster, "x")["what"] and not problem_with(cluster, "third")
-    assert "other" in admin(cluster, "damage")
+@pytest.mark.slow
+def test_an_object_with_another_bad_chunk_on_each_node_is_read_and_repaired(make_cluster):
+    body = pattern(1_000_000, seed=9)
+    cluster, nodes = make_cluster(3, {**BODIES, "large": body})
+    paths = [location_of(cluster, node, "x")[0] for node in nodes]
+    admin(cluster, "workers", "pause", "repair")
+    for chunk, path in enumerate(paths):
+        flip(path, path.read_bytes().find(body) + chunk * CHUNK_BYTES)
 
-    # The advice works: once x is elsewhere, the damaged replica of the other key is replaced.
-    client_of(cluster).put_object(Bucket="box", Key="x", Body=BODIES["x"])
-    wait_until("the repair", lambda: is_healthy(cluster), DEADLINE_S)
-    assert location_of(cluster, a, "other")[1] >= 0
-    check_all_keys(cluster)
+    assert body_of(client_of(cluster), "box", "large") == body
+    problem = wait_until("the warning", lambda: problem_with(cluster, "large"), DEADLINE_S)
+    assert "at risk" in problem["what"] and "delete" not in problem["action"].lower()
+
+    admin(cluster, "workers", "resume", "repair")
+    wait_until("the repair", lambda: all(body in path.read_bytes() for path in paths), DEADLINE_S)
+    wait_repaired(cluster)
+
+
+@pytest.mark.slow
+def test_a_lost_chunk_is_named_and_the_rest_of_its_block_survives_a_decommission(make_cluster):
+    cluster, (a, b, c) = make_cluster(4)
+    for node in (a, b, c):
+        path, at = location_of(cluster, node, "x")
+        flip(path, at)
+        if node is not a:
+            flip(path, at + CHUNK_BYTES)
+    assert "switch it off" in admin(cluster, "datanode", "decommission", a.name, "--wait")
+    a.process.kill()
+
+    s3 = client_of(cluster)
+    assert read_outcome(s3, "x") is None
+    assert read_outcome(s3, "x", Range=f"bytes={CHUNK_BYTES}-") == BODIES["x"][CHUNK_BYTES:]
+
+    def is_named_as_lost():
+        problem = problem_with(cluster, "x")
+        return problem and "at risk" not in problem["what"]
+
+    wait_until("the name of the lost key", is_named_as_lost, DEADLINE_S)
+    assert not problem_with(cluster, "other")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("step", ["datanode_repair_synced", "datanode_repair_committed"])
+def test_a_crash_during_a_repair_loses_nothing(make_cluster, step):
+    cluster, (a, b, c) = make_cluster(3)
+    a.process.terminate()
+    a.process.wait(40)
+    cluster.launch_node(a, {"FERROZONE_FAILPOINT": step})
+    wait_until("the datanode's start", a.is_ready, DEADLINE_S)
+
+    # Only the datanode that crashes has the second chunk.
+    for node, offset in [(a, 0), (b, CHUNK_BYTES), (c, CHUNK_BYTES)]:
+        path, at = location_of(cluster, node, "x")
+        flip(path, at + offset)
+    admin(cluster, "scrub", "start")
+    a.process.wait(DEADLINE_S)
+    cluster.launch_node(a)
+    wait_repaired(cluster)
+
+
+@pytest.mark.slow
+def test_a_lost_block_comes_back_without_a_read(make_cluster):
+    cluster, (a, _, _) = make_cluster(3)
+    lose_block(cluster, a, "x")
+    wait_until("the block", lambda: location_of(cluster, a, "x")[1] >= 0, DEADLINE_S)
+    wait_repaired(cluster)
+
+
+@pytest.mark.slow
+def test_one_scrub_repairs_a_thousand_flipped_bytes_across_twenty_kills(make_cluster):
+    bodies = {f"key-{number}": pattern(140_000, seed=number + 10) for number in range(400)}
+    config = merged(SMALL_SIZES, {"scm": {"container_size": "128MiB"}})
+    cluster, nodes = make_cluster(3, {**BODIES, **bodies}, config)
+    paths = [location_of(cluster, node, "x")[0] for node in nodes]
+    starts = []
+    for path in paths:
+        content, at = path.read_bytes(), 0
+        starts.append([at := content.find(body[:64], at) for body in bodies.values()])
+
+    # Each block has three chunks, and each of these stays intact on one replica.
+    draw = random.Random(26)
+    places = set()
+    while len(places) < 1000:
+        replica, block, offset = draw.randrange(3), draw.randrange(400), draw.randrange(140_000)
+        if (block + offset // CHUNK_BYTES) % 3 != replica:
+            places.add((replica, starts[replica][block] + offset))
+    for replica, at in places:
+        flip(paths[replica], at)
+
+    def whole_blocks():
+        whole = 0
+        for path in paths:
+            content = path.read_bytes()
+            heads = {content[at : at + 64]: at for at in range(64, len(content), 4096)}
+            places = ((heads.get(body[:64], 0), body) for body in bodies.values())
+            whole += sum(content.startswith(body, at) for at, body in places)
+        return whole
+
+    # Each datanode dies at its first repair, before or after the commit, and is started again.
+    def arm(node, kills):
+        step = ["datanode_repair_synced", "datanode_repair_committed"][kills // 3 % 2]
+        cluster.launch_node(node, {"FERROZONE_FAILPOINT": step})
+
+    admin(cluster, "workers", "pause", "repair")
+    admin(cluster, "scrub", "start")
+    for kills in range(14):
+        node = nodes[kills % 3]
+        wait_until("the datanode's start", node.is_ready, DEADLINE_S)
+        node.process.kill()
+        node.process.wait(40)
+        arm(node, kills)
+    admin(cluster, "workers", "resume", "repair")
+    kills = 14
+    while kills < 20:
+        node = wait_until(
+            "a death", lambda: next((n for n in nodes if not n.is_alive()), None), DEADLINE_S
+        )
+        kills += 1
+        assert whole_blocks() < 1200, "the kills came too late to test anything"
+        arm(node, kills) if kills < 18 else cluster.launch_node(node)
+
+    wait_until("the repair", lambda: whole_blocks() == 1200 and is_healthy(cluster), 3 * DEADLINE_S)
+    s3 = client_of(cluster)
+    assert all(body_of(s3, "box", key) == body for key, body in bodies.items())
+
+
+@pytest.mark.slow
+def test_one_damaged_block_in_a_large_container_costs_few_writes(make_cluster):
+    body, filler = pattern(1 << 20, seed=7), pattern(64 << 20, seed=8)
+    bodies = {"damaged": body, **BODIES, **{f"filler-{number}": filler for number in range(16)}}
+    config = merged(SMALL_SIZES, {"scm": {"container_size": "2GiB"}})
+    cluster, nodes = make_cluster(4, bodies, config)
+    name = f"{block_of(cluster)['container']:016x}.container"
+    (path,) = (cluster.data / nodes[0].name).rglob(name)
+    size = path.stat().st_size
+    assert size > 1 << 30
+    with open(path, "rb") as file:
+        flip(path, file.read(4 << 20).find(body) + 500_000)
+
+    def is_repaired():
+        with open(path, "rb") as file:
+            file.seek(size)
+            return body in file.read() and is_healthy(cluster)
+
+    datanodes = cluster.of_role("datanode")
+    before = written_bytes(datanodes)
+    admin(cluster, "scrub", "start")
+    wait_until("the repair", is_repaired, 3 * DEADLINE_S)
+    written = written_bytes(datanodes) - before
+    print(f"the datanodes wrote {written} bytes")
+    assert 1 << 20 <= written < 4 << 20 and generations(cluster) == [1, 1, 1]
 
 
 @pytest.mark.slow
@@ -197,20 +364,21 @@ def test_a_missing_block_does_not_spread(make_cluster):
 @pytest.mark.slow
 def test_a_decommission_that_must_wait_names_the_keys(make_cluster):
     cluster, (a, b, c) = make_cluster(4)
-    for node, key in [(b, "x"), (c, "x"), (a, "other")]:
-        lose_block(cluster, node, key)
+    admin(cluster, "workers", "pause", "repair")
+    for node in (b, c):
+        flip(*location_of(cluster, node, "x"))
+    scrub(cluster)
 
     def names_the_keys():
         done = run(cluster, "datanode", "decommission", a.name, "--wait-seconds", "3")
         assert done.returncode == 6, done.stdout
-        return "box/other, box/x" in done.stderr
+        return "box/x" in done.stderr
 
     wait_until("the names of the keys", names_the_keys, DEADLINE_S)
     assert names_the_keys() and problem_with(cluster, "x")
     check_all_keys(cluster)
 
-    for key in ("x", "other"):
-        client_of(cluster).put_object(Bucket="box", Key=key, Body=BODIES[key])
+    admin(cluster, "workers", "resume", "repair")
     assert "switch it off" in admin(cluster, "datanode", "decommission", a.name, "--wait")
     a.process.kill()
     check_all_keys(cluster)

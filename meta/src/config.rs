@@ -50,6 +50,8 @@ pub struct OmConfig {
     pub lease_interval_ms: u64,
     /// How often OM looks for empty containers.
     pub retire_interval_ms: u64,
+    /// The pause between two passes of reconciliation.
+    pub reconciliation_interval_ms: u64,
     /// The length of a day in lifecycle rules. Only tests shorten it.
     pub lifecycle_day: Day,
     /// The storage classes whose objects have one replica, as gateways know them. Lifecycle rules
@@ -92,6 +94,7 @@ impl OmConfig {
             lease_interval_ms: 1000,
             // An empty container costs little, because the space of its blocks is already freed.
             retire_interval_ms: 30_000,
+            reconciliation_interval_ms: 24 * HOUR_MS,
             lifecycle_day: Day::REAL,
             single_replica_classes: vec![StorageClass::ReducedRedundancy],
             default_replication: Replication::One,

@@ -115,6 +115,11 @@ pub(crate) struct NodeSettings {
     /// A gateway that has been silent for this long has lost its session. Sessions are renewed
     /// every minute.
     pub(crate) session_silence_ms: u64,
+    /// The period of scrub and reconciliation. It is longer than a run unless replicas rot, because
+    /// reconciliation would hide blocks that a bug has leaked.
+    check_period_ms: u64,
+    /// Whether the disks of the first datanode can punch holes.
+    can_punch: bool,
 }
 
 impl NodeSettings {
@@ -129,7 +134,15 @@ impl NodeSettings {
             dead_silence_ms: rng.random_range(8000..40_000),
             delete_grace_ms: rng.random_range(30_000..60_000),
             session_silence_ms: rng.random_range(75_000..150_000),
+            check_period_ms: 24 * 3600 * 1000,
+            can_punch: true,
         }
+    }
+
+    /// Lets scrub and reconciliation come round within a run. Sometimes replicas are rewritten too.
+    pub(crate) fn prepare_for_rot(&mut self, rng: &mut ChaCha8Rng) {
+        self.check_period_ms = rng.random_range(60_000..400_000);
+        self.can_punch = rng.random_ratio(3, 4);
     }
 
     /// Postpones the death of silent datanodes, for runs in which no node may be given up.
@@ -217,6 +230,10 @@ impl Cluster {
                 index,
                 vec![SimulatedDisk::new(DATA_DISK_BYTES), SimulatedDisk::new(DATA_DISK_BYTES)],
             );
+        }
+
+        for disk in &disks[&DATANODE_FIRST] {
+            disk.set_can_punch(shape.knobs.can_punch);
         }
 
         let members: BTreeMap<NodeIndex, Member> = (META_FIRST..META_FIRST + shape.metas)
@@ -763,6 +780,7 @@ async fn open_meta(
         open_key_scan_interval_ms: OPEN_KEY_SCAN_MS,
         lifecycle_day: Day::of_ms(LIFECYCLE_DAY_MS),
         block_bytes_max: knobs.block_bytes_max,
+        reconciliation_interval_ms: knobs.check_period_ms,
         ..OmConfig::new(disk(0), CLUSTER, CLUSTER_KEY)
     };
     let om_role = Om::open(om_config, scm).await.map_err(|error| start_failure(&error))?;
@@ -790,6 +808,7 @@ async fn open_datanode(
         reserve_bytes: RESERVE_BYTES,
         index_cache_bytes: CACHE_BYTES,
         closing_timeout_ms: CLOSING_TIMEOUT_MS,
+        scrub_period_ms: knobs.check_period_ms,
         node: format!("datanode-{index}"),
         ..DatanodeConfig::new(Vec::new(), CLUSTER)
     };

@@ -201,7 +201,9 @@ async fn play(seed: u64, options: RunOptions) -> RunResult {
     swarm.draw_more(&mut seed::stream(seed, "more kinds"));
     swarm.draw_of_consensus(&mut seed::stream(seed, "kinds of consensus"));
     swarm.draw_of_data(&mut seed::stream(seed, "kinds of data"));
-    if options.has_rot || (!swarm.is_gentle && seed::stream(seed, "rot").random_ratio(1, 4)) {
+    let mut rng = seed::stream(seed, "rot");
+    if (rng.random_ratio(1, 4) && !swarm.is_gentle) || options.has_rot {
+        shape.knobs.prepare_for_rot(&mut rng);
         swarm.add_rot();
         plan.prepare_for_rot();
     }

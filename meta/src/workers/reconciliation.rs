@@ -44,10 +44,8 @@ const BLOCKS_PER_SECOND: u64 = 20_000;
 const IDLE_INTERVAL_MS: u64 = 10_000;
 /// Milliseconds between two turns that wait for SCM or the datanodes.
 const WAITING_INTERVAL_MS: u64 = 250;
-/// Pause between two passes, in milliseconds.
-const PAUSE_MS: u64 = 24 * 3600 * 1000;
-/// The same while a restore is unconfirmed. Datanodes are still arriving, and the operator needs to
-/// know which keys are lost.
+/// Milliseconds between two passes while a restore is unconfirmed. Datanodes are still arriving, and
+/// the operator needs to know which keys are lost.
 const RESTORE_PAUSE_MS: u64 = 60_000;
 
 /// What the worker shares with operators' calls.
@@ -164,7 +162,8 @@ impl Worker for Reconciliation {
             restored::is_unconfirmed(&om.applied_view()?).map_err(|error| om.fault(&error))?;
         let found = ReconciliationPass { ended_ms: clock::now_ms(), ..pass.found.clone() };
         tracing::info!(?found, "a pass of reconciliation ended");
-        let pause_ms = if is_restored { RESTORE_PAUSE_MS } else { PAUSE_MS };
+        let pause_ms =
+            if is_restored { RESTORE_PAUSE_MS } else { om.config().reconciliation_interval_ms };
         memory.reconciliation.end_pass(found, pause_ms);
         self.pass = None;
 

@@ -6,8 +6,8 @@
 //! Invariants:
 //! * A file gets its name only after it was synced, read back and verified.
 //! * Older backups are deleted only after that, and only those of this node and cluster.
-//! * Nothing is written or deleted while a restore is unconfirmed, because the operator may still
-//!   need one of the backups.
+//! * Nothing is written or deleted while a restore or a loss of metadata is unconfirmed, because the
+//!   operator may still need one of the backups.
 //!
 //! Not here: the file's format (`backup_file`), warnings (the admin API reads the worker's status).
 
@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use client::service::call_scm;
+use client::service::{call_om, call_scm};
 use futures_util::StreamExt;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
@@ -29,7 +29,7 @@ use platform::task;
 use platform::worker::{Progress, Spec, Worker};
 use wire::clock::{self, UnixMs};
 use wire::ids::ClusterId;
-use wire::reconcile::GetRestoreUnconfirmed;
+use wire::reconcile::{GetReconciliation, GetRestoreUnconfirmed, OrphanHold};
 use wire::status::{Failure, Status};
 use wire::worker::BACKUP_WORKER;
 
@@ -58,7 +58,14 @@ impl BackupDir {
     /// Returns the times of the backups, the newest first. Creates the directory if it is missing.
     fn list(&self) -> anyhow::Result<Vec<UnixMs>> {
         let list = || {
-            make_private(&self.path)?;
+            // A missing parent may be a disk that is not mounted.
+            if self
+                .path
+                .parent()
+                .is_none_or(|parent| parent.as_os_str().is_empty() || parent.is_dir())
+            {
+                make_private(&self.path)?;
+            }
             let mut times = Vec::new();
             for entry in fs::read_dir(&self.path)? {
                 times.extend(entry?.file_name().to_str().and_then(|name| self.time_of(name)));
@@ -93,9 +100,9 @@ impl BackupDir {
         File::open(&self.path).and_then(|dir| dir.sync_all()).context("sync the directory")?;
         tracing::info!(file = %file.display(), "made a backup");
 
-        // The new backup stays even if a clock that was ahead has given others a later date.
-        let others = self.list()?.into_iter().map(|time_ms| self.file(time_ms));
-        for old in others.filter(|other| *other != file).skip(keep.saturating_sub(1)) {
+        // Backups from a clock that was ahead do not count, or they would push the real ones out.
+        let older = self.list()?.into_iter().filter(|other_ms| *other_ms <= time_ms);
+        for old in older.skip(keep.max(1)).map(|other_ms| self.file(other_ms)) {
             fs::remove_file(&old).with_context(|| format!("delete {}", old.display()))?;
         }
         Ok(())
@@ -140,13 +147,16 @@ impl BackupSchedule {
         if due == 0 {
             return Ok(Progress { backlog: Some(0), ..Progress::done(0) });
         }
-        if call_scm(&*backups.scm_client, GetRestoreUnconfirmed {}).await? {
+        let hold = call_om(&*backups.om_client, GetReconciliation {}).await?.hold;
+        if matches!(hold, Some(OrphanHold::Restore | OrphanHold::Salvage))
+            || call_scm(&*backups.scm_client, GetRestoreUnconfirmed {}).await?
+        {
             return Ok(Progress { backlog: Some(due), ..Progress::done(0) });
         }
 
         let written = self.back_up(backups, now_ms).await;
         if written.is_err() {
-            // The file may have filled the disk. If it stays, the next attempt reuses it.
+            // The file may have filled the disk. If it stays, the next attempt removes it.
             let part = self.dir.part();
             let _ = task::spawn_blocking(move || fs::remove_file(part)).await;
         }
@@ -161,8 +171,10 @@ impl BackupSchedule {
         let part = self.dir.part();
         let created = task::spawn_blocking(move || {
             // The backup holds encrypted secrets and the names of all users and keys.
+            // Others may write to the directory, so no file or link with this name is reused.
+            let _ = fs::remove_file(&part);
             let mut options = File::options();
-            let opened = options.read(true).write(true).create(true).truncate(true).mode(0o600);
+            let opened = options.read(true).write(true).create_new(true).mode(0o600);
             opened.open(&part).with_context(|| format!("create {}", part.display()))
         });
         let file = Arc::new(created.await??);

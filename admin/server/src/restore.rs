@@ -43,7 +43,17 @@ pub(crate) async fn problems(context: &AdminContext) -> ApiResult<Vec<Problem>> 
     );
 
     let mut problems = Vec::new();
-    if om?.hold == Some(OrphanHold::Restore) || scm? {
+    let hold = om?.hold;
+    if hold == Some(OrphanHold::Salvage) {
+        problems.push(warning(
+            "metadata was lost: it was salvaged, or it began anew beside older data. Until that is \
+             confirmed, data that no key owns is kept, and no scheduled backups are made"
+                .to_owned(),
+            "if you have the lost metadata or a backup of it, restore that. Otherwise run \
+             ferrozone admin confirm-restore, which deletes the data that no key owns",
+        ));
+    }
+    if hold == Some(OrphanHold::Restore) || scm? {
         problems.push(warning(
             "the metadata was restored from a backup, and the restore is not confirmed. Until it \
              is, no space is freed, no replica is copied or dropped, and neither lifecycle rules \

@@ -45,7 +45,12 @@ pub(super) async fn run(context: &CliContext, command: ReconcileCommand) -> anyh
             return context.done(&(), "A pass has begun: ferrozone admin reconcile status");
         }
         if !status.is_running {
-            return context.print(&status, &text(&status, clock::now_ms()));
+            context.print(&status, &text(&status, clock::now_ms()))?;
+            if status.last_pass.is_some_and(|pass| pass.unanswered > 0) {
+                let message = "not all datanodes have answered: ferrozone admin datanode list";
+                return Err(Refusal::new("unavailable", message).into());
+            }
+            return Ok(());
         }
         sleep(POLL_INTERVAL).await;
     }

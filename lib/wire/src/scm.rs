@@ -98,6 +98,9 @@ pub struct LeasesSynced {
     /// The lists of live blocks that SCM waits for. OM sends each as a [`LiveBlockList`].
     #[serde(default)]
     pub wanted_lists: Vec<BlockListRequest>,
+    /// Whether SCM has never granted a lease, so that no datanode has a block.
+    #[serde(default)]
+    pub is_unused: bool,
 }
 
 /// OM hands over deleted blocks, after readers had enough time to finish.

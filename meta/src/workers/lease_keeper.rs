@@ -15,6 +15,7 @@ use tokio::sync::Notify;
 use wire::block::Replication;
 use wire::ids::{ContainerId, DatanodeId, LeaseId};
 use wire::limits::LEASE_IDS;
+use wire::reconcile::{ConfirmRestore, OrphanHold};
 use wire::scm::{GrantLease, SyncLeases};
 use wire::status::Failure;
 
@@ -24,7 +25,7 @@ use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
 use crate::state::command::{AddLease, DropLeases, EndLeases, InitDefaults, NoteSalvage};
 use crate::state::schema::{LeaseRow, META, META_DEFAULTS};
-use crate::state::{RowsExt, lease};
+use crate::state::{RowsExt, lease, orphan};
 
 /// OM asks for more ids when fewer than this are left. A gateway takes 256 at a time.
 const IDS_LOW: u64 = LEASE_IDS / 8;
@@ -34,13 +35,11 @@ const LEASES_AT_ONCE_MAX: usize = 256;
 /// Compares leases with SCM, then asks for what is missing.
 pub(super) struct LeaseKeeper {
     memory: Arc<LeaderMemory>,
-    /// Whether this is OM's first leader, and has not compared its leases yet.
-    is_new: bool,
 }
 
 impl LeaseKeeper {
     pub(super) fn new(memory: Arc<LeaderMemory>) -> Self {
-        Self { memory, is_new: false }
+        Self { memory }
     }
 }
 
@@ -55,12 +54,15 @@ impl Worker for LeaseKeeper {
     async fn turn(&mut self, om: &Arc<Om>) -> Result<Progress, Failure> {
         let memory = &*self.memory;
         let _leasing = memory.leasing.lock().await;
-        self.is_new |= learn_defaults(om, memory).await?;
+        learn_defaults(om, memory).await?;
 
-        let synced = sync(om, memory, self.is_new).await;
-        self.is_new &= synced.is_err();
+        let synced = sync(om, memory).await;
         memory.set_lease_error(None, synced.as_ref().err().cloned());
-        let topped_up = top_up_all(om, memory).await;
+        // A lease would make a new SCM look as if it had served another OM.
+        let topped_up = match synced.is_ok() || !holds_unknown_blocks(om)? {
+            true => top_up_all(om, memory).await,
+            false => Ok(0),
+        };
 
         let leases = publish(om, memory)?;
         om.metrics().leases.set(leases.iter().filter(|(_, row)| row.left() > 0).count() as f64);
@@ -73,8 +75,8 @@ impl Worker for LeaseKeeper {
 }
 
 /// Learns the default replication, for which leases are held ahead of need. The first leader of a
-/// cluster sets it. Returns whether this is that leader.
-async fn learn_defaults(om: &Om, memory: &LeaderMemory) -> Result<bool, Failure> {
+/// cluster sets it.
+async fn learn_defaults(om: &Om, memory: &LeaderMemory) -> Result<(), Failure> {
     let view = om.applied_view()?;
     let is_named = view.contains(META, META_DEFAULTS).map_err(|error| om.fault(&error))?;
     let current = view.current().map_err(|error| om.fault(&error))?;
@@ -82,11 +84,20 @@ async fn learn_defaults(om: &Om, memory: &LeaderMemory) -> Result<bool, Failure>
 
     let mut replication = current.defaults.replication;
     if !is_named {
+        // If SCM has served an earlier OM, all of its blocks look like orphans. So they are held
+        // until SCM says that it is new too, or the operator confirms their loss.
+        om.propose(NoteSalvage { leases: Vec::new() }).await.map_err(failure_of)?;
         replication = om.config().default_replication;
         om.propose(InitDefaults { replication }).await.map_err(failure_of)?;
     }
     memory.expect(replication);
-    Ok(!is_named)
+    Ok(())
+}
+
+/// Whether blocks that OM does not know are kept because it is new or was salvaged.
+fn holds_unknown_blocks(om: &Om) -> Result<bool, Failure> {
+    let hold = orphan::hold(&om.applied_view()?).map_err(|error| om.fault(&error))?;
+    Ok(hold == Some(OrphanHold::Salvage))
 }
 
 fn publish(om: &Om, memory: &LeaderMemory) -> Result<Vec<(LeaseId, LeaseRow)>, Failure> {
@@ -99,7 +110,7 @@ fn leases(om: &Om) -> Result<Vec<(LeaseId, LeaseRow)>, Failure> {
     lease::all(&om.applied_view()?).map_err(|error| om.fault(&error))
 }
 
-async fn sync(om: &Om, memory: &LeaderMemory, is_new: bool) -> Result<u64, Failure> {
+async fn sync(om: &Om, memory: &LeaderMemory) -> Result<u64, Failure> {
     let leases = leases(om)?;
     let of_state = |is_ended: bool| {
         let ids = leases.iter().filter(move |(_, row)| row.is_ended == is_ended).map(|(id, _)| *id);
@@ -110,12 +121,8 @@ async fn sync(om: &Om, memory: &LeaderMemory, is_new: bool) -> Result<u64, Failu
     returned.truncate(LEASES_AT_ONCE_MAX);
 
     let synced = memory.call(SyncLeases { held, ended: returned.clone() }).await?;
-    if is_new && !synced.unknown_to_om.is_empty() {
-        // SCM has served an earlier OM, whose blocks would all look like orphans.
-        tracing::warn!(
-            "om began anew: the blocks of the former one are kept until confirm-restore"
-        );
-        om.propose(NoteSalvage { leases: Vec::new() }).await.map_err(failure_of)?;
+    if synced.is_unused && holds_unknown_blocks(om)? {
+        om.propose(ConfirmRestore {}).await.map_err(failure_of)?;
     }
 
     memory.set_token_keys(synced.token_keys);

@@ -20,6 +20,7 @@ use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
 use crate::state::command::RetireContainer;
 use crate::state::lease;
+use crate::state::orphan;
 
 /// Maximum number of candidates per call.
 const CANDIDATES_MAX: u32 = 100;
@@ -73,7 +74,7 @@ impl Worker for ContainerRetirement {
     }
 
     fn is_paused_by(&self, om: &Om) -> bool {
-        super::is_restore_unconfirmed(om)
+        om.group().view().is_ok_and(|view| orphan::hold(&view).is_ok_and(|hold| hold.is_some()))
     }
 }
 

@@ -261,7 +261,9 @@ impl Scm {
         self.checking_keys(leader).await?;
         let token_keys = self.signing_keys(&self.view()?)?;
         let wanted_lists = leader.fleet.lock().read_backs.wanted_lists(self.clock.steady_ns());
-        Ok(LeasesSynced { end, unknown_to_om, token_keys, is_space_short, wanted_lists })
+        let last_lease = load::<u64>(&*view, META, meta::LAST_LEASE);
+        let is_unused = last_lease.map_err(|error| store_failure(&error))?.is_none();
+        Ok(LeasesSynced { end, unknown_to_om, token_keys, is_space_short, wanted_lists, is_unused })
     }
 
     async fn log_deletions(

@@ -288,6 +288,7 @@ impl ScmService for GrantingScm {
                 }))
             }
             ScmRequest::SyncLeases(_) => Ok(ScmReply::SyncLeases(LeasesSynced {
+                is_unused: true,
                 end: Vec::new(),
                 unknown_to_om: Vec::new(),
                 token_keys: vec![TokenKey { id: 1, secret: [5; 32], expires_ms: u64::MAX }],

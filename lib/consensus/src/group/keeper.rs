@@ -108,7 +108,12 @@ impl Worker for KeeperWorker {
 
     fn spec(&self, keeper: &StateKeeper) -> Spec {
         // Failures are logged when they are found, and reported at every turn.
-        Spec { is_quiet: true, ..Spec::new(keeper.config.worker_name, "bytes", self.rest) }
+        let essential = Some("a copy that waits would make the state file grow without limit");
+        Spec {
+            essential,
+            is_quiet: true,
+            ..Spec::new(keeper.config.worker_name, "bytes", self.rest)
+        }
     }
 
     async fn turn(&mut self, keeper: &Arc<StateKeeper>) -> Result<Progress, Failure> {
@@ -292,7 +297,8 @@ impl StateKeeper {
                 }
 
                 let applied = self.shared.applied_index.load(Ordering::Acquire);
-                let reader = EntryReader::new(disk, copy.index, applied);
+                let reader =
+                    EntryReader::new(disk, (copy.index, reader.head.applied_term), applied);
                 Ok((0, Some(ScrubStage::Log(Box::new(reader), copy))))
             }
             ScrubStage::Log(mut reader, copy) => {

@@ -133,7 +133,8 @@ fn build<M: StateMachine>(
 
     let old = OldSegment::list(&*config.disk).map_err(io_error("list", &*config.disk, ""))?;
     let end = contiguous_end(&old, progress.applied_index);
-    let mut reader = EntryReader::new(&config.disk, progress.applied_index, end);
+    let last = (progress.applied_index, progress.applied_term);
+    let mut reader = EntryReader::new(&config.disk, last, end);
     let mut rows = 0;
     while progress.applied_index < end {
         let entries = reader.next_batch()?;

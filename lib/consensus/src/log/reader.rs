@@ -31,6 +31,8 @@ pub(crate) struct EntryReader {
     disk: Arc<dyn DiskIo>,
     /// The last entry that was read.
     index: u64,
+    /// The term of that entry. Entries of lower terms were truncated.
+    term: u64,
     /// The last entry that is wanted.
     end: u64,
     /// The epoch of the segment that was opened last.
@@ -53,9 +55,9 @@ struct SegmentReader {
 }
 
 impl EntryReader {
-    /// Begins to read the entries after `index`, up to and including `end`.
-    pub(crate) fn new(disk: &Arc<dyn DiskIo>, index: u64, end: u64) -> Self {
-        EntryReader { disk: Arc::clone(disk), index, end, epoch: 0, segment: None }
+    /// Begins to read the entries after the one with `index` and `term`, up to and including `end`.
+    pub(crate) fn new(disk: &Arc<dyn DiskIo>, (index, term): (u64, u64), end: u64) -> Self {
+        EntryReader { disk: Arc::clone(disk), index, term, end, epoch: 0, segment: None }
     }
 
     /// Returns the next entries, and none after the last one.
@@ -72,8 +74,10 @@ impl EntryReader {
 
             match segment.next_entry(&*self.disk, self.index)? {
                 None => self.segment = None,
+                // A replica that once had peers may have held entries that were never committed.
+                Some(entry) if entry.term < self.term => {}
                 Some(entry) if entry.index == self.index + 1 => {
-                    self.index = entry.index;
+                    (self.index, self.term) = (entry.index, entry.term);
                     bytes += entry.data.len();
                     entries.push(entry);
                 }

@@ -1,8 +1,8 @@
 //! Finds what is damaged, and names the keys that are affected.
 //!
 //! * Keys with data that no replica can provide are lost. SCM knows the blocks, and OM their keys.
-//! * They are only unreachable while a datanode or disk that may have the data is away. So are all
-//!   keys of a container without a reachable replica.
+//! * They are only unreachable while a datanode or disk that may have the data is away. The same
+//!   holds for all keys of a container without a reachable replica.
 //! * Keys with other damaged or missing data are at risk until repair has restored it.
 //! * Rows of OM that cannot be read. If no other replica has them, the only remedy is to delete the
 //!   key.
@@ -14,10 +14,11 @@ use std::collections::BTreeSet;
 use admin_api::{Damage, GetDamage, KeyList, KeyRef};
 use wire::ids::{BlockId, ContainerId, LocalId};
 use wire::operator::{
-    ContainerHealth, DamageScope, DatanodeInfo, DeleteDamagedKey, GetContainers, ListContainerKeys,
-    ListContainers, ListDamagedRows, ListDatanodes, ListKeysOfBlocks, ListUnreadableBlocks,
-    LivenessInfo, PAGE_MAX, ReplicaInfo,
+    ContainerDetails, ContainerHealth, DamageScope, DatanodeInfo, DeleteDamagedKey, GetContainers,
+    ListContainerKeys, ListContainers, ListDamagedRows, ListDatanodes, ListKeysOfBlocks,
+    ListUnreadableBlocks, LivenessInfo, PAGE_MAX, ReplicaInfo,
 };
+use wire::reconcile::GetRestoreUnconfirmed;
 
 use crate::api::AdminContext;
 use crate::error::ApiResult;
@@ -40,14 +41,15 @@ pub(crate) async fn find(context: &AdminContext, enough: usize) -> ApiResult<Dam
 
     // A block that repair gives up meanwhile moves from the first list to the second.
     let mut at_risk = keys(context, DamageScope::SomeReplicas, enough).await?;
-    let (lost, mut unreachable) = unreadable_keys(context, enough).await?;
-    add_keys_of_missing(context, &mut unreachable, enough).await?;
-    let (lost, mut unreachable) = (lost.into_list(), unreachable.into_list());
+    let (mut lost, mut unreachable) = unreadable_keys(context, enough).await?;
+    add_keys_of_missing(context, &mut lost, &mut unreachable, enough).await?;
+    let (mut lost, mut unreachable) = (lost.into_list(), unreachable.into_list());
 
     // Each key is named once, by its worst block.
     let is_in = |list: &KeyList, key: &KeyRef| list.keys.binary_search(key).is_ok();
     unreachable.keys.retain(|key| !is_in(&lost, key));
     at_risk.keys.retain(|key| !is_in(&lost, key) && !is_in(&unreachable, key));
+    lost.truncate(enough);
     unreachable.truncate(enough);
     at_risk.truncate(enough);
     Ok(Damage {
@@ -171,7 +173,8 @@ fn may_return(replica: &ReplicaInfo, datanodes: &[DatanodeInfo]) -> bool {
 /// Adds the keys in containers without a reachable replica, until there are more than `enough`.
 async fn add_keys_of_missing(
     context: &AdminContext,
-    found: &mut KeySet,
+    lost: &mut KeySet,
+    unreachable: &mut KeySet,
     enough: usize,
 ) -> ApiResult<()> {
     let health = Some(ContainerHealth::Missing);
@@ -183,14 +186,22 @@ async fn add_keys_of_missing(
         health,
     };
     let missing = context.scm(request).await?;
-    found.has_more |= missing.len() == PAGE_MAX as usize;
+    if missing.is_empty() {
+        return Ok(());
+    }
+    unreachable.has_more |= missing.len() == PAGE_MAX as usize;
 
-    for container in missing.into_iter().map(|missing| missing.container) {
+    // After a restore, a datanode that SCM does not know yet may have the container.
+    let datanodes = context.scm(ListDatanodes {}).await?;
+    let is_restored = context.scm(GetRestoreUnconfirmed {}).await?;
+    for ContainerDetails { container, replicas, .. } in missing {
+        let is_away = is_restored || replicas.iter().any(|replica| may_return(replica, &datanodes));
+        let found = if is_away { &mut *unreachable } else { &mut *lost };
         let mut after = Some(LocalId(0));
         while let Some(last) = after {
             if found.keys.len() > enough {
                 found.has_more = true;
-                return Ok(());
+                break;
             }
 
             let page =

@@ -2,7 +2,8 @@
 //! is.
 //!
 //! Invariant: `start --wait` exits with 0 only if every disk has completed a pass that began after
-//! the request, and reports confirm that no damage is left.
+//! the request, a reconciliation has looked for missing blocks, and reports confirm that no damage
+//! is left.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -13,6 +14,7 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep};
 use wire::clock::{self, UnixMs};
 use wire::operator::{DatanodeInfo, GetRepair, LivenessInfo, OperationalInfo, RepairInfo};
+use wire::reconcile::{GetReconciliation, StartReconciliation};
 use wire::scm::DiskReport;
 use wire::scrub::{ScrubPass, StartScrub};
 
@@ -76,7 +78,9 @@ pub(super) async fn run(context: &CliContext, command: ScrubCommand) -> anyhow::
 
     let limit = wait_seconds.map_or(Duration::MAX, Duration::from_secs);
     let waiter = ScrubWaiter { context, request, began: Instant::now(), limit };
+    waiter.call(|| StartReconciliation {}).await?;
     waiter.wait_for_disks().await?;
+    waiter.wait_for_reconciliation().await?;
     let outcome = waiter.wait_for_repair().await?;
 
     let (code, verdict) = verdict(&outcome, request);
@@ -132,6 +136,22 @@ impl ScrubWaiter<'_> {
             if message != last_message {
                 eprintln!("{seconds} s: {message}");
                 last_message = message;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Waits for the search for missing blocks. A disk scrubs only the blocks that it knows of.
+    async fn wait_for_reconciliation(&self) -> Result<(), Refusal> {
+        loop {
+            let status = self.call(|| GetReconciliation {}).await?;
+            if status.is_paused || (status.is_running && self.began.elapsed() >= self.limit) {
+                let message = "the disks are read, but the search for missing blocks has not \
+                               ended: ferrozone admin reconcile status";
+                return Err(Refusal::new("unavailable", message));
+            }
+            if !status.is_running {
+                return Ok(());
             }
             sleep(POLL_INTERVAL).await;
         }

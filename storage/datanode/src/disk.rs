@@ -38,6 +38,7 @@ use crate::file_cache::FileCache;
 use crate::group_commit::CommitQueue;
 use crate::identity::{IDENTITY_NAME, Identity};
 use crate::index::{Index, IndexBatch};
+use crate::rewrite::CLOSE_SHARE;
 use crate::scrub_ledger::ScrubLedger;
 use platform::actor::{self, ActorExit};
 use platform::disk::{DiskIo, DiskSpace, OpenMode, is_process_error};
@@ -144,6 +145,10 @@ impl Disk {
         let (preparer, preparer_inbox) = mpsc::channel(PREPARE_QUEUE);
         let inboxes = DiskInboxes { indexer: indexer_inbox, preparer: preparer_inbox };
 
+        // Half of this must hold what is left of a half-empty container on a full disk.
+        let largest = config.container_bytes_max.min(space.capacity / CLOSE_SHARE);
+        let rewrite_reserve = if io.can_punch() { 0 } else { largest + largest / 4 };
+
         let page = crate::extent::PAGE_BYTES;
         let step = config.growth_step.min(space.capacity / 256).max(page).next_multiple_of(page);
         Arc::new(Self {
@@ -156,7 +161,7 @@ impl Disk {
             index_writer: Mutex::new(()),
             config: config.clone(),
             growth_step: step,
-            reserve: config.reserve_bytes.min(space.capacity / 16),
+            reserve: config.reserve_bytes.max(rewrite_reserve).min(space.capacity / 16),
             syncing: Mutex::new(()),
             failed: AtomicBool::new(false),
             identity: identity.encode(),

@@ -54,9 +54,9 @@ const TURN_BYTES: u64 = 16 << 20;
 const FREED_BYTES_MIN: u64 = 1 << 20;
 /// Minimum number of dead bytes for which an open replica is closed. Writers notice each close.
 const CLOSE_BYTES_MIN: u64 = 64 << 20;
-/// An open replica is closed at one part in this many of its disk. On a small disk, half of that
-/// fits into the part of the reserve that a rewrite may use.
-const CLOSE_SHARE: u64 = 32;
+/// An open replica is closed at one part in this many of its disk. Half of that fits into the part
+/// of the reserve that a rewrite may use.
+pub(crate) const CLOSE_SHARE: u64 = 32;
 /// Number of bytes that the index needs for a block while it has both the old and the new row.
 const ROW_BYTES: u64 = 128;
 
@@ -331,6 +331,9 @@ impl Rewrite {
         let old = self.old.clone();
         let (id, disk) = (old.id(), &old.disk);
         let old_file = old.file()?;
+        if old.state.lock().fetches > 0 {
+            return Ok(());
+        }
         let _creating = node.creating.lock();
         let _writer = disk.index_writer.lock();
         if node.is_stopping() {

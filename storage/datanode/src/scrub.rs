@@ -171,6 +171,8 @@ struct ReplicaScrub {
     waiting: VecDeque<(LocalId, Extent)>,
     /// Whether the replica has extents beyond the listed ones.
     has_more: bool,
+    /// Where the last shared read that failed ends. Extents before that are read one by one.
+    failed_end: u64,
 }
 
 impl DiskScrub {
@@ -377,13 +379,15 @@ impl DiskScrub {
             return Ok(0);
         }
 
-        // Small extents share a read. If that fails, the first one is read alone.
+        // Small extents share a read. If that fails, each of them is read alone.
         let own = check.next_range();
         let ends = replica.waiting.iter().map(|(_, extent)| extent.offset + extent.size);
         let shared_end = ends.take_while(|end| *end <= own.start + READ_BYTES_MAX).last();
+        let shared_end = shared_end.filter(|_| own.start >= replica.failed_end);
         let mut window = own.start..shared_end.unwrap_or(own.end);
         let mut bytes = read(container, window.clone())?;
         if bytes.is_none() && window != own {
+            replica.failed_end = window.end;
             window = own;
             bytes = read(container, window.clone())?;
         }
@@ -450,13 +454,14 @@ impl ReplicaScrub {
         let recent = container.state.lock().recent.clone();
         recent.into_iter().for_each(|(local, extent)| add(local, extent));
         let corrupt = container.disk.index.visit_blocks(container.id(), add);
-        if corrupt.map_err(|error| BlockError::Index(error.to_string()))? > 0 {
+        if corrupt.map_err(|error| index_failed(&container.disk, &error))? > 0 {
             container.record_damage("rows of the index are corrupt");
         }
 
         let waiting = by_offset.into_values().collect();
         let (layout, container) = (container.layout, Arc::downgrade(container));
-        let mut replica = Self { container, layout, current: None, waiting, has_more };
+        let mut replica =
+            Self { container, layout, current: None, waiting, has_more, failed_end: 0 };
         replica.advance();
         Ok(replica)
     }
@@ -501,7 +506,7 @@ fn record_if_live(
     let is_live = match disk.index.block(container.id(), local) {
         Ok(indexed) => recent.or(indexed) == Some(extent),
         Err(IndexError::Corrupt(_)) => true,
-        Err(error) => return Err(BlockError::Index(error.to_string())),
+        Err(error) => return Err(index_failed(disk, &error)),
     };
 
     if is_live && !is_known {
@@ -509,6 +514,12 @@ fn record_if_live(
         disk.changed(container.id());
     }
     Ok(is_live)
+}
+
+/// Handles a failed read of the index. Repeated ones take the disk out of service, because the pass
+/// cannot go on.
+fn index_failed(disk: &Disk, error: &IndexError) -> BlockError {
+    disk.read_failed("read the index", std::io::Error::other(error.to_string()))
 }
 
 /// Checks the header page and the seal of a container file, and restores them from memory.

@@ -142,6 +142,7 @@ export function Overview({ user }: { user: Account }) {
 function verdict({ problems, om, repair, damage }: ClusterStatus): string {
   if (problems.length === 0) return "Healthy.";
   if (problems[0]!.severity === "warning") return "Works, but needs care.";
+  if (om && repair?.missing === 0 && !damage) return "Needs care now.";
   const isReadable =
     om &&
     repair?.missing === 0 &&

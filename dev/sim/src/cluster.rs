@@ -46,7 +46,7 @@ use wire::operator::GetGroup;
 use wire::status::{Failure, Status};
 
 use crate::gateway::SimulatedGateway;
-use crate::network::Network;
+use crate::network::{Network, index_of};
 use crate::run::Run;
 use crate::services::{Link, NodeServices, ServiceRegistry, SimulatedPeers};
 use crate::stale_commands::{LackingBlocks, StaleCommands};
@@ -712,14 +712,6 @@ fn member_of(index: NodeIndex, raft_id: u64, seed: u64) -> Member {
         node: format!("meta-{index}"),
         address: address_of(index),
     }
-}
-
-pub(crate) fn index_of(address: &HostPort) -> NodeIndex {
-    address
-        .host()
-        .strip_prefix("node-")
-        .and_then(|number| number.parse().ok())
-        .unwrap_or(NodeIndex::MAX)
 }
 
 async fn open_gateway(

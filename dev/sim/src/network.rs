@@ -24,6 +24,7 @@ use platform::task;
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 use tokio::time::Instant;
+use wire::host::HostPort;
 use wire::status::{Failure, Status};
 use xxhash_rust::xxh3::Xxh3Default;
 
@@ -349,6 +350,15 @@ impl LinkState {
         }
         Delivery::Arrives(delay)
     }
+}
+
+/// Returns the node with an address of the form `node-N:port`.
+pub(crate) fn index_of(address: &HostPort) -> NodeIndex {
+    address
+        .host()
+        .strip_prefix("node-")
+        .and_then(|number| number.parse().ok())
+        .unwrap_or(NodeIndex::MAX)
 }
 
 #[cfg(test)]

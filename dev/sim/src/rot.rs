@@ -32,7 +32,8 @@ use wire::operator::{ContainerDetails, ListDatanodes, OperationalInfo};
 use wire::scm::ContainerState;
 
 use crate::audit::{containers, owned};
-use crate::cluster::{CrashKind, index_of};
+use crate::cluster::CrashKind;
+use crate::network::index_of;
 use crate::run::Run;
 
 const PAGE: usize = PAGE_BYTES as usize;
@@ -206,9 +207,10 @@ async fn choose_blocks(run: &Run, rng: &mut ChaCha8Rng) -> Option<(ContainerId, 
 
     let mut live: Vec<_> = owned(run, container).await.ok()?.blocks.into_iter().collect();
     live.retain(|(_, length)| *length >= BLOCK_BYTES_MIN);
+    live.shuffle(rng);
     let longest = live.iter().max_by_key(|(_, length)| *length);
     let count = rng.random_range(0..BLOCKS_MAX);
-    let chosen = live.choose_multiple(rng, count).chain(longest).map(|(local, _)| *local);
+    let chosen = live.iter().take(count).chain(longest).map(|(local, _)| *local);
     Some((container, chosen.collect::<BTreeSet<_>>().into_iter().collect()))
 }
 

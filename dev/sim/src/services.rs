@@ -31,8 +31,7 @@ use wire::om::{OmReply, OmRequest};
 use wire::scm::{ReplicaReport, ScmReply, ScmRequest};
 use wire::status::{Failure, Status};
 
-use crate::cluster::index_of;
-use crate::network::Network;
+use crate::network::{Network, index_of};
 use crate::stale_commands::StaleCommands;
 
 /// A connection breaks if nothing is acknowledged for this long, as with TCP's user timeout.

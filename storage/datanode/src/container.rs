@@ -43,7 +43,6 @@ use crate::extent::{
 use crate::index::{ContainerRow, Extent, IndexBatch, IndexError};
 use crate::layout::ContainerLayout;
 use crate::metrics;
-use crate::repair::RepairState;
 use platform::disk::{BlockFile, OpenMode, is_process_error, write_zeros};
 
 /// Number of zero bytes written per hold of the growth lock. A writer that needs the lock waits no
@@ -128,6 +127,19 @@ pub(crate) struct ContainerInner {
     /// Where the blocks lie in this file, once a rewritten file has replaced it. The replica then
     /// counts as dropped, but it still serves the readers that have found it.
     pub(crate) replaced: Option<BTreeMap<LocalId, Extent>>,
+}
+
+/// What a replica remembers of its repairs since the start of the process.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct RepairState {
+    /// Whether a repair is running. Deletions bar their ids meanwhile.
+    pub(crate) is_running: bool,
+    /// Whether the last repair found the disk full.
+    pub(crate) lacks_space: bool,
+    /// See [`wire::scm::RepairReport::finished_ticket`].
+    pub(crate) finished_ticket: u64,
+    /// See [`wire::scm::RepairReport::changed_blocks`].
+    pub(crate) changed_blocks: u64,
 }
 
 impl ContainerInner {

@@ -29,19 +29,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::service::{Datanodes, ReplicaStream};
-use futures_util::StreamExt;
+use client::service::Datanodes;
 use parking_lot::Mutex;
 use platform::disk::{BlockFile, OpenMode};
 use platform::task;
 use tokio::sync::Semaphore;
-use wire::block::{BlockToken, DatanodeAddress, Replication};
+use wire::block::{BlockToken, DatanodeAddress};
 use wire::chunk::{BlockDigest, chunk_count};
 use wire::datanode::{FetchReplica, FetchScope, ReplicaPiece};
 use wire::ids::{BlockId, ContainerId, Generation, LocalId};
 use wire::limits::{BLOCK_BYTES_MAX, CHUNK_BYTES};
 use wire::scm::{RepairReport, ReplicaCondition, ReplicaReport};
-use wire::status::{Failure, Status};
 
 use crate::container::{Container, ContainerInner, file_name};
 use crate::disk::Disk;
@@ -54,6 +52,7 @@ use crate::index::{Extent, IndexBatch};
 use crate::layout::{ContainerLayout, LAYOUT_CURRENT, layout};
 use crate::metrics;
 use crate::node::DatanodeInner;
+use crate::source::{SourceSummary, next, open_source};
 use crate::stored_block::{ExtentReader, StoredBlock};
 use crate::write::check_run;
 
@@ -62,8 +61,6 @@ pub(crate) const COPY_SUFFIX: &str = ".copy";
 /// Maximum number of copies remembered: running, waiting and failed ones. SCM repeats orders that
 /// did not fit.
 const COPIES_MAX: usize = 64;
-/// A copy fails if its source sends nothing for this long.
-const SOURCE_TIMEOUT: Duration = Duration::from_secs(30);
 /// An order for a copy that failed less than this long ago is ignored: SCM sent it before it knew
 /// of the failure.
 const RETRY_NS: u64 = 10 * 1_000_000_000;
@@ -313,37 +310,6 @@ async fn receive(
     Ok(bytes)
 }
 
-/// Sends `request` to `source`. Returns the head of the answer and the pieces after it.
-pub(crate) async fn open_source(
-    datanodes: &Datanodes,
-    source: &DatanodeAddress,
-    request: FetchReplica,
-) -> Result<(SourceSummary, ReplicaStream), BlockError> {
-    let source = datanodes.get(source).map_err(BlockError::Stream)?;
-    let fetched = tokio::time::timeout(SOURCE_TIMEOUT, source.fetch_replica(request)).await;
-    let mut pieces = fetched.map_err(|_| source_timed_out())?.map_err(BlockError::Stream)?;
-
-    let ReplicaPiece::Head { replication, deletion_done, block_count, used_bytes } =
-        next(&mut pieces).await?
-    else {
-        return Err(BlockError::Invalid("a replica begins with its head"));
-    };
-    Ok((SourceSummary { replication, deletion_done, block_count, used_bytes }, pieces))
-}
-
-fn source_timed_out() -> BlockError {
-    BlockError::Stream(Failure::new(Status::Retry, "the source of a copy is silent"))
-}
-
-/// Waits for the next piece of a source.
-pub(crate) async fn next(pieces: &mut ReplicaStream) -> Result<ReplicaPiece, BlockError> {
-    let piece = tokio::time::timeout(SOURCE_TIMEOUT, pieces.next())
-        .await
-        .map_err(|_| source_timed_out())?;
-    let early = || Err(Failure::new(Status::Retry, "the source of a copy ended early"));
-    piece.unwrap_or_else(early).map_err(BlockError::Stream)
-}
-
 /// Keeps a copy within its share of the bandwidth, measured since that share last changed.
 struct CopyThrottle {
     bytes_per_second: u64,
@@ -381,15 +347,6 @@ impl CopyThrottle {
             copies.check(container)?;
         }
     }
-}
-
-/// The content of [`ReplicaPiece::Head`].
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct SourceSummary {
-    replication: Replication,
-    pub(crate) deletion_done: u64,
-    block_count: u64,
-    used_bytes: u64,
 }
 
 /// The file of a copy that is not verified yet. Dropping this removes the file unless it has its

@@ -38,7 +38,6 @@ use crate::file_cache::FileCache;
 use crate::group_commit::CommitQueue;
 use crate::identity::{IDENTITY_NAME, Identity};
 use crate::index::{Index, IndexBatch};
-use crate::rewrite::CLOSE_SHARE;
 use crate::scrub_ledger::ScrubLedger;
 use platform::actor::{self, ActorExit};
 use platform::disk::{DiskIo, DiskSpace, OpenMode, is_process_error};
@@ -59,6 +58,9 @@ const INDEX_FREE_BYTES_MIN: u64 = 1 << 20;
 /// Maximum number of bytes to zero-fill ahead: enough for seconds of small blocks, few enough to be
 /// written at once.
 const PREPARE_AHEAD_BYTES: u64 = 16 << 20;
+/// Without hole punching, an open replica is closed at one part in this many of its disk. Half of
+/// that fits into the part of the reserve that a rewrite may use.
+pub(crate) const CLOSE_SHARE: u64 = 32;
 /// Length of the queue of wake-ups for the index loop. One waiting wake-up has the same effect as
 /// many.
 const INDEXER_QUEUE: usize = 1;

@@ -291,8 +291,18 @@ pub(crate) async fn command_loop(
                 platform::task::spawn(read)
             }
             (None, DatanodeAction::RepairReplica(order)) => {
-                let replica = (command.container, command.generation);
-                platform::task::spawn(repair::run(node.clone(), datanodes.clone(), replica, order))
+                let Ok(replica) = node.container(command.container) else { continue };
+                if replica.header.generation != command.generation
+                    || !node.repairs.admit(replica.id())
+                {
+                    continue;
+                }
+                platform::task::spawn(repair::run(
+                    node.repairs.clone(),
+                    replica,
+                    datanodes.clone(),
+                    order,
+                ))
             }
             (None, DatanodeAction::CheckBlocks(check)) => {
                 let Ok(replica) = node.container(command.container) else { continue };
@@ -376,7 +386,7 @@ fn execute_command(node: &DatanodeInner, command: DatanodeCommand) -> bool {
             Ok(())
         }
         DatanodeAction::RepairReplica(_) => {
-            needs_task = node.repairs.admit(id);
+            needs_task = true;
             Ok(())
         }
         DatanodeAction::CopyReplica { .. } => {

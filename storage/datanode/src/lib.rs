@@ -13,7 +13,8 @@
 //! * [`extent`], [`layout`]: the bytes of a container file (docs/formats/container.md).
 //! * `platform::disk`: the interface to disks; `platform::simulated`: a disk in memory that forgets
 //!   unsynced data.
-//! * `fetch`, `copy`: sending a replica to another datanode, and copying one from there.
+//! * `fetch`, `copy`: sending a replica to another datanode, and copying one from there;
+//!   `source`: the call between the two.
 //! * `repair`: rewriting damaged and missing blocks; `stored_block`: reading what is left of one.
 //! * `verify`: reading a block back from its disk, and checking that all live blocks are here.
 //! * `reconcile`: reporting the blocks that OM does not list as live.
@@ -53,6 +54,7 @@ mod rewrite_recovery;
 mod scrub;
 mod scrub_ledger;
 mod service;
+mod source;
 mod stored_block;
 mod verify;
 mod workers;

@@ -64,7 +64,7 @@ pub(crate) struct DatanodeInner {
     /// Read-backs that SCM has ordered.
     pub(crate) read_backs: ReadBackQueue,
     /// Repairs that SCM has ordered.
-    pub(crate) repairs: RepairQueue,
+    pub(crate) repairs: Arc<RepairQueue>,
     /// Limits the number of replicas sent to other datanodes at once.
     pub(crate) fetches: Arc<Semaphore>,
     /// Reports on absent replicas that commands have named, kept until SCM has received them.
@@ -144,7 +144,7 @@ impl Datanode {
                 creating: Mutex::new(()),
                 copies: CopyRegistry::new(copies_max),
                 read_backs: ReadBackQueue::new(),
-                repairs: RepairQueue::new(),
+                repairs: Arc::new(RepairQueue::new()),
                 fetches: Arc::new(Semaphore::new(FETCHES_MAX)),
                 absence_reports: Mutex::default(),
                 keys: RwLock::default(),

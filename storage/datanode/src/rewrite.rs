@@ -35,6 +35,7 @@ use wire::scrub::REWRITE_WORKER;
 use wire::status::{Failure, Status};
 
 use crate::container::{Container, ContainerInner, file_name};
+use crate::disk::CLOSE_SHARE;
 use crate::error::BlockError;
 use crate::extent::{ExtentHeader, ExtentTrailer, PAGE_BYTES, encode_crcs, encode_seal};
 use crate::extent_check::ExtentCheck;
@@ -54,9 +55,6 @@ const TURN_BYTES: u64 = 16 << 20;
 const FREED_BYTES_MIN: u64 = 1 << 20;
 /// Minimum number of dead bytes for which an open replica is closed. Writers notice each close.
 const CLOSE_BYTES_MIN: u64 = 64 << 20;
-/// An open replica is closed at one part in this many of its disk. Half of that fits into the part
-/// of the reserve that a rewrite may use.
-pub(crate) const CLOSE_SHARE: u64 = 32;
 /// Number of bytes that the index needs for a block while it has both the old and the new row.
 const ROW_BYTES: u64 = 128;
 

@@ -34,7 +34,7 @@ use parking_lot::Mutex;
 use platform::task;
 use tokio::sync::Semaphore;
 use wire::clock;
-use wire::ids::{ContainerId, Generation, LocalId};
+use wire::ids::{ContainerId, LocalId};
 use wire::scm::RepairOrder;
 
 use self::extent::{NewExtent, RepairedBlock};
@@ -42,7 +42,6 @@ use self::sources::Sources;
 use crate::container::Container;
 use crate::error::BlockError;
 use crate::index::IndexBatch;
-use crate::node::DatanodeInner;
 use crate::stored_block::{ChunkList, StoredBlock};
 
 /// Maximum number of repairs that wait or run. SCM repeats orders that do not fit.
@@ -57,19 +56,6 @@ const FAILURE_RETRY_NS: u64 = 120 * 1_000_000_000;
 const BATCH_BLOCKS: usize = 256;
 /// Number of rewritten bytes after which they are committed. Until then they take space twice.
 const BATCH_BYTES: u64 = 16 << 20;
-
-/// What a replica remembers of its repairs since the start of the process.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct RepairState {
-    /// Whether a repair is running. Deletions bar their ids meanwhile.
-    pub(crate) is_running: bool,
-    /// Whether the last repair found the disk full.
-    pub(crate) lacks_space: bool,
-    /// See [`wire::scm::RepairReport::finished_ticket`].
-    pub(crate) finished_ticket: u64,
-    /// See [`wire::scm::RepairReport::changed_blocks`].
-    pub(crate) changed_blocks: u64,
-}
 
 /// The repairs that SCM has ordered.
 pub(crate) struct RepairQueue {
@@ -105,20 +91,14 @@ impl RepairQueue {
 
 /// Carries out an order that [`RepairQueue::admit`] accepted.
 pub(crate) async fn run(
-    node: Arc<DatanodeInner>,
+    queue: Arc<RepairQueue>,
+    container: Arc<Container>,
     datanodes: Arc<Datanodes>,
-    (id, generation): (ContainerId, Generation),
     order: RepairOrder,
 ) {
-    let slot = node.repairs.slots.acquire().await;
-    let repaired = async {
-        let container = node.container(id)?;
-        if container.header.generation != generation {
-            return Err(BlockError::NoContainer(id));
-        }
-        Repair::begin(container, datanodes, order).await?.run().await
-    };
-    let outcome = repaired.await;
+    let (id, disk) = (container.id(), container.disk.clone());
+    let slot = queue.slots.acquire().await;
+    let outcome = async { Repair::begin(container, datanodes, order).await?.run().await }.await;
     drop(slot);
 
     let retry_ns = match outcome {
@@ -134,9 +114,8 @@ pub(crate) async fn run(
             FAILURE_RETRY_NS
         }
     };
-    node.repairs.end(id, retry_ns);
-    node.changes.add(id);
-    node.changes.urgent.notify_one();
+    queue.end(id, retry_ns);
+    disk.changed(id);
 }
 
 /// Runs work that blocks.
@@ -169,6 +148,9 @@ impl Repair {
             let deletion_done = {
                 let _writer = container.disk.index_writer.lock();
                 let mut state = container.state.lock();
+                if state.is_dropped {
+                    return Err(BlockError::NoContainer(container.id()));
+                }
                 if !state.is_sealed {
                     return Err(BlockError::Refused(container.id(), "it is not sealed"));
                 }

@@ -19,8 +19,8 @@ use wire::scm::RepairOrder;
 use wire::status::{Failure, Status};
 
 use super::BlockIds;
-use crate::copy::{next, open_source};
 use crate::error::BlockError;
+use crate::source::{next, open_source};
 use crate::stored_block::{ChunkList, StoredBlock};
 
 /// Maximum number of chunks of a block.

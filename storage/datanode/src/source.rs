@@ -1,0 +1,57 @@
+//! Fetches from another datanode's replica, for a copy or a repair, and waits no longer than a
+//! timeout for each piece.
+//!
+//! Not here: the sending end (`fetch`).
+
+use std::time::Duration;
+
+use client::service::{Datanodes, ReplicaStream};
+use futures_util::StreamExt;
+use wire::block::{DatanodeAddress, Replication};
+use wire::datanode::{FetchReplica, ReplicaPiece};
+use wire::status::{Failure, Status};
+
+use crate::error::BlockError;
+
+/// A fetch fails if its source sends nothing for this long.
+const SOURCE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The content of [`ReplicaPiece::Head`].
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct SourceSummary {
+    pub(crate) replication: Replication,
+    pub(crate) deletion_done: u64,
+    pub(crate) block_count: u64,
+    pub(crate) used_bytes: u64,
+}
+
+/// Sends `request` to `source`. Returns the head of the answer and the pieces after it.
+pub(crate) async fn open_source(
+    datanodes: &Datanodes,
+    source: &DatanodeAddress,
+    request: FetchReplica,
+) -> Result<(SourceSummary, ReplicaStream), BlockError> {
+    let source = datanodes.get(source).map_err(BlockError::Stream)?;
+    let fetched = tokio::time::timeout(SOURCE_TIMEOUT, source.fetch_replica(request)).await;
+    let mut pieces = fetched.map_err(|_| source_timed_out())?.map_err(BlockError::Stream)?;
+
+    let ReplicaPiece::Head { replication, deletion_done, block_count, used_bytes } =
+        next(&mut pieces).await?
+    else {
+        return Err(BlockError::Invalid("a replica begins with its head"));
+    };
+    Ok((SourceSummary { replication, deletion_done, block_count, used_bytes }, pieces))
+}
+
+fn source_timed_out() -> BlockError {
+    BlockError::Stream(Failure::new(Status::Retry, "a source is silent"))
+}
+
+/// Waits for the next piece of a source.
+pub(crate) async fn next(pieces: &mut ReplicaStream) -> Result<ReplicaPiece, BlockError> {
+    let piece = tokio::time::timeout(SOURCE_TIMEOUT, pieces.next())
+        .await
+        .map_err(|_| source_timed_out())?;
+    let early = || Err(Failure::new(Status::Retry, "a source ended early"));
+    piece.unwrap_or_else(early).map_err(BlockError::Stream)
+}

@@ -32,7 +32,7 @@ use crate::state::schema::{
     META_HANDOVER_BATCH, Work, decode,
 };
 use crate::state::time::Cutoff;
-use crate::state::{RowsExt, StateError, Txn, after, block, restored, work};
+use crate::state::{RowsExt, StateError, Txn, after, block, hold, work};
 
 /// Maximum number of blocks in a batch. The command that finishes it writes two rows for each.
 pub(crate) const HANDOVER_BLOCKS_MAX: u32 = 240;
@@ -83,7 +83,7 @@ impl Apply for BeginHandover {
     const PRIORITY: Priority = Priority::Freeing;
 
     fn apply(self, txn: &mut Txn) -> Result<Option<HandoverRow>, StateError> {
-        if restored::is_unconfirmed(txn)? {
+        if hold::is_restore_unconfirmed(txn)? {
             return Ok(None);
         }
         if let Some(row) = txn.row::<HandoverRow>(META, META_HANDOVER)? {

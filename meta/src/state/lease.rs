@@ -18,7 +18,7 @@ use wire::ids::{ContainerId, DatanodeId, LeaseId};
 
 use crate::state::command::{AddLease, Apply, DropLeases, EndLeases, RetireContainer};
 use crate::state::schema::{BLOCK, LEASE, LOAN, LeaseRow, RETIRED, RetiredRow, decode};
-use crate::state::{RowsExt, StateError, Txn, end_of, orphan};
+use crate::state::{RowsExt, StateError, Txn, end_of, hold};
 
 /// Maximum number of leases that are read. OM holds only a few.
 const LEASES_SEEN_MAX: usize = 4096;
@@ -121,7 +121,7 @@ impl Apply for RetireContainer {
         if is_retired(txn, container)? {
             return Ok(true);
         }
-        if orphan::hold(txn)?.is_some() || !is_retirable(txn, container)? {
+        if hold::of_orphans(txn)?.is_some() || !is_retirable(txn, container)? {
             return Ok(false);
         }
 

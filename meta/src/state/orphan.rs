@@ -16,26 +16,18 @@ use std::ops::Range;
 
 use consensus::{Priority, Rows, StoreError};
 use wire::ids::{BlockId, ContainerId, LocalId};
-use wire::reconcile::{ORPHAN_CANDIDATES_MAX, OrphanHold};
+use wire::reconcile::ORPHAN_CANDIDATES_MAX;
 
 use crate::state::command::{Apply, FreeOrphans};
 use crate::state::schema::{
-    BLOCK, LEASE, LOAN, LeaseRow, LoanRow, META, META_ORPHANS_FREED, META_RESTORED, META_SALVAGED,
-    WORK, WORK_AFTER_GRACE, WORK_NOW, Work, WorkRow,
+    BLOCK, LEASE, LOAN, LeaseRow, LoanRow, META, META_ORPHANS_FREED, WORK, WORK_AFTER_GRACE,
+    WORK_NOW, Work, WorkRow,
 };
-use crate::state::{RowsExt, StateError, Txn, block, end_of, lease, loan};
+use crate::state::{RowsExt, StateError, Txn, block, end_of, hold, lease, loan};
 
 /// Maximum number of leases, of loans and of rows of work that a command reads. If there are more,
 /// it frees nothing.
 const ROWS_SEEN_MAX: usize = 10_000;
-
-/// Returns why no orphans may be freed, as far as rows tell.
-pub(crate) fn hold(rows: &impl Rows) -> Result<Option<OrphanHold>, StoreError> {
-    if rows.contains(META, META_RESTORED)? {
-        return Ok(Some(OrphanHold::Restore));
-    }
-    Ok(rows.contains(META, META_SALVAGED)?.then_some(OrphanHold::Salvage))
-}
 
 /// Returns how many orphans were freed since the cluster began.
 pub(crate) fn freed_count(rows: &impl Rows) -> Result<u64, StoreError> {
@@ -110,7 +102,7 @@ impl Apply for FreeOrphans {
     const PRIORITY: Priority = Priority::Freeing;
 
     fn apply(self, txn: &mut Txn) -> Result<u32, StateError> {
-        if hold(txn)?.is_some() {
+        if hold::of_orphans(txn)?.is_some() {
             return Ok(0);
         }
         let orphans = orphans(txn, &self)?;

@@ -33,11 +33,6 @@ pub(super) fn begin(batch: &mut WriteBatch<'_>, now_ms: UnixMs) -> Result<(), St
     raise_counts(batch, now_ms)
 }
 
-/// Whether a restore waits for its confirmation.
-pub(crate) fn is_unconfirmed(rows: &impl Rows) -> Result<bool, StoreError> {
-    rows.contains(META, META_RESTORED)
-}
-
 /// Returns whether a restore or a salvage was waiting for the confirmation.
 impl Apply for ConfirmRestore {
     type Output = bool;

@@ -25,7 +25,7 @@ use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
 use crate::state::command::{AddLease, DropLeases, EndLeases, InitDefaults, NoteSalvage};
 use crate::state::schema::{LeaseRow, META, META_DEFAULTS};
-use crate::state::{RowsExt, lease, orphan};
+use crate::state::{RowsExt, hold, lease};
 
 /// OM asks for more ids when fewer than this are left. A gateway takes 256 at a time.
 const IDS_LOW: u64 = LEASE_IDS / 8;
@@ -96,7 +96,7 @@ async fn learn_defaults(om: &Om, memory: &LeaderMemory) -> Result<(), Failure> {
 
 /// Whether blocks that OM does not know are kept because it is new or was salvaged.
 fn holds_unknown_blocks(om: &Om) -> Result<bool, Failure> {
-    let hold = orphan::hold(&om.applied_view()?).map_err(|error| om.fault(&error))?;
+    let hold = hold::of_orphans(&om.applied_view()?).map_err(|error| om.fault(&error))?;
     Ok(hold == Some(OrphanHold::Salvage))
 }
 

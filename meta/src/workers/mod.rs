@@ -32,7 +32,7 @@ use wire::status::{Failure, Status};
 
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
-use crate::state::restored;
+use crate::state::hold;
 
 pub(crate) use lease_keeper::lease_avoiding;
 pub(crate) use lifecycle::{
@@ -80,7 +80,7 @@ fn queue_progress(done: u64) -> Progress {
 /// Whether a restore waits for its confirmation. Workers that delete are paused meanwhile. If the
 /// row cannot be read, their commands fail and report that.
 fn is_restore_unconfirmed(om: &Om) -> bool {
-    om.group().view().is_ok_and(|view| restored::is_unconfirmed(&view).unwrap_or(false))
+    om.group().view().is_ok_and(|view| hold::is_restore_unconfirmed(&view).unwrap_or(false))
 }
 
 /// Fails if the clock may be wrong. Workers that act on the age of rows call it first.

@@ -33,7 +33,7 @@ use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
 use crate::state::command::FreeOrphans;
 use crate::state::schema::BLOCK;
-use crate::state::{RowsExt, orphan, restored};
+use crate::state::{RowsExt, hold, orphan};
 
 /// The name of the worker.
 pub(crate) const RECONCILIATION_WORKER: &str = "reconciliation";
@@ -159,7 +159,7 @@ impl Worker for Reconciliation {
         }
 
         let is_restored =
-            restored::is_unconfirmed(&om.applied_view()?).map_err(|error| om.fault(&error))?;
+            hold::is_restore_unconfirmed(&om.applied_view()?).map_err(|error| om.fault(&error))?;
         let found = ReconciliationPass { ended_ms: clock::now_ms(), ..pass.found.clone() };
         tracing::info!(?found, "a pass of reconciliation ended");
         let pause_ms =
@@ -182,7 +182,7 @@ pub(crate) fn orphan_hold(
     memory: &LeaderMemory,
 ) -> Result<Option<OrphanHold>, StoreError> {
     let damage = (memory.damaged_count() > 0).then_some(OrphanHold::DamagedRows);
-    Ok(orphan::hold(rows)?.or(damage))
+    Ok(hold::of_orphans(rows)?.or(damage))
 }
 
 /// Frees the orphans among the blocks that wait at SCM. Returns how many blocks it judged, and

@@ -19,8 +19,8 @@ use super::spec;
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
 use crate::state::command::RetireContainer;
+use crate::state::hold;
 use crate::state::lease;
-use crate::state::orphan;
 
 /// Maximum number of candidates per call.
 const CANDIDATES_MAX: u32 = 100;
@@ -74,7 +74,7 @@ impl Worker for ContainerRetirement {
     }
 
     fn is_paused_by(&self, om: &Om) -> bool {
-        om.group().view().is_ok_and(|view| orphan::hold(&view).is_ok_and(|hold| hold.is_some()))
+        om.group().view().is_ok_and(|view| hold::of_orphans(&view).is_ok_and(|hold| hold.is_some()))
     }
 }
 

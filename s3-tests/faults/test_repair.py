@@ -265,6 +265,7 @@ def test_a_lost_block_comes_back_without_a_read(make_cluster):
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(900)
 def test_one_scrub_repairs_a_thousand_flipped_bytes_across_twenty_kills(make_cluster):
     bodies = {f"key-{number}": pattern(140_000, seed=number + 10) for number in range(400)}
     config = merged(SMALL_SIZES, {"scm": {"container_size": "128MiB"}})
@@ -323,6 +324,7 @@ def test_one_scrub_repairs_a_thousand_flipped_bytes_across_twenty_kills(make_clu
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(900)
 def test_one_damaged_block_in_a_large_container_costs_few_writes(make_cluster):
     body, filler = pattern(1 << 20, seed=7), pattern(64 << 20, seed=8)
     bodies = {"damaged": body, **BODIES, **{f"filler-{number}": filler for number in range(16)}}

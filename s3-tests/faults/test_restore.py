@@ -298,7 +298,9 @@ def test_an_om_that_begins_anew_frees_nothing_without_a_confirmation(make_server
     (server.data / "lived.json").write_text('["scm", "disk disk1"]')
 
     put(with_bucket(server.start()), ["new"])
-    found = reconcile(server)
+    server.stop()
+    found = reconcile(server.start())
+    assert any("confirm-restore" in problem["action"] for problem in problems(server))
     assert (found["hold"], found["last_pass"]["held"]) == ("salvage", 3)
     admin(server, "confirm-restore")
     wait_until("the space of the old blocks", lambda: not stored(server.data, bodies))

@@ -41,8 +41,8 @@ fn every_noun_answers_with_a_table_and_with_json() {
         status.starts_with("WARNING: disk") && status.matches("WARNING").count() == 1;
     assert!(is_disk_full || status.starts_with("All is well.\n\nom "), "{status}");
     let glance = "om # voter, replica # leads, term #\nscm # voter, replica # leads, term #\n\
-                  datanodes # of # live;";
-    assert!(status.contains(glance), "{status}");
+                  om state ";
+    assert!(status.contains(glance) && status.contains("\ndatanodes # of # live;"), "{status}");
     assert_eq!(server.run("admin status --check").code, if is_disk_full { 10 } else { 0 });
 
     for (line, head) in [

@@ -43,13 +43,12 @@ pub(crate) async fn find(context: &AdminContext, enough: usize) -> ApiResult<Dam
     let mut at_risk = keys(context, DamageScope::SomeReplicas, enough).await?;
     let (mut lost, mut unreachable) = unreadable_keys(context, enough).await?;
     add_keys_of_missing(context, &mut lost, &mut unreachable, enough).await?;
-    let (mut lost, mut unreachable) = (lost.into_list(), unreachable.into_list());
+    let (lost, mut unreachable) = (lost.into_list(), unreachable.into_list());
 
     // Each key is named once, by its worst block.
     let is_in = |list: &KeyList, key: &KeyRef| list.keys.binary_search(key).is_ok();
     unreachable.keys.retain(|key| !is_in(&lost, key));
     at_risk.keys.retain(|key| !is_in(&lost, key) && !is_in(&unreachable, key));
-    lost.truncate(enough);
     unreachable.truncate(enough);
     at_risk.truncate(enough);
     Ok(Damage {

@@ -19,9 +19,10 @@ use wire::ids::BlockId;
 use wire::limits::CHUNK_BYTES;
 use wire::status::{Failure, Status};
 
-use crate::container::{Container, PinnedBlock};
+use crate::container::{Container, EMPTY_EXTENT, PinnedBlock};
 use crate::error::BlockError;
 use crate::extent::decode_crcs;
+use crate::index::Extent;
 use crate::metrics;
 use platform::disk::is_process_error;
 use platform::task;
@@ -34,11 +35,13 @@ pub(crate) async fn read(
     container: Arc<Container>,
     request: ReadBlock,
 ) -> Result<ChunkStream, BlockError> {
-    let pinned = container.pin(request.block.local).inspect_err(|error| {
-        if matches!(error, BlockError::NoBlock(_)) {
+    let pinned = match container.pin(request.block.local) {
+        Err(BlockError::NoBlock(_)) => {
             container.record_missing_block(request.block.local);
+            pin_suspect(&container, &request)?
         }
-    })?;
+        pinned => pinned?,
+    };
     let end = request.offset.checked_add(request.length);
     if request.length == 0 || end.is_none_or(|end| end > request.block_length) {
         return Err(BlockError::Invalid("the range is not inside the block"));
@@ -64,6 +67,19 @@ pub(crate) async fn read(
     };
     metrics::block_read();
     Ok(Box::pin(stream.inspect_ok(|run| metrics::bytes_read(run.data.len() as u64))))
+}
+
+/// Pins a suspect extent with the digest that the reader asks for. A rebuilt index leaves out a
+/// block with one damaged chunk, and the other chunks may be the last good copies.
+fn pin_suspect(container: &Arc<Container>, request: &ReadBlock) -> Result<PinnedBlock, BlockError> {
+    // The pin comes first, so that no extent is punched after it was found.
+    let mut pinned = container.pin_known(request.block.local, EMPTY_EXTENT)?;
+    let suspects = container.state.lock().suspects_of(request.block.local);
+    let is_wanted =
+        |extent: &Extent| (extent.length, extent.digest) == (request.block_length, request.digest);
+    pinned.extent =
+        suspects.into_iter().rfind(is_wanted).ok_or(BlockError::NoBlock(request.block))?;
+    Ok(pinned)
 }
 
 /// Reads one block and checks the bytes against the digest of its extent.

@@ -214,7 +214,7 @@ fn absent_chunks(
 
 /// All that a replica has of one block. None of it is punched while this lives. All methods block.
 pub(crate) struct StoredBlock {
-    /// The extent that the index names. Clients read only this one.
+    /// The extent that the index names. If there is one, clients read no other.
     pub(crate) indexed: Option<ExtentReader>,
     suspects: Vec<ExtentReader>,
     _pin: PinnedBlock,

@@ -190,6 +190,9 @@ fn chunks_are_taken_from_extents_that_a_rebuilt_index_left_out() {
             replicas.lose_index(node).await;
         }
         replicas.notice(2).await;
+        let read = |chunk| replicas.nodes[1].read(&replicas.entries[1], chunk * CHUNK, CHUNK);
+        assert!(read(0).await.unwrap() == data(2)[..CHUNK as usize], "a client needs no repair");
+        assert_eq!(read(1).await.unwrap_err().status, Status::Corrupt);
 
         assert!(replicas.repair(1).await);
         replicas.assert_whole().await;

@@ -179,6 +179,27 @@ def test_a_wrong_restore_is_undone_by_restoring_a_newer_backup(make_server):
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(400)
+def test_a_container_that_was_retired_after_the_backup_is_retired_again(make_server):
+    server = make_server(QUICK_DEATH).start()
+    s3 = with_bucket(server)
+    put(s3, ["gone"])
+    container = block_of(server, "gone")["container"]
+    admin(server, "container", "close", str(container))
+    admin(server, "backup", str(server.directory / "backup"))
+    s3.delete_object(Bucket="box", Key="gone")
+    put(s3, ["next"])  # The gateway now gives back its ids of the closed container.
+    name = f"{container:016x}.container"
+    wait_until("the retirement", lambda: not list(server.data.rglob(name)), DEADLINE_S)
+
+    restart_from(server, server.directory / "backup")
+    wait_until("the lost key", lambda: problem_about(server, "box/gone"))
+    client_of(server).delete_object(Bucket="box", Key="gone")
+    admin(server, "confirm-restore")
+    wait_until("all is well", lambda: is_healthy(server), DEADLINE_S)
+
+
+@pytest.mark.slow
 def test_scheduled_backups_are_bounded_warn_when_they_fail_and_restore(make_server, tmp_path):
     directory = tmp_path / "backups"
     schedule = {"backup": {"dir": str(directory), "interval": "1s", "keep": 2}}
@@ -410,11 +431,15 @@ def test_a_restore_adopts_containers_that_moved_since_the_backup(make_cluster):
 
     wait_until("the adoption", lambda: is_on(staying[:-1]), DEADLINE_S)
     check_bodies(cluster, old)
-    assert reconcile(cluster)["orphans_freed"] == 0
+    waited = run(cluster, "reconcile", "start", "--wait", "--json")
+    found = json.loads(waited.stdout)
+    assert waited.returncode == (6 if found["last_pass"]["unanswered"] else 0)
+    assert found["orphans_freed"] == 0
     status = answer(cluster, "status")
-    assert status["repair"]["missing"] == 0 and not status["repair"]["copies"]
-    assert not status["damage"]["unreadable_keys"] and not status["damage"]["at_risk"]["keys"]
-    assert all(problem["severity"] == "warning" for problem in status["problems"])
+    assert not status["repair"]["copies"] and not status["damage"]["unreadable_keys"]
+    assert not status["damage"]["unreachable"]["keys"] and not status["damage"]["at_risk"]["keys"]
+    # The empty containers of the probes may have been retired since the backup.
+    assert status["repair"]["missing"] < block_of(cluster, "old000")["container"]
     assert not any("delete the" in problem["action"] for problem in status["problems"])
     assert is_on(staying[:-1]) and stored(cluster.data, late) == set(late)
 

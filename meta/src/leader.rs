@@ -187,6 +187,7 @@ mod tests {
             count: 4,
             avoid: Vec::new(),
             avoid_datanodes: Vec::new(),
+            held: Vec::new(),
         };
         let loan = call(&om, take.clone()).await.unwrap();
         let first = om.memory_of(2);
@@ -240,6 +241,7 @@ mod tests {
             count: 4,
             avoid: Vec::new(),
             avoid_datanodes: Vec::new(),
+            held: Vec::new(),
         };
         let loan = call(&om, take).await.unwrap();
 

@@ -189,6 +189,7 @@ async fn without_scm_a_loan_says_what_is_awaited_and_comes_when_it_can() {
         count: 8,
         avoid: Vec::new(),
         avoid_datanodes: Vec::new(),
+        held: Vec::new(),
     };
     match fixture.call(request.clone()).await {
         Err(CallError::Failed(failure)) => {
@@ -218,6 +219,7 @@ async fn containers_that_closed_or_are_avoided_lend_no_more() {
         count: 1,
         avoid: vec![first.container],
         avoid_datanodes: Vec::new(),
+        held: Vec::new(),
     };
     let second = fixture.call(request).await.unwrap();
     assert_ne!(second.container, first.container);
@@ -607,6 +609,7 @@ async fn a_loan_goes_around_failed_datanodes_if_it_can() {
             count: 1,
             avoid: Vec::new(),
             avoid_datanodes: avoid.to_vec(),
+            held: Vec::new(),
         };
         fixture.call(request).await.unwrap().pipeline.members[0].id
     };
@@ -915,6 +918,7 @@ async fn who_asks_for_block_ids_is_told_at_once_that_the_disks_are_full() {
         count: 1,
         avoid: Vec::new(),
         avoid_datanodes: Vec::new(),
+        held: Vec::new(),
     };
     let refused = fixture.call(request).await;
     assert!(

@@ -104,6 +104,7 @@ async fn keys_of_a_former_version_are_there_and_can_be_versioned() {
         request: 1,
         avoid: Vec::new(),
         avoid_datanodes: Vec::new(),
+        held: Vec::new(),
     };
     scm.handle(ScmRequest::GrantLease(grant)).await.unwrap();
     let mut fixture = OmFixture::open(&dir, scm.clone()).await;

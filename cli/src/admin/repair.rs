@@ -59,7 +59,7 @@ pub(super) async fn run(context: &CliContext) -> anyhow::Result<()> {
 fn repair_text(repair: &RepairInfo, names: &DatanodeNames) -> String {
     let limit = match repair.bytes_per_second {
         0 => "none".to_owned(),
-        limit => format!("{}/s for all copies together", size(limit)),
+        limit => format!("{}/s for the copies of each disk", size(limit)),
     };
 
     let head = fields(&[
@@ -141,7 +141,7 @@ mod tests {
             "missing           0 containers: no whole replica can be reached\nunder-replicated  \
              1 container\nover-replicated   0 containers\nunhealthy         0 containers with a \
              damaged replica\nin one rack       1 container, though there are more racks\nbeing \
-             dropped     2 replicas\nbandwidth limit   128.0 MiB/s for all copies together\n\n\
+             dropped     2 replicas\nbandwidth limit   128.0 MiB/s for the copies of each disk\n\n\
              CONTAINER  FROM  TO         COPIED       OF  DONE\n        5  d1    00000002  1.0 \
              GiB  4.0 GiB   25%\n"
         );

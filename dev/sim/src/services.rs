@@ -24,7 +24,9 @@ use platform::node::{self, NodeIndex};
 use platform::task;
 use tokio::sync::mpsc;
 use wire::chunk::ChunkRun;
-use wire::datanode::{BlockReceipt, FetchReplica, FetchScope, ReadBlock, ReplicaPiece, WriteBlock};
+use wire::datanode::{
+    BlockReceipt, FetchReplica, FetchScope, Ping, PingReply, ReadBlock, ReplicaPiece, WriteBlock,
+};
 use wire::group::Member;
 use wire::host::HostPort;
 use wire::om::{OmReply, OmRequest};
@@ -228,11 +230,11 @@ impl DatanodeService for Link {
         Ok(Box::pin(checked))
     }
 
-    async fn ping(&self) -> Result<(), Failure> {
+    async fn ping(&self, request: Ping) -> Result<PingReply, Failure> {
         let (registry, to) = (self.registry.clone(), self.to);
         let serve = move || {
             let registry = registry.clone();
-            async move { registry.get(to, |services| services.datanode.clone())?.ping().await }
+            async move { registry.get(to, |services| services.datanode.clone())?.ping(request).await }
         };
         self.network.call(self.from, self.to, serve).await
     }

@@ -18,6 +18,8 @@
 //!
 //! Not here: committing the blocks (PutObject, UploadPart), CRCs of chunks (client).
 
+use std::time::Duration;
+
 use auth::PayloadMode;
 use bytes::{BufMut, Bytes, BytesMut};
 use client::key_reader::READ_AHEAD_BYTES;
@@ -57,6 +59,9 @@ const LOW_MEMORY_BATCH_BYTES: usize = CHUNK_BYTES;
 /// slice that keeps a whole buffer of the connection in memory, and a client can fill the rest of
 /// that buffer with padding.
 const KEPT_SLICE_BYTES_MIN: usize = 32 << 10;
+/// How long an upload waits for busy disks before it gets SlowDown. Most clients wait 30 seconds or
+/// more for an answer.
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// A body that was stored.
 pub(crate) struct StoredBody {
@@ -202,8 +207,8 @@ async fn store_small(
     Ok((blocks, values))
 }
 
-/// Reserves memory for a body that is streamed, and begins to store it. `extra_bytes` is the number
-/// of bytes that the caller needs in addition.
+/// Waits for room on the disks and for memory, and begins to store a body that is streamed.
+/// `extra_bytes` is the number of bytes that the caller needs in addition.
 async fn begin(
     context: &RequestContext,
     length: Option<u64>,
@@ -216,15 +221,19 @@ async fn begin(
         None => (length, extra_bytes),
     };
 
+    // An upload that waits for the disks holds no memory.
+    let payer = context.payer();
+    let mut blocks = context.gateway.writer.begin(options.replication, length);
+    tokio::time::timeout(ADMISSION_TIMEOUT, blocks.wait_for_admission(&payer.account()))
+        .await
+        .map_err(|_| S3Error::slow_down("the disks are busy with other uploads"))?;
+
     // Beside what the writer has, two batches are in memory for MD5: one is being hashed, and one
     // is waiting.
     let preferred = extra_bytes + 2 * MD5_BATCH_BYTES + body_memory(length);
     let minimum =
         extra_bytes + 2 * LOW_MEMORY_BATCH_BYTES + BODY_MEMORY_MIN.min(body_memory(length));
-    let memory =
-        context.gateway.upload_memory.reserve(&context.payer(), preferred, minimum).await?;
-
-    let mut blocks = context.gateway.writer.begin(options.replication, length);
+    let memory = context.gateway.upload_memory.reserve(&payer, preferred, minimum).await?;
     if !memory.is_preferred {
         blocks.minimize_memory();
     }

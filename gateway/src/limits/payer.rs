@@ -69,6 +69,11 @@ impl Payer {
         Self { user: self.user.clone(), group: self.group.map(|_| 0) }
     }
 
+    /// Returns a name that all groups of this account share.
+    pub(crate) fn account(&self) -> String {
+        format!("{} {}", if self.group.is_some() { "links" } else { "user" }, self.user)
+    }
+
     pub(crate) fn is_anonymous(&self) -> bool {
         self.user.is_empty()
     }

@@ -12,11 +12,18 @@
 //!
 //! All replicas get the runs at the same speed: the slowest one holds the writer back, and none
 //! gets ahead by more than its window. A replica that has work but makes no progress for
-//! `REPLICA_SILENCE_TIMEOUT` is pinged. If it answers, its disk is slow. Excluding it at once would
-//! cost redundancy, so it gets `SLOW_REPLICA_TIMEOUT`. After that, or if it does not answer, it has
-//! failed, *provided that* enough other replicas make progress. If not, the writer waits for it
-//! much longer, since giving up would help nobody. Progress means that the replica takes a run or,
-//! after the last run, acknowledges the block.
+//! `REPLICA_SILENCE_TIMEOUT` is pinged. What follows depends on the answer:
+//!
+//! | the answer                                                   | the replica is stalled       |
+//! | ------------------------------------------------------------ | ---------------------------- |
+//! | none                                                         | at once                      |
+//! | the disk is many times slower than its past and its peers    | at once                      |
+//! | the disk completes nothing, or the block doesn't wait for it | after `SLOW_REPLICA_TIMEOUT` |
+//! | the block waits for a disk that completes other work         | after `BUSY_REPLICA_TIMEOUT` |
+//!
+//! A stalled replica has failed, *provided that* enough other replicas make progress. If not, the
+//! writer waits for it longer, since giving up would help nobody. Progress means that the replica
+//! takes a run or, after the last run, acknowledges the block.
 //!
 //! Invariants:
 //! * `Acknowledged` means that the block is durable on the datanode, with the length and digest
@@ -28,14 +35,14 @@
 //!
 //! Not here: what to do about replicas that refused or failed (see `key_writer`).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use futures_util::{FutureExt, stream};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
@@ -43,12 +50,12 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until, timeout};
 use wire::block::Replication;
 use wire::chunk::{BlockDigest, ChunkRun};
-use wire::datanode::{BlockReceipt, WriteBlock};
-use wire::ids::DatanodeId;
+use wire::datanode::{BlockReceipt, Ping, PingReply, WriteBlock};
+use wire::ids::{BlockId, DatanodeId};
 use wire::status::{Failure, Status};
 
 use crate::failed_nodes::FailedNodes;
-use crate::http::BODY_IDLE_DEADLINE;
+use crate::http::{BODY_IDLE_DEADLINE, WRITE_DEADLINE};
 use crate::loans::LentBlock;
 use crate::metrics;
 use crate::service::{ChunkStream, DatanodeService, Datanodes};
@@ -59,11 +66,14 @@ pub(crate) const RUNS_IN_FLIGHT_MAX: usize = 2;
 pub(crate) const REPLICA_SILENCE_TIMEOUT: Duration = Duration::from_millis(700);
 /// How long the answer to a ping may take. By design, a replica that gives no sign of life for a
 /// second has failed for this gateway.
-const PING_TIMEOUT: Duration = Duration::from_millis(300);
-/// How long to wait for a replica that answers pings, if the block can do without it. A disk that
-/// is busy for a moment should not cost redundancy. But a sick disk should not cost every client
-/// three seconds either.
+pub(crate) const PING_TIMEOUT: Duration = Duration::from_millis(300);
+/// How long to wait for a replica whose disk completes nothing, if the block can do without it. A
+/// busy disk completes a sync in a fraction of this. A sick one should not cost every client three
+/// seconds.
 const SLOW_REPLICA_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a block may wait behind others on a disk that works. It ends before the transport gives
+/// up, and before the other replicas drop the block as idle.
+const BUSY_REPLICA_TIMEOUT: Duration = WRITE_DEADLINE.saturating_sub(LAST_REPLICA_TIMEOUT);
 /// How long to wait for a replica that the block cannot do without. That is better than an error if
 /// a disk stalls for seconds, but it must end before the client's own timeout, which is usually a
 /// minute.
@@ -96,6 +106,7 @@ pub(crate) enum WriteOutcome {
 
 /// A block that is being written.
 pub(crate) struct BlockWrite {
+    block: BlockId,
     replicas: Vec<ReplicaWrite>,
     /// How many replicas the block needs.
     needed: usize,
@@ -225,6 +236,7 @@ impl BlockWrite {
             Replication::Three => REPLICAS_MIN,
         };
         Self {
+            block: lent.block,
             replicas: lent.pipeline.members.iter().map(replica).collect(),
             needed,
             expected: None,
@@ -388,7 +400,8 @@ impl BlockWrite {
             return None;
         }
 
-        self.ping_silent_replicas().await;
+        let asked = Instant::now();
+        let slowed = self.ping_late_replicas(asked).await;
         // Take in what the others answered in the same instant.
         tokio::task::yield_now().await;
         poll_fn(|context| Poll::Ready(self.poll_writes(context))).await;
@@ -398,7 +411,9 @@ impl BlockWrite {
             replica.is_busy() && replica.progress.last() + limit <= now
         };
         let is_stalled = |replica: &ReplicaWrite| {
-            replica.is_silent(now) || has_timed_out(replica, SLOW_REPLICA_TIMEOUT)
+            replica.is_silent(asked)
+                || has_timed_out(replica, SLOW_REPLICA_TIMEOUT)
+                || (replica.is_busy() && slowed.contains(&replica.datanode))
         };
         let stalled: BTreeSet<DatanodeId> = self
             .replicas
@@ -443,22 +458,46 @@ impl BlockWrite {
         Some(WriteOutcome::Stuck(stalled))
     }
 
-    /// Pings the replicas that have been silent for too long.
-    fn ping_silent_replicas(&self) -> impl Future<Output = ()> + Send + use<> {
-        let now = Instant::now();
-        let asked: Vec<_> = self
-            .replicas
-            .iter()
-            .filter(|replica| replica.is_silent(now))
-            .filter_map(|replica| Some((replica.service.clone()?, replica.progress.clone())))
-            .collect();
+    /// Pings the replicas that are late. Returns those whose disks are many times slower than their
+    /// own past and than all other disks of the pipeline.
+    async fn ping_late_replicas(&mut self, now: Instant) -> BTreeSet<DatanodeId> {
+        let is_late = |replica: &ReplicaWrite| {
+            replica.is_silent(now)
+                || (replica.is_busy() && replica.progress.last() + SLOW_REPLICA_TIMEOUT <= now)
+        };
+        let mut replies = self.ping(is_late).await;
+        if !replies.values().any(PingReply::has_slowed) {
+            return BTreeSet::new();
+        }
 
-        let ask = |(service, progress): (Arc<dyn DatanodeService>, Arc<ReplicaProgress>)| async move {
-            if let Ok(Ok(())) = timeout(PING_TIMEOUT, service.ping()).await {
-                progress.note_ping();
+        let others = self.ping(|replica| !replies.contains_key(&replica.datanode));
+        replies.extend(others.await);
+        let is_slowest = |id: &DatanodeId, reply: &PingReply| {
+            let peers = replies.iter().filter(|(peer, _)| *peer != id);
+            peers.map(|(_, peer)| peer.rate).min().is_some_and(|rate| reply.is_far_below(rate))
+        };
+        let slowed =
+            replies.iter().filter(|(id, reply)| reply.has_slowed() && is_slowest(id, reply));
+        slowed.map(|(id, _)| *id).collect()
+    }
+
+    /// Pings the chosen replicas, and records and returns the answers that come in time.
+    fn ping(
+        &self,
+        is_chosen: impl Fn(&ReplicaWrite) -> bool,
+    ) -> BoxFuture<'static, BTreeMap<DatanodeId, PingReply>> {
+        let request = Ping { block: self.block };
+        let ask = |replica: &ReplicaWrite| {
+            let (datanode, progress) = (replica.datanode, replica.progress.clone());
+            let service = replica.service.clone();
+            async move {
+                let reply = timeout(PING_TIMEOUT, service?.ping(request)).await.ok()?.ok()?;
+                progress.note_ping(&reply);
+                Some((datanode, reply))
             }
         };
-        join_all(asked.into_iter().map(ask)).map(drop)
+        let asked = self.replicas.iter().filter(|replica| is_chosen(replica)).map(ask);
+        join_all(asked).map(|replies| replies.into_iter().flatten().collect()).boxed()
     }
 
     /// Takes in the outcomes of writes that have ended. Returns whether there were any.
@@ -522,13 +561,21 @@ fn is_refusal(failure: &Failure) -> bool {
     matches!(failure.status, Status::Refused | Status::Denied | Status::DiskFull | Status::NotReady)
 }
 
+/// Returns when a datanode last worked towards a transfer, by the reply that has just arrived.
+pub(crate) fn active_at(reply: &PingReply) -> Option<Instant> {
+    Instant::now().checked_sub(Duration::from_millis(reply.inactive_ms?))
+}
+
 /// When a replica last made progress, and whether it has something to do.
 #[derive(Debug)]
 struct ReplicaProgress(Mutex<ReplicaProgressState>);
 
 #[derive(Debug)]
 struct ReplicaProgressState {
+    /// When this write last made progress.
     last: Instant,
+    /// When the datanode last worked towards it, according to pings.
+    active_at: Option<Instant>,
     /// When it last answered a ping.
     ping_at: Option<Instant>,
     /// When the write ended.
@@ -543,6 +590,7 @@ impl ReplicaProgress {
         let (last, ping_at, ended) = (Instant::now(), None, None);
         Self(Mutex::new(ReplicaProgressState {
             last,
+            active_at: None,
             ping_at,
             ended,
             waiting: 0,
@@ -550,8 +598,11 @@ impl ReplicaProgress {
         }))
     }
 
+    /// When it last made progress. For a limited time, that of the disk it waits for counts too.
     fn last(&self) -> Instant {
-        self.0.lock().last
+        let state = self.0.lock();
+        let latest = state.last + BUSY_REPLICA_TIMEOUT;
+        state.active_at.map_or(state.last, |active_at| active_at.clamp(state.last, latest))
     }
 
     /// When it last made progress or answered a ping.
@@ -560,8 +611,10 @@ impl ReplicaProgress {
         state.ping_at.map_or(state.last, |ping_at| ping_at.max(state.last))
     }
 
-    fn note_ping(&self) {
-        self.0.lock().ping_at = Some(Instant::now());
+    fn note_ping(&self, reply: &PingReply) {
+        let mut state = self.0.lock();
+        state.ping_at = Some(Instant::now());
+        state.active_at = state.active_at.max(active_at(reply));
     }
 
     fn is_busy(&self) -> bool {

@@ -2,9 +2,9 @@
 //! of a block, another one continues.
 //!
 //! ```text
-//!   order of a block's replicas: the one in this process, the one that served this stream last,
-//!   the others by turns; those that failed recently come last
-//!     `- no data for a second, or an error --> the next one, from the same byte on
+//!   order of a block's replicas: the one in this process, the least busy, the one that served
+//!   this stream last, the others by turns; those that failed recently come last
+//!     `- no data for a second and not just busy, or an error --> the next one, from the same byte
 //!     `- none left --> ask OM where the container is now, once per block --> try each of those
 //!     `- none left --> try those that reported damage again, for one chunk at a time
 //!     `- none left --> the stream ends with an error
@@ -32,14 +32,15 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout_at};
 use wire::block::{BlockEntry, BlockToken, ContainerLocation, ReplicaLocation};
 use wire::clock;
-use wire::datanode::ReadBlock;
+use wire::datanode::{Ping, ReadBlock};
 use wire::ids::{ContainerId, DatanodeId, WriteId};
 use wire::limits::{CHUNK_BYTES, CLOCK_SKEW_MS};
 use wire::om::{
@@ -47,9 +48,11 @@ use wire::om::{
 };
 use wire::status::{Failure, Status};
 
-use crate::block_write::{LAST_REPLICA_TIMEOUT, PROCESS_PAUSE_THRESHOLD};
+use crate::block_write::{LAST_REPLICA_TIMEOUT, PING_TIMEOUT, PROCESS_PAUSE_THRESHOLD, active_at};
 use crate::error::failure_of;
 use crate::failed_nodes::FailedNodes;
+use crate::http::READ_IDLE_DEADLINE;
+use crate::load::{DatanodeLoads, LoadGuard};
 use crate::metrics;
 use crate::service::{ChunkStream, Datanodes};
 use crate::session::Session;
@@ -62,8 +65,8 @@ pub const READ_AHEAD_BYTES: usize = 1 << 20;
 pub const PIECES_BYTES: usize = PIECE_BYTES + PIECE_BYTES / 2;
 /// Size of a piece in bytes: two chunks.
 const PIECE_BYTES: usize = 2 * CHUNK_BYTES;
-/// If a replica sends nothing for this long, the next one is tried. The last replica gets
-/// `LAST_REPLICA_TIMEOUT`.
+/// If a replica sends nothing and its disk completes nothing for this long, the next one is tried.
+/// The last replica gets `LAST_REPLICA_TIMEOUT`.
 const REPLICA_READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a datanode that failed a read is asked after the others, unless it serves a read
 /// before. Long enough that a stopped node delays few readers, and short enough that a restarted
@@ -82,12 +85,15 @@ pub struct KeyReader {
     session: Arc<Session>,
     datanodes: Arc<Datanodes>,
     failed: FailedNodes,
+    /// The number of blocks that are being read.
+    loads: DatanodeLoads,
 }
 
 impl KeyReader {
     /// Creates a reader that asks OM through `session`.
     pub fn new(session: Arc<Session>, datanodes: Arc<Datanodes>) -> Arc<Self> {
-        Arc::new(Self { session, datanodes, failed: FailedNodes::new(FAILED_NODE_TTL) })
+        let failed = FailedNodes::new(FAILED_NODE_TTL);
+        Arc::new(Self { session, datanodes, failed, loads: DatanodeLoads::default() })
     }
 
     /// Streams the bytes `range` of a version whose block list begins with `first`. Fetches further
@@ -128,6 +134,52 @@ impl KeyReader {
         };
         cursor.take_page(first);
         cursor
+    }
+
+    /// Waits for `work`, which reads from a replica. Returns None if the replica has stalled.
+    async fn wait<T>(
+        &self,
+        work: impl Future<Output = T> + Unpin,
+        slice: &BlockSlice,
+        replica: &ReplicaLocation,
+    ) -> Option<T> {
+        tokio::select! {
+            biased;
+            done = work => Some(done),
+            () = self.until_stalled(slice, replica) => None,
+        }
+    }
+
+    /// Returns when a read that begins now has had its time. It gets more while it waits for a disk
+    /// that completes other work.
+    async fn until_stalled(&self, slice: &BlockSlice, replica: &ReplicaLocation) {
+        let (begun, timeout) = (Instant::now(), slice.timeout());
+        let mut due = begun + timeout;
+        loop {
+            let ask_at = (due - PING_TIMEOUT).max(Instant::now());
+            sleep_until(ask_at).await;
+            let answer_by = Instant::now() + PING_TIMEOUT;
+            let ping = async {
+                let datanode = self.datanodes.get(&replica.datanode).ok()?;
+                let reply = datanode.ping(Ping { block: slice.entry.block }).await.ok()?;
+                active_at(&reply).filter(|_| !reply.has_slowed())
+            };
+            let active_at = timeout_at(answer_by, ping).await.ok().flatten();
+
+            let extended = active_at.map(|at| (at + timeout).min(begun + READ_IDLE_DEADLINE));
+            if let Some(extended) = extended.filter(|extended| *extended > answer_by) {
+                due = extended;
+                continue;
+            }
+
+            // If a timer fires late, this process itself was stopped. That says nothing about the
+            // replica, so the wait begins again.
+            sleep_until(due).await;
+            if Instant::now().duration_since(due) <= PROCESS_PAUSE_THRESHOLD {
+                return;
+            }
+            due = Instant::now() + timeout;
+        }
     }
 }
 
@@ -181,6 +233,8 @@ struct OpenSlice {
     /// Number of bytes to drop from the next run, because a datanode begins at the start of a
     /// chunk.
     skip: u64,
+    /// Counts the read as work under way, if there was a choice of replicas.
+    _load: Option<LoadGuard>,
 }
 
 impl BlockSlice {
@@ -268,7 +322,7 @@ impl KeyCursor {
             }
 
             let datanode = open.replica.datanode.id;
-            let outcome = with_timeout(open.body.next(), open.slice.timeout()).await;
+            let outcome = self.reader.wait(open.body.next(), &open.slice, &open.replica).await;
             let slice_end = (open.slice.start + open.slice.entry.length).min(self.end);
             let failure = match outcome {
                 Some(Some(Ok(run))) => {
@@ -328,10 +382,12 @@ impl KeyCursor {
             return;
         }
         replicas.rotate_left((slice.entry.block.local.0 % replicas.len() as u64) as usize);
-        replicas.sort_by_key(|replica| {
+        // The loads change meanwhile, so each is read only once.
+        replicas.sort_by_cached_key(|replica| {
             let id = replica.datanode.id;
             let is_near = self.reader.datanodes.is_local(id);
-            (self.reader.failed.has(id), !is_near, self.last_good != Some(id))
+            let load = self.reader.loads.of(id).load(Ordering::Relaxed);
+            (self.reader.failed.has(id), !is_near, load, self.last_good != Some(id))
         });
     }
 
@@ -344,7 +400,6 @@ impl KeyCursor {
                     self.renew_tokens(&mut slice).await;
                 }
 
-                let timeout = slice.timeout();
                 let offset = slice.entry.offset + (self.position - slice.start);
                 let skip = offset % CHUNK_BYTES as u64;
                 let piece_bytes =
@@ -353,7 +408,10 @@ impl KeyCursor {
                     .min(self.end - self.position)
                     .min(piece_bytes - skip);
 
-                match with_timeout(self.open_at(&slice, replica.clone(), length), timeout).await {
+                let load = (!slice.replicas.is_empty())
+                    .then(|| LoadGuard::new(Arc::new([self.reader.loads.of(datanode)]), 1));
+                let opening = pin!(self.open_at(&slice, replica.clone(), length));
+                match self.reader.wait(opening, &slice, &replica).await {
                     Some(Ok(body)) => {
                         return Ok(OpenSlice {
                             slice,
@@ -361,6 +419,7 @@ impl KeyCursor {
                             body,
                             until: self.position + length,
                             skip,
+                            _load: load,
                         });
                     }
                     Some(Err(failure)) if failure.status == Status::Denied && !slice.is_renewed => {
@@ -512,22 +571,4 @@ fn expires_soon(token: &BlockToken) -> bool {
 
 fn timed_out(datanode: DatanodeId) -> Failure {
     Failure::new(Status::Retry, format!("datanode {datanode} gives nothing"))
-}
-
-/// Waits for `work`, but no longer than `timeout`. If the timer fires late, this process itself
-/// was stopped. That says nothing about the work, so the wait begins again.
-async fn with_timeout<T>(work: impl Future<Output = T>, timeout: Duration) -> Option<T> {
-    let mut work = pin!(work);
-    loop {
-        let due = Instant::now() + timeout;
-        tokio::select! {
-            biased;
-            done = &mut work => return Some(done),
-            () = sleep_until(due) => {
-                if Instant::now().duration_since(due) <= PROCESS_PAUSE_THRESHOLD {
-                    return None;
-                }
-            }
-        }
-    }
 }

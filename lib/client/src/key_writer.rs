@@ -55,6 +55,7 @@ use wire::om::ReleaseBlocks;
 use wire::scm::DegradeDecision;
 use wire::status::{Failure, Status};
 
+use crate::admission::{Admission, AdmittedUpload, weight};
 use crate::block_write::{BlockWrite, REPLICAS_MIN, RUNS_IN_FLIGHT_MAX, WriteOutcome};
 use crate::degrade::DegradeCache;
 use crate::failed_nodes::FailedNodes;
@@ -84,6 +85,8 @@ const SHORT_BLOCKS_MAX: usize = 40;
 const UNSENT_BYTES_MAX: u64 = 2 << 30;
 /// Beyond that limit, a block is at most this many times as long as what its body has sent before.
 const BLOCK_GROWTH_FACTOR: u64 = 4;
+/// A body of up to this many bytes is admitted at once, so that it does not wait behind long ones.
+const SHORT_BODY_BYTES_MAX: u64 = 1 << 20;
 /// How many blocks are tried for the same bytes, after refusals and failures.
 const BLOCKS_TRIED_MAX: u32 = 7;
 /// How long a datanode that failed a write is avoided, unless it acknowledges a block before. This
@@ -120,6 +123,7 @@ pub struct KeyWriter {
     datanodes: Arc<Datanodes>,
     degrades: Arc<DegradeCache>,
     failed: Arc<FailedNodes>,
+    admission: Arc<Admission>,
     /// Bytes that long blocks have announced, minus the bytes streamed since. An abandoned block
     /// stays in this sum until other bodies have made up for it, because its place in the container
     /// is never reused.
@@ -136,6 +140,7 @@ impl KeyWriter {
             datanodes,
             degrades: Arc::new(DegradeCache::new(session)),
             failed,
+            admission: Arc::default(),
             unsent_bytes: Arc::default(),
         }
     }
@@ -152,7 +157,7 @@ impl KeyWriter {
             return Ok(written);
         }
 
-        let lent = self.loans.take(replication).await?;
+        let lent = self.loans.take(replication, data.len() as u64).await?;
         let open = self.open_small(lent, ChunkRun::new(data), &mut written);
         self.close(open, &mut written).await?;
         Ok(written)
@@ -172,6 +177,7 @@ impl KeyWriter {
             cut_at: Instant::now(),
             waiting: Vec::new(),
             open: None,
+            admitted: None,
             written: WrittenBlocks::new(self.loans.session().clone()),
         }
     }
@@ -310,8 +316,8 @@ impl KeyWriter {
                     open.check_held(&failure)?;
                     // Every other block on the same datanodes would be refused too.
                     let failed = self.failed.all();
-                    let lent =
-                        self.loans.take_avoiding(replication, &failed).await.ok_or(failure)?;
+                    let lent = self.loans.take_avoiding(replication, open.capacity, &failed).await;
+                    let lent = lent.ok_or(failure)?;
                     self.loans.leave(open.lent.block.container);
                     (lent, "refused")
                 }
@@ -324,17 +330,20 @@ impl KeyWriter {
                     open.check_held(&failure)?;
                     if attempt > 0 {
                         // One closing container is usual. Several mean that OM and SCM need a
-                        // moment.
+                        // moment, and that the other loans at hand may be out of date too.
+                        if failure.status == Status::Refused {
+                            self.loans.return_all(replication);
+                        }
                         tokio::time::sleep(pause).await;
                         pause *= 2;
                     }
-                    (self.loans.take(replication).await?, "refused")
+                    (self.loans.take(replication, open.capacity).await?, "refused")
                 }
                 WriteOutcome::Lost(failure) => {
                     open.check_held(&failure)?;
                     tokio::time::sleep(pause).await;
                     pause *= 2;
-                    match self.block_elsewhere(&open.lent, written).await {
+                    match self.block_elsewhere(&open.lent, open.capacity, written).await {
                         Some(lent) => (lent, "failed"),
                         // SCM may still open another container.
                         None if attempt + 1 < BLOCKS_TRIED_MAX => continue,
@@ -363,17 +372,18 @@ impl KeyWriter {
             return None;
         }
         open.has_tried_avoiding = true;
-        self.loans.take_avoiding(open.lent.pipeline.replication, failed).await
+        self.loans.take_avoiding(open.lent.pipeline.replication, open.capacity, failed).await
     }
 
     /// Returns a block in another container than that of `old`, if there is one.
     async fn block_elsewhere(
         &self,
         old: &LentBlock,
+        length: u64,
         written: &mut WrittenBlocks,
     ) -> Option<LentBlock> {
         self.loans.leave(old.block.container);
-        let lent = self.loans.take(old.pipeline.replication).await.ok()?;
+        let lent = self.loans.take(old.pipeline.replication, length).await.ok()?;
         if lent.block.container == old.block.container {
             written.track(&lent);
             return None;
@@ -413,12 +423,12 @@ impl KeyWriter {
 
             // They could not be excluded, so write the block elsewhere.
             open.check_held(&failure)?;
-            let mut lent = self.block_elsewhere(&open.lent, written).await;
+            let mut lent = self.block_elsewhere(&open.lent, open.capacity, written).await;
             while lent.is_none() && pause <= BACKOFF_MAX {
                 // The container is closing, and SCM will open another in a moment.
                 tokio::time::sleep(pause).await;
                 pause *= 2;
-                lent = self.block_elsewhere(&open.lent, written).await;
+                lent = self.block_elsewhere(&open.lent, open.capacity, written).await;
             }
             open = self.rewrite(
                 open,
@@ -452,10 +462,29 @@ pub struct KeySink {
     /// Whole runs of a body of unknown length, up to `memory` bytes.
     waiting: Vec<Bytes>,
     open: Option<OpenBlock>,
+    admitted: Option<Arc<AdmittedUpload>>,
     written: WrittenBlocks,
 }
 
 impl KeySink {
+    /// Waits until the disks have room for this body. Bodies of different accounts take turns. Call
+    /// it before the body is read, with a time limit.
+    pub async fn wait_for_admission(&mut self, account: &str) {
+        let length = self.total.unwrap_or(u64::MAX);
+        if length <= SHORT_BODY_BYTES_MAX {
+            return;
+        }
+
+        let replicas = match self.replication {
+            Replication::One => 1,
+            Replication::Three => 3,
+        };
+        let disks = || self.writer.loans.disk_count(self.replication).max(replicas);
+        let admitted =
+            self.writer.admission.admit(account, weight(length) * replicas as u64, disks);
+        self.admitted = Some(Arc::new(admitted.await));
+    }
+
     /// Limits the memory of this writer to [`BODY_MEMORY_MIN`]. Must be called before the first
     /// bytes are pushed.
     pub fn minimize_memory(&mut self) {
@@ -520,7 +549,7 @@ impl KeySink {
             self.send(last).await?;
         }
         if let Some(open) = self.open.take() {
-            self.writer.close(open, &mut self.written).await?;
+            charged(&self.admitted, self.writer.close(open, &mut self.written)).await?;
         }
         Ok(self.written)
     }
@@ -546,7 +575,11 @@ impl KeySink {
     }
 
     /// Sends a run to the open block. Closes the block when it is full, and opens the next one.
-    async fn send(&mut self, mut run: Bytes) -> Result<(), Failure> {
+    async fn send(&mut self, run: Bytes) -> Result<(), Failure> {
+        charged(&self.admitted.clone(), self.send_pieces(run)).await
+    }
+
+    async fn send_pieces(&mut self, mut run: Bytes) -> Result<(), Failure> {
         while !run.is_empty() {
             let mut open = match self.open.take() {
                 Some(open) => open,
@@ -584,7 +617,7 @@ impl KeySink {
             (None, _) => (STREAM_BLOCK_BYTES, false),
         };
         let kind = StreamOptions { is_exact, memory: self.memory as u64 };
-        let lent = self.writer.loans.take(self.replication).await?;
+        let lent = self.writer.loans.take(self.replication, wanted).await?;
 
         // The declared length is believed only while few announced bytes are outstanding.
         let unsent = &self.writer.unsent_bytes;
@@ -598,6 +631,16 @@ impl KeySink {
             unsent.fetch_add(open.capacity, Ordering::Relaxed);
         }
         Ok(open)
+    }
+}
+
+/// Runs a step that waits for datanodes, and charges the upload meanwhile if it needed admission.
+async fn charged<T>(admitted: &Option<Arc<AdmittedUpload>>, step: impl Future<Output = T>) -> T {
+    // Otherwise this future would have room for the step three times.
+    let step = Box::pin(step);
+    match admitted {
+        Some(admitted) => admitted.wait_for(step).await,
+        None => step.await,
     }
 }
 

@@ -7,11 +7,14 @@
 //! * `key_writer`, `key_reader`: write a key's bytes as blocks on datanodes, and read them back.
 //!   `block_write`: writes one block to all its replicas. `degrade`: excludes replicas that failed.
 //!   `failed_nodes`: remembers datanodes that failed, so that they are avoided for a while.
+//! * `admission`: lets long uploads wait while the disks are busy. `load`: the work under way on
+//!   each datanode.
 //! * `http`: the same traits over HTTP: stubs for callers, and routers that serve an
 //!   implementation.
 //!
 //! Not here: what the services do (meta, scm, datanode), S3 (gateway).
 
+mod admission;
 mod block_write;
 mod degrade;
 mod error;
@@ -20,6 +23,7 @@ pub mod failover;
 pub mod http;
 pub mod key_reader;
 pub mod key_writer;
+mod load;
 mod loans;
 pub mod metrics;
 pub mod relay;

@@ -16,7 +16,9 @@ use futures_util::Stream;
 use parking_lot::RwLock;
 use wire::block::DatanodeAddress;
 use wire::chunk::ChunkRun;
-use wire::datanode::{BlockReceipt, FetchReplica, ReadBlock, ReplicaPiece, WriteBlock};
+use wire::datanode::{
+    BlockReceipt, FetchReplica, Ping, PingReply, ReadBlock, ReplicaPiece, WriteBlock,
+};
 use wire::gateway::{GatewayCall, GatewayReply, GatewayRequest};
 use wire::host::HostPort;
 use wire::ids::DatanodeId;
@@ -92,8 +94,9 @@ pub trait DatanodeService: Send + Sync + 'static {
     /// the stub checks the chunks again.
     async fn read_block(&self, request: ReadBlock) -> Result<ChunkStream, Failure>;
 
-    /// Answers at once, even if the disks are busy. This tells a slow datanode from a dead one.
-    async fn ping(&self) -> Result<(), Failure> {
+    /// Answers at once, even if the disks are busy. This tells a busy datanode from a sick or dead
+    /// one.
+    async fn ping(&self, _request: Ping) -> Result<PingReply, Failure> {
         Err(Failure::new(Status::Internal, "this datanode cannot be asked"))
     }
 

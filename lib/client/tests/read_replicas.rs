@@ -62,6 +62,31 @@ impl ReadFixture {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_busy_replica_is_waited_for_and_a_sick_one_is_not() {
+    let wait = Duration::from_secs(15);
+    let fixture = fixture().await;
+    let reads = || (0..3).map(|at| std::mem::take(&mut *fixture.holder(at).reads.lock()));
+    (0..3).for_each(|at| fixture.holder(at).set(Mode::Busy(wait)));
+    fixture.reads_all().await;
+    assert_eq!(reads().sum::<u32>(), 1);
+
+    (0..3).for_each(|at| fixture.holder(at).set(Mode::Sick(wait)));
+    for healthy in 0..3 {
+        fixture.holder(healthy).set(Mode::Healthy);
+        assert!(fixture.reads_all().await < Duration::from_secs(3));
+        fixture.holder(healthy).set(Mode::Sick(wait));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn readers_of_one_block_use_all_its_replicas() {
+    let fixture = fixture().await;
+    (0..3).for_each(|at| fixture.holder(at).set(Mode::Busy(Duration::from_millis(100))));
+    futures_util::future::join_all((0..12).map(|_| fixture.reads_all())).await;
+    assert_eq!([0, 1, 2].map(|at| *fixture.holder(at).reads.lock()), [4; 3]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn each_chunk_comes_from_any_replica_that_has_it() {
     let fixture = fixture().await;
     (0..3).for_each(|at| fixture.holder(at).set(Mode::HasIntactChunks(at)));

@@ -78,6 +78,76 @@ async fn a_slow_disk_costs_no_redundancy() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_busy_disk_is_waited_for() {
+    for (length, is_known) in bodies() {
+        let cluster = Cluster::of(3).await;
+        cluster.nodes[1].set(Mode::Busy(SECONDS(20)));
+        let entries = cluster.put(Three, &pattern(length), is_known).await.0.unwrap();
+        assert!(entries.iter().all(|entry| cluster.nodes[1].has(entry)), "{length}");
+        assert_eq!(cluster.degrades(), 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_block_that_a_working_disk_never_completes_is_given_up() {
+    let cluster = Cluster::of(3).await;
+    cluster.nodes[1].set(Mode::Busy(SECONDS(3600)));
+    let (outcome, took) = cluster.put(Three, &pattern(SMALL), true).await;
+    outcome.unwrap();
+    assert!(SECONDS(30) < took && took < SECONDS(60), "{took:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_disk_that_has_slowed_is_excluded_unless_its_peers_have_too() {
+    for (length, is_known) in bodies() {
+        let cluster = Cluster::of(3).await;
+        cluster.nodes[1].set(Mode::Sick(SECONDS(20)));
+        let (outcome, took) = cluster.put(Three, &pattern(length), is_known).await;
+        outcome.unwrap();
+        assert!(took < SECONDS(3), "{length}: {took:?}");
+
+        let cluster = Cluster::of(3).await;
+        cluster.nodes.iter().for_each(|node| node.set(Mode::Sick(SECONDS(1))));
+        cluster.nodes[1].set(Mode::Sick(SECONDS(20)));
+        cluster.put(Three, &pattern(length), is_known).await.0.unwrap();
+        assert_eq!(cluster.degrades(), 0, "{length}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn long_blocks_use_all_datanodes_and_short_ones_share_a_container() {
+    for (length, writers, datanodes_used) in [(SMALL, 30, 3), (2 << 20, 1, 3), (2 << 20, 6, 9)] {
+        let cluster = Cluster::of(9).await;
+        cluster.nodes.iter().for_each(|node| node.set(Mode::Busy(SECONDS(1))));
+        let data = pattern(length);
+        cluster.put(Three, &data, true).await.0.unwrap();
+        for (outcome, _) in join_all((0..writers).map(|_| cluster.put(Three, &data, true))).await {
+            outcome.unwrap();
+        }
+
+        let used = cluster.nodes.iter().filter(|node| !node.blocks.lock().is_empty()).count();
+        assert_eq!(used, datanodes_used, "{writers} writers of {length} bytes");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_writer_outlives_the_closing_of_more_containers_than_it_could_try() {
+    let cluster = Cluster::of(30).await;
+    cluster.nodes.iter().for_each(|node| node.set(Mode::Busy(SECONDS(1))));
+    let data = pattern(1 << 20);
+    cluster.put(Three, &data, true).await.0.unwrap();
+    join_all((0..10).map(|_| cluster.put(Three, &data, true))).await;
+
+    {
+        let containers = &mut cluster.om.state.lock().containers;
+        assert_eq!(containers.len(), 10);
+        containers.values_mut().for_each(|container| container.is_open = false);
+        cluster.nodes.iter().for_each(|node| node.closed.lock().extend(containers.keys()));
+    }
+    cluster.put(Three, &pattern(SMALL), true).await.0.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn node_that_stops_between_blocks_and_in_mid_block() {
     for stop_after in [100, 300, 2500, 3500, 4900].map(|kib| kib << 10) {
         let cluster = Cluster::of(3).await;

@@ -32,7 +32,7 @@ use wire::block::{BlockClaim, BlockOperation, BlockToken, Replication, TokenKey}
 use wire::chunk::{BlockDigest, ChunkRun};
 use wire::clock::{Clock, SystemClock, UnixMs};
 use wire::cluster_key::ClusterKey;
-use wire::datanode::{BlockReceipt, FetchReplica, ReadBlock, WriteBlock};
+use wire::datanode::{BlockReceipt, FetchReplica, Ping, PingReply, ReadBlock, WriteBlock};
 use wire::gateway::{ExplainRefusal, GatewayReply, GatewayRequest};
 use wire::host::HostPort;
 use wire::ids::{BlockId, ClusterId, ContainerId, Generation, LocalId, SessionId};
@@ -87,8 +87,8 @@ impl DatanodeService for CountingServices {
         self.note()
     }
 
-    async fn ping(&self) -> Result<(), Failure> {
-        self.note()
+    async fn ping(&self, _: Ping) -> Result<PingReply, Failure> {
+        self.note().map(|()| PingReply::default())
     }
 
     async fn fetch_replica(&self, _: FetchReplica) -> Result<ReplicaStream, Failure> {
@@ -167,7 +167,7 @@ async fn call(path: &str, transport: Arc<Transport>, peer: HostPort) {
                 ReadBlock { block: BLOCK, token, offset: 0, length: 5, block_length: 5, digest };
             drop(datanode.read_block(request).await);
         }
-        PING_PATH => drop(datanode.ping().await),
+        PING_PATH => drop(datanode.ping(Ping { block: BLOCK }).await),
         REPLICA_PATH => {
             let token = token(BlockOperation::CopyReplica);
             let request = FetchReplica {

@@ -9,7 +9,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::datanode::{BlockReceipt, FetchReplica, ReadBlock, WriteBlock};
+use crate::datanode::{BlockReceipt, FetchReplica, Ping, PingReply, ReadBlock, WriteBlock};
 use crate::gateway::{GatewayReply, GatewayRequest};
 use crate::message_pack::Error;
 use crate::om::{OmReply, OmRequest, Rejection};
@@ -59,5 +59,6 @@ messages! {
     OmRequest, ScmRequest, RpcResponse<OmReply>, RpcResponse<ScmReply>,
     GatewayRequest, RpcResponse<GatewayReply>,
     WriteBlock, ReadBlock, FetchReplica, RpcResponse<BlockReceipt>,
+    Ping, RpcResponse<PingReply>,
     (), RpcResponse<()>, Failure,
 }

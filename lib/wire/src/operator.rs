@@ -300,7 +300,7 @@ pub struct RepairInfo {
     pub deleting: u64,
     /// The copies in progress.
     pub copies: Vec<CopyInfo>,
-    /// The maximum speed of all copies together in bytes per second, or 0 for no limit.
+    /// The maximum speed of the copies of each disk in bytes per second, or 0 for no limit.
     pub bytes_per_second: u64,
     /// The number of containers with all replicas in one rack although there are more racks.
     #[serde(default)]

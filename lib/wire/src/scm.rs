@@ -53,6 +53,9 @@ pub struct GrantLease {
     /// Datanodes that failed recently. SCM avoids containers on them if it can.
     #[serde(default)]
     pub avoid_datanodes: Vec<DatanodeId>,
+    /// See [`TakeLoan::held`](crate::om::TakeLoan::held).
+    #[serde(default)]
+    pub held: Vec<ContainerId>,
 }
 
 /// A range of block ids in one open container.

@@ -55,6 +55,10 @@ impl Handle for TakeLoan {
         let avoid: BTreeSet<_> = self.avoid.iter().copied().collect();
         let avoid_datanodes: BTreeSet<_> = self.avoid_datanodes.iter().copied().collect();
 
+        if !self.held.is_empty() {
+            return om.lend_extra(memory, &self, &avoid, &avoid_datanodes).await;
+        }
+
         // Prefer a lease whose pipeline avoids the datanodes that failed this gateway.
         if !avoid_datanodes.is_empty()
             && let Some(lease) =
@@ -181,6 +185,31 @@ impl Om {
             // SCM may have granted a lease that is not logged. The lease keeper returns it.
             Err(_) => Ok(None),
         }
+    }
+
+    /// Lends ids in another container than those that the gateway holds.
+    async fn lend_extra(
+        &self,
+        memory: &LeaderMemory,
+        request: &TakeLoan,
+        avoid: &BTreeSet<ContainerId>,
+        avoid_datanodes: &BTreeSet<DatanodeId>,
+    ) -> Result<Loan, CallError> {
+        // The gateway can do without the loan, so it must not repeat the call.
+        let refused = |why: &str| Failure::new(Status::Refused, format!("no extra loan: {why}"));
+        let filter =
+            lease::LeaseFilter { replication: request.replication, avoid, avoid_datanodes };
+        let asked = workers::extra_lease(self, memory, &filter, &request.held);
+        let lease = tokio::time::timeout(LEASE_TIMEOUT, asked)
+            .await
+            .map_err(|_| refused("scm does not answer"))?
+            .map_err(|failure| refused(&failure.message))?;
+
+        let loan = match lease {
+            Some(lease) => self.lend(memory, request, lease).await?,
+            None => None,
+        };
+        loan.ok_or_else(|| refused("no lease fits").into())
     }
 
     /// Lends ids of a lease. Returns None if it has none left.

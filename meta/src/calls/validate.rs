@@ -32,6 +32,7 @@ pub(super) fn validate(request: &mut OmRequest) -> Result<(), Rejection> {
         OmRequest::TakeLoan(take) => {
             at_most(take.avoid.len(), AVOID_MAX, "containers to avoid")?;
             at_most(take.avoid_datanodes.len(), AVOID_MAX, "datanodes to avoid")?;
+            at_most(take.held.len(), AVOID_MAX, "containers in use")?;
         }
         OmRequest::DegradeBlocks(degrade) => {
             at_most(degrade.acknowledged.len(), AVOID_MAX, "datanodes that acknowledged")?;

@@ -24,6 +24,7 @@ use crate::error::failure_of;
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
 use crate::state::command::{AddLease, DropLeases, EndLeases, InitDefaults, NoteSalvage};
+use crate::state::lease::LeaseFilter;
 use crate::state::schema::{LeaseRow, META, META_DEFAULTS};
 use crate::state::{RowsExt, hold, lease};
 
@@ -184,7 +185,8 @@ async fn top_up(
     if left >= IDS_LOW {
         return Ok(0);
     }
-    grant(om, memory, replication, avoid, &BTreeSet::new()).await?;
+    let filter = LeaseFilter { replication, avoid, avoid_datanodes: &BTreeSet::new() };
+    grant(om, memory, &filter, &[]).await?;
     Ok(1)
 }
 
@@ -192,15 +194,16 @@ async fn top_up(
 async fn grant(
     om: &Om,
     memory: &LeaderMemory,
-    replication: Replication,
-    avoid: &BTreeSet<ContainerId>,
-    avoid_datanodes: &BTreeSet<DatanodeId>,
+    filter: &LeaseFilter<'_>,
+    held: &[ContainerId],
 ) -> Result<LeaseId, Failure> {
+    let LeaseFilter { replication, avoid, avoid_datanodes } = *filter;
     let grant = GrantLease {
         replication,
         request: memory.grant_request(replication),
         avoid: avoid.iter().copied().collect(),
         avoid_datanodes: avoid_datanodes.iter().copied().collect(),
+        held: held.to_vec(),
     };
     let lease = memory.call(grant).await?;
 
@@ -221,10 +224,8 @@ pub(crate) async fn lease_avoiding(
     avoid_datanodes: &BTreeSet<DatanodeId>,
 ) -> Result<Option<LeaseId>, Failure> {
     let _leasing = memory.leasing.lock().await;
-    let choose = |leases: &[(LeaseId, LeaseRow)]| {
-        let filter = lease::LeaseFilter { replication, avoid, avoid_datanodes };
-        lease::choose(leases, &filter, wire::random::u64())
-    };
+    let filter = LeaseFilter { replication, avoid, avoid_datanodes };
+    let choose = |leases: &[_]| lease::choose(leases, &filter, wire::random::u64());
 
     // Another gateway may have met the same failure a moment ago and got a lease.
     if let Some(lease) = choose(&leases(om)?) {
@@ -234,10 +235,29 @@ pub(crate) async fn lease_avoiding(
         return Ok(None);
     }
 
-    let granted = grant(om, memory, replication, avoid, avoid_datanodes).await;
+    let granted = grant(om, memory, &filter, &[]).await;
     let chosen = choose(&publish(om, memory)?);
     if chosen.is_none() {
         memory.pause_avoiding_leases(replication);
     }
     granted.map(|_| chosen)
+}
+
+/// Returns a lease in another container than `held`. It is an existing one or one that SCM grants.
+pub(crate) async fn extra_lease(
+    om: &Om,
+    memory: &LeaderMemory,
+    filter: &LeaseFilter<'_>,
+    held: &[ContainerId],
+) -> Result<Option<LeaseId>, Failure> {
+    let _leasing = memory.leasing.lock().await;
+    let avoid = filter.avoid.iter().chain(held).copied().collect();
+    let others = LeaseFilter { avoid: &avoid, ..*filter };
+    let choose = |leases: &[_]| lease::choose(leases, &others, wire::random::u64());
+
+    if let Some(lease) = choose(&leases(om)?) {
+        return Ok(Some(lease));
+    }
+    grant(om, memory, filter, held).await?;
+    Ok(choose(&publish(om, memory)?))
 }

@@ -242,6 +242,7 @@ impl OmFixture {
             count,
             avoid: Vec::new(),
             avoid_datanodes: Vec::new(),
+            held: Vec::new(),
         };
         self.call(request).await.unwrap()
     }

@@ -202,7 +202,7 @@ pub(super) const KEYS: &[(&str, &str)] = &[
     ),
     ("scm.dir", "directory of SCM's log and state"),
     ("scm.container_size", "a container is closed at this size: 2GiB to 16GiB; smaller for tests"),
-    ("scm.open_containers", "containers written at once per replication type"),
+    ("scm.open_containers", "minimum number of open containers; load opens more"),
     ("scm.stale_after", "a datanode silent for so long is stale"),
     ("scm.dead_after", "a datanode silent for so long is dead: its replicas no longer count"),
     (
@@ -211,10 +211,10 @@ pub(super) const KEYS: &[(&str, &str)] = &[
     ),
     (
         "scm.repair_bandwidth",
-        "bytes a second for all copies together, and again for all repairs of blocks; 0B sets no \
+        "bytes a second for the copies of each disk, and again for its repairs of blocks; 0B sets no \
          limit",
     ),
-    ("scm.copies_max", "copies of containers under way at once"),
+    ("scm.copies_max", "copies of containers that each disk sends or receives at once"),
     ("datanode.dirs", "one directory per disk"),
     ("datanode.reserve", "free space left on each disk"),
     ("datanode.growth_step", "container files grow by this"),

@@ -33,8 +33,8 @@ pub struct DatanodeConfig {
     pub index_cache_bytes: usize,
     /// Maximum number of open files of sealed containers, over all disks.
     pub open_files_max: usize,
-    /// Maximum number of replicas copied from other datanodes at once. Few are enough, since SCM
-    /// limits the bandwidth.
+    /// Maximum number of replicas copied from other datanodes at once, for each disk. SCM orders as
+    /// many by default.
     pub copies_max: usize,
     /// How long, in milliseconds, a block may still be arriving after its container began to close.
     /// Then it is broken off, so that one slow client does not keep other clients' blocks from
@@ -67,7 +67,7 @@ impl DatanodeConfig {
             reserve_bytes: 256 << 20,
             index_cache_bytes: 16 << 20,
             open_files_max: 512,
-            copies_max: 2,
+            copies_max: 4,
             closing_timeout_ms: 30 * 60 * 1000,
             index_flush_ms: 200,
             index_checkpoint_ms: 5000,

@@ -143,7 +143,8 @@ pub(crate) struct RepairState {
 }
 
 impl ContainerInner {
-    fn refusal(&self) -> Option<&'static str> {
+    /// Returns why the replica takes no more blocks, if it does not.
+    pub(crate) fn refusal(&self) -> Option<&'static str> {
         match self {
             Self { is_dropped: true, .. } => Some("its replica here is dropped"),
             Self { is_sealed: true, .. } => Some("it is sealed"),

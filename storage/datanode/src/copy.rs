@@ -297,7 +297,15 @@ async fn receive(
             continue;
         }
         node.copies.check(order.container)?;
-        let written = task::spawn_blocking(move || copy.write_pages().map(|()| copy));
+
+        // The copy takes turns with the clients' long blocks, so it gets what they leave but never
+        // nothing.
+        let permits = copy.disk.permit_run(copy.buffer.len() as u64).await?;
+        let written = task::spawn_blocking(move || {
+            copy.write_pages()?;
+            copy.disk.commits.written(copy.id(), &copy.file, permits);
+            Ok::<_, BlockError>(copy)
+        });
         copy = written.await.map_err(|_| BlockError::Stopping)??;
         node.copies.report_progress(node, order.container, copy.received);
         throttle.wait(&node.copies, order.container, copy.received).await?;
@@ -626,14 +634,9 @@ impl CopyFile {
         self.install(end)
     }
 
-    /// Syncs the file without the lock of `Disk::sync`: this takes long, and no other write is
-    /// acknowledged by it.
+    /// Syncs the file under the lock of `Disk::sync`, because the group commit syncs it too.
     fn sync(&self) -> Result<(), BlockError> {
-        self.disk.check(self.id())?;
-        self.file.sync_all().map_err(|error| {
-            self.disk.fail("sync a copy", &error);
-            BlockError::DiskFailed(self.id())
-        })
+        self.disk.sync("sync a copy", self.id(), || self.file.sync_all())
     }
 
     fn read_back(&self, offset: u64, length: usize) -> Result<Vec<u8>, BlockError> {

@@ -38,6 +38,7 @@ use crate::file_cache::FileCache;
 use crate::group_commit::CommitQueue;
 use crate::identity::{IDENTITY_NAME, Identity};
 use crate::index::{Index, IndexBatch};
+use crate::load::DiskLoad;
 use crate::scrub_ledger::ScrubLedger;
 use platform::actor::{self, ActorExit};
 use platform::disk::{DiskIo, DiskSpace, OpenMode, is_process_error};
@@ -79,6 +80,7 @@ pub(crate) struct Disk {
     pub(crate) index: Index,
     pub(crate) files: Arc<FileCache>,
     pub(crate) commits: CommitQueue,
+    pub(crate) load: DiskLoad,
     pub(crate) index_writer: Mutex<()>,
     pub(crate) scrub: ScrubLedger,
     /// Whether the file system can punch holes. If it cannot, replicas are rewritten (`rewrite`).
@@ -160,6 +162,7 @@ impl Disk {
             index,
             files,
             commits: CommitQueue::default(),
+            load: DiskLoad::default(),
             index_writer: Mutex::new(()),
             config: config.clone(),
             growth_step: step,
@@ -309,7 +312,9 @@ impl Disk {
         sync().map_err(|error| {
             self.fail(doing, &error);
             BlockError::DiskFailed(container)
-        })
+        })?;
+        self.load.record_progress();
+        Ok(())
     }
 
     /// Returns size and free space. A disk that cannot tell them leaves service.

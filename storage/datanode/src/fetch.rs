@@ -36,8 +36,8 @@ use crate::node::DatanodeInner;
 use crate::read::RUN_CHUNKS;
 use crate::stored_block::{ChunkList, StoredBlock};
 
-/// Maximum number of replicas sent at once. Each keeps its list of blocks in memory: 50 MB if all
-/// blocks are small.
+/// Maximum number of replicas sent at once, for each disk. Each keeps its list of blocks in memory:
+/// 50 MB if all blocks are small.
 pub(crate) const FETCHES_MAX: usize = 4;
 /// Number of data bytes after which a batch ends.
 const BATCH_BYTES: usize = 1 << 20;

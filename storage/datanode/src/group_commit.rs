@@ -4,10 +4,12 @@
 //! queue, syncs each file once, and answers the writers. The next batch gathers while a sync runs,
 //! so the batch size follows the load and no timer is needed.
 //!
-//! Long blocks reach the kernel's memory faster than a disk can store them. A sync at their end
-//! would take seconds on a busy disk and delay all other writers. So each run of a long block needs
-//! *permits*, one per page, up to `UNSYNCED_BYTES_MAX` per disk. Only a sync frees them, and using
-//! half triggers one. This slows writers to the disk's speed.
+//! Blocks reach the kernel's memory faster than a disk can store them. A sync of all that has
+//! gathered would take seconds on a busy disk, and the disk would look as if it hung. So each write
+//! needs *permits*, and only a sync frees them. All permits together stand for what the disk writes
+//! in half a second, so a page costs more of them on a slow disk. Using half of them triggers a
+//! sync. This slows writers to the disk's speed. Short blocks have their own permits, so that they
+//! do not wait behind long ones.
 //!
 //! If a sync fails, it is unknown which bytes are on the disk. A second sync would wrongly succeed,
 //! because the kernel has dropped the error along with the dirty pages. So the disk leaves service
@@ -35,20 +37,29 @@ use crate::metrics;
 pub(crate) struct PendingCommit {
     pub(crate) reservation: ExtentReservation,
     pub(crate) extent: Extent,
+    /// The permits of a short block. Those of a long block belong to its runs.
+    pub(crate) permit: Option<UnsyncedPermit>,
     pub(crate) done: oneshot::Sender<Result<(), BlockError>>,
 }
 
 /// Maximum number of queued writers; others wait for a slot. One batch takes all of them.
 const WAITING_MAX: usize = 4096;
 
-/// Maximum number of unsynced bytes of long blocks per disk: about what a slow disk writes in half
-/// a second.
+/// Maximum number of unsynced bytes of long blocks on a fast disk. More would gain nothing.
 const UNSYNCED_BYTES_MAX: u64 = 64 << 20;
-/// Number of unsynced bytes that triggers a sync. The other half lets writers continue meanwhile.
-const UNSYNCED_BYTES_DUE: u64 = UNSYNCED_BYTES_MAX / 2;
+/// The same on the slowest disk, and until the rate is known. Half of it holds the longest run.
+const UNSYNCED_BYTES_MIN: u64 = 4 << 20;
+/// Number of permits of each kind. A page costs one on a fast disk.
+const PERMITS: u32 = (UNSYNCED_BYTES_MAX / PAGE_BYTES) as u32;
+/// Number of permits of unsynced bytes that triggers a sync. The other half lets writers continue
+/// meanwhile.
+const PERMITS_DUE: u32 = PERMITS / 2;
 
 /// Permission to write some bytes that the next sync will cover.
-pub(crate) type UnsyncedPermit = OwnedSemaphorePermit;
+pub(crate) struct UnsyncedPermit {
+    permits: OwnedSemaphorePermit,
+    bytes: u64,
+}
 
 /// Bytes that are written but not synced. The reference to the file is weak: nothing waits for
 /// bytes of a closed file, and a dropped container must not be kept or opened again.
@@ -63,13 +74,15 @@ struct UnsyncedRun {
 struct UnsyncedRuns {
     runs: Vec<UnsyncedRun>,
     /// The number of permits that they hold.
-    pages: usize,
+    permits: usize,
 }
 
 /// The queue of writers that wait for the next sync.
 pub(crate) struct CommitQueue {
-    /// Free permits for long blocks, one per page.
+    /// Free permits for runs of long blocks and copies.
     permits: Arc<Semaphore>,
+    /// Free permits for short blocks.
+    short_permits: Arc<Semaphore>,
     unsynced: Mutex<UnsyncedRuns>,
     /// Whether the next step must sync everything that is unsynced.
     is_sync_due: AtomicBool,
@@ -82,7 +95,8 @@ impl Default for CommitQueue {
     fn default() -> Self {
         let (sender, inbox) = mpsc::channel(WAITING_MAX);
         Self {
-            permits: Arc::new(Semaphore::new(pages(UNSYNCED_BYTES_MAX) as usize)),
+            permits: Arc::new(Semaphore::new(PERMITS as usize)),
+            short_permits: Arc::new(Semaphore::new(PERMITS as usize)),
             unsynced: Mutex::default(),
             is_sync_due: AtomicBool::new(false),
             sender,
@@ -106,11 +120,10 @@ impl CommitQueue {
         }
     }
 
-    /// Waits for the permits to write a run of a long block.
-    pub(crate) async fn acquire_permit(&self, bytes: u64) -> Result<UnsyncedPermit, BlockError> {
-        let permits =
-            Arc::clone(&self.permits).acquire_many_owned(pages(bytes.min(UNSYNCED_BYTES_DUE)));
-        permits.await.map_err(|_| BlockError::Stopping)
+    /// Returns whether writers have used up nearly all permits of a kind.
+    fn is_saturated(&self) -> bool {
+        let free = self.permits.available_permits().min(self.short_permits.available_permits());
+        free < PERMITS as usize / 4
     }
 
     /// Notes that the bytes that took `permits` were written. These are free again after the next
@@ -123,11 +136,11 @@ impl CommitQueue {
     ) {
         let is_due = {
             let mut unsynced = self.unsynced.lock();
-            unsynced.pages += permits.num_permits();
+            unsynced.permits += permits.permits.num_permits();
             unsynced.runs.push(UnsyncedRun { container, file: Arc::downgrade(file), permits });
             // Every run that took permits comes here, and using half of them triggers a sync. So no
             // writer waits forever.
-            unsynced.pages >= pages(UNSYNCED_BYTES_DUE) as usize
+            unsynced.permits >= PERMITS_DUE as usize
         };
         if is_due && !self.is_sync_due.swap(true, Ordering::AcqRel) {
             // None only wakes the loop. If the queue is full, the loop wakes up anyway.
@@ -146,8 +159,8 @@ impl CommitQueue {
             batch.iter().any(|waiting| waiting.reservation.container.id() == written.container)
         };
         let covered: Vec<UnsyncedRun> = unsynced.runs.extract_if(.., is_covered).collect();
-        unsynced.pages -=
-            covered.iter().map(|written| written.permits.num_permits()).sum::<usize>();
+        unsynced.permits -=
+            covered.iter().map(|written| written.permits.permits.num_permits()).sum::<usize>();
         covered
     }
 
@@ -178,13 +191,34 @@ impl CommitQueue {
     pub(crate) fn close(&self) {
         self.is_closed.store(true, Ordering::Release);
         self.permits.close();
+        self.short_permits.close();
         // None only wakes the loop. If the queue is full, the loop wakes up anyway.
         let _ = self.sender.try_send(None);
     }
 }
 
-fn pages(bytes: u64) -> u32 {
-    u32::try_from(bytes.div_ceil(PAGE_BYTES)).unwrap_or(u32::MAX)
+impl Disk {
+    /// Waits for the permits to write a run of a long block or of a copy. They must be passed to
+    /// [`CommitQueue::written`].
+    pub(crate) async fn permit_run(&self, bytes: u64) -> Result<UnsyncedPermit, BlockError> {
+        self.permit(&self.commits.permits, bytes).await
+    }
+
+    /// Waits for the permits to write a short block.
+    pub(crate) async fn permit_short(&self, bytes: u64) -> Result<UnsyncedPermit, BlockError> {
+        self.permit(&self.commits.short_permits, bytes).await
+    }
+
+    async fn permit(
+        &self,
+        free: &Arc<Semaphore>,
+        bytes: u64,
+    ) -> Result<UnsyncedPermit, BlockError> {
+        let limit = (self.load.write_rate() / 2).clamp(UNSYNCED_BYTES_MIN, UNSYNCED_BYTES_MAX);
+        let cost = (bytes.next_multiple_of(PAGE_BYTES) * u64::from(PERMITS)).div_ceil(limit);
+        let permits = free.clone().acquire_many_owned(cost.min(PERMITS_DUE.into()) as u32).await;
+        Ok(UnsyncedPermit { permits: permits.map_err(|_| BlockError::Stopping)?, bytes })
+    }
 }
 
 /// Makes a batch durable and answers its writers. Frees the permits of all other runs that were
@@ -192,7 +226,13 @@ fn pages(bytes: u64) -> u32 {
 fn commit_batch(disk: &Disk, batch: Vec<PendingCommit>, unsynced: Vec<UnsyncedRun>) {
     metrics::commit_batch(batch.len());
     wire::failpoint::hit("datanode_block_written");
+    let begun_ns = wire::clock::steady_ns();
     let outcome = sync_files(disk, &batch, &unsynced);
+
+    let of_blocks = batch.iter().filter_map(|waiting| waiting.permit.as_ref());
+    let permits = of_blocks.chain(unsynced.iter().map(|run| &run.permits));
+    let bytes = permits.map(|permit| permit.bytes).sum();
+    disk.load.record_sync(bytes, begun_ns..wire::clock::steady_ns(), disk.commits.is_saturated());
     drop(unsynced);
     if outcome.is_ok() {
         wire::failpoint::hit("datanode_block_synced");
@@ -304,7 +344,10 @@ mod tests {
             digest: BlockDigest(1),
         };
         let (done, result) = oneshot::channel();
-        disk.commits.sender.try_send(Some(PendingCommit { reservation, extent, done })).unwrap();
+        disk.commits
+            .sender
+            .try_send(Some(PendingCommit { reservation, extent, permit: None, done }))
+            .unwrap();
         result
     }
 
@@ -339,7 +382,8 @@ mod tests {
         let (disk, container) = disk_and_container(&simulated);
         let queue = &disk.commits;
         let file = container.file().unwrap();
-        let take_permits = |bytes| queue.acquire_permit(bytes).now_or_never().map(Result::unwrap);
+        let take_permits = |bytes| disk.permit_run(bytes).now_or_never().map(Result::unwrap);
+        disk.load.record_sync(1 << 40, 0..1_000_000_000, true);
         let step = || {
             let before = simulated.sync_count();
             let mut inputs = vec![None];
@@ -368,7 +412,7 @@ mod tests {
         let mut inputs: Vec<_> = take(&disk).unwrap().into_iter().map(Some).collect();
         let _ = queue.step(&disk, &mut inputs);
         assert!(matches!(result.try_recv(), Ok(Ok(()))));
-        assert_eq!(queue.permits.available_permits() as u32, pages(UNSYNCED_BYTES_MAX));
+        assert_eq!(queue.permits.available_permits() as u32, PERMITS);
 
         // The other writes were given up and their file was closed. Nothing is opened or synced for
         // them.
@@ -378,11 +422,28 @@ mod tests {
         }
         drop(gone);
         assert_eq!(step(), 0);
-        assert_eq!(queue.permits.available_permits() as u32, pages(UNSYNCED_BYTES_MAX));
+        assert_eq!(queue.permits.available_permits() as u32, PERMITS);
         assert!(!disk.is_failed());
 
         queue.close();
-        assert!(matches!(queue.acquire_permit(1).now_or_never(), Some(Err(BlockError::Stopping))));
+        assert!(matches!(disk.permit_run(1).now_or_never(), Some(Err(BlockError::Stopping))));
+    }
+
+    #[test]
+    fn unsynced_bytes_follow_the_rate_and_short_blocks_have_their_own() {
+        let (disk, _) = disk_and_container(&SimulatedDisk::new(1 << 30));
+        let mut now_ns = 0;
+        for (mib_per_second, mib_unsynced) in [(1, 4), (16, 8), (1000, 64), (32, 16)] {
+            disk.load.record_sync(mib_per_second << 20, now_ns..now_ns + 1_000_000_000, true);
+            now_ns += 1_000_000_000;
+
+            let take = || disk.permit_run(1 << 20).now_or_never();
+            let taken: Vec<_> = std::iter::from_fn(take).collect();
+            assert_eq!(taken.len(), mib_unsynced);
+            assert!(disk.commits.is_saturated());
+            assert!(disk.permit_short(4096).now_or_never().is_some());
+        }
+        assert!(!disk.commits.is_saturated());
     }
 
     #[test]

@@ -9,7 +9,7 @@
 //! * `container`: space, ids and readers of one replica; `group_commit`: the shared sync; `index`:
 //!   where blocks lie.
 //! * `disk`, `identity`, `file_cache`: a disk in service; `open`, `recovery`: how it is opened and
-//!   recovered.
+//!   recovered; `load`: what it completes, and how fast.
 //! * [`extent`], [`layout`]: the bytes of a container file (docs/formats/container.md).
 //! * `platform::disk`: the interface to disks; `platform::simulated`: a disk in memory that forgets
 //!   unsynced data.
@@ -41,6 +41,7 @@ mod housekeeping;
 pub mod identity;
 mod index;
 pub mod layout;
+mod load;
 pub mod members;
 mod metrics;
 mod node;

@@ -3,6 +3,7 @@
 //! Not here: serving callers (`service`), reporting to SCM (`heartbeat`), the list of workers
 //! (`workers`).
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -113,8 +114,9 @@ impl Datanode {
         excluded: ExcludedDisks,
     ) -> Result<Self, OpenError> {
         let changes = Arc::new(ChangedContainers::default());
-        let copies_max = config.copies_max;
         let opened = open_disks(&config, ios, excluded, &changes, wire::clock::now_ms())?;
+        let disk_count = opened.disks.len().max(1);
+        let copies_max = config.copies_max * disk_count;
 
         let mut loops = Vec::new();
         for disk in &opened.disks {
@@ -145,7 +147,7 @@ impl Datanode {
                 copies: CopyRegistry::new(copies_max),
                 read_backs: ReadBackQueue::new(),
                 repairs: Arc::new(RepairQueue::new()),
-                fetches: Arc::new(Semaphore::new(FETCHES_MAX)),
+                fetches: Arc::new(Semaphore::new(FETCHES_MAX * disk_count)),
                 absence_reports: Mutex::default(),
                 keys: RwLock::default(),
                 is_registered: platform::watch::Sender::default(),
@@ -317,7 +319,7 @@ impl DatanodeInner {
         generation: Generation,
         replication: Replication,
     ) -> Result<Arc<Container>, BlockError> {
-        let disk = self.emptiest_disk()?;
+        let disk = self.disk_for_writes()?;
         let header = ContainerHeader {
             layout: LAYOUT_CURRENT,
             container: id,
@@ -333,6 +335,25 @@ impl DatanodeInner {
         tracing::info!(container = %id, disk = %disk.io.name(), "container replica created");
         self.containers.write().insert(id, container.clone());
         Ok(container)
+    }
+
+    /// Returns the disk for a new open replica: of those with room for it, the emptiest one among
+    /// those with the fewest open replicas.
+    fn disk_for_writes(&self) -> Result<Arc<Disk>, BlockError> {
+        let emptiest = self.emptiest_disk()?;
+        if self.disks.len() == 1 {
+            return Ok(emptiest);
+        }
+
+        let open_replicas = |disk: &Arc<Disk>| {
+            let containers = self.containers_on(disk);
+            containers.iter().filter(|found| found.state.lock().refusal().is_none()).count()
+        };
+        let needed = self.config.container_bytes_max.min(emptiest.available_for_blocks() / 2);
+        let with_room = self.disks.iter().filter(|disk| disk.available_for_blocks() > needed);
+        let best = with_room
+            .max_by_key(|disk| (Reverse(open_replicas(disk)), disk.available_for_blocks()));
+        Ok(best.cloned().unwrap_or(emptiest))
     }
 
     pub(crate) fn emptiest_disk(&self) -> Result<Arc<Disk>, BlockError> {

@@ -131,6 +131,8 @@ impl StoredBlockReader {
         let container = self.container();
         container.disk.check(container.id())?;
         container.disk.scrub.note_client();
+        let _transfer = container.disk.load.begin_transfer(self.block());
+        let begun_ns = wire::clock::steady_ns();
         let bytes = container.file()?.read_at(offset, length).map_err(|error| {
             // An error such as a lack of memory says nothing about the block.
             if is_process_error(&error) {
@@ -144,6 +146,8 @@ impl StoredBlockReader {
             container.record_damaged_block(self.pinned.local, "its bytes cannot be read");
             container.disk.read_failed("read a container", error)
         })?;
+
+        container.disk.load.record_read(length as u64, begun_ns);
         if bytes.len() < length { Err(self.damaged("its file ends early")) } else { Ok(bytes) }
     }
 

@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use client::service::{ChunkStream, DatanodeService, ReplicaStream};
 use wire::block::{BlockOperation, BlockToken, TokenError};
 use wire::chunk::ChunkRun;
-use wire::datanode::{BlockReceipt, FetchReplica, ReadBlock, WriteBlock};
+use wire::datanode::{BlockReceipt, FetchReplica, Ping, PingReply, ReadBlock, WriteBlock};
 use wire::ids::BlockId;
 use wire::status::Failure;
 
@@ -53,8 +53,18 @@ impl DatanodeService for Datanode {
         Ok(read::read(container, request).await?)
     }
 
-    async fn ping(&self) -> Result<(), Failure> {
-        if self.node.is_stopping() { Err(BlockError::Stopping.into()) } else { Ok(()) }
+    async fn ping(&self, request: Ping) -> Result<PingReply, Failure> {
+        if self.node.is_stopping() {
+            return Err(BlockError::Stopping.into());
+        }
+        if let Ok(container) = self.node.container(request.block.container) {
+            return Ok(container.disk.load.ping(request.block));
+        }
+
+        // The first write of a container waits while its replica is created, on any of the disks.
+        let disks = self.node.disks.iter().filter(|_| self.node.creating.is_locked());
+        let inactive_ms = disks.map(|disk| disk.load.inactive_ms()).min();
+        Ok(PingReply { inactive_ms, ..PingReply::default() })
     }
 
     async fn fetch_replica(&self, request: FetchReplica) -> Result<ReplicaStream, Failure> {

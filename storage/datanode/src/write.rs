@@ -57,6 +57,8 @@ pub(crate) async fn write_small(
 
     check_chunks(&run, 0)?;
     let digest = BlockDigest::new(request.block, length, &run.crcs);
+    let _transfer = container.disk.load.begin_transfer(request.block);
+    let permit = container.disk.permit_short(length).await?;
     // The final length is known, so the extent has exactly this size.
     let reservation = match begin(&container, &request, length, true).await? {
         WriteTarget::Reserved(reservation) => reservation,
@@ -67,7 +69,7 @@ pub(crate) async fn write_small(
     let file = container.file()?;
     file.write_at(reservation.offset, &[&bytes])
         .map_err(|error| container.disk.io_failed("write a block", error))?;
-    commit(reservation, length, digest).await
+    commit(reservation, length, digest, Some(permit)).await
 }
 
 /// Writes a block that arrives as a stream of runs.
@@ -77,10 +79,11 @@ pub(crate) async fn write_stream(
     mut body: ChunkStream,
 ) -> Result<BlockReceipt, BlockError> {
     check_lengths(&request)?;
+    let transfer = container.disk.load.begin_transfer(request.block);
     let reservation = match begin(&container, &request, request.length, request.is_exact).await? {
         WriteTarget::Reserved(reservation) => reservation,
         WriteTarget::Exists(extent) => {
-            let (length, digest) = digest_of(&request, body).await?;
+            let (length, digest) = transfer.receive(digest_of(&request, body)).await?;
             return repeat(&container, &request, extent, length, digest);
         }
     };
@@ -90,9 +93,9 @@ pub(crate) async fn write_stream(
     let mut writer = StreamWriter::new(reservation, file);
     let mut cut_short = container.when_cut_short();
 
-    let mut next = next_run(&container, &mut body, &mut cut_short).await;
+    let mut next = transfer.receive(next_run(&container, &mut body, &mut cut_short)).await;
     while let Some(run) = next? {
-        let permits = container.disk.commits.acquire_permit(run.data.len() as u64).await?;
+        let permits = container.disk.permit_run(run.data.len() as u64).await?;
         let step = task::spawn_blocking(move || {
             writer.write(run)?;
             // Released here, so that writers waiting for permits wait only for disks and never for
@@ -101,13 +104,13 @@ pub(crate) async fn write_stream(
             Ok::<_, BlockError>(writer)
         });
         // The next run arrives while this one is written.
-        next = next_run(&container, &mut body, &mut cut_short).await;
+        next = transfer.receive(next_run(&container, &mut body, &mut cut_short)).await;
         writer = step.await.map_err(|_| BlockError::Stopping)??;
     }
 
     let finish = task::spawn_blocking(move || writer.finish());
     let (reservation, length, digest) = finish.await.map_err(|_| BlockError::Stopping)??;
-    commit(reservation, length, digest).await
+    commit(reservation, length, digest, None).await
 }
 
 /// Returns the next run, or refuses the block if the container has been closing for too long.
@@ -268,11 +271,12 @@ async fn commit(
     reservation: ExtentReservation,
     length: u64,
     digest: BlockDigest,
+    permit: Option<UnsyncedPermit>,
 ) -> Result<BlockReceipt, BlockError> {
     let extent = Extent { offset: reservation.offset, size: reservation.size, length, digest };
     let disk = reservation.container.disk.clone();
     let (done, result) = oneshot::channel();
-    disk.commits.push(PendingCommit { reservation, extent, done }).await;
+    disk.commits.push(PendingCommit { reservation, extent, permit, done }).await;
     result.await.map_err(|_| BlockError::Stopping)??;
     metrics::block_written(length);
     Ok(BlockReceipt { length, digest })

@@ -24,11 +24,11 @@ pub struct ScmConfig {
     /// Containers are closed when they are nearly this long. Datanodes have the same setting. 5 GiB
     /// as in Ozone, so that copying a container takes a minute on a 1 Gbit/s link.
     pub container_bytes_max: u64,
-    /// Number of open containers per replication type before leases share them. 1: more do not help
-    /// a single disk.
+    /// Number of open containers per replication type before leases share them. 1, because busy
+    /// gateways ask for more.
     pub open_containers: usize,
-    /// Maximum number of open containers per replication type. Beyond it, the fullest is
-    /// closed. 16.
+    /// Maximum number of open containers per replication type. Beyond it, the fullest is closed.
+    /// 16, or two for each disk if that is more.
     pub open_containers_max: usize,
     /// Interval of the datanodes' heartbeats. 1 s, so that a dead node is noticed within
     /// `write_silence_ms`.
@@ -46,10 +46,10 @@ pub struct ScmConfig {
     /// How long to wait before a dead node's replica is replaced, if its container has others. 5
     /// min, because most nodes that die are back after a restart.
     pub repair_delay_ms: u64,
-    /// Maximum number of copies under way in the whole cluster. 4.
+    /// Maximum number of copies that one disk takes part in, as source or target. 4.
     pub repair_copies_max: usize,
-    /// Bytes per second that all copies together may use, 0 for no limit. 256 MiB leaves most of a
-    /// 10 Gbit/s link.
+    /// Bytes per second that the copies of one disk may use together, 0 for no limit. 256 MiB leaves
+    /// most of a 10 Gbit/s link.
     pub repair_bandwidth: u64,
     /// A copy without progress for this long is given up. 2 min: datanodes give up a silent source
     /// after 30 s.

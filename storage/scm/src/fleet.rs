@@ -15,6 +15,7 @@ use wire::block::DatanodeAddress;
 use wire::ids::{ContainerId, DatanodeId, Generation};
 use wire::scm::{DiskReport, ReplicaCondition, ReplicaReport};
 
+use crate::balancer::ReplicaMove;
 use crate::config::ScmConfig;
 use crate::read_back::ReadBacks;
 
@@ -91,6 +92,8 @@ pub(crate) struct Fleet {
     pub(crate) read_backs: ReadBacks,
     /// The containers whose replicas get orders to repair blocks.
     pub(crate) repairs: Vec<ContainerId>,
+    /// The replicas that the balancer is moving.
+    pub(crate) moves: BTreeMap<ContainerId, ReplicaMove>,
 }
 
 /// What a datanode reports of itself, in registrations and heartbeats alike.
@@ -121,6 +124,7 @@ impl Fleet {
             copies: BTreeMap::new(),
             read_backs: ReadBacks::default(),
             repairs: Vec::new(),
+            moves: BTreeMap::new(),
         }
     }
 
@@ -239,6 +243,17 @@ impl Fleet {
         replicas.any(|(_, report)| report.condition != ReplicaCondition::Dropped)
     }
 
+    /// Whether a replica or copy of the container takes space on the datanode, by its reports.
+    pub(crate) fn has_allocated(&self, id: DatanodeId, container: ContainerId) -> bool {
+        let Some(node) = self.nodes.get(&id) else { return false };
+        let all = (container, Generation(0))..=(container, Generation(u64::MAX));
+        node.replicas.range(all).any(|(_, report)| match report.condition {
+            ReplicaCondition::Whole | ReplicaCondition::CopyVerified => true,
+            ReplicaCondition::Copying { received_bytes } => received_bytes > 0,
+            _ => false,
+        })
+    }
+
     /// Forgets the datanode.
     pub(crate) fn remove(&mut self, id: DatanodeId) {
         self.nodes.remove(&id);
@@ -333,16 +348,30 @@ impl Fleet {
 }
 
 impl RegisteredDatanode {
+    /// Returns the disks that are in service.
+    pub(crate) fn working_disks(&self) -> impl Iterator<Item = &DiskReport> {
+        self.disks.iter().filter(|disk| !disk.is_failed)
+    }
+
     /// Returns the free bytes on working disks. None if no disk works.
     pub(crate) fn available_bytes(&self) -> Option<u64> {
-        let working = self.disks.iter().filter(|disk| !disk.is_failed);
-        working.map(|disk| disk.available_bytes).reduce(u64::saturating_add)
+        self.working_disks().map(|disk| disk.available_bytes).reduce(u64::saturating_add)
     }
 
     /// Returns the total size of the working disks.
     pub(crate) fn capacity_bytes(&self) -> u64 {
-        let working = self.disks.iter().filter(|disk| !disk.is_failed);
-        working.map(|disk| disk.capacity_bytes).fold(0, u64::saturating_add)
+        self.working_disks().map(|disk| disk.capacity_bytes).fold(0, u64::saturating_add)
+    }
+
+    /// Returns the size of the smallest working disk, or 0 if no disk works.
+    pub(crate) fn smallest_disk_bytes(&self) -> u64 {
+        self.working_disks().map(|disk| disk.capacity_bytes).min().unwrap_or(0)
+    }
+
+    /// Returns all reported replicas, beginning at a container that `seed` chooses.
+    pub(crate) fn replicas_from_random(&self, seed: u64) -> impl Iterator<Item = &ReplicaReport> {
+        let index = seed.checked_rem(self.replicas.len() as u64).unwrap_or(0) as usize;
+        self.replicas.values().skip(index).chain(self.replicas.values().take(index))
     }
 
     /// Returns reported replicas that may not belong to their container.

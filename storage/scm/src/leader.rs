@@ -121,7 +121,8 @@ pub(crate) async fn follow(scm: Weak<Scm>, mut terms: LeaderTerms) {
         let workers = &leading.config().workers;
         let running = vec![
             workers.start(&leading, ContainerMonitor(leader.clone())),
-            workers.start(&leading, Repair(leader)),
+            workers.start(&leading, Repair(leader.clone())),
+            workers.start(&leading, Balancer(leader)),
         ];
         drop(leading);
         tracing::info!(term, "scm leads");
@@ -192,6 +193,35 @@ impl Worker for Repair {
 
     fn wake_signal(&self) -> Option<&Notify> {
         Some(&self.0.pass_ended)
+    }
+}
+
+/// Moves replicas from full datanodes to empty ones.
+struct Balancer(Arc<ScmLeader>);
+
+impl Worker for Balancer {
+    type Owner = Scm;
+
+    fn spec(&self, scm: &Scm) -> Spec {
+        spec(scm, "balancer", "bytes")
+    }
+
+    async fn turn(&mut self, scm: &Arc<Scm>) -> Result<Progress, Failure> {
+        let leader = &*self.0;
+        // Repair takes this lock too, so the two never begin copies at the same time.
+        let _no_pass_meanwhile = leader.changing_datanode.lock().await;
+        if scm.is_restore_unconfirmed()? {
+            return Ok(Progress::done(0));
+        }
+
+        let plan =
+            scm.decide(leader, &scm.view()?, |cluster| cluster.balance(wire::random::u64()))?;
+        let begun = plan.copies.iter().map(|copy| plan.moves[&copy.container].bytes).sum();
+        let backlog = Some(plan.moves.values().map(|moved| moved.bytes).sum());
+        // The moves are known before their copies are logged. Otherwise these would be given up.
+        leader.fleet.lock().moves = plan.moves;
+        scm.propose_all(plan.copies.into_iter().map(Command::BeginCopy).collect()).await?;
+        Ok(Progress { backlog, ..Progress::done(begun) })
     }
 }
 

@@ -14,6 +14,7 @@
 //!   replicas. `placement`: which datanodes hold them. `orders`: what datanodes must do. All of
 //!   these depend only on rows and reports.
 //! * `block_repair`: which replicas must fetch single blocks from the others.
+//! * `balancer`: which replicas move from full datanodes to empty ones.
 //! * `read_back`: the proof that a replica can be given up. `checks`: which blocks cannot be read.
 //! * `fleet`: liveness and reports. `leader`: the memory and regular work of one term. `server`:
 //!   calls in and out. `operator`: operators' calls. `status`: what operators see.
@@ -22,6 +23,7 @@
 //!
 //! Not here: which blocks are in use (only OM knows), the data of blocks (`datanode`).
 
+mod balancer;
 mod block_repair;
 mod checks;
 mod command;

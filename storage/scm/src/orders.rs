@@ -30,6 +30,7 @@ use wire::scm::{
 use crate::command::{Command, KeepReplica};
 use crate::fleet::{Fleet, OrderKind, StoredReplicaId};
 use crate::prepare::ClusterView;
+use crate::replication::CopyCounts;
 use crate::schema::{
     ContainerRow, DELETION, DeletionRow, META, ReplicaRow, ReplicaState, active_containers,
     container, containers_with_deletions, deletion_key, load, meta, parse_deletion_key, scan,
@@ -163,11 +164,11 @@ impl<R: Rows> ClusterView<'_, R> {
                     if is_over || !self.may_order(datanode, replica_id, OrderKind::Copy, orders) {
                         continue;
                     }
-                    let under_way = match copies {
-                        Some(count) => count,
-                        None => *copies.insert(self.count_copies(&tended)?),
+                    let busy = match &copies {
+                        Some(busy) => busy,
+                        None => copies.insert(self.copy_counts()?),
                     };
-                    if let Some(action) = self.copy_action(*id, &row, replica, signer, under_way)? {
+                    if let Some(action) = self.copy_action(*id, &row, replica, signer, busy)? {
                         orders.push(*id, replica, signer.term, action);
                     }
                 }
@@ -177,30 +178,19 @@ impl<R: Rows> ClusterView<'_, R> {
         Ok(())
     }
 
-    fn count_copies(&self, tended: &[ContainerId]) -> Result<u64, StoreError> {
-        let mut count = 0;
-        for id in tended {
-            let Some(row) = container(self.rows, *id)? else { continue };
-            count += row
-                .replicas
-                .iter()
-                .filter(|replica| replica.state == ReplicaState::Copying)
-                .count();
-        }
-        Ok(count as u64)
-    }
-
     fn copy_action(
         &self,
         id: ContainerId,
         row: &ContainerRow,
         replica: &ReplicaRow,
         signer: &CommandSigner<'_>,
-        under_way: u64,
+        busy: &CopyCounts,
     ) -> Result<Option<DatanodeAction>, StoreError> {
         let (Some((source, source_generation)), Some(key)) = (replica.source, signer.key) else {
             return Ok(None);
         };
+        let per_disk = |datanode| busy.of(datanode).div_ceil(self.disk_count(datanode));
+        let under_way = per_disk(source).max(per_disk(replica.datanode)) as u64;
         Ok(Some(DatanodeAction::CopyReplica {
             source: address(self.rows, source)?,
             source_generation,
@@ -266,7 +256,7 @@ impl<R: Rows> ClusterView<'_, R> {
         BlockToken::sign(claim, key)
     }
 
-    /// Returns the bytes per second for each of `count` transfers, or 0 for no limit.
+    /// Returns the bytes per second for each of `count` transfers of one disk, or 0 for no limit.
     fn bandwidth_share(&self, count: u64) -> u64 {
         match self.config.repair_bandwidth {
             0 => 0,

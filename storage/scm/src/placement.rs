@@ -1,7 +1,8 @@
 //! Chooses which datanodes hold a new container or a copy.
 //!
-//! Members are in distinct racks if there are enough racks. We choose at random among the emptier
-//! half of the datanodes. If we chose the emptiest ones, all allocators would choose the same.
+//! Members are in distinct racks if there are enough racks. Datanodes with few open containers come
+//! first, so that all disks are written to. Among these we choose at random in the emptier half. If
+//! we chose the emptiest ones, all allocators would choose the same.
 //!
 //! Invariants:
 //! * No datanode is chosen twice.
@@ -23,6 +24,8 @@ pub(crate) struct PlacementCandidate {
     pub(crate) available_bytes: u64,
     /// Empty if none was named. Such a node shares its rack with no other.
     pub(crate) rack: String,
+    /// The number of open containers per disk, rounded down. 0 if that does not matter.
+    pub(crate) write_load: usize,
 }
 
 /// Returns how many replicas a container should have.
@@ -61,9 +64,11 @@ pub(crate) fn choose(
     while members.len() < wanted && !candidates.is_empty() {
         let is_new_rack = |candidate: &PlacementCandidate| !taken.contains(&candidate.rack);
         let has_new_rack = candidates.iter().any(is_new_rack);
-        let eligible: Vec<usize> = (0..candidates.len())
+        let mut eligible: Vec<usize> = (0..candidates.len())
             .filter(|at| !has_new_rack || is_new_rack(&candidates[*at]))
             .collect();
+        let least_load = eligible.iter().map(|at| candidates[*at].write_load).min();
+        eligible.retain(|at| Some(candidates[*at].write_load) == least_load);
 
         // The emptier half, but as many as are still wanted. Otherwise the last choices would not
         // be random.
@@ -116,6 +121,7 @@ mod tests {
             id: DatanodeId(uuid::Uuid::from_u128(number)),
             available_bytes: (number as u64) << 30,
             rack: String::new(),
+            write_load: 0,
         };
         (1..=count).map(candidate).collect()
     }

@@ -51,6 +51,17 @@ const BUSY_CONTAINERS: u64 = 16;
 /// The period for `BUSY_CONTAINERS`, in milliseconds.
 const BUSY_MS: u64 = 10 * 60_000;
 
+/// Milliseconds within which running datanodes register with a new leader.
+const REGISTRATION_MS: u64 = 1_500;
+/// Maximum number of open containers of one kind that load can call for. Every heartbeat visits
+/// them.
+const SPREAD_CONTAINERS_MAX: usize = 256;
+/// A container is closed at one part in this many of its smallest disk. A disk then holds enough
+/// containers that many others can share its repair, and that it can be balanced in small steps.
+const DISK_SHARE: u64 = 32;
+/// A small disk closes no container below this many bytes. One second of writes may bring as much.
+const CONTAINER_BYTES_MIN: u64 = 64 << 20;
+
 /// The leader's view of the cluster at one moment.
 pub(crate) struct ClusterView<'a, R: Rows> {
     pub(crate) rows: &'a R,
@@ -101,7 +112,7 @@ impl<R: Rows> ClusterView<'_, R> {
         // Find the open containers that fit.
         let members: BTreeSet<_> = candidates.iter().map(|candidate| candidate.id).collect();
         let width = replicas_target(request.replication).min(candidates.len());
-        let fitting: Vec<ContainerId> = open
+        let mut fitting: Vec<ContainerId> = open
             .iter()
             .filter(|(id, row)| {
                 // Skip containers whose leases the next comparison would end. Old write failures do
@@ -114,10 +125,19 @@ impl<R: Rows> ClusterView<'_, R> {
             .collect();
 
         // Place a new container.
-        let placed = match is_full {
+        let disks: usize = candidates.iter().map(|candidate| self.disk_count(candidate.id)).sum();
+        let candidates =
+            with_open_containers(candidates, &open, &fitting, |id| self.disk_count(id));
+        let is_extra = !request.held.is_empty();
+        let placed = if is_full {
             // A new container would take the remaining space and then refuse every block.
-            true => Err("the disks of the datanodes are full".to_owned()),
-            false => place(request.replication, candidates, seed),
+            Err("the disks of the datanodes are full".to_owned())
+        } else if is_extra && !adds_disks(&candidates, request.replication, fitting.len(), disks) {
+            Err("all disks are in use".to_owned())
+        } else if width < replicas_target(request.replication) && self.awaits_datanode(request) {
+            Err("a datanode is about to register".to_owned())
+        } else {
+            place(request.replication, candidates, seed)
         };
         let (members, awaited) = match placed {
             Ok(members) => (members, String::new()),
@@ -127,10 +147,12 @@ impl<R: Rows> ClusterView<'_, R> {
         // Below the wanted number of open containers a new one is preferred, if datanodes can hold
         // it.
         let is_short = open.len() < self.config.open_containers && !members.is_empty();
+        fitting.retain(|id| !request.held.contains(id));
         let choice = (!fitting.is_empty() && !is_short)
             .then(|| fitting[(seed % fitting.len() as u64) as usize]);
+        let open_max = self.config.open_containers_max.max(2 * disks.min(SPREAD_CONTAINERS_MAX));
         let close = match choice {
-            None if open.len() >= self.config.open_containers_max => {
+            None if open.len() >= open_max && !(is_extra && members.is_empty()) => {
                 self.fullest(&open).into_iter().collect()
             }
             _ => Vec::new(),
@@ -145,6 +167,22 @@ impl<R: Rows> ClusterView<'_, R> {
             now_ms: self.now_ms,
         };
         Ok(GrantPlan { close, command, awaited, is_full })
+    }
+
+    /// Returns the number of working disks of a datanode, but at least 1.
+    pub(crate) fn disk_count(&self, id: DatanodeId) -> usize {
+        self.fleet.node(id).map_or(0, |node| node.working_disks().count()).max(1)
+    }
+
+    /// Whether this leader is so new that a known datanode may just not have registered yet. A
+    /// container that is opened without it would have to be copied there.
+    fn awaits_datanode(&self, request: &GrantLease) -> bool {
+        let is_awaited = |(id, row): (&DatanodeId, &DatanodeRow)| {
+            row.operational == OperationalState::InService
+                && self.fleet.node(*id).is_none()
+                && !request.avoid_datanodes.contains(id)
+        };
+        self.fleet.age_ms(self.now_ns) < REGISTRATION_MS && self.nodes.iter().any(is_awaited)
     }
 
     /// Returns the datanodes that this writer may use. Those that failed it are left out if enough
@@ -276,7 +314,8 @@ impl<R: Rows> ClusterView<'_, R> {
             .filter(|(id, row)| row.operational == OperationalState::InService && is_wanted(**id))
             .filter_map(|(id, row)| {
                 let available_bytes = self.fleet.node(*id)?.available_bytes()?;
-                Some(PlacementCandidate { id: *id, available_bytes, rack: row.rack.clone() })
+                let rack = row.rack.clone();
+                Some(PlacementCandidate { id: *id, available_bytes, rack, write_load: 0 })
             })
             .collect()
     }
@@ -385,7 +424,9 @@ impl<R: Rows> ClusterView<'_, R> {
                     || report.is_some_and(|report| {
                         // Only a sealed container is repaired.
                         let is_damaged = report.is_unhealthy || !report.unreadable.is_empty();
-                        report.is_sealed || is_damaged || report.written_bytes >= full_at
+                        let capacity = node.map_or(0, RegisteredDatanode::smallest_disk_bytes);
+                        let share = (capacity / DISK_SHARE).max(CONTAINER_BYTES_MIN);
+                        report.is_sealed || is_damaged || report.written_bytes >= full_at.min(share)
                     })
             })
     }
@@ -441,6 +482,39 @@ impl<R: Rows> ClusterView<'_, R> {
         (row.passed_by_all(&done) > row.purged_deletion)
             .then_some(Command::PassDeletions(command::PassDeletions { container: id, done }))
     }
+}
+
+/// Sets the candidates' write load from the `counted` ones of the open containers.
+fn with_open_containers(
+    mut candidates: Vec<PlacementCandidate>,
+    open: &[(ContainerId, ContainerRow)],
+    counted: &[ContainerId],
+    disk_count: impl Fn(DatanodeId) -> usize,
+) -> Vec<PlacementCandidate> {
+    let mut replicas: BTreeMap<DatanodeId, usize> = BTreeMap::new();
+    for (_, row) in open.iter().filter(|(id, _)| counted.contains(id)) {
+        row.valid().for_each(|replica| *replicas.entry(replica.datanode).or_default() += 1);
+    }
+    for candidate in &mut candidates {
+        candidate.write_load = replicas.get(&candidate.id).unwrap_or(&0) / disk_count(candidate.id);
+    }
+    candidates
+}
+
+/// Whether one more open container would spread writes more evenly over the disks. Four disks need
+/// four containers of three replicas for that, and six disks need two.
+fn adds_disks(
+    candidates: &[PlacementCandidate],
+    replication: Replication,
+    open: usize,
+    disks: usize,
+) -> bool {
+    let loads = candidates.iter().map(|candidate| candidate.write_load);
+    let (least, most) = (loads.clone().min(), loads.max());
+    let is_uneven = least == Some(0) || least < most;
+    is_uneven
+        && candidates.len() >= replicas_target(replication)
+        && open < disks.min(SPREAD_CONTAINERS_MAX)
 }
 
 /// Splits OM's batch into commands of bounded size. The same batch is always split alike.

@@ -41,6 +41,11 @@ use crate::schema::{
     tended_containers,
 };
 
+/// Maximum number of copies begun after one pass.
+pub(crate) const COPIES_BEGUN_MAX: usize = 64;
+/// Maximum number of containers for which a copy is sought after one pass. Heartbeats wait meanwhile.
+const SHORTAGES_VISITED_MAX: usize = 4096;
+
 /// What the leader knows of a replica that is logged as VALID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ReplicaHealth {
@@ -79,6 +84,22 @@ pub(crate) struct ReplicaCounts {
 
 /// A replica to copy, and the node that takes the copy.
 type CopyPlan = ((DatanodeId, Generation), DatanodeId);
+
+/// The number of copies that each datanode takes part in, as source or as target.
+#[derive(Debug, Default)]
+pub(crate) struct CopyCounts(BTreeMap<DatanodeId, usize>);
+
+impl CopyCounts {
+    pub(crate) fn of(&self, datanode: DatanodeId) -> usize {
+        self.0.get(&datanode).copied().unwrap_or(0)
+    }
+
+    pub(crate) fn add(&mut self, source: DatanodeId, target: DatanodeId) {
+        for datanode in [source, target] {
+            *self.0.entry(datanode).or_default() += 1;
+        }
+    }
+}
 
 /// A container with too few replicas. The most urgent one sorts first.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -151,33 +172,17 @@ impl<R: Rows> ClusterView<'_, R> {
         })
     }
 
-    /// Begins copies for the most urgent containers, until `repair_copies_max` copies are under
-    /// way.
+    /// Begins copies for the most urgent containers, as far as the disks' limits allow.
     pub(crate) fn begin_copies(
         &self,
         shortages: &BTreeSet<ReplicaShortage>,
         seed: u64,
     ) -> Result<Vec<Command>, StoreError> {
-        let mut under_way = 0;
-        // Number of copies per datanode, as source or target. New copies go to the least busy ones.
-        let mut busy: BTreeMap<DatanodeId, usize> = BTreeMap::new();
-        for id in tended_containers(self.rows)? {
-            let Some(row) = container(self.rows, id)? else { continue };
-            for replica in
-                row.replicas.iter().filter(|replica| replica.state == ReplicaState::Copying)
-            {
-                under_way += 1;
-                *busy.entry(replica.datanode).or_default() += 1;
-                if let Some((source, _)) = replica.source {
-                    *busy.entry(source).or_default() += 1;
-                }
-            }
-        }
-
+        let mut busy = self.copy_counts()?;
         let mut random = SplitMix(seed);
         let mut commands = Vec::new();
-        for shortage in shortages {
-            if under_way >= self.config.repair_copies_max {
+        for shortage in shortages.iter().take(SHORTAGES_VISITED_MAX) {
+            if commands.len() >= COPIES_BEGUN_MAX {
                 break;
             }
             let id = shortage.container;
@@ -186,13 +191,31 @@ impl<R: Rows> ClusterView<'_, R> {
             let Some((source, target)) = self.choose_copy(id, &row, &busy, random.next())? else {
                 continue;
             };
-            for node in [source.0, target] {
-                *busy.entry(node).or_default() += 1;
-            }
-            under_way += 1;
+            busy.add(source.0, target);
             commands.push(Command::BeginCopy(command::BeginCopy { container: id, source, target }));
         }
         Ok(commands)
+    }
+
+    /// Counts the copies under way.
+    pub(crate) fn copy_counts(&self) -> Result<CopyCounts, StoreError> {
+        let mut counts = CopyCounts::default();
+        for id in tended_containers(self.rows)? {
+            let Some(row) = container(self.rows, id)? else { continue };
+            let copies =
+                row.replicas.iter().filter(|replica| replica.state == ReplicaState::Copying);
+            for copy in copies {
+                if let Some((source, _)) = copy.source {
+                    counts.add(source, copy.datanode);
+                }
+            }
+        }
+        Ok(counts)
+    }
+
+    /// Whether a datanode may take part in one more copy.
+    fn has_copy_slot(&self, busy: &CopyCounts, datanode: DatanodeId) -> bool {
+        busy.of(datanode) < self.config.repair_copies_max * self.disk_count(datanode)
     }
 
     /// Returns what is known of a VALID replica.
@@ -384,7 +407,8 @@ impl<R: Rows> ClusterView<'_, R> {
         )
     }
 
-    fn rack(&self, id: DatanodeId) -> Option<&str> {
+    /// Returns the rack of a datanode, if one was named.
+    pub(crate) fn rack(&self, id: DatanodeId) -> Option<&str> {
         self.nodes.get(&id).map(|node| node.rack.as_str()).filter(|rack| !rack.is_empty())
     }
 
@@ -409,7 +433,8 @@ impl<R: Rows> ClusterView<'_, R> {
         self.targets(row, 0).iter().any(|target| !target.rack.is_empty() && target.rack != sole)
     }
 
-    fn healthy_in_service<'b>(
+    /// Returns the healthy replicas on datanodes in service.
+    pub(crate) fn healthy_in_service<'b>(
         &self,
         id: ContainerId,
         row: &'b ContainerRow,
@@ -594,13 +619,14 @@ impl<R: Rows> ClusterView<'_, R> {
     }
 
     /// Whether the target number is not met without the copy to `node`, or the copy goes into a
-    /// second rack.
+    /// second rack, or the balancer wants it.
     fn is_copy_needed(&self, id: ContainerId, row: &ContainerRow, node: DatanodeId) -> bool {
         let healthy = self.healthy_in_service(id, row);
         let sole_rack = self.sole_rack(healthy.iter().copied());
         healthy.len() < replicas_target(row.replication)
             || sole_rack.zip(self.rack(node)).is_some_and(|(sole, rack)| rack != sole)
             || row.valid().any(|replica| self.is_maintained(replica.datanode))
+            || self.fleet.moves.get(&id).is_some_and(|moved| moved.to == node)
     }
 
     /// Drops the surplus replicas whose live blocks the others have read back.
@@ -637,13 +663,14 @@ impl<R: Rows> ClusterView<'_, R> {
             },
             ReplicaState::Copying | ReplicaState::Deleting => false,
         });
-        not_counted.map(ReplicaRow::key).chain(self.excess(healthy, target)).collect()
+        not_counted.map(ReplicaRow::key).chain(self.excess(id, healthy, target)).collect()
     }
 
-    /// Chooses which surplus replicas to drop: first those that share a rack, then those on the
-    /// fullest nodes.
+    /// Chooses which surplus replicas to drop: first those that share a rack, then the one that
+    /// the balancer moves, then those on the fullest nodes.
     fn excess(
         &self,
+        id: ContainerId,
         mut healthy: Vec<&ReplicaRow>,
         target: usize,
     ) -> Vec<(DatanodeId, Generation)> {
@@ -659,9 +686,11 @@ impl<R: Rows> ClusterView<'_, R> {
                 let node = self.fleet.node(healthy[at].datanode);
                 node.and_then(|node| node.available_bytes()).unwrap_or(0)
             };
+            let moved_from = self.fleet.moves.get(&id).map(|moved| moved.from);
+            let stays = |at: usize| moved_from != Some(healthy[at].datanode);
 
             let victim = (0..healthy.len())
-                .min_by_key(|at| (!shares_rack(*at), free(*at), healthy[*at].datanode))
+                .min_by_key(|at| (!shares_rack(*at), stays(*at), free(*at), healthy[*at].datanode))
                 .expect("more than the target");
             dropped.push(healthy.remove(victim).key());
         }
@@ -690,16 +719,17 @@ impl<R: Rows> ClusterView<'_, R> {
         &self,
         id: ContainerId,
         row: &ContainerRow,
-        busy: &BTreeMap<DatanodeId, usize>,
+        busy: &CopyCounts,
         seed: u64,
     ) -> Result<Option<CopyPlan>, StoreError> {
-        let load = |node: DatanodeId| busy.get(&node).copied().unwrap_or(0);
+        let load = |node: DatanodeId| busy.of(node) / self.disk_count(node);
         // A copy does not wait for a read-back, so it takes the replica that looks most complete.
         let source = self.readable(id, row).into_iter().min_by_key(|(replica, report)| {
             let lacks = (report.unreadable.len(), report.is_unhealthy, Reverse(report.block_count));
             let lacks = (!wire::planted::missing_block_spreads()).then_some(lacks);
             (lacks, load(replica.datanode), replica.datanode)
         });
+        let source = source.filter(|(replica, _)| self.has_copy_slot(busy, replica.datanode));
         let Some((source, report)) = source else { return Ok(None) };
 
         let bytes = report.written_bytes;
@@ -725,6 +755,7 @@ impl<R: Rows> ClusterView<'_, R> {
             return Ok(None);
         }
 
+        targets.retain(|target| self.has_copy_slot(busy, target.id));
         let least = targets.iter().map(|target| load(target.id)).min().unwrap_or(0);
         let targets: Vec<PlacementCandidate> =
             targets.into_iter().filter(|target| load(target.id) == least).collect();

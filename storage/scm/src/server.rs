@@ -223,6 +223,12 @@ impl Scm {
                 self.propose(close, Priority::Freeing).await?;
             }
 
+            // Busy gateways ask for extra containers again and again, which should cost no entry.
+            let has_nothing = grant.command.container.is_none() && grant.command.members.is_empty();
+            if has_nothing && !request.held.is_empty() {
+                return Err(Failure::new(Status::Refused, grant.awaited));
+            }
+
             let reply =
                 self.propose(Command::GrantLease(grant.command), Priority::Ordinary).await?;
             if let Reply::Lease(lease) = reply {

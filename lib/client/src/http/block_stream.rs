@@ -6,7 +6,7 @@
 //!            longer:       head(WriteBlock)         -->  <-- go
 //!                          run run .. end           -->  <-- receipt
 //!   read   POST /block/v1/read  head(ReadBlock)     -->  <-- run run .. end | error
-//!   ping   POST /block/v1/ping  head()              -->  <-- RpcResponse<()>
+//!   ping   POST /block/v1/ping  head(Ping)          -->  <-- RpcResponse<PingReply>
 //! ```
 //!
 //! A short block of known length takes one round trip. For any other block the caller first waits
@@ -34,7 +34,7 @@ use tokio::time::timeout;
 use wire::block::DatanodeAddress;
 use wire::chunk::ChunkRun;
 use wire::cluster_key::body_digest;
-use wire::datanode::{BlockReceipt, FetchReplica, ReadBlock, WriteBlock};
+use wire::datanode::{BlockReceipt, FetchReplica, Ping, PingReply, ReadBlock, WriteBlock};
 use wire::host::HostPort;
 use wire::limits::{CHUNK_BYTES, CHUNK_RUN_BYTES_MAX};
 use wire::message::Message;
@@ -185,8 +185,8 @@ impl DatanodeService for DatanodeStub {
         }
     }
 
-    async fn ping(&self) -> Result<(), Failure> {
-        let reply = self.send_request(PING_PATH, ().encode().into()).await?;
+    async fn ping(&self, request: Ping) -> Result<PingReply, Failure> {
+        let reply = self.send_request(PING_PATH, request.encode().into()).await?;
         let bytes = timeout(READ_IDLE_DEADLINE, reply.collect(MESSAGE_BYTES_MAX)).await;
         only_failure(decode_outcome(&self.peer, &bytes.map_err(|_| self.timed_out())??))
     }
@@ -320,11 +320,11 @@ async fn serve_ping(
     State(router_state): State<DatanodeRouterState>,
     request: Request<Body>,
 ) -> Response {
-    let (exchange, ()) = match receive_request(&router_state.verifier, request).await {
+    let (exchange, request) = match receive_request(&router_state.verifier, request).await {
         Ok(opened) => opened,
         Err(refusal) => return refusal,
     };
-    let outcome = router_state.datanode.ping().await;
+    let outcome = router_state.datanode.ping(request).await;
     exchange.respond_bytes(encode_outcome(outcome.map_err(CallError::Failed)))
 }
 

@@ -103,9 +103,9 @@ pub const CONNECT_DEADLINE: Duration = Duration::from_secs(2);
 /// How long to wait for the response to a message. A commit behind a stalled disk takes seconds,
 /// and a dead peer never answers.
 pub const RPC_DEADLINE: Duration = Duration::from_secs(30);
-/// How long a datanode may take to acknowledge a block after its last byte. Its fdatasync is slow
-/// under full load.
-pub const WRITE_DEADLINE: Duration = Duration::from_secs(30);
+/// How long a datanode may take to acknowledge a block after its last byte. Under full load, several
+/// MiB of each block still wait in the connection's buffers by then.
+pub const WRITE_DEADLINE: Duration = Duration::from_secs(60);
 /// How long to wait for the next run of a block that is being read.
 pub const READ_IDLE_DEADLINE: Duration = Duration::from_secs(30);
 /// How long to wait for more data of a body that is being received. This is longer than a slow S3

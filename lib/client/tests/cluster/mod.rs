@@ -21,11 +21,11 @@ use tokio::time::{Instant, sleep};
 use wire::block::*;
 use wire::chunk::{BlockDigest, ChunkRun};
 use wire::cluster_key::ClusterKey;
-use wire::datanode::{BlockReceipt, ReadBlock, WriteBlock};
+use wire::datanode::{BlockReceipt, Ping, PingReply, ReadBlock, WriteBlock};
 use wire::host::HostPort;
 use wire::ids::*;
 use wire::limits::CHUNK_BYTES;
-use wire::om::{BucketRef, LayoutPage, Loan, OmReply, OmRequest};
+use wire::om::{BucketRef, LayoutPage, Loan, OmReply, OmRequest, TakeLoan};
 use wire::scm::DegradeDecision;
 use wire::status::{Failure, Status};
 
@@ -55,6 +55,10 @@ pub enum Mode {
     AcksAfter(Duration),
     /// Takes this long for each run.
     Slow(Duration),
+    /// Each write and read waits this long behind others. Its disk works at full speed meanwhile.
+    Busy(Duration),
+    /// Like `Busy`, but its disk is twenty times slower than it was.
+    Sick(Duration),
     /// Refuses every write at once with this status.
     Refuses(Status),
     /// Acknowledges with a wrong digest.
@@ -79,6 +83,12 @@ pub struct MemoryDatanode {
 impl MemoryDatanode {
     fn mode(&self) -> Mode {
         *self.mode.lock()
+    }
+
+    async fn wait_in_queue(&self) {
+        if let Mode::Busy(wait) | Mode::Sick(wait) = self.mode() {
+            sleep(wait).await;
+        }
     }
 
     pub fn set(&self, mode: Mode) {
@@ -113,6 +123,7 @@ impl DatanodeService for MemoryDatanode {
             return Err(Failure::new(Status::Refused, "it is closing"));
         }
 
+        self.wait_in_queue().await;
         let (mut data, mut crcs, mut runs) = (Vec::new(), Vec::new(), 0);
         loop {
             match self.mode() {
@@ -179,11 +190,14 @@ impl DatanodeService for MemoryDatanode {
         self.write_block(request, Box::pin(stream::iter([Ok(body)]))).await
     }
 
-    async fn ping(&self) -> Result<(), Failure> {
+    async fn ping(&self, _: Ping) -> Result<PingReply, Failure> {
+        let idle = PingReply { inactive_ms: None, rate: 100 << 20, peak_rate: 100 << 20 };
         match self.mode() {
             Mode::Hangs | Mode::HangsAfter(_) => std::future::pending().await,
             Mode::Dead | Mode::DiesAfter(_) => Err(dead()),
-            _ => Ok(()),
+            Mode::Busy(_) => Ok(PingReply { inactive_ms: Some(200), ..idle }),
+            Mode::Sick(_) => Ok(PingReply { inactive_ms: Some(200), rate: 5 << 20, ..idle }),
+            _ => Ok(idle),
         }
     }
 
@@ -199,6 +213,7 @@ impl DatanodeService for MemoryDatanode {
             _ => {}
         }
 
+        self.wait_in_queue().await;
         let data = self.blocks.lock().get(&request.block).map(|(data, _)| data.clone());
         let data = data.ok_or_else(|| Failure::new(Status::NotFound, "no such container"))?;
         let from = request.offset as usize / CHUNK_BYTES * CHUNK_BYTES;
@@ -320,6 +335,18 @@ impl FakeOm {
         Some(id)
     }
 
+    /// Returns a container on other datanodes than those that the gateway writes to.
+    fn choose_extra(&self, request: &TakeLoan) -> Result<ContainerId, Failure> {
+        let mut without = request.avoid_datanodes.clone();
+        for id in &request.held {
+            without.extend(&self.state.lock().containers[id].members);
+        }
+        let idle = self.nodes.iter().filter(|node| !without.contains(node)).count();
+        let chosen =
+            (idle >= 3).then(|| self.choose(request.replication, &request.avoid, &without));
+        chosen.flatten().ok_or_else(|| Failure::new(Status::Refused, "all disks are in use"))
+    }
+
     fn degrade(
         &self,
         container: ContainerId,
@@ -363,8 +390,12 @@ impl OmService for FakeOm {
             OmRequest::TakeLoan(request) => {
                 sleep(Duration::from_millis(1)).await;
                 self.state.lock().avoided.extend(&request.avoid);
-                let mut chosen =
-                    self.choose(request.replication, &request.avoid, &request.avoid_datanodes);
+                let mut chosen = match request.held.is_empty() {
+                    true => {
+                        self.choose(request.replication, &request.avoid, &request.avoid_datanodes)
+                    }
+                    false => Some(self.choose_extra(&request)?),
+                };
                 if chosen.is_none() && !request.avoid_datanodes.is_empty() {
                     sleep(self.avoid_timeout).await;
                     chosen = self.choose(request.replication, &request.avoid, &[]);

@@ -368,13 +368,23 @@ pub(crate) fn io_error(
     move |source| LogError::Io { action, path, source }
 }
 
+/// Number of zero bytes per sync while a spare is made. A slow disk needs a quarter of a second.
+const ZERO_SYNC_BYTES: usize = 4 << 20;
+
 /// Writes real zeros instead of only allocating. Writes into allocated but unwritten blocks would
 /// change the file's extents, and every fdatasync of the log would then commit the file system's
 /// journal too.
 fn fill_with_zeros(disk: &dyn DiskIo, size: u64) -> io::Result<Arc<dyn BlockFile>> {
     let file = disk.open(PREPARING, OpenMode::Fresh)?;
     file.allocate(0, size)?;
-    write_zeros(&*file, 0, size)?;
+
+    // Appends and blocks on the same disk wait for a sync, so each one is kept short.
+    for offset in (0..size).step_by(ZERO_SYNC_BYTES) {
+        if offset > 0 {
+            file.sync_data()?;
+        }
+        write_zeros(&*file, offset, (size - offset).min(ZERO_SYNC_BYTES as u64))?;
+    }
     file.sync_all()?;
     Ok(file)
 }

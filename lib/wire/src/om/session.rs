@@ -76,6 +76,10 @@ pub struct TakeLoan {
     /// Datanodes that failed recently. OM avoids pipelines with them if it can.
     #[serde(default)]
     pub avoid_datanodes: Vec<DatanodeId>,
+    /// If not empty, the gateway is busy writing to these containers and asks for an extra one. The
+    /// answer is `Refused` if no other container would put more disks to use.
+    #[serde(default)]
+    pub held: Vec<ContainerId>,
 }
 
 /// Block ids that OM has lent to a session.

@@ -291,7 +291,8 @@ impl ClusterModel {
         let disk = DiskReport {
             path: "disk0".to_owned(),
             capacity_bytes: 1 << 40,
-            available_bytes: 1 << 39,
+            // The disks differ so much that the balancer moves replicas whenever it may.
+            available_bytes: (1 + id.0.as_u128() as u64 % 7) << 37,
             ..DiskReport::default()
         };
         let node_report = |replicas: Vec<ReplicaReport>| DatanodeReport {
@@ -652,6 +653,12 @@ impl ClusterModel {
         {
             self.apply(command);
         }
+
+        let plan = self.decide(|cluster| cluster.balance(seed).unwrap());
+        self.fleet.moves = plan.moves;
+        for copy in plan.copies {
+            self.apply(Command::BeginCopy(copy));
+        }
     }
 
     fn write(&mut self, mask: u8) {
@@ -661,6 +668,7 @@ impl ClusterModel {
             request: self.seed,
             avoid: Vec::new(),
             avoid_datanodes: Vec::new(),
+            held: Vec::new(),
         };
         let seed = self.seed;
         let grant = self.decide(|cluster| cluster.grant(&request, seed).unwrap());

@@ -112,7 +112,13 @@ impl TestScm {
         let avoid = avoid.iter().map(|id| ContainerId(*id)).collect();
         call_scm(
             &*self.scm,
-            GrantLease { replication, request, avoid, avoid_datanodes: Vec::new() },
+            GrantLease {
+                replication,
+                request,
+                avoid,
+                avoid_datanodes: Vec::new(),
+                held: Vec::new(),
+            },
         )
         .await
     }
@@ -121,9 +127,12 @@ impl TestScm {
     pub(crate) async fn grant_around(&self, request: u64, without: u128) -> Lease {
         let avoid_datanodes = vec![DatanodeId(Uuid::from_u128(without))];
         let (replication, avoid) = (Replication::Three, Vec::new());
-        call_scm(&*self.scm, GrantLease { replication, request, avoid, avoid_datanodes })
-            .await
-            .unwrap()
+        call_scm(
+            &*self.scm,
+            GrantLease { replication, request, avoid, avoid_datanodes, held: Vec::new() },
+        )
+        .await
+        .unwrap()
     }
 
     /// Returns which of these leases OM is told to end.
@@ -213,6 +222,10 @@ pub(crate) struct TestFleet {
     /// Datanodes that report a second disk, which is out of service.
     pub(crate) with_failed_disk: Vec<u128>,
     pub(crate) count: u128,
+    /// If set, each disk has this size and is as full as its replicas make it.
+    pub(crate) capacity_bytes: Option<u64>,
+    /// Number of copies that were made.
+    pub(crate) copies: usize,
 }
 
 impl TestFleet {
@@ -227,7 +240,16 @@ impl TestFleet {
             silent: Vec::new(),
             with_failed_disk: Vec::new(),
             count,
+            capacity_bytes: None,
+            copies: 0,
         }
+    }
+
+    /// Returns the bytes of the replicas on a datanode.
+    pub(crate) fn used_bytes(&self, number: u128) -> u64 {
+        let held = self.held.iter().filter(|(key, _)| key.0 == number).map(|(_, report)| report);
+        let stored = held.filter(|report| report.condition != ReplicaCondition::Dropped);
+        stored.map(|report| report.used_bytes).sum()
     }
 
     /// Answers as OM that block 1 is live in each container that SCM asks for.
@@ -262,6 +284,10 @@ impl TestFleet {
                 .map(|(_, report)| report.clone())
                 .collect();
             let mut disks = vec![disk()];
+            if let Some(capacity_bytes) = self.capacity_bytes {
+                disks[0].capacity_bytes = capacity_bytes;
+                disks[0].available_bytes = capacity_bytes - self.used_bytes(number);
+            }
             if self.with_failed_disk.contains(&number) {
                 disks.push(DiskReport { path: "disk1".to_owned(), is_failed: true, ..disk() });
             }
@@ -292,6 +318,7 @@ impl TestFleet {
                     DatanodeAction::CopyReplica { token, source, .. } => {
                         assert_eq!(token.claim.operation, BlockOperation::CopyReplica);
                         assert_ne!(source.id, DatanodeId(Uuid::from_u128(number)));
+                        self.copies += 1;
                         report.generation = command.generation;
                         (report.is_sealed, report.condition) =
                             (true, ReplicaCondition::CopyVerified);

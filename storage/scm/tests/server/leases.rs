@@ -237,7 +237,7 @@ async fn narrow_containers_stay_for_a_while_when_many_are_opened() {
     for request in 1..=20 {
         let avoid_datanodes = vec![DatanodeId(Uuid::from_u128(1))];
         let (replication, avoid) = (Replication::Three, opened.clone());
-        let grant = GrantLease { replication, request, avoid, avoid_datanodes };
+        let grant = GrantLease { replication, request, avoid, avoid_datanodes, held: Vec::new() };
         let lease = call_scm(&*cluster.scm, grant).await.unwrap();
         opened.push(lease.container);
         last = Some(lease);
@@ -586,5 +586,86 @@ async fn keys_rotate_and_expire_after_a_start_with_the_clock_ahead() {
     wait_for(&[expires_ms, expires_ms + DAY_MS]).await;
     cluster.clock.advance_ms(DAY_MS);
     wait_for(&[expires_ms + DAY_MS, expires_ms + 2 * DAY_MS]).await;
+    cluster.scm.shutdown().await;
+}
+
+/// Asks for extra containers as a busy gateway does, until there are no more. Returns how many of
+/// them each datanode is a member of.
+async fn spread(cluster: &TestScm, replication: Replication, count: u128) -> Vec<usize> {
+    let mut leases = vec![cluster.grant(replication, 1, &[]).await.unwrap()];
+    for request in 2.. {
+        let held = leases.iter().map(|lease| lease.container).collect();
+        let (avoid, avoid_datanodes) = Default::default();
+        let extra = GrantLease { replication, request, avoid, avoid_datanodes, held };
+        match call_scm(&*cluster.scm, extra).await {
+            Ok(lease) => leases.push(lease),
+            Err(failure) => {
+                assert_eq!(failure.status, Status::Refused);
+                break;
+            }
+        }
+    }
+
+    let members: Vec<u128> = leases.iter().flat_map(members_of).collect();
+    (1..=count).map(|number| members.iter().filter(|member| **member == number).count()).collect()
+}
+
+#[tokio::test]
+async fn load_opens_containers_until_all_disks_are_equally_busy() {
+    for (count, containers_each) in [(2, 1), (3, 1), (4, 3), (6, 1), (9, 1), (20, 3)] {
+        let dir = tempfile::tempdir().unwrap();
+        let cluster = TestScm::open(dir.path()).await;
+        for number in 1..=count {
+            cluster.register(number, 1).await;
+        }
+        let found = spread(&cluster, Replication::Three, count).await;
+        assert_eq!(found, vec![containers_each; count as usize]);
+        cluster.scm.shutdown().await;
+    }
+}
+
+#[tokio::test]
+async fn a_datanode_gets_an_open_container_for_each_of_its_disks() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = TestScm::open(dir.path()).await;
+    let mut with_six = registration(CLUSTER, 1, 1);
+    with_six.disks = vec![with_six.disks[0].clone(); 6];
+    call_scm(&*cluster.scm, with_six).await.unwrap();
+    assert_eq!(spread(&cluster, Replication::One, 1).await, [6]);
+    cluster.scm.shutdown().await;
+}
+
+#[tokio::test]
+async fn a_container_closes_at_a_part_of_its_smallest_disk() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut large = config(dir.path());
+    large.container_bytes_max = 5 << 30;
+    let cluster = TestScm::open_with(large, Arc::default()).await;
+    cluster.register(1, 1).await;
+    let lease = cluster.grant(Replication::One, 1, &[]).await.unwrap();
+
+    for (incarnation, written_mib, is_closed) in [(2, 1023, false), (3, 1024, true)] {
+        let mut small = registration(CLUSTER, 1, incarnation);
+        (small.disks[0].capacity_bytes, small.disks[0].available_bytes) = (32 << 30, 16 << 30);
+        small.replicas =
+            vec![ReplicaReport { written_bytes: written_mib << 20, ..replica(lease.container) }];
+        call_scm(&*cluster.scm, small).await.unwrap();
+        assert_eq!(!cluster.ends(&[&lease]).await.is_empty(), is_closed);
+    }
+    cluster.scm.shutdown().await;
+}
+
+#[tokio::test]
+async fn a_new_leader_waits_a_moment_for_a_known_datanode() {
+    let dir = tempfile::tempdir().unwrap();
+    TestScm::of_three(dir.path()).await.scm.shutdown().await;
+
+    let cluster = TestScm::open(dir.path()).await;
+    cluster.register(1, 2).await;
+    cluster.register(2, 2).await;
+    let refused = cluster.grant(Replication::Three, 1, &[]).await.unwrap_err();
+    assert_eq!(refused.message, "a datanode is about to register");
+    cluster.clock.advance_ms(1500);
+    assert_eq!(members_of(&cluster.grant(Replication::Three, 1, &[]).await.unwrap()), [1, 2]);
     cluster.scm.shutdown().await;
 }

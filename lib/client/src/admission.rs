@@ -1,0 +1,179 @@
+//! Admission control: long uploads wait here, before their body is read, while the disks have
+//! enough to do.
+//!
+//! Without it every upload would begin at once, all would crawl, and their clients would give up
+//! half way. An admitted upload is charged its *weight*, but only while it may be waiting for
+//! disks: for a moment after its admission, while it waits for datanodes, and for a moment after a
+//! long wait. So a burst does not get in all at once, and a slow client holds no place.
+//!
+//! Accounts take turns, and the uploads of one account keep their order.
+//!
+//! Invariant: an upload that was admitted never waits here again.
+//!
+//! Not here: how fast an admitted upload runs (datanodes slow their writers), memory (gateway).
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout};
+
+/// Maximum weight of an upload in bytes. About this much of it waits in buffers for each disk.
+const WEIGHT_BYTES_MAX: u64 = 4 << 20;
+/// Bytes that a gateway may have under way to one disk. That is half a second of a hard disk.
+const DISK_BYTES_MAX: u64 = 64 << 20;
+/// How long a new upload is charged. By then a fast client has filled the buffers.
+const NEW_UPLOAD_CHARGE: Duration = Duration::from_millis(250);
+/// An upload that has waited this long for datanodes is limited by them and not by its client.
+const LONG_WAIT: Duration = Duration::from_millis(50);
+/// How long an upload is charged after a long wait. Buffers drain in bursts, so it will wait again.
+const LONG_WAIT_CHARGE: Duration = Duration::from_secs(1);
+/// How often the first waiting upload checks whether charges have lapsed.
+const CHECK_INTERVAL: Duration = Duration::from_millis(25);
+
+/// Returns what a body or block of this length counts as work under way, in bytes.
+pub(crate) fn weight(length: u64) -> u64 {
+    length.min(WEIGHT_BYTES_MAX)
+}
+
+/// The uploads of one gateway that were admitted, and those that wait.
+#[derive(Default)]
+pub(crate) struct Admission {
+    charges: Mutex<Vec<Weak<Charge>>>,
+    /// Locked by the first waiting upload of each account.
+    turns: Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>,
+    /// Locked by the upload that is admitted next.
+    next: tokio::sync::Mutex<()>,
+    ended: Notify,
+}
+
+struct Charge {
+    /// The weight on all disks together.
+    bytes: u64,
+    /// When the charge lapses. None while the upload waits for datanodes.
+    until: Mutex<Option<Instant>>,
+}
+
+/// The place of an admitted upload. Dropping it lets the next one in.
+pub(crate) struct AdmittedUpload {
+    admission: Arc<Admission>,
+    charge: Arc<Charge>,
+}
+
+impl Admission {
+    /// Waits until `disks()` disks have room for an upload that puts `bytes` under way on all of
+    /// them together.
+    pub(crate) async fn admit(
+        self: &Arc<Self>,
+        account: &str,
+        bytes: u64,
+        disks: impl Fn() -> usize,
+    ) -> AdmittedUpload {
+        let turn = self.turn_of(account);
+        let _turn = turn.lock().await;
+        let _next = self.next.lock().await;
+
+        while self.charged_bytes() + bytes > disks() as u64 * DISK_BYTES_MAX {
+            // Either way, the charges are counted again.
+            let _ = timeout(CHECK_INTERVAL, self.ended.notified()).await;
+        }
+
+        let until = Mutex::new(Some(Instant::now() + NEW_UPLOAD_CHARGE));
+        let charge = Arc::new(Charge { bytes, until });
+        self.charges.lock().push(Arc::downgrade(&charge));
+        AdmittedUpload { admission: self.clone(), charge }
+    }
+
+    fn turn_of(&self, account: &str) -> Arc<tokio::sync::Mutex<()>> {
+        let mut turns = self.turns.lock();
+        if let Some(turn) = turns.get(account).and_then(Weak::upgrade) {
+            return turn;
+        }
+        turns.retain(|_, turn| turn.strong_count() > 0);
+        let turn = Arc::default();
+        turns.insert(account.to_owned(), Arc::downgrade(&turn));
+        turn
+    }
+
+    fn charged_bytes(&self) -> u64 {
+        let now = Instant::now();
+        let mut charges = self.charges.lock();
+        charges.retain(|charge| charge.strong_count() > 0);
+        let is_due = |charge: &Arc<Charge>| charge.until.lock().is_none_or(|until| until > now);
+        charges.iter().filter_map(Weak::upgrade).filter(is_due).map(|charge| charge.bytes).sum()
+    }
+}
+
+impl AdmittedUpload {
+    /// Runs a step in which the upload waits for datanodes.
+    pub(crate) async fn wait_for<T>(&self, step: impl Future<Output = T>) -> T {
+        let begun = Instant::now();
+        let before = self.charge.until.lock().take().unwrap_or(begun);
+        let outcome = step.await;
+
+        let now = Instant::now();
+        let until = if now - begun >= LONG_WAIT { now + LONG_WAIT_CHARGE } else { before };
+        *self.charge.until.lock() = Some(until);
+        outcome
+    }
+}
+
+impl Drop for AdmittedUpload {
+    fn drop(&mut self) {
+        *self.charge.until.lock() = Some(Instant::now());
+        self.admission.ended.notify_one();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::future::join_all;
+    use tokio::time::sleep;
+
+    use super::*;
+
+    /// Number of long uploads that one disk takes at once.
+    const PLACES: usize = (DISK_BYTES_MAX / WEIGHT_BYTES_MAX) as usize;
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// Runs uploads at once, each of which waits ten seconds for the disks or for its client.
+    /// Returns the seconds after which each was admitted.
+    async fn admitted_after(accounts: &[&str], disks: usize, waits_for_disks: bool) -> Vec<u64> {
+        let (admission, start) = (Arc::new(Admission::default()), Instant::now());
+        let upload = async |account: &&str| {
+            let upload = admission.admit(account, WEIGHT_BYTES_MAX, || disks).await;
+            let seconds = start.elapsed().as_secs();
+            for _ in 0..10 {
+                match waits_for_disks {
+                    true => upload.wait_for(sleep(SECOND)).await,
+                    false => upload.wait_for(async {}).await,
+                }
+                sleep(if waits_for_disks { SECOND / 100 } else { SECOND }).await;
+            }
+            seconds
+        };
+        join_all(accounts.iter().map(upload)).await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_burst_waits_for_busy_disks_in_order() {
+        let seconds = admitted_after(&["a"; 5 * PLACES], 2, true).await;
+        let expected = [[0; 2 * PLACES].as_slice(), &[10; 2 * PLACES], &[20; PLACES]].concat();
+        assert_eq!(seconds, expected);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_clients_hold_no_place() {
+        let seconds = admitted_after(&["a"; 4 * PLACES], 1, false).await;
+        assert_eq!(seconds, [0; 4 * PLACES]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn another_account_does_not_wait_behind_a_long_queue() {
+        let accounts = [["greedy"; 10 * PLACES].as_slice(), &["other"]].concat();
+        let seconds = admitted_after(&accounts, 1, true).await;
+        assert_eq!(seconds[10 * PLACES - 1..], [90, 10]);
+    }
+}

@@ -1,0 +1,269 @@
+"""A cluster on disks with a set rate: busy disks are not taken for failed ones, sick ones are, and
+repair and the balancer use all of them.
+"""
+
+import collections
+import contextlib
+import itertools
+import json
+import os
+import pathlib
+import shutil
+import signal
+import subprocess
+import threading
+import time
+import urllib.request
+
+import botocore.exceptions
+import pytest
+
+from harness.admin import admin, is_healthy
+from harness.clients import body_of, client_of, pattern
+from harness.cluster import Cluster
+from harness.waiting import wait_until
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+
+MIB = 1 << 20
+DISKS = pathlib.Path(__file__).resolve().parents[2] / "dev/bench/slow-disks/disks"
+BODY = pattern(8 * MIB)
+DEADLINE_S = 240
+# Containers are small, so that a disk has many, and a lost datanode is replaced at once.
+QUICK_REPAIR = {
+    "scm": {
+        "container_size": "32MiB",
+        "stale_after": "5s",
+        "dead_after": "6s",
+        "repair_delay": "0s",
+    }
+}
+
+
+class SlowCluster(Cluster):
+    """A cluster whose datanodes have a slow disk each."""
+
+    def __init__(self, directory, disks, count, config):
+        super().__init__(directory, config, roles=["meta", *["datanode"] * count, "gateway"])
+        self.datanodes = self.of_role("datanode")
+        self.disks = [disks / f"d{number + 1}" for number in range(count)]
+        self.data.mkdir()
+        for node, disk in zip(self.datanodes, self.disks):
+            (self.data / node.name).symlink_to(disk)
+
+    def signal_disk(self, number, signal_number):
+        """See dev/bench/slow-disks/slowdisk.c."""
+        pid = self.disks[number].parent / f"model/{number + 1}.img.pid"
+        os.kill(int(pid.read_text()), signal_number)
+
+    def written_mib(self, number):
+        device = self.disks[number].stat().st_dev
+        path = pathlib.Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat")
+        return int(path.read_text().split()[6]) * 512 / MIB
+
+    def used_percent(self):
+        return [100 * usage.used / usage.total for usage in map(shutil.disk_usage, self.disks)]
+
+    def replicas_given_up(self):
+        with urllib.request.urlopen(f"{self.admin}/metrics") as response:
+            lines = response.read().decode().splitlines()
+        counted = (line for line in lines if "_replica_failures_total" in line and line[0] != "#")
+        return sum(float(line.split()[-1]) for line in counted)
+
+
+@pytest.fixture
+def make_cluster(tmp_path):
+    """Starts a cluster with the bucket `box`. The last `absent` datanodes are not started."""
+    if os.geteuid() != 0 or not shutil.which("mkfs.xfs") or not os.path.exists("/dev/fuse"):
+        pytest.skip("slow disks need root, FUSE, and the packages xfsprogs and libfuse3-dev")
+    numbers = itertools.count()
+
+    with contextlib.ExitStack() as stack:
+
+        def make(count, rate, size="40G", config=None, absent=0):
+            directory = tmp_path / str(next(numbers))
+            disks = directory / "disks"
+            subprocess.run([DISKS, "up", disks, str(count), str(rate), "0", size], check=True)
+            stack.callback(subprocess.run, [DISKS, "down", disks], check=True)
+
+            cluster = SlowCluster(directory, disks, count, config)
+            stack.callback(cluster.end)
+            for number in range(count):
+                stack.callback(cluster.signal_disk, number, signal.SIGUSR2)
+                stack.callback(cluster.signal_disk, number, signal.SIGCONT)
+            for node in cluster.datanodes[count - absent :]:
+                cluster.nodes.remove(node)
+
+            cluster.start()
+            client_of(cluster).create_bucket(Bucket="box")
+            wait_until("containers with three replicas", lambda: has_three_replicas(cluster), 60)
+            return cluster
+
+        yield make
+
+
+def has_three_replicas(cluster):
+    """The first container may have been opened before all datanodes had registered."""
+    client_of(cluster).put_object(Bucket="box", Key="first", Body=b"first")
+    block = json.loads(admin(cluster, "where", "s3://box/first", "--json"))["blocks"][0]
+    return len(block["replicas"]) == 3 and is_healthy(cluster)
+
+
+class Uploads:
+    """Clients that put long objects, until there are `count` or the `with` block ends."""
+
+    def __init__(self, cluster, clients, count=None):
+        self.s3, self.count = client_of(cluster), count
+        self.keys, self.errors = [], collections.Counter()
+        self.numbers, self.ended = itertools.count(), threading.Event()
+        self.threads = [threading.Thread(target=self.run) for _ in range(clients)]
+
+    def __enter__(self):
+        for thread in self.threads:
+            thread.start()
+        return self
+
+    def __exit__(self, *_):
+        if self.count is None:
+            self.ended.set()
+        for thread in self.threads:
+            thread.join()
+
+    def run(self):
+        for number in self.numbers:
+            if self.ended.is_set() or number >= (self.count or number + 1):
+                return
+            try:
+                self.s3.put_object(Bucket="box", Key=str(number), Body=BODY)
+                self.keys.append(str(number))
+            except botocore.exceptions.ClientError as error:
+                self.errors[error.response["Error"]["Code"]] += 1
+            except botocore.exceptions.BotoCoreError as error:
+                self.errors[type(error).__name__] += 1
+
+    def wait_for_more(self, count):
+        wanted = len(self.keys) + count
+        wait_until(f"{count} more uploads", lambda: len(self.keys) >= wanted, DEADLINE_S)
+
+
+def fill(cluster, count):
+    with Uploads(cluster, 8, count) as uploads:
+        pass
+    assert not uploads.errors
+    return uploads.keys
+
+
+def check_all(cluster, keys):
+    s3 = client_of(cluster)
+    assert [key for key in keys if body_of(s3, "box", key) != BODY] == []
+
+
+def test_busy_disks_are_not_excluded_and_overload_is_slow_down(make_cluster):
+    cluster = make_cluster(3, 16)
+    with Uploads(cluster, 120, count=120) as uploads:
+        wait_until("the first uploads", lambda: uploads.keys, DEADLINE_S)
+        # A short object does not queue behind the long ones.
+        client_of(cluster).put_object(Bucket="box", Key="short", Body=pattern(200_000))
+        assert not uploads.errors
+
+    assert set(uploads.errors) == {"SlowDown"} and len(uploads.keys) > 16, uploads.errors
+    assert cluster.replicas_given_up() == 0
+
+
+@pytest.mark.parametrize("datanodes", [3, 6])
+@pytest.mark.parametrize("fault", [signal.SIGSTOP, signal.SIGUSR1], ids=["hangs", "slows"])
+def test_a_sick_disk_is_avoided(make_cluster, datanodes, fault):
+    cluster = make_cluster(datanodes, 16)
+    with Uploads(cluster, 16) as uploads:
+        uploads.wait_for_more(16)
+        assert cluster.replicas_given_up() == 0
+
+        began = time.monotonic()
+        cluster.signal_disk(0, fault)
+        wait_until("the disk's exclusion", cluster.replicas_given_up, 20)
+        noticed = time.monotonic() - began
+        uploads.wait_for_more(32)
+        rate = 32 * 8 / (time.monotonic() - began - noticed)
+    print(f"excluded after {noticed:.1f} s, then {rate:.1f} MiB/s")
+
+    assert not uploads.errors
+    check_all(cluster, uploads.keys[-8:])
+
+
+def test_writes_use_all_disks_equally(make_cluster):
+    cluster = make_cluster(4, 16)
+    before = [cluster.written_mib(number) for number in range(4)]
+    with Uploads(cluster, 16, count=48):
+        pass
+    written = [cluster.written_mib(number) - before[number] for number in range(4)]
+    assert min(written) > 0.7 * max(written), written
+
+
+def seconds_to_repair(cluster, count):
+    """Gives each disk about `count` long objects, loses one, and returns the seconds from the first
+    copy to the last, scaled to the bytes that it held.
+    """
+    keys = fill(cluster, count * len(cluster.disks) // 3)
+    lost_mib = sum(path.stat().st_blocks for path in cluster.disks[0].rglob("*.container")) / 2048
+    cluster.datanodes[0].process.kill()
+
+    def repair():
+        return json.loads(admin(cluster, "repair", "--json"))
+
+    wait_until("the first copy", lambda: repair()["copies"], DEADLINE_S)
+    began = time.monotonic()
+    wait_until("the last copy", lambda: repair()["under_replicated"] == 0, DEADLINE_S)
+    took = time.monotonic() - began
+
+    # All that was on the lost disk has three replicas again, so two more may go.
+    for node in cluster.datanodes[1:3]:
+        node.process.kill()
+    check_all(cluster, keys[:: len(keys) // 8])
+    cluster.end()
+    print(f"{len(cluster.disks)} disks: {lost_mib:.0f} MiB repaired in {took:.1f} s")
+    return took / lost_mib
+
+
+def test_more_disks_repair_faster(make_cluster):
+    among_4, among_10 = (
+        seconds_to_repair(make_cluster(count, 16, config=QUICK_REPAIR), 72) for count in (4, 10)
+    )
+    print(f"ten disks repair {among_4 / among_10:.2f} times as fast as four")
+    assert among_10 < among_4
+
+
+def test_a_new_disk_takes_its_share(make_cluster):
+    cluster = make_cluster(5, 150, size="1G", config=QUICK_REPAIR, absent=1)
+    with Uploads(cluster, 4) as uploads:
+        wait_until("full disks", lambda: sum(cluster.used_percent()[:4]) / 4 >= 68, DEADLINE_S)
+    assert not uploads.errors
+
+    def is_at_rest():
+        repair = json.loads(admin(cluster, "repair", "--json"))
+        return not (repair["copies"] or repair["over_replicated"] or repair["deleting"])
+
+    def written_mib():
+        return sum(cluster.written_mib(number) for number in range(5))
+
+    wait_until("the end of all copies", is_at_rest, DEADLINE_S)
+    os.sync()
+    before, written_before = cluster.used_percent(), written_mib()
+    cluster.nodes.append(cluster.datanodes[4])
+    cluster.launch_node(cluster.datanodes[4])
+
+    def is_balanced():
+        used = cluster.used_percent()
+        return max(used) - min(used) <= 10 and is_at_rest()
+
+    wait_until("disks within ten points", is_balanced, DEADLINE_S)
+    check_all(cluster, uploads.keys)
+    wait_until("the last move", is_balanced, DEADLINE_S)
+    moved = written_mib() - written_before
+
+    # The least is moved if the old disks end ten points above the new one.
+    necessary = ((sum(before) - 4 * 10) / 5 - before[4]) / 100 * 1024
+    print(f"{before} -> {cluster.used_percent()}: wrote {moved:.0f} MiB, {necessary:.0f} needed")
+    assert moved <= 1.3 * necessary
+
+    check_all(cluster, uploads.keys)
+    assert written_mib() - written_before - moved < 16, "replicas still move"

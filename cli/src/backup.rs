@@ -23,6 +23,7 @@ use clap::Args;
 use consensus::BackupInfo;
 use node::backup_file::{BackupPair, REPLACED_PREFIX, is_beside_metadata};
 use node::config::Config;
+use node::disk_set::RestoreTarget;
 use node::identity::ClusterIdentity;
 use node::{SetupError, offline};
 use wire::clock;
@@ -86,7 +87,19 @@ pub(crate) fn restore(args: &RestoreArgs) -> anyhow::Result<String> {
         );
     }
 
+    let mut one_of_several = RestoreTarget::lock(&config.data_dir)?;
+    if one_of_several.is_some() && !args.replace {
+        bail!(
+            "{} is one of several disks, whose metadata may be newer than the backup. To move it \
+             aside on all of them and restore the backup, add --replace",
+            config.data_dir.display()
+        );
+    }
     let moved = make_room(&config, args.replace)?;
+    if let Some(disk) = &mut one_of_several {
+        disk.begin_generation()?;
+    }
+
     let scm_config = offline::scm_config(&config, &cluster)?;
     scm::restore(&scm_config, &mut pair.scm()).context("restore SCM")?;
     let om_config = offline::om_config(&config, &cluster)?;

@@ -2,7 +2,7 @@
 //!
 //! Every node proves itself by the cluster key with each call. Certificates make the connection
 //! private and tie it to the host. They are valid for ten years, because an expired one would stop
-//! the cluster. To replace a node's certificate, make the node's files again.
+//! the cluster. `ferrozone cluster renew-certificates` makes new ones.
 //!
 //! Not here: using the certificates (TLS in the crate `client`).
 
@@ -65,6 +65,12 @@ impl CertificateAuthority {
     /// Returns the authority's own certificate in PEM.
     pub(crate) fn certificate(&self) -> &str {
         &self.certificate
+    }
+
+    /// Returns a new certificate of the authority in PEM, with the same name and key.
+    pub(crate) fn renewed_certificate(&self, cluster: &str) -> anyhow::Result<String> {
+        let signed = authority_params(cluster)?.self_signed(self.issuer.key());
+        Ok(signed.context("sign the authority's certificate")?.pem())
     }
 
     /// Returns a certificate for the node `name` with these host names and addresses, and its key,

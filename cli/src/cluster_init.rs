@@ -15,8 +15,8 @@
 //! Invariants:
 //! * A Raft id is given out once. `nodes.json` remembers the next one, even if nodes have been
 //!   removed since.
-//! * Existing files are not overwritten, except `nodes.json`. Secrets are readable only by their
-//!   owner.
+//! * Existing files are not overwritten, except `nodes.json` and renewed certificates. Secrets are
+//!   readable only by their owner.
 //! * A directory appears complete or not at all, so an interrupted command can be repeated. (A
 //!   killed `init` may leave `.OUT.*` beside OUT, which nothing reads.)
 //! * Files of the first voters list the first voters. Files made later list the nodes with OM and
@@ -40,7 +40,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 use wire::host::HostPort;
 
-use crate::atomic_file::AtomicDirectory;
+use crate::atomic_file::{AtomicDirectory, AtomicFile};
 use crate::certificates::{CertificateAuthority, write_private};
 
 /// Default port of the internal listener. S3 is then on 9000 and the operators' port on 9001, as
@@ -65,6 +65,8 @@ enum ClusterCommand {
     Init(InitArgs),
     /// Make the files of one more node for a cluster.
     AddNode(AddNodeArgs),
+    /// Give nodes new certificates and keys.
+    RenewCertificates(RenewArgs),
     /// Restore the metadata of a server or a cluster from a backup, on one node.
     Restore(crate::backup::RestoreArgs),
     /// Restore a stopped server whose metadata log is damaged, up to the damage.
@@ -92,6 +94,20 @@ struct InitArgs {
     /// Use TLS between the nodes [default: yes, unless all hosts are this machine].
     #[arg(long, value_name = "BOOL")]
     tls: Option<bool>,
+    /// Make the cluster from the server with this data directory, which stays where it is. The one
+    /// host is that server's machine. Keys and data stay the same, and `add-node` adds the others.
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["datanodes", "gateways"])]
+    from_server: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+struct RenewArgs {
+    /// Directory that `cluster init` made.
+    #[arg(long, value_name = "DIR")]
+    from: PathBuf,
+    /// The nodes [default: all].
+    #[arg(value_name = "NODE")]
+    nodes: Vec<String>,
 }
 
 #[derive(Debug, Args)]
@@ -159,6 +175,15 @@ impl HostSpec {
         }
     }
 
+    /// Returns the names for which the certificate of the node `name` on this host is valid.
+    fn certified_names(&self, name: &str) -> Vec<String> {
+        let mut names = BTreeSet::from([self.address.host().to_owned(), name.to_owned()]);
+        if self.loopback().is_some() {
+            names.extend(["localhost", "127.0.0.1", "::1"].map(str::to_owned));
+        }
+        names.into_iter().collect()
+    }
+
     /// Returns the address to listen on, `below` ports under the internal one.
     fn listen(&self, below: u16) -> SocketAddr {
         let any = || match self.address.host().parse::<Ipv6Addr>() {
@@ -178,6 +203,8 @@ struct NodePlan {
     /// Raft id and incarnation of a node with OM or SCM that joins running groups. `None` for other
     /// nodes.
     joining: Option<(u64, Uuid)>,
+    /// Its data directory, if that is not the one of all nodes.
+    data_dir: Option<PathBuf>,
 }
 
 /// What `add-node` needs to know about the cluster.
@@ -194,6 +221,15 @@ struct NodeRegistry {
     meta: Vec<MetaNode>,
     /// Name and internal address of every node.
     nodes: Vec<(String, HostPort)>,
+}
+
+impl NodeRegistry {
+    fn read(ca: &Path) -> anyhow::Result<Self> {
+        let file = ca.join("nodes.json");
+        read_json(&file)?.with_context(|| {
+            format!("{} does not exist: is it what `cluster init` made?", file.display())
+        })
+    }
 }
 
 /// Runs the command and prints what to do next.
@@ -214,7 +250,11 @@ fn init(args: &InitArgs) -> anyhow::Result<String> {
         bail!("{} exists; a cluster is made once: name a fresh directory", out.display());
     }
 
-    let plans = plan(args)?;
+    let mut plans = plan(args)?;
+    let (cluster, credentials) = match &args.from_server {
+        Some(dir) => adopt_server(dir, &mut plans)?,
+        None => (ClusterIdentity::random(), Credentials::random()),
+    };
     let meta: Vec<MetaNode> = plans
         .iter()
         .filter(|plan| plan.roles.contains(&Role::Om))
@@ -223,7 +263,8 @@ fn init(args: &InitArgs) -> anyhow::Result<String> {
             name: plan.name.clone(),
             raft_id,
             address: plan.host.address.clone(),
-            incarnation: random_uuid(),
+            // The replicas of a plain server have no incarnation.
+            incarnation: if args.from_server.is_some() { Uuid::nil() } else { random_uuid() },
         })
         .collect();
 
@@ -250,8 +291,6 @@ fn init(args: &InitArgs) -> anyhow::Result<String> {
         nodes: plans.iter().map(|plan| (plan.name.clone(), plan.host.address.clone())).collect(),
     };
 
-    let cluster = ClusterIdentity::random();
-    let credentials = Credentials::random();
     let authority = CertificateAuthority::random(&cluster.id.to_string())?;
 
     let staging = AtomicDirectory::begin(out)?;
@@ -270,7 +309,79 @@ fn init(args: &InitArgs) -> anyhow::Result<String> {
     }
 
     staging.commit()?;
-    Ok(init_summary(out, &plans, &nodes, &credentials))
+    Ok(match &args.from_server {
+        Some(_) => from_server_summary(out, &plans[0]),
+        None => init_summary(out, &plans, &nodes, &credentials),
+    })
+}
+
+/// Makes the only planned node use the data of a plain server. Returns that server's keys.
+fn adopt_server(
+    dir: &Path,
+    plans: &mut [NodePlan],
+) -> anyhow::Result<(ClusterIdentity, Credentials)> {
+    let [plan] = plans else {
+        bail!(
+            "--from-server takes one host, the server's own. Add the others with `cluster add-node`"
+        );
+    };
+    node::disk_set::refuse_member(dir)
+        .context("a server with several disks cannot become a cluster yet (docs/disks.md)")?;
+
+    plan.data_dir = Some(dir.canonicalize().with_context(|| format!("find {}", dir.display()))?);
+    Ok((ClusterIdentity::load(&dir.join("cluster.json"))?, Credentials::load(dir)?))
+}
+
+fn from_server_summary(out: &Path, plan: &NodePlan) -> String {
+    let (dir, name) = (out.display(), &plan.name);
+    format!(
+        "Made {dir} with the server's keys.\nCopy the server's own settings into \
+         {dir}/{name}/node.toml, above all its users and directories.\nStop the server, and from \
+         now on run: ferrozone server --config {dir}/{name}/node.toml\nThen add nodes: ferrozone \
+         cluster add-node --from {dir} (docs/disks.md)\n"
+    )
+}
+
+/// Replaces the certificates and keys in the nodes' directories.
+fn renew_certificates(args: &RenewArgs) -> anyhow::Result<String> {
+    let ca = args.from.join("ca");
+    let registry = NodeRegistry::read(&ca)?;
+    let cluster = ClusterIdentity::load(&ca.join("cluster.json"))?;
+    let authority = CertificateAuthority::load(&ca, &cluster.id.to_string())?;
+    let is_known = |name: &&String| registry.nodes.iter().any(|(known, _)| known == *name);
+    if let Some(name) = args.nodes.iter().find(|name| !is_known(name)) {
+        let known: Vec<&str> = registry.nodes.iter().map(|(name, _)| name.as_str()).collect();
+        bail!("there is no node {name}; the nodes are {}", known.join(", "));
+    }
+
+    // The authority keeps its name and key, so old and new certificates accept one another.
+    let authority_certificate = authority.renewed_certificate(&cluster.id.to_string())?;
+    let replace = |file: PathBuf, mode: u32, text: &str| {
+        let mut new = AtomicFile::begin_replacing(&file, mode)?;
+        new.write(text.as_bytes())?;
+        new.commit()
+    };
+    replace(ca.join("ca.pem"), 0o644, &authority_certificate)?;
+
+    let mut text = String::new();
+    for (name, address) in &registry.nodes {
+        if !args.nodes.is_empty() && !args.nodes.contains(name) {
+            continue;
+        }
+        let dir = args.from.join(name);
+        if !dir.exists() {
+            make_dir(&dir)?;
+        }
+        let host = HostSpec { address: address.clone(), rack: String::new() };
+        let (certificate, key) = authority.sign(name, host.certified_names(name))?;
+        replace(dir.join("ca.pem"), 0o644, &authority_certificate)?;
+        replace(dir.join("node.key"), 0o600, &key)?;
+        replace(dir.join("node.pem"), 0o644, &certificate)?;
+        text += &format!("Renewed {}.\n", dir.display());
+    }
+    Ok(text
+        + "Copy ca.pem, node.key and node.pem from each directory to its host, and restart the \
+           nodes one at a time.\n")
 }
 
 /// Returns the nodes to make, with the roles of each.
@@ -300,7 +411,13 @@ fn plan(args: &InitArgs) -> anyhow::Result<Vec<NodePlan>> {
             let of_host =
                 hosts.iter().filter(|(other, _)| other.address.host() == host.address.host());
             let name = default_name(&host.address, of_host.count() > 1);
-            NodePlan { name, host: host.clone(), roles: roles.clone(), joining: None }
+            NodePlan {
+                name,
+                host: host.clone(),
+                roles: roles.clone(),
+                joining: None,
+                data_dir: None,
+            }
         })
         .collect();
 
@@ -350,9 +467,7 @@ fn check_free(
 fn add_node(args: &AddNodeArgs) -> anyhow::Result<String> {
     let ca = args.from.join("ca");
     let file = ca.join("nodes.json");
-    let mut nodes: NodeRegistry = read_json(&file)?.with_context(|| {
-        format!("{} does not exist: is it what `cluster init` made?", file.display())
-    })?;
+    let mut nodes = NodeRegistry::read(&ca)?;
     let cluster = ClusterIdentity::load(&ca.join("cluster.json"))?;
     let credentials: Credentials =
         read_json(&ca.join("credentials.json"))?.context("ca/credentials.json does not exist")?;
@@ -392,6 +507,7 @@ fn add_node(args: &AddNodeArgs) -> anyhow::Result<String> {
         host: args.host.clone(),
         roles: args.roles.clone(),
         joining,
+        data_dir: None,
     };
     nodes.nodes = others;
     nodes.nodes.push((name, plan.host.address.clone()));
@@ -451,11 +567,7 @@ fn write_node(
     credentials: &Credentials,
     authority: &CertificateAuthority,
 ) -> anyhow::Result<()> {
-    let mut names = BTreeSet::from([plan.host.address.host().to_owned(), plan.name.clone()]);
-    if plan.host.loopback().is_some() {
-        names.extend(["localhost", "127.0.0.1", "::1"].map(str::to_owned));
-    }
-    let (certificate, key) = authority.sign(&plan.name, names.into_iter().collect())?;
+    let (certificate, key) = authority.sign(&plan.name, plan.host.certified_names(&plan.name))?;
 
     fs::write(dir.join("ca.pem"), authority.certificate()).context("write ca.pem")?;
     fs::write(dir.join("node.pem"), certificate).context("write node.pem")?;
@@ -487,7 +599,7 @@ fn node_toml(plan: &NodePlan, nodes: &NodeRegistry, cluster: &ClusterIdentity) -
         name = plan.name,
         quoted = quote(&plan.name),
         cluster = cluster.id,
-        data_dir = quote(&nodes.data_dir.to_string_lossy()),
+        data_dir = quote(&plan.data_dir.as_ref().unwrap_or(&nodes.data_dir).to_string_lossy()),
         roles = roles.join(", "),
         rack = quote(&host.rack),
         internal = host.listen(0),

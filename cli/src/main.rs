@@ -1,5 +1,6 @@
-//! The `ferrozone` program: `server` runs the roles, `cluster` makes the files of nodes, `env`
-//! prints client settings, `mb`, `ls`, `du`, `cp`, `mv`, `sync`, `mirror`, `cat`, `rm`, `rb` and
+//! The `ferrozone` program: `server` runs the roles, `disk` replaces a disk, `cluster` makes the
+//! files of nodes, `env` prints client settings,
+//! `mb`, `ls`, `du`, `cp`, `mv`, `sync`, `mirror`, `cat`, `rm`, `rb` and
 //! `share` use S3, `admin` and `sh` manage a cluster, `top` shows it live, `doctor` looks for
 //! faults, `bench` measures, `completions` and `man` print what shells and `man` need.
 //!
@@ -15,6 +16,7 @@ mod certificates;
 mod cluster_init;
 mod connection;
 mod data_dir;
+mod disk;
 mod doctor;
 mod env;
 mod manual;
@@ -68,6 +70,8 @@ enum Command {
     Share(s3::ShareArgs),
     /// Remove an empty bucket.
     Rb(s3::RbArgs),
+    /// Replace a disk of a server that has several.
+    Disk(disk::DiskArgs),
     /// Make the files of a cluster's nodes.
     Cluster(cluster_init::ClusterArgs),
     /// Manage a cluster: status, datanodes, containers, repair, where a key is.
@@ -101,6 +105,7 @@ fn main() -> ExitCode {
         Command::Rm(args) => run_async(s3::rm(args)),
         Command::Share(args) => run_async(s3::share(args)),
         Command::Rb(args) => run_async(s3::rb(args)),
+        Command::Disk(args) => disk::run(&args).map(|()| ExitCode::SUCCESS),
         Command::Cluster(args) => cluster_init::run(&args).map(|()| ExitCode::SUCCESS),
         Command::Admin(args) => run_async(admin::run(args)),
         Command::Doctor(args) => run_async(doctor::run(args)),

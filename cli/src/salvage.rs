@@ -46,6 +46,8 @@ pub(crate) fn run(args: &SalvageArgs) -> anyhow::Result<String> {
     if let Some(data_dir) = args.data_dir.given() {
         config.data_dir = data_dir.to_owned();
     }
+    node::disk_set::refuse_member(&config.data_dir)
+        .context("a server with several disks replaces damaged metadata by itself")?;
     let cluster = ClusterIdentity::load(&config.cluster_file()).context(SetupError)?;
     for dir in [config.om_dir(), config.scm_dir()] {
         if !dir.is_dir() {

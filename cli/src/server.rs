@@ -22,7 +22,6 @@ use platform::open_files;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use wire::names::BucketName;
 
-use crate::data_dir::DataDirArgs;
 use crate::restart;
 
 /// Maximum number of threads for blocking work, such as disk access. Each thread costs its stack.
@@ -31,8 +30,13 @@ const BLOCKING_THREADS_MAX: usize = 128;
 /// Arguments of `ferrozone server`.
 #[derive(Debug, Args)]
 pub(crate) struct ServerArgs {
-    #[command(flatten)]
-    data_dir: DataDirArgs,
+    /// The data directory, or one directory on each of three or more disks, such as /d{1...4}. With
+    /// several, any one disk may fail [default: ./ferrozone-data].
+    #[arg(value_name = "DIR")]
+    directories: Vec<PathBuf>,
+    /// The data directory, as other commands take it.
+    #[arg(long, value_name = "DIR", conflicts_with = "directories")]
+    data_dir: Option<PathBuf>,
     /// TOML file of documented keys (docs/configuration.md).
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -72,10 +76,10 @@ pub(crate) fn run(args: ServerArgs) -> anyhow::Result<ExitCode> {
 }
 
 fn configure(args: &ServerArgs) -> anyhow::Result<Config> {
-    let mut config = Config::load(args.config.as_deref(), std::env::vars())?;
-    if let Some(data_dir) = args.data_dir.given() {
-        config.data_dir = data_dir.to_owned();
-    }
+    let directories: Vec<PathBuf> =
+        args.data_dir.iter().chain(&args.directories).cloned().collect();
+    let mut config =
+        Config::load_with_directories(args.config.as_deref(), std::env::vars(), &directories)?;
     if let Some(address) = args.s3_addr {
         config.s3.address = address;
     }
@@ -123,17 +127,18 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     let mut stop = StopSignals::listen()?;
     let hangup = signal(SignalKind::hangup()).context("listen for signals")?;
 
-    let mut node = Node::start(config.clone()).await?;
+    let mut node = Node::start(config).await?;
     tokio::spawn(reload_on(hangup, node.certificates()));
 
     // Other nodes may take long to start, so a signal ends the wait.
     tokio::select! {
         outcome = node.ready() => {
             outcome?;
-            announce(&config, &node);
+            announce(&node).await?;
             systemd::notify(systemd::READY);
             let Endpoints { s3, admin, .. } = node.endpoints();
-            tracing::info!(%s3, %admin, data_dir = %config.data_dir.display(), "serving");
+            let data_dir = node.config().data_dir.display();
+            tracing::info!(%s3, %admin, %data_dir, "serving");
             stop.wait().await;
         }
         () = stop.wait() => {}
@@ -158,8 +163,8 @@ async fn reload_on(mut hangup: Signal, certificates: Certificates) {
 }
 
 /// Prints what a person needs first: the addresses, the keys, and commands to try.
-fn announce(config: &Config, node: &Node) {
-    let endpoints = node.endpoints();
+async fn announce(node: &Node) -> anyhow::Result<()> {
+    let (config, endpoints) = (node.config(), node.endpoints());
     let (root, origin) = node.root_credentials();
     let data_dir = config.data_dir.display();
     let file = config.credentials_file();
@@ -180,11 +185,16 @@ fn announce(config: &Config, node: &Node) {
     let roles: Vec<&str> = config.node.roles.iter().map(|role| role.name()).collect();
     let roles = if config.is_cluster() {
         format!("{} of cluster node {}", roles.join(", "), config.node.name)
+    } else if !config.disks.is_empty() {
+        format!("all roles on {} disks", config.disks.len())
     } else {
         "all roles in one process".to_owned()
     };
 
     let mut text = format!("ferrozone {}  {roles}, data {data_dir}\n", env!("CARGO_PKG_VERSION"));
+    if !config.disks.is_empty() {
+        text += &format!("  Disks    {}\n", node.summary().await?);
+    }
     if let Some(console) = &endpoints.console {
         text +=
             &format!("  Console  {console}   sign in with the keys below   Help {console}/docs\n");
@@ -212,6 +222,7 @@ fn announce(config: &Config, node: &Node) {
     if out.write_all(text.as_bytes()).and_then(|()| out.flush()).is_err() {
         tracing::debug!("nobody reads standard output");
     }
+    Ok(())
 }
 
 /// The signals that stop the server: SIGTERM and SIGINT.

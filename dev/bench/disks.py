@@ -6,7 +6,7 @@ are the limit and not the processors. Prints a Markdown table.
     dev/bench/disks.py --minio PATH --plot docs/disks.svg
     dev/bench/disks.py cluster:6:16:0:32 server:6:150:8:128
 
-A cell is KIND:DISKS:MIB_PER_SECOND:SEEK_MS:CLIENTS. Each gets fresh disks from dev/bench/slow-disks.
+A cell is KIND:DISKS:MIB_PER_SECOND:SEEK_MS:CLIENTS. Each gets fresh disks from slow-disks/disks.
 
     cluster   one datanode process for each disk, three replicas, two gateways; the one meta node
               is on the machine's own disk
@@ -18,7 +18,7 @@ Objects have 8 MiB. The limit of PUTs is disks x rate / replicas, that of GETs i
 Written and read bytes are counted at the devices. During GETs the objects are evicted from the page
 cache again and again.
 
-Needs Linux, root, and what dev/bench/slow-disks/disks needs. It stops only processes that it started.
+Needs Linux, root, and what slow-disks/disks needs. It stops only processes that it started.
 """
 
 import argparse

@@ -21,6 +21,8 @@ pub struct OmConfig {
     pub disk: Arc<dyn DiskIo>,
     /// This replica's identity and peers in OM's Raft group.
     pub replica: consensus::ReplicaConfig,
+    /// Set if all replicas run in this process. They then cannot check one another's clock.
+    pub shared_clock: Option<crate::SharedClock>,
     /// The cluster. A directory that belongs to another cluster is refused.
     pub cluster_id: ClusterId,
     /// The cluster's key. It encrypts the stored secrets of access keys.
@@ -100,6 +102,7 @@ impl OmConfig {
             default_replication: Replication::One,
             block_bytes_max: BLOCK_BYTES_MAX,
             replications: Vec::new(),
+            shared_clock: None,
             workers: Arc::default(),
         }
     }

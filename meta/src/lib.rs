@@ -46,5 +46,6 @@ mod workers;
 
 pub use config::OmConfig;
 pub use error::OmError;
+pub use lock_clock::SharedClock;
 pub use salvage::StoppedOm;
 pub use server::{Om, OmStatus, restore};

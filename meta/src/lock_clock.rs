@@ -28,7 +28,7 @@
 //! Not here: whoever controls the only node's machine can change the file.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -156,13 +156,21 @@ fn first_ms(before: Option<ClockReading>, now_ms: UnixMs, has_peers: bool) -> Un
     if is_still_ahead || is_unsure { before.good_ms } else { now_ms }
 }
 
+/// What the replicas in one process know about the time. They share the machine's clock, so they
+/// must share their doubts about it too. A new voter inherits them, and a confirmation reaches all.
+#[derive(Debug, Clone, Default)]
+pub struct SharedClock {
+    origin: Arc<OnceLock<Arc<Mutex<ClockOrigin>>>>,
+    reached: Arc<Mutex<Option<ClockOrigin>>>,
+}
+
 /// The clock of a replica.
 pub(crate) struct LockClock {
     disk: Arc<dyn DiskIo>,
-    origin: Mutex<ClockOrigin>,
+    origin: Arc<Mutex<ClockOrigin>>,
     /// From where [`ClockReading::reached_ms`] counts. Unlike `origin`, it does not go back at a
     /// start.
-    reached: Mutex<Option<ClockOrigin>>,
+    reached: Arc<Mutex<Option<ClockOrigin>>>,
     /// What was last written to the file, or tried. Locked while it is being written.
     written: Mutex<ClockReading>,
 }
@@ -183,10 +191,27 @@ impl LockClock {
             .map(ClockOrigin::at);
         Self {
             disk,
-            origin: Mutex::new(origin),
-            reached: Mutex::new(reached),
+            origin: Arc::new(Mutex::new(origin)),
+            reached: Arc::new(Mutex::new(reached)),
             written: Mutex::default(),
         }
+    }
+
+    /// Joins the clock of the other replicas in this process. Where this replica's file says
+    /// something else, the time that holds locks longer counts for all.
+    pub(crate) fn share(&mut self, shared: &SharedClock) {
+        let origin = shared.origin.get_or_init(|| self.origin.clone());
+        let now_ns = clock::steady_ns();
+        let time_of = |origin: &ClockOrigin| origin.expect(now_ns).0;
+
+        let (own_origin, own_reached) = (*self.origin.lock(), *self.reached.lock());
+        {
+            // `stamp` takes the locks in this order too.
+            let (mut reached, mut known) = (shared.reached.lock(), origin.lock());
+            *reached = reached.iter().chain(&own_reached).copied().max_by_key(time_of);
+            *known = std::cmp::min_by_key(*known, own_origin, time_of);
+        }
+        (self.origin, self.reached) = (origin.clone(), shared.reached.clone());
     }
 
     fn read(&self) -> ClockReading {
@@ -383,6 +408,20 @@ mod tests {
         fn jump(&self, ms: u64) {
             self.wall_ms.set(self.wall_ms.get() + ms);
         }
+    }
+
+    #[test]
+    fn a_new_replica_in_the_same_process_inherits_the_doubt_and_the_confirmation() {
+        let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let long_ago = ClockReading { good_ms: 1000, ..ClockReading::default() };
+        long_ago.save(&Directory::open(dirs[1].path()).unwrap()).unwrap();
+
+        let shared = SharedClock::default();
+        let mut clocks = [open(&dirs[0], false), open(&dirs[1], false), open(&dirs[0], false)];
+        clocks.iter_mut().for_each(|clock| clock.share(&shared));
+        assert!(clocks.iter().all(LockClock::is_held));
+        clocks[2].confirm().unwrap();
+        assert!(!clocks.iter().any(LockClock::is_held));
     }
 
     fn open(dir: &TempDir, has_peers: bool) -> LockClock {

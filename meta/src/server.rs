@@ -135,7 +135,12 @@ impl Om {
         group: Group<OmState>,
         leadership: watch::Receiver<Leadership>,
     ) -> Arc<Self> {
-        let lock_clock = Arc::new(LockClock::open(config.disk.clone(), has_peers(&group)));
+        let is_compared = has_peers(&group) && config.shared_clock.is_none();
+        let mut lock_clock = LockClock::open(config.disk.clone(), is_compared);
+        if let Some(shared) = &config.shared_clock {
+            lock_clock.share(shared);
+        }
+        let lock_clock = Arc::new(lock_clock);
         let om = Arc::new(Self {
             leadership,
             memory: RwLock::new(Arc::new(new_memory(0, &scm, &config))),
@@ -158,6 +163,11 @@ impl Om {
 
     pub(crate) fn group(&self) -> &Group<OmState> {
         &self.group
+    }
+
+    /// Follows which replica leads.
+    pub fn leadership(&self) -> watch::Receiver<Leadership> {
+        self.leadership.clone()
     }
 
     /// Returns the endpoint for messages from this replica's peers.
@@ -302,6 +312,11 @@ impl Om {
         has_peers(&self.group)
     }
 
+    /// Whether voters on other machines would notice a wrong clock here.
+    pub(crate) fn has_peer_clocks(&self) -> bool {
+        self.config.shared_clock.is_none() && self.has_peers()
+    }
+
     pub(crate) fn store_error(&self, error: &StoreError) -> CallError {
         self.stop_if_damaged(error);
         if let StoreError::Corrupt { table, row_key } = error {
@@ -368,7 +383,8 @@ impl Om {
 
     fn proposal(&self, command: &Command, priority: Priority) -> EncodedCommand {
         let started_ns = clock::steady_ns();
-        let stamp = self.lock_clock.stamp(started_ns, command.commits_key(), || self.has_peers());
+        let stamp =
+            self.lock_clock.stamp(started_ns, command.commits_key(), || self.has_peer_clocks());
         EncodedCommand { bytes: command.encode(stamp), priority, started_ns }
     }
 

@@ -17,6 +17,7 @@ use wire::status::{Failure, Status};
 use wire::worker::ListPausedWorkers;
 
 use crate::config::Group;
+use crate::disk_set::DiskSet;
 
 /// How long a backup waits for the leader's answer, and then for its replica to catch up.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -28,6 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub(crate) struct LocalBackups {
     pub(crate) om: Option<Arc<meta::Om>>,
     pub(crate) scm: Option<Arc<scm::Scm>>,
+    pub(crate) disk_set: Option<Arc<DiskSet>>,
     /// Client of OM, wherever its leader runs.
     pub(crate) om_client: Arc<dyn OmService>,
     /// Client of SCM, wherever its leader runs.
@@ -37,6 +39,11 @@ pub(crate) struct LocalBackups {
 impl LocalBackups {
     /// Returns the bytes of a backup, or `None` if this process has no replica of the group.
     pub(crate) fn stream(&self, group: Group, needs_leader: bool) -> Option<BackupStream> {
+        // Several disks have all replicas here, and the leader's needs no catching up.
+        if let Some(set) = &self.disk_set {
+            return set.voters(group).backup(needs_leader);
+        }
+
         // This stream reads nothing until it is polled.
         let pieces = match group {
             Group::Om => self.om.as_ref()?.backup(),

@@ -29,7 +29,7 @@ pub(crate) fn prepare(config: &Config) -> anyhow::Result<()> {
 /// server creates in it is.
 fn is_ours(entry: &std::fs::DirEntry) -> bool {
     const DIRECTORIES: &[&str] = &["om", "scm", "disk1", LOST_AND_FOUND];
-    const FILES: &[&str] = &["cluster", "credentials", "contacts", "endpoints", "lived"];
+    const FILES: &[&str] = &["cluster", "credentials", "contacts", "endpoints", "lived", "replace"];
     let name = entry.file_name();
     let path = Path::new(&name);
     let is_file = |stem: &&str| path.file_stem() == Some(stem.as_ref());

@@ -41,9 +41,8 @@ pub(crate) fn check(config: &Config) -> anyhow::Result<()> {
     for dir in &dirs {
         if is_range_of_drives(dir) && !dir.exists() {
             bail!(
-                "{} looks like a range of MinIO's drives, which Ferrozone neither expands nor \
-                 reads. Name one empty directory, and further disks in datanode.dirs. `ferrozone \
-                 mirror` copies the buckets of a running MinIO",
+                "{0} is a range of disks, which only the arguments of `ferrozone server` and the \
+                 key `disks` may have: ferrozone server '{0}'",
                 dir.display()
             );
         }

@@ -11,6 +11,7 @@
 //! * [`config`], [`identity`], `endpoints`, [`files`]: what a node is told, and what it keeps;
 //! * `data_dir`, `foreign_data`, `mount_check`: checks of directories before a start;
 //! * `roles`, `contacts`, [`offline`]: OM, SCM and the datanode, and their links to other nodes;
+//! * [`disk_set`]: the roles of a server with several disks;
 //! * [`backup_file`], `backup_schedule`: the file of a backup, and making one regularly;
 //! * `worker_report`: tells SCM about the background workers, and pauses those that it names;
 //! * `listeners`, `s3`, `vault`, `admin_port`, `backup`, `console`: the ports and what they serve.
@@ -26,6 +27,7 @@ pub mod config;
 mod console;
 mod contacts;
 mod data_dir;
+pub mod disk_set;
 mod endpoints;
 mod error;
 pub mod files;

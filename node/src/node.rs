@@ -14,7 +14,6 @@ use std::sync::Arc;
 
 use admin::Readiness;
 use anyhow::Context;
-use axum::Router;
 use client::http::{Throttle, serve_operators};
 use platform::memory;
 use platform::worker::{self, Workers};
@@ -34,7 +33,7 @@ use crate::files::write_unless_disk_full;
 use crate::identity::{ClusterIdentity, Credentials, CredentialsOrigin};
 use crate::listeners::{Certificates, Listeners, scheme};
 use crate::roles::Roles;
-use crate::{data_dir, mount_check, s3};
+use crate::{data_dir, disk_set, mount_check, s3};
 
 /// The task that serves a port.
 type ServerTask = JoinHandle<io::Result<()>>;
@@ -74,10 +73,16 @@ impl Node {
     /// # Errors
     ///
     /// The error contains [`SetupError`] if the configuration or a directory is at fault.
-    pub async fn start(config: Config) -> anyhow::Result<Self> {
+    pub async fn start(mut config: Config) -> anyhow::Result<Self> {
         config.check_files().context(SetupError)?;
-        data_dir::prepare(&config).context(SetupError)?;
-        mount_check::check(&config).context(SetupError)?;
+        let survey = if config.disks.is_empty() {
+            disk_set::refuse_member(&config.data_dir).context(SetupError)?;
+            data_dir::prepare(&config).context(SetupError)?;
+            mount_check::check(&config).context(SetupError)?;
+            None
+        } else {
+            Some(disk_set::survey(&mut config).await.context(SetupError)?)
+        };
 
         let cluster = ClusterIdentity::establish(&config).context(SetupError)?;
         let (root, root_origin) =
@@ -122,11 +127,16 @@ impl Node {
             tokio::spawn(serve_operators(listener, certificates.console.clone(), router, closed))
         });
 
-        let tls = certificates.internal.clone();
-        let roles =
-            Roles::start(&config, &cluster, tls, workers, gateway.clone(), &readiness, &stopping)
-                .await?;
-        mount_check::record(&config)?;
+        let roles = if let Some(survey) = survey {
+            Roles::start_on_disks(&config, &cluster, survey, workers).await?
+        } else {
+            let (tls, gateway) = (certificates.internal.clone(), gateway.clone());
+            let roles =
+                Roles::start(&config, &cluster, tls, workers, gateway, &readiness, &stopping)
+                    .await?;
+            mount_check::record(&config)?;
+            roles
+        };
 
         let node = Self {
             config,
@@ -150,7 +160,7 @@ impl Node {
             stop_guard,
         };
         if node.config.has_role(Role::Admin) {
-            api.set(node.admin_api()?);
+            api.set(admin::api_router(node.admin_context()?));
         }
         Ok(node)
     }
@@ -160,7 +170,7 @@ impl Node {
     /// Other nodes may take any time to start. The caller may drop the future and shut down.
     pub async fn ready(&mut self) -> anyhow::Result<()> {
         let Self { config, cluster, root, roles, readiness, draining, .. } = self;
-        roles.wait_ready(readiness).await;
+        roles.wait_ready(readiness).await?;
 
         if self.s3_listener.is_some() {
             let throttle = self.throttle.clone();
@@ -178,9 +188,22 @@ impl Node {
         let schedule = BackupSchedule::of(config, cluster.id);
         self.backup_schedule = schedule.map(|worker| roles.workers.start(&self.backups, worker));
 
-        write_unless_disk_full(&Endpoints::file(&config.data_dir), &self.endpoints)?;
+        match &roles.disk_set {
+            Some(set) => set.publish(&self.endpoints).await?,
+            None => write_unless_disk_full(&Endpoints::file(&config.data_dir), &self.endpoints)?,
+        }
         readiness.set_ready();
         Ok(())
+    }
+
+    /// Returns the configuration. With several disks, its data directory is one that has the key.
+    pub fn config(&self) -> &Config {
+        &self.config
+    }
+
+    /// Returns what may fail and how much space is usable, as `status` says it.
+    pub async fn summary(&self) -> anyhow::Result<String> {
+        Ok(self.admin_context()?.summary().await)
     }
 
     /// Returns the URLs at which the node listens.
@@ -216,7 +239,7 @@ impl Node {
         self.admin_task.await.context("operators' task")?.context("serve the operators' port")
     }
 
-    fn admin_api(&self) -> anyhow::Result<Router> {
+    fn admin_context(&self) -> anyhow::Result<Arc<admin::AdminContext>> {
         let Self { config, cluster, root, roles, throttle, gateway, .. } = self;
         let root = admin::RootCredentials {
             access_key: root.access_key.clone(),
@@ -237,6 +260,9 @@ impl Node {
         );
         operators.set_backups(self.backups.clone());
         operators.set_gateways(roles.gateways(gateway.clone()));
-        Ok(admin::api_router(operators))
+        if let Some(set) = roles.disk_set.clone() {
+            operators.set_disk_set(Box::new(move || set.status()));
+        }
+        Ok(operators)
     }
 }

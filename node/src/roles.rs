@@ -58,6 +58,7 @@ use wire::operator::GetGroup;
 use crate::backup::LocalBackups;
 use crate::config::{Config, Group, Role, Transport};
 use crate::contacts::{self, Contacts};
+use crate::disk_set::{DiskSet, Survey};
 use crate::error::SetupError;
 use crate::identity::ClusterIdentity;
 use crate::listeners::bind;
@@ -76,6 +77,8 @@ pub(crate) struct Roles {
     scm_role: Option<Arc<scm::Scm>>,
     om_role: Option<Arc<meta::Om>>,
     datanode: Option<Arc<datanode::Datanode>>,
+    /// Set on a server with several disks. It then holds all replicas and datanodes.
+    pub(crate) disk_set: Option<Arc<DiskSet>>,
     /// Client of OM, wherever its leader runs.
     pub(crate) om: Arc<dyn OmService>,
     /// Client of SCM, wherever its leader runs.
@@ -228,6 +231,7 @@ impl Roles {
             scm_role,
             om_role,
             datanode,
+            disk_set: None,
             om,
             scm,
             datanodes,
@@ -235,6 +239,31 @@ impl Roles {
             stubs: network.stubs,
             workers,
             _node_workers: node_workers,
+        })
+    }
+
+    /// Starts the roles of a server with several disks.
+    pub(crate) async fn start_on_disks(
+        config: &Config,
+        cluster: &ClusterIdentity,
+        survey: Survey,
+        workers: Arc<Workers>,
+    ) -> anyhow::Result<Self> {
+        let set = DiskSet::start(config, cluster, survey, &workers).await.context(SetupError)?;
+        let node = config.node.name.clone();
+        let report = WorkerReport { workers: workers.clone(), node, address: None };
+        Ok(Self {
+            scm_role: None,
+            om_role: None,
+            datanode: None,
+            om: set.om.clone(),
+            scm: set.scm.clone(),
+            datanodes: set.datanodes.clone(),
+            address: None,
+            stubs: None,
+            _node_workers: vec![AbortOnDropHandle::new(workers.start(&set.scm, report))],
+            workers,
+            disk_set: Some(set),
         })
     }
 
@@ -248,16 +277,23 @@ impl Roles {
         }
     }
 
-    /// Waits until the datanode of this process, if any, has registered with SCM.
-    pub(crate) async fn wait_ready(&self, readiness: &Readiness) {
+    /// Waits until the datanodes of this process, if any, have registered with SCM.
+    pub(crate) async fn wait_ready(&self, readiness: &Readiness) -> anyhow::Result<()> {
+        if let Some(set) = &self.disk_set {
+            set.wait_ready(readiness).await.context(SetupError)?;
+        }
         if let Some(datanode) = &self.datanode {
             readiness.wait_for("the datanode's registration with SCM");
             datanode.wait_registered().await;
         }
+        Ok(())
     }
 
     /// Stops callers before the services that they call, so that no call fails meanwhile.
     pub(crate) async fn stop(&self) {
+        if let Some(set) = &self.disk_set {
+            set.stop().await;
+        }
         if let Some(om_role) = &self.om_role {
             om_role.shutdown().await;
         }
@@ -368,6 +404,15 @@ fn program_identity() -> String {
     format!("{} {length} {time}", env!("CARGO_PKG_VERSION"))
 }
 
+/// Returns the settings of a replica without peers.
+pub(crate) fn sole_voter(config: &Config) -> ReplicaConfig {
+    ReplicaConfig {
+        program: Some(program_identity()),
+        scrub_interval: Some(config.om.state_scrub_interval.0),
+        ..ReplicaConfig::default()
+    }
+}
+
 /// How this node reaches others and is reached by them.
 struct Network {
     /// Certificates, if the nodes use TLS.
@@ -397,11 +442,7 @@ impl Network {
 
     /// Returns the settings of this node's replica in a group.
     fn replica_config(&self, config: &Config, group: Group) -> anyhow::Result<ReplicaConfig> {
-        let sole_voter = ReplicaConfig {
-            program: Some(program_identity()),
-            scrub_interval: Some(config.om.state_scrub_interval.0),
-            ..ReplicaConfig::default()
-        };
+        let sole_voter = sole_voter(config);
         let Some(membership) = config.membership(group)? else { return Ok(sole_voter) };
         let transport = self.peers.clone().map(|peers| peers as Arc<dyn PeerTransport>);
 
@@ -552,6 +593,7 @@ impl Roles {
         LocalBackups {
             om: self.om_role.clone(),
             scm: self.scm_role.clone(),
+            disk_set: self.disk_set.clone(),
             om_client: self.om.clone(),
             scm_client: self.scm.clone(),
         }
@@ -583,7 +625,7 @@ pub(crate) fn scm_config(config: &Config, cluster: &ClusterIdentity) -> ScmConfi
     }
 }
 
-fn datanode_config(
+pub(crate) fn datanode_config(
     config: &Config,
     cluster: &ClusterIdentity,
     address: Option<HostPort>,

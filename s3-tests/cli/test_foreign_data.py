@@ -33,10 +33,12 @@ def test_a_drive_of_minio_is_refused_as_a_disk(make_server, tmp_path):
     assert not server.try_start() and "MinIO" in server.log()
 
 
-def test_a_range_of_drives_is_refused(make_server, tmp_path):
+def test_a_range_of_minios_drives_is_refused(make_server, tmp_path):
     server = make_server()
     server.data = tmp_path / "data{1...4}"
-    assert not server.try_start() and "MinIO" in server.log() and not server.data.exists()
+    (tmp_path / "data3/.minio.sys").mkdir(parents=True)
+    assert not server.try_start() and "MinIO" in server.log()
+    assert not (tmp_path / "data1").exists()
 
 
 def test_a_store_that_exists_there_starts_with_a_warning(make_server):

@@ -10,7 +10,6 @@ import os
 import pathlib
 import shutil
 import signal
-import subprocess
 import threading
 import time
 import urllib.request
@@ -21,12 +20,12 @@ import pytest
 from harness.admin import admin, is_healthy
 from harness.clients import body_of, client_of, pattern
 from harness.cluster import Cluster
+from harness.disks import mounted_disks, signal_disk
 from harness.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 MIB = 1 << 20
-DISKS = pathlib.Path(__file__).resolve().parents[2] / "dev/bench/slow-disks/disks"
 BODY = pattern(8 * MIB)
 DEADLINE_S = 240
 # Containers are small, so that a disk has many, and a lost datanode is replaced at once.
@@ -43,18 +42,13 @@ QUICK_REPAIR = {
 class SlowCluster(Cluster):
     """A cluster whose datanodes have a slow disk each."""
 
-    def __init__(self, directory, disks, count, config):
-        super().__init__(directory, config, roles=["meta", *["datanode"] * count, "gateway"])
+    def __init__(self, directory, disks, config):
+        super().__init__(directory, config, roles=["meta", *["datanode"] * len(disks), "gateway"])
         self.datanodes = self.of_role("datanode")
-        self.disks = [disks / f"d{number + 1}" for number in range(count)]
+        self.disks = disks
         self.data.mkdir()
         for node, disk in zip(self.datanodes, self.disks):
             (self.data / node.name).symlink_to(disk)
-
-    def signal_disk(self, number, signal_number):
-        """See dev/bench/slow-disks/slowdisk.c."""
-        pid = self.disks[number].parent / f"model/{number + 1}.img.pid"
-        os.kill(int(pid.read_text()), signal_number)
 
     def written_mib(self, number):
         device = self.disks[number].stat().st_dev
@@ -74,23 +68,17 @@ class SlowCluster(Cluster):
 @pytest.fixture
 def make_cluster(tmp_path):
     """Starts a cluster with the bucket `box`. The last `absent` datanodes are not started."""
-    if os.geteuid() != 0 or not shutil.which("mkfs.xfs") or not os.path.exists("/dev/fuse"):
-        pytest.skip("slow disks need root, FUSE, and the packages xfsprogs and libfuse3-dev")
     numbers = itertools.count()
 
     with contextlib.ExitStack() as stack:
 
         def make(count, rate, size="40G", config=None, absent=0):
             directory = tmp_path / str(next(numbers))
-            disks = directory / "disks"
-            subprocess.run([DISKS, "up", disks, str(count), str(rate), "0", size], check=True)
-            stack.callback(subprocess.run, [DISKS, "down", disks], check=True)
-
-            cluster = SlowCluster(directory, disks, count, config)
+            disks = stack.enter_context(mounted_disks(directory / "disks", count, rate, size))
+            cluster = SlowCluster(directory, disks, config)
             stack.callback(cluster.end)
-            for number in range(count):
-                stack.callback(cluster.signal_disk, number, signal.SIGUSR2)
-                stack.callback(cluster.signal_disk, number, signal.SIGCONT)
+            for disk in disks:
+                stack.callback(signal_disk, disk, signal.SIGUSR2, signal.SIGCONT)
             for node in cluster.datanodes[count - absent :]:
                 cluster.nodes.remove(node)
 
@@ -179,7 +167,7 @@ def test_a_sick_disk_is_avoided(make_cluster, datanodes, fault):
         assert cluster.replicas_given_up() == 0
 
         began = time.monotonic()
-        cluster.signal_disk(0, fault)
+        signal_disk(cluster.disks[0], fault)
         wait_until("the disk's exclusion", cluster.replicas_given_up, 20)
         noticed = time.monotonic() - began
         uploads.wait_for_more(32)

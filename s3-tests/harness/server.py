@@ -138,6 +138,10 @@ class Server:
         self.endpoint = None
         self.admin = None
 
+    def directories(self):
+        """Returns the directories that the server is given."""
+        return [str(self.data)]
+
     def launch(self, environment=None):
         """Starts the process without waiting."""
         (self.data / "endpoints.json").unlink(missing_ok=True)
@@ -148,7 +152,7 @@ class Server:
         }
         with open(self.log_path, "ab") as log, open(self.out_path, "ab") as out:
             self.process = subprocess.Popen(
-                [binary(), "server", str(self.data), "--config", str(self.config_path)]
+                [binary(), "server", *self.directories(), "--config", str(self.config_path)]
                 + ["--s3-addr", "127.0.0.1:0", "--admin-addr", "127.0.0.1:0"],
                 stdin=subprocess.DEVNULL,
                 stdout=out,

@@ -80,6 +80,30 @@ pub struct ClusterStatus {
     /// The first keys and rows that are damaged. `/api/v1/damage` names all.
     #[serde(default)]
     pub damage: Option<Damage>,
+    /// What may fail and how much space is usable, for people. Empty if that is not known.
+    #[serde(default)]
+    pub summary: String,
+    /// Set if this is one server with several disks. Each of them is then a datanode.
+    #[serde(default)]
+    pub disk_set: Option<DiskSetStatus>,
+}
+
+/// What a server with several disks knows about them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DiskSetStatus {
+    /// The directories that it was given and does not use.
+    pub unused: Vec<UnusedDisk>,
+    /// Groups of directories that lie on the same device, and so fail together.
+    pub on_one_device: Vec<Vec<String>>,
+}
+
+/// A directory whose disk was left out at the start, or has failed since.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct UnusedDisk {
+    /// The directory.
+    pub path: String,
+    /// The reason, for people.
+    pub why: String,
 }
 
 /// What is known to be damaged.

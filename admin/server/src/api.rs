@@ -4,6 +4,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use admin_api::{DiskSetStatus, GetStatus};
 use client::service::{OmService, ScmService, call_om, call_scm};
 use wire::cluster_key::ClusterKey;
 use wire::om::{OmCall, UserId};
@@ -30,7 +31,12 @@ pub struct AdminContext {
     backups: OnceLock<Arc<dyn Backups>>,
     /// How gateways are reached.
     gateways: OnceLock<Gateways>,
+    /// Describes the disks of this process, if it has several.
+    disk_set: OnceLock<DiskSetSource>,
 }
+
+/// Returns the present state of a server's disks.
+type DiskSetSource = Box<dyn Fn() -> DiskSetStatus + Send + Sync>;
 
 impl AdminContext {
     /// Makes an API for holders of `key` or `root`. `om` and `scm` are clients that find the
@@ -45,8 +51,17 @@ impl AdminContext {
         disk_full_percent: u64,
     ) -> Arc<Self> {
         let verifier = AdminVerifier::new(key, root);
-        let (backups, gateways) = Default::default();
-        Arc::new(Self { om, scm, root_user, disk_full_percent, verifier, backups, gateways })
+        let (backups, gateways, disk_set) = Default::default();
+        Arc::new(Self {
+            om,
+            scm,
+            root_user,
+            disk_full_percent,
+            verifier,
+            backups,
+            gateways,
+            disk_set,
+        })
     }
 
     /// Sets where the backups of this process's replicas are read. Only the first call counts.
@@ -59,6 +74,22 @@ impl AdminContext {
     pub fn set_gateways(&self, gateways: Gateways) {
         // If it is already set, the first value stays.
         let _ = self.gateways.set(gateways);
+    }
+
+    /// Sets where the state of this process's several disks is read. Only the first call counts.
+    pub fn set_disk_set(&self, source: DiskSetSource) {
+        // If it is already set, the first value stays.
+        let _ = self.disk_set.set(source);
+    }
+
+    /// Returns what may fail and how much space is usable. Empty if that is not known.
+    pub async fn summary(&self) -> String {
+        let status = crate::status::get(self, GetStatus {}).await;
+        status.map(|status| status.summary).unwrap_or_default()
+    }
+
+    pub(crate) fn disk_set(&self) -> Option<DiskSetStatus> {
+        self.disk_set.get().map(|source| source())
     }
 
     /// Returns this process's challenge, which signatures must contain.

@@ -15,6 +15,7 @@
 //! * `restore`: reconciliation, the confirmation of a restore, and warnings about backups.
 //! * `scrub`: starts a scrub, and shows when each disk was last verified.
 //! * `status`: lists the cluster's problems first, with advice.
+//! * `tolerance`: what may fail, how much space is usable, and the problems of a server's disks.
 //! * `workers`: lists, pauses and resumes the background workers of all nodes.
 //! * `error`: errors with status, code and message.
 //!
@@ -50,9 +51,11 @@ mod scm;
 mod scrub;
 mod signature;
 mod status;
+mod tolerance;
 mod workers;
 
 pub use access::{GatewayConnector, Gateways};
+pub use admin_api::{DiskSetStatus, UnusedDisk};
 pub use api::AdminContext;
 pub use backup::{BackupStream, Backups};
 pub use dispatch::api_router;

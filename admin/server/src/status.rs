@@ -33,6 +33,7 @@ use crate::group;
 use crate::protection;
 use crate::restore;
 use crate::routes::Route;
+use crate::tolerance;
 
 /// A service that has not answered after this long is reported as silent. Elections take one to two
 /// seconds.
@@ -52,7 +53,7 @@ pub(crate) fn routes() -> Vec<Route> {
     vec![Route::new(get)]
 }
 
-async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<ClusterStatus> {
+pub(crate) async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<ClusterStatus> {
     let om_group = with_timeout(group::info(context, Service::Om));
     let scm_group = with_timeout(group::info(context, Service::Scm));
     let scm_group = join(scm_group, with_timeout(context.scm(ListWorkers {})));
@@ -129,6 +130,8 @@ async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<ClusterStatus> {
         datanodes: datanodes.unwrap_or_default(),
         repair: repair.ok(),
         damage: damage.ok(),
+        summary: String::new(),
+        disk_set: context.disk_set(),
     };
     Ok(diagnose(status, &paused, clock::now_ms(), context.disk_full_percent))
 }
@@ -207,7 +210,7 @@ fn critical(what: impl Into<String>, action: impl Into<String>) -> Problem {
     Problem { severity: Severity::Critical, what: what.into(), action: action.into() }
 }
 
-fn warning(what: impl Into<String>, action: impl Into<String>) -> Problem {
+pub(crate) fn warning(what: impl Into<String>, action: impl Into<String>) -> Problem {
     Problem { severity: Severity::Warning, what: what.into(), action: action.into() }
 }
 
@@ -219,12 +222,21 @@ fn diagnose(
     disk_full_percent: u64,
 ) -> ClusterStatus {
     let mut problems = Vec::new();
+    status.summary = tolerance::summary(&status);
+    problems.extend(tolerance::disk_problems(&status));
     for group in status.om_group.iter().chain(&status.scm_group) {
-        check_group(group, &mut problems);
+        check_group(group, status.disk_set.is_some(), &mut problems);
     }
 
     let space_advice = free_space_advice(status.om.as_ref(), paused, now_ms);
-    for datanode in &status.datanodes {
+    // An unused disk is one problem, and not another as a datanode.
+    let unused = status.disk_set.iter().flat_map(|set| &set.unused);
+    let is_unused = |datanode: &DatanodeInfo| {
+        let works = datanode.liveness == LivenessInfo::Live
+            && datanode.disks.iter().any(|disk| !disk.is_failed);
+        !works && unused.clone().any(|disk| disk.path == datanode.node)
+    };
+    for datanode in status.datanodes.iter().filter(|datanode| !is_unused(datanode)) {
         let repair = status.repair.as_ref();
         check_datanode(datanode, paused, repair, &mut problems);
         check_disks(datanode, paused, repair, disk_full_percent, &space_advice, &mut problems);
@@ -437,7 +449,7 @@ fn named(keys: &[KeyRef]) -> String {
     format!("{}{more}", names.join(", "))
 }
 
-fn check_group(group: &GroupInfo, problems: &mut Vec<Problem>) {
+fn check_group(group: &GroupInfo, is_disk_set: bool, problems: &mut Vec<Problem>) {
     let name = &group.group;
     if group.leader.is_none() {
         problems.push(critical(
@@ -455,6 +467,10 @@ fn check_group(group: &GroupInfo, problems: &mut Vec<Problem>) {
             .filter(|member| member.role == role && member.is_active == Some(false));
         silent.map(|member| member.member.node.as_str()).collect()
     };
+    let advice = |in_cluster| match is_disk_set {
+        true => "the server moves the metadata to a working disk that has none, if there is one",
+        false => in_cluster,
+    };
     let silent_voters = silent(MemberRole::Voter);
     if !silent_voters.is_empty() {
         problems.push(warning(
@@ -463,8 +479,10 @@ fn check_group(group: &GroupInfo, problems: &mut Vec<Problem>) {
                 silent_voters.len(),
                 silent_voters.join(", ")
             ),
-            "start that node; if its disk is lost: ferrozone cluster add-node, then ferrozone \
+            advice(
+                "start that node; if its disk is lost: ferrozone cluster add-node, then ferrozone \
              admin replace-node",
+            ),
         ));
     }
 
@@ -475,15 +493,17 @@ fn check_group(group: &GroupInfo, problems: &mut Vec<Problem>) {
                 "{name}: a replica that is to become a voter does not answer its leader: {}",
                 silent_learners.join(", ")
             ),
-            "start that node, or remove its replica: ferrozone admin om remove-peer, or scm \
+            advice(
+                "start that node, or remove its replica: ferrozone admin om remove-peer, or scm \
              remove-peer",
+            ),
         ));
     }
 
     if voters == 2 {
         problems.push(warning(
             format!("{name} has two voters: it stops when either of them does"),
-            "add a third: ferrozone cluster add-node, then ferrozone admin add-node",
+            advice("add a third: ferrozone cluster add-node, then ferrozone admin add-node"),
         ));
     }
 }
@@ -509,7 +529,7 @@ fn free_space_advice(om: Option<&OmOverview>, paused: &BTreeSet<String>, now_ms:
 }
 
 /// Formats a size as `1.5 GiB` or `20 MiB`.
-fn size(bytes: u64) -> String {
+pub(crate) fn size(bytes: u64) -> String {
     const MIB: u64 = 1 << 20;
     match bytes / MIB {
         mib @ 0..1024 => format!("{mib} MiB"),
@@ -728,6 +748,8 @@ mod tests {
             datanodes: Vec::new(),
             repair: None,
             damage: None,
+            summary: String::new(),
+            disk_set: None,
         }
     }
 
@@ -852,7 +874,7 @@ mod tests {
         };
 
         let mut problems = Vec::new();
-        check_group(&group, &mut problems);
+        check_group(&group, false, &mut problems);
         let whats: Vec<&str> = problems.iter().map(|problem| problem.what.as_str()).collect();
         assert_eq!(
             whats,

@@ -40,6 +40,10 @@ pub(super) fn text(status: &ClusterStatus) -> String {
         text.push_str("All is well.\n");
     }
 
+    if !status.summary.is_empty() {
+        text.push_str(&format!("{}\n", status.summary));
+    }
+
     text.push('\n');
     text.push_str(&fields(&overview(status)));
     text
@@ -239,6 +243,8 @@ pub(super) mod tests {
             datanodes: Vec::new(),
             repair: None,
             damage: None,
+            summary: String::new(),
+            disk_set: None,
         };
 
         assert_eq!(

@@ -98,6 +98,10 @@ pub(super) fn disks(config: &Config) -> Vec<Finding> {
         dirs.extend(config.disk_dirs().into_iter().map(|dir| ("datanode.dirs", dir)));
     }
 
+    if !config.disks.is_empty() {
+        dirs = config.disks.iter().map(|dir| ("disks", dir.clone())).collect();
+    }
+
     let mut findings = Vec::new();
     // The directories of each file system are measured once.
     let mut measured = HashMap::new();

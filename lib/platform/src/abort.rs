@@ -19,8 +19,9 @@ static RESTART: OnceLock<fn()> = OnceLock::new();
 #[derive(Debug)]
 pub struct NodeAborted;
 
-/// Ends the process, or the simulated node that is running.
+/// Ends the process, or the [bulkhead](crate::bulkhead) or simulated node that is running.
 pub fn abort(why: &str) -> ! {
+    crate::bulkhead::stop_current(why);
     match node::current() {
         None => std::process::abort(),
         Some(index) => {

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
 
-use crate::{node, task};
+use crate::{bulkhead, node, task};
 
 /// Maximum number of inputs handed over together.
 const INPUTS_MAX: usize = 4096;
@@ -49,7 +49,9 @@ pub fn start<T: Send + 'static>(
         return Ok(receiver);
     }
 
+    let bulkhead = bulkhead::current();
     std::thread::Builder::new().name(name.to_owned()).spawn(move || {
+        bulkhead::join(bulkhead);
         let mut inputs = Vec::new();
         while inbox.blocking_recv_many(&mut inputs, INPUTS_MAX) > 0 {
             if step(&mut inputs).is_break() {

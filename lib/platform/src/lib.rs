@@ -16,7 +16,8 @@
 //! | `actor` | a loop that owns its state and takes inputs from a queue: a thread or a task |
 //! | `worker` | periodic jobs that operators can see and pause |
 //! | `watch` | one value that many tasks wait for, and wake in the order in which they came |
-//! | `abort` | the end of the process, or of a simulated node |
+//! | `abort` | the end of the process, of a bulkhead, or of a simulated node |
+//! | `bulkhead` | threads that may hang or end without taking the process with them |
 //! | `node` | which simulated node is running, and how it is paused and ended |
 //! | `pages` | checks the pages of a redb file as they are read |
 //!
@@ -26,6 +27,7 @@
 
 pub mod abort;
 pub mod actor;
+pub mod bulkhead;
 pub mod disk;
 pub mod memory;
 pub mod node;

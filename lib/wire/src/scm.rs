@@ -379,6 +379,12 @@ pub struct DiskReport {
     /// if it can.
     #[serde(default)]
     pub unreclaimed_bytes: Option<u64>,
+    /// Bytes per second of blocks and copies that it has written in the last few seconds.
+    #[serde(default)]
+    pub write_rate: u64,
+    /// The same for reads, which include those of long blocks from the page cache.
+    #[serde(default)]
+    pub read_rate: u64,
 }
 
 /// The generation that a datanode reports if it cannot read the replica's real

@@ -39,7 +39,7 @@ impl Handle for GetOmOverview {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<OmOverview, CallError> {
         let delete_grace_ms = om.delete_grace_ms();
         let (config, lock_clock) = (om.config().clone(), om.lock_clock().clone());
-        let has_peers = om.has_peers();
+        let has_peers = om.has_peer_clocks();
 
         let read = move |view: &ReadView| {
             let clock = clock::report(view, &lock_clock, has_peers)?;

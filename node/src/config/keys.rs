@@ -6,6 +6,7 @@ use anyhow::bail;
 /// `Config`.
 pub(super) const KEYS: &[(&str, &str)] = &[
     ("data_dir", "directory of everything that is not placed elsewhere by another key"),
+    ("disks", "in place of data_dir: one directory on each of three or more disks"),
     ("buckets", "buckets to create at start, owned by the root user"),
     ("log", "log filter as RUST_LOG has it: info, gateway=debug ..."),
     ("node.name", "this node's name, for people; [[meta]] entries are matched by it"),

@@ -1,6 +1,6 @@
 //! Reads the configuration from a file and from the environment.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 
@@ -15,6 +15,16 @@ impl Config {
     pub fn load(
         file: Option<&Path>,
         environment: impl Iterator<Item = (String, String)>,
+    ) -> anyhow::Result<Self> {
+        Self::load_with_directories(file, environment, &[])
+    }
+
+    /// Like [`Self::load`], with the directories of the command line. One is the data directory,
+    /// and several are `disks`.
+    pub fn load_with_directories(
+        file: Option<&Path>,
+        environment: impl Iterator<Item = (String, String)>,
+        directories: &[PathBuf],
     ) -> anyhow::Result<Self> {
         let mut table = match file {
             Some(file) => {
@@ -44,6 +54,10 @@ impl Config {
         if let Some(dir) = file.and_then(Path::parent) {
             config.resolve_paths(dir, data_dir_is_given);
         }
+        if !directories.is_empty() {
+            config.disks = directories.to_vec();
+        }
+        config.expand_disks()?;
         config.check()?;
         Ok(config)
     }
@@ -75,7 +89,9 @@ impl Config {
             &mut self.scm.dir,
             &mut self.backup.dir,
         ];
-        for path in single.into_iter().flatten().chain(&mut self.datanode.dirs) {
+        for path in
+            single.into_iter().flatten().chain(&mut self.datanode.dirs).chain(&mut self.disks)
+        {
             *path = dir.join(&*path);
         }
     }

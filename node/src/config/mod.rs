@@ -10,6 +10,7 @@
 //!
 //! Not here: credentials and identities that the first start makes (`identity`).
 
+mod disks;
 mod keys;
 mod load;
 mod sections;

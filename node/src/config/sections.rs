@@ -25,6 +25,7 @@ use crate::files::credentials_file;
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
     pub data_dir: PathBuf,
+    pub disks: Vec<PathBuf>,
     pub buckets: Vec<String>,
     pub log: String,
     pub node: Node,
@@ -46,6 +47,7 @@ impl Default for Config {
     fn default() -> Self {
         Self {
             data_dir: PathBuf::from("./ferrozone-data"),
+            disks: Vec::new(),
             buckets: Vec::new(),
             log: "info".to_owned(),
             node: Node::default(),

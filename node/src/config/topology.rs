@@ -93,6 +93,16 @@ pub enum Group {
     Scm,
 }
 
+impl Group {
+    /// Returns `om` or `scm`.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Om => "om",
+            Self::Scm => "scm",
+        }
+    }
+}
+
 /// This node's membership of a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupMembership {
@@ -235,11 +245,11 @@ impl Config {
         }
 
         if !self.is_cluster() {
-            if matches!(self.om.replication, Replicas::Three) {
+            if matches!(self.om.replication, Replicas::Three) && self.disks.is_empty() {
                 bail!(
                     "om.replication is three, but a single server has one datanode and could \
-                     store nothing; remove the setting, or make a cluster with `ferrozone \
-                     cluster init`"
+                     store nothing; remove the setting, name three disks, or make a cluster with \
+                     `ferrozone cluster init`"
                 );
             }
             for role in [Role::Om, Role::Scm] {

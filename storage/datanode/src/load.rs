@@ -23,6 +23,8 @@ use wire::ids::BlockId;
 const SECOND_NS: u64 = 1_000_000_000;
 /// Minimum length of a window in nanoseconds. It holds several syncs.
 const WINDOW_NS: u64 = SECOND_NS;
+/// Minimum length in nanoseconds of a sample of the traffic that operators see.
+const SAMPLE_NS: u64 = 3 * SECOND_NS;
 /// A disk counts as slowed only after this many saturated windows in a row.
 const SLOW_WINDOWS: usize = 3;
 /// Saturated windows say nothing about the present after this many nanoseconds without a sync.
@@ -36,12 +38,37 @@ const SEEK_BYTES: u64 = 1 << 20;
 /// The work of one disk. All times are nanoseconds on the steady clock.
 #[derive(Default)]
 pub(crate) struct DiskLoad {
+    /// The traffic that operators see.
+    pub(crate) written: TrafficMeter,
+    pub(crate) read: TrafficMeter,
     /// When the disk last completed a sync or a read.
     progress_ns: AtomicU64,
     /// The write rate in bytes per second: that of the last saturated window, or a higher one since.
     write_rate: AtomicU64,
     rates: Mutex<DiskRates>,
     transfers: Mutex<BTreeMap<BlockId, TransferState>>,
+}
+
+/// Counts bytes, and tells how many there were per second lately.
+#[derive(Default)]
+pub(crate) struct TrafficMeter {
+    /// Bytes since the last sample.
+    bytes: AtomicU64,
+    /// When the last sample was taken, and its rate.
+    sample: Mutex<(u64, u64)>,
+}
+
+impl TrafficMeter {
+    /// Returns bytes per second, as of at most `SAMPLE_NS` ago.
+    pub(crate) fn rate(&self) -> u64 {
+        let (mut sample, now_ns) = (self.sample.lock(), steady_ns());
+        let length_ns = now_ns.saturating_sub(sample.0);
+        if length_ns >= SAMPLE_NS {
+            let bytes = self.bytes.swap(0, Ordering::Relaxed);
+            *sample = (now_ns, bytes.saturating_mul(1000) / (length_ns / 1_000_000));
+        }
+        sample.1
+    }
 }
 
 #[derive(Default)]
@@ -90,6 +117,7 @@ impl DiskLoad {
 
     /// Records a successful read that began at `begun_ns`.
     pub(crate) fn record_read(&self, bytes: u64, begun_ns: u64) {
+        self.read.bytes.fetch_add(bytes, Ordering::Relaxed);
         if steady_ns().saturating_sub(begun_ns) >= DISK_READ_NS_MIN {
             self.record_progress();
             self.rates.lock().window.read_bytes += bytes.max(SEEK_BYTES);
@@ -98,6 +126,7 @@ impl DiskLoad {
 
     /// Records a group commit that made `bytes` durable during `time_ns`.
     pub(crate) fn record_sync(&self, bytes: u64, time_ns: Range<u64>, is_saturated: bool) {
+        self.written.bytes.fetch_add(bytes, Ordering::Relaxed);
         let mut rates = self.rates.lock();
         if time_ns.start.saturating_sub(rates.last_sync_ns) >= SATURATION_TTL_NS {
             rates.saturated.clear();

@@ -179,6 +179,21 @@ impl Datanode {
         let _ = is_registered.wait_for(|done| *done).await;
     }
 
+    /// Returns whether SCM has registered the datanode.
+    pub fn is_registered(&self) -> bool {
+        *self.node.is_registered.borrow()
+    }
+
+    /// Returns whether all its disks are out of service.
+    pub fn has_failed(&self) -> bool {
+        self.node.disks.iter().all(|disk| disk.is_failed())
+    }
+
+    /// Takes all its disks out of service, without touching them.
+    pub fn fail_disks(&self, why: &str) {
+        self.node.disks.iter().for_each(|disk| disk.fail("watch the disk", &why));
+    }
+
     /// Shuts down in order: writes under way finish or fail, and the index is durable. The next
     /// start need not recover.
     pub async fn shutdown(&self) {
@@ -527,6 +542,8 @@ impl DatanodeInner {
                     is_failed: disk.is_failed(),
                     scrub: disk.scrub.report(self.config.scrub_period_ms),
                     unreclaimed_bytes: self.unreclaimed_bytes(disk),
+                    write_rate: disk.load.written.rate(),
+                    read_rate: disk.load.read.rate(),
                 }
             })
             .chain(self.failed_disks.iter().cloned())

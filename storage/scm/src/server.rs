@@ -129,6 +129,11 @@ impl Scm {
         self.group.backup_stream()
     }
 
+    /// Follows which replica leads.
+    pub fn leadership(&self) -> watch::Receiver<Leadership> {
+        self.leadership.clone()
+    }
+
     /// Returns the endpoint that receives messages from this replica's peers.
     pub fn peer_endpoint(&self) -> Arc<dyn PeerEndpoint> {
         Arc::new(self.group.clone())

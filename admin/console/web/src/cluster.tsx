@@ -2,7 +2,7 @@
 // what would lose data.
 
 import { useState } from "preact/hooks";
-import type { DatanodeInfo, GroupInfo, RepairInfo } from "./admin-api";
+import type { DatanodeInfo, DiskReport, GroupInfo, RepairInfo } from "./admin-api";
 import { admin } from "./api";
 import { count, size } from "./format";
 import { Confirm, Name, Problem, Size, Time } from "./components";
@@ -21,6 +21,11 @@ const STATES: Record<string, string> = {
 
 /** What the Raft groups keep: the names of objects, and the places of their bytes. */
 const GROUPS: Record<string, string> = { om: "names (om)", scm: "places (scm)" };
+
+/** Says how much a disk has written and read in the last few seconds. */
+function load({ write_rate: written = 0, read_rate: read = 0 }: DiskReport) {
+  return written || read ? `writes ${size(written)}/s, reads ${size(read)}/s` : "idle";
+}
 
 export function Cluster() {
   const { status, asOf, problem, refresh } = useStatus();
@@ -139,6 +144,7 @@ export function Cluster() {
         </table>
       </div>
       <h2>Disks</h2>
+      {status.summary && <p>{status.summary}</p>}
       <div class="wide" tabIndex={0} role="region" aria-label="Disks">
         <table>
           <thead>
@@ -146,6 +152,7 @@ export function Cluster() {
               <th>Datanode</th>
               <th>Disk</th>
               <th>State</th>
+              <th class="extra">Load</th>
               <th>Verified</th>
               <th class="extra">Repaired</th>
               <th class="number">Free</th>
@@ -164,12 +171,17 @@ export function Cluster() {
                   </td>
                   <td class={disk.is_failed ? "bad" : ""}>
                     {disk.is_failed
-                      ? "failed: replace it, then restart the datanode"
+                      ? status.disk_set
+                        ? "failed: replace it"
+                        : "failed: replace it, then restart the datanode"
                       : datanode.liveness === "live"
                         ? "works"
                         : "not known"}
                     {typeof disk.unreclaimed_bytes === "number" &&
                       `, cannot punch holes: deleted data takes ${size(disk.unreclaimed_bytes)}`}
+                  </td>
+                  <td class="extra">
+                    {datanode.liveness === "live" && !disk.is_failed && load(disk)}
                   </td>
                   <td>
                     <Verified disk={disk} datanode={datanode} />

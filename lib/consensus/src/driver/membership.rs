@@ -144,7 +144,10 @@ impl<R: Send + 'static> Driver<R> {
             }
         };
 
-        let context = self.membership.context(added);
+        // A plain server that joins a cluster has an address only from then on.
+        let mut membership = self.membership.clone();
+        membership.members.insert(self.config.me.raft_id, self.config.me.clone());
+        let context = membership.context(added);
         if !self.has_space_for(context.len()) {
             return Err(ChangeError::Refused(
                 "the disk has no room for it: make some first".to_owned(),
@@ -345,7 +348,10 @@ impl<R: Send + 'static> Driver<R> {
             let raft_id = member.raft_id;
             let is_voter = self.membership.is_voter(raft_id);
             MemberInfo {
-                member: self.routes.to(raft_id, &self.membership).unwrap_or(member).clone(),
+                member: match raft_id == self.config.me.raft_id {
+                    true => self.config.me.clone(),
+                    false => self.routes.to(raft_id, &self.membership).unwrap_or(member).clone(),
+                },
                 role: if is_voter { MemberRole::Voter } else { MemberRole::Learner },
                 is_leader: self.node.raft.leader_id == raft_id,
                 match_index: leads.then(|| match_index(&self.node, raft_id)),

@@ -1,0 +1,213 @@
+//! A bulkhead: threads that may hang or end without taking the process with them.
+//!
+//! A server with several disks runs each datanode and each replica in a bulkhead of its own. It is a
+//! runtime, together with the actors that are started from it. So a disk that hangs blocks only
+//! these threads.
+//!
+//! [`abort`](crate::abort::abort) on one of them *stops* the bulkhead instead of the process. That
+//! thread never runs again, so none of its destructors can write. The other threads cannot tell this
+//! from a very slow thread, which they must tolerate anyway.
+//!
+//! Not here: a panic in a vital task, which still ends the process, because it shows a bug.
+
+use std::cell::RefCell;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+
+use crate::watch;
+
+/// Maximum number of threads for blocking work in one bulkhead. A disk gains nothing from more.
+const BLOCKING_THREADS_MAX: usize = 64;
+
+/// Holds why a bulkhead has stopped, once it has.
+pub(crate) type StopSignal = Arc<watch::Sender<Option<String>>>;
+
+thread_local! {
+    static CURRENT: RefCell<Option<StopSignal>> = const { RefCell::new(None) };
+}
+
+/// Returns the signal of the bulkhead that this thread belongs to.
+pub(crate) fn current() -> Option<StopSignal> {
+    CURRENT.with_borrow(Clone::clone)
+}
+
+/// Makes this thread a part of a bulkhead, or of none.
+pub(crate) fn join(signal: Option<StopSignal>) {
+    CURRENT.set(signal);
+}
+
+/// Stops this thread's bulkhead and parks the thread for ever. Returns if it belongs to none.
+pub(crate) fn stop_current(why: &str) {
+    let Some(signal) = current() else { return };
+    stop(&signal, why);
+    loop {
+        std::thread::park();
+    }
+}
+
+fn stop(signal: &StopSignal, why: &str) {
+    signal.send_if_modified(|reason| reason.is_none() && reason.replace(why.to_owned()).is_none());
+}
+
+/// A group of threads. Dropping it ends its tasks, but waits for none of them.
+pub struct Bulkhead {
+    handle: Handle,
+    runtime: Mutex<Option<Runtime>>,
+    signal: StopSignal,
+}
+
+impl Bulkhead {
+    /// Starts a bulkhead with this many threads for tasks.
+    ///
+    /// # Errors
+    /// If the system cannot start threads.
+    pub fn start(name: &str, threads: usize) -> io::Result<Self> {
+        let signal = Arc::new(watch::Sender::new(None));
+        let of_threads = signal.clone();
+        let runtime = Builder::new_multi_thread()
+            .enable_time()
+            .worker_threads(threads)
+            .max_blocking_threads(BLOCKING_THREADS_MAX)
+            .thread_name(name)
+            .on_thread_start(move || join(Some(of_threads.clone())))
+            .build()?;
+        Ok(Self { handle: runtime.handle().clone(), runtime: Mutex::new(Some(runtime)), signal })
+    }
+
+    /// Runs `work` in the bulkhead. Returns `None` if the bulkhead stops first. Dropping the future
+    /// cancels the work.
+    pub async fn run<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> Option<T> {
+        if self.is_stopped() {
+            return None;
+        }
+        let mut task = CancelOnDrop(self.handle.spawn(work));
+        tokio::select! {
+            biased;
+            done = &mut task.0 => done.ok(),
+            () = self.stopped() => None,
+        }
+    }
+
+    /// Stops the bulkhead, so that it takes no more work from callers. Its own tasks go on.
+    pub fn stop(&self, why: &str) {
+        stop(&self.signal, why);
+    }
+
+    /// Returns whether it has stopped.
+    pub fn is_stopped(&self) -> bool {
+        self.signal.borrow().is_some()
+    }
+
+    /// Returns why it has stopped, if it has.
+    pub fn stop_reason(&self) -> Option<String> {
+        self.signal.borrow().clone()
+    }
+
+    /// Resolves when it has stopped.
+    pub async fn stopped(&self) {
+        // This fails only if the sender was dropped, and `self` holds it.
+        let _ = self.signal.subscribe().wait_for(Option::is_some).await;
+    }
+
+    /// Gives `last_work` at most `limit`, even if the bulkhead has stopped. Then ends all its tasks.
+    pub async fn close(
+        &self,
+        limit: Duration,
+        last_work: impl Future<Output = ()> + Send + 'static,
+    ) {
+        // Work that hangs is left behind.
+        let _ = tokio::time::timeout(limit, self.handle.spawn(last_work)).await;
+        self.stop("it was closed");
+        self.end_tasks();
+    }
+
+    fn end_tasks(&self) {
+        if let Some(runtime) = self.runtime.lock().take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+impl Drop for Bulkhead {
+    fn drop(&mut self) {
+        self.end_tasks();
+    }
+}
+
+struct CancelOnDrop<T>(JoinHandle<T>);
+
+impl<T> Drop for CancelOnDrop<T> {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+/// Runs blocking work that may never return, on a thread of its own. Fails with `TimedOut` after
+/// `limit`, and leaves the thread behind. Time in which this process is suspended does not count.
+pub async fn run_detached<T: Send + 'static>(
+    limit: Duration,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<T> {
+    const SLICE: Duration = Duration::from_millis(250);
+    let (done, mut outcome) = oneshot::channel();
+    std::thread::Builder::new()
+        .name("detached".to_owned())
+        .spawn(move || drop(done.send(work())))?;
+
+    for _ in 0..limit.as_millis().div_ceil(SLICE.as_millis()) {
+        if let Ok(outcome) = tokio::time::timeout(SLICE, &mut outcome).await {
+            return outcome.map_err(|_| io::Error::other("a thread met a bug"));
+        }
+    }
+    let message = format!("it has not answered for {} s", limit.as_secs());
+    Err(io::Error::new(io::ErrorKind::TimedOut, message))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::ControlFlow;
+
+    use tokio::sync::mpsc;
+
+    use super::*;
+    use crate::{abort, actor};
+
+    #[tokio::test]
+    async fn an_abort_stops_only_its_bulkhead_and_runs_no_destructor() {
+        let (failing, other) = (Bulkhead::start("a", 1).unwrap(), Bulkhead::start("b", 1).unwrap());
+        let (witness, mut dropped) = oneshot::channel::<()>();
+        let outcome = failing.run(async move {
+            let (sender, inbox) = mpsc::channel(1);
+            let step = move |_: &mut Vec<()>| -> ControlFlow<()> {
+                let _held = &witness;
+                abort::abort("a sync failed")
+            };
+            let ended = actor::start("actor", inbox, step).unwrap();
+            sender.send(()).await.unwrap();
+            ended.await
+        });
+
+        assert_eq!(outcome.await, None);
+        assert_eq!(failing.stop_reason().as_deref(), Some("a sync failed"));
+        assert_eq!(failing.run(async { 1 }).await, None);
+        assert_eq!(other.run(async { 1 }).await, Some(1));
+        assert_eq!(dropped.try_recv(), Err(oneshot::error::TryRecvError::Empty));
+    }
+
+    #[tokio::test]
+    async fn work_that_hangs_is_left_behind() {
+        let (_never_sent, hang) = std::sync::mpsc::sync_channel::<()>(1);
+        let error = run_detached(Duration::from_millis(1), move || hang.recv()).await.unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+        assert_eq!(run_detached(Duration::from_secs(60), || 1).await.unwrap(), 1);
+    }
+}

@@ -1,0 +1,226 @@
+//! One disk of a set while the server runs: its datanode, and whether it still works.
+//!
+//! Invariant: a disk that is out of service stays so until the server restarts or the disk is
+//! replaced.
+//!
+//! Not here: the replicas on it (`voters`), what follows from a failure (`mod`).
+
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use async_trait::async_trait;
+use client::failover::ScmClient;
+use client::service::{ChunkStream, DatanodeService, Datanodes, ReplicaStream};
+use datanode::{Datanode, DatanodeConfig};
+use parking_lot::Mutex;
+use platform::bulkhead::{Bulkhead, run_detached};
+use platform::disk::{Directory, DiskIo, OpenMode, is_process_error};
+use platform::task;
+use platform::worker::Workers;
+use tokio_util::task::AbortOnDropHandle;
+use uuid::Uuid;
+use wire::chunk::ChunkRun;
+use wire::datanode::{BlockReceipt, FetchReplica, Ping, PingReply, ReadBlock, WriteBlock};
+use wire::group::Member;
+use wire::host::HostPort;
+use wire::status::{Failure, Status};
+
+use super::CLOSE_TIMEOUT;
+use super::list::{LIST_NAME, ListFile};
+use super::survey::AdoptedDisk;
+use crate::worker_report::WorkerReport;
+
+/// Number of threads for the tasks of one datanode. Its long work runs on blocking threads.
+const DATANODE_THREADS: usize = 2;
+/// Maximum size of a list in bytes: a thousand disks.
+const LIST_BYTES_MAX: usize = 1 << 18;
+
+/// A disk that was taken into service.
+pub(super) struct Disk {
+    pub(super) id: Uuid,
+    pub(super) path: PathBuf,
+    /// The device of its file system.
+    pub(super) device: u64,
+    /// The workers of its datanode and its replicas.
+    pub(super) workers: Arc<Workers>,
+    io: Arc<Directory>,
+    bulkhead: Bulkhead,
+    datanode: OnceLock<Datanode>,
+    /// Why it is out of service.
+    fault: OnceLock<String>,
+    report: Mutex<Option<AbortOnDropHandle<()>>>,
+}
+
+impl Disk {
+    pub(super) fn new(adopted: AdoptedDisk, scm: &Arc<ScmClient>) -> anyhow::Result<Arc<Self>> {
+        let AdoptedDisk { id, findings, io, device } = adopted;
+        let workers = Workers::supervised();
+        let node = findings.path.display().to_string();
+        let report = WorkerReport { workers: workers.clone(), node, address: None };
+        Ok(Arc::new(Self {
+            id,
+            path: findings.path,
+            device,
+            report: Mutex::new(Some(AbortOnDropHandle::new(workers.start(scm, report)))),
+            workers,
+            io,
+            bulkhead: Bulkhead::start("datanode", DATANODE_THREADS).context("start threads")?,
+            datanode: OnceLock::new(),
+            fault: OnceLock::new(),
+        }))
+    }
+
+    /// Returns the name of its datanode and of its replicas' node.
+    pub(super) fn name(&self) -> String {
+        self.path.display().to_string()
+    }
+
+    /// Returns the identity of a replica on this disk. The first one has that of a plain server's.
+    pub(super) fn member(&self, raft_id: u64) -> Member {
+        let mixed = Uuid::from_u128(self.id.as_u128() ^ u128::from(raft_id));
+        Member {
+            raft_id,
+            incarnation: if raft_id == 1 { Uuid::nil() } else { mixed },
+            node: self.name(),
+            address: HostPort::new("localhost:0").expect("this is host:port"),
+        }
+    }
+
+    /// Returns its datanode, once that is open.
+    pub(super) fn datanode(&self) -> Option<&Datanode> {
+        self.datanode.get()
+    }
+
+    /// Returns why it is out of service, if it is.
+    pub(super) fn fault(&self) -> Option<&str> {
+        self.fault.get().map(String::as_str)
+    }
+
+    /// Opens and starts the datanode. Recovery may take long.
+    pub(super) async fn start_datanode(
+        self: &Arc<Self>,
+        config: DatanodeConfig,
+        scm: Arc<ScmClient>,
+        datanodes: Arc<Datanodes>,
+    ) -> anyhow::Result<()> {
+        let disk = self.clone();
+        let start = async move {
+            let opened = task::spawn_blocking(move || Datanode::open(config)).await??;
+            let datanode = disk.datanode.get_or_init(|| opened).clone();
+            let service = IsolatedDatanode { disk, datanode: datanode.clone() };
+            datanodes.insert(datanode.id(), Arc::new(service));
+            datanode.start(scm, datanodes);
+            anyhow::Ok(())
+        };
+        self.bulkhead.run(start).await.context("it stopped")?.context("start its datanode")
+    }
+
+    /// Checks that the disk answers within `limit`, and that it is still the same and works.
+    pub(super) async fn probe(&self, limit: Duration) -> anyhow::Result<()> {
+        if let Some(why) = self.bulkhead.stop_reason() {
+            bail!(why);
+        }
+        if self.datanode().is_some_and(Datanode::has_failed) {
+            bail!("its datanode met an error, which the log describes");
+        }
+
+        // The file is opened for writing, which fails if the disk has become read-only.
+        let io = self.io.clone();
+        let read = move || {
+            let file = io.open(LIST_NAME, OpenMode::Existing)?;
+            file.drop_cached(u64::MAX)?;
+            file.read_at(0, LIST_BYTES_MAX)
+        };
+        match run_detached(limit, read).await.and_then(|read| read) {
+            Err(error) if is_process_error(&error) => Ok(()),
+            Err(error) => Err(error).context(format!("read {LIST_NAME}")),
+            Ok(bytes) => match serde_json::from_slice::<ListFile>(&bytes) {
+                Ok(file) if file.disk == self.id => Ok(()),
+                _ => bail!("{LIST_NAME} is damaged or belongs to another disk"),
+            },
+        }
+    }
+
+    /// Takes the disk out of service. Its datanode then reports all replicas as lost.
+    pub(super) fn take_out(&self, why: &str) {
+        if self.fault.set(why.to_owned()).is_err() {
+            return;
+        }
+        tracing::error!(disk = %self.name(), why, "a disk was taken out of service");
+        if let Some(datanode) = self.datanode() {
+            datanode.fail_disks(why);
+        }
+        // This answers the callers that wait for the disk.
+        self.bulkhead.stop(why);
+        *self.report.lock() = None;
+    }
+
+    /// Shuts the datanode down in order, if the disk allows that.
+    pub(super) async fn close(&self) {
+        let datanode = self.datanode().cloned();
+        let shutdown = async move {
+            if let Some(datanode) = datanode {
+                datanode.shutdown().await;
+            }
+        };
+        let limit = if self.fault().is_some() { Duration::from_secs(1) } else { CLOSE_TIMEOUT };
+        self.bulkhead.close(limit, shutdown).await;
+        *self.report.lock() = None;
+    }
+}
+
+/// A datanode whose calls run in its bulkhead, so that no caller's thread waits for its disk.
+struct IsolatedDatanode {
+    disk: Arc<Disk>,
+    datanode: Datanode,
+}
+
+impl IsolatedDatanode {
+    async fn run<T: Send + 'static>(
+        &self,
+        call: impl Future<Output = Result<T, Failure>> + Send + 'static,
+    ) -> Result<T, Failure> {
+        let stopped = || {
+            Failure::new(Status::Internal, format!("disk {} is out of service", self.disk.name()))
+        };
+        self.disk.bulkhead.run(call).await.unwrap_or_else(|| Err(stopped()))
+    }
+}
+
+#[async_trait]
+impl DatanodeService for IsolatedDatanode {
+    async fn write_block(
+        &self,
+        request: WriteBlock,
+        body: ChunkStream,
+    ) -> Result<BlockReceipt, Failure> {
+        let datanode = self.datanode.clone();
+        self.run(async move { datanode.write_block(request, body).await }).await
+    }
+
+    async fn write_small_block(
+        &self,
+        request: WriteBlock,
+        body: ChunkRun,
+    ) -> Result<BlockReceipt, Failure> {
+        let datanode = self.datanode.clone();
+        self.run(async move { datanode.write_small_block(request, body).await }).await
+    }
+
+    async fn read_block(&self, request: ReadBlock) -> Result<ChunkStream, Failure> {
+        let datanode = self.datanode.clone();
+        self.run(async move { datanode.read_block(request).await }).await
+    }
+
+    async fn ping(&self, request: Ping) -> Result<PingReply, Failure> {
+        // This never touches the disk, and it must not wait behind calls that do.
+        self.datanode.ping(request).await
+    }
+
+    async fn fetch_replica(&self, request: FetchReplica) -> Result<ReplicaStream, Failure> {
+        let datanode = self.datanode.clone();
+        self.run(async move { datanode.fetch_replica(request).await }).await
+    }
+}

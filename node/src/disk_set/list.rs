@@ -1,0 +1,197 @@
+//! What each disk of a set records about the set, and what else lies in its directory.
+//!
+//! ```text
+//!   DIR/disks.json          the list of disks, and which of them this is
+//!   DIR/disk1/              its datanode
+//!   DIR/om, DIR/om.ID       its replica of OM, if it has one: with raft id 1, or with ID
+//!   DIR/scm, DIR/scm.ID     the same for SCM
+//!   DIR/cluster.json, credentials.json, endpoints.json      only where there is a replica
+//!   DIR/replace             an operator has allowed this empty directory to be formatted
+//! ```
+//!
+//! So the data directory of a plain server is the first disk of a set as it is.
+//!
+//! Everything here blocks, for ever if the disk hangs.
+//!
+//! Not here: which directories may be used (`survey`).
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, bail};
+use platform::disk::{Directory, DiskIo, LOST_AND_FOUND};
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+use wire::ids::ClusterId;
+
+use crate::config::Group;
+use crate::files::{read_json, write_json, write_unless_disk_full};
+
+/// The name of the list.
+pub(super) const LIST_NAME: &str = "disks.json";
+/// The name of the operator's permission to format.
+pub(super) const REPLACE_NAME: &str = "replace";
+/// The name of the datanode's directory.
+pub(super) const DATANODE_NAME: &str = "disk1";
+
+/// The contents of `disks.json`, apart from the id of the disk that holds it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct DiskList {
+    pub(super) cluster: ClusterId,
+    /// Rises with each restore. Replicas on a disk with a lower one are from before that restore.
+    pub(super) generation: u64,
+    /// Rises with each start and each change.
+    pub(super) epoch: u64,
+    /// Where each disk was last seen.
+    pub(super) paths: BTreeMap<Uuid, PathBuf>,
+    /// Whether what was stored with one replica, before there were several disks, has been raised
+    /// to three.
+    pub(super) is_raised: bool,
+}
+
+/// The contents of `disks.json`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct ListFile {
+    pub(super) disk: Uuid,
+    #[serde(flatten)]
+    pub(super) list: DiskList,
+}
+
+impl ListFile {
+    pub(super) fn read(dir: &Path) -> anyhow::Result<Option<Self>> {
+        read_json(&dir.join(LIST_NAME))
+    }
+
+    pub(super) fn write(&self, dir: &Path) -> anyhow::Result<()> {
+        write_json(&dir.join(LIST_NAME), self)
+    }
+
+    /// Like [`Self::write`] on a disk that has a list of this generation. A full disk keeps that.
+    pub(super) fn update(&self, dir: &Path) -> anyhow::Result<()> {
+        write_unless_disk_full(&dir.join(LIST_NAME), self)
+    }
+}
+
+/// Returns the directory of a replica.
+pub(super) fn replica_dir(dir: &Path, group: Group, raft_id: u64) -> PathBuf {
+    match raft_id {
+        1 => dir.join(group.name()),
+        _ => dir.join(format!("{}.{raft_id}", group.name())),
+    }
+}
+
+/// Returns the group and raft id of each replica's directory, complete or not.
+pub(super) fn replicas_in(dir: &Path) -> anyhow::Result<Vec<(Group, u64)>> {
+    let parse = |name: &str| {
+        let (group, raft_id) = name.split_once('.').unwrap_or((name, "1"));
+        let group = [Group::Om, Group::Scm].into_iter().find(|known| known.name() == group)?;
+        Some((group, raft_id.parse().ok()?))
+    };
+    Ok(names_in(dir)?.iter().filter_map(|name| parse(name)).collect())
+}
+
+/// Returns the names in a directory, or none if it does not exist.
+pub(super) fn names_in(dir: &Path) -> anyhow::Result<Vec<String>> {
+    let names = fs::read_dir(dir).and_then(|entries| {
+        entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
+    });
+    match names {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
+        names => names.with_context(|| format!("list {}", dir.display())),
+    }
+}
+
+/// Renames these replicas, which a restore has made obsolete, so that they never run again.
+pub(super) fn set_aside(dir: &Path, replicas: &[(Group, u64)]) -> anyhow::Result<()> {
+    let now_ms = wire::clock::now_ms();
+    for (group, raft_id) in replicas {
+        let from = replica_dir(dir, *group, *raft_id);
+        let to = dir.join(format!("replaced-{now_ms}-{}.{raft_id}", group.name()));
+        fs::rename(&from, &to).with_context(|| format!("move {} aside", from.display()))?;
+        tracing::warn!(
+            dir = %to.display(),
+            "metadata from before a restore was moved aside; delete it once the restore is confirmed"
+        );
+    }
+    Ok(fs::File::open(dir)?.sync_all()?)
+}
+
+/// Refuses to treat one of a server's several disks as a whole store.
+///
+/// # Errors
+/// If the directory is such a disk. The message names the others.
+pub fn refuse_member(dir: &Path) -> anyhow::Result<()> {
+    // Whoever opens a directory that cannot be read reports that better.
+    if !dir.join(LIST_NAME).exists() {
+        return Ok(());
+    }
+    let Some(ListFile { list, .. }) = ListFile::read(dir)? else { return Ok(()) };
+    let mut paths: Vec<String> =
+        list.paths.values().map(|path| path.display().to_string()).collect();
+    paths.sort();
+    bail!(
+        "{} is one of several disks of a server, and cannot be used alone. Start it with all of \
+         them: ferrozone server {}",
+        dir.display(),
+        paths.join(" ")
+    )
+}
+
+/// Allows the server to format an empty directory, in place of the disk that was there.
+///
+/// # Errors
+/// If the directory is missing or holds anything.
+pub fn allow_replacement(dir: &Path) -> anyhow::Result<()> {
+    if !dir.is_dir() {
+        bail!("{} does not exist: mount the new disk there first", dir.display());
+    }
+    let is_harmless = |name: &String| [LOST_AND_FOUND, REPLACE_NAME].contains(&name.as_str());
+    if let Some(name) = names_in(dir)?.into_iter().find(|name| !is_harmless(name)) {
+        bail!(
+            "{} is not empty (it holds {name}), and nothing was changed. Mount an empty disk \
+             there. If this is the old disk and it works again, restart the server instead",
+            dir.display()
+        );
+    }
+    write_json(&dir.join(REPLACE_NAME), &"The server may format this directory.")
+}
+
+/// A disk of a stopped server, on which the metadata is about to be restored.
+pub struct RestoreTarget {
+    dir: PathBuf,
+    file: ListFile,
+    _lock: Directory,
+}
+
+impl RestoreTarget {
+    /// Locks a disk. Returns `None` if the directory is not one of several disks.
+    ///
+    /// # Errors
+    /// If its server runs.
+    pub fn lock(dir: &Path) -> anyhow::Result<Option<Self>> {
+        let Some(file) = ListFile::read(dir)? else { return Ok(None) };
+        let lock = Directory::open(dir)?;
+        if !lock.lock()? {
+            bail!("{} is in use: stop the server first", dir.display());
+        }
+        Ok(Some(Self { dir: dir.to_owned(), file, _lock: lock }))
+    }
+
+    /// Makes all replicas obsolete but those in this disk's `om` and `scm`, which the restore is
+    /// about to fill. The other disks learn that at the next start.
+    ///
+    /// # Errors
+    /// If the disk cannot be written.
+    pub fn begin_generation(&mut self) -> anyhow::Result<()> {
+        let mut replicas = replicas_in(&self.dir)?;
+        replicas.retain(|(_, raft_id)| *raft_id != 1);
+        set_aside(&self.dir, &replicas)?;
+
+        // This disk may have missed an earlier restore, so counting is not enough.
+        let list = &mut self.file.list;
+        list.generation = wire::clock::now_ms().max(list.generation + 1);
+        list.is_raised = false;
+        self.file.write(&self.dir)
+    }
+}

@@ -1,0 +1,309 @@
+//! Keeps three voters of each group on three working disks.
+//!
+//! One rule founds a set, grows a plain server into one, and replaces a lost voter: while fewer than
+//! three voters work, add a learner on another disk and promote it. Then remove the voters that do
+//! not work. Each step follows from what the leader says and from what runs here, so a crash between
+//! two steps needs no recovery.
+//!
+//! Invariants:
+//! * A new replica has a raft id that its group has never had. A directory is never used again.
+//! * A replica's directory is deleted only if the leader does not count it as a member, and a
+//!   majority of the voters answers.
+//!
+//! Not here: running the replicas (`voters`), the checks of each change (`consensus`).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context;
+use client::service::{call_om, call_scm};
+use platform::worker::{Progress, Spec, Worker};
+use tokio::time::{Instant, timeout};
+use uuid::Uuid;
+use wire::group::{GroupInfo, MemberInfo, MemberRole, MembershipChange};
+use wire::operator::GetGroup;
+use wire::status::{Failure, Status};
+
+use super::DiskSet;
+use super::disk::Disk;
+use super::list::replica_dir;
+use super::survey::on_disk;
+use super::voters::{Replica, Voters};
+use crate::config::Group;
+
+/// Number of voters of each group.
+pub(super) const VOTERS: usize = 3;
+/// Time between two looks at a group.
+const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+/// How long the leader may take for a call.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// A disk gets at most one new replica in this time, in case they keep failing there.
+const DISK_PAUSE: Duration = Duration::from_secs(10);
+
+/// The next thing to do for a group.
+#[derive(Debug, PartialEq, Eq)]
+enum Step {
+    /// Close and delete the replica with this raft id, which is no member.
+    Discard(u64),
+    Change(MembershipChange),
+    /// Start a learner on a disk that has no replica of the group.
+    AddLearner,
+}
+
+/// What a replica in this process does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ReplicaState {
+    Opening,
+    Running,
+    Stopped,
+}
+
+/// Returns the next step, given the leader's view and the replicas here by their raft id.
+fn next_step(group: &GroupInfo, here: &BTreeMap<u64, ReplicaState>) -> Option<Step> {
+    let raft_id = |info: &MemberInfo| info.member.raft_id;
+    let is_lost = |info: &&MemberInfo| {
+        here.get(&raft_id(info)).is_none_or(|state| *state == ReplicaState::Stopped)
+    };
+    let remove =
+        |info| Step::Change(MembershipChange::Remove { raft_id: raft_id(info), force: false });
+    let (voters, learners): (Vec<_>, Vec<_>) =
+        group.members.iter().partition(|info| info.role == MemberRole::Voter);
+
+    // A leader that is about to lose its majority may be out of date.
+    let active = voters.iter().filter(|info| info.is_active == Some(true)).count();
+    if group.leader != Some(group.raft_id) || 2 * active <= voters.len() {
+        return None;
+    }
+
+    let is_member = |id: &&u64| group.members.iter().any(|info| raft_id(info) == **id);
+    if let Some(id) = here.keys().find(|id| !is_member(id)) {
+        return Some(Step::Discard(*id));
+    }
+
+    let working = voters.len() - voters.iter().copied().filter(is_lost).count();
+    if let Some(learner) = learners.first() {
+        if is_lost(learner) || working >= VOTERS {
+            return Some(remove(learner));
+        }
+        // A voter that still copies the state could not take part in a commit.
+        let has_state = learner.match_index > Some(0) && learner.is_active == Some(true);
+        return has_state
+            .then(|| Step::Change(MembershipChange::Promote { raft_id: raft_id(learner) }));
+    }
+
+    // A lost voter stays until another has its place, because its disk may come back.
+    let lost = voters.iter().copied().find(is_lost);
+    match lost {
+        Some(lost) if voters.len() > VOTERS => Some(remove(lost)),
+        _ if working < VOTERS => Some(Step::AddLearner),
+        _ => None,
+    }
+}
+
+/// The worker that looks after one group.
+pub(super) struct VoterKeeper {
+    voters: Arc<Voters>,
+    /// The highest raft id that was seen or tried.
+    last_raft_id: u64,
+    /// Until when each disk gets no new replica.
+    paused_until: BTreeMap<Uuid, Instant>,
+}
+
+impl VoterKeeper {
+    pub(super) fn new(voters: Arc<Voters>) -> Self {
+        Self { voters, last_raft_id: 1, paused_until: BTreeMap::new() }
+    }
+
+    /// Takes the next step, and returns whether there was one.
+    async fn step(&mut self, set: &Arc<DiskSet>) -> anyhow::Result<bool> {
+        let Ok(info) = self.voters.info().await else { return Ok(false) };
+        let replicas = self.voters.all();
+        let members = info.members.iter().map(|info| info.member.raft_id);
+        self.last_raft_id =
+            members.chain(replicas.keys().copied()).fold(self.last_raft_id, u64::max);
+
+        let state_of = |replica: &Replica| match replica.is_running() {
+            true => ReplicaState::Running,
+            false if replica.bulkhead.is_stopped() => ReplicaState::Stopped,
+            false => ReplicaState::Opening,
+        };
+        let here = replicas.iter().map(|(id, replica)| (*id, state_of(replica))).collect();
+        match next_step(&info, &here) {
+            None => return Ok(false),
+            Some(Step::Discard(raft_id)) => self.discard(&replicas[&raft_id]).await?,
+            Some(Step::Change(change)) => self.voters.change(change).await?,
+            Some(Step::AddLearner) => {
+                let Some(disk) = self.choose_disk(set, &replicas) else { return Ok(false) };
+                self.add_learner(set, disk).await?;
+            }
+        }
+        Ok(true)
+    }
+
+    /// Returns a working disk without a working replica, if possible on a device without one.
+    fn choose_disk(
+        &self,
+        set: &DiskSet,
+        replicas: &BTreeMap<u64, Arc<Replica>>,
+    ) -> Option<Arc<Disk>> {
+        let working = replicas.values().filter(|replica| !replica.bulkhead.is_stopped());
+        let taken: Vec<&Disk> = working.map(|replica| &*replica.disk).collect();
+        let is_free = |disk: &Arc<Disk>| {
+            taken.iter().all(|other| other.id != disk.id)
+                && self.paused_until.get(&disk.id).is_none_or(|until| *until <= Instant::now())
+        };
+        let free = set.working_disks().into_iter().filter(is_free);
+        free.min_by_key(|disk| taken.iter().any(|other| other.device == disk.device))
+    }
+
+    async fn add_learner(&mut self, set: &Arc<DiskSet>, disk: Arc<Disk>) -> anyhow::Result<()> {
+        // The key comes first, because this disk may soon be the only one that has it.
+        self.paused_until.insert(disk.id, Instant::now() + DISK_PAUSE);
+        set.share_files(&disk).await?;
+
+        // The directory comes last, so that no two ever have the same raft id.
+        self.last_raft_id += 1;
+        let learner = MembershipChange::AddLearner(disk.member(self.last_raft_id));
+        if let Err(error) = self.voters.change(learner).await {
+            // That is not the disk's fault. The raft id may be that of a former member.
+            self.paused_until.remove(&disk.id);
+            return Err(error);
+        }
+        set.start_replica(&self.voters, &disk, self.last_raft_id)
+    }
+
+    async fn discard(&self, replica: &Arc<Replica>) -> anyhow::Result<()> {
+        let (group, raft_id) = (self.voters.group, replica.member.raft_id);
+        replica.close().await;
+        self.voters.remove(raft_id);
+        if replica.disk.fault().is_some() {
+            return Ok(());
+        }
+
+        let dir = replica_dir(&replica.disk.path, group, raft_id);
+        tracing::info!(dir = %dir.display(), "deleting a replica that its group has replaced");
+        on_disk(move || match std::fs::remove_dir_all(&dir) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+            removed => removed.with_context(|| format!("delete {}", dir.display())),
+        })
+        .await
+    }
+}
+
+impl Worker for VoterKeeper {
+    type Owner = DiskSet;
+
+    fn spec(&self, _: &DiskSet) -> Spec {
+        let name = match self.voters.group {
+            Group::Om => "om-voters",
+            Group::Scm => "scm-voters",
+        };
+        let essential = Some("it replaces the metadata of a lost disk");
+        Spec { essential, ..Spec::new(name, "changes", LOOK_INTERVAL) }
+    }
+
+    async fn turn(&mut self, set: &Arc<DiskSet>) -> Result<Progress, Failure> {
+        let step = self.step(set).await;
+        let has_more = step.map_err(|error| Failure::new(Status::Retry, format!("{error:#}")))?;
+        Ok(Progress { has_more, ..Progress::done(has_more.into()) })
+    }
+}
+
+impl Voters {
+    /// Returns the group as its leader sees it, or as another replica does if none leads.
+    pub(super) async fn info(&self) -> anyhow::Result<GroupInfo> {
+        Ok(match self.group {
+            Group::Om => timeout(CALL_TIMEOUT, call_om(self, GetGroup {})).await??,
+            Group::Scm => timeout(CALL_TIMEOUT, call_scm(self, GetGroup {})).await??,
+        })
+    }
+
+    async fn change(&self, change: MembershipChange) -> anyhow::Result<()> {
+        let described = format!("{change:?}");
+        match self.group {
+            Group::Om => timeout(CALL_TIMEOUT, call_om(self, change)).await??,
+            Group::Scm => timeout(CALL_TIMEOUT, call_scm(self, change)).await??,
+        }
+        tracing::info!(group = self.group.name(), change = described, "changed the members");
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use wire::group::Member;
+
+    use super::ReplicaState::{Opening, Running, Stopped};
+    use super::*;
+
+    /// Returns the next step of a group whose leader is replica 1. Members that run are active.
+    fn step(voters: &[u64], learners: &[u64], here: &[(u64, ReplicaState)]) -> Option<Step> {
+        let here: BTreeMap<_, _> = here.iter().copied().collect();
+        let member = |raft_id: &u64| MemberInfo {
+            member: Member {
+                raft_id: *raft_id,
+                incarnation: Uuid::nil(),
+                node: String::new(),
+                address: "localhost:0".parse().unwrap(),
+            },
+            role: if voters.contains(raft_id) { MemberRole::Voter } else { MemberRole::Learner },
+            is_leader: *raft_id == 1,
+            match_index: Some(9),
+            is_active: Some(here.get(raft_id) == Some(&Running)),
+        };
+        let group = GroupInfo {
+            group: "om".to_owned(),
+            raft_id: 1,
+            term: 1,
+            leader: Some(1),
+            commit_index: 9,
+            applied_index: 9,
+            log_first_index: 1,
+            log_last_index: 9,
+            state_hash: String::new(),
+            members: voters.iter().chain(learners).map(member).collect(),
+            vote: 1,
+            protection: Default::default(),
+        };
+        next_step(&group, &here)
+    }
+
+    fn removal(raft_id: u64) -> Option<Step> {
+        Some(Step::Change(MembershipChange::Remove { raft_id, force: false }))
+    }
+
+    #[test]
+    fn a_lost_voter_is_removed_only_after_another_has_its_place() {
+        let mut here = vec![(1, Running), (2, Running), (3, Stopped)];
+        assert_eq!(step(&[1, 2, 3], &[], &here), Some(Step::AddLearner));
+
+        here.push((4, Opening));
+        assert_eq!(step(&[1, 2, 3], &[4], &here), None);
+        here[3].1 = Running;
+        let promotion = Step::Change(MembershipChange::Promote { raft_id: 4 });
+        assert_eq!(step(&[1, 2, 3], &[4], &here), Some(promotion));
+        assert_eq!(step(&[1, 2, 3, 4], &[], &here), removal(3));
+        assert_eq!(step(&[1, 2, 4], &[], &here), Some(Step::Discard(3)));
+
+        here.remove(2);
+        assert_eq!(step(&[1, 2, 4], &[], &here), None);
+    }
+
+    #[test]
+    fn a_voter_that_is_still_opening_is_not_replaced() {
+        assert_eq!(step(&[1, 2, 3], &[], &[(1, Running), (2, Running), (3, Opening)]), None);
+    }
+
+    #[test]
+    fn a_learner_that_is_lost_or_not_needed_is_removed() {
+        assert_eq!(step(&[1], &[2], &[(1, Running)]), removal(2));
+        let all = [1, 2, 3, 4].map(|raft_id| (raft_id, Running));
+        assert_eq!(step(&[1, 2, 3], &[4], &all), removal(4));
+    }
+
+    #[test]
+    fn nothing_is_deleted_without_a_majority() {
+        assert_eq!(step(&[1, 2, 3], &[], &[(1, Running), (2, Stopped), (7, Running)]), None);
+    }
+}

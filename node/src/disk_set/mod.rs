@@ -1,0 +1,538 @@
+//! A *disk set*: one server on three or more disks, which survives the loss of any one.
+//!
+//! ```text
+//!                       gateway, admin API
+//!          +-----------------+--------------+-------------+
+//!        /d1               /d2            /d3           /d4
+//!      datanode          datanode       datanode      datanode
+//!      OM   SCM          OM   SCM       OM   SCM
+//! ```
+//!
+//! It is a cluster in one process. Each disk is a datanode, so placement, repair and the balancer
+//! treat it as a cluster treats a machine. Three disks each hold a voter of OM and of SCM. Every
+//! datanode and replica runs in a bulkhead (`platform::bulkhead`), so an error or a hang of its disk
+//! stops nothing else.
+//!
+//! Code map:
+//! * `list`: the files on each disk. `survey`: which directories are used at a start.
+//! * `disk`: a disk and its datanode. `voters`: the replicas of a group, and calls to them.
+//! * `membership`: adds and replaces voters.
+//! * here: the start, the watch over each disk, replacing one, and the shutdown.
+//!
+//! Not here: the reasons (docs/design/0032).
+
+mod disk;
+mod list;
+mod membership;
+mod survey;
+mod voters;
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use admin::{DiskSetStatus, Readiness, UnusedDisk};
+use anyhow::{Context, bail};
+use client::failover::{OmClient, ScmClient};
+use client::service::{Datanodes, call_om, call_scm};
+use consensus::ReplicaConfig;
+use datanode::DatanodeConfig;
+use futures_util::future::join_all;
+use meta::{OmConfig, SharedClock};
+use parking_lot::Mutex;
+use platform::task;
+use platform::worker::{self, Workers};
+use scm::ScmConfig;
+use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
+use uuid::Uuid;
+use wire::block::Replication;
+use wire::group::MemberRole;
+use wire::ids::ContainerId;
+use wire::operator::{
+    DatanodeChange, ListDatanodes, PAGE_MAX, RaiseReplication, SetDatanode, SetDefaultReplication,
+};
+
+use self::disk::Disk;
+use self::list::{DATANODE_NAME, DiskList, ListFile, REPLACE_NAME, replica_dir};
+pub use self::list::{RestoreTarget, allow_replacement, refuse_member};
+use self::membership::{VOTERS, VoterKeeper};
+use self::survey::{AdoptedDisk, Findings, is_ready_for_format, on_disk};
+pub(crate) use self::survey::{Survey, survey};
+use self::voters::Service;
+pub(crate) use self::voters::Voters;
+use crate::config::{Config, Group};
+use crate::endpoints::Endpoints;
+use crate::files::{read_json, write_json};
+use crate::identity::ClusterIdentity;
+use crate::roles;
+
+/// Time between two probes of a disk. Each costs a hard disk one seek.
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a shutdown waits for a datanode or a replica.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the start waits for the datanodes. One that recovers longer joins when it is done.
+const DATANODES_TIMEOUT: Duration = Duration::from_secs(15);
+/// How often the start checks whether what it waits for has happened.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// A directory is no longer watched for a replacement after it has hung this often, because each
+/// time leaves a thread behind.
+const HANGS_MAX: usize = 64;
+
+/// The disks of a server, and what runs on them.
+pub(crate) struct DiskSet {
+    config: Config,
+    cluster: ClusterIdentity,
+    om_voters: Arc<Voters>,
+    scm_voters: Arc<Voters>,
+    pub(crate) om: Arc<OmClient>,
+    pub(crate) scm: Arc<ScmClient>,
+    pub(crate) datanodes: Arc<Datanodes>,
+    clock: SharedClock,
+    /// The disk in each directory, or why the directory was left out.
+    disks: Mutex<BTreeMap<PathBuf, Result<Arc<Disk>, String>>>,
+    /// Locked while it is written to the disks.
+    list: tokio::sync::Mutex<DiskList>,
+    /// The files that every disk with a replica must have, by name.
+    shared_files: tokio::sync::Mutex<BTreeMap<&'static str, serde_json::Value>>,
+    tasks: Mutex<Vec<JoinHandle<()>>>,
+}
+
+impl DiskSet {
+    /// Starts everything on the surveyed disks, and waits for none of them.
+    pub(crate) async fn start(
+        config: &Config,
+        cluster: &ClusterIdentity,
+        survey: Survey,
+        workers: &Workers,
+    ) -> anyhow::Result<Arc<Self>> {
+        let Survey { list, disks, left_out, to_found } = survey;
+        for (path, why) in &left_out {
+            tracing::error!(disk = %path.display(), why, "a disk is left out");
+        }
+        if !to_found.is_empty() && !left_out.is_empty() {
+            let (path, why) = left_out.first_key_value().expect("it is not empty");
+            bail!("a new store needs all its disks, and {} cannot be used: {why}", path.display());
+        }
+
+        let (om_voters, scm_voters) = (Voters::new(Group::Om), Voters::new(Group::Scm));
+        let set = Arc::new(Self {
+            config: config.clone(),
+            cluster: cluster.clone(),
+            om: OmClient::sole(om_voters.clone()),
+            scm: ScmClient::sole(scm_voters.clone()),
+            om_voters,
+            scm_voters,
+            datanodes: Arc::new(Datanodes::local_only()),
+            clock: SharedClock::default(),
+            disks: Mutex::new(left_out.into_iter().map(|(path, why)| (path, Err(why))).collect()),
+            list: list.into(),
+            shared_files: shared_files(config)?.into(),
+            tasks: Mutex::default(),
+        });
+
+        for adopted in disks {
+            let Findings { mut replicas, mut complete, is_replacement, .. } =
+                adopted.findings.clone();
+            let disk = Disk::new(adopted, &set.scm)?;
+            replicas
+                .retain(|replica| !complete.contains(replica) && !to_found.contains(&replica.0));
+            if disk.path == config.data_dir {
+                complete.extend(to_found.iter().map(|group| (*group, 1)));
+            }
+
+            // What is left of a replica must not begin anew, because it has forgotten its votes.
+            for (group, raft_id) in replicas {
+                set.voters(group).add(&disk, raft_id)?.bulkhead.stop("its directory is incomplete");
+            }
+            for (group, raft_id) in complete {
+                set.start_replica(set.voters(group), &disk, raft_id)?;
+            }
+            set.disks.lock().insert(disk.path.clone(), Ok(disk.clone()));
+            set.spawn(set.clone().watch(disk, is_replacement, !to_found.is_empty()));
+        }
+
+        let unused = set.disks.lock().clone().into_iter().filter(|(_, disk)| disk.is_err());
+        unused.for_each(|(path, _)| set.spawn(set.clone().await_replacement(path)));
+        for voters in [&set.om_voters, &set.scm_voters] {
+            let keeper = workers.start(&set, VoterKeeper::new(voters.clone()));
+            set.tasks.lock().push(keeper);
+        }
+        Ok(set)
+    }
+
+    /// Waits until the set can take writes that survive the loss of a disk.
+    pub(crate) async fn wait_ready(&self, readiness: &Readiness) -> anyhow::Result<()> {
+        for voters in [&self.scm_voters, &self.om_voters] {
+            readiness.wait_for("a majority of the disks with metadata");
+            while timeout(DATANODES_TIMEOUT, voters.wait_for_leader()).await.is_err() {
+                self.refuse_without_majority(voters).await?;
+            }
+
+            readiness.wait_for("copies of the metadata on other disks");
+            let wanted = || VOTERS.min(self.working_disks().len());
+            while voter_count(voters).await < wanted() {
+                sleep(POLL_INTERVAL).await;
+            }
+        }
+
+        readiness.wait_for("the datanodes");
+        let registered = async |disk: Arc<Disk>| {
+            let is_registered = || disk.datanode().is_some_and(datanode::Datanode::is_registered);
+            while disk.fault().is_none() && !is_registered() {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        // The others can serve meanwhile.
+        let _ =
+            timeout(DATANODES_TIMEOUT, join_all(self.working_disks().into_iter().map(registered)))
+                .await;
+        self.raise_replication().await.context("raise the replication to three")
+    }
+
+    /// Fails if a group has no leader because too few of its voters are here.
+    async fn refuse_without_majority(&self, voters: &Voters) -> anyhow::Result<()> {
+        let replicas = voters.all();
+        let alive = replicas.values().filter(|replica| !replica.bulkhead.is_stopped()).count();
+        if 2 * alive > voter_count(voters).await {
+            return Ok(());
+        }
+
+        let stopped = replicas.values().filter_map(|replica| {
+            Some(format!("{}: {}", replica.disk.name(), replica.bulkhead.stop_reason()?))
+        });
+        let unused =
+            self.status().unused.into_iter().map(|disk| format!("{}: {}", disk.path, disk.why));
+        bail!(
+            "too few of the disks with the metadata of {} can be used. Mount and name the others. \
+             If they are lost, restore a backup (docs/backup.md). {}",
+            voters.group.name(),
+            unused.chain(stopped).collect::<Vec<_>>().join("; ")
+        )
+    }
+
+    /// Gives three replicas to all that a plain server has stored, and to all new objects. This
+    /// happens once, so that an operator can choose otherwise later.
+    async fn raise_replication(&self) -> anyhow::Result<()> {
+        let mut list = self.list.lock().await;
+        if list.is_raised {
+            return Ok(());
+        }
+
+        let default = SetDefaultReplication { bucket: None, replication: Some(Replication::Three) };
+        call_om(&*self.om, default).await?;
+        let mut next = Some(ContainerId(0));
+        while let Some(after) = next {
+            next = call_scm(&*self.scm, RaiseReplication { after, max: PAGE_MAX }).await?.next;
+        }
+
+        list.is_raised = true;
+        self.save_list(&mut list).await;
+        Ok(())
+    }
+
+    /// Writes the list to all working disks. One that misses it gets it at the next start.
+    async fn save_list(&self, list: &mut DiskList) {
+        list.epoch += 1;
+        let save = async |disk: Arc<Disk>| {
+            let (file, path) = (ListFile { disk: disk.id, list: list.clone() }, disk.path.clone());
+            if let Err(error) = on_disk(move || file.update(&path)).await {
+                tracing::warn!(disk = %disk.name(), %error, "the list of disks was not written");
+            }
+        };
+        join_all(self.working_disks().into_iter().map(save)).await;
+    }
+
+    /// Tells commands on every disk with a replica where the server listens, and brings the other
+    /// shared files there up to date.
+    pub(crate) async fn publish(&self, endpoints: &Endpoints) -> anyhow::Result<()> {
+        // Commands must find the credentials on their own disk, because any other may fail.
+        let credentials_file = self.config.cluster.credentials_file.clone();
+        let credentials_file = credentials_file.and(endpoints.credentials_file.clone());
+        let endpoints = Endpoints { credentials_file, ..endpoints.clone() };
+        self.shared_files.lock().await.insert("endpoints.json", serde_json::to_value(endpoints)?);
+        let replicas =
+            self.om_voters.all().into_values().chain(self.scm_voters.all().into_values());
+        let disks: BTreeMap<Uuid, Arc<Disk>> =
+            replicas.map(|replica| (replica.disk.id, replica.disk.clone())).collect();
+        for disk in disks.values().filter(|disk| disk.fault().is_none()) {
+            if let Err(error) = self.share_files(disk).await {
+                tracing::warn!(disk = %disk.name(), %error, "its files may be out of date");
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes the shared files that a disk lacks.
+    async fn share_files(&self, disk: &Disk) -> anyhow::Result<()> {
+        // The lock keeps two writers from using the same temporary file.
+        let locked = self.shared_files.lock().await;
+        let (files, dir) = (locked.clone(), disk.path.clone());
+        on_disk(move || {
+            for (name, value) in files {
+                let file = dir.join(name);
+                if read_json(&file).unwrap_or_default().as_ref() != Some(&value) {
+                    write_json(&file, &value)?;
+                }
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Returns what `status` must know beyond the reports of OM and SCM.
+    pub(crate) fn status(&self) -> DiskSetStatus {
+        let unused = self.disks.lock().clone().into_iter().filter_map(|(path, disk)| {
+            let why = disk.map_or_else(Some, |disk| disk.fault().map(str::to_owned))?;
+            Some(UnusedDisk { path: path.display().to_string(), why })
+        });
+
+        let mut by_device: BTreeMap<u64, Vec<String>> = BTreeMap::new();
+        for disk in self.working_disks() {
+            by_device.entry(disk.device).or_default().push(disk.name());
+        }
+        let on_one_device = by_device.into_values().filter(|paths| paths.len() > 1).collect();
+        DiskSetStatus { unused: unused.collect(), on_one_device }
+    }
+
+    /// Stops callers before the services that they call.
+    pub(crate) async fn stop(&self) {
+        let tasks = std::mem::take(&mut *self.tasks.lock());
+        worker::stop(tasks).await;
+
+        self.om_voters.close().await;
+        let disks: Vec<Arc<Disk>> = self.disks.lock().values().flatten().cloned().collect();
+        join_all(disks.iter().map(|disk| disk.close())).await;
+        self.scm_voters.close().await;
+    }
+
+    /// Returns the replicas of a group.
+    pub(crate) fn voters(&self, group: Group) -> &Arc<Voters> {
+        match group {
+            Group::Om => &self.om_voters,
+            Group::Scm => &self.scm_voters,
+        }
+    }
+
+    /// Returns the disks in service, in the order in which they were named.
+    fn working_disks(&self) -> Vec<Arc<Disk>> {
+        let disks = self.disks.lock();
+        let named = self.config.disks.iter().filter_map(|path| disks.get(path)?.as_ref().ok());
+        named.filter(|disk| disk.fault().is_none()).cloned().collect()
+    }
+
+    /// Runs a task until the shutdown.
+    fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+        let mut tasks = self.tasks.lock();
+        tasks.retain(|task| !task.is_finished());
+        tasks.push(task::spawn_vital(work));
+    }
+
+    /// Begins to open a replica, or to create it. A new one with raft id 1 founds its group, and any
+    /// other waits to be added.
+    fn start_replica(
+        self: &Arc<Self>,
+        voters: &Arc<Voters>,
+        disk: &Arc<Disk>,
+        raft_id: u64,
+    ) -> anyhow::Result<()> {
+        let replica = voters.add(disk, raft_id)?;
+        let config = ReplicaConfig {
+            member: Some(replica.member.clone()),
+            join: raft_id != 1,
+            transport: Some(voters.transport(raft_id)),
+            ..roles::sole_voter(&self.config)
+        };
+
+        let open = self.clone().open_replica(voters.group, disk.clone(), raft_id, config);
+        let (voters, opening) = (voters.clone(), replica);
+        task::spawn(async move {
+            match opening.bulkhead.run(open).await {
+                Some(Ok(service)) => voters.serve(&opening, service).await,
+                Some(Err(error)) => {
+                    let (group, why) = (voters.group.name(), format!("{error:#}"));
+                    tracing::error!(group, disk = %opening.disk.name(), why, "a replica did not open");
+                    opening.bulkhead.stop(&why);
+                }
+                None => opening.bulkhead.stop("it did not open"),
+            }
+        });
+        Ok(())
+    }
+
+    /// Opens a replica. It blocks, so it must run in the replica's bulkhead.
+    async fn open_replica(
+        self: Arc<Self>,
+        group: Group,
+        disk: Arc<Disk>,
+        raft_id: u64,
+        replica: ReplicaConfig,
+    ) -> anyhow::Result<Service> {
+        let (mut config, cluster) = (self.config.clone(), &self.cluster);
+        let dir = Some(replica_dir(&disk.path, group, raft_id));
+        let workers = disk.workers.clone();
+        match group {
+            Group::Om => {
+                config.om.dir = dir;
+                let config = OmConfig {
+                    replica,
+                    workers,
+                    default_replication: Replication::Three,
+                    shared_clock: Some(self.clock.clone()),
+                    ..roles::om_config(&config, cluster, cluster.key()?)?
+                };
+                Ok(Service::Om(meta::Om::open(config, self.scm.clone()).await?))
+            }
+            Group::Scm => {
+                config.scm.dir = dir;
+                let config = ScmConfig { replica, workers, ..roles::scm_config(&config, cluster) };
+                Ok(Service::Scm(scm::Scm::open(config).await?))
+            }
+        }
+    }
+
+    /// Runs a disk's datanode, and watches the disk until it fails.
+    async fn watch(self: Arc<Self>, disk: Arc<Disk>, is_replacement: bool, is_founding: bool) {
+        let serve = async {
+            // A datanode proves that the store exists, so it comes after both groups.
+            if is_founding {
+                self.scm_voters.wait_for_leader().await;
+                self.om_voters.wait_for_leader().await;
+            }
+            let config = self.datanode_config(&disk);
+            if let Err(error) =
+                disk.start_datanode(config, self.scm.clone(), self.datanodes.clone()).await
+            {
+                return error;
+            }
+            while is_replacement && let Err(error) = self.forget_predecessor(&disk).await {
+                tracing::info!(disk = %disk.name(), %error, "the old disk is not forgotten yet");
+                sleep(PROBE_INTERVAL).await;
+            }
+            std::future::pending().await
+        };
+        let probe = async {
+            loop {
+                sleep(PROBE_INTERVAL).await;
+                if let Err(error) = disk.probe(self.config.scm.dead_after.0).await {
+                    return error;
+                }
+            }
+        };
+        let error = tokio::select! {
+            error = serve => error,
+            error = probe => error,
+        };
+
+        let why = format!("{error:#}");
+        disk.take_out(&why);
+        let replicas =
+            self.om_voters.all().into_values().chain(self.scm_voters.all().into_values());
+        replicas
+            .filter(|replica| replica.disk.id == disk.id)
+            .for_each(|replica| replica.bulkhead.stop(&why));
+        self.spawn(self.clone().await_replacement(disk.path.clone()));
+    }
+
+    fn datanode_config(&self, disk: &Disk) -> DatanodeConfig {
+        let config = roles::datanode_config(&self.config, &self.cluster, None);
+        DatanodeConfig {
+            disks: vec![disk.path.join(DATANODE_NAME)],
+            node: disk.name(),
+            rack: String::new(),
+            open_files_max: config.open_files_max.div_ceil(self.config.disks.len()),
+            workers: disk.workers.clone(),
+            ..config
+        }
+    }
+
+    /// Waits until an operator has put an empty disk into an unused directory, and takes it into
+    /// service. The future is boxed, because it and `watch` start one another.
+    fn await_replacement(
+        self: Arc<Self>,
+        path: PathBuf,
+    ) -> futures_util::future::BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let mut hangs = 0;
+            while hangs < HANGS_MAX {
+                sleep(PROBE_INTERVAL / 2).await;
+                let dir = path.clone();
+                let outcome = match on_disk(move || is_ready_for_format(&dir)).await {
+                    Ok(true) => self.replace(&path).await,
+                    Ok(false) => continue,
+                    Err(error) => {
+                        let kind = error.downcast_ref::<std::io::Error>().map(std::io::Error::kind);
+                        hangs += usize::from(kind == Some(ErrorKind::TimedOut));
+                        continue;
+                    }
+                };
+                match outcome {
+                    Ok(()) => return,
+                    Err(error) => {
+                        drop(self.disks.lock().insert(path.clone(), Err(format!("{error:#}"))))
+                    }
+                }
+            }
+        })
+    }
+
+    async fn replace(self: &Arc<Self>, path: &Path) -> anyhow::Result<()> {
+        let old = self.disks.lock().get(path).cloned();
+        if let Some(Ok(old)) = old {
+            old.close().await;
+        }
+
+        let mut list = self.list.lock().await;
+        let (dir, known) = (path.to_owned(), list.clone());
+        let adopted = on_disk(move || AdoptedDisk::adopt(Findings::of(&dir)?, &known)).await?;
+        list.place(&adopted);
+        let disk = Disk::new(adopted, &self.scm)?;
+        self.disks.lock().insert(path.to_owned(), Ok(disk.clone()));
+        self.save_list(&mut list).await;
+
+        tracing::info!(disk = %disk.name(), "a disk was replaced");
+        self.spawn(self.clone().watch(disk, true, false));
+        Ok(())
+    }
+
+    /// Has SCM forget the datanode that a new disk replaces, so that repair does not wait for it.
+    async fn forget_predecessor(&self, disk: &Disk) -> anyhow::Result<()> {
+        let running: Vec<_> = self
+            .working_disks()
+            .iter()
+            .filter_map(|disk| disk.datanode().map(datanode::Datanode::id))
+            .collect();
+        for known in call_scm(&*self.scm, ListDatanodes {}).await? {
+            let datanode = known.datanode.id;
+            if known.node == disk.name() && !running.contains(&datanode) {
+                let forget = SetDatanode { datanode, wish: DatanodeChange::Forget, force: true };
+                call_scm(&*self.scm, forget).await?;
+            }
+        }
+
+        let permission = disk.path.join(REPLACE_NAME);
+        on_disk(move || Ok(std::fs::remove_file(permission)?)).await
+    }
+}
+
+/// Returns the number of voters of a group, or 0 if no replica answers.
+async fn voter_count(voters: &Voters) -> usize {
+    let members = voters.info().await.map(|info| info.members).unwrap_or_default();
+    members.iter().filter(|info| info.role == MemberRole::Voter).count()
+}
+
+/// Reads the key and the credentials, unless the configuration keeps them elsewhere.
+fn shared_files(config: &Config) -> anyhow::Result<BTreeMap<&'static str, serde_json::Value>> {
+    let mut files = BTreeMap::new();
+    let cluster = &config.cluster;
+    for (name, elsewhere) in
+        [("cluster.json", &cluster.key_file), ("credentials.json", &cluster.credentials_file)]
+    {
+        if elsewhere.is_none() {
+            files.extend(read_json(&config.data_dir.join(name))?.map(|value| (name, value)));
+        }
+    }
+    Ok(files)
+}

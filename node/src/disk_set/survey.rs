@@ -1,0 +1,352 @@
+//! Looks at the directories of a set before a start, and decides which of them are used.
+//!
+//! A disk is known by the id in its list, not by its path, so the order and the mount points may
+//! change. A directory that cannot be used is *left out*, and the server starts without it. A
+//! mistake of the operator ends the start instead, before anything is written.
+//!
+//! Invariants:
+//! * A new store is founded only if every directory could be read and none has data.
+//! * An empty directory may be a disk that is not mounted. So while a known disk is missing, one is
+//!   formatted only on the operator's command.
+//! * No disk that hangs is waited for longer than `DISK_TIMEOUT` in one step.
+//!
+//! Not here: the files (`list`), what runs on the disks (`disk`, `voters`).
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail};
+use datanode::identity::IDENTITY_NAME;
+use futures_util::future::join_all;
+use platform::bulkhead::run_detached;
+use platform::disk::{Directory, DiskIo, LOST_AND_FOUND};
+use uuid::Uuid;
+use wire::ids::ClusterId;
+
+use super::list::{self, DATANODE_NAME, DiskList, ListFile, REPLACE_NAME};
+use crate::config::{Config, Group};
+use crate::files::read_json;
+use crate::identity::{ClusterIdentity, cluster_of_data};
+use crate::{data_dir, foreign_data};
+
+/// How long a disk may take for one step. A hard disk that was asleep needs up to ten seconds.
+const DISK_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Runs blocking work on a disk that may hang.
+pub(super) async fn on_disk<T: Send + 'static>(
+    work: impl FnOnce() -> anyhow::Result<T> + Send + 'static,
+) -> anyhow::Result<T> {
+    run_detached(DISK_TIMEOUT, work).await?
+}
+
+/// What a directory holds.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Findings {
+    pub(super) path: PathBuf,
+    /// The path without links.
+    real_path: PathBuf,
+    list: Option<ListFile>,
+    /// The store that its files belong to.
+    cluster: Option<ClusterId>,
+    has_key: bool,
+    has_datanode: bool,
+    /// The directories of replicas, also incomplete ones.
+    pub(super) replicas: Vec<(Group, u64)>,
+    /// The complete ones among them.
+    pub(super) complete: Vec<(Group, u64)>,
+    /// Whether the operator has allowed it to be formatted.
+    pub(super) is_replacement: bool,
+    /// Why it belongs to another program.
+    foreign: Option<String>,
+}
+
+/// A disk that takes part.
+pub(super) struct AdoptedDisk {
+    pub(super) id: Uuid,
+    pub(super) findings: Findings,
+    /// Holds the lock.
+    pub(super) io: Arc<Directory>,
+    pub(super) device: u64,
+}
+
+/// The outcome of the survey.
+pub(crate) struct Survey {
+    pub(super) list: DiskList,
+    pub(super) disks: Vec<AdoptedDisk>,
+    /// The directories that are not used, each with the reason.
+    pub(super) left_out: BTreeMap<PathBuf, String>,
+    /// The groups that do not exist yet.
+    pub(super) to_found: Vec<Group>,
+}
+
+impl Findings {
+    /// Looks at a directory without changing it. Blocking.
+    pub(super) fn of(path: &Path) -> anyhow::Result<Self> {
+        let config = Config { data_dir: path.to_owned(), ..Config::default() };
+        let replicas = list::replicas_in(path)?;
+        let is_complete = |(group, raft_id): &&(Group, u64)| {
+            list::replica_dir(path, *group, *raft_id).join(consensus::IDENTITY).exists()
+        };
+        let list = ListFile::read(path)?;
+        let key: Option<ClusterIdentity> = read_json(&config.cluster_file()).unwrap_or_default();
+
+        let of_list = list.as_ref().map(|file| file.list.cluster);
+        let of_key = key.map(|key| key.id);
+        let cluster = of_list.or(of_key).or_else(|| cluster_of_data(&config));
+        Ok(Self {
+            path: path.to_owned(),
+            real_path: path.canonicalize().unwrap_or_else(|_| path.to_owned()),
+            has_key: of_key.is_some() && of_key == cluster,
+            has_datanode: path.join(DATANODE_NAME).join(IDENTITY_NAME).exists(),
+            complete: replicas.iter().filter(is_complete).copied().collect(),
+            is_replacement: path.join(REPLACE_NAME).exists(),
+            foreign: foreign_data::check(&config).err().map(|error| error.to_string()),
+            list,
+            cluster,
+            replicas,
+        })
+    }
+
+    /// Whether nothing of a store is there.
+    fn is_empty(&self) -> bool {
+        self.cluster.is_none() && !self.has_datanode && self.replicas.is_empty()
+    }
+
+    fn id(&self) -> Option<Uuid> {
+        self.list.as_ref().map(|file| file.disk)
+    }
+
+    /// Returns a key by which the newest list is the greatest.
+    fn age(&self) -> Option<(u64, u64)> {
+        self.list.as_ref().map(|file| (file.list.generation, file.list.epoch))
+    }
+}
+
+/// Examines and locks the disks of `config`, and formats the new ones. Points `config.data_dir` to
+/// a disk with the cluster's key.
+pub(crate) async fn survey(config: &mut Config) -> anyhow::Result<Survey> {
+    let mut left_out = BTreeMap::new();
+    let examine = |path: PathBuf| (path.clone(), move || Findings::of(&path));
+    let mut found = on_each(config.disks.iter().cloned().map(examine), &mut left_out).await;
+    refuse_mistakes(&found)?;
+
+    // Leave out the empty directories that may be disks which are not mounted.
+    let newest = found.iter().max_by_key(|findings| findings.age()).and_then(|at| at.list.clone());
+    let is_found = |id: &Uuid| found.iter().any(|findings| findings.id() == Some(*id));
+    let is_complete = left_out.is_empty()
+        && newest.as_ref().is_none_or(|newest| newest.list.paths.keys().all(is_found));
+    let has_data = found.iter().any(|findings| !findings.is_empty());
+    if !has_data && !is_complete {
+        bail!("no store is founded while a directory cannot be read: {}", reasons(&left_out));
+    }
+    let is_unmounted = |at: &mut Findings| at.is_empty() && !at.is_replacement && !is_complete;
+    for findings in found.extract_if(.., is_unmounted) {
+        left_out.insert(findings.path, "it is empty, so its disk may not be mounted".to_owned());
+    }
+
+    // Only a store that has never had a datanode may lack a group.
+    let generation = newest.as_ref().map(|newest| newest.list.generation);
+    let current =
+        found.iter().filter(|at| at.age().map(|(generation, _)| generation) == generation);
+    let groups: Vec<Group> = current.flat_map(|at| &at.complete).map(|(group, _)| *group).collect();
+    let lacks = |group: &Group| !groups.contains(group);
+    let to_found: Vec<Group> = [Group::Scm, Group::Om].into_iter().filter(lacks).collect();
+    let is_new = is_complete && found.iter().all(|findings| !findings.has_datanode);
+    if !to_found.is_empty() && !is_new {
+        bail!(
+            "none of the disks that can be used has the store's metadata, and nothing was \
+             changed. Mount the others. If they are lost, restore a backup (docs/backup.md). {}",
+            reasons(&left_out)
+        );
+    }
+
+    let locks = lock_all(&found).await?;
+    config.data_dir = key_directory(config, &found, newest.is_some())?;
+    data_dir::prepare(config)?;
+    let cluster = ClusterIdentity::establish(config)?.id;
+    if let Some(other) = found.iter().find(|at| at.cluster.is_some_and(|id| id != cluster)) {
+        let (key, path) = (config.cluster_file(), other.path.display());
+        bail!("{} is not the key of the store on {path}", key.display());
+    }
+
+    let list = newest.map(|file| file.list).unwrap_or_else(|| DiskList {
+        cluster,
+        generation: 0,
+        epoch: 0,
+        paths: BTreeMap::new(),
+        is_raised: to_found.contains(&Group::Om),
+    });
+    drop(locks);
+    let mut survey = Survey { list, disks: Vec::new(), left_out, to_found };
+    survey.adopt_all(found).await;
+    Ok(survey)
+}
+
+impl Survey {
+    /// Takes in the disks, and gives each the new list.
+    async fn adopt_all(&mut self, found: Vec<Findings>) {
+        // A new disk is named in the others' lists only when it has its own. Otherwise it would look
+        // unmounted after a crash. Disks with data come first for the same reason.
+        let (empty, with_data): (Vec<_>, Vec<_>) = found.into_iter().partition(Findings::is_empty);
+        for disks in [with_data, empty] {
+            let adopt = |findings: Findings| {
+                let list = self.list.clone();
+                (findings.path.clone(), move || AdoptedDisk::adopt(findings, &list))
+            };
+            self.disks.extend(on_each(disks.into_iter().map(adopt), &mut self.left_out).await);
+        }
+
+        for disk in &self.disks {
+            self.list.place(disk);
+        }
+        self.list.epoch += 1;
+        let update = |disk: AdoptedDisk| {
+            let file = ListFile { disk: disk.id, list: self.list.clone() };
+            (disk.findings.path.clone(), move || file.update(&disk.findings.path).map(|()| disk))
+        };
+        let disks = std::mem::take(&mut self.disks).into_iter().map(update);
+        self.disks = on_each(disks, &mut self.left_out).await;
+    }
+}
+
+impl DiskList {
+    /// Records where a disk is. A replacement takes the place of the disk that was there.
+    pub(super) fn place(&mut self, disk: &AdoptedDisk) {
+        if disk.findings.is_replacement {
+            self.paths.retain(|_, path| *path != disk.findings.path);
+        }
+        self.paths.insert(disk.id, disk.findings.path.clone());
+    }
+}
+
+impl AdoptedDisk {
+    /// Locks a disk. Formats it if it is new, and retires its replicas if it has missed a restore.
+    /// Blocking.
+    pub(super) fn adopt(mut findings: Findings, list: &DiskList) -> anyhow::Result<Self> {
+        let path = findings.path.clone();
+        data_dir::prepare(&Config { data_dir: path.clone(), ..Config::default() })?;
+        let io = Directory::open(&path)?;
+        if !io.lock().with_context(|| format!("lock {}", path.display()))? {
+            bail!("another process uses it");
+        }
+
+        let generation = findings.list.as_ref().map(|file| file.list.generation);
+        if generation.is_some_and(|generation| generation < list.generation) {
+            list::set_aside(&path, &std::mem::take(&mut findings.replicas))?;
+            findings.complete.clear();
+        }
+
+        let drawn = || uuid::Builder::from_random_bytes(wire::random::array()).into_uuid();
+        let id = findings.id().unwrap_or_else(drawn);
+        let disk = Self { id, findings, io: Arc::new(io), device: path.metadata()?.dev() };
+        if generation != Some(list.generation) {
+            let mut file = ListFile { disk: id, list: list.clone() };
+            file.list.place(&disk);
+            file.write(&path)?;
+        }
+        Ok(disk)
+    }
+}
+
+/// Runs work on all disks at once. Returns the outcomes, and leaves out the disks where it fails.
+async fn on_each<T: Send + 'static>(
+    works: impl Iterator<Item = (PathBuf, impl FnOnce() -> anyhow::Result<T> + Send + 'static)>,
+    left_out: &mut BTreeMap<PathBuf, String>,
+) -> Vec<T> {
+    let outcomes = join_all(works.map(async |(path, work)| (path, on_disk(work).await))).await;
+    let mut done = Vec::new();
+    for (path, outcome) in outcomes {
+        match outcome {
+            Ok(value) => done.push(value),
+            Err(error) => drop(left_out.insert(path, format!("{error:#}"))),
+        }
+    }
+    done
+}
+
+fn reasons(left_out: &BTreeMap<PathBuf, String>) -> String {
+    let lines = left_out.iter().map(|(path, why)| format!("{}: {why}", path.display()));
+    lines.collect::<Vec<_>>().join("; ")
+}
+
+/// Refuses directories that are given twice, or that belong to another store.
+fn refuse_mistakes(found: &[Findings]) -> anyhow::Result<()> {
+    let has_lists = found.iter().any(|findings| findings.list.is_some());
+    for (at, one) in found.iter().enumerate() {
+        let path = one.path.display();
+        if let Some(why) = &one.foreign {
+            bail!("{why}");
+        }
+
+        for other in &found[..at] {
+            let (a, b) = (&one.real_path, &other.real_path);
+            let mistake = if a.starts_with(b) || b.starts_with(a) {
+                "are the same directory, or one lies in the other. Name each disk once"
+            } else if one.id().is_some() && one.id() == other.id() {
+                "hold the same disk, or one is a copy of the other. Name only one of them"
+            } else if one.cluster.zip(other.cluster).is_some_and(|(a, b)| a != b) {
+                "belong to different stores. Leave one of them out"
+            } else if !has_lists && !one.is_empty() && !other.is_empty() {
+                "both hold data of a server with one disk. All disks that are added must be empty"
+            } else {
+                continue;
+            };
+            bail!("{} and {path} {mistake}. Nothing was changed", other.path.display());
+        }
+
+        // A copy from the time of one disk would elect itself.
+        if has_lists && one.list.is_none() && !one.is_empty() {
+            bail!(
+                "{path} holds data, but it is not one of this server's disks. Leave it out, or \
+                 empty it to add it. Nothing was changed"
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Refuses disks that another server uses. A disk that fails here is left out later.
+async fn lock_all(found: &[Findings]) -> anyhow::Result<Vec<Directory>> {
+    let lock = async |findings: &Findings| {
+        let dir = findings.path.join(DATANODE_NAME);
+        let locked = on_disk(move || {
+            let io = Directory::open(&dir)?;
+            Ok(io.lock()?.then_some(io))
+        });
+        let in_use = || anyhow!("{} is in use by another server", findings.path.display());
+        locked.await.ok().map(|lock| lock.ok_or_else(in_use))
+    };
+    let with_datanode = found.iter().filter(|findings| findings.has_datanode);
+    join_all(with_datanode.map(lock)).await.into_iter().flatten().collect()
+}
+
+/// Returns the directory whose key and credentials count: of those that have them, the first with
+/// the newest list.
+fn key_directory(config: &Config, found: &[Findings], has_list: bool) -> anyhow::Result<PathBuf> {
+    let is_keeper = |at: &&Findings| match config.cluster.key_file {
+        Some(_) => !at.complete.is_empty(),
+        None => at.has_key,
+    };
+    let rank = |at: &&Findings| (!at.complete.is_empty(), at.age());
+    if let Some(keeper) = found.iter().rev().filter(is_keeper).max_by_key(rank) {
+        return Ok(keeper.path.clone());
+    }
+    if has_list && config.cluster.key_file.is_none() {
+        bail!(
+            "none of the disks that can be used has the store's cluster.json, and nothing was \
+             changed. Mount the others, or copy that file to one of them"
+        );
+    }
+    let first = found.iter().find(|findings| !findings.is_empty()).or(found.first());
+    first.map(|findings| findings.path.clone()).context("no disk can be used")
+}
+
+/// Returns whether a directory holds only what a replacement may. Blocking.
+pub(super) fn is_ready_for_format(path: &Path) -> anyhow::Result<bool> {
+    let names = list::names_in(path)?;
+    let is_harmless = |name: &String| [LOST_AND_FOUND, REPLACE_NAME].contains(&name.as_str());
+    Ok(names.iter().any(|name| name == REPLACE_NAME) && names.iter().all(is_harmless))
+}

@@ -1,0 +1,280 @@
+//! The replicas of OM or SCM in one process: how they reach one another, and how calls reach the
+//! one that leads.
+//!
+//! Each replica runs in a bulkhead. A replica whose bulkhead has stopped sends nothing, receives
+//! nothing and gets no calls. Calls that wait for it end with `Unknown`, and so do those that wait
+//! for a leader whose disk hangs, once another one is elected.
+//!
+//! Not here: which replicas there should be (`membership`).
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use anyhow::Context;
+use async_trait::async_trait;
+use bytes::Bytes;
+use client::service::{CallError, OmService, ScmService};
+use consensus::{Leadership, PeerEndpoint, PeerTransport, SnapshotStream};
+use futures_util::FutureExt;
+use futures_util::future::join_all;
+use parking_lot::RwLock;
+use platform::bulkhead::Bulkhead;
+use platform::{task, watch};
+use wire::group::Member;
+use wire::om::{OmReply, OmRequest};
+use wire::scm::{ScmReply, ScmRequest};
+use wire::status::{Failure, Status};
+
+use super::CLOSE_TIMEOUT;
+use super::disk::Disk;
+use crate::config::Group;
+
+/// An open replica of either group.
+#[derive(Clone)]
+pub(super) enum Service {
+    Om(Arc<meta::Om>),
+    Scm(Arc<scm::Scm>),
+}
+
+/// A replica on one disk. It may still be opening, or have stopped.
+pub(super) struct Replica {
+    pub(super) member: Member,
+    pub(super) disk: Arc<Disk>,
+    pub(super) bulkhead: Bulkhead,
+    open: OnceLock<OpenReplica>,
+}
+
+struct OpenReplica {
+    service: Service,
+    endpoint: Arc<dyn PeerEndpoint>,
+    leadership: watch::Receiver<Leadership>,
+}
+
+/// All replicas of one group.
+pub(crate) struct Voters {
+    pub(super) group: Group,
+    /// By raft id.
+    replicas: RwLock<BTreeMap<u64, Arc<Replica>>>,
+    leader: watch::Sender<Option<Arc<Replica>>>,
+}
+
+impl Replica {
+    /// Returns whether it is open and has not stopped.
+    pub(super) fn is_running(&self) -> bool {
+        self.running().is_some()
+    }
+
+    fn running(&self) -> Option<&OpenReplica> {
+        self.open.get().filter(|_| !self.bulkhead.is_stopped())
+    }
+
+    /// Shuts it down in order, as far as its disk allows.
+    pub(super) async fn close(self: &Arc<Self>) {
+        let service = self.open.get().map(|open| open.service.clone());
+        let shutdown = async move {
+            match service {
+                Some(Service::Om(om)) => om.shutdown().await,
+                Some(Service::Scm(scm)) => scm.shutdown().await,
+                None => {}
+            }
+        };
+
+        let has_failed = self.bulkhead.is_stopped();
+        let limit = if has_failed { Duration::from_secs(1) } else { CLOSE_TIMEOUT };
+        self.bulkhead.close(limit, shutdown).await;
+        if has_failed {
+            // Closing its files could write to them, or wait for a disk that hangs.
+            std::mem::forget(self.clone());
+        }
+    }
+}
+
+impl Voters {
+    pub(super) fn new(group: Group) -> Arc<Self> {
+        Arc::new(Self { group, replicas: RwLock::default(), leader: watch::Sender::new(None) })
+    }
+
+    /// Returns all replicas, by raft id.
+    pub(super) fn all(&self) -> BTreeMap<u64, Arc<Replica>> {
+        self.replicas.read().clone()
+    }
+
+    /// Adds a replica that is not open yet.
+    pub(super) fn add(&self, disk: &Arc<Disk>, raft_id: u64) -> anyhow::Result<Arc<Replica>> {
+        // OM's threads answer all reads of the namespace.
+        let threads = if self.group == Group::Om { task::cores() } else { 2 };
+        let replica = Arc::new(Replica {
+            member: disk.member(raft_id),
+            disk: disk.clone(),
+            bulkhead: Bulkhead::start(self.group.name(), threads).context("start threads")?,
+            open: OnceLock::new(),
+        });
+        self.replicas.write().insert(raft_id, replica.clone());
+        Ok(replica)
+    }
+
+    pub(super) fn remove(&self, raft_id: u64) {
+        self.replicas.write().remove(&raft_id);
+        self.find_leader();
+    }
+
+    /// Returns the network as the replica with this raft id uses it.
+    pub(super) fn transport(self: &Arc<Self>, raft_id: u64) -> Arc<dyn PeerTransport> {
+        Arc::new(MemoryTransport { voters: Arc::downgrade(self), from: raft_id })
+    }
+
+    /// Lets an opened replica take part. Returns when it has stopped.
+    pub(super) async fn serve(&self, replica: &Replica, service: Service) {
+        let (endpoint, mut leadership) = match &service {
+            Service::Om(om) => (om.peer_endpoint(), om.leadership()),
+            Service::Scm(scm) => (scm.peer_endpoint(), scm.leadership()),
+        };
+        replica.open.get_or_init(|| OpenReplica {
+            service,
+            endpoint,
+            leadership: leadership.clone(),
+        });
+
+        let follow = async {
+            self.find_leader();
+            while leadership.changed().await.is_ok() {
+                self.find_leader();
+            }
+        };
+        tokio::select! {
+            () = follow => {}
+            () = replica.bulkhead.stopped() => {}
+        }
+        self.find_leader();
+    }
+
+    /// Publishes which replica leads. One whose disk hangs may believe so still, in an older term.
+    fn find_leader(&self) {
+        self.leader.send_if_modified(|known| {
+            let term_of = |replica: &Arc<Replica>| {
+                let leadership = *replica.running()?.leadership.borrow();
+                leadership.is_leading.then(|| (leadership.term, replica.clone()))
+            };
+            let leaders = self.all().into_values().filter_map(|replica| term_of(&replica));
+            let leader = leaders.max_by_key(|(term, _)| *term).map(|(_, replica)| replica);
+
+            let raft_id = |of: &Option<Arc<Replica>>| of.as_ref().map(|of| of.member.raft_id);
+            raft_id(&std::mem::replace(known, leader)) != raft_id(known)
+        });
+    }
+
+    /// Resolves when a replica leads.
+    pub(super) async fn wait_for_leader(&self) {
+        // This fails only if the sender was dropped, and `self` holds it.
+        let _ = self.leader.subscribe().wait_for(Option::is_some).await;
+    }
+
+    /// Returns the leader's replica, or any that runs if `or_any`.
+    fn choose(&self, or_any: bool) -> Option<(Arc<Replica>, Service)> {
+        let any = || self.all().into_values().find(|replica| or_any && replica.is_running());
+        let leader = self.leader.borrow().clone();
+        let replica = leader.or_else(any)?;
+        let service = replica.running()?.service.clone();
+        Some((replica, service))
+    }
+
+    /// Returns the bytes of a backup, from the leader if there is one.
+    pub(crate) fn backup(&self, needs_leader: bool) -> Option<SnapshotStream> {
+        Some(match self.choose(!needs_leader)?.1 {
+            Service::Om(om) => om.backup(),
+            Service::Scm(scm) => scm.backup(),
+        })
+    }
+
+    /// Runs a call in a replica's bulkhead, for as long as the leader stays the same.
+    async fn call<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
+        &self,
+        any_will_do: bool,
+        call: impl FnOnce(Service) -> F,
+    ) -> Result<T, Failure> {
+        let name = self.group.name();
+        let mut leader = self.leader.subscribe();
+        let Some((replica, service)) = self.choose(any_will_do) else {
+            let message = format!("{name} has no leader: two of its three disks must work");
+            return Err(Failure::new(Status::Retry, message));
+        };
+
+        let outcome = tokio::select! {
+            biased;
+            outcome = replica.bulkhead.run(call(service)) => outcome,
+            _ = leader.changed() => None,
+        };
+        outcome
+            .ok_or_else(|| Failure::new(Status::Unknown, format!("{name} has changed its leader")))
+    }
+
+    /// Shuts all replicas down.
+    pub(super) async fn close(&self) {
+        join_all(self.all().values().map(Replica::close)).await;
+    }
+}
+
+#[async_trait]
+impl OmService for Voters {
+    async fn handle(&self, request: OmRequest) -> Result<OmReply, CallError> {
+        let any_will_do = matches!(request, OmRequest::GetGroup(_));
+        let call = async move |service| match service {
+            Service::Om(om) => om.handle(request).await,
+            Service::Scm(_) => unreachable!("calls of OM go to its own voters"),
+        };
+        self.call(any_will_do, call).await?
+    }
+}
+
+#[async_trait]
+impl ScmService for Voters {
+    async fn handle(&self, request: ScmRequest) -> Result<ScmReply, Failure> {
+        let any_will_do = matches!(request, ScmRequest::GetGroup(_));
+        let call = async move |service| match service {
+            Service::Scm(scm) => scm.handle(request).await,
+            Service::Om(_) => unreachable!("calls of SCM go to its own voters"),
+        };
+        self.call(any_will_do, call).await?
+    }
+}
+
+/// Carries one replica's packets to the others.
+struct MemoryTransport {
+    voters: Weak<Voters>,
+    from: u64,
+}
+
+impl MemoryTransport {
+    /// Returns the receiver, if both ends run.
+    fn receiver(&self, to: &Member) -> Option<(Arc<Replica>, Arc<dyn PeerEndpoint>)> {
+        let voters = self.voters.upgrade()?;
+        let replicas = voters.replicas.read();
+        replicas.get(&self.from).filter(|sender| !sender.bulkhead.is_stopped())?;
+        let receiver = replicas.get(&to.raft_id)?;
+        Some((receiver.clone(), receiver.running()?.endpoint.clone()))
+    }
+}
+
+#[async_trait]
+impl PeerTransport for MemoryTransport {
+    fn send(&self, _group: &str, to: &Member, batch: Bytes) {
+        if let Some((_, endpoint)) = self.receiver(to) {
+            // The endpoint only queues the batch. Raft sends again what it refuses.
+            drop(endpoint.receive(batch).now_or_never());
+        }
+    }
+
+    async fn send_snapshot(
+        &self,
+        _group: &str,
+        to: &Member,
+        head: Bytes,
+        body: SnapshotStream,
+    ) -> Result<(), Failure> {
+        let stopped = || Failure::new(Status::Retry, format!("no replica runs on {}", to.node));
+        let (receiver, endpoint) = self.receiver(to).ok_or_else(stopped)?;
+        let receive = async move { endpoint.receive_snapshot(head, body).await };
+        receiver.bulkhead.run(receive).await.unwrap_or_else(|| Err(stopped()))
+    }
+}

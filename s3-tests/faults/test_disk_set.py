@@ -1,0 +1,476 @@
+"""One server on several disks survives the loss of any one, repairs itself, and grows."""
+
+import contextlib
+import itertools
+import json
+import random
+import shutil
+import signal
+import subprocess
+import threading
+import time
+
+import botocore.exceptions
+import pytest
+
+from harness.admin import admin, problems
+from harness.clients import body_of, client_of, pattern
+from harness.disks import cut_power, mounted_disks, remount, signal_disk
+from harness.ports import free_ports
+from harness.server import SMALL_SIZES, Server, binary, merged
+from harness.waiting import wait_until
+
+DEADLINE_S = 120
+QUICK_REPAIR = merged(
+    SMALL_SIZES, {"scm": {"stale_after": "6s", "dead_after": "8s", "repair_delay": "0s"}}
+)
+SEEDS = itertools.count(1)
+CLIENT_ERRORS = (botocore.exceptions.ClientError, botocore.exceptions.BotoCoreError)
+
+
+class DiskServer(Server):
+    """A server on the directories in `disks`, which a test may change between starts."""
+
+    def __init__(self, directory, disks, config=QUICK_REPAIR):
+        super().__init__(directory, config)
+        self.disks = list(disks)
+        self.key_file = self.directory / "cluster.json"
+
+    def directories(self):
+        return [str(disk) for disk in self.disks]
+
+    def launch(self, environment=None):
+        self.out_path.unlink(missing_ok=True)
+        return super().launch(environment)
+
+    def _ready_or_dead(self):
+        """Takes the addresses from the start-up text, because any disk may be gone."""
+        lines = [line.split() for line in self.out_path.read_text().splitlines()]
+        said = {words[0]: words[1:] for words in lines if words}
+        if "Other" not in said:
+            return not self.is_alive()
+        self.endpoint, self.admin = said["S3"][0], said["Health"][0].removesuffix("/healthz/ready")
+        shutil.copy(f"{said['ferrozone'][-1]}/cluster.json", self.key_file)
+        return True
+
+    def operated_by(self):
+        return ["--admin", self.admin, "--cluster-file", str(self.key_file)]
+
+    def refusal(self):
+        """Starts the server, which must refuse, and returns its message."""
+        assert not self.try_start(), "it started"
+        assert self.process.returncode == 78, self.log()[-2000:]
+        return self.log().splitlines()[-1]
+
+    def status(self):
+        return json.loads(admin(self, "status", "--json"))
+
+    def voters(self):
+        """Returns the disks whose voters answer, for each group."""
+        status = self.status()
+        groups = [status["om_group"], status["scm_group"]]
+        return [
+            {
+                m["member"]["node"]
+                for m in group["members"]
+                if m["is_active"] and m["role"] == "voter"
+            }
+            for group in groups
+            if group
+        ]
+
+    def wait_for_redundancy(self, disks):
+        """Waits until all data and metadata are on three of these disks."""
+        names = {str(disk) for disk in disks}
+
+        def is_redundant():
+            status = self.status()
+            working = {
+                node["node"]
+                for node in status["datanodes"]
+                if node["liveness"] == "live" and not node["disks"][0]["is_failed"]
+            }
+            groups = [status["om_group"], status["scm_group"]]
+            return (
+                working == names
+                and all(group and len(group["members"]) == 3 for group in groups)
+                and all(len(voters & names) == 3 for voters in self.voters())
+                and status["summary"].startswith(("Any one disk", "Some directories share"))
+            )
+
+        wait_until("three replicas of everything", is_redundant, DEADLINE_S)
+
+
+@pytest.fixture
+def make_disk_server(tmp_path):
+    """Makes servers on plain directories, or on the given disks."""
+    made = []
+
+    def make(disks=4, name="server", config=QUICK_REPAIR):
+        if isinstance(disks, int):
+            disks = [tmp_path / name / f"d{number + 1}" for number in range(disks)]
+        made.append(DiskServer(tmp_path / name, disks, config))
+        return made[-1]
+
+    yield make
+    for server in made:
+        server.end()
+
+
+def fill(server, count=6, **options):
+    """Stores objects of several sizes in the bucket `box`, and returns their bodies by key."""
+    s3 = client_of(server)
+    s3.create_bucket(Bucket="box")
+    seeds = itertools.islice(SEEDS, count)
+    bodies = {
+        f"key{seed}": pattern([100, 70_000, 1_500_000][seed % 3], seed=seed) for seed in seeds
+    }
+    for key, body in bodies.items():
+        s3.put_object(Bucket="box", Key=key, Body=body, **options)
+    return bodies
+
+
+def check(server, bodies):
+    s3 = client_of(server)
+    assert [key for key, body in bodies.items() if body_of(s3, "box", key) != body] == []
+
+
+def ferrozone(*words):
+    return subprocess.run([binary(), *map(str, words)], capture_output=True, text=True, timeout=90)
+
+
+def names_in(directory):
+    return sorted(path.name for path in directory.iterdir())
+
+
+def test_the_server_starts_without_any_one_disk(make_disk_server):
+    server = make_disk_server().start()
+    assert "usable space is free" in server.out_path.read_text()
+    assert any("lie on one device" in problem["what"] for problem in problems(server))
+    bodies = fill(server, ServerSideEncryption="AES256")
+    server.stop()
+    server.check_log()
+    assert [(disk / "cluster.json").exists() for disk in server.disks] == [True] * 3 + [False]
+
+    for disk in server.disks:
+        server.start().wait_for_redundancy(server.disks)
+        server.stop()
+
+        # An empty directory is what a disk leaves that is not mounted.
+        away = disk.rename(disk.with_name("away"))
+        disk.mkdir()
+        server.start()
+        check(server, bodies)
+        bodies |= fill(server, 2)
+        assert any(f"disk {disk} is not in use" in problem["what"] for problem in problems(server))
+        server.kill()
+        disk.rmdir()
+        away.rename(disk)
+
+
+def test_a_wiped_disk_is_replaced_by_one_command(make_disk_server):
+    server = make_disk_server(3).start()
+    bodies = fill(server)
+
+    for disk in server.disks:
+        refused = ferrozone("disk", "replace", disk)
+        assert refused.returncode == 1 and "is not empty" in refused.stderr
+
+        shutil.rmtree(disk.rename(disk.with_name("wiped")))
+        disk.mkdir()
+        wait_until("the failure", lambda: server.status()["disk_set"]["unused"], DEADLINE_S)
+        check(server, bodies)
+        bodies |= fill(server, 2)
+        assert names_in(disk) == [] and "Redundancy is reduced" in server.status()["summary"]
+
+        assert ferrozone("disk", "replace", disk).returncode == 0
+        wait_until("its format", lambda disk=disk: (disk / "disk1").exists(), DEADLINE_S)
+        server.wait_for_redundancy(server.disks)
+        wait_until("the end of the old datanode", lambda: len(server.status()["datanodes"]) == 3)
+
+    # No disk of the first start is left.
+    server.stop()
+    check(server.start(), bodies)
+
+
+def versions_of(server):
+    listed = client_of(server).list_object_versions(Bucket="box")["Versions"]
+    return [(version["Key"], version["VersionId"], version["ETag"]) for version in listed]
+
+
+def versioned_plain_server(make_disk_server):
+    server = make_disk_server(1).start()
+    s3 = client_of(server)
+    s3.create_bucket(Bucket="box")
+    s3.put_bucket_versioning(Bucket="box", VersioningConfiguration={"Status": "Enabled"})
+    bodies = fill(server, ServerSideEncryption="AES256")
+    versions = versions_of(server)
+    assert "No disk may fail" in server.status()["summary"]
+    server.stop()
+    return server, bodies, versions
+
+
+def test_one_disk_grows_to_four_and_can_then_be_lost(make_disk_server):
+    server, bodies, versions = versioned_plain_server(make_disk_server)
+    (first,) = server.disks
+    others = [first.with_name(name) for name in ("d2", "d3", "d4")]
+    server.disks = [*others[:2], first, others[2]]
+    server.start().wait_for_redundancy(server.disks)
+    server.stop()
+
+    server.disks = [first]
+    assert "cannot be used alone" in server.refusal()
+
+    shutil.rmtree(first)
+    server.disks = [first, *others]
+    check(server.start(), bodies)
+    assert versions_of(server) == versions and not first.exists()
+
+
+def test_a_plain_server_grows_to_a_cluster_and_can_then_be_lost(make_disk_server, tmp_path):
+    server, bodies, versions = versioned_plain_server(make_disk_server)
+    out, ports = tmp_path / "cluster", free_ports(3)
+    hosts = [f"127.0.0.1:{port + 2}" for port in ports]
+    words = ["--from-server", server.disks[0], "--hosts", hosts[0], "--tls", "true", "--out", out]
+    assert ferrozone("cluster", "init", *words).returncode == 0
+    for name, host in zip("bc", hosts[1:]):
+        words = ["--from", out, "--host", host, "--roles", "om,scm,datanode,gateway,admin"]
+        assert ferrozone("cluster", "add-node", *words, "--name", name).returncode == 0
+
+    # One node gets new certificates, so the others meet both kinds.
+    old = (out / "b/node.pem").read_text()
+    assert ferrozone("cluster", "renew-certificates", "--from", out, "b").returncode == 0
+    assert (out / "b/node.pem").read_text() != old
+
+    files = [out / name / "node.toml" for name in ("127.0.0.1", "b", "c")]
+    with contextlib.ExitStack() as stack:
+        log = stack.enter_context(open(server.log_path, "ab"))
+        nodes = [
+            subprocess.Popen([binary(), "server", "--config", file], stdout=log, stderr=log)
+            for file in files
+        ]
+        for node in nodes:
+            stack.callback(node.wait)
+            stack.callback(node.kill)
+
+        server.operated_by = lambda: ["--config", str(files[0])]
+        is_up = lambda: ferrozone("admin", *server.operated_by(), "om", "show").returncode == 0
+        wait_until("the first node", is_up, DEADLINE_S)
+        for file in files[1:]:
+            admin(server, "add-node", str(file))
+        admin(server, "om", "set-replication", "three")
+        admin(server, "container", "raise")
+        is_safe = lambda: server.status()["summary"].startswith("Any one node may fail;")
+        wait_until("three replicas", is_safe, DEADLINE_S)
+
+        nodes[0].kill()
+        shutil.rmtree(server.disks[0])
+        server.endpoint = f"http://127.0.0.1:{ports[1]}"
+        check(server, bodies)
+        assert versions_of(server) == versions
+
+
+def test_mistakes_with_disks_change_nothing(make_disk_server, tmp_path):
+    server, other = make_disk_server(3).start(), make_disk_server(3, "other").start()
+    bodies = fill(server)
+    d1, d2, d3 = disks = list(server.disks)
+    second = make_disk_server(disks, "second")
+    assert "in use by another server" in second.refusal()
+    server.stop()
+    other.stop()
+
+    (link, new, copy) = (tmp_path / name for name in ("link", "new", "copy"))
+    link.symlink_to(d2)
+    shutil.copytree(d3, copy)
+    before = [(disk / "disks.json").read_text() for disk in disks]
+    for given, message in [
+        ([d1, d2, d3, d2], "named twice"),
+        ([d1, d2, d3, link], "the same directory"),
+        ([d1, d2, d3, d1 / "below"], "one lies in the other"),
+        ([d1, d2, d3, copy], "one is a copy of the other"),
+        ([new, d1, d2, d3, other.disks[0]], "different stores"),
+        ([d1, d2], "at least three"),
+    ]:
+        server.disks = given
+        assert message in server.refusal(), given
+    assert [(disk / "disks.json").read_text() for disk in disks] == before and not new.exists()
+
+    # Swapped disks are known by what they hold.
+    d1.rename(new), d2.rename(d1), new.rename(d2)
+    server.disks = [d3, d2, d1]
+    check(server.start(), bodies)
+    server.wait_for_redundancy(disks)
+
+
+@pytest.mark.slow
+def test_empty_directories_do_not_elect_an_empty_store(make_disk_server):
+    server = make_disk_server().start()
+    bodies = fill(server)
+    server.stop()
+
+    for count, message in (2, "too few of the disks"), (3, "has the store's metadata"):
+        away = [disk.rename(disk.with_suffix(".away")) for disk in server.disks[:count]]
+        for disk in server.disks[:count]:
+            disk.mkdir()
+        assert message in server.refusal()
+        for disk, moved in zip(server.disks, away):
+            disk.rmdir()
+            moved.rename(disk)
+    check(server.start(), bodies)
+
+
+def test_a_restore_retires_the_metadata_on_all_disks(make_disk_server, tmp_path):
+    server = make_disk_server().start()
+    bodies = fill(server)
+    admin(server, "backup", str(tmp_path / "backup"))
+    later = fill(server, 1)
+
+    words = ["cluster", "restore", tmp_path / "backup", "--data-dir", server.disks[1]]
+    assert "stop the server first" in ferrozone(*words, "--replace").stderr
+    server.stop()
+    assert "add --replace" in ferrozone(*words).stderr
+    assert ferrozone(*words, "--replace").returncode == 0
+
+    check(server.start(), bodies)
+    listed = client_of(server).list_objects_v2(Bucket="box")["Contents"]
+    assert not later.keys() & {entry["Key"] for entry in listed}
+    assert all(len(voters) == 3 for voters in server.voters())
+
+
+def test_a_damaged_replica_is_replaced_on_its_own_disk(make_disk_server):
+    server = make_disk_server(3).start()
+    bodies = fill(server)
+    server.stop()
+    (server.disks[0] / "om/state.redb").unlink()
+    (next(server.disks[1].glob("scm.*")) / "identity").unlink()
+
+    server.start().wait_for_redundancy(server.disks)
+    check(server, bodies)
+    wait_until("the old directory's deletion", lambda: not (server.disks[0] / "om").exists())
+
+
+# --- Real faults of file systems ------------------------------------------------------------------
+
+
+class Writers:
+    """Clients that store objects until the `with` block ends, and keep the acknowledged ones."""
+
+    def __init__(self, server, clients=4):
+        self.s3 = client_of(server)
+        self.bodies, self.times, self.errors = {}, [], []
+        self.ended = threading.Event()
+        self.threads = [threading.Thread(target=self.run) for _ in range(clients)]
+
+    def __enter__(self):
+        for thread in self.threads:
+            thread.start()
+        return self
+
+    def __exit__(self, *_):
+        self.ended.set()
+        for thread in self.threads:
+            thread.join()
+
+    def run(self):
+        while not self.ended.wait(0.02):
+            seed = next(SEEDS)
+            body = pattern(1_200_000 if seed % 16 == 0 else 3000, seed=seed)
+            try:
+                self.s3.put_object(Bucket="box", Key=f"key{seed}", Body=body)
+            except CLIENT_ERRORS as error:
+                self.errors.append(error)
+                continue
+            self.bodies[f"key{seed}"] = body
+            self.times.append(time.monotonic())
+
+    def wait_for_more(self, count):
+        wanted = len(self.times) + count
+        wait_until(f"{count} more writes", lambda: len(self.times) >= wanted, DEADLINE_S)
+
+    def longest_pause(self):
+        return max(after - before for before, after in itertools.pairwise(sorted(self.times)))
+
+
+def wipe(disk):
+    for path in disk.iterdir():
+        subprocess.run(["rm", "-rf", path], check=False)
+
+
+FAULTS = {
+    "fails": cut_power,
+    "hangs": lambda disk: signal_disk(disk, signal.SIGSTOP),
+    "wiped": wipe,
+}
+
+
+@pytest.fixture
+def server_on_volumes(tmp_path):
+    with mounted_disks(tmp_path / "disks", 4, 200, "2G") as disks:
+        server = DiskServer(tmp_path / "server", disks)
+        try:
+            client_of(server.start()).create_bucket(Bucket="box")
+            yield server
+        finally:
+            for disk in disks:
+                signal_disk(disk, signal.SIGCONT)
+            server.end()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("number", range(4))
+@pytest.mark.parametrize("fault", FAULTS)
+def test_any_disk_may_fail_under_load_and_a_second_after_repair(server_on_volumes, fault, number):
+    server = server_on_volumes
+    assert "Any one disk may fail" in server.out_path.read_text()
+    left = server.disks[number + 1 :] + server.disks[:number]
+    with Writers(server) as writers:
+        writers.wait_for_more(60)
+        FAULTS[fault](server.disks[number])
+        writers.wait_for_more(60)
+        server.wait_for_redundancy(left)
+        FAULTS[fault](left[0])
+        writers.wait_for_more(60)
+
+    print(f"longest pause {writers.longest_pause():.1f} s, {len(writers.errors)} errors")
+    check(server, writers.bodies)
+    assert server.is_alive() and writers.longest_pause() < 5, writers.errors[:3]
+
+
+@pytest.mark.slow
+def test_the_start_does_not_wait_for_a_disk_that_hangs_or_is_read_only(server_on_volumes):
+    server = server_on_volumes
+    bodies = fill(server)
+    server.stop()
+    disk = server.disks[0]
+
+    subprocess.run(["mount", "-o", "remount,ro", disk], check=True)
+    check(server.start(), bodies)
+    assert "Read-only file system" in server.status()["disk_set"]["unused"][0]["why"]
+    server.stop()
+
+    remount(disk)
+    signal_disk(disk, signal.SIGSTOP)
+    check(server.start(), bodies)
+    assert "has not answered" in server.status()["disk_set"]["unused"][0]["why"]
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(1200)
+def test_power_cuts_lose_nothing(server_on_volumes):
+    server, bodies = server_on_volumes, {}
+    chance = random.Random(1)
+    for _ in range(50):
+        with Writers(server) as writers:
+            writers.wait_for_more(chance.randrange(1, 30))
+            server.process.send_signal(signal.SIGSTOP)
+            for disk in server.disks:
+                cut_power(disk)
+            server.kill()
+
+        for disk in server.disks:
+            remount(disk)
+        check(server.start(), writers.bodies)
+        bodies |= writers.bodies
+
+    check(server, bodies)
+    print(f"50 power cuts, {len(bodies)} objects")

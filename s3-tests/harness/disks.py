@@ -1,0 +1,44 @@
+"""Loop-mounted disks with a set rate, which can be slowed, hang, fail, and lose their power."""
+
+import contextlib
+import os
+import pathlib
+import shutil
+import subprocess
+
+import pytest
+
+TOOL = pathlib.Path(__file__).resolve().parents[2] / "dev/bench/slow-disks/disks"
+
+
+@contextlib.contextmanager
+def mounted_disks(directory, count, mib_per_second, size="40G"):
+    """Mounts XFS on `count` disks below a directory, and yields their mount points."""
+    if os.geteuid() != 0 or not shutil.which("mkfs.xfs") or not os.path.exists("/dev/fuse"):
+        pytest.skip("these disks need root, FUSE, and the packages xfsprogs and libfuse3-dev")
+    subprocess.run([TOOL, "up", directory, str(count), str(mib_per_second), "0", size], check=True)
+    try:
+        yield [directory / f"d{number + 1}" for number in range(count)]
+    finally:
+        subprocess.run([TOOL, "down", directory], check=True)
+
+
+def _model(disk):
+    return disk.parent / "model" / disk.name.removeprefix("d")
+
+
+def signal_disk(disk, *signals):
+    """Sends signals to the process behind a disk. slowdisk.c says what they do."""
+    for number in signals:
+        os.kill(int(_model(disk).with_suffix(".img.pid").read_text()), number)
+
+
+def cut_power(disk):
+    """Loses all that was not synced. From now on every access fails."""
+    subprocess.run(["xfs_io", "-x", "-c", "shutdown", disk], check=True)
+
+
+def remount(disk):
+    """Brings a disk back after `cut_power`. No process may have files open there."""
+    subprocess.run(["umount", disk], check=True)
+    subprocess.run(["mount", "-o", "loop", _model(disk) / "disk", disk], check=True)

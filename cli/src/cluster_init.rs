@@ -237,6 +237,7 @@ pub(crate) fn run(args: &ClusterArgs) -> anyhow::Result<()> {
     let text = match &args.command {
         ClusterCommand::Init(args) => init(args)?,
         ClusterCommand::AddNode(args) => add_node(args)?,
+        ClusterCommand::RenewCertificates(args) => renew_certificates(args)?,
         ClusterCommand::Restore(args) => crate::backup::restore(args)?,
         ClusterCommand::Salvage(args) => crate::salvage::run(args)?,
     };
@@ -761,6 +762,7 @@ mod tests {
         match &args.command {
             ClusterCommand::Init(args) => init(args),
             ClusterCommand::AddNode(args) => add_node(args),
+            ClusterCommand::RenewCertificates(args) => renew_certificates(args),
             ClusterCommand::Restore(args) => crate::backup::restore(args),
             ClusterCommand::Salvage(args) => crate::salvage::run(args),
         }

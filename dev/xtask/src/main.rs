@@ -66,7 +66,7 @@ enum Command {
     /// Install more clients and SDKs of several languages, and test them against the server of this
     /// tree.
     Clients(ClientsArguments),
-    /// Run the commands of docs/operations.md, tutorial.md and clients.md on loopback.
+    /// Run the commands of docs/operations.md, disks.md, tutorial.md and clients.md on loopback.
     Operations(OperationsArguments),
     /// Make a Debian package.
     Package(PackageArguments),

@@ -87,7 +87,7 @@ pub(crate) fn restore(args: &RestoreArgs) -> anyhow::Result<String> {
         );
     }
 
-    let mut one_of_several = RestoreTarget::lock(&config.data_dir)?;
+    let one_of_several = RestoreTarget::lock(&config.data_dir)?;
     if one_of_several.is_some() && !args.replace {
         bail!(
             "{} is one of several disks, whose metadata may be newer than the backup. To move it \
@@ -95,10 +95,8 @@ pub(crate) fn restore(args: &RestoreArgs) -> anyhow::Result<String> {
             config.data_dir.display()
         );
     }
+    one_of_several.as_ref().map(RestoreTarget::begin).transpose()?;
     let moved = make_room(&config, args.replace)?;
-    if let Some(disk) = &mut one_of_several {
-        disk.begin_generation()?;
-    }
 
     let scm_config = offline::scm_config(&config, &cluster)?;
     scm::restore(&scm_config, &mut pair.scm()).context("restore SCM")?;
@@ -107,7 +105,16 @@ pub(crate) fn restore(args: &RestoreArgs) -> anyhow::Result<String> {
         format!("restore OM (empty {} before you try again)", config.scm_dir().display())
     })?;
 
-    Ok(moved + &summary(&om, &scm))
+    let is_joining = om.members.len() > 1 && one_of_several.is_none();
+    one_of_several.map(RestoreTarget::finish).transpose()?;
+    let mut text = moved + &summary(&om, &scm);
+    if is_joining {
+        text.push_str(
+            "This node alone votes in both groups: add others (ferrozone cluster add-node, \
+             ferrozone admin add-node). The old members must stay stopped.\n",
+        );
+    }
+    Ok(text)
 }
 
 /// Makes sure that the directories of OM and SCM hold no metadata. Returns a text that says where
@@ -176,12 +183,6 @@ fn summary(om: &BackupInfo, scm: &BackupInfo) -> String {
         text.push_str(
             "WARNING: SCM's backup is older than OM's. Keys in the containers that it does not \
              know can be read only once their datanodes have reported them.\n",
-        );
-    }
-    if om.members.len() > 1 {
-        text.push_str(
-            "This node alone votes in both groups: add others (ferrozone cluster add-node, \
-             ferrozone admin add-node). The old members must stay stopped.\n",
         );
     }
     text

@@ -10,8 +10,7 @@ A cell is KIND:DISKS:MIB_PER_SECOND:SEEK_MS:CLIENTS. Each gets fresh disks from 
 
     cluster   one datanode process for each disk, three replicas, two gateways; the one meta node
               is on the machine's own disk
-    server    one process with all disks in datanode.dirs, one replica; its metadata is on the
-              machine's own disk
+    server    `ferrozone server` on all disks: three replicas, and the metadata on three of them
     minio     one process on all disks, with its default erasure code
 
 Objects have 8 MiB. The limit of PUTs is disks x rate / replicas, that of GETs is disks x rate.
@@ -41,7 +40,7 @@ DISKS = ROOT / "dev/bench/slow-disks/disks"
 SECTOR_BYTES = 512
 # GETs are measured up to this many clients. More of them would read the same objects.
 GET_CLIENTS_MAX = 32
-REPLICAS = {"cluster": 3, "server": 1}
+REPLICAS = {"cluster": 3, "server": 3}
 ENVIRONMENT = {
     "FERROZONE_ROOT_USER": ACCESS_KEY,
     "FERROZONE_ROOT_PASSWORD": SECRET_KEY,
@@ -71,7 +70,7 @@ class Cell:
 def default_cells(kinds):
     by_disks = [Cell(kind, disks, 16, 0, 32) for kind in kinds for disks in (3, 6, 9)]
     loads = [(16, 0, 4), (16, 0, 320), (150, 8, 8), (150, 8, 128), (150, 8, 1280)]
-    return by_disks + [Cell(kind, 3, *load) for kind in kinds if kind != "server" for load in loads]
+    return by_disks + [Cell(kind, 3, *load) for kind in kinds for load in loads]
 
 
 # --- Disks and servers ----------------------------------------------------------------------------
@@ -154,12 +153,10 @@ def start_cluster(arguments, base, disks, stack):
 
 def start_server(arguments, base, disks, stack):
     port = three_ports()
-    command = [arguments.binary, "server", base / "data"]
+    command = [arguments.binary, "server", *disks]
     command += ["--s3-addr", f"127.0.0.1:{port}", "--admin-addr", f"127.0.0.1:{port + 1}"]
-    directories = json.dumps([str(disk / "blocks") for disk in disks])
-    environment = {**ENVIRONMENT, "FERROZONE_DATANODE__DIRS": directories}
     ready = lambda: answers(f"http://127.0.0.1:{port + 1}/healthz/ready")
-    server = Server("server", base / "log", command, port, ready, environment)
+    server = Server("server", base / "log", command, port, ready, ENVIRONMENT)
     stack.callback(server.stop)
     return [(server, port + 1)]
 
@@ -285,9 +282,10 @@ def table_row(cell, result):
 
 PANEL_WIDTH, PANEL_HEIGHT, MARGIN = 300, 220, 36
 LABELS = {
-    "cluster": "Ferrozone, 3 replicas",
+    "cluster": "Ferrozone, cluster",
+    "server": "Ferrozone, one server",
     "minio": "MinIO, erasure code",
-    "limit": "limit for 3",
+    "limit": "limit for 3 replicas",
 }
 
 
@@ -314,8 +312,8 @@ def panel(left, title, results, axis):
         points = [(x(step), y(rate), rate) for step, rate in sorted(line.items())]
         path = " ".join(f"{px},{py}" for px, py, _ in points)
         parts.append(f'<polyline class="{kind}" points="{path}"/>')
-        if kind != "limit":
-            shift = 16 if kind == "cluster" else -7
+        if kind in ("server", "minio"):
+            shift = 16 if kind == "server" else -7
             parts += [
                 f'<text x="{px}" y="{py + shift}">{rate:.0f}</text>' for px, py, rate in points
             ]
@@ -338,15 +336,16 @@ def plot(results):
         }
         parts += panel(number * PANEL_WIDTH, title, chosen, axis) if chosen else []
     for number, (kind, label) in enumerate(LABELS.items()):
-        left = 170 + 200 * number
+        left = 70 + 200 * number
         parts.append(f'<path class="{kind}" d="M{left} {PANEL_HEIGHT + 4}h24"/>')
         parts.append(f'<text class="key" x="{left + 30}" y="{PANEL_HEIGHT + 8}">{label}</text>')
 
     style = (
         "text{font:12px system-ui,sans-serif;fill:#333;text-anchor:middle}.title{font-weight:600}"
         ".key{text-anchor:start}path,polyline{fill:none;stroke:#999;stroke-width:2}"
-        ".axis{stroke-width:1}.cluster{stroke:#2f6f4f}.limit{stroke-width:1;stroke-dasharray:4}"
-        "@media(prefers-color-scheme:dark){text{fill:#ddd}.cluster{stroke:#5fb58a}}"
+        ".axis{stroke-width:1}.limit{stroke-width:1;stroke-dasharray:4}"
+        ".cluster,.server{stroke:#2f6f4f}.cluster{stroke-dasharray:2}"
+        "@media(prefers-color-scheme:dark){text{fill:#ddd}.cluster,.server{stroke:#5fb58a}}"
     )
     size = f"{len(panels) * PANEL_WIDTH} {PANEL_HEIGHT + 20}"
     return (

@@ -76,6 +76,15 @@ pub(crate) fn record(config: &Config) -> anyhow::Result<()> {
     write_unless_disk_full(&file(config), &now)
 }
 
+/// Returns whether a server that has used this data directory has kept all its data in the default
+/// places there, as far as its note tells.
+pub(crate) fn is_all_in_data_dir(config: &Config) -> bool {
+    let kept: Option<BTreeSet<String>> = read_json(&file(config)).unwrap_or_default();
+    let dirs = data_dirs(config);
+    let is_here = |name: &String| dirs.iter().any(|(known, dir)| known == name && !is_empty(dir));
+    kept.iter().flatten().all(is_here)
+}
+
 /// Returns the directories that must hold data although there is no note. An earlier version may
 /// not have written one, or it may be on a missing disk.
 fn implied(config: &Config) -> BTreeSet<String> {

@@ -331,10 +331,41 @@ def test_a_restore_retires_the_metadata_on_all_disks(make_disk_server, tmp_path)
     assert "add --replace" in ferrozone(*words).stderr
     assert ferrozone(*words, "--replace").returncode == 0
 
+    # The others must not go on with the old metadata.
+    away = server.disks[1].rename(tmp_path / "away")
+    assert "has the store's metadata" in server.refusal()
+    away.rename(server.disks[1])
+
     check(server.start(), bodies)
     listed = client_of(server).list_objects_v2(Bucket="box")["Contents"]
     assert not later.keys() & {entry["Key"] for entry in listed}
     assert all(len(voters) == 3 for voters in server.voters())
+
+
+def test_a_changed_key_and_lost_files_are_taken_from_other_disks(make_disk_server):
+    server = make_disk_server().start()
+    bodies = fill(server, ServerSideEncryption="AES256")
+    server.stop()
+    file = server.disks[0] / "cluster.json"
+    right = json.loads(file.read_text())
+    file.write_text(json.dumps({**right, "key": right["key"][::-1]}))
+    (server.disks[3] / "disks.json").unlink()
+
+    check(server.start(), bodies)
+    assert json.loads(file.read_text()) == right
+    assert "no list of disks" in server.status()["disk_set"]["unused"][0]["why"]
+
+
+def test_a_server_with_data_elsewhere_does_not_grow(make_disk_server, tmp_path):
+    blocks = tmp_path / "blocks"
+    server = make_disk_server(1, config={"datanode": {"dirs": [str(blocks)]}}).start()
+    server.stop()
+
+    (first,) = server.disks
+    for third in blocks, tmp_path / "d3":
+        grown = make_disk_server([first, tmp_path / "d2", third], "grown")
+        assert "cannot get several disks" in grown.refusal()
+    assert not (first / "disks.json").exists()
 
 
 def test_a_damaged_replica_is_replaced_on_its_own_disk(make_disk_server):

@@ -25,6 +25,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use client::key_reader::READ_AHEAD_BYTES;
 use client::key_writer::{BODY_MEMORY_MIN, KeySink, WrittenBlocks, body_memory};
 use md5::{Digest, Md5};
+use tokio::time::{Instant, timeout_at};
 use wire::block::Replication;
 use wire::checksum::{Checksum, ChecksumAlgorithm};
 use wire::ids::WriteId;
@@ -62,6 +63,8 @@ const KEPT_SLICE_BYTES_MIN: usize = 32 << 10;
 /// How long an upload waits for busy disks before it gets SlowDown. Most clients wait 30 seconds or
 /// more for an answer.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(25);
+/// How much longer it may wait for memory.
+const MEMORY_GRACE: Duration = Duration::from_secs(5);
 
 /// A body that was stored.
 pub(crate) struct StoredBody {
@@ -224,7 +227,8 @@ async fn begin(
     // An upload that waits for the disks holds no memory.
     let payer = context.payer();
     let mut blocks = context.gateway.writer.begin(options.replication, length);
-    tokio::time::timeout(ADMISSION_TIMEOUT, blocks.wait_for_admission(&payer.account()))
+    let deadline = Instant::now() + ADMISSION_TIMEOUT;
+    timeout_at(deadline, blocks.wait_for_admission(&payer.account()))
         .await
         .map_err(|_| S3Error::slow_down("the disks are busy with other uploads"))?;
 
@@ -233,7 +237,10 @@ async fn begin(
     let preferred = extra_bytes + 2 * MD5_BATCH_BYTES + body_memory(length);
     let minimum =
         extra_bytes + 2 * LOW_MEMORY_BATCH_BYTES + BODY_MEMORY_MIN.min(body_memory(length));
-    let memory = context.gateway.upload_memory.reserve(&payer, preferred, minimum).await?;
+    let memory = context.gateway.upload_memory.wait_for(&payer, preferred, minimum);
+    let memory = timeout_at(deadline + MEMORY_GRACE, memory)
+        .await
+        .map_err(|_| S3Error::slow_down("the memory for request bodies and answers is used up"))?;
     if !memory.is_preferred {
         blocks.minimize_memory();
     }

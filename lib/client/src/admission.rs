@@ -6,7 +6,8 @@
 //! disks: for a moment after its admission, while it waits for datanodes, and for a moment after a
 //! long wait. So a burst does not get in all at once, and a slow client holds no place.
 //!
-//! Accounts take turns, and the uploads of one account keep their order.
+//! Accounts take turns, and the uploads of one account keep their order. An account with no upload
+//! under way never waits, because the others' uploads may take hours.
 //!
 //! Invariant: an upload that was admitted never waits here again.
 //!
@@ -17,7 +18,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{MutexGuard, Notify};
 use tokio::time::{Instant, timeout};
 
 /// Maximum weight of an upload in bytes. About this much of it waits in buffers for each disk.
@@ -50,6 +51,7 @@ pub(crate) struct Admission {
 }
 
 struct Charge {
+    account: String,
     /// The weight on all disks together.
     bytes: u64,
     /// When the charge lapses. None while the upload waits for datanodes.
@@ -73,17 +75,31 @@ impl Admission {
     ) -> AdmittedUpload {
         let turn = self.turn_of(account);
         let _turn = turn.lock().await;
-        let _next = self.next.lock().await;
+        let _next = match self.has_upload(account) {
+            true => Some(self.wait_for_room(bytes, disks).await),
+            false => None,
+        };
 
+        let until = Mutex::new(Some(Instant::now() + NEW_UPLOAD_CHARGE));
+        let charge = Arc::new(Charge { account: account.to_owned(), bytes, until });
+        self.charges.lock().push(Arc::downgrade(&charge));
+        AdmittedUpload { admission: self.clone(), charge }
+    }
+
+    fn has_upload(&self, account: &str) -> bool {
+        let mut charges = self.charges.lock();
+        charges.retain(|charge| charge.strong_count() > 0);
+        charges.iter().filter_map(Weak::upgrade).any(|charge| charge.account == account)
+    }
+
+    /// Returns the guard of `next` once there is room.
+    async fn wait_for_room(&self, bytes: u64, disks: impl Fn() -> usize) -> MutexGuard<'_, ()> {
+        let next = self.next.lock().await;
         while self.charged_bytes() + bytes > disks() as u64 * DISK_BYTES_MAX {
             // Either way, the charges are counted again.
             let _ = timeout(CHECK_INTERVAL, self.ended.notified()).await;
         }
-
-        let until = Mutex::new(Some(Instant::now() + NEW_UPLOAD_CHARGE));
-        let charge = Arc::new(Charge { bytes, until });
-        self.charges.lock().push(Arc::downgrade(&charge));
-        AdmittedUpload { admission: self.clone(), charge }
+        next
     }
 
     fn turn_of(&self, account: &str) -> Arc<tokio::sync::Mutex<()>> {
@@ -99,8 +115,7 @@ impl Admission {
 
     fn charged_bytes(&self) -> u64 {
         let now = Instant::now();
-        let mut charges = self.charges.lock();
-        charges.retain(|charge| charge.strong_count() > 0);
+        let charges = self.charges.lock();
         let is_due = |charge: &Arc<Charge>| charge.until.lock().is_none_or(|until| until > now);
         charges.iter().filter_map(Weak::upgrade).filter(is_due).map(|charge| charge.bytes).sum()
     }
@@ -172,8 +187,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn another_account_does_not_wait_behind_a_long_queue() {
-        let accounts = [["greedy"; 10 * PLACES].as_slice(), &["other"]].concat();
+        let accounts = [["greedy"; 10 * PLACES].as_slice(), &["other"; 2]].concat();
         let seconds = admitted_after(&accounts, 1, true).await;
-        assert_eq!(seconds[10 * PLACES - 1..], [90, 10]);
+        assert_eq!(seconds[10 * PLACES - 1..], [100, 0, 10]);
     }
 }

@@ -479,7 +479,7 @@ impl KeySink {
             Replication::One => 1,
             Replication::Three => 3,
         };
-        let disks = || self.writer.loans.disk_count(self.replication).max(replicas);
+        let disks = || self.writer.loans.disk_count().max(replicas);
         let admitted =
             self.writer.admission.admit(account, weight(length) * replicas as u64, disks);
         self.admitted = Some(Arc::new(admitted.await));

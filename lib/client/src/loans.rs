@@ -189,12 +189,12 @@ impl Loans {
     }
 
     /// Returns about how many disks the loans at hand lead to. A datanode may have several.
-    pub(crate) fn disk_count(&self, replication: Replication) -> usize {
+    pub(crate) fn disk_count(&self) -> usize {
         let pools = self.pools.lock();
-        let Some(pool) = pools.get(&replication) else { return 0 };
-        let members = pool.loans.iter().flat_map(|open| &open.pipeline.members);
+        let loans = pools.values().flat_map(|pool| &pool.loans);
+        let members = loans.flat_map(|open| &open.pipeline.members);
         let datanodes: BTreeSet<DatanodeId> = members.map(|member| member.id).collect();
-        datanodes.len().max(pool.containers().len())
+        pools.values().map(|pool| pool.containers().len()).fold(datanodes.len(), usize::max)
     }
 
     /// Returns an id for a block of about `length` bytes, from a loan at hand or a new one. It

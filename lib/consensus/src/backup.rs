@@ -176,7 +176,8 @@ pub fn restore<M: StateMachine>(
 
     let me = config.me();
     // A group of one process has no peers, which could mistake its new life for the old one.
-    let was_alone = head.conf_state.voters == [me.raft_id] && head.members.len() <= 1;
+    let was_alone = head.conf_state.voters == [me.raft_id] && head.members.len() <= 1
+        || !head.members.is_empty() && head.members.iter().all(|old| old.address == me.address);
     let is_alone = config.member.is_none() && config.voters.is_empty() && !config.join && was_alone;
     let is_reused = head.former.contains(&me.raft_id)
         || head
@@ -189,8 +190,8 @@ pub fn restore<M: StateMachine>(
 
     // The new replica is the only voter, and its indexes continue above those of the lost group.
     head.conf_state = ConfState { voters: vec![me.raft_id], ..ConfState::default() };
-    let gone = head.members.iter().map(|old| old.raft_id).filter(|raft_id| *raft_id != me.raft_id);
-    head.former.extend(gone);
+    head.former.extend(head.members.iter().map(|old| old.raft_id));
+    head.former.retain(|raft_id| *raft_id != me.raft_id);
     head.members = vec![me];
     head.applied_index =
         head.applied_index.max(wire::clock::now_ms().saturating_mul(ENTRIES_PER_MS));

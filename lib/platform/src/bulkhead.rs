@@ -15,6 +15,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::stream::{self, BoxStream, StreamExt};
 use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
@@ -48,6 +49,15 @@ pub(crate) fn stop_current(why: &str) {
     stop(&signal, why);
     loop {
         std::thread::park();
+    }
+}
+
+/// Fails if this thread's bulkhead has stopped. Its paths may lead to another disk by now.
+pub(crate) fn check_fence() -> io::Result<()> {
+    let is_stopped = |signal: &StopSignal| signal.borrow().is_some();
+    match CURRENT.with_borrow(|signal| signal.as_ref().is_some_and(is_stopped)) {
+        true => Err(io::Error::other("the disk is out of service")),
+        false => Ok(()),
     }
 }
 
@@ -95,6 +105,22 @@ impl Bulkhead {
             done = &mut task.0 => done.ok(),
             () = self.stopped() => None,
         }
+    }
+
+    /// Returns a stream whose items are made in the bulkhead. If that stops, the last item is the
+    /// error `stopped`.
+    pub fn run_stream<T: Send + 'static, E: Send + 'static>(
+        self: Arc<Self>,
+        items: BoxStream<'static, Result<T, E>>,
+        stopped: E,
+    ) -> BoxStream<'static, Result<T, E>> {
+        Box::pin(stream::unfold(Some((self, items, stopped)), async |state| {
+            let (bulkhead, items, stopped) = state?;
+            match bulkhead.run(items.into_future()).await {
+                Some((item, items)) => Some((item?, Some((bulkhead, items, stopped)))),
+                None => Some((Err(stopped), None)),
+            }
+        }))
     }
 
     /// Stops the bulkhead, so that it takes no more work from callers. Its own tasks go on.

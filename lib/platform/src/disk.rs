@@ -22,6 +22,8 @@ use std::sync::Arc;
 use rustix::fs::{Advice, FallocateFlags, FlockOperation, Mode, OFlags, fallocate};
 use rustix::io::{Errno, ReadWriteFlags, retry_on_intr};
 
+use crate::bulkhead::check_fence;
+
 /// Size and free space of a disk, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DiskSpace {
@@ -262,6 +264,7 @@ impl DiskIo for Directory {
     }
 
     fn open(&self, name: &str, mode: OpenMode) -> io::Result<Arc<dyn BlockFile>> {
+        check_fence()?;
         let mut options = OpenOptions::new();
         options.read(true).write(true);
         match mode {
@@ -277,10 +280,12 @@ impl DiskIo for Directory {
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        check_fence()?;
         std::fs::rename(self.path.join(from), self.path.join(to))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
+        check_fence()?;
         std::fs::remove_file(self.path.join(name))
     }
 

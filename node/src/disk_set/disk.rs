@@ -46,7 +46,7 @@ pub(super) struct Disk {
     /// The workers of its datanode and its replicas.
     pub(super) workers: Arc<Workers>,
     io: Arc<Directory>,
-    bulkhead: Bulkhead,
+    bulkhead: Arc<Bulkhead>,
     datanode: OnceLock<Datanode>,
     /// Why it is out of service.
     fault: OnceLock<String>,
@@ -66,7 +66,9 @@ impl Disk {
             report: Mutex::new(Some(AbortOnDropHandle::new(workers.start(scm, report)))),
             workers,
             io,
-            bulkhead: Bulkhead::start("datanode", DATANODE_THREADS).context("start threads")?,
+            bulkhead: Bulkhead::start("datanode", DATANODE_THREADS)
+                .context("start threads")?
+                .into(),
             datanode: OnceLock::new(),
             fault: OnceLock::new(),
         }))
@@ -182,10 +184,11 @@ impl IsolatedDatanode {
         &self,
         call: impl Future<Output = Result<T, Failure>> + Send + 'static,
     ) -> Result<T, Failure> {
-        let stopped = || {
-            Failure::new(Status::Internal, format!("disk {} is out of service", self.disk.name()))
-        };
-        self.disk.bulkhead.run(call).await.unwrap_or_else(|| Err(stopped()))
+        self.disk.bulkhead.run(call).await.unwrap_or_else(|| Err(self.out_of_service()))
+    }
+
+    fn out_of_service(&self) -> Failure {
+        Failure::new(Status::Internal, format!("disk {} is out of service", self.disk.name()))
     }
 }
 
@@ -211,7 +214,13 @@ impl DatanodeService for IsolatedDatanode {
 
     async fn read_block(&self, request: ReadBlock) -> Result<ChunkStream, Failure> {
         let datanode = self.datanode.clone();
-        self.run(async move { datanode.read_block(request).await }).await
+        let runs = self.run(async move { datanode.read_block(request).await }).await?;
+
+        // A short block has been read already.
+        if runs.size_hint() == (1, Some(1)) {
+            return Ok(runs);
+        }
+        Ok(self.disk.bulkhead.clone().run_stream(runs, self.out_of_service()))
     }
 
     async fn ping(&self, request: Ping) -> Result<PingReply, Failure> {
@@ -221,6 +230,7 @@ impl DatanodeService for IsolatedDatanode {
 
     async fn fetch_replica(&self, request: FetchReplica) -> Result<ReplicaStream, Failure> {
         let datanode = self.datanode.clone();
-        self.run(async move { datanode.fetch_replica(request).await }).await
+        let pieces = self.run(async move { datanode.fetch_replica(request).await }).await?;
+        Ok(self.disk.bulkhead.clone().run_stream(pieces, self.out_of_service()))
     }
 }

@@ -7,6 +7,7 @@
 //!   DIR/scm, DIR/scm.ID     the same for SCM
 //!   DIR/cluster.json, credentials.json, endpoints.json      only where there is a replica
 //!   DIR/replace             an operator has allowed this empty directory to be formatted
+//!   DIR/restoring           a restore on this disk has not finished
 //! ```
 //!
 //! So the data directory of a plain server is the first disk of a set as it is.
@@ -32,6 +33,8 @@ use crate::files::{read_json, write_json, write_unless_disk_full};
 pub(super) const LIST_NAME: &str = "disks.json";
 /// The name of the operator's permission to format.
 pub(super) const REPLACE_NAME: &str = "replace";
+/// The name of the mark of a restore that has not finished.
+pub(super) const RESTORING_NAME: &str = "restoring";
 /// The name of the datanode's directory.
 pub(super) const DATANODE_NAME: &str = "disk1";
 
@@ -39,15 +42,22 @@ pub(super) const DATANODE_NAME: &str = "disk1";
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct DiskList {
     pub(super) cluster: ClusterId,
-    /// Rises with each restore. Replicas on a disk with a lower one are from before that restore.
+    /// The epoch of the last restore. Replicas on a disk with a lower one are from before that restore.
     pub(super) generation: u64,
-    /// Rises with each start and each change.
+    /// Rises with each start and each change, at least to the time in milliseconds.
     pub(super) epoch: u64,
     /// Where each disk was last seen.
     pub(super) paths: BTreeMap<Uuid, PathBuf>,
     /// Whether what was stored with one replica, before there were several disks, has been raised
     /// to three.
     pub(super) is_raised: bool,
+}
+
+impl DiskList {
+    /// Raises the epoch. Disks that were apart are ordered by the time.
+    pub(super) fn advance(&mut self) {
+        self.epoch = wire::clock::now_ms().max(self.epoch + 1);
+    }
 }
 
 /// The contents of `disks.json`.
@@ -138,6 +148,12 @@ pub fn refuse_member(dir: &Path) -> anyhow::Result<()> {
     )
 }
 
+/// Returns whether a directory with this name in it still counts as empty. A format that failed
+/// leaves the last two.
+pub(super) fn is_harmless(name: &str) -> bool {
+    [LOST_AND_FOUND, REPLACE_NAME, "lock", "disks.new"].contains(&name)
+}
+
 /// Allows the server to format an empty directory, in place of the disk that was there.
 ///
 /// # Errors
@@ -146,7 +162,6 @@ pub fn allow_replacement(dir: &Path) -> anyhow::Result<()> {
     if !dir.is_dir() {
         bail!("{} does not exist: mount the new disk there first", dir.display());
     }
-    let is_harmless = |name: &String| [LOST_AND_FOUND, REPLACE_NAME].contains(&name.as_str());
     if let Some(name) = names_in(dir)?.into_iter().find(|name| !is_harmless(name)) {
         bail!(
             "{} is not empty (it holds {name}), and nothing was changed. Mount an empty disk \
@@ -157,41 +172,82 @@ pub fn allow_replacement(dir: &Path) -> anyhow::Result<()> {
     write_json(&dir.join(REPLACE_NAME), &"The server may format this directory.")
 }
 
-/// A disk of a stopped server, on which the metadata is about to be restored.
+/// The disks of a stopped server, on the first of which the metadata is about to be restored.
 pub struct RestoreTarget {
+    disks: Vec<LockedDisk>,
+}
+
+struct LockedDisk {
     dir: PathBuf,
     file: ListFile,
-    _lock: Directory,
+    io: Directory,
 }
 
 impl RestoreTarget {
-    /// Locks a disk. Returns `None` if the directory is not one of several disks.
+    /// Locks a disk, and all others of its server that are mounted. Returns `None` if the directory
+    /// is not one of several disks.
     ///
     /// # Errors
     /// If its server runs.
     pub fn lock(dir: &Path) -> anyhow::Result<Option<Self>> {
-        let Some(file) = ListFile::read(dir)? else { return Ok(None) };
-        let lock = Directory::open(dir)?;
-        if !lock.lock()? {
-            bail!("{} is in use: stop the server first", dir.display());
+        let Some(own) = ListFile::read(dir)? else { return Ok(None) };
+        let mut disks: Vec<LockedDisk> = Vec::new();
+        for path in std::iter::once(dir).chain(own.list.paths.values().map(PathBuf::as_path)) {
+            // A disk that cannot be read learns of the restore when it is back.
+            let Ok(Some(file)) = ListFile::read(path) else { continue };
+            let is_locked = disks.iter().any(|disk| disk.file.disk == file.disk);
+            if is_locked || file.list.cluster != own.list.cluster {
+                continue;
+            }
+
+            let io = match Directory::open(path) {
+                Err(_) if path != dir => continue,
+                io => io?,
+            };
+            if !io.lock()? {
+                bail!("{} is in use: stop the server first", path.display());
+            }
+            disks.push(LockedDisk { dir: path.to_owned(), file, io });
         }
-        Ok(Some(Self { dir: dir.to_owned(), file, _lock: lock }))
+        Ok((!disks.is_empty()).then_some(Self { disks }))
     }
 
-    /// Makes all replicas obsolete but those in this disk's `om` and `scm`, which the restore is
-    /// about to fill. The other disks learn that at the next start.
+    /// Keeps the server from using the first disk until [`Self::finish`]. So a restore that fails
+    /// leaves a store that starts from the others.
     ///
     /// # Errors
     /// If the disk cannot be written.
-    pub fn begin_generation(&mut self) -> anyhow::Result<()> {
-        let mut replicas = replicas_in(&self.dir)?;
-        replicas.retain(|(_, raft_id)| *raft_id != 1);
-        set_aside(&self.dir, &replicas)?;
+    pub fn begin(&self) -> anyhow::Result<()> {
+        write_json(&self.disks[0].dir.join(RESTORING_NAME), &"A restore has not finished.")
+    }
 
-        // This disk may have missed an earlier restore, so counting is not enough.
-        let list = &mut self.file.list;
-        list.generation = wire::clock::now_ms().max(list.generation + 1);
-        list.is_raised = false;
-        self.file.write(&self.dir)
+    /// Makes all replicas obsolete but the restored ones in the first disk's `om` and `scm`.
+    ///
+    /// # Errors
+    /// If the first disk cannot be written.
+    pub fn finish(self) -> anyhow::Result<()> {
+        let files = self.disks.iter().map(|disk| &disk.file.list);
+        let mut list = files.max_by_key(|list| list.epoch).expect("there is a disk").clone();
+        list.advance();
+        (list.generation, list.is_raised) = (list.epoch, false);
+
+        let stamp = |disk: &LockedDisk, kept: Option<u64>| {
+            let mut replicas = replicas_in(&disk.dir)?;
+            replicas.retain(|(_, raft_id)| Some(*raft_id) != kept);
+            set_aside(&disk.dir, &replicas)?;
+            ListFile { disk: disk.file.disk, list: list.clone() }.write(&disk.dir)
+        };
+        let (first, others) = self.disks.split_first().expect("there is a disk");
+        stamp(first, Some(1))?;
+        first.io.remove(RESTORING_NAME)?;
+        first.io.sync_names()?;
+
+        // Otherwise these could start without the first one, as if nothing had been restored.
+        for disk in others {
+            if let Err(error) = stamp(disk, None) {
+                tracing::warn!(disk = %disk.dir.display(), %error, "it keeps its old metadata");
+            }
+        }
+        Ok(())
     }
 }

@@ -108,17 +108,29 @@ pub(super) struct VoterKeeper {
     last_raft_id: u64,
     /// Until when each disk gets no new replica.
     paused_until: BTreeMap<Uuid, Instant>,
+    /// For how many looks in a row each running voter has not answered the leader.
+    silent_looks: BTreeMap<u64, u32>,
 }
 
 impl VoterKeeper {
     pub(super) fn new(voters: Arc<Voters>) -> Self {
-        Self { voters, last_raft_id: 1, paused_until: BTreeMap::new() }
+        Self {
+            voters,
+            last_raft_id: 1,
+            paused_until: BTreeMap::new(),
+            silent_looks: BTreeMap::new(),
+        }
     }
 
     /// Takes the next step, and returns whether there was one.
     async fn step(&mut self, set: &Arc<DiskSet>) -> anyhow::Result<bool> {
-        let Ok(info) = self.voters.info().await else { return Ok(false) };
         let replicas = self.voters.all();
+        if replicas.values().any(|replica| replica.bulkhead.is_stopped()) {
+            set.restart_without_majority(&self.voters).await;
+        }
+        let Ok(info) = self.voters.info().await else { return Ok(false) };
+        self.stop_silent(&info, &replicas, set.config.scm.dead_after.0);
+
         let members = info.members.iter().map(|info| info.member.raft_id);
         self.last_raft_id =
             members.chain(replicas.keys().copied()).fold(self.last_raft_id, u64::max);
@@ -139,6 +151,29 @@ impl VoterKeeper {
             }
         }
         Ok(true)
+    }
+
+    /// Stops the voters that have not answered for `limit`. Their disk may hang only in writes, which
+    /// its probe does not notice.
+    fn stop_silent(
+        &mut self,
+        group: &GroupInfo,
+        replicas: &BTreeMap<u64, Arc<Replica>>,
+        limit: Duration,
+    ) {
+        let before = std::mem::take(&mut self.silent_looks);
+        let is_silent =
+            |info: &&MemberInfo| info.role == MemberRole::Voter && info.is_active == Some(false);
+        for raft_id in group.members.iter().filter(is_silent).map(|info| info.member.raft_id) {
+            let Some(replica) = replicas.get(&raft_id).filter(|at| at.is_running()) else {
+                continue;
+            };
+            let looks = before.get(&raft_id).map_or(1, |looks| looks + 1);
+            self.silent_looks.insert(raft_id, looks);
+            if LOOK_INTERVAL * looks > limit {
+                replica.bulkhead.stop("it does not answer its leader");
+            }
+        }
     }
 
     /// Returns a working disk without a working replica, if possible on a device without one.

@@ -31,10 +31,11 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use admin::{DiskSetStatus, Readiness, UnusedDisk};
-use anyhow::{Context, bail};
+use anyhow::bail;
 use client::failover::{OmClient, ScmClient};
 use client::service::{Datanodes, call_om, call_scm};
 use consensus::ReplicaConfig;
@@ -46,7 +47,7 @@ use platform::task;
 use platform::worker::{self, Workers};
 use scm::ScmConfig;
 use tokio::task::JoinHandle;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 use wire::block::Replication;
 use wire::group::MemberRole;
@@ -75,6 +76,8 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the start waits for the datanodes. One that recovers longer joins when it is done.
 const DATANODES_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long the start waits for new voters. After that the server serves with fewer, and says so.
+const VOTERS_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often the start checks whether what it waits for has happened.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A directory is no longer watched for a replacement after it has hung this often, because each
@@ -98,6 +101,8 @@ pub(crate) struct DiskSet {
     /// The files that every disk with a replica must have, by name.
     shared_files: tokio::sync::Mutex<BTreeMap<&'static str, serde_json::Value>>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
+    /// Whether both groups have had a leader.
+    has_started: AtomicBool,
 }
 
 impl DiskSet {
@@ -131,6 +136,7 @@ impl DiskSet {
             list: list.into(),
             shared_files: shared_files(config)?.into(),
             tasks: Mutex::default(),
+            has_started: AtomicBool::new(false),
         });
 
         for adopted in disks {
@@ -164,7 +170,7 @@ impl DiskSet {
     }
 
     /// Waits until the set can take writes that survive the loss of a disk.
-    pub(crate) async fn wait_ready(&self, readiness: &Readiness) -> anyhow::Result<()> {
+    pub(crate) async fn wait_ready(self: &Arc<Self>, readiness: &Readiness) -> anyhow::Result<()> {
         for voters in [&self.scm_voters, &self.om_voters] {
             readiness.wait_for("a majority of the disks with metadata");
             while timeout(DATANODES_TIMEOUT, voters.wait_for_leader()).await.is_err() {
@@ -173,10 +179,12 @@ impl DiskSet {
 
             readiness.wait_for("copies of the metadata on other disks");
             let wanted = || VOTERS.min(self.working_disks().len());
-            while voter_count(voters).await < wanted() {
+            let deadline = Instant::now() + VOTERS_TIMEOUT;
+            while voter_count(voters).await < wanted() && Instant::now() < deadline {
                 sleep(POLL_INTERVAL).await;
             }
         }
+        self.has_started.store(true, Ordering::Relaxed);
 
         readiness.wait_for("the datanodes");
         let registered = async |disk: Arc<Disk>| {
@@ -189,7 +197,17 @@ impl DiskSet {
         let _ =
             timeout(DATANODES_TIMEOUT, join_all(self.working_disks().into_iter().map(registered)))
                 .await;
-        self.raise_replication().await.context("raise the replication to three")
+
+        if let Err(error) = self.raise_replication().await {
+            tracing::warn!(%error, "the replication is not raised to three yet");
+            let set = self.clone();
+            self.spawn(async move {
+                while set.raise_replication().await.is_err() {
+                    sleep(PROBE_INTERVAL).await;
+                }
+            });
+        }
+        Ok(())
     }
 
     /// Fails if a group has no leader because too few of its voters are here.
@@ -211,6 +229,17 @@ impl DiskSet {
             voters.group.name(),
             unused.chain(stopped).collect::<Vec<_>>().join("; ")
         )
+    }
+
+    /// Restarts the process if a group has lost its majority, because only a start tries the disks
+    /// again.
+    async fn restart_without_majority(&self, voters: &Voters) {
+        if self.has_started.load(Ordering::Relaxed)
+            && let Err(error) = self.refuse_without_majority(voters).await
+        {
+            tracing::error!(%error, "the server restarts");
+            platform::abort::restart(&error.to_string());
+        }
     }
 
     /// Gives three replicas to all that a plain server has stored, and to all new objects. This
@@ -235,7 +264,7 @@ impl DiskSet {
 
     /// Writes the list to all working disks. One that misses it gets it at the next start.
     async fn save_list(&self, list: &mut DiskList) {
-        list.epoch += 1;
+        list.advance();
         let save = async |disk: Arc<Disk>| {
             let (file, path) = (ListFile { disk: disk.id, list: list.clone() }, disk.path.clone());
             if let Err(error) = on_disk(move || file.update(&path)).await {

@@ -12,7 +12,7 @@
 //!
 //! Not here: the files (`list`), what runs on the disks (`disk`, `voters`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,15 +22,16 @@ use anyhow::{Context, anyhow, bail};
 use datanode::identity::IDENTITY_NAME;
 use futures_util::future::join_all;
 use platform::bulkhead::run_detached;
-use platform::disk::{Directory, DiskIo, LOST_AND_FOUND};
+use platform::disk::{Directory, DiskIo};
+use rustix::fs::{major, makedev, minor};
 use uuid::Uuid;
 use wire::ids::ClusterId;
 
-use super::list::{self, DATANODE_NAME, DiskList, ListFile, REPLACE_NAME};
+use super::list::{self, DATANODE_NAME, DiskList, ListFile, REPLACE_NAME, RESTORING_NAME};
 use crate::config::{Config, Group};
 use crate::files::read_json;
-use crate::identity::{ClusterIdentity, cluster_of_data};
-use crate::{data_dir, foreign_data};
+use crate::identity::{ClusterIdentity, Credentials, cluster_of_data};
+use crate::{data_dir, foreign_data, mount_check};
 
 /// How long a disk may take for one step. A hard disk that was asleep needs up to ten seconds.
 const DISK_TIMEOUT: Duration = Duration::from_secs(15);
@@ -51,7 +52,9 @@ pub(super) struct Findings {
     list: Option<ListFile>,
     /// The store that its files belong to.
     cluster: Option<ClusterId>,
-    has_key: bool,
+    /// Its `cluster.json`, if that is of this store.
+    key: Option<serde_json::Value>,
+    has_credentials: bool,
     has_datanode: bool,
     /// The directories of replicas, also incomplete ones.
     pub(super) replicas: Vec<(Group, u64)>,
@@ -59,7 +62,7 @@ pub(super) struct Findings {
     pub(super) complete: Vec<(Group, u64)>,
     /// Whether the operator has allowed it to be formatted.
     pub(super) is_replacement: bool,
-    /// Why it belongs to another program.
+    /// Why no server with several disks can use it.
     foreign: Option<String>,
 }
 
@@ -87,6 +90,9 @@ impl Findings {
     pub(super) fn of(path: &Path) -> anyhow::Result<Self> {
         let config = Config { data_dir: path.to_owned(), ..Config::default() };
         let replicas = list::replicas_in(path)?;
+        if path.join(RESTORING_NAME).exists() {
+            bail!("a restore on it has not finished: repeat it, or replace the disk");
+        }
         let is_complete = |(group, raft_id): &&(Group, u64)| {
             list::replica_dir(path, *group, *raft_id).join(consensus::IDENTITY).exists()
         };
@@ -96,14 +102,21 @@ impl Findings {
         let of_list = list.as_ref().map(|file| file.list.cluster);
         let of_key = key.map(|key| key.id);
         let cluster = of_list.or(of_key).or_else(|| cluster_of_data(&config));
+        let key = read_json(&config.cluster_file()).unwrap_or_default();
+        let credentials = read_json::<Credentials>(&config.credentials_file());
+        let usable = match &list {
+            Some(_) => foreign_data::check(&config),
+            None => foreign_data::check(&config).and_then(|()| check_self_contained(&config)),
+        };
         Ok(Self {
             path: path.to_owned(),
             real_path: path.canonicalize().unwrap_or_else(|_| path.to_owned()),
-            has_key: of_key.is_some() && of_key == cluster,
+            key: key.filter(|_| of_key.is_some() && of_key == cluster),
+            has_credentials: credentials.is_ok_and(|credentials| credentials.is_some()),
             has_datanode: path.join(DATANODE_NAME).join(IDENTITY_NAME).exists(),
             complete: replicas.iter().filter(is_complete).copied().collect(),
             is_replacement: path.join(REPLACE_NAME).exists(),
-            foreign: foreign_data::check(&config).err().map(|error| error.to_string()),
+            foreign: usable.err().map(|error| error.to_string()),
             list,
             cluster,
             replicas,
@@ -125,6 +138,19 @@ impl Findings {
     }
 }
 
+/// Refuses a plain server's directory that holds only a part of its store. Blocking.
+fn check_self_contained(config: &Config) -> anyhow::Result<()> {
+    let is_datanode_dir = config.data_dir.join(IDENTITY_NAME).exists();
+    if is_datanode_dir || !mount_check::is_all_in_data_dir(config) {
+        bail!(
+            "{} holds a part of a server that has used om.dir, scm.dir or datanode.dirs, and such \
+             a server cannot get several disks yet. Start it as before. Nothing was changed",
+            config.data_dir.display()
+        );
+    }
+    Ok(())
+}
+
 /// Examines and locks the disks of `config`, and formats the new ones. Points `config.data_dir` to
 /// a disk with the cluster's key.
 pub(crate) async fn survey(config: &mut Config) -> anyhow::Result<Survey> {
@@ -133,18 +159,31 @@ pub(crate) async fn survey(config: &mut Config) -> anyhow::Result<Survey> {
     let mut found = on_each(config.disks.iter().cloned().map(examine), &mut left_out).await;
     refuse_mistakes(&found)?;
 
+    // A copy from the time of one disk would elect itself.
+    let has_lists = found.iter().any(|findings| findings.list.is_some());
+    for findings in found.extract_if(.., |at| has_lists && at.list.is_none() && !at.is_empty()) {
+        left_out.insert(findings.path, "it holds data, but no list of disks".to_owned());
+    }
+    let locks = lock_all(&found, &mut left_out).await?;
+    found.retain(|findings| !left_out.contains_key(&findings.path));
+
     // Leave out the empty directories that may be disks which are not mounted.
     let newest = found.iter().max_by_key(|findings| findings.age()).and_then(|at| at.list.clone());
     let is_found = |id: &Uuid| found.iter().any(|findings| findings.id() == Some(*id));
-    let is_complete = left_out.is_empty()
-        && newest.as_ref().is_none_or(|newest| newest.list.paths.keys().all(is_found));
+    let known = newest.iter().flat_map(|newest| &newest.list.paths);
+    let missing = known.filter(|(id, _)| !is_found(id)).map(|(_, path)| path);
+    let missing: BTreeSet<String> =
+        missing.chain(left_out.keys()).map(|path| path.display().to_string()).collect();
+    let is_complete = missing.is_empty();
     let has_data = found.iter().any(|findings| !findings.is_empty());
     if !has_data && !is_complete {
         bail!("no store is founded while a directory cannot be read: {}", reasons(&left_out));
     }
     let is_unmounted = |at: &mut Findings| at.is_empty() && !at.is_replacement && !is_complete;
     for findings in found.extract_if(.., is_unmounted) {
-        left_out.insert(findings.path, "it is empty, so its disk may not be mounted".to_owned());
+        let missing = Vec::from_iter(missing.iter().map(String::as_str)).join(", ");
+        let why = format!("it is empty, so it may not be mounted (the server misses {missing})");
+        left_out.insert(findings.path, why);
     }
 
     // Only a store that has never had a datanode may lack a group.
@@ -163,7 +202,6 @@ pub(crate) async fn survey(config: &mut Config) -> anyhow::Result<Survey> {
         );
     }
 
-    let locks = lock_all(&found).await?;
     config.data_dir = key_directory(config, &found, newest.is_some())?;
     data_dir::prepare(config)?;
     let cluster = ClusterIdentity::establish(config)?.id;
@@ -202,7 +240,7 @@ impl Survey {
         for disk in &self.disks {
             self.list.place(disk);
         }
-        self.list.epoch += 1;
+        self.list.advance();
         let update = |disk: AdoptedDisk| {
             let file = ListFile { disk: disk.id, list: self.list.clone() };
             (disk.findings.path.clone(), move || file.update(&disk.findings.path).map(|()| disk))
@@ -241,7 +279,7 @@ impl AdoptedDisk {
 
         let drawn = || uuid::Builder::from_random_bytes(wire::random::array()).into_uuid();
         let id = findings.id().unwrap_or_else(drawn);
-        let disk = Self { id, findings, io: Arc::new(io), device: path.metadata()?.dev() };
+        let disk = Self { id, findings, io: Arc::new(io), device: drive_of(&path)? };
         if generation != Some(list.generation) {
             let mut file = ListFile { disk: id, list: list.clone() };
             file.list.place(&disk);
@@ -249,6 +287,18 @@ impl AdoptedDisk {
         }
         Ok(disk)
     }
+}
+
+/// Returns the number of the device that holds a directory. For a partition it is its drive's.
+fn drive_of(path: &Path) -> anyhow::Result<u64> {
+    let device = path.metadata()?.dev();
+    let entry = PathBuf::from(format!("/sys/dev/block/{}:{}", major(device), minor(device)));
+    let drive = || {
+        let number = std::fs::read_to_string(entry.join("../dev")).ok()?;
+        let (major, minor) = number.trim().split_once(':')?;
+        Some(makedev(major.parse().ok()?, minor.parse().ok()?))
+    };
+    Ok(entry.join("partition").exists().then(drive).flatten().unwrap_or(device))
 }
 
 /// Runs work on all disks at once. Returns the outcomes, and leaves out the disks where it fails.
@@ -297,48 +347,60 @@ fn refuse_mistakes(found: &[Findings]) -> anyhow::Result<()> {
             bail!("{} and {path} {mistake}. Nothing was changed", other.path.display());
         }
 
-        // A copy from the time of one disk would elect itself.
-        if has_lists && one.list.is_none() && !one.is_empty() {
+        let ran_on = |other: &&Findings| {
+            let ages = one.age().zip(other.age());
+            ages.is_some_and(|((restored, _), (older, epoch))| older < restored && restored < epoch)
+        };
+        if let Some(other) = found.iter().find(ran_on) {
             bail!(
-                "{path} holds data, but it is not one of this server's disks. Leave it out, or \
-                 empty it to add it. Nothing was changed"
+                "a backup was restored on {path}, but afterwards the server ran with the older \
+                 metadata on {}. Unmount the disks whose state is not wanted, and replace them. \
+                 Nothing was changed",
+                other.path.display()
             );
         }
     }
     Ok(())
 }
 
-/// Refuses disks that another server uses. A disk that fails here is left out later.
-async fn lock_all(found: &[Findings]) -> anyhow::Result<Vec<Directory>> {
-    let lock = async |findings: &Findings| {
-        let dir = findings.path.join(DATANODE_NAME);
-        let locked = on_disk(move || {
-            let io = Directory::open(&dir)?;
-            Ok(io.lock()?.then_some(io))
-        });
-        let in_use = || anyhow!("{} is in use by another server", findings.path.display());
-        locked.await.ok().map(|lock| lock.ok_or_else(in_use))
+/// Refuses disks that another server uses, and leaves out those that cannot be written.
+async fn lock_all(
+    found: &[Findings],
+    left_out: &mut BTreeMap<PathBuf, String>,
+) -> anyhow::Result<Vec<Directory>> {
+    let lock = |findings: &Findings| {
+        let path = findings.path.clone();
+        (path.clone(), move || {
+            let io = Directory::open(&path.join(DATANODE_NAME)).context("open it for writing")?;
+            Ok(io.lock()?.then_some(io).ok_or(path))
+        })
     };
     let with_datanode = found.iter().filter(|findings| findings.has_datanode);
-    join_all(with_datanode.map(lock)).await.into_iter().flatten().collect()
+    let locks: Result<_, PathBuf> =
+        on_each(with_datanode.map(lock), left_out).await.into_iter().collect();
+    locks.map_err(|path| anyhow!("{} is in use by another server", path.display()))
 }
 
 /// Returns the directory whose key and credentials count: of those that have them, the first with
-/// the newest list.
+/// the newest list. Its files are later written to the others, so most disks must agree on the key.
 fn key_directory(config: &Config, found: &[Findings], has_list: bool) -> anyhow::Result<PathBuf> {
-    let is_keeper = |at: &&Findings| match config.cluster.key_file {
+    let keys: Vec<_> = found.iter().filter_map(|at| at.key.as_ref()).collect();
+    let is_agreed = |key| 2 * keys.iter().filter(|other| **other == key).count() > keys.len();
+    let keepers = found.iter().rev().filter(|at| match config.cluster.key_file {
         Some(_) => !at.complete.is_empty(),
-        None => at.has_key,
-    };
-    let rank = |at: &&Findings| (!at.complete.is_empty(), at.age());
-    if let Some(keeper) = found.iter().rev().filter(is_keeper).max_by_key(rank) {
+        None => at.key.as_ref().is_some_and(is_agreed),
+    });
+    let rank = |at: &&Findings| (at.has_credentials, !at.complete.is_empty(), at.age());
+    if let Some(keeper) = keepers.max_by_key(rank) {
         return Ok(keeper.path.clone());
     }
+
     if has_list && config.cluster.key_file.is_none() {
-        bail!(
-            "none of the disks that can be used has the store's cluster.json, and nothing was \
-             changed. Mount the others, or copy that file to one of them"
-        );
+        let fault = match keys.is_empty() {
+            true => "none of the disks that can be used has the store's cluster.json",
+            false => "the copies of cluster.json on the disks differ",
+        };
+        bail!("{fault}, and nothing was changed. Mount the other disks, or copy the right file");
     }
     let first = found.iter().find(|findings| !findings.is_empty()).or(found.first());
     first.map(|findings| findings.path.clone()).context("no disk can be used")
@@ -347,6 +409,6 @@ fn key_directory(config: &Config, found: &[Findings], has_list: bool) -> anyhow:
 /// Returns whether a directory holds only what a replacement may. Blocking.
 pub(super) fn is_ready_for_format(path: &Path) -> anyhow::Result<bool> {
     let names = list::names_in(path)?;
-    let is_harmless = |name: &String| [LOST_AND_FOUND, REPLACE_NAME].contains(&name.as_str());
+    let is_harmless = |name: &String| list::is_harmless(name);
     Ok(names.iter().any(|name| name == REPLACE_NAME) && names.iter().all(is_harmless))
 }

@@ -41,7 +41,7 @@ pub(super) enum Service {
 pub(super) struct Replica {
     pub(super) member: Member,
     pub(super) disk: Arc<Disk>,
-    pub(super) bulkhead: Bulkhead,
+    pub(super) bulkhead: Arc<Bulkhead>,
     open: OnceLock<OpenReplica>,
 }
 
@@ -67,6 +67,12 @@ impl Replica {
 
     fn running(&self) -> Option<&OpenReplica> {
         self.open.get().filter(|_| !self.bulkhead.is_stopped())
+    }
+
+    /// Has this replica's threads read its snapshot, so that damage there stops no other.
+    fn isolate(&self, snapshot: SnapshotStream) -> SnapshotStream {
+        let message = format!("the replica on {} has stopped", self.member.node);
+        self.bulkhead.clone().run_stream(snapshot, Failure::new(Status::Retry, message))
     }
 
     /// Shuts it down in order, as far as its disk allows.
@@ -107,7 +113,7 @@ impl Voters {
         let replica = Arc::new(Replica {
             member: disk.member(raft_id),
             disk: disk.clone(),
-            bulkhead: Bulkhead::start(self.group.name(), threads).context("start threads")?,
+            bulkhead: Bulkhead::start(self.group.name(), threads).context("start threads")?.into(),
             open: OnceLock::new(),
         });
         self.replicas.write().insert(raft_id, replica.clone());
@@ -181,10 +187,11 @@ impl Voters {
 
     /// Returns the bytes of a backup, from the leader if there is one.
     pub(crate) fn backup(&self, needs_leader: bool) -> Option<SnapshotStream> {
-        Some(match self.choose(!needs_leader)?.1 {
+        let (replica, service) = self.choose(!needs_leader)?;
+        Some(replica.isolate(match service {
             Service::Om(om) => om.backup(),
             Service::Scm(scm) => scm.backup(),
-        })
+        }))
     }
 
     /// Runs a call in a replica's bulkhead, for as long as the leader stays the same.
@@ -274,6 +281,8 @@ impl PeerTransport for MemoryTransport {
     ) -> Result<(), Failure> {
         let stopped = || Failure::new(Status::Retry, format!("no replica runs on {}", to.node));
         let (receiver, endpoint) = self.receiver(to).ok_or_else(stopped)?;
+        let sender = self.voters.upgrade().and_then(|voters| voters.all().remove(&self.from));
+        let body = sender.ok_or_else(stopped)?.isolate(body);
         let receive = async move { endpoint.receive_snapshot(head, body).await };
         receiver.bulkhead.run(receive).await.unwrap_or_else(|| Err(stopped()))
     }

@@ -298,9 +298,7 @@ async fn receive(
         }
         node.copies.check(order.container)?;
 
-        // The copy takes turns with the clients' long blocks, so it gets what they leave but never
-        // nothing.
-        let permits = copy.disk.permit_run(copy.buffer.len() as u64).await?;
+        let permits = copy.disk.permit_copy(copy.buffer.len() as u64).await?;
         let written = task::spawn_blocking(move || {
             copy.write_pages()?;
             copy.disk.commits.written(copy.id(), &copy.file, permits);

@@ -81,6 +81,8 @@ pub(crate) struct Disk {
     pub(crate) files: Arc<FileCache>,
     pub(crate) commits: CommitQueue,
     pub(crate) load: DiskLoad,
+    /// Locked by the copy that waits for permits.
+    pub(crate) copy_turn: tokio::sync::Mutex<()>,
     pub(crate) index_writer: Mutex<()>,
     pub(crate) scrub: ScrubLedger,
     /// Whether the file system can punch holes. If it cannot, replicas are rewritten (`rewrite`).
@@ -163,6 +165,7 @@ impl Disk {
             files,
             commits: CommitQueue::default(),
             load: DiskLoad::default(),
+            copy_turn: tokio::sync::Mutex::default(),
             index_writer: Mutex::new(()),
             config: config.clone(),
             growth_step: step,

@@ -198,10 +198,17 @@ impl CommitQueue {
 }
 
 impl Disk {
-    /// Waits for the permits to write a run of a long block or of a copy. They must be passed to
+    /// Waits for the permits to write a run of a long block. They must be passed to
     /// [`CommitQueue::written`].
     pub(crate) async fn permit_run(&self, bytes: u64) -> Result<UnsyncedPermit, BlockError> {
         self.permit(&self.commits.permits, bytes).await
+    }
+
+    /// Like [`Self::permit_run`] for a copy. All copies together take one place in the clients'
+    /// queue, so their share shrinks as clients come, but never to nothing.
+    pub(crate) async fn permit_copy(&self, bytes: u64) -> Result<UnsyncedPermit, BlockError> {
+        let _turn = self.copy_turn.lock().await;
+        self.permit_run(bytes).await
     }
 
     /// Waits for the permits to write a short block.

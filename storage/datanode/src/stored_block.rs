@@ -104,8 +104,12 @@ impl ExtentReader {
     /// Reads bytes at an offset in the extent. Returns None if they are lost.
     pub(crate) fn read(&self, offset: u64, length: u64) -> Result<Option<Vec<u8>>, BlockError> {
         self.disk.check(self.header.container)?;
+        let begun_ns = wire::clock::steady_ns();
         match self.file.read_at(self.extent.offset + offset, length as usize) {
-            Ok(bytes) => Ok((bytes.len() as u64 == length).then_some(bytes)),
+            Ok(bytes) => {
+                self.disk.load.record_read(length, begun_ns);
+                Ok((bytes.len() as u64 == length).then_some(bytes))
+            }
             Err(error) if is_process_error(&error) => Err(BlockError::Short(error)),
             Err(_) => {
                 self.disk.probe();

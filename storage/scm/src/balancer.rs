@@ -23,7 +23,7 @@ use wire::scm::ContainerState;
 use crate::command::BeginCopy;
 use crate::placement::replicas_target;
 use crate::prepare::ClusterView;
-use crate::replication::COPIES_BEGUN_MAX;
+use crate::replication::{COPIES_BEGUN_MAX, DATANODE_COPIES_MAX};
 use crate::schema::{ContainerRow, ReplicaState, container, tended_containers};
 
 /// Replicas move between datanodes whose used space differs by more than this part of their size.
@@ -32,6 +32,12 @@ const USAGE_DIFFERENCE_MAX: f64 = 0.10;
 const DISK_MOVES_MAX: usize = 2;
 /// Maximum number of containers looked at in one round. Heartbeats wait meanwhile.
 const VISITS_MAX: usize = 4096;
+/// Maximum number of containers looked at for one pair of datanodes.
+const PAIR_VISITS_MAX: usize = 128;
+/// About how many bytes a block takes on a disk beyond its length.
+const BLOCK_OVERHEAD_BYTES: u64 = 4096;
+/// How long a datanode gets no moves after one has failed, in nanoseconds.
+const FAILURE_PAUSE_NS: u64 = 300 * 1_000_000_000;
 
 /// A replica on its way to another datanode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,6 +53,8 @@ pub(crate) struct BalancePlan {
     /// All moves that are under way once the copies have begun.
     pub(crate) moves: BTreeMap<ContainerId, ReplicaMove>,
     pub(crate) copies: Vec<BeginCopy>,
+    /// Until when each datanode gets no moves.
+    pub(crate) paused_until_ns: BTreeMap<DatanodeId, u64>,
 }
 
 /// The space of a datanode once the moves under way are done.
@@ -73,20 +81,26 @@ impl DatanodeUsage {
 impl<R: Rows> ClusterView<'_, R> {
     /// Forgets the moves that have ended, and begins new ones.
     pub(crate) fn balance(&self, seed: u64) -> Result<BalancePlan, StoreError> {
-        let mut plan = BalancePlan { moves: self.moves_under_way()?, copies: Vec::new() };
+        let mut plan = self.plan_so_far()?;
         if self.is_repairing(&plan.moves)? {
             return Ok(plan);
         }
 
         // Pair the fullest datanodes with the emptiest ones.
-        let mut nodes = self.usages(&plan.moves)?;
+        let mut nodes = self.usages(&plan.moves);
         nodes.sort_by(|a, b| b.used().total_cmp(&a.used()));
         let mut visits_left = VISITS_MAX;
-        for from in 0..nodes.len() {
+
+        // Pairs between which nothing may move could use up all visits. So if there are enough of
+        // them for that, the first source changes with each round.
+        let has_many_pairs = nodes.len().pow(2) / 4 > VISITS_MAX / PAIR_VISITS_MAX;
+        let first = if has_many_pairs { seed as usize % nodes.len() } else { 0 };
+        for from in (first..nodes.len()).chain(0..first) {
             for to in (from + 1..nodes.len()).rev() {
                 let (source, target) = (nodes[from], nodes[to]);
                 let is_worthwhile = source.used() - target.used() > USAGE_DIFFERENCE_MAX;
-                if !is_worthwhile || source.free_slots == 0 || target.free_slots == 0 {
+                let is_paused = plan.paused_until_ns.contains_key(&target.id);
+                if !is_worthwhile || is_paused || source.free_slots == 0 || target.free_slots == 0 {
                     continue;
                 }
                 let found = self.find_move(&source, &target, &plan, seed, &mut visits_left)?;
@@ -107,9 +121,13 @@ impl<R: Rows> ClusterView<'_, R> {
         Ok(plan)
     }
 
-    /// Returns the moves whose containers are still too wide and on both datanodes.
-    fn moves_under_way(&self) -> Result<BTreeMap<ContainerId, ReplicaMove>, StoreError> {
-        let mut moves = BTreeMap::new();
+    /// Returns the moves whose containers are still too wide and on both datanodes, and pauses the
+    /// targets of those that have failed.
+    fn plan_so_far(&self) -> Result<BalancePlan, StoreError> {
+        let paused_until_ns = self.fleet.moves_paused_until_ns.clone();
+        let mut plan = BalancePlan { paused_until_ns, ..BalancePlan::default() };
+        plan.paused_until_ns.retain(|_, until_ns| *until_ns > self.now_ns);
+
         for (id, moved) in &self.fleet.moves {
             let Some(row) = container(self.rows, *id)? else { continue };
             let is_too_wide = row.replicas.len() > replicas_target(row.replication);
@@ -119,10 +137,12 @@ impl<R: Rows> ClusterView<'_, R> {
             });
             let has_source = row.replicas.iter().any(|replica| replica.datanode == moved.from);
             if is_too_wide && has_target && has_source {
-                moves.insert(*id, *moved);
+                plan.moves.insert(*id, *moved);
+            } else if !has_target {
+                plan.paused_until_ns.insert(moved.to, self.now_ns + FAILURE_PAUSE_NS);
             }
         }
-        Ok(moves)
+        Ok(plan)
     }
 
     /// Whether a copy is under way that is no move.
@@ -137,30 +157,32 @@ impl<R: Rows> ClusterView<'_, R> {
     }
 
     /// Returns the usage of the datanodes that take writes.
-    fn usages(
-        &self,
-        moves: &BTreeMap<ContainerId, ReplicaMove>,
-    ) -> Result<Vec<DatanodeUsage>, StoreError> {
-        let busy = self.copy_counts()?;
-        let mut usages = Vec::new();
-        for candidate in self.candidates() {
-            let (id, mut available_bytes) = (candidate.id, candidate.available_bytes);
-            for (container, moved) in moves {
-                // A copy takes all its space before the target first reports any received bytes.
-                let is_stored = || self.fleet.has_allocated(id, *container);
-                if moved.from == id && is_stored() {
-                    available_bytes += moved.bytes;
-                } else if moved.to == id && !is_stored() {
-                    available_bytes = available_bytes.saturating_sub(moved.bytes);
-                }
-            }
-
+    fn usages(&self, moves: &BTreeMap<ContainerId, ReplicaMove>) -> Vec<DatanodeUsage> {
+        let candidates = self.candidates().into_iter().map(|candidate| {
+            let (id, available_bytes) = (candidate.id, candidate.available_bytes);
             let slots = DISK_MOVES_MAX.min(self.config.repair_copies_max) * self.disk_count(id);
             let capacity_bytes = self.fleet.node(id).map_or(0, |node| node.capacity_bytes());
-            let free_slots = slots.saturating_sub(busy.of(id));
-            usages.push(DatanodeUsage { id, capacity_bytes, available_bytes, free_slots });
+            let free_slots = slots.min(DATANODE_COPIES_MAX);
+            (id, DatanodeUsage { id, capacity_bytes, available_bytes, free_slots })
+        });
+        let mut usages: BTreeMap<DatanodeId, DatanodeUsage> = candidates.collect();
+
+        // A move keeps its slots until the drop, so that copies do not outrun the read-backs.
+        for (container, moved) in moves {
+            for id in [moved.from, moved.to] {
+                let Some(usage) = usages.get_mut(&id) else { continue };
+                usage.free_slots = usage.free_slots.saturating_sub(1);
+
+                // A copy takes all its space before the target first reports any received bytes.
+                let is_stored = self.fleet.has_allocated(id, *container);
+                if moved.from == id && is_stored {
+                    usage.available_bytes += moved.bytes;
+                } else if moved.to == id && !is_stored {
+                    usage.available_bytes = usage.available_bytes.saturating_sub(moved.bytes);
+                }
+            }
         }
-        Ok(usages)
+        usages.into_values().collect()
     }
 
     /// Looks for a replica that can move between two datanodes. Returns the copy and its bytes.
@@ -173,10 +195,10 @@ impl<R: Rows> ClusterView<'_, R> {
         visits_left: &mut usize,
     ) -> Result<Option<(BeginCopy, u64)>, StoreError> {
         let Some(node) = self.fleet.node(from.id) else { return Ok(None) };
-        // Each pair leaves half of the visits to the others.
-        for report in node.replicas_from_random(seed).take(*visits_left / 2) {
+        for report in node.replicas_from_random(seed).take(PAIR_VISITS_MAX.min(*visits_left)) {
             *visits_left -= 1;
-            let (id, bytes) = (report.container, report.used_bytes);
+            let id = report.container;
+            let bytes = report.used_bytes + report.block_count * BLOCK_OVERHEAD_BYTES;
             let fits = bytes > 0
                 && report.written_bytes < to.available_bytes
                 && bytes < to.available_bytes

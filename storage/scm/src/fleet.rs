@@ -94,6 +94,8 @@ pub(crate) struct Fleet {
     pub(crate) repairs: Vec<ContainerId>,
     /// The replicas that the balancer is moving.
     pub(crate) moves: BTreeMap<ContainerId, ReplicaMove>,
+    /// Until when a datanode gets no moves because one failed, on the steady clock.
+    pub(crate) moves_paused_until_ns: BTreeMap<DatanodeId, u64>,
 }
 
 /// What a datanode reports of itself, in registrations and heartbeats alike.
@@ -125,6 +127,7 @@ impl Fleet {
             read_backs: ReadBacks::default(),
             repairs: Vec::new(),
             moves: BTreeMap::new(),
+            moves_paused_until_ns: BTreeMap::new(),
         }
     }
 
@@ -363,9 +366,9 @@ impl RegisteredDatanode {
         self.working_disks().map(|disk| disk.capacity_bytes).fold(0, u64::saturating_add)
     }
 
-    /// Returns the size of the smallest working disk, or 0 if no disk works.
-    pub(crate) fn smallest_disk_bytes(&self) -> u64 {
-        self.working_disks().map(|disk| disk.capacity_bytes).min().unwrap_or(0)
+    /// Returns the size of the disk that holds a replica, if that disk works.
+    pub(crate) fn disk_bytes(&self, replica: &ReplicaReport) -> Option<u64> {
+        self.working_disks().find(|disk| disk.path == replica.disk).map(|disk| disk.capacity_bytes)
     }
 
     /// Returns all reported replicas, beginning at a container that `seed` chooses.

@@ -220,6 +220,7 @@ impl Worker for Balancer {
         let backlog = Some(plan.moves.values().map(|moved| moved.bytes).sum());
         // The moves are known before their copies are logged. Otherwise these would be given up.
         leader.fleet.lock().moves = plan.moves;
+        leader.fleet.lock().moves_paused_until_ns = plan.paused_until_ns;
         scm.propose_all(plan.copies.into_iter().map(Command::BeginCopy).collect()).await?;
         Ok(Progress { backlog, ..Progress::done(begun) })
     }

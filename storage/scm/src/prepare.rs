@@ -424,8 +424,9 @@ impl<R: Rows> ClusterView<'_, R> {
                     || report.is_some_and(|report| {
                         // Only a sealed container is repaired.
                         let is_damaged = report.is_unhealthy || !report.unreadable.is_empty();
-                        let capacity = node.map_or(0, RegisteredDatanode::smallest_disk_bytes);
-                        let share = (capacity / DISK_SHARE).max(CONTAINER_BYTES_MIN);
+                        let capacity = node.and_then(|node| node.disk_bytes(report));
+                        let share =
+                            (capacity.unwrap_or(u64::MAX) / DISK_SHARE).max(CONTAINER_BYTES_MIN);
                         report.is_sealed || is_damaged || report.written_bytes >= full_at.min(share)
                     })
             })

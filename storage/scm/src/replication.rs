@@ -43,6 +43,8 @@ use crate::schema::{
 
 /// Maximum number of copies begun after one pass.
 pub(crate) const COPIES_BEGUN_MAX: usize = 64;
+/// Maximum number of copies that one datanode takes part in. It would ignore further orders.
+pub(crate) const DATANODE_COPIES_MAX: usize = 64;
 /// Maximum number of containers for which a copy is sought after one pass. Heartbeats wait meanwhile.
 const SHORTAGES_VISITED_MAX: usize = 4096;
 
@@ -215,7 +217,8 @@ impl<R: Rows> ClusterView<'_, R> {
 
     /// Whether a datanode may take part in one more copy.
     fn has_copy_slot(&self, busy: &CopyCounts, datanode: DatanodeId) -> bool {
-        busy.of(datanode) < self.config.repair_copies_max * self.disk_count(datanode)
+        let slots = self.config.repair_copies_max * self.disk_count(datanode);
+        busy.of(datanode) < slots.min(DATANODE_COPIES_MAX)
     }
 
     /// Returns what is known of a VALID replica.
@@ -682,9 +685,11 @@ impl<R: Rows> ClusterView<'_, R> {
                     && (0..healthy.len())
                         .any(|other| other != at && self.rack(healthy[other].datanode) == rack)
             };
+            // In millionths of the node's size.
             let free = |at: usize| {
-                let node = self.fleet.node(healthy[at].datanode);
-                node.and_then(|node| node.available_bytes()).unwrap_or(0)
+                let node = self.fleet.node(healthy[at].datanode)?;
+                let available = u128::from(node.available_bytes()?);
+                Some(available * 1_000_000 / u128::from(node.capacity_bytes().max(1)))
             };
             let moved_from = self.fleet.moves.get(&id).map(|moved| moved.from);
             let stays = |at: usize| moved_from != Some(healthy[at].datanode);

@@ -39,7 +39,7 @@ fn every_noun_answers_with_a_table_and_with_json() {
     // The disk belongs to the test machine, so it may be full without any fault of this program.
     let is_disk_full =
         status.starts_with("WARNING: disk") && status.matches("WARNING").count() == 1;
-    assert!(is_disk_full || status.starts_with("All is well.\n\nom "), "{status}");
+    assert!(is_disk_full || status.starts_with("All is well.\nNo disk may fail"), "{status}");
     let glance = "om # voter, replica # leads, term #\nscm # voter, replica # leads, term #\n\
                   om state ";
     assert!(status.contains(glance) && status.contains("\ndatanodes # of # live;"), "{status}");

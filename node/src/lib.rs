@@ -10,7 +10,8 @@
 //! * `node`: the order of start and stop;
 //! * [`config`], [`identity`], `endpoints`, [`files`]: what a node is told, and what it keeps;
 //! * `data_dir`, `foreign_data`, `mount_check`: checks of directories before a start;
-//! * `roles`, `contacts`, [`offline`]: OM, SCM and the datanode, and their links to other nodes;
+//! * `roles`, `role_config`, `contacts`, [`offline`]: OM, SCM and the datanode, and their links to
+//!   other nodes;
 //! * [`disk_set`]: the roles of a server with several disks;
 //! * [`backup_file`], `backup_schedule`: the file of a backup, and making one regularly;
 //! * `worker_report`: tells SCM about the background workers, and pauses those that it names;
@@ -37,6 +38,7 @@ mod listeners;
 mod mount_check;
 mod node;
 pub mod offline;
+mod role_config;
 mod roles;
 mod s3;
 pub mod systemd;

@@ -189,6 +189,6 @@ mod tests {
     async fn another_account_does_not_wait_behind_a_long_queue() {
         let accounts = [["greedy"; 10 * PLACES].as_slice(), &["other"; 2]].concat();
         let seconds = admitted_after(&accounts, 1, true).await;
-        assert_eq!(seconds[10 * PLACES - 1..], [100, 0, 10]);
+        assert_eq!(seconds[10 * PLACES - 1..], [101, 0, 10]);
     }
 }

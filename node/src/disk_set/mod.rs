@@ -68,7 +68,7 @@ use crate::config::{Config, Group};
 use crate::endpoints::Endpoints;
 use crate::files::{read_json, write_json};
 use crate::identity::ClusterIdentity;
-use crate::roles;
+use crate::role_config;
 
 /// Time between two probes of a disk. Each costs a hard disk one seek.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
@@ -372,7 +372,7 @@ impl DiskSet {
             member: Some(replica.member.clone()),
             join: raft_id != 1,
             transport: Some(voters.transport(raft_id)),
-            ..roles::sole_voter(&self.config)
+            ..role_config::sole_voter(&self.config)
         };
 
         let open = self.clone().open_replica(voters.group, disk.clone(), raft_id, config);
@@ -410,13 +410,14 @@ impl DiskSet {
                     workers,
                     default_replication: Replication::Three,
                     shared_clock: Some(self.clock.clone()),
-                    ..roles::om_config(&config, cluster, cluster.key()?)?
+                    ..role_config::om_config(&config, cluster, cluster.key()?)?
                 };
                 Ok(Service::Om(meta::Om::open(config, self.scm.clone()).await?))
             }
             Group::Scm => {
                 config.scm.dir = dir;
-                let config = ScmConfig { replica, workers, ..roles::scm_config(&config, cluster) };
+                let config =
+                    ScmConfig { replica, workers, ..role_config::scm_config(&config, cluster) };
                 Ok(Service::Scm(scm::Scm::open(config).await?))
             }
         }
@@ -466,7 +467,7 @@ impl DiskSet {
     }
 
     fn datanode_config(&self, disk: &Disk) -> DatanodeConfig {
-        let config = roles::datanode_config(&self.config, &self.cluster, None);
+        let config = role_config::datanode_config(&self.config, &self.cluster, None);
         DatanodeConfig {
             disks: vec![disk.path.join(DATANODE_NAME)],
             node: disk.name(),

@@ -1,0 +1,117 @@
+//! Turns a node's configuration into the settings of OM, SCM and the datanode.
+//!
+//! Not here: starting them (`roles`, `disk_set`).
+
+use std::os::unix::fs::MetadataExt;
+use std::sync::Arc;
+
+use anyhow::Context;
+use consensus::ReplicaConfig;
+use datanode::DatanodeConfig;
+use meta::OmConfig;
+use platform::disk::Directory;
+use platform::open_files::share;
+use scm::ScmConfig;
+use wire::host::HostPort;
+use wire::lifecycle::Day;
+use wire::limits::BLOCK_BYTES_MAX;
+
+use crate::config::Config;
+use crate::error::SetupError;
+use crate::identity::ClusterIdentity;
+
+/// Maximum size of a segment of SCM's log.
+const SCM_LOG_SEGMENT_BYTES: u64 = 16 << 20;
+/// Minimum number of blocks that fit a container, even a very small one (in tests).
+const BLOCKS_PER_CONTAINER_MIN: u64 = 4;
+
+/// Returns a text that changes with an upgrade. Builds between two releases have the same version,
+/// so it includes the length and the time of the program's file.
+fn program_identity() -> String {
+    let file = std::fs::metadata("/proc/self/exe");
+    let (length, time) = file.map_or((0, 0), |file| (file.len(), file.mtime()));
+    format!("{} {length} {time}", env!("CARGO_PKG_VERSION"))
+}
+
+/// Returns the settings of a replica without peers.
+pub(crate) fn sole_voter(config: &Config) -> ReplicaConfig {
+    ReplicaConfig {
+        program: Some(program_identity()),
+        scrub_interval: Some(config.om.state_scrub_interval.0),
+        ..ReplicaConfig::default()
+    }
+}
+
+pub(crate) fn scm_config(config: &Config, cluster: &ClusterIdentity) -> ScmConfig {
+    ScmConfig {
+        container_bytes_max: config.scm.container_size.0,
+        open_containers: config.scm.open_containers,
+        heartbeat_interval_ms: config.datanode.heartbeat_interval.as_ms(),
+        // SCM logs little, and a small log leaves room on small disks.
+        log_segment_bytes: config.om.log_segment.0.min(SCM_LOG_SEGMENT_BYTES),
+        stale_silence_ms: config.scm.stale_after.as_ms(),
+        dead_silence_ms: config.scm.dead_after.as_ms(),
+        repair_delay_ms: config.scm.repair_delay.as_ms(),
+        repair_bandwidth: config.scm.repair_bandwidth.0,
+        repair_copies_max: config.scm.copies_max,
+        ..ScmConfig::new(config.scm_dir(), cluster.id)
+    }
+}
+
+pub(crate) fn datanode_config(
+    config: &Config,
+    cluster: &ClusterIdentity,
+    address: Option<HostPort>,
+) -> DatanodeConfig {
+    let defaults = DatanodeConfig::new(config.disk_dirs(), cluster.id);
+    DatanodeConfig {
+        address,
+        node: config.node.name.clone(),
+        rack: config.node.rack.clone(),
+        container_bytes_max: config.scm.container_size.0,
+        growth_step: config.datanode.growth_step.0,
+        reserve_bytes: config.datanode.reserve.0,
+        scrub_period_ms: config.datanode.scrub_period.as_ms(),
+        open_files_max: share(defaults.open_files_max, 8),
+        ..defaults
+    }
+}
+
+pub(crate) fn om_config(
+    config: &Config,
+    cluster: &ClusterIdentity,
+    key: [u8; 32],
+) -> anyhow::Result<OmConfig> {
+    let dir = config.om_dir();
+    let disk = Directory::open_own(&dir)
+        .with_context(|| format!("open {}", dir.display()))
+        .context(SetupError)?;
+
+    let lifecycle_day = Day::of_ms(config.om.lifecycle_day.as_ms());
+    if lifecycle_day != Day::REAL {
+        tracing::warn!(
+            day = %String::from(config.om.lifecycle_day),
+            "om.lifecycle_day is shorter than 24h: LIFECYCLE RULES DELETE OBJECTS THAT MUCH \
+             EARLIER; meant for tests"
+        );
+    }
+
+    Ok(OmConfig {
+        cache_bytes: config.om.cache.0 as usize,
+        log_segment_bytes: config.om.log_segment.0,
+        delete_grace_ms: config.om.delete_grace.as_ms(),
+        open_key_expire_after_ms: config.om.open_key_expire_after.as_ms(),
+        open_key_scan_interval_ms: config.om.open_key_scan_interval.as_ms(),
+        deletion_interval_ms: config.om.deletion_interval.as_ms(),
+        lifecycle_day,
+        single_replica_classes: config.single_replica_classes()?,
+        block_bytes_max: block_bytes_max(config),
+        default_replication: config.om.replication.into(),
+        ..OmConfig::new(Arc::new(disk), cluster.id, key)
+    })
+}
+
+/// Returns the maximum length of a block. Several blocks must fit a container.
+fn block_bytes_max(config: &Config) -> u64 {
+    BLOCK_BYTES_MAX.min(config.scm.container_size.0 / BLOCKS_PER_CONTAINER_MIN)
+}

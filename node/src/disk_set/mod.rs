@@ -197,6 +197,7 @@ impl DiskSet {
         let _ =
             timeout(DATANODES_TIMEOUT, join_all(self.working_disks().into_iter().map(registered)))
                 .await;
+        self.scm_voters.grants_leases.send_replace(true);
 
         if let Err(error) = self.raise_replication().await {
             tracing::warn!(%error, "the replication is not raised to three yet");

@@ -57,6 +57,9 @@ pub(crate) struct Voters {
     /// By raft id.
     replicas: RwLock<BTreeMap<u64, Arc<Replica>>>,
     leader: watch::Sender<Option<Arc<Replica>>>,
+    /// Whether SCM is asked for leases. Before the start has waited for the datanodes, it would open
+    /// containers on only some of them.
+    pub(super) grants_leases: watch::Sender<bool>,
 }
 
 impl Replica {
@@ -98,7 +101,12 @@ impl Replica {
 
 impl Voters {
     pub(super) fn new(group: Group) -> Arc<Self> {
-        Arc::new(Self { group, replicas: RwLock::default(), leader: watch::Sender::new(None) })
+        Arc::new(Self {
+            group,
+            replicas: RwLock::default(),
+            leader: watch::Sender::new(None),
+            grants_leases: watch::Sender::new(false),
+        })
     }
 
     /// Returns all replicas, by raft id.
@@ -237,6 +245,11 @@ impl OmService for Voters {
 #[async_trait]
 impl ScmService for Voters {
     async fn handle(&self, request: ScmRequest) -> Result<ScmReply, Failure> {
+        if matches!(request, ScmRequest::GrantLease(_)) {
+            // This fails only if the sender was dropped, and `self` holds it.
+            let _ = self.grants_leases.subscribe().wait_for(|grants| *grants).await;
+        }
+
         let any_will_do = matches!(request, ScmRequest::GetGroup(_));
         let call = async move |service| match service {
             Service::Scm(scm) => scm.handle(request).await,

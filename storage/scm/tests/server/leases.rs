@@ -636,7 +636,7 @@ async fn a_datanode_gets_an_open_container_for_each_of_its_disks() {
 }
 
 #[tokio::test]
-async fn a_container_closes_at_a_part_of_its_smallest_disk() {
+async fn a_container_closes_at_a_part_of_its_disk() {
     let dir = tempfile::tempdir().unwrap();
     let mut large = config(dir.path());
     large.container_bytes_max = 5 << 30;
@@ -647,8 +647,8 @@ async fn a_container_closes_at_a_part_of_its_smallest_disk() {
     for (incarnation, written_mib, is_closed) in [(2, 1023, false), (3, 1024, true)] {
         let mut small = registration(CLUSTER, 1, incarnation);
         (small.disks[0].capacity_bytes, small.disks[0].available_bytes) = (32 << 30, 16 << 30);
-        small.replicas =
-            vec![ReplicaReport { written_bytes: written_mib << 20, ..replica(lease.container) }];
+        let (written_bytes, disk) = (written_mib << 20, small.disks[0].path.clone());
+        small.replicas = vec![ReplicaReport { written_bytes, disk, ..replica(lease.container) }];
         call_scm(&*cluster.scm, small).await.unwrap();
         assert_eq!(!cluster.ends(&[&lease]).await.is_empty(), is_closed);
     }

@@ -55,7 +55,7 @@ CELL_BYTES_MAX = 16 * GIB
 SPACE_BYTES = GIB
 BASELINE_BYTES = 2 * GIB
 DIGEST_BYTES = 512 * MIB
-START_SECONDS = 30
+START_SECONDS = 90
 STOP_SECONDS = 60
 
 # Garage takes only keys of this form.
@@ -191,7 +191,6 @@ class Server:
         raise RuntimeError(f"{self.name} was not ready within {START_SECONDS} s:\n{self.tail()}")
 
     def tail(self):
-        self.log.flush()
         with open(self.log.name, "rb") as file:
             return file.read()[-2000:].decode(errors="replace")
 

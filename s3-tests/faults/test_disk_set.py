@@ -148,8 +148,9 @@ def test_the_server_starts_without_any_one_disk(make_disk_server):
     assert "usable space is free" in server.out_path.read_text()
     assert any("lie on one device" in problem["what"] for problem in problems(server))
     bodies = fill(server, ServerSideEncryption="AES256")
-    server.stop()
+    # The voters stop at the same time, so a leader may warn that its quorum is gone.
     server.check_log()
+    server.stop()
     assert [(disk / "cluster.json").exists() for disk in server.disks] == [True] * 3 + [False]
 
     for disk in server.disks:

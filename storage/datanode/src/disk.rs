@@ -40,6 +40,7 @@ use crate::identity::{IDENTITY_NAME, Identity};
 use crate::index::{Index, IndexBatch};
 use crate::load::DiskLoad;
 use crate::scrub_ledger::ScrubLedger;
+use crate::turns::{Stretch, TurnQueue};
 use platform::actor::{self, ActorExit};
 use platform::disk::{DiskIo, DiskSpace, OpenMode, is_process_error};
 
@@ -81,8 +82,9 @@ pub(crate) struct Disk {
     pub(crate) files: Arc<FileCache>,
     pub(crate) commits: CommitQueue,
     pub(crate) load: DiskLoad,
-    /// Locked by the copy that waits for permits.
-    pub(crate) copy_turn: tokio::sync::Mutex<()>,
+    pub(crate) turns: TurnQueue,
+    /// The turn that all copies share. Locked by the one that waits for permits.
+    pub(crate) copy_stretch: tokio::sync::Mutex<Stretch>,
     pub(crate) index_writer: Mutex<()>,
     pub(crate) scrub: ScrubLedger,
     /// Whether the file system can punch holes. If it cannot, replicas are rewritten (`rewrite`).
@@ -165,7 +167,8 @@ impl Disk {
             files,
             commits: CommitQueue::default(),
             load: DiskLoad::default(),
-            copy_turn: tokio::sync::Mutex::default(),
+            turns: TurnQueue::default(),
+            copy_stretch: tokio::sync::Mutex::default(),
             index_writer: Mutex::new(()),
             config: config.clone(),
             growth_step: step,

@@ -207,7 +207,8 @@ impl Disk {
     /// Like [`Self::permit_run`] for a copy. All copies together take one place in the clients'
     /// queue, so their share shrinks as clients come, but never to nothing.
     pub(crate) async fn permit_copy(&self, bytes: u64) -> Result<UnsyncedPermit, BlockError> {
-        let _turn = self.copy_turn.lock().await;
+        let mut stretch = self.copy_stretch.lock().await;
+        self.wait_for_turn(&mut stretch, bytes, u64::MAX).await?;
         self.permit_run(bytes).await
     }
 
@@ -216,12 +217,17 @@ impl Disk {
         self.permit(&self.commits.short_permits, bytes).await
     }
 
+    /// Returns the number of bytes that all permits of a kind stand for.
+    pub(crate) fn unsynced_limit(&self) -> u64 {
+        (self.load.write_rate() / 2).clamp(UNSYNCED_BYTES_MIN, UNSYNCED_BYTES_MAX)
+    }
+
     async fn permit(
         &self,
         free: &Arc<Semaphore>,
         bytes: u64,
     ) -> Result<UnsyncedPermit, BlockError> {
-        let limit = (self.load.write_rate() / 2).clamp(UNSYNCED_BYTES_MIN, UNSYNCED_BYTES_MAX);
+        let limit = self.unsynced_limit();
         let cost = (bytes.next_multiple_of(PAGE_BYTES) * u64::from(PERMITS)).div_ceil(limit);
         let permits = free.clone().acquire_many_owned(cost.min(PERMITS_DUE.into()) as u32).await;
         Ok(UnsyncedPermit { permits: permits.map_err(|_| BlockError::Stopping)?, bytes })
@@ -306,6 +312,7 @@ mod tests {
     use crate::extent::{ContainerHeader, Salt};
     use crate::layout::LAYOUT_CURRENT;
     use crate::open::{ExcludedDisks, create_container, open_disks};
+    use crate::turns::Stretch;
     use platform::disk::{DiskIo, OpenMode};
     use platform::simulated::{DiskFaults, SimulatedDisk};
 
@@ -451,6 +458,30 @@ mod tests {
             assert!(disk.permit_short(4096).now_or_never().is_some());
         }
         assert!(!disk.commits.is_saturated());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn long_blocks_take_turns_by_stretches() {
+        let (disk, _) = disk_and_container(&SimulatedDisk::new(1 << 30));
+        disk.load.record_sync(16 << 20, 0..1_000_000_000, true);
+        let wait_ms = async |stretch: &mut Stretch| {
+            disk.load.record_progress();
+            let began = tokio::time::Instant::now();
+            disk.wait_for_turn(stretch, 1 << 20, u64::MAX).await.unwrap();
+            began.elapsed().as_millis()
+        };
+
+        // A stretch has 2 MiB here. One that is not finished holds up the next for 1/16 s.
+        let [mut slow, mut fast, mut third] = Default::default();
+        assert_eq!((wait_ms(&mut slow).await, wait_ms(&mut fast).await), (0, 63));
+        assert_eq!((wait_ms(&mut fast).await, wait_ms(&mut third).await), (0, 0));
+
+        // With room for one more run, a stretch goes on but none begins.
+        let take = || disk.permit_run(1 << 20).now_or_never();
+        let _taken: Vec<_> = std::iter::from_fn(take).take(7).collect();
+        assert_eq!(wait_ms(&mut slow).await, 0);
+        let minute = std::time::Duration::from_secs(60);
+        assert!(tokio::time::timeout(minute, wait_ms(&mut fast)).await.is_err());
     }
 
     #[test]

@@ -57,6 +57,7 @@ mod scrub_ledger;
 mod service;
 mod source;
 mod stored_block;
+mod turns;
 mod verify;
 mod workers;
 mod write;

@@ -95,6 +95,10 @@ struct TransferState {
     count: u32,
     /// Since when its write waits for data. None while it waits for the disk.
     receiving_since_ns: Option<u64>,
+    /// When its write last received data.
+    received_ns: Option<u64>,
+    /// The longest time for which its write has taken no data.
+    longest_pause_ns: u64,
 }
 
 /// Marks a block as being read or written while it lives.
@@ -176,7 +180,10 @@ impl DiskLoad {
     pub(crate) fn ping(&self, block: BlockId) -> PingReply {
         let now_ns = steady_ns();
         let inactive_ms = self.transfers.lock().get(&block).map(|transfer| {
-            let waited_ms = |since_ns| now_ns.saturating_sub(since_ns) / 1_000_000;
+            // While nobody reads, TCP doubles the time between its tries. So after a pause, the
+            // data may take as long again.
+            let waited_ms =
+                |since_ns| now_ns.saturating_sub(since_ns + transfer.longest_pause_ns) / 1_000_000;
             transfer.receiving_since_ns.map_or_else(|| self.inactive_ms(), waited_ms)
         });
         let (rate, peak_rate) = self.rates.lock().current_and_peak(now_ns);
@@ -196,15 +203,23 @@ impl DiskRates {
 impl TransferGuard<'_> {
     /// Waits for data from the writer. Meanwhile the transfer does not wait for the disk.
     pub(crate) async fn receive<T>(&self, data: impl Future<Output = T>) -> T {
-        self.set_receiving(Some(steady_ns()));
+        self.begin_receiving(steady_ns());
         let data = data.await;
-        self.set_receiving(None);
+        self.end_receiving(steady_ns());
         data
     }
 
-    fn set_receiving(&self, since_ns: Option<u64>) {
+    fn begin_receiving(&self, now_ns: u64) {
         if let Some(transfer) = self.load.transfers.lock().get_mut(&self.block) {
-            transfer.receiving_since_ns = since_ns;
+            let pause_ns = now_ns.saturating_sub(transfer.received_ns.unwrap_or(now_ns));
+            transfer.longest_pause_ns = transfer.longest_pause_ns.max(pause_ns);
+            transfer.receiving_since_ns = Some(now_ns);
+        }
+    }
+
+    fn end_receiving(&self, now_ns: u64) {
+        if let Some(transfer) = self.load.transfers.lock().get_mut(&self.block) {
+            (transfer.receiving_since_ns, transfer.received_ns) = (None, Some(now_ns));
         }
     }
 }
@@ -306,10 +321,16 @@ mod tests {
         load.progress_ns.store(u64::MAX, Ordering::Relaxed);
         assert_eq!(load.ping(block).inactive_ms, Some(0));
 
-        transfer.set_receiving(Some(0));
+        transfer.begin_receiving(0);
         let before_ms = steady_ns() / 1_000_000;
         assert!(load.ping(block).inactive_ms >= Some(before_ms));
         transfer.receive(async {}).now_or_never();
+        assert_eq!(load.ping(block).inactive_ms, Some(0));
+
+        // Data may be as late as the write has paused before.
+        transfer.end_receiving(0);
+        transfer.begin_receiving(u64::MAX / 2);
+        transfer.begin_receiving(0);
         assert_eq!(load.ping(block).inactive_ms, Some(0));
 
         drop(transfer);

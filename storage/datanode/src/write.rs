@@ -29,6 +29,7 @@ use crate::extent::{ExtentTrailer, PAGE_BYTES, encode_crcs};
 use crate::group_commit::{PendingCommit, UnsyncedPermit};
 use crate::index::Extent;
 use crate::metrics;
+use crate::turns::Stretch;
 use platform::disk::BlockFile;
 use platform::task;
 
@@ -92,10 +93,13 @@ pub(crate) async fn write_stream(
     let file = container.file()?;
     let mut writer = StreamWriter::new(reservation, file);
     let mut cut_short = container.when_cut_short();
+    let mut stretch = Stretch::default();
 
     let mut next = transfer.receive(next_run(&container, &mut body, &mut cut_short)).await;
     while let Some(run) = next? {
-        let permits = container.disk.permit_run(run.data.len() as u64).await?;
+        let (bytes, rest_bytes) = (run.data.len() as u64, request.length - writer.length);
+        container.disk.wait_for_turn(&mut stretch, bytes, rest_bytes).await?;
+        let permits = container.disk.permit_run(bytes).await?;
         let step = task::spawn_blocking(move || {
             writer.write(run)?;
             // Released here, so that writers waiting for permits wait only for disks and never for

@@ -6,6 +6,9 @@
 //! disks: for a moment after its admission, while it waits for datanodes, and for a moment after a
 //! long wait. So a burst does not get in all at once, and a slow client holds no place.
 //!
+//! Once any upload waits long, the disks are the limit. More uploads would then only make them seek
+//! more, so fewer are admitted, and every upload that moves at all is charged.
+//!
 //! Accounts take turns, and the uploads of one account keep their order. An account with no upload
 //! under way never waits, because the others' uploads may take hours.
 //!
@@ -25,6 +28,8 @@ use tokio::time::{Instant, timeout};
 const WEIGHT_BYTES_MAX: u64 = 4 << 20;
 /// Bytes that a gateway may have under way to one disk. That is half a second of a hard disk.
 const DISK_BYTES_MAX: u64 = 64 << 20;
+/// The same while the disks are the limit.
+const BUSY_DISK_BYTES_MAX: u64 = 32 << 20;
 /// How long a new upload is charged. By then a fast client has filled the buffers.
 const NEW_UPLOAD_CHARGE: Duration = Duration::from_millis(250);
 /// An upload that has waited this long for datanodes is limited by them and not by its client.
@@ -42,7 +47,7 @@ pub(crate) fn weight(length: u64) -> u64 {
 /// The uploads of one gateway that were admitted, and those that wait.
 #[derive(Default)]
 pub(crate) struct Admission {
-    charges: Mutex<Vec<Weak<Charge>>>,
+    charges: Mutex<Vec<Arc<Charge>>>,
     /// Locked by the first waiting upload of each account.
     turns: Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>,
     /// Locked by the upload that is admitted next.
@@ -54,8 +59,30 @@ struct Charge {
     account: String,
     /// The weight on all disks together.
     bytes: u64,
-    /// When the charge lapses. None while the upload waits for datanodes.
-    until: Mutex<Option<Instant>>,
+    times: Mutex<ChargeTimes>,
+}
+
+#[derive(Clone, Copy)]
+struct ChargeTimes {
+    admitted: Instant,
+    /// When the upload last began or ended to wait for datanodes.
+    moved: Instant,
+    is_waiting: bool,
+    /// When its last long wait ended.
+    waited_long: Option<Instant>,
+}
+
+impl ChargeTimes {
+    fn is_limited_by_disks(&self, now: Instant) -> bool {
+        (self.is_waiting && self.moved + LONG_WAIT <= now)
+            || self.waited_long.is_some_and(|ended| ended + LONG_WAIT_CHARGE > now)
+    }
+
+    fn is_due(&self, now: Instant, are_disks_busy: bool) -> bool {
+        self.is_waiting
+            || self.admitted + NEW_UPLOAD_CHARGE > now
+            || (are_disks_busy && self.moved + LONG_WAIT_CHARGE > now)
+    }
 }
 
 /// The place of an admitted upload. Dropping it lets the next one in.
@@ -80,22 +107,21 @@ impl Admission {
             false => None,
         };
 
-        let until = Mutex::new(Some(Instant::now() + NEW_UPLOAD_CHARGE));
-        let charge = Arc::new(Charge { account: account.to_owned(), bytes, until });
-        self.charges.lock().push(Arc::downgrade(&charge));
+        let now = Instant::now();
+        let times = ChargeTimes { admitted: now, moved: now, is_waiting: false, waited_long: None };
+        let charge = Arc::new(Charge { account: account.to_owned(), bytes, times: times.into() });
+        self.charges.lock().push(charge.clone());
         AdmittedUpload { admission: self.clone(), charge }
     }
 
     fn has_upload(&self, account: &str) -> bool {
-        let mut charges = self.charges.lock();
-        charges.retain(|charge| charge.strong_count() > 0);
-        charges.iter().filter_map(Weak::upgrade).any(|charge| charge.account == account)
+        self.charges.lock().iter().any(|charge| charge.account == account)
     }
 
     /// Returns the guard of `next` once there is room.
     async fn wait_for_room(&self, bytes: u64, disks: impl Fn() -> usize) -> MutexGuard<'_, ()> {
         let next = self.next.lock().await;
-        while self.charged_bytes() + bytes > disks() as u64 * DISK_BYTES_MAX {
+        while !self.has_room(bytes, disks() as u64) {
             // Either way, the charges are counted again.
             let _ = timeout(CHECK_INTERVAL, self.ended.notified()).await;
         }
@@ -113,11 +139,15 @@ impl Admission {
         turn
     }
 
-    fn charged_bytes(&self) -> u64 {
+    fn has_room(&self, bytes: u64, disks: u64) -> bool {
         let now = Instant::now();
         let charges = self.charges.lock();
-        let is_due = |charge: &Arc<Charge>| charge.until.lock().is_none_or(|until| until > now);
-        charges.iter().filter_map(Weak::upgrade).filter(is_due).map(|charge| charge.bytes).sum()
+        let are_disks_busy =
+            charges.iter().any(|charge| charge.times.lock().is_limited_by_disks(now));
+
+        let due = charges.iter().filter(|charge| charge.times.lock().is_due(now, are_disks_busy));
+        let limit = if are_disks_busy { BUSY_DISK_BYTES_MAX } else { DISK_BYTES_MAX };
+        due.map(|charge| charge.bytes).sum::<u64>() + bytes <= disks * limit
     }
 }
 
@@ -125,19 +155,20 @@ impl AdmittedUpload {
     /// Runs a step in which the upload waits for datanodes.
     pub(crate) async fn wait_for<T>(&self, step: impl Future<Output = T>) -> T {
         let begun = Instant::now();
-        let before = self.charge.until.lock().take().unwrap_or(begun);
+        let before = *self.charge.times.lock();
+        *self.charge.times.lock() = ChargeTimes { moved: begun, is_waiting: true, ..before };
         let outcome = step.await;
 
         let now = Instant::now();
-        let until = if now - begun >= LONG_WAIT { now + LONG_WAIT_CHARGE } else { before };
-        *self.charge.until.lock() = Some(until);
+        let waited_long = (now - begun >= LONG_WAIT).then_some(now).or(before.waited_long);
+        *self.charge.times.lock() = ChargeTimes { moved: now, waited_long, ..before };
         outcome
     }
 }
 
 impl Drop for AdmittedUpload {
     fn drop(&mut self) {
-        *self.charge.until.lock() = Some(Instant::now());
+        self.admission.charges.lock().retain(|charge| !Arc::ptr_eq(charge, &self.charge));
         self.admission.ended.notify_one();
     }
 }
@@ -175,8 +206,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_burst_waits_for_busy_disks_in_order() {
         let seconds = admitted_after(&["a"; 5 * PLACES], 2, true).await;
-        let expected = [[0; 2 * PLACES].as_slice(), &[10; 2 * PLACES], &[20; PLACES]].concat();
-        assert_eq!(seconds, expected);
+        let expected = [0, 0, 10, 20, 30].map(|second| [second; PLACES]).concat();
+        assert_eq!(seconds, expected, "busy disks get half as many");
     }
 
     #[tokio::test(start_paused = true)]
@@ -189,6 +220,6 @@ mod tests {
     async fn another_account_does_not_wait_behind_a_long_queue() {
         let accounts = [["greedy"; 10 * PLACES].as_slice(), &["other"; 2]].concat();
         let seconds = admitted_after(&accounts, 1, true).await;
-        assert_eq!(seconds[10 * PLACES - 1..], [101, 0, 10]);
+        assert_eq!(seconds[10 * PLACES - 1..], [181, 0, 10]);
     }
 }

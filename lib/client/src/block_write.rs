@@ -226,7 +226,10 @@ impl BlockWrite {
                     let (feed, write) = start(datanode, progress.clone());
                     (feed, Some(write), ReplicaWriteState::Writing)
                 }
-                Err(failure) => (None, None, ReplicaWriteState::Failed(failure)),
+                Err(failure) => {
+                    failed.note(member.id);
+                    (None, None, ReplicaWriteState::Failed(failure))
+                }
             };
             ReplicaWrite { datanode: member.id, service: at, feed, fed: 0, progress, write, state }
         };
@@ -439,10 +442,15 @@ impl BlockWrite {
             if has_timed_out(replica, LAST_REPLICA_TIMEOUT)
                 || (can_do_without && stalled.contains(&replica.datanode))
             {
-                let failure = Failure::new(
-                    Status::Retry,
-                    format!("datanode {} makes no progress", replica.datanode),
-                );
+                let why = if replica.is_silent(asked) {
+                    "it does not answer"
+                } else if slowed.contains(&replica.datanode) {
+                    "its disk has become many times slower"
+                } else {
+                    "its disk completes nothing, or the data does not reach it"
+                };
+                let message = format!("datanode {} makes no progress: {why}", replica.datanode);
+                let failure = Failure::new(Status::Retry, message);
                 fail(replica, &self.failed, failure);
             }
         }

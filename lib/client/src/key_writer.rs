@@ -372,7 +372,15 @@ impl KeyWriter {
             return None;
         }
         open.has_tried_avoiding = true;
-        self.loans.take_avoiding(open.lent.pipeline.replication, open.capacity, failed).await
+
+        // Otherwise the block would try each disk of a node that has died.
+        let (replication, all) = (open.lent.pipeline.replication, &self.failed.all() | failed);
+        if all != *failed
+            && let Some(lent) = self.loans.take_avoiding(replication, open.capacity, &all).await
+        {
+            return Some(lent);
+        }
+        self.loans.take_avoiding(replication, open.capacity, failed).await
     }
 
     /// Returns a block in another container than that of `old`, if there is one.

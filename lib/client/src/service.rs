@@ -187,10 +187,15 @@ impl Datanodes {
         self.local.read().contains_key(&id)
     }
 
+    /// Returns a datanode that runs in this process.
+    pub fn local(&self, id: DatanodeId) -> Option<Arc<dyn DatanodeService>> {
+        self.local.read().get(&id).cloned()
+    }
+
     /// Returns the datanode at `address`.
     pub fn get(&self, address: &DatanodeAddress) -> Result<Arc<dyn DatanodeService>, Failure> {
-        if let Some(datanode) = self.local.read().get(&address.id) {
-            return Ok(datanode.clone());
+        if let Some(datanode) = self.local(address.id) {
+            return Ok(datanode);
         }
         if let Some(remote) = self.remote.read().get(&address.id)
             && remote.address == address.address

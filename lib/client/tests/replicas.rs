@@ -264,6 +264,19 @@ async fn body_that_is_here_goes_round_the_failed_node() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn later_blocks_avoid_a_datanode_that_cannot_be_reached() {
+    for missing in 0..4 {
+        let cluster = Cluster::without(4, missing).await;
+        let stored = || cluster.nodes.iter().map(|node| node.blocks.lock().len()).sum::<usize>();
+        cluster.put(Three, &pattern(SMALL), true).await.0.unwrap();
+
+        let before = stored();
+        cluster.put(Three, &pattern(SMALL), true).await.0.unwrap();
+        assert_eq!(stored() - before, 3, "the block is written once");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn refusal_is_no_failure() {
     for status in [Status::Refused, Status::Denied, Status::DiskFull, Status::NotReady] {
         for (length, is_known) in bodies() {

@@ -38,6 +38,12 @@ pub(crate) fn current() -> Option<StopSignal> {
     CURRENT.with_borrow(Clone::clone)
 }
 
+/// Returns whether this thread belongs to a bulkhead. Such a thread cannot use sockets, because a
+/// disk that hangs would block connections that others share.
+pub fn is_inside() -> bool {
+    CURRENT.with_borrow(Option::is_some)
+}
+
 /// Makes this thread a part of a bulkhead, or of none.
 pub(crate) fn join(signal: Option<StopSignal>) {
     CURRENT.set(signal);

@@ -9,6 +9,8 @@
 //!   ping   POST /block/v1/ping  head(Ping)          -->  <-- RpcResponse<PingReply>
 //! ```
 //!
+//! The query of each request is the id of the datanode, because a node has one for each disk.
+//!
 //! A short block of known length takes one round trip. For any other block the caller first waits
 //! for the datanode's `go` (see `upload`). So a container that is full or closing refuses the block
 //! before any data is sent.
@@ -36,6 +38,7 @@ use wire::chunk::ChunkRun;
 use wire::cluster_key::body_digest;
 use wire::datanode::{BlockReceipt, FetchReplica, Ping, PingReply, ReadBlock, WriteBlock};
 use wire::host::HostPort;
+use wire::ids::DatanodeId;
 use wire::limits::{CHUNK_BYTES, CHUNK_RUN_BYTES_MAX};
 use wire::message::Message;
 use wire::status::{Failure, Status};
@@ -64,12 +67,14 @@ const DRAIN_BYTES_MAX: usize = 2 * CHUNK_RUN_BYTES_MAX;
 pub struct DatanodeStub {
     transport: Arc<Transport>,
     peer: HostPort,
+    /// What follows the path of each request.
+    query: String,
 }
 
 impl DatanodeStub {
-    /// Creates a stub for the datanode at `peer`.
+    /// Creates a stub for the only datanode at `peer`.
     pub fn new(transport: Arc<Transport>, peer: HostPort) -> Self {
-        Self { transport, peer }
+        Self { transport, peer, query: String::new() }
     }
 
     /// Creates a stub for a datanode from its address, for [`crate::service::Datanodes`].
@@ -83,7 +88,11 @@ impl DatanodeStub {
                 format!("datanode {} has no address to be reached at", datanode.id),
             )
         })?;
-        Ok(Self::new(transport, peer))
+        Ok(Self { transport, peer, query: format!("?{}", datanode.id) })
+    }
+
+    fn target(&self, path: &str) -> String {
+        [path, &self.query].concat()
     }
 
     /// Sends a request and returns the streamed response. Reads have no effect, so any failed one
@@ -91,7 +100,8 @@ impl DatanodeStub {
     async fn send_request(&self, path: &str, message: Bytes) -> Result<VerifiedResponse, Failure> {
         let body = http_client::full(encode_head(&message));
         let digest = body_digest(&message);
-        let sent = self.transport.send(&self.peer, Method::POST, path, &digest, body);
+        let target = self.target(path);
+        let sent = self.transport.send(&self.peer, Method::POST, &target, &digest, body);
         let reply = timeout(READ_IDLE_DEADLINE, sent)
             .await
             .map_err(|_| self.timed_out())
@@ -120,9 +130,9 @@ impl DatanodeStub {
 
         let digest = body_digest(&message);
         let exchange = async {
-            let body = in_parts(body);
+            let (target, body) = (self.target(WRITE_PATH), in_parts(body));
             let reply =
-                self.transport.send(&self.peer, Method::PUT, WRITE_PATH, &digest, body).await?;
+                self.transport.send(&self.peer, Method::PUT, &target, &digest, body).await?;
             reply.collect(MESSAGE_BYTES_MAX).await
         };
         let bytes = timeout(WRITE_DEADLINE, exchange).await.map_err(|_| self.timed_out())??;
@@ -157,7 +167,7 @@ impl DatanodeService for DatanodeStub {
         let target = UploadTarget {
             peer: &self.peer,
             method: &Method::PUT,
-            path: WRITE_PATH,
+            path: &self.target(WRITE_PATH),
             receipt_deadline: WRITE_DEADLINE,
         };
         self.transport.upload(target, request.encode().into(), body).await
@@ -239,26 +249,44 @@ async fn read_short(
     Ok(ChunkRun { data: data.freeze(), crcs })
 }
 
-/// Returns a router that serves a datanode's blocks.
+/// Finds the datanode that a call names. Callers of earlier versions name none.
+pub type DatanodeLookup =
+    dyn Fn(Option<DatanodeId>) -> Option<Arc<dyn DatanodeService>> + Send + Sync;
+
+/// Returns a router that passes all calls to one datanode, whichever they name.
 pub fn datanode_router(datanode: Arc<dyn DatanodeService>, verifier: Arc<Verifier>) -> Router {
+    datanodes_router(Arc::new(move |_| Some(datanode.clone())), verifier)
+}
+
+/// Returns a router that serves the blocks of this process's datanodes.
+pub fn datanodes_router(lookup: Arc<DatanodeLookup>, verifier: Arc<Verifier>) -> Router {
     Router::new()
         .route(WRITE_PATH, put(serve_write))
         .route(READ_PATH, post(serve_read))
         .route(PING_PATH, post(serve_ping))
         .route(REPLICA_PATH, post(serve_fetch))
-        .with_state(DatanodeRouterState { datanode, verifier })
+        .with_state(DatanodeRouterState { lookup, verifier })
 }
 
 #[derive(Clone)]
 struct DatanodeRouterState {
-    datanode: Arc<dyn DatanodeService>,
+    lookup: Arc<DatanodeLookup>,
     verifier: Arc<Verifier>,
+}
+
+impl DatanodeRouterState {
+    fn datanode(&self, request: &Request<Body>) -> Result<Arc<dyn DatanodeService>, Failure> {
+        let id = request.uri().query().map(|id| id.parse().map(DatanodeId)).transpose();
+        let found = id.ok().and_then(|id| (self.lookup)(id));
+        found.ok_or_else(|| Failure::new(Status::Retry, "the datanode does not run on this node"))
+    }
 }
 
 async fn serve_write(
     State(router_state): State<DatanodeRouterState>,
     request: Request<Body>,
 ) -> Response {
+    let datanode = router_state.datanode(&request);
     let (incoming, head) = match RpcExchange::receive_stream(&router_state.verifier, request).await
     {
         Ok(opened) => opened,
@@ -269,15 +297,14 @@ async fn serve_write(
         Err(failure) => return incoming.malformed(failure.message),
     };
 
-    let datanode = router_state.datanode;
     if !is_short(&request) {
-        return incoming.consume(|body| async move { datanode.write_block(request, body).await });
+        return incoming.consume(|body| async move { datanode?.write_block(request, body).await });
     }
 
     let (exchange, mut frames) = incoming.into_parts();
-    let outcome = match read_short(request.length, &mut frames).await {
-        Ok(run) => datanode.write_small_block(request, run).await,
-        Err(failure) => Err(failure),
+    let outcome = match (read_short(request.length, &mut frames).await, datanode) {
+        (Ok(run), Ok(datanode)) => datanode.write_small_block(request, run).await,
+        (Err(failure), _) | (_, Err(failure)) => Err(failure),
     };
 
     let response = encode_outcome(outcome.map_err(CallError::Failed));
@@ -293,11 +320,12 @@ async fn serve_read(
     State(router_state): State<DatanodeRouterState>,
     request: Request<Body>,
 ) -> Response {
+    let datanode = router_state.datanode(&request);
     let (exchange, request) = match receive_request(&router_state.verifier, request).await {
         Ok(opened) => opened,
         Err(refusal) => return refusal,
     };
-    let runs = match router_state.datanode.read_block(request).await {
+    let runs = match async { datanode?.read_block(request).await }.await {
         Ok(runs) => runs,
         Err(failure) => return exchange.stream(stream::iter([encode_error(&failure)])),
     };
@@ -320,11 +348,12 @@ async fn serve_ping(
     State(router_state): State<DatanodeRouterState>,
     request: Request<Body>,
 ) -> Response {
+    let datanode = router_state.datanode(&request);
     let (exchange, request) = match receive_request(&router_state.verifier, request).await {
         Ok(opened) => opened,
         Err(refusal) => return refusal,
     };
-    let outcome = router_state.datanode.ping(request).await;
+    let outcome = async { datanode?.ping(request).await }.await;
     exchange.respond_bytes(encode_outcome(outcome.map_err(CallError::Failed)))
 }
 
@@ -332,11 +361,12 @@ async fn serve_fetch(
     State(router_state): State<DatanodeRouterState>,
     request: Request<Body>,
 ) -> Response {
+    let datanode = router_state.datanode(&request);
     let (exchange, request) = match receive_request(&router_state.verifier, request).await {
         Ok(opened) => opened,
         Err(refusal) => return refusal,
     };
-    match router_state.datanode.fetch_replica(request).await {
+    match async { datanode?.fetch_replica(request).await }.await {
         Ok(replica) => exchange.stream(pieces_of(replica)),
         Err(failure) => exchange.stream(stream::iter([encode_error(&failure)])),
     }

@@ -44,7 +44,7 @@ mod user_slots;
 use std::time::Duration;
 
 pub use auth::Verifier;
-pub use block_stream::{DatanodeStub, datanode_router};
+pub use block_stream::{DatanodeLookup, DatanodeStub, datanode_router, datanodes_router};
 pub use exchange::RpcExchange;
 pub use pending::{PendingConnections, PendingSlot, network_of};
 pub use rpc::{

@@ -24,9 +24,11 @@ use http_client::{ClientTls, Pool, PoolConfig};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use parking_lot::Mutex;
 use platform::disk::is_process_error;
+use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tokio_rustls::rustls;
+use tokio_util::task::AbortOnDropHandle;
 use wire::clock::{Clock, SystemClock, UnixMs};
 use wire::cluster_key::{ClusterKey, body_digest};
 use wire::host::HostPort;
@@ -39,7 +41,7 @@ use super::auth::{
 use super::frame::{FrameReader, MESSAGE_BYTES_MAX};
 use super::rpc::{decode_outcome, only_failure};
 use super::tls::Tls;
-use super::{CONNECT_DEADLINE, IDLE_TIMEOUT, PING_PATH, RPC_DEADLINE};
+use super::{CONNECT_DEADLINE, IDLE_TIMEOUT, PING_PATH, RPC_DEADLINE, WRITE_DEADLINE};
 
 /// Maximum number of calls from this process to one peer that wait for the head of a response.
 /// Further calls queue.
@@ -51,8 +53,9 @@ const PINGS_PER_PEER_MAX: usize = 16;
 /// which all processes share.
 const IDLE_PER_PEER_MAX: usize = 64;
 /// How long sent data may stay unacknowledged, and a connection silent before it is probed. Without
-/// this, a connection to a dead host would wait forever.
-const TCP_TIMEOUT: Duration = Duration::from_secs(10);
+/// this, a connection to a dead host would wait forever. It also ends a connection whose receiver
+/// does not read, so it must be as long as a block may wait for a busy disk.
+const TCP_TIMEOUT: Duration = WRITE_DEADLINE;
 /// Maximum number of peers remembered with their limits and clocks.
 const PEERS_MAX: usize = 4096;
 /// Minimum time between two log lines about the same peer's clock, in milliseconds.
@@ -83,6 +86,8 @@ impl TransportConfig {
 /// Makes calls to other processes of the cluster. A process has only one, which all stubs share.
 pub struct Transport {
     pool: Pool,
+    /// The runtime in which it was made. Calls from a bulkhead use their connections there.
+    runtime: Option<Handle>,
     scheme: Scheme,
     key: ClusterKey,
     node: String,
@@ -117,6 +122,7 @@ impl Transport {
         let node = auth::name_in_header(&config.node);
         Arc::new(Self {
             pool,
+            runtime: Handle::try_current().ok(),
             scheme,
             key: config.key,
             node,
@@ -131,10 +137,11 @@ impl Transport {
         &self,
         peer: &HostPort,
         method: Method,
-        path: &str,
+        target: &str,
         digest: &BodyDigest,
         body: http_client::Body,
     ) -> Result<VerifiedResponse, Failure> {
+        let path = target.split_once('?').map_or(target, |(path, _)| path);
         let state = self.peer(peer);
         let permits = if path == PING_PATH { &state.pings } else { &state.calls };
         let _permit = permits.acquire().await.expect("the semaphore is never closed");
@@ -157,7 +164,7 @@ impl Transport {
         let uri = Uri::builder()
             .scheme(self.scheme.clone())
             .authority(peer.to_string())
-            .path_and_query(path)
+            .path_and_query(target)
             .build();
         let uri = uri.map_err(|error| {
             Failure::new(Status::Internal, format!("no address {peer}: {error}"))
@@ -167,7 +174,14 @@ impl Transport {
         *request.uri_mut() = uri;
         request.headers_mut().extend(signature);
 
-        let response = self.pool.send(request).await;
+        let response = self.pool.send(request);
+        let response = match self.runtime.as_ref().filter(|_| platform::bulkhead::is_inside()) {
+            None => response.await,
+            Some(runtime) => {
+                let stopping = |_| Failure::new(Status::Unknown, "this node is stopping");
+                AbortOnDropHandle::new(runtime.spawn(response)).await.map_err(stopping)?
+            }
+        };
         let response = response.map_err(|error| unanswered(peer, &error))?;
         let head =
             verify_response(&self.key, &nonce, response.status().as_u16(), response.headers());

@@ -546,6 +546,17 @@ impl Cluster {
         Self::with(nodes, datanodes, BTreeMap::new()).await
     }
 
+    /// Like `of`, but the gateway has no way to one datanode, as to a disk that was missing at the
+    /// start.
+    pub async fn without(count: usize, missing: usize) -> Self {
+        let nodes = nodes(count);
+        let datanodes = Datanodes::local_only();
+        for node in nodes.iter().filter(|node| node.id != nodes[missing].id) {
+            datanodes.insert(node.id, node.clone());
+        }
+        Self::with(nodes, datanodes, BTreeMap::new()).await
+    }
+
     /// Starts `count` datanodes that listen on loopback. Needs the real clock.
     pub async fn over_http(count: usize) -> Self {
         let key = ClusterKey::new(ClusterId::default(), [1; 32]);

@@ -30,6 +30,9 @@ const DRAIN_BYTES: u64 = 16 << 20;
 /// After an error, the rest of the body is read for at most this long. Then the connection is
 /// closed.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// botocore and curl wait a second for `100 Continue`, and then send the body without it. So after
+/// this many nanoseconds a client is taken to be sending.
+const CONTINUE_WAIT_NS: u64 = 2_000_000_000;
 
 pub(crate) fn layer(inner: impl HttpService) -> impl HttpService {
     service_fn(move |mut request: Request| {
@@ -96,8 +99,9 @@ impl HttpBody for DrainingBody {
 
 impl Drop for DrainingBody {
     fn drop(&mut self) {
-        let is_sending =
-            !self.expects_continue || self.exchange.is_body_polled.load(Ordering::Acquire);
+        let is_sending = !self.expects_continue
+            || self.exchange.is_body_polled.load(Ordering::Acquire)
+            || self.exchange.elapsed_ns() >= CONTINUE_WAIT_NS;
         if is_sending && !self.is_end_stream() && tokio::runtime::Handle::try_current().is_ok() {
             let rest = std::mem::take(&mut self.body);
             platform::task::spawn(tokio::time::timeout(DRAIN_TIMEOUT, drain(rest)));

@@ -135,7 +135,7 @@ impl Om {
         group: Group<OmState>,
         leadership: watch::Receiver<Leadership>,
     ) -> Arc<Self> {
-        let is_compared = has_peers(&group) && config.shared_clock.is_none();
+        let is_compared = has_peer_clocks(&group, &config);
         let mut lock_clock = LockClock::open(config.disk.clone(), is_compared);
         if let Some(shared) = &config.shared_clock {
             lock_clock.share(shared);
@@ -314,7 +314,7 @@ impl Om {
 
     /// Whether voters on other machines would notice a wrong clock here.
     pub(crate) fn has_peer_clocks(&self) -> bool {
-        self.config.shared_clock.is_none() && self.has_peers()
+        has_peer_clocks(&self.group, &self.config)
     }
 
     pub(crate) fn store_error(&self, error: &StoreError) -> CallError {
@@ -446,6 +446,20 @@ impl Om {
 
 fn has_peers(group: &Group<OmState>) -> bool {
     group.info().members.iter().filter(|member| member.role == MemberRole::Voter).count() > 1
+}
+
+/// Returns whether every majority includes a voter on another machine.
+fn has_peer_clocks(group: &Group<OmState>, config: &OmConfig) -> bool {
+    let own = config.replica.member.as_ref().filter(|_| config.shared_clock.is_some());
+    let Some(own) = own else { return has_peers(group) };
+
+    let members = group.info().members;
+    let voters = members.iter().filter(|info| info.role == MemberRole::Voter);
+    let here = voters
+        .clone()
+        .filter(|info| info.member.address == own.address || info.member.has_no_address());
+    let (here, all) = (here.count(), voters.count());
+    all > 1 && 2 * here <= all
 }
 
 fn new_memory(term: u64, scm: &Arc<dyn ScmService>, config: &OmConfig) -> LeaderMemory {

@@ -10,7 +10,6 @@ use platform::disk::{Directory, DiskIo};
 use platform::worker::Workers;
 use uuid::Uuid;
 use wire::group::Member;
-use wire::host::HostPort;
 
 use crate::error::OpenError;
 use crate::log::ReplicaIdentity;
@@ -74,6 +73,10 @@ pub struct GroupConfig {
     pub voters: Vec<Member>,
     /// A fresh directory waits to be added to an existing group.
     pub join: bool,
+    /// The other voter of two is lost for good, so this one removes it without its consent.
+    pub continues_alone: bool,
+    /// All voters stop together, so a leader that stops hands over to none of them.
+    pub stops_with_peers: bool,
     /// The network to its peers. `None` if there are none.
     pub transport: Option<Arc<dyn PeerTransport>>,
     /// The length of a tick: a heartbeat every tick, an election after ten to twenty. If it is
@@ -131,6 +134,8 @@ impl GroupConfig {
             member: None,
             voters: Vec::new(),
             join: false,
+            continues_alone: false,
+            stops_with_peers: false,
             transport: None,
             tick: Duration::from_millis(100),
             state_hash_entries: 10_000,
@@ -191,7 +196,7 @@ impl GroupConfig {
             raft_id: self.raft_id,
             incarnation: self.incarnation,
             node: String::new(),
-            address: HostPort::new("localhost:0").expect("this is host:port"),
+            address: Member::no_address(),
         })
     }
 

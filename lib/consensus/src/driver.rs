@@ -113,6 +113,7 @@ pub(crate) struct DriverConfig {
     pub(crate) election_ticks: usize,
     /// Entries kept in the log for peers that are behind, beyond the durable checkpoint.
     pub(crate) log_keep_entries: u64,
+    pub(crate) stops_with_peers: bool,
 }
 
 /// The raft thread's state.

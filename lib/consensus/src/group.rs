@@ -9,6 +9,7 @@ mod keeper;
 pub(crate) mod open;
 mod prepare;
 mod rebuild;
+mod survivor;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -84,6 +84,7 @@ pub use error::{
 pub use group::{Group, GroupStatus, Leadership, Priority};
 pub use machine::{Entry, StateMachine};
 pub use marker::ReplicaMarkers;
+pub use packet::{receiver_of_batch, receiver_of_snapshot};
 pub use peer::{PeerEndpoint, PeerTransport, SnapshotStream};
 pub use replica::{IDENTITY, cluster_of};
 pub use replica_config::ReplicaConfig;

@@ -26,6 +26,7 @@ use std::sync::Arc;
 
 use platform::disk::{DiskIo, OpenMode};
 use uuid::Uuid;
+use wire::group::Member;
 
 use crate::error::OpenError;
 
@@ -44,6 +45,14 @@ impl ReplicaMarkers {
     /// Keeps notes in a directory that is not lost together with a group's, or before it.
     pub fn new(disk: Arc<dyn DiskIo>) -> Self {
         ReplicaMarkers { disk }
+    }
+
+    /// Returns whether this member of a group has run on this node. Blocking.
+    ///
+    /// # Errors
+    /// If the directory cannot be read.
+    pub fn has_run(&self, group: &str, member: &Member) -> Result<bool, OpenError> {
+        self.is_set(&note_name(group, member.raft_id, member.incarnation))
     }
 
     fn path(&self, name: &str) -> PathBuf {

@@ -149,6 +149,32 @@ pub(crate) fn decode_call(
     Ok((packet, snapshot_head))
 }
 
+/// Returns the raft id to which a batch of messages is addressed, if its head can be read. Nothing
+/// else is checked.
+pub fn receiver_of_batch(batch: &[u8]) -> Option<u64> {
+    split_head(batch).ok().map(|(head, _)| head.to_raft_id)
+}
+
+/// Like [`receiver_of_batch`], for what precedes a snapshot.
+pub fn receiver_of_snapshot(head: &[u8]) -> Option<u64> {
+    receiver_of_batch(head.get(4..)?)
+}
+
+/// Returns a packet's head, and the bytes after it.
+fn split_head(packet: &[u8]) -> Result<(PacketHead, &[u8]), &'static str> {
+    let (prefix, rest) = packet.split_first_chunk::<PREFIX_SIZE>().ok_or("it is too short")?;
+    if !prefix.starts_with(MAGIC) || word(&prefix[4..8]) != PACKET_FORMAT {
+        return Err("it has another format");
+    }
+
+    let head_size = word(&prefix[8..12]) as usize;
+    if head_size > HEAD_BYTES_MAX {
+        return Err("its head is too long");
+    }
+    let (head, rest) = rest.split_at_checked(head_size).ok_or("it is too short")?;
+    Ok((message_pack::decode(head).map_err(|_| "its head is unreadable")?, rest))
+}
+
 fn decode_of(
     packet: &[u8],
     is_wanted: impl Fn(MessageType) -> bool,
@@ -158,17 +184,7 @@ fn decode_of(
     if crc_fast::crc32_iscsi(checked).to_le_bytes() != *crc {
         return Err("its checksum does not fit");
     }
-    let (prefix, rest) = checked.split_first_chunk::<PREFIX_SIZE>().ok_or("it is too short")?;
-    if !prefix.starts_with(MAGIC) || word(&prefix[4..8]) != PACKET_FORMAT {
-        return Err("it has another format");
-    }
-
-    let head_size = word(&prefix[8..12]) as usize;
-    if head_size > HEAD_BYTES_MAX {
-        return Err("its head is too long");
-    }
-    let (head, mut rest) = rest.split_at_checked(head_size).ok_or("it is too short")?;
-    let head: PacketHead = message_pack::decode(head).map_err(|_| "its head is unreadable")?;
+    let (head, mut rest) = split_head(checked)?;
     admit(&head)?;
 
     let mut messages = Vec::new();

@@ -20,6 +20,10 @@ pub struct ReplicaConfig {
     pub voters: Vec<Member>,
     /// A fresh directory waits to be added to an existing group.
     pub join: bool,
+    /// As [`GroupConfig::continues_alone`].
+    pub continues_alone: bool,
+    /// As [`GroupConfig::stops_with_peers`].
+    pub stops_with_peers: bool,
     /// The network to its peers.
     pub transport: Option<Arc<dyn PeerTransport>>,
     /// Where a marker file records that the replica has run. `None` for a cluster of one process.
@@ -44,6 +48,8 @@ impl ReplicaConfig {
         }
         config.voters.clone_from(&self.voters);
         config.join = self.join;
+        config.continues_alone = self.continues_alone;
+        config.stops_with_peers = self.stops_with_peers;
         config.transport.clone_from(&self.transport);
         config.marker.clone_from(&self.marker);
         config.log_keep_entries = self.log_keep_entries.unwrap_or(config.log_keep_entries);

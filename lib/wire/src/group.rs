@@ -24,6 +24,24 @@ pub struct Member {
     pub address: HostPort,
 }
 
+impl Member {
+    /// Returns the address of replicas on a server that is not in a cluster.
+    pub fn no_address() -> HostPort {
+        HostPort::new("localhost:0").expect("this is host:port")
+    }
+
+    /// Returns whether it was last seen on a server that was not in a cluster.
+    pub fn has_no_address(&self) -> bool {
+        self.address.port() == 0
+    }
+
+    /// Returns whether it belongs to the node with this name. A node with several disks calls its
+    /// replicas `NAME:DIRECTORY`.
+    pub fn is_on(&self, node: &str) -> bool {
+        self.node.strip_prefix(node).is_some_and(|rest| rest.is_empty() || rest.starts_with(":/"))
+    }
+}
+
 /// Whether a member can vote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]

@@ -144,8 +144,11 @@ impl<R: Send + 'static> Driver<R> {
             }
         };
 
-        // A plain server that joins a cluster has an address only from then on.
+        // The replicas of a server that joins a cluster have an address only from then on.
         let mut membership = self.membership.clone();
+        for member in membership.members.values_mut() {
+            *member = self.routes.to(member.raft_id, &self.membership).unwrap_or(member).clone();
+        }
         membership.members.insert(self.config.me.raft_id, self.config.me.clone());
         let context = membership.context(added);
         if !self.has_space_for(context.len()) {
@@ -277,7 +280,7 @@ impl<R: Send + 'static> Driver<R> {
     pub(super) fn begin_stop(&mut self) {
         let timeout = TRANSFER_TIMEOUTS * self.config.election_ticks as u64;
         self.stop_deadline = Some(self.now + timeout);
-        if !self.is_leader() || self.leader_transfer.is_some() {
+        if !self.is_leader() || self.leader_transfer.is_some() || self.config.stops_with_peers {
             return;
         }
 

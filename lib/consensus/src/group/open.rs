@@ -25,7 +25,7 @@ use tokio::runtime;
 use tokio::sync::mpsc;
 
 use super::keeper::StateKeeper;
-use super::{Group, GroupInner, GroupStatus};
+use super::{Group, GroupInner, GroupStatus, survivor};
 use crate::apply::{Applier, ApplyInput, CheckpointSchedule};
 use crate::config::GroupConfig;
 use crate::driver::{APPLY_INBOX, AdmissionControl, Driver, DriverConfig};
@@ -119,6 +119,9 @@ pub(super) fn recover<M: StateMachine>(
     let mut log = open_log(&log_config(config, &progress), config.raft_id, &progress)?;
     finish_snapshot_install(&config.dir(), &state, &mut log, &mut progress)?;
     check_log_continues_state(&replica, &log, &progress)?;
+    if config.continues_alone {
+        survivor::remove_others(config, &mut log, &progress)?;
+    }
 
     if let Some(marker) = &config.marker {
         marker.set(&note)?;
@@ -276,6 +279,7 @@ pub(super) fn start<M: StateMachine>(
         runtime: runtime::Handle::current(),
         election_ticks: ELECTION_TICKS,
         log_keep_entries: config.log_keep_entries,
+        stops_with_peers: config.stops_with_peers,
     };
     let driver = Driver::new(
         node,

@@ -4,6 +4,7 @@ use http::Method;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wire::clock::UnixMs;
+use wire::domain::SetFailureDomain;
 use wire::ids::{ContainerId, DatanodeId};
 use wire::operator::{
     ContainerDetails, ContainerHealth, DatanodeInfo, GetRepair, GetScmOverview, ListDatanodes,
@@ -16,6 +17,11 @@ use crate::{Endpoint, KeyList, Page};
 impl Endpoint for GetScmOverview {
     const ROUTE: (Method, &str) = (Method::GET, "/api/v1/scm");
     type Response = ScmOverview;
+}
+
+impl Endpoint for SetFailureDomain {
+    const ROUTE: (Method, &str) = (Method::PUT, "/api/v1/scm/failure-domain");
+    type Response = ();
 }
 
 impl Endpoint for ListPipelines {

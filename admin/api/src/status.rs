@@ -91,6 +91,9 @@ pub struct ClusterStatus {
 /// What a server with several disks knows about them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DiskSetStatus {
+    /// The number of disks that it was given, including unused ones.
+    #[serde(default)]
+    pub disks: usize,
     /// The directories that it was given and does not use.
     pub unused: Vec<UnusedDisk>,
     /// Groups of directories that lie on the same device, and so fail together.

@@ -52,6 +52,7 @@ mod scrub;
 mod signature;
 mod status;
 mod tolerance;
+mod wording;
 mod workers;
 
 pub use access::{GatewayConnector, Gateways};

@@ -7,11 +7,12 @@ use admin_api::{
     GetDatanode, GetDatanodeDamage, GetDatanodeLoss, KeyList, ListContainers, Loss, Page,
     RaiseReplication, RecommissionDatanode, StartMaintenance,
 };
+use wire::domain::SetFailureDomain;
 use wire::ids::{ContainerId, DatanodeId, LocalId};
 use wire::operator::{
     self, ContainerDetails, DamageScope, DatanodeChange, DatanodeInfo, GetContainers, GetRepair,
     GetScmOverview, ListDatanodes, ListPipelines, LivenessInfo, OperationalInfo, PAGE_MAX,
-    ReplicaInfo, ReplicationRaised, SetDatanode,
+    RepairInfo, ReplicaInfo, ReplicationRaised, SetDatanode,
 };
 use wire::scm::ContainerState;
 
@@ -19,6 +20,7 @@ use crate::api::{AdminContext, page_size};
 use crate::damage;
 use crate::error::{ApiError, ApiResult};
 use crate::routes::Route;
+use crate::tolerance;
 
 /// Maximum number of lost containers that are named.
 const LOSS_CONTAINERS_MAX: usize = 20;
@@ -30,7 +32,8 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(AdminContext::scm::<GetScmOverview>),
         Route::new(AdminContext::scm::<ListDatanodes>),
         Route::new(AdminContext::scm::<ListPipelines>),
-        Route::new(AdminContext::scm::<GetRepair>),
+        Route::new(AdminContext::scm::<SetFailureDomain>),
+        Route::new(get_repair),
         Route::new(get_datanode),
         Route::new(decommission),
         Route::new(maintenance),
@@ -43,6 +46,20 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(close_container),
         Route::new(raise),
     ]
+}
+
+/// Returns the state of repair. On a server with two disks, two replicas count as enough.
+pub(crate) async fn get_repair(
+    context: &AdminContext,
+    request: GetRepair,
+) -> ApiResult<RepairInfo> {
+    let mut repair = context.scm(request).await?;
+    if let Some(set) = context.disk_set().filter(|set| set.disks == 2)
+        && tolerance::has_two_disks(Some(&set), &context.scm(ListDatanodes {}).await?)
+    {
+        repair.under_replicated = repair.under_replicated.min(repair.redundancy.below_two);
+    }
+    Ok(repair)
 }
 
 async fn get_datanode(context: &AdminContext, request: GetDatanode) -> ApiResult<DatanodeInfo> {

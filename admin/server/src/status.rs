@@ -34,6 +34,7 @@ use crate::protection;
 use crate::restore;
 use crate::routes::Route;
 use crate::tolerance;
+use crate::wording::{size, warning};
 
 /// A service that has not answered after this long is reported as silent. Elections take one to two
 /// seconds.
@@ -60,7 +61,7 @@ pub(crate) async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<Clust
     let om = with_timeout(context.om(GetOmOverview {}));
     let scm = with_timeout(context.scm(GetScmOverview {}));
     let datanodes = with_timeout(context.scm(ListDatanodes {}));
-    let repair = with_timeout(context.scm(GetRepair {}));
+    let repair = with_timeout(crate::scm::get_repair(context, GetRepair {}));
     let damage = with_timeout(damage::find(context, KEYS_NAMED_MAX));
     let paused = with_timeout(context.scm(ListPausedWorkers {}));
     let lifecycle = with_timeout(context.om(GetLifecyclePaused {}));
@@ -210,12 +211,8 @@ fn critical(what: impl Into<String>, action: impl Into<String>) -> Problem {
     Problem { severity: Severity::Critical, what: what.into(), action: action.into() }
 }
 
-pub(crate) fn warning(what: impl Into<String>, action: impl Into<String>) -> Problem {
-    Problem { severity: Severity::Warning, what: what.into(), action: action.into() }
-}
-
 /// Adds the problems that the answers show. Disks that are fuller than `disk_full_percent` are one.
-fn diagnose(
+pub(crate) fn diagnose(
     mut status: ClusterStatus,
     paused: &BTreeSet<String>,
     now_ms: UnixMs,
@@ -225,7 +222,8 @@ fn diagnose(
     status.summary = tolerance::summary(&status);
     problems.extend(tolerance::disk_problems(&status));
     for group in status.om_group.iter().chain(&status.scm_group) {
-        check_group(group, status.disk_set.is_some(), &mut problems);
+        check_group(group, tolerance::is_lone_server(&status), &mut problems);
+        problems.extend(tolerance::voter_problem(&status, group));
     }
 
     let space_advice = free_space_advice(status.om.as_ref(), paused, now_ms);
@@ -350,6 +348,13 @@ fn check_containers(
                        ferrozone admin repair";
         let action = unless_paused(paused, "repair", promise);
         problems.push(warning(count(copyable, "with too few replicas"), action));
+    }
+
+    if repair.misplaced > 0 {
+        let promise = "their replicas are moved apart once another node or rack answers and has \
+                       room: ferrozone admin container list --health misplaced";
+        let what = count(repair.misplaced, "misplaced, with replicas that share a node or rack");
+        problems.push(warning(what, unless_paused(paused, "repair", promise)));
     }
 
     let unconfirmed = repair.redundancy.unconfirmed;
@@ -499,13 +504,6 @@ fn check_group(group: &GroupInfo, is_disk_set: bool, problems: &mut Vec<Problem>
             ),
         ));
     }
-
-    if voters == 2 {
-        problems.push(warning(
-            format!("{name} has two voters: it stops when either of them does"),
-            advice("add a third: ferrozone cluster add-node, then ferrozone admin add-node"),
-        ));
-    }
 }
 
 /// Says what to do about full disks, and how much space becomes free without any action.
@@ -526,15 +524,6 @@ fn free_space_advice(om: Option<&OmOverview>, paused: &BTreeSet<String>, now_ms:
         left_ms / 60_000 + 1
     );
     format!("{}; or {advice}", unless_paused(paused, "deletion", &promise))
-}
-
-/// Formats a size as `1.5 GiB` or `20 MiB`.
-pub(crate) fn size(bytes: u64) -> String {
-    const MIB: u64 = 1 << 20;
-    match bytes / MIB {
-        mib @ 0..1024 => format!("{mib} MiB"),
-        mib => format!("{}.{} GiB", mib / 1024, mib % 1024 * 10 / 1024),
-    }
 }
 
 fn name_of(datanode: &DatanodeInfo) -> String {
@@ -709,14 +698,14 @@ fn plural(number: u64, word: &str) -> String {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use wire::group::{Member, MemberInfo};
     use wire::operator::ScmOverview;
     use wire::scm::DiskReport;
 
     use super::*;
 
-    fn overview(keys: u64, delete_grace_ms: Option<u64>) -> OmOverview {
+    pub(crate) fn overview(keys: u64, delete_grace_ms: Option<u64>) -> OmOverview {
         OmOverview {
             volumes: 1,
             buckets: 1,
@@ -738,7 +727,7 @@ mod tests {
         }
     }
 
-    fn status_of(om: OmOverview) -> ClusterStatus {
+    pub(crate) fn status_of(om: OmOverview) -> ClusterStatus {
         ClusterStatus {
             problems: Vec::new(),
             om_group: None,
@@ -764,6 +753,7 @@ mod tests {
             deletions_pending: 0,
             awaiting: Vec::new(),
             without_room: vec![Replication::One, Replication::Three],
+            failure_domain: Default::default(),
         };
 
         let disk = DiskReport {
@@ -900,7 +890,7 @@ mod tests {
         assert_eq!(whats(&all).len(), 2, "one word for each service");
     }
 
-    fn repair_of(redundancy: Redundancy) -> RepairInfo {
+    pub(crate) fn repair_of(redundancy: Redundancy) -> RepairInfo {
         RepairInfo {
             missing: 0,
             under_replicated: 0,
@@ -909,7 +899,7 @@ mod tests {
             deleting: 0,
             copies: Vec::new(),
             bytes_per_second: 0,
-            mis_placed: 0,
+            misplaced: 0,
             beyond_repair: 0,
             redundancy,
         }

@@ -1,16 +1,20 @@
 //! Says in one sentence what may fail and how much space is usable, and names the problems of a
 //! server's several disks.
 //!
-//! Invariant: the sentence promises that something may fail only if the metadata has three voters
-//! that answer, and every container that should have three replicas has them.
+//! Invariant: the sentence promises that something may fail only if a majority of each group's
+//! voters answers from outside it, and every container has all its replicas in different ones. A
+//! server with two disks has no such majority, so its sentence says that it stops.
 
-use admin_api::{ClusterStatus, Problem};
+use std::collections::BTreeMap;
+
+use admin_api::{ClusterStatus, DiskSetStatus, Problem};
 use wire::block::Replication;
-use wire::group::{GroupInfo, MemberRole};
-use wire::operator::{LivenessInfo, OperationalInfo};
+use wire::domain::{DomainId, FailureDomain};
+use wire::group::{GroupInfo, MemberInfo, MemberRole};
+use wire::operator::{DatanodeInfo, LivenessInfo, OperationalInfo, RepairInfo};
 use wire::scm::DiskReport;
 
-use crate::status::{size, warning};
+use crate::wording::{size, warning};
 
 /// Returns the sentence, or nothing if a service has not answered.
 pub(crate) fn summary(status: &ClusterStatus) -> String {
@@ -20,55 +24,198 @@ pub(crate) fn summary(status: &ClusterStatus) -> String {
         return String::new();
     };
     let replicas = if om.default_replication == Replication::Three { 3 } else { 1 };
-    let unit = if status.disk_set.is_some() { "disk" } else { "node" };
-
-    let sizes = |bytes: fn(&DiskReport) -> u64| -> Vec<u64> {
-        let in_service = status.datanodes.iter().filter(|datanode| {
-            datanode.liveness == LivenessInfo::Live
-                && datanode.operational == OperationalInfo::InService
-                && datanode.disks.iter().any(|disk| !disk.is_failed)
-        });
-        let working = in_service.map(|node| node.disks.iter().filter(|disk| !disk.is_failed));
-        working.map(|disks| disks.map(bytes).sum()).collect()
-    };
+    let sizes = |bytes| domain_sizes(status, failure_domain(status), bytes);
     let (capacities, available) =
         (sizes(|disk| disk.capacity_bytes), sizes(|disk| disk.available_bytes));
 
+    // Find out whether all replicas and voters are there.
     let groups = [om_group, scm_group];
+    let is_pair = has_two_disks(status.disk_set.as_ref(), &status.datanodes);
     let has_all_replicas = repair.missing + repair.under_replicated + repair.unhealthy == 0
-        && repair.redundancy.unconfirmed == 0
-        && capacities.len() >= replicas;
+        && repair.redundancy.unconfirmed + repair.redundancy.below_two == 0
+        && capacities.len() >= if is_pair { 2 } else { replicas };
+    let has_all_voters = groups.into_iter().all(|group| match is_pair {
+        true => voters(group).all(is_active),
+        false => survives_one(group, |voter| voter.member.raft_id),
+    });
+
+    let widest = widest_survived(status, repair, groups);
+    let shares_device = status.disk_set.as_ref().is_some_and(|set| !set.on_one_device.is_empty());
+    let except = match repair.redundancy.single {
+        0 => "",
+        _ => ", except for the objects that have only one replica",
+    };
     let tolerance = if replicas == 1 {
         "No disk may fail, because objects have one replica".to_owned()
     } else if groups.iter().any(|group| voters(group).count() == 1) {
         "The metadata's disk must not fail, because it has the only copy".to_owned()
-    } else if !has_all_replicas || !groups.into_iter().all(survives_one) {
-        format!("Redundancy is reduced, so no further {unit} should fail")
-    } else if status.disk_set.as_ref().is_some_and(|set| !set.on_one_device.is_empty()) {
+    } else if !has_all_replicas || !has_all_voters {
+        format!("Redundancy is reduced, so no further {} should fail", failing_unit(status))
+    } else if widest > FailureDomain::Disk {
+        format!("Any one {widest} may fail{except}")
+    } else if shares_device {
         "Some directories share a device, and that device must not fail".to_owned()
-    } else if repair.redundancy.single > 0 {
-        format!("Any one {unit} may fail, except for the objects that have only one replica")
+    } else if is_pair {
+        format!(
+            "Either disk may fail without loss of data{except}; the server then waits for an \
+             operator"
+        )
+    } else if is_lone_server(status) {
+        format!("Any one disk may fail{except}")
     } else {
-        format!("Any one {unit} may fail")
+        format!("Any one disk may fail{except}, but a whole node must not")
     };
 
     let (free, all) = (usable_bytes(available, replicas), usable_bytes(capacities, replicas));
     format!("{tolerance}; {} of {} usable space is free.", size(free), size(all))
 }
 
-/// Returns for each voter whether it answers its leader.
-fn voters(group: &GroupInfo) -> impl Iterator<Item = bool> {
-    let voters = group.members.iter().filter(|info| info.role == MemberRole::Voter);
-    voters.map(|info| info.is_active == Some(true))
+fn failure_domain(status: &ClusterStatus) -> FailureDomain {
+    status.scm.as_ref().map(|scm| scm.failure_domain).unwrap_or_default()
 }
 
-/// Whether a majority is left if one more voter fails.
-fn survives_one(group: &GroupInfo) -> bool {
-    2 * voters(group).filter(|is_active| *is_active).count() > voters(group).count() + 2
+fn domain_of(kind: FailureDomain, info: &DatanodeInfo) -> DomainId<'_> {
+    kind.of(info.datanode.id, info.datanode.address.as_ref(), &info.rack)
 }
 
-/// Returns how many bytes of objects fit if each has `replicas` on different datanodes, or one on
-/// each if there are fewer. The others may be too small to match all of a large datanode.
+fn are_on_one_node(datanodes: &[DatanodeInfo]) -> bool {
+    datanodes.windows(2).all(|pair| pair[0].datanode.address == pair[1].datanode.address)
+}
+
+/// Whether the cluster is one server with several disks.
+pub(crate) fn is_lone_server(status: &ClusterStatus) -> bool {
+    status.disk_set.is_some() && are_on_one_node(&status.datanodes)
+}
+
+/// Whether the cluster is one server with two disks, which is whole with two replicas and voters.
+pub(crate) fn has_two_disks(set: Option<&DiskSetStatus>, datanodes: &[DatanodeInfo]) -> bool {
+    let is_in_cluster = datanodes.iter().any(|info| info.datanode.address.is_some());
+    set.is_some_and(|set| set.disks == 2) && !is_in_cluster
+}
+
+/// Returns the word for what fails by itself in this cluster.
+fn failing_unit(status: &ClusterStatus) -> &'static str {
+    let count = |kind| domain_sizes(status, kind, |_| 0).len();
+    if is_lone_server(status) {
+        "disk"
+    } else if count(FailureDomain::Node) < count(FailureDomain::Disk) {
+        "disk or node"
+    } else {
+        "node"
+    }
+}
+
+/// Returns the sum of `bytes` over the working disks of each domain that takes writes.
+fn domain_sizes(
+    status: &ClusterStatus,
+    kind: FailureDomain,
+    bytes: fn(&DiskReport) -> u64,
+) -> Vec<u64> {
+    let in_service = status.datanodes.iter().filter(|datanode| {
+        datanode.liveness == LivenessInfo::Live
+            && datanode.operational == OperationalInfo::InService
+    });
+    let mut sizes: BTreeMap<DomainId<'_>, u64> = BTreeMap::new();
+    for datanode in in_service {
+        for disk in datanode.disks.iter().filter(|disk| !disk.is_failed) {
+            *sizes.entry(domain_of(kind, datanode)).or_default() += bytes(disk);
+        }
+    }
+    sizes.into_values().collect()
+}
+
+/// Returns the widest kind of domain of which a whole cluster can lose any one.
+fn widest_survived(
+    status: &ClusterStatus,
+    repair: &RepairInfo,
+    groups: [&GroupInfo; 2],
+) -> FailureDomain {
+    let survives_node = failure_domain(status) >= FailureDomain::Node
+        && repair.redundancy.sharing_node == 0
+        && groups.into_iter().all(survives_node);
+
+    // Only datanodes tell their rack, so a voter without one may be in any rack.
+    let rack_of = |voter: &MemberInfo| {
+        let mut datanodes = status.datanodes.iter();
+        let beside =
+            datanodes.find(|info| info.datanode.address.as_ref() == Some(&voter.member.address));
+        beside.map(|info| info.rack.as_str()).filter(|rack| !rack.is_empty())
+    };
+    let survives_rack = failure_domain(status) == FailureDomain::Rack
+        && repair.misplaced == 0
+        && status.datanodes.iter().all(|info| !info.rack.is_empty())
+        && groups.into_iter().all(|group| {
+            voters(group).all(|voter| rack_of(voter).is_some()) && survives_one(group, rack_of)
+        });
+
+    match (survives_node, survives_rack) {
+        (true, true) => FailureDomain::Rack,
+        (true, false) => FailureDomain::Node,
+        (false, _) => FailureDomain::Disk,
+    }
+}
+
+fn voters(group: &GroupInfo) -> impl Iterator<Item = &MemberInfo> {
+    group.members.iter().filter(|info| info.role == MemberRole::Voter)
+}
+
+/// Whether a voter answers its leader.
+fn is_active(voter: &MemberInfo) -> bool {
+    voter.is_active == Some(true)
+}
+
+/// Whether a majority is left if all voters in any one place fail.
+fn survives_one<'a, P: PartialEq>(
+    group: &'a GroupInfo,
+    place_of: impl Fn(&'a MemberInfo) -> P,
+) -> bool {
+    voters(group).all(|lost| {
+        let left = voters(group).filter(|voter| place_of(voter) != place_of(lost));
+        2 * left.filter(|voter| is_active(voter)).count() > voters(group).count()
+    })
+}
+
+/// Whether a majority is left if any one node fails. Voters with one address are on one node.
+fn survives_node(group: &GroupInfo) -> bool {
+    survives_one(group, |voter| &voter.member.address)
+}
+
+/// Returns the problem of a group whose voters are too few, or too many of them on one node.
+pub(crate) fn voter_problem(status: &ClusterStatus, group: &GroupInfo) -> Option<Problem> {
+    let (name, count) = (&group.group, voters(group).count());
+    if count == 2 && !has_two_disks(status.disk_set.as_ref(), &status.datanodes) {
+        let action = match is_lone_server(status) {
+            true => {
+                "the server moves the metadata to a working disk that has none, if there is one"
+            }
+            false => "add a third: ferrozone cluster add-node, then ferrozone admin add-node",
+        };
+        let what = format!("{name} has two voters: it stops when either of them does");
+        return Some(warning(what, action));
+    }
+
+    // With fewer than three nodes, nothing better is possible.
+    if count < 3 || failure_domain(status) == FailureDomain::Disk {
+        return None;
+    }
+    voters(group).find_map(|voter| {
+        let address = &voter.member.address;
+        let there = voters(group).filter(|other| other.member.address == *address).count();
+        (2 * there >= count).then(|| {
+            warning(
+                format!(
+                    "{name} has {there} of {count} voters at {address}: it stops when that node \
+                     does"
+                ),
+                "give other nodes a voter: ferrozone cluster add-node, then ferrozone admin \
+                 add-node",
+            )
+        })
+    })
+}
+
+/// Returns how many bytes of objects fit if each has `replicas` in different domains, or one in
+/// each if there are fewer. The others may be too small to match all of a large domain.
 fn usable_bytes(mut sizes: Vec<u64>, replicas: usize) -> u64 {
     sizes.sort_unstable_by(|a, b| b.cmp(a));
     let replicas = replicas.min(sizes.len());
@@ -102,7 +249,153 @@ pub(crate) fn disk_problems(status: &ClusterStatus) -> Vec<Problem> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
+    use uuid::Uuid;
+    use wire::block::DatanodeAddress;
+    use wire::group::Member;
+    use wire::ids::DatanodeId;
+    use wire::operator::{Redundancy, ScmOverview};
+
     use super::*;
+    use crate::status::diagnose;
+    use crate::status::tests::{overview, repair_of, status_of};
+
+    /// Returns a healthy cluster. Each letter of `disks` is a disk of 12 GiB on the node and in the
+    /// rack of that name, and each letter of `voters` is a voter there.
+    fn cluster(failure_domain: FailureDomain, disks: &str, voters: &str) -> ClusterStatus {
+        let address = |node: char| format!("{node}:1").parse().unwrap();
+        let is_lone = disks.chars().all(|node| node == 'a');
+        let datanode = |(node, number): (char, u128)| DatanodeInfo {
+            datanode: DatanodeAddress {
+                id: DatanodeId(Uuid::from_u128(number)),
+                address: (!is_lone).then(|| address(node)),
+            },
+            node: format!("{node}:/d{number}"),
+            rack: node.to_string(),
+            liveness: LivenessInfo::Live,
+            silent_ms: None,
+            operational: OperationalInfo::InService,
+            maintenance_until_ms: None,
+            disks: vec![DiskReport {
+                capacity_bytes: 12 << 30,
+                available_bytes: 12 << 30,
+                ..DiskReport::default()
+            }],
+            containers: 1,
+            containers_needing_it: 1,
+        };
+        let voter = |(node, raft_id): (char, u64)| MemberInfo {
+            member: Member {
+                raft_id,
+                incarnation: Uuid::nil(),
+                node: node.to_string(),
+                address: address(node),
+            },
+            role: MemberRole::Voter,
+            is_leader: raft_id == 1,
+            match_index: None,
+            is_active: Some(true),
+        };
+        let group = |name: &str| GroupInfo {
+            group: name.to_owned(),
+            raft_id: 1,
+            term: 1,
+            leader: Some(1),
+            commit_index: 1,
+            applied_index: 1,
+            log_first_index: 1,
+            log_last_index: 1,
+            state_hash: String::new(),
+            members: voters.chars().zip(1..).map(voter).collect(),
+            vote: 0,
+            protection: Default::default(),
+        };
+
+        let mut om = overview(1, None);
+        om.default_replication = Replication::Three;
+        ClusterStatus {
+            om_group: Some(group("om")),
+            scm_group: Some(group("scm")),
+            scm: Some(ScmOverview {
+                open: 1,
+                closing: 0,
+                closed: 0,
+                deleting: 0,
+                leases: 1,
+                deletions_pending: 0,
+                awaiting: Vec::new(),
+                without_room: Vec::new(),
+                failure_domain,
+            }),
+            datanodes: disks.chars().zip(1..).map(datanode).collect(),
+            repair: Some(repair_of(Redundancy::default())),
+            disk_set: Some(DiskSetStatus {
+                disks: disks.matches('a').count(),
+                ..DiskSetStatus::default()
+            }),
+            ..status_of(om)
+        }
+    }
+
+    fn problems(status: &ClusterStatus) -> Vec<String> {
+        let problems = diagnose(status.clone(), &BTreeSet::new(), 0, 90).problems;
+        problems.into_iter().map(|problem| problem.what).collect()
+    }
+
+    #[test]
+    fn the_sentence_follows_the_disks_and_the_voters() {
+        use FailureDomain::{Disk, Node, Rack};
+        let pair =
+            "Either disk may fail without loss of data; the server then waits for an operator";
+        let only_disk = "Any one disk may fail, but a whole node must not";
+
+        for (domain, disks, voters, tolerance, usable_gib, problem_count) in [
+            (Disk, "aa", "aa", pair, 12, 0),
+            (Disk, "aaaa", "aaa", "Any one disk may fail", 16, 0),
+            (Disk, "aabb", "aab", only_disk, 16, 0),
+            (Disk, "aabbcc", "abc", only_disk, 24, 0),
+            (Node, "aaaabc", "abc", "Any one node may fail", 12, 0),
+            (Node, "aabbcc", "aab", only_disk, 24, 2),
+            (Node, "aabbcc", "aabbc", "Any one node may fail", 24, 0),
+            (Rack, "abc", "abc", "Any one rack may fail", 12, 0),
+            (Rack, "abc", "abm", "Any one node may fail", 12, 0),
+        ] {
+            let status = cluster(domain, disks, voters);
+            let space = format!("{usable_gib}.0 GiB of {usable_gib}.0 GiB usable space is free");
+            assert_eq!(summary(&status), format!("{tolerance}; {space}."), "{disks} {voters}");
+            assert_eq!(problems(&status).len(), problem_count, "{disks} {voters}");
+        }
+    }
+
+    #[test]
+    fn no_node_may_fail_before_the_replicas_have_moved_apart() {
+        let mut status = cluster(FailureDomain::Node, "aaaabc", "abc");
+        let repair = status.repair.as_mut().unwrap();
+        (repair.misplaced, repair.redundancy.sharing_node) = (2, 2);
+
+        assert!(summary(&status).starts_with("Any one disk may fail, but a whole node must not"));
+        assert_eq!(
+            problems(&status),
+            ["2 containers misplaced, with replicas that share a node or rack"]
+        );
+    }
+
+    #[test]
+    fn two_disks_promise_nothing_without_both_replicas_and_voters() {
+        let reduced = "Redundancy is reduced, so no further disk should fail";
+        let mut status = cluster(FailureDomain::Disk, "aa", "aa");
+        status.repair.as_mut().unwrap().redundancy.below_two = 1;
+        assert!(summary(&status).starts_with(reduced));
+
+        let mut status = cluster(FailureDomain::Disk, "aa", "aa");
+        status.om_group.as_mut().unwrap().members[1].is_active = Some(false);
+        assert!(summary(&status).starts_with(reduced));
+
+        let two_of_three = cluster(FailureDomain::Disk, "aaa", "aa");
+        assert!(summary(&two_of_three).starts_with(reduced));
+        assert_eq!(problems(&two_of_three).len(), 2, "both groups have two voters");
+    }
 
     #[test]
     fn a_large_disk_counts_only_as_far_as_the_others_match_it() {

@@ -319,6 +319,7 @@ impl ScmService for FakeServices {
                     .map(|id| container(id.0))
                     .collect(),
             ),
+            Q::SetFailureDomain(_) => ScmReply::SetFailureDomain(()),
             Q::CloseContainer(_) => ScmReply::CloseContainer(()),
             Q::RaiseReplication(_) => {
                 ScmReply::RaiseReplication(ReplicationRaised { containers: 1, next: None })
@@ -342,7 +343,7 @@ impl ScmService for FakeServices {
                 deleting: 0,
                 copies: Vec::new(),
                 bytes_per_second: 0,
-                mis_placed: 0,
+                misplaced: 0,
                 redundancy: Default::default(),
                 beyond_repair: 0,
             }),
@@ -361,6 +362,7 @@ impl ScmService for FakeServices {
                 deletions_pending: 0,
                 awaiting: Vec::new(),
                 without_room: Vec::new(),
+                failure_domain: Default::default(),
             }),
             other => panic!("the admin API does not ask {}", other.name()),
         })
@@ -572,6 +574,13 @@ const CALLS: &[(&str, &str, &str, &str, &str)] = &[
     ),
     ("POST", "/api/v1/restore/confirm", "/api/v1/restore/confirm", "", "om ConfirmRestore"),
     ("GET", "/api/v1/scm", "/api/v1/scm", "", "scm GetScmOverview"),
+    (
+        "PUT",
+        "/api/v1/scm/failure-domain",
+        "/api/v1/scm/failure-domain",
+        r#"{"domain":"rack"}"#,
+        "scm SetFailureDomain",
+    ),
     ("GET", "/api/v1/datanodes", "/api/v1/datanodes", "", "scm ListDatanodes"),
     ("GET", "/api/v1/datanodes/{id}", "/api/v1/datanodes/d1", "", "scm ListDatanodes"),
     (

@@ -25,7 +25,7 @@ pub(super) enum ContainerCommand {
     /// List containers, with what is wrong with each.
     List {
         /// Only those with this problem: missing, under_replicated, over_replicated, unhealthy,
-        /// mis_placed; or healthy.
+        /// misplaced; or healthy.
         #[arg(long)]
         health: Option<String>,
         /// Only those in this state: Open, Closing, Closed, Deleting, Deleted.

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use admin_api::{
-    DecommissionDatanode, ForgetDatanode, GetDatanode, GetDatanodeDamage, GetDatanodeLoss, Loss,
-    RecommissionDatanode, Refusal, StartMaintenance,
+    DatanodeChanged, DecommissionDatanode, Endpoint, ForgetDatanode, GetDatanode,
+    GetDatanodeDamage, GetDatanodeLoss, Loss, RecommissionDatanode, Refusal, StartMaintenance,
 };
 use clap::Subcommand;
 use node::config::Span;
@@ -34,7 +34,7 @@ pub(super) enum DatanodeCommand {
     },
     /// Copy the data of a datanode to others, so that it can be removed.
     Decommission {
-        /// Name of its node, or its id or the beginning of the id.
+        /// Its name, its id or the beginning of the id. A node's name or address means all its disks.
         id: String,
         #[command(flatten)]
         force: ForceArgs,
@@ -43,7 +43,7 @@ pub(super) enum DatanodeCommand {
     },
     /// Let a datanode be away for a while without replacing its replicas.
     Maintenance {
-        /// Name of its node, or its id or the beginning of the id.
+        /// Its name, its id or the beginning of the id. A node's name or address means all its disks.
         id: String,
         /// How long: 30m, 2h, 1d [default: until it is recommissioned].
         #[arg(long = "for", value_name = "SPAN", value_parser = parse_span)]
@@ -55,12 +55,12 @@ pub(super) enum DatanodeCommand {
     },
     /// Return a datanode to service.
     Recommission {
-        /// Name of its node, or its id or the beginning of the id.
+        /// Its name, its id or the beginning of the id. A node's name or address means all its disks.
         id: String,
     },
     /// Remove a datanode that is dead or decommissioned and will not return.
     Forget {
-        /// Name of its node, or its id or the beginning of the id.
+        /// Its name, its id or the beginning of the id. A node's name or address means all its disks.
         id: String,
         #[command(flatten)]
         force: ForceArgs,
@@ -105,22 +105,77 @@ pub(super) async fn run(context: &CliContext, command: DatanodeCommand) -> anyho
             context.show(GetDatanode { id }, |datanode| show_text(datanode, now_ms)).await
         }
         DatanodeCommand::Decommission { id, force, waiting } => {
-            let changed = context.api.call(DecommissionDatanode { id, force: force.force }).await?;
-            await_state(context, changed.datanode, waiting, OperationalInfo::Decommissioned).await
+            let request = |id| DecommissionDatanode { id, force: force.force };
+            change(context, id, request, waiting, OperationalInfo::Decommissioned).await
         }
         DatanodeCommand::Maintenance { id, duration, force, waiting } => {
             let until_ms = duration.map(|duration| clock::now_ms() + duration.as_millis() as u64);
-            let changed =
-                context.api.call(StartMaintenance { id, until_ms, force: force.force }).await?;
-            await_state(context, changed.datanode, waiting, OperationalInfo::Maintenance).await
+            let request = |id| StartMaintenance { id, until_ms, force: force.force };
+            change(context, id, request, waiting, OperationalInfo::Maintenance).await
         }
         DatanodeCommand::Recommission { id } => {
-            let changed = context.api.call(RecommissionDatanode { id }).await?;
-            await_state(context, changed.datanode, WaitArgs::NO_WAIT, OperationalInfo::InService)
-                .await
+            let request = |id| RecommissionDatanode { id };
+            change(context, id, request, WaitArgs::NO_WAIT, OperationalInfo::InService).await
         }
-        DatanodeCommand::Forget { id, force } => forget(context, &id, force.force).await,
+        DatanodeCommand::Forget { id, force } => {
+            let all = context.api.call(ListDatanodes {}).await?;
+            let mut disks = disks_of_node(&all, &id);
+            // A node that was wiped has come back with new datanodes, which stay.
+            if disks.iter().any(|disk| disk.liveness != LivenessInfo::Live) {
+                disks.retain(|disk| disk.liveness != LivenessInfo::Live);
+            }
+            if disks.is_empty() {
+                return forget(context, &id, force.force).await;
+            }
+            for disk in disks {
+                forget(context, &disk.datanode.id.to_string(), force.force).await?;
+            }
+            Ok(())
+        }
     }
+}
+
+/// Returns the datanodes that `text` names as a whole node: by its address, or by the `NODE` of
+/// their names `NODE:PATH`.
+fn disks_of_node<'a>(all: &'a [DatanodeInfo], text: &str) -> Vec<&'a DatanodeInfo> {
+    let is_named = |info: &&DatanodeInfo| {
+        info.datanode.address.as_ref().is_some_and(|address| address.to_string() == text)
+            || info.node.split_once(':').is_some_and(|(node, _)| node == text)
+    };
+    all.iter().filter(is_named).collect()
+}
+
+/// Sends a request for one datanode, or for all disks of a node, and shows their states. If it is
+/// refused for one disk, the disks that it has taken out of service return to service.
+async fn change<E: Endpoint<Response = DatanodeChanged>>(
+    context: &CliContext,
+    id: String,
+    request: impl Fn(String) -> E,
+    waiting: WaitArgs,
+    target_state: OperationalInfo,
+) -> anyhow::Result<()> {
+    let all = context.api.call(ListDatanodes {}).await?;
+    let disks = disks_of_node(&all, &id);
+    if disks.is_empty() {
+        let changed = context.api.call(request(id)).await?;
+        return await_state(context, changed.datanode, waiting, target_state).await;
+    }
+
+    let id_of = |disk: &DatanodeInfo| disk.datanode.id.to_string();
+    for (done, disk) in disks.iter().enumerate() {
+        let Err(refusal) = context.api.call(request(id_of(disk))).await else { continue };
+        for disk in &disks[..done] {
+            if disk.operational == OperationalInfo::InService {
+                context.api.call(RecommissionDatanode { id: id_of(disk) }).await?;
+            }
+        }
+        return Err(refusal.into());
+    }
+
+    for disk in disks {
+        await_state(context, disk.datanode.id, waiting, target_state).await?;
+    }
+    Ok(())
 }
 
 /// Shows the datanode's state after a request. If asked to, waits until that state is the wanted
@@ -466,6 +521,15 @@ mod tests {
     }
 
     #[test]
+    fn a_whole_node_is_named_by_its_name_or_address() {
+        let named = |node: &str| DatanodeInfo { node: node.to_owned(), ..datanode() };
+        let mut all = [named("d1:/a"), named("d1:/b"), named("d10:/a")];
+        all[2].datanode.address = None;
+        let counts = ["d1", "d1:9002", "d10", "d1:/a"].map(|text| disks_of_node(&all, text).len());
+        assert_eq!(counts, [2, 2, 1, 0]);
+    }
+
+    #[test]
     fn datanode_is_shown_with_its_disks() {
         assert_eq!(
             show_text(&datanode(), 3_600_000),
@@ -496,7 +560,7 @@ mod tests {
             bytes_per_second: 0,
             redundancy: Default::default(),
             beyond_repair: 0,
-            mis_placed: 0,
+            misplaced: 0,
         };
         let all = [leaving.clone(), other];
 

@@ -345,6 +345,7 @@ mod tests {
             deletions_pending: 0,
             awaiting: vec!["three datanodes; one is live".to_owned()],
             without_room: Vec::new(),
+            failure_domain: Default::default(),
         };
         assert!(scm_text(&scm).ends_with("writes wait  three datanodes; one is live\n"));
     }

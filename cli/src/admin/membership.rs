@@ -265,7 +265,7 @@ pub(super) async fn add_node(
     for service in [Service::Scm, Service::Om] {
         let Some(member) = waiting_member(context, new, service)? else { continue };
         let group = context.api.call(GetGroup { group: service }).await?;
-        let is_old = |info: &&MemberInfo| old == Some(info.member.node.as_str());
+        let is_old = |info: &&MemberInfo| old.is_some_and(|old| info.member.is_on(old));
         let lost: Vec<u64> =
             group.members.iter().filter(is_old).map(|info| info.member.raft_id).collect();
         // If the command is repeated after it was done, the new node has already replaced the old
@@ -314,9 +314,10 @@ pub(super) async fn remove_node(
     let mut found = Vec::new();
     for service in [Service::Scm, Service::Om] {
         let group = context.api.call(GetGroup { group: service }).await?;
-        if let Ok(member) = super::group::find(&group, node) {
-            found.push((service, member.member.raft_id));
-        }
+        let by_id = super::group::find(&group, node).ok();
+        let members =
+            group.members.iter().filter(|info| info.member.is_on(node) || by_id == Some(info));
+        found.extend(members.map(|info| (service, info.member.raft_id)));
     }
 
     if found.is_empty() {

@@ -6,7 +6,7 @@
 //!   `membership`: adding and removing members. `datanode`, `container`, `repair`, `locate`
 //!   (`where`), `damage`: one resource each. `access`: who may do what. `encryption_key`: keys of
 //!   the built-in key service. `workers`: background jobs. `reconcile`: orphans and restores.
-//!   `scrub`: verifying disks.
+//!   `scrub`: verifying disks. `failure_domain`: what holds at most one replica.
 //!
 //! A command calls the API, then shows a table for people, or with `--json` the API's own answer.
 //! The functions that make the text depend only on the answer and the current time, so that tests
@@ -25,6 +25,7 @@ pub(crate) mod container;
 mod damage;
 mod datanode;
 mod encryption_key;
+mod failure_domain;
 mod group;
 mod lifecycle;
 mod locate;
@@ -108,6 +109,11 @@ enum AdminCommand {
     Pipeline(repair::PipelineCommand),
     /// Show what the replication manager is doing and what is waiting.
     Repair,
+    /// Show or choose the failure domain, of which each gets at most one replica of a container.
+    FailureDomain {
+        /// The new failure domain. After this choice it no longer rises by itself.
+        domain: Option<failure_domain::DomainArg>,
+    },
     /// Verify all data on all disks, and show when each disk was last verified.
     #[command(subcommand)]
     Scrub(scrub::ScrubCommand),
@@ -178,6 +184,7 @@ pub(crate) async fn run(args: AdminArgs) -> anyhow::Result<ExitCode> {
         AdminCommand::Container(command) => container::run(&context, command).await?,
         AdminCommand::Pipeline(command) => repair::run_pipeline(&context, command).await?,
         AdminCommand::Repair => repair::run(&context).await?,
+        AdminCommand::FailureDomain { domain } => failure_domain::run(&context, domain).await?,
         AdminCommand::Scrub(command) => return scrub::run(&context, command).await,
         AdminCommand::Where { key, version_id } => {
             locate::run(&context, &key, version_id).await?;

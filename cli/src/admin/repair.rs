@@ -71,8 +71,11 @@ fn repair_text(repair: &RepairInfo, names: &DatanodeNames) -> String {
         ("over-replicated", count(repair.over_replicated, "container")),
         ("unhealthy", format!("{} with a damaged replica", count(repair.unhealthy, "container"))),
         (
-            "in one rack",
-            format!("{}, though there are more racks", count(repair.mis_placed, "container")),
+            "misplaced",
+            format!(
+                "{} with replicas that share a node or rack",
+                count(repair.misplaced, "container")
+            ),
         ),
         ("being dropped", count(repair.deleting, "replica")),
         ("bandwidth limit", limit),
@@ -132,7 +135,7 @@ mod tests {
             copies: vec![copy],
             bytes_per_second: 128 << 20,
             beyond_repair: 0,
-            mis_placed: 1,
+            misplaced: 1,
             redundancy: Default::default(),
         };
 
@@ -140,8 +143,8 @@ mod tests {
             repair_text(&repair, &names),
             "missing           0 containers: no whole replica can be reached\nunder-replicated  \
              1 container\nover-replicated   0 containers\nunhealthy         0 containers with a \
-             damaged replica\nin one rack       1 container, though there are more racks\nbeing \
-             dropped     2 replicas\nbandwidth limit   128.0 MiB/s for the copies of each disk\n\n\
+             damaged replica\nmisplaced         1 container with replicas that share a node or \
+             rack\nbeing dropped     2 replicas\nbandwidth limit   128.0 MiB/s for the copies of each disk\n\n\
              CONTAINER  FROM  TO         COPIED       OF  DONE\n        5  d1    00000002  1.0 \
              GiB  4.0 GiB   25%\n"
         );

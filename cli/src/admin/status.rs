@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use admin_api::{ClusterStatus, GetStatus, Severity};
+use wire::domain::FailureDomain;
 use wire::group::{GroupInfo, MemberRole, ProtectionInfo, ProtectionState};
 use wire::operator::LivenessInfo;
 
@@ -95,6 +96,15 @@ fn overview(status: &ClusterStatus) -> Vec<(&'static str, String)> {
             (scm.deleting, "deleting"),
         ];
         lines.push(("containers", joined(&parts)));
+
+        // On one node, only disks can be the failure domain.
+        let has_several_nodes = status
+            .datanodes
+            .windows(2)
+            .any(|pair| pair[0].datanode.address != pair[1].datanode.address);
+        if has_several_nodes || scm.failure_domain != FailureDomain::Disk {
+            lines.push(("placement", format!("the failure domain is {}", scm.failure_domain)));
+        }
     }
 
     if let Some(repair) = &status.repair {
@@ -103,6 +113,7 @@ fn overview(status: &ClusterStatus) -> Vec<(&'static str, String)> {
             (repair.under_replicated, "under-replicated"),
             (repair.over_replicated, "over-replicated"),
             (repair.unhealthy, "unhealthy"),
+            (repair.misplaced, "misplaced"),
             (repair.copies.len() as u64, "being copied"),
         ];
         lines.push(("repair", joined(&parts)));

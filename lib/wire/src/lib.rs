@@ -8,6 +8,7 @@ pub mod chunk;
 pub mod clock;
 pub mod cluster_key;
 pub mod datanode;
+pub mod domain;
 pub mod failpoint;
 pub mod gateway;
 pub mod group;

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::block::{BlockEntry, DatanodeAddress, Replication};
 use crate::clock::UnixMs;
+use crate::domain::FailureDomain;
 use crate::host::HostPort;
 use crate::ids::{BlockId, ContainerId, DatanodeId, Generation, LocalId, PipelineId, WriteId};
 use crate::lifecycle::Lifecycle;
@@ -147,8 +148,9 @@ pub enum ContainerHealth {
     OverReplicated,
     /// A replica is damaged.
     Unhealthy,
-    /// All replicas are in one rack although there are more racks.
-    MisPlaced,
+    /// Replicas share a failure domain, or all are in one node or rack although there are more.
+    #[serde(alias = "mis_placed")]
+    Misplaced,
 }
 
 /// A replica of a container, as logged by SCM and last reported by its datanode.
@@ -302,9 +304,10 @@ pub struct RepairInfo {
     pub copies: Vec<CopyInfo>,
     /// The maximum speed of the copies of each disk in bytes per second, or 0 for no limit.
     pub bytes_per_second: u64,
-    /// The number of containers with all replicas in one rack although there are more racks.
+    /// The number of containers whose replicas share a failure domain, or are all in one node or
+    /// rack although there are more.
     #[serde(default)]
-    pub mis_placed: u64,
+    pub misplaced: u64,
     /// The number of `unhealthy` containers that cannot be repaired: some data is intact on no
     /// reachable replica, or there is no node for a new one.
     #[serde(default)]
@@ -323,6 +326,12 @@ pub struct Redundancy {
     pub single: u64,
     /// Those with several VALID replicas.
     pub replicated: u64,
+    /// Those that should have several replicas, of which fewer than two are confirmed.
+    #[serde(default)]
+    pub below_two: u64,
+    /// Those with replicas on several disks of one node, and on fewer than three nodes.
+    #[serde(default)]
+    pub sharing_node: u64,
 }
 
 /// Asks for a summary of SCM's state.
@@ -350,6 +359,9 @@ pub struct ScmOverview {
     /// of them have space for a block.
     #[serde(default)]
     pub without_room: Vec<Replication>,
+    /// The kind of domain of which each holds at most one replica of a new container.
+    #[serde(default)]
+    pub failure_domain: FailureDomain,
 }
 
 // OM.

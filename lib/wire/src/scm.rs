@@ -11,6 +11,7 @@ use crate::block::{
 };
 use crate::call::service_calls;
 use crate::clock::UnixMs;
+use crate::domain::SetFailureDomain;
 use crate::group::{GroupInfo, MembershipChange};
 use crate::ids::{BlockId, ClusterId, ContainerId, DatanodeId, Generation, LeaseId, LocalId};
 use crate::operator::{
@@ -278,6 +279,7 @@ service_calls! {
     read ListWorkers => Vec<NodeWorkers>,
     read ListPausedWorkers => BTreeSet<String>,
     change PauseWorker => (),
+    change SetFailureDomain => (),
 }
 
 /// A datanode registers and reports all its replicas.

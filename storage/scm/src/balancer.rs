@@ -9,12 +9,12 @@
 //!
 //! Invariants:
 //! * A move never makes its target fuller than its source, so no replica moves back.
-//! * A move never leaves a container in fewer racks.
-//! * No move begins while a container that lacks replicas is being copied.
+//! * A move never leaves a container in fewer racks or nodes.
+//! * No move begins while a container that lacks replicas or is misplaced is being copied.
 //!
 //! Not here: copying and dropping (`replication`), the disks within one datanode.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use consensus::{Rows, StoreError};
 use wire::ids::{ContainerId, DatanodeId};
@@ -93,7 +93,7 @@ impl<R: Rows> ClusterView<'_, R> {
 
         // Pairs between which nothing may move could use up all visits. So if there are enough of
         // them for that, the first source changes with each round.
-        let has_many_pairs = nodes.len().pow(2) / 4 > VISITS_MAX / PAIR_VISITS_MAX;
+        let has_many_pairs = nodes.len().pow(2) / 2 > VISITS_MAX / PAIR_VISITS_MAX;
         let first = if has_many_pairs { seed as usize % nodes.len() } else { 0 };
         for from in (first..nodes.len()).chain(0..first) {
             for to in (from + 1..nodes.len()).rev() {
@@ -234,18 +234,13 @@ impl<R: Rows> ClusterView<'_, R> {
             && row.replicas.len() == target
             && self.healthy_in_service(id, row).len() == target
             && holders.iter().all(|holder| is_intact(*holder))
-            && !self.is_repair_due(id, row);
+            && !self.is_repair_due(id, row)
+            && !self.must_spread(id, row);
 
         // A copy would overwrite whatever the target has of the container.
         let is_new = !holders.contains(&to) && self.fleet.stored(to, id).is_none();
-        let after: Vec<DatanodeId> =
-            holders.iter().map(|holder| if *holder == from { to } else { *holder }).collect();
-        is_at_rest && is_new && self.rack_count(&after) >= self.rack_count(&holders)
-    }
-
-    /// Returns the number of racks that hold these datanodes. One without a rack shares none.
-    fn rack_count(&self, datanodes: &[DatanodeId]) -> usize {
-        let racks = datanodes.iter().map(|id| self.rack(*id).ok_or(*id));
-        racks.collect::<BTreeSet<_>>().len()
+        let after = holders.iter().map(|holder| if *holder == from { to } else { *holder });
+        let before = self.topology().spread(holders.iter().copied());
+        is_at_rest && is_new && !self.topology().spread(after).is_worse_than(before)
     }
 }

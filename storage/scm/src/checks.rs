@@ -342,6 +342,7 @@ mod tests {
             fleet: &Fleet::new(0),
             config: &ScmConfig::new("unused".into(), ClusterId::default()),
             nodes: BTreeMap::new(),
+            domain: Default::default(),
             now_ms: 0,
             now_ns: 0,
         };

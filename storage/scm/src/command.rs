@@ -6,6 +6,7 @@
 use serde::{Deserialize, Serialize};
 use wire::block::{DatanodeAddress, Replication};
 use wire::clock::UnixMs;
+use wire::domain::FailureDomain;
 use wire::ids::{ContainerId, DatanodeId, Generation, LeaseId, LocalId};
 use wire::message_pack;
 use wire::worker::PauseWorker;
@@ -68,6 +69,15 @@ pub(crate) enum Command {
     ConfirmRestore,
     /// Asks all disks for a scrub, at this time.
     StartScrub(UnixMs),
+    /// Sets the kind of domain of which each holds at most one replica of a container.
+    SetFailureDomain(SetFailureDomain),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SetFailureDomain {
+    pub(crate) domain: FailureDomain,
+    /// Applies only if no domain was logged before, so that it never undoes an operator's choice.
+    pub(crate) is_automatic: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -44,7 +44,7 @@ use crate::schema::{
     parse_number, scan, tended_containers,
 };
 use crate::server::Scm;
-use crate::state::{Reply, live_keys};
+use crate::state::{Reply, live_keys, logged_domain};
 use crate::worker_reports::WorkerReports;
 
 /// What the leader of one term remembers.
@@ -231,6 +231,7 @@ impl Scm {
     async fn tick(&self, leader: &ScmLeader) -> Result<(), Failure> {
         self.follow_clock_back().await?;
         self.rotate_token_keys(leader).await?;
+        self.raise_failure_domain(leader).await?;
 
         let view = self.view()?;
         let now_ns = self.clock().steady_ns();
@@ -417,6 +418,7 @@ impl Scm {
         decide: impl FnOnce(&ClusterView<'_, ReadView>) -> Result<T, StoreError>,
     ) -> Result<T, Failure> {
         let nodes = datanodes(view).map_err(|error| store_failure(&error))?;
+        let domain = logged_domain(view).map_err(|error| store_failure(&error))?;
 
         let fleet = leader.fleet.lock();
         let cluster = ClusterView {
@@ -424,6 +426,7 @@ impl Scm {
             fleet: &fleet,
             config: self.config(),
             nodes,
+            domain: domain.unwrap_or_default(),
             now_ms: self.clock().now_ms(),
             now_ns: self.clock().steady_ns(),
         };

@@ -13,6 +13,8 @@
 //! * `prepare`: the leader's decisions about leases and closing. `replication`: those about
 //!   replicas. `placement`: which datanodes hold them. `orders`: what datanodes must do. All of
 //!   these depend only on rows and reports.
+//! * `topology`: judges placements by failure domains. `spreading`: which domain applies, and which
+//!   replicas must move apart.
 //! * `block_repair`: which replicas must fetch single blocks from the others.
 //! * `balancer`: which replicas move from full datanodes to empty ones.
 //! * `read_back`: the proof that a replica can be given up. `checks`: which blocks cannot be read.
@@ -43,10 +45,12 @@ mod restore;
 mod salvage;
 mod schema;
 mod server;
+mod spreading;
 mod state;
 mod status;
 #[cfg(test)]
 mod tests;
+mod topology;
 mod worker_reports;
 
 pub use config::ScmConfig;

@@ -37,6 +37,7 @@ pub(crate) fn repair(findings: &crate::replication::ReplicationFindings) {
     gauge!("scm_containers_missing_count").set(findings.missing as f64);
     gauge!("scm_containers_under_replicated_count").set(findings.under_replicated as f64);
     gauge!("scm_containers_over_replicated_count").set(findings.over_replicated as f64);
+    gauge!("scm_containers_misplaced_count").set(findings.misplaced as f64);
     gauge!("scm_containers_unhealthy_count").set(findings.unhealthy as f64);
     gauge!("scm_replicas_deleting_count").set(findings.deleting as f64);
 }

@@ -30,7 +30,7 @@ use crate::command::{self, Command};
 use crate::error::store_failure;
 use crate::fleet::Liveness;
 use crate::leader::ScmLeader;
-use crate::placement::{awaited, replicas_target};
+use crate::placement::{awaited_domains, replicas_target};
 use crate::prepare::ClusterView;
 use crate::replication::{ReplicaHealth, ReplicationFindings};
 use crate::schema::{
@@ -38,7 +38,7 @@ use crate::schema::{
     ReplicaState, active_containers, container, load, parse_number, scan, tended_containers,
 };
 use crate::server::Scm;
-use crate::state::{Reply, replicas_min};
+use crate::state::Reply;
 use crate::status::count;
 
 /// Maximum number of containers named in a refusal.
@@ -351,7 +351,7 @@ impl Scm {
             copies,
             bytes_per_second: self.config().repair_bandwidth,
             redundancy,
-            mis_placed: findings.mis_placed,
+            misplaced: findings.misplaced,
             beyond_repair: findings.beyond_repair,
         })
     }
@@ -359,10 +359,14 @@ impl Scm {
     pub(crate) async fn get_overview(&self, leader: &ScmLeader) -> Result<ScmOverview, Failure> {
         let view = self.read().await?;
         let both = [Replication::One, Replication::Three];
-        let (live, without_room) = self.decide(leader, &view, |cluster| {
+        let (awaiting, without_room, failure_domain) = self.decide(leader, &view, |cluster| {
             let without_room =
                 both.into_iter().filter(|replication| cluster.lacks_space(*replication));
-            Ok((cluster.candidates().len(), without_room.collect()))
+            let (topology, candidates) = (cluster.topology(), cluster.candidates());
+            let awaiting = both
+                .into_iter()
+                .filter_map(|replication| awaited_domains(topology, replication, &candidates));
+            Ok((awaiting.collect(), without_room.collect(), cluster.domain))
         })?;
 
         let counted = |table| count(&*view, table).map_err(|error| store_failure(&error));
@@ -373,14 +377,10 @@ impl Scm {
             deleting: 0,
             leases: counted(LEASE)?,
             deletions_pending: counted(DELETION)?,
-            awaiting: Vec::new(),
+            awaiting,
             without_room,
+            failure_domain,
         };
-        for replication in both {
-            if live < replicas_min(replication) {
-                overview.awaiting.push(awaited(replication, live));
-            }
-        }
 
         self.visit_containers(leader, &view, ContainerId(0), |_, _, row| {
             match row.state {
@@ -428,7 +428,15 @@ impl Scm {
         };
 
         // The other nodes must be able to hold what is here.
-        let others = self.decide(leader, view, |cluster| Ok(cluster.alive_besides(id)))?;
+        let (others, unit) = self.decide(leader, view, |cluster| {
+            let others = cluster.alive_in_service().filter(|other| *other != id);
+            let domains = cluster.topology().domains(others.clone());
+            let unit = match domains == others.count() {
+                true => "other datanodes".to_owned(),
+                false => format!("{}s with other datanodes", cluster.domain),
+            };
+            Ok((domains, unit))
+        })?;
         let mut short = Vec::new();
         self.visit_containers(leader, view, ContainerId(0), |_, container, row| {
             let wanted = replicas_target(row.replication).min(at_most);
@@ -444,8 +452,8 @@ impl Scm {
 
         Ok((!short.is_empty()).then(|| {
             format!(
-                "{} would stay below their redundancy: {others} other datanodes are in service. \
-                 Add datanodes, or force it",
+                "{} would stay below their redundancy: {others} {unit} are in service. Add \
+                 datanodes, or force it",
                 named(&short)
             )
         }))
@@ -630,23 +638,10 @@ impl<R: Rows> ClusterView<'_, R> {
         Ok(copies)
     }
 
-    fn in_service_besides(&self, id: DatanodeId) -> impl Iterator<Item = DatanodeId> {
-        let in_service =
-            self.nodes.iter().filter(|(_, row)| row.operational == OperationalState::InService);
-        in_service.map(|(other, _)| *other).filter(move |other| *other != id)
-    }
-
     /// Counts dead datanodes too, as `apply` does.
     fn others_in_service(&self, id: DatanodeId) -> u64 {
-        self.in_service_besides(id).count() as u64
-    }
-
-    /// Counts the others in service that are not known to be dead.
-    fn alive_besides(&self, id: DatanodeId) -> usize {
-        let is_alive = |other: &DatanodeId| {
-            self.fleet.liveness(self.config, *other, self.now_ns) != Liveness::Dead
-        };
-        self.in_service_besides(id).filter(is_alive).count()
+        let others = self.nodes.iter().filter(|(other, _)| **other != id);
+        others.filter(|(_, row)| row.operational == OperationalState::InService).count() as u64
     }
 }
 

@@ -1,29 +1,26 @@
 //! Chooses which datanodes hold a new container or a copy.
 //!
-//! Members are in distinct racks if there are enough racks. Datanodes with few open containers come
-//! first, so that all disks are written to. Among these we choose at random in the emptier half. If
-//! we chose the emptiest ones, all allocators would choose the same.
+//! Members are spread over as many racks and nodes as possible. Datanodes with few open containers
+//! come next, so that all disks are written to. Among these we choose at random in the emptier half.
+//! If we chose the emptiest ones, all allocators would choose the same.
 //!
 //! Invariants:
-//! * No datanode is chosen twice.
+//! * No failure domain is chosen twice.
 //! * The same inputs and seed give the same choice; this module reads no clock and no RNG.
 //!
 //! Not here: which datanodes take writes (`prepare`), what is copied (`replication`).
-
-use std::collections::BTreeSet;
 
 use wire::block::Replication;
 use wire::ids::DatanodeId;
 
 use crate::state::replicas_min;
+use crate::topology::Topology;
 
 /// A datanode that may be written to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PlacementCandidate {
     pub(crate) id: DatanodeId,
     pub(crate) available_bytes: u64,
-    /// Empty if none was named. Such a node shares its rack with no other.
-    pub(crate) rack: String,
     /// The number of open containers per disk, rounded down. 0 if that does not matter.
     pub(crate) write_load: usize,
 }
@@ -38,22 +35,24 @@ pub(crate) const fn replicas_target(replication: Replication) -> usize {
 
 /// Chooses the members of a new container. The error is a message that says what is missing.
 pub(crate) fn place(
+    topology: Topology<'_>,
     replication: Replication,
     candidates: Vec<PlacementCandidate>,
     seed: u64,
 ) -> Result<Vec<DatanodeId>, String> {
-    let wanted = replicas_target(replication);
-    if candidates.len() < replicas_min(replication) {
-        return Err(awaited(replication, candidates.len()));
+    match awaited_domains(topology, replication, &candidates) {
+        Some(awaited) => Err(awaited),
+        None => Ok(choose(topology, replicas_target(replication), candidates, Vec::new(), seed)),
     }
-    Ok(choose(wanted, candidates, BTreeSet::new(), seed))
 }
 
-/// Chooses up to `wanted` candidates, if possible in other racks than `taken`.
+/// Chooses up to `wanted` candidates in different failure domains, as far from `holders` and from
+/// each other as possible.
 pub(crate) fn choose(
+    topology: Topology<'_>,
     wanted: usize,
     mut candidates: Vec<PlacementCandidate>,
-    mut taken: BTreeSet<String>,
+    mut holders: Vec<DatanodeId>,
     seed: u64,
 ) -> Vec<DatanodeId> {
     candidates
@@ -62,24 +61,48 @@ pub(crate) fn choose(
     let mut random = SplitMix(seed);
     let mut members = Vec::with_capacity(wanted);
     while members.len() < wanted && !candidates.is_empty() {
-        let is_new_rack = |candidate: &PlacementCandidate| !taken.contains(&candidate.rack);
-        let has_new_rack = candidates.iter().any(is_new_rack);
-        let mut eligible: Vec<usize> = (0..candidates.len())
-            .filter(|at| !has_new_rack || is_new_rack(&candidates[*at]))
-            .collect();
-        let least_load = eligible.iter().map(|at| candidates[*at].write_load).min();
-        eligible.retain(|at| Some(candidates[*at].write_load) == least_load);
+        let mut eligible = farthest(topology, &holders, &candidates);
+        let least_load = eligible.iter().map(|candidate| candidate.write_load).min();
+        eligible.retain(|candidate| Some(candidate.write_load) == least_load);
 
         // The emptier half, but as many as are still wanted. Otherwise the last choices would not
         // be random.
         let emptier = eligible.len().div_ceil(2).max(wanted - members.len()).min(eligible.len());
-        let chosen = candidates.remove(eligible[random.below(emptier)]);
-        if !chosen.rack.is_empty() {
-            taken.insert(chosen.rack);
-        }
-        members.push(chosen.id);
+        let chosen = eligible[random.below(emptier)].id;
+        holders.push(chosen);
+        members.push(chosen);
+        candidates.retain(|candidate| topology.is_apart(&[chosen], candidate.id));
     }
     members
+}
+
+/// Returns the candidates that give `holders` the best spread.
+pub(crate) fn farthest(
+    topology: Topology<'_>,
+    holders: &[DatanodeId],
+    candidates: &[PlacementCandidate],
+) -> Vec<PlacementCandidate> {
+    let spreads: Vec<_> =
+        candidates.iter().map(|candidate| topology.spread_with(holders, candidate.id)).collect();
+    let best = spreads.iter().max();
+    let farthest = candidates.iter().zip(&spreads).filter(|(_, spread)| Some(*spread) == best);
+    farthest.map(|(candidate, _)| candidate.clone()).collect()
+}
+
+/// Returns what operators read if the candidates are in too few failure domains for a container.
+pub(crate) fn awaited_domains(
+    topology: Topology<'_>,
+    replication: Replication,
+    candidates: &[PlacementCandidate],
+) -> Option<String> {
+    let domains = topology.domains(candidates.iter().map(|candidate| candidate.id));
+    (domains < replicas_min(replication)).then(|| {
+        let awaited = awaited(replication, domains);
+        if domains == candidates.len() {
+            return awaited;
+        }
+        format!("{awaited}, because all datanodes of one {} count as one", topology.domain)
+    })
 }
 
 /// Returns what operators read if there are too few live datanodes.
@@ -114,13 +137,40 @@ impl SplitMix {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
+    use wire::domain::FailureDomain;
+
     use super::*;
+    use crate::topology::tests::rows;
+
+    /// Places a container on datanodes of which nothing else is known.
+    fn place(
+        replication: Replication,
+        candidates: Vec<PlacementCandidate>,
+        seed: u64,
+    ) -> Result<Vec<DatanodeId>, String> {
+        let topology = Topology { domain: FailureDomain::Disk, nodes: &Default::default() };
+        super::place(topology, replication, candidates, seed)
+    }
+
+    /// Places a container on the datanodes that `places` describes. Returns the members' places.
+    fn place_in(domain: FailureDomain, places: &str, seed: u64) -> Result<Vec<&str>, String> {
+        let nodes = &rows(places);
+        let candidates = candidates(nodes.len() as u128);
+        let members =
+            super::place(Topology { domain, nodes }, Replication::Three, candidates, seed)?;
+        let places: Vec<&str> = places.split(' ').collect();
+        let mut chosen: Vec<_> =
+            members.iter().map(|id| places[id.0.as_u128() as usize - 1]).collect();
+        chosen.sort_unstable();
+        Ok(chosen)
+    }
 
     fn candidates(count: u128) -> Vec<PlacementCandidate> {
         let candidate = |number: u128| PlacementCandidate {
             id: DatanodeId(uuid::Uuid::from_u128(number)),
             available_bytes: (number as u64) << 30,
-            rack: String::new(),
             write_load: 0,
         };
         (1..=count).map(candidate).collect()
@@ -144,25 +194,25 @@ mod tests {
     #[test]
     fn racks_are_distinct_while_there_are_more() {
         for seed in 0..200 {
-            let mut nodes = candidates(9);
-            for (node, rack) in nodes.iter_mut().zip(["a", "a", "a", "a", "a", "a", "b", "b", "c"])
-            {
-                node.rack = rack.to_owned();
-            }
-            let rack_of = |id: DatanodeId| match id.0.as_u128() {
-                1..=6 => 'a',
-                7 | 8 => 'b',
-                _ => 'c',
-            };
-
-            let members = place(Replication::Three, nodes.clone(), seed).unwrap();
-            let racks: BTreeSet<char> = members.iter().map(|id| rack_of(*id)).collect();
+            let places = "a@x b@x c@x d@x e@x f@x g@y h@y i@z";
+            let members = place_in(FailureDomain::Node, places, seed).unwrap();
+            let racks: BTreeSet<&str> = members.iter().map(|place| &place[2..]).collect();
             assert_eq!(racks.len(), 3, "{members:?}");
 
             // If there are too few racks, they are used again, so that the container has all its
             // replicas.
-            nodes.truncate(6);
-            assert_eq!(place(Replication::Three, nodes, seed).unwrap().len(), 3);
+            assert_eq!(place_in(FailureDomain::Node, "a@x b@x c@x d@x", seed).unwrap().len(), 3);
+        }
+    }
+
+    #[test]
+    fn no_failure_domain_is_chosen_twice() {
+        for seed in 0..200 {
+            let nodes = |places| place_in(FailureDomain::Node, places, seed);
+            assert_eq!(nodes("a b c c c c").unwrap(), ["a", "b", "c"]);
+            assert_eq!(nodes("a a b b").unwrap(), ["a", "b"]);
+            assert!(nodes("a a a").unwrap_err().ends_with("datanodes of one node count as one"));
+            assert_eq!(place_in(FailureDomain::Disk, "a b b b b", seed).unwrap(), ["a", "b", "b"]);
         }
     }
 

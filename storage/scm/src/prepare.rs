@@ -14,6 +14,7 @@ use std::ops::ControlFlow;
 use consensus::{Rows, StoreError};
 use wire::block::Replication;
 use wire::clock::UnixMs;
+use wire::domain::FailureDomain;
 use wire::ids::{ContainerId, DatanodeId, LeaseId, LocalId};
 use wire::limits::LEASE_IDS;
 use wire::scm::{ContainerState, GrantLease, LogDeletions};
@@ -69,6 +70,7 @@ pub(crate) struct ClusterView<'a, R: Rows> {
     pub(crate) config: &'a ScmConfig,
     /// All datanodes.
     pub(crate) nodes: BTreeMap<DatanodeId, DatanodeRow>,
+    pub(crate) domain: FailureDomain,
     pub(crate) now_ms: UnixMs,
     pub(crate) now_ns: u64,
 }
@@ -103,15 +105,16 @@ impl<R: Rows> ClusterView<'_, R> {
         // Find the writable nodes, and prefer those with free space.
         let writable_nodes = self.writable_nodes(request);
         let min = replicas_min(request.replication);
-        let has_any_space = |candidate: &&PlacementCandidate| candidate.available_bytes > 0;
-        let is_full = writable_nodes.len() >= min
-            && writable_nodes.iter().filter(has_any_space).count() < min;
+        let mut with_any_space = writable_nodes.clone();
+        with_any_space.retain(|candidate| candidate.available_bytes > 0);
+        let is_full =
+            self.domain_count(&writable_nodes) >= min && self.domain_count(&with_any_space) < min;
         let candidates =
             self.with_free_space(&writable_nodes, request.replication).unwrap_or(writable_nodes);
 
         // Find the open containers that fit.
         let members: BTreeSet<_> = candidates.iter().map(|candidate| candidate.id).collect();
-        let width = replicas_target(request.replication).min(candidates.len());
+        let width = replicas_target(request.replication).min(self.domain_count(&candidates));
         let mut fitting: Vec<ContainerId> = open
             .iter()
             .filter(|(id, row)| {
@@ -137,7 +140,7 @@ impl<R: Rows> ClusterView<'_, R> {
         } else if width < replicas_target(request.replication) && self.awaits_datanode(request) {
             Err("a datanode is about to register".to_owned())
         } else {
-            place(request.replication, candidates, seed)
+            place(self.topology(), request.replication, candidates, seed)
         };
         let (members, awaited) = match placed {
             Ok(members) => (members, String::new()),
@@ -188,24 +191,33 @@ impl<R: Rows> ClusterView<'_, R> {
     /// Returns the datanodes that this writer may use. Those that failed it are left out if enough
     /// others remain. Nearly full ones are then accepted, but not full ones. Those that failed
     /// another writer but still send heartbeats are accepted too, before the one that has just
-    /// failed this writer.
+    /// failed this writer. If several disks of a node failed it, the node is probably down, so its
+    /// other disks are left out too if that is possible.
     fn writable_nodes(&self, request: &GrantLease) -> Vec<PlacementCandidate> {
         let min = replicas_min(request.replication);
         let writable = self.candidates();
         let is_avoided =
             |candidate: &PlacementCandidate| request.avoid_datanodes.contains(&candidate.id);
-        if writable.len() >= min && !writable.iter().any(is_avoided) {
+        let is_enough = |candidates: &[PlacementCandidate]| self.domain_count(candidates) >= min;
+        if is_enough(&writable) && !writable.iter().any(is_avoided) {
             return writable;
         }
 
+        let node_of = |id| self.topology().domain_of(FailureDomain::Node, id);
+        let mut on_working_nodes = writable.clone();
+        on_working_nodes.retain(|candidate| {
+            let node = node_of(candidate.id);
+            request.avoid_datanodes.iter().filter(|id| node_of(**id) == node).count() < 2
+        });
+
         let responsive_nodes = self.responsive_nodes();
-        for mut others in [writable.clone(), responsive_nodes.clone()] {
+        for mut others in [on_working_nodes, writable.clone(), responsive_nodes.clone()] {
             others.retain(|candidate| !is_avoided(candidate) && candidate.available_bytes > 0);
-            if others.len() >= min {
+            if is_enough(&others) {
                 return others;
             }
         }
-        if writable.len() >= min { writable } else { responsive_nodes }
+        if is_enough(&writable) { writable } else { responsive_nodes }
     }
 
     /// Returns the commands that the reports of this term call for in these containers.
@@ -260,8 +272,8 @@ impl<R: Rows> ClusterView<'_, R> {
             write_failure_age_ms.is_some_and(|write_failure_age_ms| write_failure_age_ms < age_ms)
         };
 
-        (row.valid().any(is_silent) && self.responsive_nodes().len() >= min)
-            || (row.valid().any(has_failed) && self.candidates().len() >= min)
+        (row.valid().any(is_silent) && self.domain_count(&self.responsive_nodes()) >= min)
+            || (row.valid().any(has_failed) && self.domain_count(&self.candidates()) >= min)
     }
 
     /// Returns the leases of `held` that must end, and the leases that OM names neither as held nor
@@ -312,10 +324,9 @@ impl<R: Rows> ClusterView<'_, R> {
         let nodes = self.nodes.iter();
         nodes
             .filter(|(id, row)| row.operational == OperationalState::InService && is_wanted(**id))
-            .filter_map(|(id, row)| {
+            .filter_map(|(id, _)| {
                 let available_bytes = self.fleet.node(*id)?.available_bytes()?;
-                let rack = row.rack.clone();
-                Some(PlacementCandidate { id: *id, available_bytes, rack, write_load: 0 })
+                Some(PlacementCandidate { id: *id, available_bytes, write_load: 0 })
             })
             .collect()
     }
@@ -332,14 +343,15 @@ impl<R: Rows> ClusterView<'_, R> {
         };
         let with_free_space: Vec<PlacementCandidate> =
             candidates.iter().filter(has_space).cloned().collect();
-        (with_free_space.len() >= replicas_min(replication)).then_some(with_free_space)
+        (self.domain_count(&with_free_space) >= replicas_min(replication))
+            .then_some(with_free_space)
     }
 
     /// Whether enough datanodes take writes for a container, but too few of them have room for a
     /// block.
     pub(crate) fn lacks_space(&self, replication: Replication) -> bool {
         let candidates = self.candidates();
-        candidates.len() >= replicas_min(replication)
+        self.domain_count(&candidates) >= replicas_min(replication)
             && self.with_free_space(&candidates, replication).is_none()
     }
 
@@ -368,6 +380,18 @@ impl<R: Rows> ClusterView<'_, R> {
         row.valid().any(|replica| is_full(replica.datanode))
             && self.with_free_space(&self.candidates(), row.replication).is_some()
             && self.is_settled(row)
+    }
+
+    /// Whether members of an open container share a failure domain, or all share a wider domain
+    /// while a new container would not. In the second case new containers are exempt, because the
+    /// other domain may have failed the writer for which it was opened.
+    fn is_misplaced_for_writes(&self, id: ContainerId, row: &ContainerRow) -> bool {
+        let members = row.valid().map(|replica| replica.datanode);
+        self.topology().domains(members) < row.valid().count()
+            || self.spreads_to(id, row).is_some_and(|spreads_to| {
+                let others = self.with_free_space(&self.candidates(), row.replication);
+                self.is_settled(row) && others.iter().flatten().any(|other| spreads_to(other.id))
+            })
     }
 
     fn open_containers(
@@ -406,9 +430,10 @@ impl<R: Rows> ClusterView<'_, R> {
             && self.is_settled(row)
             && self
                 .with_free_space(&self.candidates(), row.replication)
-                .is_some_and(|with_free_space| with_free_space.len() >= wanted);
+                .is_some_and(|with_free_space| self.domain_count(&with_free_space) >= wanted);
 
         gives_way
+            || self.is_misplaced_for_writes(id, row)
             || self.has_full_member(row)
             || !row.can_grant(LEASE_IDS)
             || row.valid().any(|replica| {

@@ -22,7 +22,8 @@
 //! * A node silent since this term began counts as present until it is dead, so a new leader does
 //!   not start copying.
 //!
-//! Not here: single damaged blocks (`block_repair`), orders to datanodes (`orders`), what commands do (`state`).
+//! Not here: single damaged blocks (`block_repair`), failure domains (`spreading`), orders to
+//! datanodes (`orders`), what commands do (`state`).
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,7 +35,7 @@ use wire::scm::{ContainerState, ReplicaCondition};
 
 use crate::command::{self, Command};
 use crate::fleet::{Fleet, Liveness};
-use crate::placement::{PlacementCandidate, SplitMix, choose, replicas_target};
+use crate::placement::{PlacementCandidate, SplitMix, choose, farthest, replicas_target};
 use crate::prepare::ClusterView;
 use crate::schema::{
     ContainerRow, DatanodeRow, OperationalState, ReplicaRow, ReplicaState, container,
@@ -106,6 +107,8 @@ impl CopyCounts {
 /// A container with too few replicas. The most urgent one sorts first.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ReplicaShortage {
+    /// Whether it has enough replicas, and the copy only moves one to another domain.
+    pub(crate) is_move: bool,
     /// Replicas that can be read.
     pub(crate) reachable: usize,
     pub(crate) container: ContainerId,
@@ -163,11 +166,13 @@ impl<R: Rows> ClusterView<'_, R> {
         let waiting = if tally.reachable <= 1 { 0 } else { tally.waiting };
         let mut missing =
             self.required(row, &tally).saturating_sub(tally.counted + tally.copying + waiting);
-        if missing == 0 && tally.copying == 0 && self.must_spread(id, row) {
+        let is_move = missing == 0 && tally.copying == 0 && self.must_spread(id, row);
+        if is_move {
             missing = 1;
         }
 
         (missing > 0 && tally.reachable > 0).then_some(ReplicaShortage {
+            is_move,
             reachable: tally.reachable,
             container: id,
             missing,
@@ -373,14 +378,8 @@ impl<R: Rows> ClusterView<'_, R> {
             health.push(ContainerHealth::Unhealthy);
         }
 
-        let all_racks: BTreeSet<&str> = self
-            .nodes
-            .values()
-            .map(|node| node.rack.as_str())
-            .filter(|rack| !rack.is_empty())
-            .collect();
-        if self.sole_rack(row.valid()).is_some() && all_racks.len() > 1 {
-            health.push(ContainerHealth::MisPlaced);
+        if !self.lacking_domains(id, row).is_empty() {
+            health.push(ContainerHealth::Misplaced);
         }
 
         health.sort();
@@ -403,37 +402,12 @@ impl<R: Rows> ClusterView<'_, R> {
         )
     }
 
-    fn is_maintained(&self, id: DatanodeId) -> bool {
+    /// Whether a datanode is in maintenance, or about to be.
+    pub(crate) fn is_maintained(&self, id: DatanodeId) -> bool {
         matches!(
             self.operational(id),
             OperationalState::Maintenance | OperationalState::EnteringMaintenance
         )
-    }
-
-    /// Returns the rack of a datanode, if one was named.
-    pub(crate) fn rack(&self, id: DatanodeId) -> Option<&str> {
-        self.nodes.get(&id).map(|node| node.rack.as_str()).filter(|rack| !rack.is_empty())
-    }
-
-    /// Returns the rack that holds all of these replicas, if there are several. Its failure would
-    /// take all of them.
-    fn sole_rack<'b>(&self, replicas: impl Iterator<Item = &'b ReplicaRow>) -> Option<&str> {
-        let racks: Vec<Option<&str>> =
-            replicas.map(|replica| self.rack(replica.datanode)).collect();
-        let first = racks.first().copied().flatten()?;
-        (racks.len() > 1 && racks.iter().all(|rack| *rack == Some(first))).then_some(first)
-    }
-
-    /// Whether a container has enough healthy replicas, but all in one rack, while another rack
-    /// could take a copy. The copy is then made, and one replica in the first rack is dropped as
-    /// excess.
-    fn must_spread(&self, id: ContainerId, row: &ContainerRow) -> bool {
-        let healthy = self.healthy_in_service(id, row);
-        if healthy.len() < replicas_target(row.replication) {
-            return false;
-        }
-        let Some(sole) = self.sole_rack(healthy.into_iter()) else { return false };
-        self.targets(row, 0).iter().any(|target| !target.rack.is_empty() && target.rack != sole)
     }
 
     /// Returns the healthy replicas on datanodes in service.
@@ -517,7 +491,7 @@ impl<R: Rows> ClusterView<'_, R> {
             free > self.stored(id, replica).map(|report| report.used_bytes)
                 && self.readable(id, row).len() > 1
                 && self.tally(id, row).copying == 0
-                && self.targets(row, 0).is_empty()
+                && self.targets(id, row, 0).is_empty()
         });
         broken
     }
@@ -621,13 +595,11 @@ impl<R: Rows> ClusterView<'_, R> {
         commands
     }
 
-    /// Whether the target number is not met without the copy to `node`, or the copy goes into a
-    /// second rack, or the balancer wants it.
+    /// Whether the target number is not met without the copy to `node`, or the copy spreads a
+    /// misplaced container, or the balancer wants it.
     fn is_copy_needed(&self, id: ContainerId, row: &ContainerRow, node: DatanodeId) -> bool {
-        let healthy = self.healthy_in_service(id, row);
-        let sole_rack = self.sole_rack(healthy.iter().copied());
-        healthy.len() < replicas_target(row.replication)
-            || sole_rack.zip(self.rack(node)).is_some_and(|(sole, rack)| rack != sole)
+        self.healthy_in_service(id, row).len() < replicas_target(row.replication)
+            || self.spreads_to(id, row).is_some_and(|spreads_to| spreads_to(node))
             || row.valid().any(|replica| self.is_maintained(replica.datanode))
             || self.fleet.moves.get(&id).is_some_and(|moved| moved.to == node)
     }
@@ -669,8 +641,8 @@ impl<R: Rows> ClusterView<'_, R> {
         not_counted.map(ReplicaRow::key).chain(self.excess(id, healthy, target)).collect()
     }
 
-    /// Chooses which surplus replicas to drop: first those that share a rack, then the one that
-    /// the balancer moves, then those on the fullest nodes.
+    /// Chooses which surplus replicas to drop: first those without which the others are spread
+    /// best, then the one that the balancer moves, then those on the fullest nodes.
     fn excess(
         &self,
         id: ContainerId,
@@ -679,11 +651,9 @@ impl<R: Rows> ClusterView<'_, R> {
     ) -> Vec<(DatanodeId, Generation)> {
         let mut dropped = Vec::new();
         while healthy.len() > target {
-            let shares_rack = |at: usize| {
-                let rack = self.rack(healthy[at].datanode);
-                rack.is_some()
-                    && (0..healthy.len())
-                        .any(|other| other != at && self.rack(healthy[other].datanode) == rack)
+            let spread_without = |at: usize| {
+                let all = healthy.iter().map(|replica| replica.datanode);
+                Reverse(self.topology().spread(all.filter(|id| *id != healthy[at].datanode)))
             };
             // In millionths of the node's size.
             let free = |at: usize| {
@@ -695,7 +665,9 @@ impl<R: Rows> ClusterView<'_, R> {
             let stays = |at: usize| moved_from != Some(healthy[at].datanode);
 
             let victim = (0..healthy.len())
-                .min_by_key(|at| (!shares_rack(*at), stays(*at), free(*at), healthy[*at].datanode))
+                .min_by_key(|at| {
+                    (spread_without(*at), stays(*at), free(*at), healthy[*at].datanode)
+                })
                 .expect("more than the target");
             dropped.push(healthy.remove(victim).key());
         }
@@ -738,44 +710,47 @@ impl<R: Rows> ClusterView<'_, R> {
         let Some((source, report)) = source else { return Ok(None) };
 
         let bytes = report.written_bytes;
-        let racks: BTreeSet<String> = row
-            .valid()
-            .filter_map(|replica| self.rack(replica.datanode))
-            .map(str::to_owned)
-            .collect();
-        let mut targets = self.targets(row, bytes);
+        let mut targets = self.targets(id, row, bytes);
         // The copy overwrites what its target has of the container.
         targets.retain(|target| {
             !self.may_overwrite_file(id, row, target.id)
                 || self.may_give_up(id, row, target.id, &[source])
         });
 
-        // Prefer a new rack, then an idle node.
-        let is_new_rack =
-            |target: &PlacementCandidate| !target.rack.is_empty() && !racks.contains(&target.rack);
-        if targets.iter().any(is_new_rack) {
-            targets.retain(is_new_rack);
-        } else if self.healthy_in_service(id, row).len() >= replicas_target(row.replication) {
-            // It has enough replicas. One more is useful only in another rack.
-            return Ok(None);
+        // With enough replicas, one more is useful only in a domain that the container lacks.
+        if self.healthy_in_service(id, row).len() >= replicas_target(row.replication) {
+            let Some(spreads_to) = self.spreads_to(id, row) else { return Ok(None) };
+            targets.retain(|target| spreads_to(target.id));
         }
 
+        // Prefer the best spread, even if the copy must wait for it, and then an idle node.
+        let holders = self.expected_holders(id, row);
+        let mut targets = farthest(self.topology(), &holders, &targets);
         targets.retain(|target| self.has_copy_slot(busy, target.id));
         let least = targets.iter().map(|target| load(target.id)).min().unwrap_or(0);
         let targets: Vec<PlacementCandidate> =
             targets.into_iter().filter(|target| load(target.id) == least).collect();
-        let chosen = choose(1, targets, racks, seed);
+        let chosen = choose(self.topology(), 1, targets, holders, seed);
         Ok(chosen.first().map(|target| (source.key(), *target)))
     }
 
-    /// Returns the nodes that can take a copy of `bytes` bytes. These are nodes without a replica
-    /// of the container. If there are none, nodes with an INVALID replica, which the copy replaces.
-    fn targets(&self, row: &ContainerRow, bytes: u64) -> Vec<PlacementCandidate> {
-        let has_space = |candidate: &PlacementCandidate| candidate.available_bytes > bytes;
+    /// Returns the nodes in free failure domains that can take a copy of `bytes` bytes. These are
+    /// nodes without a replica of the container. If there are none, nodes with an INVALID replica,
+    /// which the copy replaces.
+    pub(crate) fn targets(
+        &self,
+        id: ContainerId,
+        row: &ContainerRow,
+        bytes: u64,
+    ) -> Vec<PlacementCandidate> {
+        let occupied = self.occupied(id, row);
+        let fits = |candidate: &PlacementCandidate| {
+            candidate.available_bytes > bytes && self.topology().is_apart(&occupied, candidate.id)
+        };
         let with = |is_wanted: &dyn Fn(Option<&ReplicaRow>) -> bool| -> Vec<PlacementCandidate> {
             let candidates = self.candidates().into_iter().filter(|candidate| {
                 let there = row.replicas.iter().find(|replica| replica.datanode == candidate.id);
-                has_space(candidate) && is_wanted(there)
+                is_wanted(there) && fits(candidate)
             });
             candidates.collect()
         };
@@ -826,7 +801,7 @@ pub(crate) struct ReplicationFindings {
     pub(crate) unhealthy: u64,
     /// Unhealthy containers for which neither a repair nor a copy can do more.
     pub(crate) beyond_repair: u64,
-    pub(crate) mis_placed: u64,
+    pub(crate) misplaced: u64,
     pub(crate) deleting: u64,
     /// By node: number of containers with a replica there, and how many of them need it.
     pub(crate) by_node: BTreeMap<DatanodeId, (u64, u64)>,
@@ -852,12 +827,13 @@ impl ReplicationFindings {
                     self.unhealthy += 1;
                     let tally = cluster.tally(id, row);
                     let is_replaced = tally.copying > 0
-                        || (tally.counted < tally.reachable && !cluster.targets(row, 0).is_empty())
+                        || (tally.counted < tally.reachable
+                            && !cluster.targets(id, row, 0).is_empty())
                         || cluster.awaits_read_back(id, row);
                     self.beyond_repair +=
                         u64::from(!is_replaced && cluster.is_repair_exhausted(id, row));
                 }
-                ContainerHealth::MisPlaced => self.mis_placed += 1,
+                ContainerHealth::Misplaced => self.misplaced += 1,
                 ContainerHealth::Healthy => {}
             }
         }

@@ -62,6 +62,8 @@ pub(crate) mod meta {
     pub(crate) const PAUSED_WORKERS: &[u8] = b"paused_workers";
     /// The last restore from a backup. The row is absent if there was none.
     pub(crate) const RESTORE: &[u8] = b"restore";
+    /// The failure domain. While the row is absent, it is the disk and may rise by itself.
+    pub(crate) const FAILURE_DOMAIN: &[u8] = b"failure_domain";
 }
 
 /// Upper limit of a container's local ids. 2^32 blocks of one chunk are far beyond any container

@@ -426,6 +426,7 @@ impl Scm {
             sequence: request.sequence,
         };
         leader.fleet.lock().register(request.datanode, node_report, self.clock.steady_ns());
+        self.raise_failure_domain(leader).await?;
         self.reconcile(leader, None).await?;
 
         Ok(RegistrationReply {
@@ -682,6 +683,9 @@ impl ScmService for Scm {
             }
             Q::ListPausedWorkers(_) => self.paused_workers().await.map(A::ListPausedWorkers),
             Q::PauseWorker(request) => self.pause_worker(leader, request).await.map(A::PauseWorker),
+            Q::SetFailureDomain(request) => {
+                self.set_failure_domain(leader, request).await.map(A::SetFailureDomain)
+            }
             Q::MembershipChange(change) => {
                 self.group.change_membership(change).await?;
                 Ok(A::MembershipChange(()))

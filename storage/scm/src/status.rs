@@ -4,6 +4,7 @@ use std::ops::ControlFlow;
 
 use consensus::{GroupStatus, Rows, StoreError};
 use wire::block::{DatanodeAddress, Replication};
+use wire::domain::FailureDomain;
 use wire::ids::{ContainerId, DatanodeId};
 use wire::operator::{ContainerHealth, PAGE_MAX, Redundancy};
 use wire::scm::{ContainerInfo, ContainerState, DiskReport};
@@ -192,13 +193,23 @@ impl<R: Rows> ClusterView<'_, R> {
         let reporting = row.valid().filter(|replica| {
             self.fleet.liveness(self.config, replica.datanode, self.now_ns) == Liveness::Live
         });
+        let confirmed = reporting.clone().filter(|replica| {
+            matches!(
+                self.replica_health(id, row, replica),
+                ReplicaHealth::Healthy | ReplicaHealth::Present
+            )
+        });
+        let target = replicas_target(row.replication);
+        let spread = self.topology().spread(confirmed.map(|replica| replica.datanode));
+        let disks = spread.of(FailureDomain::Disk);
+        counts.below_two += u64::from(target > 1 && disks < 2);
+        counts.sharing_node += u64::from(spread.of(FailureDomain::Node) < disks.min(target));
+
         let is_short = |health: &ContainerHealth| {
             matches!(health, ContainerHealth::Missing | ContainerHealth::UnderReplicated)
         };
-        counts.unconfirmed += u64::from(
-            reporting.count() < replicas_target(row.replication)
-                && !self.health(id, row).iter().any(is_short),
-        );
+        counts.unconfirmed +=
+            u64::from(reporting.count() < target && !self.health(id, row).iter().any(is_short));
     }
 }
 

@@ -16,7 +16,8 @@
 //! Invariants:
 //! * Ids are given once, in ascending order, also across restarts.
 //! * Every VALID replica holds every acknowledged block. So `degrade` answers `Accepted` only if
-//!   every replica that is VALID afterwards has acknowledged.
+//!   every replica that is VALID afterwards has acknowledged, and if these are in enough failure
+//!   domains.
 //! * CLOSED means that every VALID replica has durably sealed, and that there is at least one.
 //! * A container is in `active` exactly while it is OPEN or CLOSING. It is in `tended` exactly
 //!   while one of its replicas is COPYING or DELETING.
@@ -30,7 +31,7 @@ use wire::clock::UnixMs;
 use wire::ids::{ContainerId, DatanodeId, Generation, LocalId};
 use wire::scm::{ContainerState, DegradeDecision};
 
-use super::{Reply, advance_clock, last_number, lease, next_number, pipeline};
+use super::{Reply, advance_clock, datanode, last_number, lease, next_number, pipeline};
 use crate::command::{
     CloseContainers, DegradeContainer, MakeUpForLoss, RaiseContainers, SealContainer,
 };
@@ -157,13 +158,15 @@ pub(super) fn degrade(
         return refused;
     }
 
-    let min = replicas_min(row.replication);
     let has_it = |replica: &ReplicaRow| command.acknowledged.contains(&replica.datanode);
+    let holders: Vec<DatanodeId> =
+        row.valid().filter(|replica| has_it(replica)).map(|replica| replica.datanode).collect();
+    if datanode::domains(batch, &holders)? < replicas_min(row.replication) {
+        return refused;
+    }
+
     match row.state {
         ContainerState::Open => {
-            if row.valid().filter(|replica| has_it(replica)).count() < min {
-                return refused;
-            }
             let now_ms = advance_clock(batch, command.now_ms)?;
             if !wire::planted::degraded_stays_valid() {
                 for replica in &mut row.replicas {
@@ -176,7 +179,7 @@ pub(super) fn degrade(
             save_container(batch, command.container, &row)?;
         }
         ContainerState::Closing | ContainerState::Closed => {
-            if !row.valid().all(has_it) || row.valid().count() < min {
+            if !row.valid().all(has_it) {
                 return refused;
             }
         }
@@ -295,7 +298,7 @@ pub(super) fn save_container(
 
 impl ContainerRow {
     /// Returns the replicas that hold every acknowledged block.
-    pub(crate) fn valid(&self) -> impl Iterator<Item = &ReplicaRow> {
+    pub(crate) fn valid(&self) -> impl Iterator<Item = &ReplicaRow> + Clone {
         self.replicas.iter().filter(|replica| replica.state == ReplicaState::Valid)
     }
 

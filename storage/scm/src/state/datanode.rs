@@ -1,19 +1,23 @@
-//! Datanodes: their ids and addresses, when they started, and the state that operators have set for
-//! them.
+//! Datanodes: their ids and addresses, when they started, the state that operators have set for
+//! them, and the failure domain.
 //!
 //! Not here: whether they are alive (the leader's memory), what they hold (their reports).
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use consensus::{Rows, StoreError, WriteBatch};
+use wire::domain::FailureDomain;
 use wire::ids::DatanodeId;
 
 use super::container::save_container;
 use super::{Reply, advance_clock};
-use crate::command::{ForgetDatanode, RegisterDatanode, SetDatanode};
+use crate::command::{ForgetDatanode, RegisterDatanode, SetDatanode, SetFailureDomain};
 use crate::schema::{
-    DATANODE, DatanodeRow, OperationalState, container, load, parse_datanode, save, scan,
+    DATANODE, DatanodeRow, META, OperationalState, container, load, meta, parse_datanode, save,
+    scan,
 };
+use crate::topology::Topology;
 
 /// Records a datanode that has started or has changed.
 pub(super) fn register(
@@ -60,6 +64,31 @@ pub(super) fn set(batch: &mut WriteBatch<'_>, command: &SetDatanode) -> Result<R
     row.maintenance_until_ms = command.maintenance_until_ms;
     save(batch, DATANODE, &row_key, &row)?;
     Ok(Reply::Done)
+}
+
+/// Returns the failure domain, if one was logged.
+pub(crate) fn logged_domain(rows: &impl Rows) -> Result<Option<FailureDomain>, StoreError> {
+    load(rows, META, meta::FAILURE_DOMAIN)
+}
+
+pub(super) fn set_domain(
+    batch: &mut WriteBatch<'_>,
+    command: &SetFailureDomain,
+) -> Result<Reply, StoreError> {
+    if !command.is_automatic || logged_domain(batch)?.is_none() {
+        save(batch, META, meta::FAILURE_DOMAIN, &command.domain)?;
+    }
+    Ok(Reply::Done)
+}
+
+/// Counts the failure domains that contain these datanodes.
+pub(super) fn domains(rows: &impl Rows, datanodes: &[DatanodeId]) -> Result<usize, StoreError> {
+    let mut nodes = BTreeMap::new();
+    for id in datanodes {
+        nodes.extend(load(rows, DATANODE, id.0.as_bytes())?.map(|row| (*id, row)));
+    }
+    let domain = logged_domain(rows)?.unwrap_or_default();
+    Ok(Topology { domain, nodes: &nodes }.domains(datanodes.iter().copied()))
 }
 
 fn others_in_service(rows: &impl Rows, id: DatanodeId) -> Result<u64, StoreError> {

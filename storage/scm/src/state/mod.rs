@@ -25,6 +25,7 @@ use wire::scm::{DegradeDecision, Lease};
 use wire::worker::PauseWorker;
 
 pub(crate) use self::container::{FIRST_GENERATION, address, locate, replicas_min};
+pub(crate) use self::datanode::logged_domain;
 pub(crate) use self::restore::{is_unconfirmed, last_restore};
 pub(crate) use self::token_key::live_keys;
 use crate::command::Command;
@@ -101,6 +102,7 @@ pub(crate) fn apply(batch: &mut WriteBatch<'_>, command: Command) -> Result<Repl
         Command::PauseWorker(command) => pause_worker(batch, command),
         Command::AdoptReplicas(command) => restore::adopt(batch, &command),
         Command::ConfirmRestore => restore::confirm(batch),
+        Command::SetFailureDomain(command) => datanode::set_domain(batch, &command),
     }
 }
 

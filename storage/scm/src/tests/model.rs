@@ -6,6 +6,9 @@
 //! last VALID replica stays; no needed replica is dropped; only sealed replicas are copied; once
 //! faults stop, every container reaches its target. With blocks that are damaged or missing
 //! unnoticed, it checks that the last good copy of each block stays.
+//!
+//! The five datanodes are disks of three nodes. The failure domain may rise from disk to node at
+//! any step, and every container must then end on all three nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -13,6 +16,7 @@ use std::ops::ControlFlow;
 use consensus::MemoryStore;
 use proptest::prelude::*;
 use wire::block::{DatanodeAddress, Replication, TokenKey};
+use wire::domain::FailureDomain;
 use wire::ids::{BlockId, ClusterId, ContainerId, DatanodeId, Generation, LocalId};
 use wire::scm::{
     BlockListRequest, BlocksReadBack, CheckBlocks, ContainerState, DatanodeAction, DatanodeCommand,
@@ -31,7 +35,7 @@ use crate::schema::{
     CONTAINER, ContainerRow, OperationalState, ReplicaRow, ReplicaState, TABLES, active_containers,
     containers_with_deletions, parse_number, scan, tended_containers,
 };
-use crate::state::{Reply, apply};
+use crate::state::{Reply, apply, logged_domain};
 
 const NODES: u64 = 5;
 const SECOND_NS: u64 = 1_000_000_000;
@@ -107,6 +111,15 @@ fn node(number: u64) -> DatanodeId {
     DatanodeId(uuid::Uuid::from_u128(u128::from(number) + 1))
 }
 
+/// Returns the number of the node that a datanode is a disk of.
+fn host(id: DatanodeId) -> u128 {
+    id.0.as_u128() % 3
+}
+
+fn host_count(datanodes: impl Iterator<Item = DatanodeId>) -> usize {
+    datanodes.map(host).collect::<BTreeSet<_>>().len()
+}
+
 impl ClusterModel {
     fn new() -> Self {
         let mut config = ScmConfig::new("unused".into(), ClusterId::default());
@@ -154,6 +167,10 @@ impl ClusterModel {
         crate::schema::container(&self.store.view(), id).unwrap().unwrap()
     }
 
+    fn domain(&self) -> FailureDomain {
+        logged_domain(&self.store.view()).unwrap().unwrap_or_default()
+    }
+
     fn decide<T>(&self, decide: impl FnOnce(&ClusterView<'_, consensus::ReadView>) -> T) -> T {
         let view = self.store.view();
         let cluster = ClusterView {
@@ -161,6 +178,7 @@ impl ClusterModel {
             fleet: &self.fleet,
             config: &self.config,
             nodes: datanodes(&view).unwrap(),
+            domain: self.domain(),
             now_ms: self.now_ns / 1_000_000,
             now_ns: self.now_ns,
         };
@@ -302,7 +320,7 @@ impl ClusterModel {
             is_clock_off: false,
             sequence: 0,
         };
-        let address = DatanodeAddress { id, address: None };
+        let address = DatanodeAddress { id, address: format!("node{}:1", host(id)).parse().ok() };
         if !self.fleet.heartbeat(id, node_report(changed), self.now_ns) {
             let command = command::RegisterDatanode {
                 datanode: address.clone(),
@@ -679,6 +697,10 @@ impl ClusterModel {
         let members: BTreeSet<DatanodeId> =
             lease.pipeline.members.iter().map(|member| member.id).collect();
 
+        if self.domain() == FailureDomain::Node {
+            assert_eq!(host_count(members.iter().copied()), members.len(), "{lease:?}");
+        }
+
         let mut acknowledged = BTreeSet::new();
         for (at, member) in members.iter().enumerate() {
             let machine = self.machines.get_mut(member).unwrap();
@@ -725,6 +747,10 @@ impl ClusterModel {
         };
 
         if is_safe {
+            let is_degraded = pending.acknowledged != pending.members;
+            if is_degraded && self.domain() == FailureDomain::Node {
+                assert!(host_count(pending.acknowledged.iter().copied()) > 1, "{pending:?}");
+            }
             self.acknowledged.entry(container).or_default().insert(pending.block.local.0);
             self.check("a commit");
         }
@@ -835,6 +861,11 @@ impl ClusterModel {
             }
             25 => self.retire(),
             26 => self.set_datanode(id, b),
+            28 => {
+                let domain = FailureDomain::Node;
+                let command = command::SetFailureDomain { domain, is_automatic: true };
+                self.apply(Command::SetFailureDomain(command));
+            }
             // The datanode loses its index and rebuilds it from the container files.
             _ => {
                 let replicas = &mut self.machines.get_mut(&id).unwrap().replicas;
@@ -923,6 +954,9 @@ impl ClusterModel {
                     if self.holders(id) > 0 {
                         assert_eq!(states, [ReplicaState::Valid; 3], "container {id} {row:?}");
                         assert_eq!(self.holders(id), 3, "container {id} {row:?}");
+                        let hosts = host_count(row.valid().map(|replica| replica.datanode));
+                        let hosts_min = if self.domain() == FailureDomain::Node { 3 } else { 2 };
+                        assert!(hosts >= hosts_min, "container {id} is misplaced: {row:?}");
                     }
                 }
                 state => {
@@ -953,7 +987,7 @@ impl ClusterModel {
 type Steps = Vec<(u8, u8, u8)>;
 
 fn steps() -> impl Strategy<Value = Steps> {
-    prop::collection::vec((0..28u8, any::<u8>(), any::<u8>()), 1..150)
+    prop::collection::vec((0..29u8, any::<u8>(), any::<u8>()), 1..150)
 }
 
 fn run(steps: Steps) {

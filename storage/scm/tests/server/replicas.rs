@@ -192,9 +192,9 @@ async fn container_of_one_rack_is_spread_once_another_rack_can_take_it() {
         tokio::time::sleep(std::time::Duration::from_millis(1)).await;
     }
     let details = fleet.details(container).await;
-    assert_eq!(details.health, [ContainerHealth::MisPlaced]);
+    assert_eq!(details.health, [ContainerHealth::Misplaced]);
     assert!(is_whole_on(&details, &[1, 2, 3]));
-    assert_eq!(call_scm(&*scm, GetRepair {}).await.unwrap().mis_placed, 1);
+    assert_eq!(call_scm(&*scm, GetRepair {}).await.unwrap().misplaced, 1);
 
     fleet.silent.clear();
     call_scm(&*scm, in_rack(4, "b")).await.unwrap();

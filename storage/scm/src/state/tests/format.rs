@@ -7,6 +7,7 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use wire::block::Replication;
+use wire::domain::FailureDomain;
 use wire::ids::{ContainerId, Generation, LeaseId, LocalId, PipelineId};
 use wire::message_pack;
 use wire::scm::ContainerState;
@@ -16,7 +17,7 @@ use super::{
     end_copy, forget_datanode, forget_replicas, give_back, grant, invalidate, make_up_for_loss,
     pass, raise, register, replica_key, retire, seal, set_datanode,
 };
-use crate::command::{Command, KeepReplica, ReinstateReplica};
+use crate::command::{Command, KeepReplica, ReinstateReplica, SetFailureDomain};
 use crate::schema::{
     ContainerRow, DatanodeRow, DeletionBatchRow, DeletionRow, DiskRow, LeaseRow, OperationalState,
     PipelineRow, ReplicaRow, ReplicaState, TokenKeyRow, encode,
@@ -105,6 +106,16 @@ fn commands_of_the_third_version_decode() {
 #[test]
 fn the_start_of_a_scrub_keeps_its_bytes() {
     assert_eq!(encode(&Command::StartScrub(5)), b"\x81\xaaStartScrub\x05");
+}
+
+#[test]
+fn the_failure_domain_keeps_its_bytes() {
+    let set = SetFailureDomain { domain: FailureDomain::Node, is_automatic: true };
+    assert_eq!(
+        encode(&Command::SetFailureDomain(set)),
+        b"\x81\xb0SetFailureDomain\x92\xa4node\xc3"
+    );
+    assert_eq!(encode(&FailureDomain::ALL), b"\x93\xa4disk\xa4node\xa4rack");
 }
 
 #[test]

@@ -1,0 +1,17 @@
+//! Helpers for the texts that `status` shows.
+
+use admin_api::{Problem, Severity};
+
+/// Returns a problem that needs no immediate action.
+pub(crate) fn warning(what: impl Into<String>, action: impl Into<String>) -> Problem {
+    Problem { severity: Severity::Warning, what: what.into(), action: action.into() }
+}
+
+/// Formats a size as `1.5 GiB` or `20 MiB`.
+pub(crate) fn size(bytes: u64) -> String {
+    const MIB: u64 = 1 << 20;
+    match bytes / MIB {
+        mib @ 0..1024 => format!("{mib} MiB"),
+        mib => format!("{}.{} GiB", mib / 1024, mib % 1024 * 10 / 1024),
+    }
+}

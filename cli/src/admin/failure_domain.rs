@@ -1,0 +1,34 @@
+//! `ferrozone admin failure-domain`: shows or chooses what holds at most one replica of a container.
+
+use clap::ValueEnum;
+use wire::domain::{FailureDomain, SetFailureDomain};
+use wire::operator::{GetScmOverview, ScmOverview};
+
+use super::CliContext;
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub(super) enum DomainArg {
+    /// Replicas lie on different disks, and on two nodes if there are several.
+    Disk,
+    /// Replicas lie on different nodes, and in two racks if there are several.
+    Node,
+    /// Replicas lie in different racks.
+    Rack,
+}
+
+pub(super) async fn run(context: &CliContext, chosen: Option<DomainArg>) -> anyhow::Result<()> {
+    if let Some(chosen) = chosen {
+        let domain = match chosen {
+            DomainArg::Disk => FailureDomain::Disk,
+            DomainArg::Node => FailureDomain::Node,
+            DomainArg::Rack => FailureDomain::Rack,
+        };
+        context.api.call(SetFailureDomain { domain }).await?;
+    }
+
+    let text = |scm: &ScmOverview| {
+        let domain = scm.failure_domain;
+        format!("The failure domain is {domain}: no {domain} gets two replicas of a container.\n")
+    };
+    context.show(GetScmOverview {}, text).await
+}

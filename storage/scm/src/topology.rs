@@ -1,0 +1,192 @@
+//! Judges placements by the disks, nodes and racks that hold the replicas.
+//!
+//! [`Topology::spread`] is the one function that does so. New containers, `degrade`, copies, drops,
+//! the balancer and status all ask it.
+//!
+//! The logged failure domain is a rule: each domain holds at most one replica. Wider domains are a
+//! preference: new replicas go to as many as possible, and old ones move until they are in two.
+//!
+//! Invariant: this module is pure, so `apply` can use it.
+//!
+//! Not here: choosing among equally good datanodes (`placement`), moving replicas (`spreading`).
+
+use std::collections::BTreeMap;
+
+use wire::domain::{DomainId, FailureDomain};
+use wire::ids::DatanodeId;
+
+use crate::schema::DatanodeRow;
+
+/// Where the datanodes are, and which failure domain applies.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Topology<'a> {
+    pub(crate) domain: FailureDomain,
+    pub(crate) nodes: &'a BTreeMap<DatanodeId, DatanodeRow>,
+}
+
+/// The numbers of different domains that contain some datanodes. The better spread sorts last.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Spread {
+    racks: usize,
+    nodes: usize,
+    disks: usize,
+}
+
+impl Spread {
+    /// Returns the number of domains of one kind.
+    pub(crate) const fn of(self, kind: FailureDomain) -> usize {
+        match kind {
+            FailureDomain::Disk => self.disks,
+            FailureDomain::Node => self.nodes,
+            FailureDomain::Rack => self.racks,
+        }
+    }
+
+    /// Whether it has fewer domains of any kind than `other`.
+    pub(crate) fn is_worse_than(self, other: Self) -> bool {
+        FailureDomain::ALL.into_iter().any(|kind| self.of(kind) < other.of(kind))
+    }
+}
+
+impl<'a> Topology<'a> {
+    /// Returns the domain of one kind that contains a datanode.
+    pub(crate) fn domain_of(self, kind: FailureDomain, id: DatanodeId) -> DomainId<'a> {
+        let row = self.nodes.get(&id);
+        kind.of(id, row.and_then(|row| row.address.as_ref()), row.map_or("", |row| &row.rack))
+    }
+
+    /// Counts the domains of each kind that contain these datanodes.
+    pub(crate) fn spread(self, datanodes: impl IntoIterator<Item = DatanodeId>) -> Spread {
+        let datanodes: Vec<DatanodeId> = datanodes.into_iter().collect();
+        let mut domains = Vec::with_capacity(datanodes.len());
+        let [disks, nodes, racks] = FailureDomain::ALL.map(|kind| {
+            domains.clear();
+            domains.extend(datanodes.iter().map(|id| self.domain_of(kind, *id)));
+            domains.sort_unstable();
+            domains.dedup();
+            domains.len()
+        });
+        Spread { racks, nodes, disks }
+    }
+
+    /// Returns the spread of `holders` together with one more datanode.
+    pub(crate) fn spread_with(self, holders: &[DatanodeId], added: DatanodeId) -> Spread {
+        self.spread(holders.iter().copied().chain([added]))
+    }
+
+    /// Counts the failure domains that contain these datanodes. That many replicas fit on them.
+    pub(crate) fn domains(self, datanodes: impl IntoIterator<Item = DatanodeId>) -> usize {
+        self.spread(datanodes).of(self.domain)
+    }
+
+    /// Whether a datanode is in another failure domain than all `holders`.
+    pub(crate) fn is_apart(self, holders: &[DatanodeId], id: DatanodeId) -> bool {
+        let domain = self.domain_of(self.domain, id);
+        holders.iter().all(|holder| self.domain_of(self.domain, *holder) != domain)
+    }
+
+    /// Returns the kinds of domain of which `holders` are in too few, if they should have `target`
+    /// replicas. A kind that is wider than the failure domain counts only if `others` offer a
+    /// second domain of it.
+    pub(crate) fn lacking(
+        self,
+        holders: &[DatanodeId],
+        target: usize,
+        others: impl Iterator<Item = DatanodeId> + Clone,
+    ) -> Vec<FailureDomain> {
+        let spread = self.spread(holders.iter().copied());
+        let wanted = holders.len().min(target);
+        let has_second = |kind| {
+            let sole = self.domain_of(kind, holders[0]);
+            // Only a named rack is a reason to leave a rack.
+            let is_named =
+                |domain| kind != FailureDomain::Rack || matches!(domain, DomainId::Rack(_));
+            let mut domains = others.clone().map(|other| self.domain_of(kind, other));
+            is_named(sole) && domains.any(|domain| domain != sole && is_named(domain))
+        };
+
+        let is_lacking = |kind: &FailureDomain| match spread.of(*kind) {
+            count if *kind <= self.domain => count < wanted,
+            count => count == 1 && wanted > 1 && has_second(*kind),
+        };
+        FailureDomain::ALL.into_iter().filter(is_lacking).collect()
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use FailureDomain::{Disk, Node, Rack};
+
+    use super::*;
+    use crate::schema::OperationalState;
+
+    pub(crate) fn id(number: u128) -> DatanodeId {
+        DatanodeId(uuid::Uuid::from_u128(number))
+    }
+
+    /// Returns the rows of datanodes 1, 2 and so on from words such as `a` or `a@r1`, which name
+    /// their nodes and racks.
+    pub(crate) fn rows(places: &str) -> BTreeMap<DatanodeId, DatanodeRow> {
+        let row = |place: &str| {
+            let (node, rack) = place.split_once('@').unwrap_or((place, ""));
+            DatanodeRow {
+                address: Some(format!("{node}:1").parse().unwrap()),
+                incarnation: 1,
+                registered_ms: 0,
+                operational: OperationalState::InService,
+                disks: Vec::new(),
+                node: String::new(),
+                rack: rack.to_owned(),
+                maintenance_until_ms: None,
+            }
+        };
+        (1..).map(id).zip(places.split(' ').map(row)).collect()
+    }
+
+    fn lacking(domain: FailureDomain, places: &str, holders: &[u128]) -> Vec<FailureDomain> {
+        let nodes = &rows(places);
+        let holders: Vec<_> = holders.iter().copied().map(id).collect();
+        Topology { domain, nodes }.lacking(&holders, 3, nodes.keys().copied())
+    }
+
+    #[test]
+    fn datanodes_with_one_address_are_one_node() {
+        let mut nodes = rows("a@r a@r b@r c d d");
+        let spread = |nodes: &_| Topology { domain: Disk, nodes }.spread((1..=6).map(id));
+        assert_eq!(spread(&nodes), Spread { racks: 3, nodes: 4, disks: 6 });
+
+        nodes.values_mut().for_each(|row| (row.address, row.rack) = (None, String::new()));
+        assert_eq!(spread(&nodes), Spread { racks: 1, nodes: 1, disks: 6 });
+    }
+
+    #[test]
+    fn the_failure_domain_holds_one_replica() {
+        assert_eq!(lacking(Node, "a a b c", &[1, 3, 4]), []);
+        assert_eq!(lacking(Node, "a a b c", &[1, 3]), [], "it only lacks a replica");
+        assert_eq!(lacking(Node, "a a b c", &[1, 2, 3, 4]), [], "it only has one too many");
+        assert_eq!(lacking(Node, "a a b c", &[1, 2, 3]), [Node]);
+        assert_eq!(lacking(Node, "a a", &[1, 2]), [Node]);
+        assert_eq!(lacking(Rack, "a@x b@x c@y d@z", &[1, 2, 3]), [Rack]);
+        assert_eq!(lacking(Rack, "a", &[]), []);
+    }
+
+    #[test]
+    fn two_of_a_wider_domain_are_enough() {
+        assert_eq!(lacking(Disk, "a a a a", &[1, 2, 3]), []);
+        assert_eq!(lacking(Disk, "a a a b", &[1, 2, 3]), [Node]);
+        assert_eq!(lacking(Disk, "a a b c", &[1, 2, 3]), []);
+        assert_eq!(lacking(Disk, "a b", &[1]), []);
+        assert_eq!(lacking(Node, "a@x b@x c@x d@y", &[1, 2, 3]), [Rack]);
+        assert_eq!(lacking(Node, "a@x b@x c@x d", &[1, 2, 3]), []);
+        assert_eq!(lacking(Node, "a@x b@x c@y d@z", &[1, 2, 3]), []);
+    }
+
+    #[test]
+    fn more_racks_do_not_make_up_for_fewer_nodes() {
+        let nodes = &rows("a@x b@x c@x d@y d@y");
+        let spread = |holders: [u128; 3]| Topology { domain: Disk, nodes }.spread(holders.map(id));
+        assert!(spread([1, 4, 5]).is_worse_than(spread([1, 2, 3])));
+        assert!(spread([1, 2, 3]).is_worse_than(spread([1, 4, 5])));
+        assert!(!spread([1, 2, 4]).is_worse_than(spread([2, 3, 5])));
+    }
+}

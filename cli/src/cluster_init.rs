@@ -52,6 +52,9 @@ const INTERNAL_PORT: u16 = 9002;
 /// crowd out running ones.
 const META_NODES_MAX: usize = 9;
 
+/// Number of raft ids that a server with several disks may have used before it became a cluster.
+const SERVER_RAFT_IDS: u64 = 1000;
+
 /// Arguments of `ferrozone cluster`.
 #[derive(Debug, Args)]
 pub(crate) struct ClusterArgs {
@@ -88,14 +91,15 @@ struct InitArgs {
     /// Directory to create.
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
-    /// Data directory of every node. A relative path starts at the directory of its node.toml.
+    /// Data directory of every node, or a range of disks such as `/d{1...4}`. A relative path starts
+    /// at the directory of its node.toml.
     #[arg(long, default_value = "data", value_name = "DIR")]
     data_dir: PathBuf,
     /// Use TLS between the nodes [default: yes, unless all hosts are this machine].
     #[arg(long, value_name = "BOOL")]
     tls: Option<bool>,
-    /// Make the cluster from the server with this data directory, which stays where it is. The one
-    /// host is that server's machine. Keys and data stay the same, and `add-node` adds the others.
+    /// Make the cluster from the server with this data directory, or with this one of its disks. The
+    /// one host is that server's machine. Keys and data stay, and `add-node` adds the others.
     #[arg(long, value_name = "DIR", conflicts_with_all = ["datanodes", "gateways"])]
     from_server: Option<PathBuf>,
 }
@@ -203,8 +207,8 @@ struct NodePlan {
     /// Raft id and incarnation of a node with OM or SCM that joins running groups. `None` for other
     /// nodes.
     joining: Option<(u64, Uuid)>,
-    /// Its data directory, if that is not the one of all nodes.
-    data_dir: Option<PathBuf>,
+    /// The lines of its file that name its directories, if they are not those of all nodes.
+    directories: Option<String>,
 }
 
 /// What `add-node` needs to know about the cluster.
@@ -279,7 +283,7 @@ fn init(args: &InitArgs) -> anyhow::Result<String> {
     }
 
     let nodes = NodeRegistry {
-        next_raft_id: meta.len() as u64 + 1,
+        next_raft_id: args.from_server.as_ref().map_or(meta.len() as u64, |_| SERVER_RAFT_IDS) + 1,
         data_dir: args.data_dir.clone(),
         tls: args.tls.unwrap_or(!is_one_machine),
         // Three replicas if there are enough datanodes.
@@ -326,18 +330,29 @@ fn adopt_server(
             "--from-server takes one host, the server's own. Add the others with `cluster add-node`"
         );
     };
-    node::disk_set::refuse_member(dir)
-        .context("a server with several disks cannot become a cluster yet (docs/disks.md)")?;
 
-    plan.data_dir = Some(dir.canonicalize().with_context(|| format!("find {}", dir.display()))?);
+    let dir = &dir.canonicalize().with_context(|| format!("find {}", dir.display()))?;
+    plan.directories = Some(match node::disk_set::directories_of(dir)? {
+        None => format!("data_dir = {}", toml_path(dir)),
+        Some((disks, metadata_dirs)) => {
+            let list = |dirs: Vec<PathBuf>| {
+                toml::Value::Array(dirs.iter().map(|dir| toml_path(dir)).collect())
+            };
+            format!("disks = {}\nmetadata_dirs = {}", list(disks), list(metadata_dirs))
+        }
+    });
     Ok((ClusterIdentity::load(&dir.join("cluster.json"))?, Credentials::load(dir)?))
+}
+
+fn toml_path(path: &Path) -> toml::Value {
+    toml::Value::String(path.to_string_lossy().into_owned())
 }
 
 fn from_server_summary(out: &Path, plan: &NodePlan) -> String {
     let (dir, name) = (out.display(), &plan.name);
     format!(
         "Made {dir} with the server's keys.\nCopy the server's own settings into \
-         {dir}/{name}/node.toml, above all its users and directories.\nStop the server, and from \
+         {dir}/{name}/node.toml, above all its users, and check its directories.\nStop the server, and from \
          now on run: ferrozone server --config {dir}/{name}/node.toml\nThen add nodes: ferrozone \
          cluster add-node --from {dir} (docs/disks.md)\n"
     )
@@ -417,7 +432,7 @@ fn plan(args: &InitArgs) -> anyhow::Result<Vec<NodePlan>> {
                 host: host.clone(),
                 roles: roles.clone(),
                 joining: None,
-                data_dir: None,
+                directories: None,
             }
         })
         .collect();
@@ -508,7 +523,7 @@ fn add_node(args: &AddNodeArgs) -> anyhow::Result<String> {
         host: args.host.clone(),
         roles: args.roles.clone(),
         joining,
-        data_dir: None,
+        directories: None,
     };
     nodes.nodes = others;
     nodes.nodes.push((name, plan.host.address.clone()));
@@ -588,10 +603,18 @@ fn node_toml(plan: &NodePlan, nodes: &NodeRegistry, cluster: &ClusterIdentity) -
     let quote = |text: &str| toml::Value::String(text.to_owned()).to_string();
     let roles: Vec<String> = plan.roles.iter().map(|role| quote(role.name())).collect();
     let host = &plan.host;
+    let directories = plan.directories.clone().unwrap_or_else(|| {
+        let is_range = nodes.data_dir.to_string_lossy().contains("...");
+        match (is_range, plan.roles.contains(&Role::Datanode)) {
+            (true, true) => format!("disks = [{}]", toml_path(&nodes.data_dir)),
+            (true, false) => "data_dir = \"data\"".to_owned(),
+            (false, _) => format!("data_dir = {}", toml_path(&nodes.data_dir)),
+        }
+    });
 
     let mut text = format!(
         "# Node {name} of cluster {cluster}. All keys: docs/configuration.md. Relative paths lie \
-         beside this file.\ndata_dir = {data_dir}\n\n[node]\nname = {quoted}\nroles = [{roles}]\n\
+         beside this file.\n{directories}\n\n[node]\nname = {quoted}\nroles = [{roles}]\n\
          rack = {rack}\n\n[cluster]\nid = \"{cluster}\"\nkey_file = \"cluster.json\"\n\
          credentials_file = \"credentials.json\"\n\n[internal]\ntransport = \"http\"\naddress = \
          \"{internal}\"\nadvertise = \"{advertise}\"\ntls = {tls}\ncertificate = \"node.pem\"\n\
@@ -600,7 +623,6 @@ fn node_toml(plan: &NodePlan, nodes: &NodeRegistry, cluster: &ClusterIdentity) -
         name = plan.name,
         quoted = quote(&plan.name),
         cluster = cluster.id,
-        data_dir = quote(&plan.data_dir.as_ref().unwrap_or(&nodes.data_dir).to_string_lossy()),
         roles = roles.join(", "),
         rack = quote(&host.rack),
         internal = host.listen(0),

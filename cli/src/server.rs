@@ -192,7 +192,7 @@ async fn announce(node: &Node) -> anyhow::Result<()> {
     };
 
     let mut text = format!("ferrozone {}  {roles}, data {data_dir}\n", env!("CARGO_PKG_VERSION"));
-    if !config.disks.is_empty() {
+    if !config.disks.is_empty() && !config.is_cluster() {
         text += &format!("  Disks    {}\n", node.summary().await?);
     }
     if let Some(console) = &endpoints.console {

@@ -11,12 +11,11 @@ use admin::{BackupStream, Backups};
 use client::service::{OmService, ScmService, call_om, call_scm};
 use futures_util::{StreamExt, stream};
 use tokio::time::{sleep, timeout};
-use wire::group::GroupInfo;
-use wire::operator::{GetGroup, GetLifecyclePaused};
+use wire::operator::GetGroup;
 use wire::status::{Failure, Status};
-use wire::worker::ListPausedWorkers;
 
 use crate::config::Group;
+use crate::contacts::leader_info;
 use crate::disk_set::DiskSet;
 
 /// How long a backup waits for the leader's answer, and then for its replica to catch up.
@@ -39,21 +38,21 @@ pub(crate) struct LocalBackups {
 impl LocalBackups {
     /// Returns the bytes of a backup, or `None` if this process has no replica of the group.
     pub(crate) fn stream(&self, group: Group, needs_leader: bool) -> Option<BackupStream> {
-        // Several disks have all replicas here, and the leader's needs no catching up.
-        if let Some(set) = &self.disk_set {
-            return set.voters(group).backup(needs_leader);
-        }
-
         // This stream reads nothing until it is polled.
-        let pieces = match group {
-            Group::Om => self.om.as_ref()?.backup(),
-            Group::Scm => self.scm.as_ref()?.backup(),
+        let pieces = match (group, &self.disk_set) {
+            (_, Some(set)) => set.voters(group).backup()?,
+            (Group::Om, None) => self.om.as_ref()?.backup(),
+            (Group::Scm, None) => self.scm.as_ref()?.backup(),
         };
 
         let backups = self.clone();
         let begin = async move {
             match backups.catch_up(group, needs_leader).await {
-                Ok(()) => pieces,
+                // Another of several disks may have taken the lead meanwhile.
+                Ok(()) => {
+                    let current = backups.disk_set.and_then(|set| set.voters(group).backup());
+                    current.unwrap_or(pieces)
+                }
                 Err(failure) => Box::pin(stream::iter([Err(failure)])),
             }
         };
@@ -61,7 +60,8 @@ impl LocalBackups {
     }
 
     async fn catch_up(&self, group: Group, needs_leader: bool) -> Result<(), Failure> {
-        let leader = timeout(CATCH_UP_TIMEOUT, self.leader_info(group)).await.ok().flatten();
+        let leader = leader_info(&*self.om_client, &*self.scm_client, group);
+        let leader = timeout(CATCH_UP_TIMEOUT, leader).await.ok().flatten();
         let Some(leader) = leader else {
             let message = "no leader answers, so this node's metadata may be out of date";
             return if needs_leader { Err(Failure::new(Status::Retry, message)) } else { Ok(()) };
@@ -79,25 +79,11 @@ impl LocalBackups {
         })
     }
 
-    /// Returns the group as its leader sees it. The first call only finds the leader, to which the
-    /// client then sends the second.
-    async fn leader_info(&self, group: Group) -> Option<GroupInfo> {
-        match group {
-            Group::Om => {
-                call_om(&*self.om_client, GetLifecyclePaused {}).await.ok()?;
-                call_om(&*self.om_client, GetGroup {}).await.ok()
-            }
-            Group::Scm => {
-                call_scm(&*self.scm_client, ListPausedWorkers {}).await.ok()?;
-                call_scm(&*self.scm_client, GetGroup {}).await.ok()
-            }
-        }
-    }
-
     async fn applied_index(&self, group: Group) -> Option<u64> {
-        let info = match group {
-            Group::Om => call_om(&**self.om.as_ref()?, GetGroup {}).await.ok()?,
-            Group::Scm => call_scm(&**self.scm.as_ref()?, GetGroup {}).await.ok()?,
+        let info = match (group, &self.disk_set) {
+            (_, Some(set)) => set.voters(group).info().await.ok()?,
+            (Group::Om, None) => call_om(&**self.om.as_ref()?, GetGroup {}).await.ok()?,
+            (Group::Scm, None) => call_scm(&**self.scm.as_ref()?, GetGroup {}).await.ok()?,
         };
         Some(info.applied_index)
     }

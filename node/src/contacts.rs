@@ -18,13 +18,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::failover::{OmClient, ScmClient};
-use client::service::{call_om, call_scm};
+use client::service::{OmService, ScmService, call_om, call_scm};
 use platform::worker::{Progress, Spec, Worker};
 use wire::group::GroupInfo;
 use wire::host::HostPort;
-use wire::operator::GetGroup;
+use wire::operator::{GetGroup, GetLifecyclePaused};
 use wire::status::Failure;
+use wire::worker::ListPausedWorkers;
 
+use crate::config::{Config, Group};
 use crate::files::{read_json, write_json};
 
 /// Time between two requests for the members. They change by hand, a few times a year.
@@ -35,8 +37,10 @@ const POLLS_BETWEEN_WARNINGS_MAX: u32 = 360;
 const CONTACTS_MAX: usize = 10;
 
 /// Returns the file with the remembered addresses.
-pub(crate) fn file(data_dir: &Path) -> PathBuf {
-    data_dir.join("contacts.json")
+pub(crate) fn file(config: &Config) -> PathBuf {
+    // Any one of several disks may hang.
+    let dir = if config.disks.is_empty() { config.data_dir.clone() } else { config.marker_dir() };
+    dir.join("contacts.json")
 }
 
 /// Reads the remembered addresses. If the file cannot be read there are none, and the configured
@@ -47,6 +51,25 @@ pub(crate) fn read(file: &Path) -> Vec<HostPort> {
         Err(error) => {
             tracing::warn!(%error, "contacts are not remembered");
             Vec::new()
+        }
+    }
+}
+
+/// Returns a group as its leader sees it. The first call only finds the leader, to which the client
+/// then sends the second.
+pub(crate) async fn leader_info(
+    om: &dyn OmService,
+    scm: &dyn ScmService,
+    group: Group,
+) -> Option<GroupInfo> {
+    match group {
+        Group::Om => {
+            call_om(om, GetLifecyclePaused {}).await.ok()?;
+            call_om(om, GetGroup {}).await.ok()
+        }
+        Group::Scm => {
+            call_scm(scm, ListPausedWorkers {}).await.ok()?;
+            call_scm(scm, GetGroup {}).await.ok()
         }
     }
 }
@@ -186,7 +209,7 @@ mod tests {
     #[test]
     fn what_cannot_be_read_is_no_contact() {
         let dir = tempfile::tempdir().unwrap();
-        let file = file(dir.path());
+        let file = file(&Config { data_dir: dir.path().to_owned(), ..Config::default() });
         assert!(read(&file).is_empty());
         std::fs::write(&file, "{").unwrap();
         assert!(read(&file).is_empty());

@@ -10,8 +10,8 @@
 //! * `node`: the order of start and stop;
 //! * [`config`], [`identity`], `endpoints`, [`files`]: what a node is told, and what it keeps;
 //! * `data_dir`, `foreign_data`, `mount_check`: checks of directories before a start;
-//! * `roles`, `role_config`, `contacts`, [`offline`]: OM, SCM and the datanode, and their links to
-//!   other nodes;
+//! * `roles`, `network`, `role_config`, `contacts`, [`offline`]: OM, SCM and the datanode, and their
+//!   links to other nodes;
 //! * [`disk_set`]: the roles of a server with several disks;
 //! * [`backup_file`], `backup_schedule`: the file of a backup, and making one regularly;
 //! * `worker_report`: tells SCM about the background workers, and pauses those that it names;
@@ -36,6 +36,7 @@ mod foreign_data;
 pub mod identity;
 mod listeners;
 mod mount_check;
+mod network;
 mod node;
 pub mod offline;
 mod role_config;

@@ -32,7 +32,7 @@ use crate::error::SetupError;
 use crate::files::write_unless_disk_full;
 use crate::identity::{ClusterIdentity, Credentials, CredentialsOrigin};
 use crate::listeners::{Certificates, Listeners, scheme};
-use crate::roles::Roles;
+use crate::roles::{RoleContext, Roles};
 use crate::{data_dir, disk_set, mount_check, s3};
 
 /// The task that serves a port.
@@ -127,16 +127,13 @@ impl Node {
             tokio::spawn(serve_operators(listener, certificates.console.clone(), router, closed))
         });
 
-        let roles = if let Some(survey) = survey {
-            Roles::start_on_disks(&config, &cluster, survey, workers).await?
-        } else {
-            let (tls, gateway) = (certificates.internal.clone(), gateway.clone());
-            let roles =
-                Roles::start(&config, &cluster, tls, workers, gateway, &readiness, &stopping)
-                    .await?;
+        let tls = certificates.internal.clone();
+        let context =
+            RoleContext { config: &config, cluster: &cluster, tls, workers, readiness: &readiness };
+        let roles = Roles::start(context, survey, gateway.clone(), &stopping).await?;
+        if roles.disk_set.is_none() {
             mount_check::record(&config)?;
-            roles
-        };
+        }
 
         let node = Self {
             config,

@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 
 use anyhow::Context;
-use consensus::ReplicaConfig;
+use consensus::{ReplicaConfig, ReplicaMarkers};
 use datanode::DatanodeConfig;
 use meta::OmConfig;
 use platform::disk::Directory;
@@ -16,7 +16,7 @@ use wire::host::HostPort;
 use wire::lifecycle::Day;
 use wire::limits::BLOCK_BYTES_MAX;
 
-use crate::config::Config;
+use crate::config::{Config, Group};
 use crate::error::SetupError;
 use crate::identity::ClusterIdentity;
 
@@ -40,6 +40,27 @@ pub(crate) fn sole_voter(config: &Config) -> ReplicaConfig {
         scrub_interval: Some(config.om.state_scrub_interval.0),
         ..ReplicaConfig::default()
     }
+}
+
+/// Opens the notes of the replicas that this node of a cluster has had.
+pub(crate) fn markers(config: &Config) -> anyhow::Result<ReplicaMarkers> {
+    let dir = config.marker_dir();
+    // Not `open_own`, because the directory also holds configuration that other users may have to
+    // read.
+    let opened = Directory::open(&dir).with_context(|| format!("open {}", dir.display()));
+    Ok(ReplicaMarkers::new(Arc::new(opened.context(SetupError)?)))
+}
+
+/// Returns the settings of the replica that the configuration names, without its network.
+pub(crate) fn replica_config(config: &Config, group: Group) -> anyhow::Result<ReplicaConfig> {
+    let Some(membership) = config.membership(group)? else { return Ok(sole_voter(config)) };
+    Ok(ReplicaConfig {
+        member: Some(membership.member),
+        voters: membership.voters,
+        join: membership.is_joining,
+        marker: Some(markers(config)?),
+        ..sole_voter(config)
+    })
 }
 
 pub(crate) fn scm_config(config: &Config, cluster: &ClusterIdentity) -> ScmConfig {

@@ -14,38 +14,26 @@
 //!   elect a leader.
 //! * Callers stop before the services that they call.
 //!
-//! Not here: what the roles do; the gateway and the operators' port (`node`).
+//! Not here: what the roles do; the clients and routes (`network`); the gateway and the operators' port (`node`).
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use admin::{Gateways, Readiness};
 use anyhow::Context;
-use client::failover::{Connector, OmClient, Routing, ScmClient};
+use client::failover::{OmClient, ScmClient};
 use client::http::tls::Tls;
-use client::http::{
-    self, DatanodeStub, GatewayStub, OmStub, ScmStub, Transport as Stubs, TransportConfig,
-    Verifier, datanode_router, gateway_router, om_relay_router, om_router, scm_relay_router,
-    scm_router,
-};
-use client::relay::Relay;
-use client::service::{
-    DatanodeService, Datanodes, GatewayService, OmService, ScmService, call_om, call_scm,
-};
-use consensus::{PeerEndpoint, PeerTransport, ReplicaConfig, ReplicaMarkers};
+use client::http::{self, GatewayStub, OmStub, ScmStub, Transport as Stubs, TransportConfig};
+use client::service::{Datanodes, GatewayService, call_om, call_scm};
 use datanode::DatanodeConfig;
 use futures_util::future::join_all;
 use meta::OmConfig;
-use peers::{HttpPeers, peer_router};
-use platform::disk::Directory;
 use platform::worker::Workers;
 use scm::ScmConfig;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
-use wire::block::DatanodeAddress;
 use wire::cluster_key::ClusterKey;
 use wire::group::GroupInfo;
 use wire::host::HostPort;
@@ -54,16 +42,27 @@ use wire::operator::GetGroup;
 use crate::backup::LocalBackups;
 use crate::config::{Config, Group, Role, Transport};
 use crate::contacts::{self, Contacts};
-use crate::disk_set::{DiskSet, Survey};
+use crate::disk_set::{DiskSet, DiskSetLinks, Survey, Voters};
 use crate::error::SetupError;
 use crate::identity::ClusterIdentity;
 use crate::listeners::bind;
-use crate::role_config::{datanode_config, om_config, scm_config, sole_voter};
+use crate::network::{Network, ServedRoles};
+use crate::role_config::{datanode_config, om_config, scm_config};
 use crate::worker_report::WorkerReport;
 
 /// How long to wait for an answer from a second replica with this node's raft id. The same network
 /// needs less.
 const DUPLICATE_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// What all roles are started with.
+pub(crate) struct RoleContext<'a> {
+    pub(crate) config: &'a Config,
+    pub(crate) cluster: &'a ClusterIdentity,
+    /// Certificates, if the nodes use TLS.
+    pub(crate) tls: Option<Arc<Tls>>,
+    pub(crate) workers: Arc<Workers>,
+    pub(crate) readiness: &'a Readiness,
+}
 
 /// The roles that run in this process, and clients of all services.
 pub(crate) struct Roles {
@@ -73,9 +72,9 @@ pub(crate) struct Roles {
     /// Set on a server with several disks. It then holds all replicas and datanodes.
     pub(crate) disk_set: Option<Arc<DiskSet>>,
     /// Client of OM, wherever its leader runs.
-    pub(crate) om: Arc<dyn OmService>,
+    pub(crate) om: Arc<OmClient>,
     /// Client of SCM, wherever its leader runs.
-    pub(crate) scm: Arc<dyn ScmService>,
+    pub(crate) scm: Arc<ScmClient>,
     /// Clients of the datanodes, wherever they run.
     pub(crate) datanodes: Arc<Datanodes>,
     /// The address at which other nodes reach this one. `None` if it does not listen for any.
@@ -84,23 +83,20 @@ pub(crate) struct Roles {
     /// The workers of all roles.
     pub(crate) workers: Arc<Workers>,
     /// The workers that belong to no role. They end with the node.
-    _node_workers: Vec<AbortOnDropHandle<()>>,
+    node_workers: Vec<AbortOnDropHandle<()>>,
 }
 
 impl Roles {
-    /// Opens the roles. When it returns, other nodes can reach them, but the groups may still have
-    /// no leader.
+    /// Opens the roles, on the disks of `survey` if the server has several. When it returns, other
+    /// nodes can reach them, but the groups may still have no leader.
     pub(crate) async fn start(
-        config: &Config,
-        cluster: &ClusterIdentity,
-        tls: Option<Arc<Tls>>,
-        workers: Arc<Workers>,
+        context: RoleContext<'_>,
+        survey: Option<Survey>,
         gateway: Arc<dyn GatewayService>,
-        readiness: &Readiness,
         stopping: &CancellationToken,
     ) -> anyhow::Result<Self> {
-        let key = cluster.key()?;
-        let cluster_key = ClusterKey::new(cluster.id, key);
+        let RoleContext { config, cluster, tls, workers, .. } = &context;
+        let cluster_key = ClusterKey::new(cluster.id, cluster.key()?);
         refuse_duplicate_replica(config, &cluster_key, tls.clone()).await?;
 
         let listener = match config.internal.transport {
@@ -108,156 +104,138 @@ impl Roles {
             _ => Some(bind("internal.address", config.internal.address).await?),
         };
         let bound = listener.as_ref().map(TcpListener::local_addr).transpose()?;
-        let network = Network::new(config, cluster_key.clone(), tls, bound)?;
-
-        readiness.wait_for("the storage container manager");
-        let scm_role = match config.has_role(Role::Scm) {
-            true => {
-                let replica = network.replica_config(config, Group::Scm)?;
-                let opened = scm::Scm::open(ScmConfig {
-                    replica,
-                    workers: workers.clone(),
-                    ..scm_config(config, cluster)
-                })
-                .await;
-                Some(opened.context("start SCM").context(SetupError)?)
-            }
-            false => None,
+        let network = Network::new(config, cluster_key.clone(), tls.clone(), bound)?;
+        let (mut roles, served) = match survey {
+            None => Self::open(&context, &network).await?,
+            Some(survey) => Self::open_on_disks(&context, &network, survey).await?,
         };
 
-        let contacts_file = contacts::file(&config.data_dir);
-        let contacts =
-            if config.is_cluster() { contacts::read(&contacts_file) } else { Vec::new() };
-        let scm = network.scm(config, scm_role.clone(), &contacts);
-
-        readiness.wait_for("the ozone manager");
-        let om_role = match config.has_role(Role::Om) {
-            true => {
-                let replica = network.replica_config(config, Group::Om)?;
-                let opened = meta::Om::open(
-                    OmConfig {
-                        replica,
-                        workers: workers.clone(),
-                        ..om_config(config, cluster, key)?
-                    },
-                    scm.clone(),
-                )
-                .await;
-                Some(opened.context("start OM").context(SetupError)?)
-            }
-            false => None,
-        };
-        let om = network.om(config, om_role.clone(), &contacts);
-
-        let report = WorkerReport {
-            workers: workers.clone(),
-            node: config.node.name.clone(),
-            address: network.advertised.clone(),
-        };
-        let mut node_workers = vec![AbortOnDropHandle::new(workers.start(&scm, report))];
+        let (node, address) = (config.node.name.clone(), network.advertised.clone());
+        let report = WorkerReport { workers: workers.clone(), node, address };
+        let mut node_workers = vec![workers.start(&roles.scm, report)];
         if config.is_cluster() {
             let configured = config.meta.iter().map(|meta| meta.address.clone()).collect();
-            let contacts = Contacts::new(om.clone(), configured, contacts_file);
-            node_workers.push(AbortOnDropHandle::new(workers.start(&scm, contacts)));
+            let contacts = Contacts::new(roles.om.clone(), configured, contacts::file(config));
+            node_workers.push(workers.start(&roles.scm, contacts));
         }
+        roles.node_workers = node_workers.into_iter().map(AbortOnDropHandle::new).collect();
+
+        if let Some(listener) = listener {
+            let gateway = config.has_role(Role::Gateway).then_some(gateway);
+            let router = network.router(served, gateway, cluster_key);
+            let stopped = stopping.clone().cancelled_owned();
+            tokio::spawn(http::serve(listener, network.tls.clone(), router, stopped));
+        }
+        if let Some(datanode) = &roles.datanode {
+            datanode.start(roles.scm.clone(), roles.datanodes.clone());
+        }
+        Ok(roles)
+    }
+
+    /// Opens the roles of a server with one data directory.
+    async fn open(
+        context: &RoleContext<'_>,
+        network: &Network,
+    ) -> anyhow::Result<(Self, ServedRoles)> {
+        let RoleContext { config, cluster, workers, readiness, .. } = context;
+        let mut served = ServedRoles::default();
+
+        readiness.wait_for("the storage container manager");
+        let mut scm_role = None;
+        if config.has_role(Role::Scm) {
+            let (replica, workers) = (network.replica_config(config, Group::Scm)?, workers.clone());
+            let opened =
+                scm::Scm::open(ScmConfig { replica, workers, ..scm_config(config, cluster) });
+            let opened = opened.await.context("start SCM").context(SetupError)?;
+            served.peers.push(opened.peer_endpoint());
+            served.scm = Some(opened.clone());
+            scm_role = Some(opened);
+        }
+        let scm = network.scm(config, served.scm.clone());
+
+        readiness.wait_for("the ozone manager");
+        let mut om_role = None;
+        if config.has_role(Role::Om) {
+            let (replica, workers) = (network.replica_config(config, Group::Om)?, workers.clone());
+            let config =
+                OmConfig { replica, workers, ..om_config(config, cluster, cluster.key()?)? };
+            let opened = meta::Om::open(config, scm.clone()).await;
+            let opened = opened.context("start OM").context(SetupError)?;
+            served.peers.push(opened.peer_endpoint());
+            served.om = Some(opened.clone());
+            om_role = Some(opened);
+        }
+        let om = network.om(config, served.om.clone());
 
         readiness.wait_for("the datanode");
-        let datanode = match config.has_role(Role::Datanode) {
-            true => Some(
-                open_datanode(DatanodeConfig {
-                    workers: workers.clone(),
-                    ..datanode_config(config, cluster, network.advertised.clone())
-                })
-                .await?,
-            ),
-            false => None,
+        let (datanodes, mut datanode) = (Arc::new(network.datanodes()), None);
+        if config.has_role(Role::Datanode) {
+            let config = datanode_config(config, cluster, network.advertised.clone());
+            let opened =
+                open_datanode(DatanodeConfig { workers: workers.clone(), ..config }).await?;
+            datanode = Some(opened.clone());
+            // It is called directly, unless all calls go over HTTP.
+            if network.stubs.is_none() {
+                datanodes.insert(opened.id(), opened.clone());
+            }
+            served.datanodes = Some(Arc::new(move |id| {
+                id.is_none_or(|id| id == opened.id()).then(|| opened.clone() as _)
+            }));
+        }
+
+        let clients = Self::of_clients(om, scm, datanodes, network, workers);
+        Ok((Self { scm_role, om_role, datanode, ..clients }, served))
+    }
+
+    /// Starts the roles of a server with several disks.
+    async fn open_on_disks(
+        context: &RoleContext<'_>,
+        network: &Network,
+        survey: Survey,
+    ) -> anyhow::Result<(Self, ServedRoles)> {
+        let RoleContext { config, cluster, workers, .. } = context;
+        let [om_voters, scm_voters] =
+            [Group::Om, Group::Scm].map(|group| Voters::new(group, network.peers.clone()));
+        let datanodes = Arc::new(network.datanodes());
+        let local = datanodes.clone();
+        let served = ServedRoles {
+            om: config.has_role(Role::Om).then(|| om_voters.clone() as _),
+            scm: config.has_role(Role::Scm).then(|| scm_voters.clone() as _),
+            peers: vec![om_voters.clone(), scm_voters.clone()],
+            datanodes: Some(Arc::new(move |id| local.local(id?))),
         };
-        let datanodes = Arc::new(network.datanodes(datanode.clone()));
 
-        // Serve the roles of this process to other nodes.
-        if let Some(listener) = listener {
-            let verifier =
-                Verifier::of_node(cluster_key, network.advertised.iter().cloned().collect());
-            let mut router = axum::Router::new();
-            let mut endpoints: Vec<Arc<dyn PeerEndpoint>> = Vec::new();
-            endpoints.extend(scm_role.as_ref().map(|scm_role| scm_role.peer_endpoint()));
-            endpoints.extend(om_role.as_ref().map(|om_role| om_role.peer_endpoint()));
-            if config.is_cluster() && !endpoints.is_empty() {
-                peers::metrics::describe();
-                router = router.merge(peer_router(endpoints, verifier.clone()));
-            }
+        let om = network.om(config, served.om.clone());
+        let scm = network.scm(config, served.scm.clone());
+        let clients =
+            Self::of_clients(om.clone(), scm.clone(), datanodes.clone(), network, workers);
+        let address = network.advertised.clone().filter(|_| config.is_cluster());
+        let links = DiskSetLinks { om_voters, scm_voters, om, scm, datanodes, address };
+        let set = DiskSet::start(config, cluster, survey, links, workers).await;
+        Ok((Self { disk_set: Some(set.context(SetupError)?), ..clients }, served))
+    }
 
-            if let Some(om_role) = &om_role {
-                let connect = network.om_connector(Some(om_role.clone()));
-                let relay = Relay::<dyn OmService>::new(om_role.clone(), connect);
-                router = router.merge(om_router(om_role.clone(), verifier.clone()));
-                router = router.merge(om_relay_router(relay, verifier.clone()));
-            }
-            if let Some(scm_role) = &scm_role {
-                let connect = network.scm_connector(Some(scm_role.clone()));
-                let relay = Relay::<dyn ScmService>::new(scm_role.clone(), connect);
-                router = router.merge(scm_router(scm_role.clone(), verifier.clone()));
-                router = router.merge(scm_relay_router(relay, verifier.clone()));
-            }
-
-            if let Some(datanode) = &datanode {
-                router = router.merge(datanode_router(datanode.clone(), verifier.clone()));
-            }
-            if config.has_role(Role::Gateway) {
-                router = router.merge(gateway_router(gateway, verifier.clone()));
-            }
-
-            tokio::spawn(http::serve(
-                listener,
-                network.tls.clone(),
-                router,
-                stopping.clone().cancelled_owned(),
-            ));
-        }
-
-        if let Some(datanode) = &datanode {
-            datanode.start(scm.clone(), datanodes.clone());
-        }
-
-        let address = network.advertised.filter(|_| network.stubs.is_some());
-        Ok(Self {
-            scm_role,
-            om_role,
-            datanode,
+    /// Returns a process that has only clients.
+    fn of_clients(
+        om: Arc<OmClient>,
+        scm: Arc<ScmClient>,
+        datanodes: Arc<Datanodes>,
+        network: &Network,
+        workers: &Arc<Workers>,
+    ) -> Self {
+        Self {
+            scm_role: None,
+            om_role: None,
+            datanode: None,
             disk_set: None,
             om,
             scm,
             datanodes,
-            address,
-            stubs: network.stubs,
-            workers,
-            _node_workers: node_workers,
-        })
-    }
-
-    /// Starts the roles of a server with several disks.
-    pub(crate) async fn start_on_disks(
-        config: &Config,
-        cluster: &ClusterIdentity,
-        survey: Survey,
-        workers: Arc<Workers>,
-    ) -> anyhow::Result<Self> {
-        let set = DiskSet::start(config, cluster, survey, &workers).await.context(SetupError)?;
-        let node = config.node.name.clone();
-        let report = WorkerReport { workers: workers.clone(), node, address: None };
-        Ok(Self {
-            scm_role: None,
-            om_role: None,
-            datanode: None,
-            om: set.om.clone(),
-            scm: set.scm.clone(),
-            datanodes: set.datanodes.clone(),
-            address: None,
-            stubs: None,
-            _node_workers: vec![AbortOnDropHandle::new(workers.start(&set.scm, report))],
-            workers,
-            disk_set: Some(set),
-        })
+            address: network.advertised.clone().filter(|_| network.stubs.is_some()),
+            stubs: network.stubs.clone(),
+            workers: workers.clone(),
+            node_workers: Vec::new(),
+        }
     }
 
     /// Returns how gateways are reached. `own` is that of this process.
@@ -325,7 +303,7 @@ async fn refuse_duplicate_replica(
     };
     let (om_id, scm_id) = (raft_id(Group::Om)?, raft_id(Group::Scm)?);
 
-    let contacts = contacts::read(&contacts::file(&config.data_dir));
+    let contacts = contacts::read(&contacts::file(config));
     let configured = config.meta.iter().map(|meta| meta.address.clone());
     let mut known: BTreeSet<HostPort> = configured.chain(contacts).chain([own.clone()]).collect();
     let mut round: Vec<HostPort> = known.iter().cloned().collect();
@@ -387,180 +365,6 @@ fn duplicate_replica_error(
          of its own is made by `ferrozone cluster add-node`",
         config.data_dir.display()
     )
-}
-
-/// How this node reaches others and is reached by them.
-struct Network {
-    /// Certificates, if the nodes use TLS.
-    tls: Option<Arc<Tls>>,
-    stubs: Option<Arc<Stubs>>,
-    /// Raft's connections to peers. They are separate, so that heartbeats never wait for other
-    /// calls.
-    peers: Option<Arc<HttpPeers>>,
-    /// The address that others connect to. `None` while everything is in this process.
-    advertised: Option<HostPort>,
-}
-
-impl Network {
-    fn new(
-        config: &Config,
-        key: ClusterKey,
-        tls: Option<Arc<Tls>>,
-        bound: Option<SocketAddr>,
-    ) -> anyhow::Result<Self> {
-        let advertised = config.advertised()?.or_else(|| bound.map(HostPort::from));
-        let transport =
-            TransportConfig { tls: tls.clone(), ..TransportConfig::new(key, &config.node.name) };
-        let stubs = bound.map(|_| Stubs::of_node(transport.clone()));
-        let peers = config.is_cluster().then(|| HttpPeers::new(Stubs::of_node(transport)));
-        Ok(Self { tls, stubs, peers, advertised })
-    }
-
-    /// Returns the settings of this node's replica in a group.
-    fn replica_config(&self, config: &Config, group: Group) -> anyhow::Result<ReplicaConfig> {
-        let sole_voter = sole_voter(config);
-        let Some(membership) = config.membership(group)? else { return Ok(sole_voter) };
-        let transport = self.peers.clone().map(|peers| peers as Arc<dyn PeerTransport>);
-
-        let dir = config.marker_dir();
-        // Not `open_own`, because the directory also holds configuration that other users may have
-        // to read.
-        let opened = Directory::open(&dir).with_context(|| format!("open {}", dir.display()));
-        let marker = ReplicaMarkers::new(Arc::new(opened.context(SetupError)?));
-
-        Ok(ReplicaConfig {
-            member: Some(membership.member),
-            voters: membership.voters,
-            join: membership.is_joining,
-            transport,
-            marker: Some(marker),
-            ..sole_voter
-        })
-    }
-
-    /// Returns where replicas of a group may be: the configured nodes, this one, and the remembered
-    /// ones.
-    fn addresses(
-        &self,
-        config: &Config,
-        has_replica: bool,
-        contacts: &[HostPort],
-    ) -> Vec<HostPort> {
-        let own = self.advertised.iter().filter(|_| has_replica);
-        let mut addresses: Vec<HostPort> = Vec::new();
-        for address in config.meta.iter().map(|meta| &meta.address).chain(own).chain(contacts) {
-            if !addresses.contains(address) {
-                addresses.push(address.clone());
-            }
-        }
-        addresses
-    }
-
-    /// Returns a function that connects to an OM, which may be the one in this process.
-    fn om_connector(&self, local: Option<Arc<meta::Om>>) -> Connector<dyn OmService> {
-        let (own, stubs) = (self.advertised.clone(), self.stubs.clone());
-        Box::new(move |peer, routing| match (&local, &stubs, routing) {
-            (Some(local), _, _) if own.as_ref() == Some(peer) => local.clone(),
-            (_, Some(stubs), Routing::Direct) => Arc::new(OmStub::new(stubs.clone(), peer.clone())),
-            (_, Some(stubs), Routing::Through) => {
-                Arc::new(OmStub::through(stubs.clone(), peer.clone()))
-            }
-            (Some(local), None, _) => local.clone(),
-            (None, None, _) => {
-                unreachable!("a process without OM has other nodes, and stubs for them")
-            }
-        })
-    }
-
-    /// Returns a client of OM that knows the addresses of peers and follows the leader that they
-    /// name.
-    fn om(
-        &self,
-        config: &Config,
-        local: Option<Arc<meta::Om>>,
-        contacts: &[HostPort],
-    ) -> Arc<OmClient> {
-        let connect = self.om_connector(local.clone());
-
-        match (config.is_cluster(), local.clone()) {
-            (false, Some(local)) => match (&self.stubs, &self.advertised) {
-                (Some(stubs), Some(own)) => {
-                    OmClient::sole(Arc::new(OmStub::new(stubs.clone(), own.clone())))
-                }
-                _ => OmClient::sole(local),
-            },
-            _ => {
-                let addresses = self.addresses(config, local.is_some(), contacts);
-                let peers = addresses.into_iter().map(|address| {
-                    let service = connect(&address, Routing::Direct);
-                    (address, service)
-                });
-                OmClient::with_connector(peers.collect(), connect)
-            }
-        }
-    }
-
-    /// Returns a function that connects to an SCM, which may be the one in this process.
-    fn scm_connector(&self, local: Option<Arc<scm::Scm>>) -> Connector<dyn ScmService> {
-        let (own, stubs) = (self.advertised.clone(), self.stubs.clone());
-        Box::new(move |peer, routing| match (&local, &stubs, routing) {
-            (Some(local), _, _) if own.as_ref() == Some(peer) => local.clone(),
-            (_, Some(stubs), Routing::Direct) => {
-                Arc::new(ScmStub::new(stubs.clone(), peer.clone()))
-            }
-            (_, Some(stubs), Routing::Through) => {
-                Arc::new(ScmStub::through(stubs.clone(), peer.clone()))
-            }
-            (Some(local), None, _) => local.clone(),
-            (None, None, _) => {
-                unreachable!("a process without SCM has other nodes, and stubs for them")
-            }
-        })
-    }
-
-    /// Returns a client of SCM, which works like that of OM.
-    fn scm(
-        &self,
-        config: &Config,
-        local: Option<Arc<scm::Scm>>,
-        contacts: &[HostPort],
-    ) -> Arc<ScmClient> {
-        let connect = self.scm_connector(local.clone());
-
-        match (config.is_cluster(), local.clone()) {
-            (false, Some(local)) => match (&self.stubs, &self.advertised) {
-                (Some(stubs), Some(own)) => {
-                    ScmClient::sole(Arc::new(ScmStub::new(stubs.clone(), own.clone())))
-                }
-                _ => ScmClient::sole(local),
-            },
-            _ => {
-                let addresses = self.addresses(config, local.is_some(), contacts);
-                let peers = addresses.into_iter().map(|address| {
-                    let service = connect(&address, Routing::Direct);
-                    (address, service)
-                });
-                ScmClient::with_connector(peers.collect(), connect)
-            }
-        }
-    }
-
-    /// Returns clients of the datanodes. The local one is called directly, unless all calls go over
-    /// HTTP.
-    fn datanodes(&self, local: Option<Arc<datanode::Datanode>>) -> Datanodes {
-        let datanodes = match self.stubs.clone() {
-            None => Datanodes::local_only(),
-            Some(stubs) => Datanodes::new(Box::new(move |datanode: &DatanodeAddress| {
-                let stub = DatanodeStub::connect(stubs.clone(), datanode)?;
-                Ok(Arc::new(stub) as Arc<dyn DatanodeService>)
-            })),
-        };
-
-        if let (Some(local), None) = (local, &self.stubs) {
-            datanodes.insert(local.id(), local);
-        }
-        datanodes
-    }
 }
 
 impl Roles {

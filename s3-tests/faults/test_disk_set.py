@@ -1,6 +1,6 @@
 """One server on several disks survives the loss of any one, repairs itself, and grows."""
 
-import contextlib
+import collections
 import itertools
 import json
 import random
@@ -9,6 +9,7 @@ import signal
 import subprocess
 import threading
 import time
+import types
 
 import botocore.exceptions
 import pytest
@@ -17,7 +18,7 @@ from harness.admin import admin, problems
 from harness.clients import body_of, client_of, pattern
 from harness.disks import cut_power, mounted_disks, remount, signal_disk
 from harness.ports import free_ports
-from harness.server import SMALL_SIZES, Server, binary, merged
+from harness.server import ROOT_ACCESS_KEY, ROOT_SECRET_KEY, SMALL_SIZES, Server, binary, merged
 from harness.waiting import wait_until
 
 DEADLINE_S = 120
@@ -148,9 +149,8 @@ def test_the_server_starts_without_any_one_disk(make_disk_server):
     assert "usable space is free" in server.out_path.read_text()
     assert any("lie on one device" in problem["what"] for problem in problems(server))
     bodies = fill(server, ServerSideEncryption="AES256")
-    # The voters stop at the same time, so a leader may warn that its quorum is gone.
-    server.check_log()
     server.stop()
+    server.check_log()
     assert [(disk / "cluster.json").exists() for disk in server.disks] == [True] * 3 + [False]
 
     for disk in server.disks:
@@ -228,11 +228,83 @@ def test_one_disk_grows_to_four_and_can_then_be_lost(make_disk_server):
     assert versions_of(server) == versions and not first.exists()
 
 
-def test_a_plain_server_grows_to_a_cluster_and_can_then_be_lost(make_disk_server, tmp_path):
+class Nodes:
+    """The nodes of a cluster whose files `cluster init` has made, started by hand."""
+
+    def __init__(self, out, log_path):
+        self.out, self.log_path, self.running = out, log_path, {}
+
+    def start(self, *names):
+        for name in names:
+            with open(self.log_path, "ab") as log:
+                command = [binary(), "server", "--config", self.file(name)]
+                self.running[name] = subprocess.Popen(command, stdout=log, stderr=log)
+        self.asked = names[0]
+        is_up = lambda: ferrozone("admin", *self.operated_by(), "om", "show").returncode == 0
+        wait_until(f"the node {self.asked}", is_up, DEADLINE_S)
+
+    def file(self, name):
+        return self.out / name / "node.toml"
+
+    def operated_by(self):
+        return ["--config", str(self.file(self.asked))]
+
+    def kill(self, *names):
+        for process in map(self.running.pop, names):
+            process.kill()
+            process.wait()
+
+    def status(self):
+        return json.loads(admin(self, "status", "--json"))
+
+    def wait_for_one_voter_each(self):
+        def is_spread():
+            status = self.status()
+            groups = [status["om_group"], status["scm_group"]]
+            members = [member for group in groups if group for member in group["members"]]
+            addresses = [m["member"]["address"] for m in members if m["is_active"]]
+            return (
+                len(members) == 6
+                and all(member["role"] == "voter" for member in members)
+                and list(collections.Counter(addresses).values()) == [2, 2, 2]
+                and status["summary"].startswith(("Any one node may fail", "Some directories"))
+                and not any(self.repair()[kind] for kind in ("under_replicated", "misplaced"))
+            )
+
+        wait_until("a replica of everything on each node", is_spread, DEADLINE_S)
+
+    def repair(self):
+        return json.loads(admin(self, "repair", "--json"))
+
+
+@pytest.fixture
+def nodes(tmp_path, monkeypatch):
+    for section, settings in QUICK_REPAIR.items():
+        for key, value in settings.items():
+            monkeypatch.setenv(f"FERROZONE_{section}__{key}".upper(), str(value))
+    monkeypatch.setenv("FERROZONE_ROOT_USER", ROOT_ACCESS_KEY)
+    monkeypatch.setenv("FERROZONE_ROOT_PASSWORD", ROOT_SECRET_KEY)
+    nodes = Nodes(tmp_path / "cluster", tmp_path / "nodes.log")
+    yield nodes
+    nodes.kill(*nodes.running)
+
+
+@pytest.mark.parametrize("disks", [1, 4])
+def test_a_server_grows_to_a_cluster_and_can_then_be_lost(make_disk_server, nodes, disks):
     server, bodies, versions = versioned_plain_server(make_disk_server)
-    out, ports = tmp_path / "cluster", free_ports(3)
+    (first,) = server.disks
+    if disks > 1:
+        server.disks += [first.with_name(f"d{number + 1}") for number in range(1, disks)]
+        server.start().wait_for_redundancy(server.disks)
+        bodies |= fill(server)
+        versions = versions_of(server)
+        server.stop()
+
+    # The new nodes have as many disks as the first.
+    out, ports = nodes.out, free_ports(3)
     hosts = [f"127.0.0.1:{port + 2}" for port in ports]
-    words = ["--from-server", server.disks[0], "--hosts", hosts[0], "--tls", "true", "--out", out]
+    words = ["--from-server", first, "--hosts", hosts[0], "--tls", "true", "--out", out]
+    words += ["--data-dir", f"d{{1...{disks}}}"]
     assert ferrozone("cluster", "init", *words).returncode == 0
     for name, host in zip("bc", hosts[1:]):
         words = ["--from", out, "--host", host, "--roles", "om,scm,datanode,gateway,admin"]
@@ -243,32 +315,106 @@ def test_a_plain_server_grows_to_a_cluster_and_can_then_be_lost(make_disk_server
     assert ferrozone("cluster", "renew-certificates", "--from", out, "b").returncode == 0
     assert (out / "b/node.pem").read_text() != old
 
-    files = [out / name / "node.toml" for name in ("127.0.0.1", "b", "c")]
-    with contextlib.ExitStack() as stack:
-        log = stack.enter_context(open(server.log_path, "ab"))
-        nodes = [
-            subprocess.Popen([binary(), "server", "--config", file], stdout=log, stderr=log)
-            for file in files
-        ]
-        for node in nodes:
-            stack.callback(node.wait)
-            stack.callback(node.kill)
+    nodes.start("127.0.0.1", "b", "c")
+    for name in "bc":
+        admin(nodes, "add-node", str(nodes.file(name)))
+    if disks == 1:
+        admin(nodes, "om", "set-replication", "three")
+        admin(nodes, "container", "raise")
+    nodes.wait_for_one_voter_each()
 
-        server.operated_by = lambda: ["--config", str(files[0])]
-        is_up = lambda: ferrozone("admin", *server.operated_by(), "om", "show").returncode == 0
-        wait_until("the first node", is_up, DEADLINE_S)
-        for file in files[1:]:
-            admin(server, "add-node", str(file))
-        admin(server, "om", "set-replication", "three")
-        admin(server, "container", "raise")
-        is_safe = lambda: server.status()["summary"].startswith("Any one node may fail;")
-        wait_until("three replicas", is_safe, DEADLINE_S)
+    nodes.kill("127.0.0.1")
+    for disk in server.disks:
+        shutil.rmtree(disk)
+    server.endpoint = f"http://127.0.0.1:{ports[1]}"
+    check(server, bodies)
+    assert versions_of(server) == versions
+    check(server, fill(server))
 
-        nodes[0].kill()
-        shutil.rmtree(server.disks[0])
-        server.endpoint = f"http://127.0.0.1:{ports[1]}"
-        check(server, bodies)
-        assert versions_of(server) == versions
+
+def test_a_node_of_a_cluster_replaces_the_voter_of_a_lost_disk(nodes):
+    ports = free_ports(3)
+    hosts = ",".join(f"127.0.0.1:{port + 2}" for port in ports)
+    words = ["--hosts", hosts, "--data-dir", "d{1...3}", "--out", nodes.out]
+    assert ferrozone("cluster", "init", *words).returncode == 0
+    a, b, c = (f"127.0.0.1-{port + 2}" for port in ports)
+    gateway = types.SimpleNamespace(endpoint=f"http://127.0.0.1:{ports[0]}")
+
+    nodes.start(a, b, c)
+    nodes.wait_for_one_voter_each()
+    bodies = fill(gateway)
+
+    # One node loses the disk with its voters while it runs, and another while it is stopped.
+    shutil.rmtree((nodes.out / a / "d1").rename(nodes.out / "gone"))
+    wait_until("a new voter", lambda: list((nodes.out / a).glob("d*/om.*")), DEADLINE_S)
+    nodes.wait_for_one_voter_each()
+    nodes.kill(b)
+    shutil.rmtree(nodes.out / b / "d1")
+    nodes.start(b)
+    wait_until("a new voter", lambda: list((nodes.out / b).glob("d*/om.*")), DEADLINE_S)
+    nodes.wait_for_one_voter_each()
+
+    # The two new voters are a majority. A node whose disks are not mounted does not start.
+    nodes.kill(c)
+    check(gateway, bodies | fill(gateway))
+    for disk in (nodes.out / c).glob("d?"):
+        shutil.rmtree(disk)
+    refused = ferrozone("server", "--config", nodes.file(c))
+    assert refused.returncode == 78 and "all disks of this node are empty" in refused.stderr
+    assert not list((nodes.out / c).glob("d?"))
+
+
+@pytest.mark.parametrize("lost", [0, 1])
+def test_two_disks_lose_nothing_with_one(make_disk_server, lost):
+    server = make_disk_server(2).start()
+    bodies = fill(server, ServerSideEncryption="AES256")
+    server.kill()
+
+    old = server.disks[lost].rename(server.disks[lost].with_name("old"))
+    # The new disk may be mounted elsewhere.
+    server.disks[lost] = server.disks[lost].with_name("d1" if lost == 0 else "spare")
+    server.disks[lost].mkdir()
+    assert "ferrozone disk replace" in server.refusal()
+    assert ferrozone("disk", "replace", server.disks[lost]).returncode == 0
+    check(server.start(), bodies)
+    bodies |= fill(server)
+
+    def is_mirrored():
+        whole = all(len(voters) == 2 for voters in server.voters())
+        return whole and server.status()["summary"].startswith(("Either disk", "Some dir"))
+
+    wait_until("two replicas of everything", is_mirrored, DEADLINE_S)
+    assert len(json.loads((server.disks[0] / "disks.json").read_text())["paths"]) == 2
+    server.stop()
+
+    # The old disk comes back as a third, and its metadata does not count.
+    server.disks.append(old)
+    server.start().wait_for_redundancy(server.disks)
+    assert list(old.glob("replaced-*"))
+    check(server, bodies)
+
+
+def test_metadata_moves_to_its_own_directories(make_disk_server, tmp_path):
+    server = make_disk_server(3).start()
+    bodies = fill(server, ServerSideEncryption="AES256")
+    server.stop()
+
+    def wait_for_voters_on(dirs):
+        expected = [{str(directory) for directory in dirs}] * 2
+        wait_until("the voters' move", lambda: server.voters() == expected, DEADLINE_S)
+
+    fast = [tmp_path / f"ssd{number}" for number in (1, 2, 3)]
+    setting = f'metadata_dirs = ["{tmp_path}/ssd{{1...3}}"]\n'
+    server.config_path.write_text(setting + server.config_path.read_text())
+    server.start()
+    wait_for_voters_on(fast)
+    assert len(server.status()["datanodes"]) == 3
+    assert not list(tmp_path.glob("ssd*/disk1"))
+
+    # A data disk stands in for one that fails.
+    shutil.rmtree(fast[0].rename(tmp_path / "gone"))
+    wait_for_voters_on([*fast[1:], server.disks[0]])
+    check(server, bodies)
 
 
 def test_mistakes_with_disks_change_nothing(make_disk_server, tmp_path):

@@ -101,7 +101,8 @@ class Uploads:
     """Clients that put long objects, until there are `count` or the `with` block ends."""
 
     def __init__(self, cluster, clients, count=None):
-        self.s3, self.count = client_of(cluster), count
+        # This timeout also applies while the body is sent. 60 s is the default of boto3.
+        self.s3, self.count = client_of(cluster, connect_timeout=60), count
         self.keys, self.errors = [], collections.Counter()
         self.numbers, self.ended = itertools.count(), threading.Event()
         self.threads = [threading.Thread(target=self.run) for _ in range(clients)]

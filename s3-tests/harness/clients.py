@@ -23,6 +23,7 @@ def client_of(
     """Returns a boto3 client without retries, which would hide failures."""
     config.setdefault("s3", {"addressing_style": "path"})
     config.setdefault("signature_version", "s3v4")
+    config.setdefault("connect_timeout", 10)
     config.setdefault("read_timeout", 60)
     return boto3.client(
         "s3",
@@ -32,7 +33,6 @@ def client_of(
         aws_secret_access_key=secret_key,
         config=botocore.client.Config(
             retries={"total_max_attempts": 1, "mode": "standard"},
-            connect_timeout=10,
             max_pool_connections=32,
             **config,
         ),

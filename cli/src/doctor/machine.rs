@@ -99,7 +99,7 @@ pub(super) fn disks(config: &Config) -> Vec<Finding> {
     }
 
     if !config.disks.is_empty() {
-        dirs = config.disks.iter().map(|dir| ("disks", dir.clone())).collect();
+        dirs = config.all_disks().map(|dir| ("disks", dir.clone())).collect();
     }
 
     let mut findings = Vec::new();

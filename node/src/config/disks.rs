@@ -1,4 +1,5 @@
-//! The key `disks`: ranges such as `/d{1...4}`, and the settings that it cannot be combined with.
+//! The keys `disks` and `metadata_dirs`: ranges such as `/d{1...4}`, and the settings that they
+//! cannot be combined with.
 //!
 //! Not here: what is on the disks (`disk_set`).
 
@@ -14,43 +15,46 @@ use super::topology::Role;
 const DISKS_MAX: usize = 256;
 
 impl Config {
-    /// Expands the ranges in `disks`. A single directory becomes the data directory.
-    pub(super) fn expand_disks(&mut self) -> anyhow::Result<()> {
-        let mut disks = Vec::new();
-        for given in std::mem::take(&mut self.disks) {
-            expand(&given, &mut disks)?;
-        }
+    /// Returns all directories of a server with several disks. Those for metadata come first.
+    pub fn all_disks(&self) -> impl Iterator<Item = &PathBuf> {
+        self.metadata_dirs.iter().chain(&self.disks)
+    }
 
-        if let Some(first) = disks.first() {
+    /// Expands the ranges in `disks` and `metadata_dirs`. A single directory becomes the data
+    /// directory.
+    pub(super) fn expand_disks(&mut self) -> anyhow::Result<()> {
+        let disks = expand_all(&std::mem::take(&mut self.disks))?;
+        let metadata_dirs = expand_all(&self.metadata_dirs)?;
+        if let Some(first) = metadata_dirs.iter().chain(&disks).next() {
             self.data_dir = first.clone();
         }
-        if disks.len() > 1 {
-            let absolute =
-                disks.iter().map(|disk| Ok(std::path::absolute(disk)?.components().collect()));
-            self.disks = absolute.collect::<std::io::Result<_>>().context("disks")?;
-            self.check_disks()?;
+        if disks.len() < 2 {
+            if !metadata_dirs.is_empty() {
+                bail!("metadata_dirs needs two or more disks. With one, set om.dir and scm.dir");
+            }
+            return Ok(());
         }
-        Ok(())
+
+        let absolute = |dirs: Vec<PathBuf>| {
+            let dirs = dirs.iter().map(|dir| Ok(std::path::absolute(dir)?.components().collect()));
+            dirs.collect::<std::io::Result<_>>().context("disks")
+        };
+        (self.disks, self.metadata_dirs) = (absolute(disks)?, absolute(metadata_dirs)?);
+        self.check_disks()
     }
 
     fn check_disks(&self) -> anyhow::Result<()> {
         let mut seen = BTreeSet::new();
-        if let Some(twice) = self.disks.iter().find(|disk| !seen.insert(*disk)) {
+        if let Some(twice) = self.all_disks().find(|disk| !seen.insert(*disk)) {
             bail!("{} is named twice. Name each disk once", twice.display());
         }
-        if self.disks.len() < 3 {
-            bail!(
-                "a server needs one disk, or at least three, because it can go on without one only \
-                 if a majority is left. If a disk is broken, name its directory all the same"
-            );
-        }
 
+        let uses_http = self.internal.transport != Transport::InProcess;
         let conflicts = [
-            ("[[meta]]", self.is_cluster()),
             ("om.dir", self.om.dir.is_some()),
             ("scm.dir", self.scm.dir.is_some()),
             ("datanode.dirs", !self.datanode.dirs.is_empty()),
-            ("internal.transport", self.internal.transport != Transport::InProcess),
+            ("internal.transport", uses_http && !self.is_cluster()),
             ("node.roles", !self.has_role(Role::Datanode)),
         ];
         if let Some((key, _)) = conflicts.into_iter().find(|(_, is_set)| *is_set) {
@@ -58,6 +62,12 @@ impl Config {
         }
         Ok(())
     }
+}
+
+fn expand_all(given: &[PathBuf]) -> anyhow::Result<Vec<PathBuf>> {
+    let mut dirs = Vec::new();
+    given.iter().try_for_each(|path| expand(path, &mut dirs))?;
+    Ok(dirs)
 }
 
 /// Appends the directories that a path with any number of ranges stands for. `{01...12}` keeps its
@@ -107,7 +117,6 @@ mod tests {
     fn mistakes_are_refused() {
         for (directories, part) in [
             (&["/d{1...3}", "/d2/"][..], "/d2 is named twice"),
-            (&["/d1", "/d2"], "at least three"),
             (&["/d{4...1}"], "no range of rising numbers"),
             (&["/d{a...c}"], "no range of rising numbers"),
             (&["/d{1...4000000000}"], "at most 256 disks"),

@@ -6,7 +6,8 @@ use anyhow::bail;
 /// `Config`.
 pub(super) const KEYS: &[(&str, &str)] = &[
     ("data_dir", "directory of everything that is not placed elsewhere by another key"),
-    ("disks", "in place of data_dir: one directory on each of three or more disks"),
+    ("disks", "in place of data_dir: one directory on each of two or more disks"),
+    ("metadata_dirs", "with disks: directories on faster disks, which hold only metadata"),
     ("buckets", "buckets to create at start, owned by the root user"),
     ("log", "log filter as RUST_LOG has it: info, gateway=debug ..."),
     ("node.name", "this node's name, for people; [[meta]] entries are matched by it"),

@@ -89,9 +89,8 @@ impl Config {
             &mut self.scm.dir,
             &mut self.backup.dir,
         ];
-        for path in
-            single.into_iter().flatten().chain(&mut self.datanode.dirs).chain(&mut self.disks)
-        {
+        let lists = [&mut self.datanode.dirs, &mut self.disks, &mut self.metadata_dirs];
+        for path in single.into_iter().flatten().chain(lists.into_iter().flatten()) {
             *path = dir.join(&*path);
         }
     }

@@ -26,6 +26,7 @@ use crate::files::credentials_file;
 pub struct Config {
     pub data_dir: PathBuf,
     pub disks: Vec<PathBuf>,
+    pub metadata_dirs: Vec<PathBuf>,
     pub buckets: Vec<String>,
     pub log: String,
     pub node: Node,
@@ -48,6 +49,7 @@ impl Default for Config {
         Self {
             data_dir: PathBuf::from("./ferrozone-data"),
             disks: Vec::new(),
+            metadata_dirs: Vec::new(),
             buckets: Vec::new(),
             log: "info".to_owned(),
             node: Node::default(),

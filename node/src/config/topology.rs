@@ -121,6 +121,18 @@ impl Config {
         !self.meta.is_empty()
     }
 
+    /// Returns whether this node ran without a cluster before `cluster init --from-server`. Only its
+    /// entry has no incarnation.
+    pub fn was_made_from_server(&self) -> bool {
+        self.meta.iter().any(|entry| entry.name == self.node.name && entry.incarnation.is_nil())
+    }
+
+    /// Returns the groups of which this process has replicas.
+    pub fn groups(&self) -> impl Iterator<Item = Group> {
+        let all = [(Group::Scm, Role::Scm), (Group::Om, Role::Om)];
+        all.into_iter().filter(|(_, role)| self.has_role(*role)).map(|(group, _)| group)
+    }
+
     /// Returns whether this process has the role.
     pub fn has_role(&self, role: Role) -> bool {
         self.node.roles.contains(&role)

@@ -5,7 +5,7 @@
 //!
 //! Not here: the replicas on it (`voters`), what follows from a failure (`mod`).
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -30,6 +30,7 @@ use wire::status::{Failure, Status};
 use super::CLOSE_TIMEOUT;
 use super::list::{LIST_NAME, ListFile};
 use super::survey::AdoptedDisk;
+use crate::config::Config;
 use crate::worker_report::WorkerReport;
 
 /// Number of threads for the tasks of one datanode. Its long work runs on blocking threads.
@@ -41,10 +42,13 @@ const LIST_BYTES_MAX: usize = 1 << 18;
 pub(super) struct Disk {
     pub(super) id: Uuid,
     pub(super) path: PathBuf,
+    /// Whether it is one of `metadata_dirs`, and so has no datanode.
+    pub(super) is_for_metadata: bool,
     /// The device of its file system.
     pub(super) device: u64,
     /// The workers of its datanode and its replicas.
     pub(super) workers: Arc<Workers>,
+    name: String,
     io: Arc<Directory>,
     bulkhead: Arc<Bulkhead>,
     datanode: OnceLock<Datanode>,
@@ -54,13 +58,19 @@ pub(super) struct Disk {
 }
 
 impl Disk {
-    pub(super) fn new(adopted: AdoptedDisk, scm: &Arc<ScmClient>) -> anyhow::Result<Arc<Self>> {
+    pub(super) fn new(
+        adopted: AdoptedDisk,
+        config: &Config,
+        scm: &Arc<ScmClient>,
+    ) -> anyhow::Result<Arc<Self>> {
         let AdoptedDisk { id, findings, io, device } = adopted;
+        let name = name_of(config, &findings.path);
         let workers = Workers::supervised();
-        let node = findings.path.display().to_string();
-        let report = WorkerReport { workers: workers.clone(), node, address: None };
+        let report = WorkerReport { workers: workers.clone(), node: name.clone(), address: None };
         Ok(Arc::new(Self {
             id,
+            name,
+            is_for_metadata: config.metadata_dirs.contains(&findings.path),
             path: findings.path,
             device,
             report: Mutex::new(Some(AbortOnDropHandle::new(workers.start(scm, report)))),
@@ -76,23 +86,28 @@ impl Disk {
 
     /// Returns the name of its datanode and of its replicas' node.
     pub(super) fn name(&self) -> String {
-        self.path.display().to_string()
+        self.name.clone()
     }
 
     /// Returns the identity of a replica on this disk. The first one has that of a plain server's.
-    pub(super) fn member(&self, raft_id: u64) -> Member {
+    pub(super) fn member(&self, raft_id: u64, address: Option<HostPort>) -> Member {
         let mixed = Uuid::from_u128(self.id.as_u128() ^ u128::from(raft_id));
         Member {
             raft_id,
             incarnation: if raft_id == 1 { Uuid::nil() } else { mixed },
             node: self.name(),
-            address: HostPort::new("localhost:0").expect("this is host:port"),
+            address: address.unwrap_or_else(Member::no_address),
         }
     }
 
     /// Returns its datanode, once that is open.
     pub(super) fn datanode(&self) -> Option<&Datanode> {
         self.datanode.get()
+    }
+
+    /// Returns whether its datanode has registered with SCM.
+    pub(super) fn is_registered(&self) -> bool {
+        self.datanode().is_some_and(Datanode::is_registered)
     }
 
     /// Returns why it is out of service, if it is.
@@ -170,6 +185,14 @@ impl Disk {
         let limit = if self.fault().is_some() { Duration::from_secs(1) } else { CLOSE_TIMEOUT };
         self.bulkhead.close(limit, shutdown).await;
         *self.report.lock() = None;
+    }
+}
+
+/// Returns the name under which operators see the disk in a directory.
+pub(super) fn name_of(config: &Config, dir: &Path) -> String {
+    match config.is_cluster() {
+        true => format!("{}:{}", config.node.name, dir.display()),
+        false => dir.display().to_string(),
     }
 }
 

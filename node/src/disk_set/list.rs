@@ -3,7 +3,7 @@
 //! ```text
 //!   DIR/disks.json          the list of disks, and which of them this is
 //!   DIR/disk1/              its datanode
-//!   DIR/om, DIR/om.ID       its replica of OM, if it has one: with raft id 1, or with ID
+//!   DIR/om, DIR/om.ID       its replica of OM, if it has one: the server's first, or that with ID
 //!   DIR/scm, DIR/scm.ID     the same for SCM
 //!   DIR/cluster.json, credentials.json, endpoints.json      only where there is a replica
 //!   DIR/replace             an operator has allowed this empty directory to be formatted
@@ -16,7 +16,7 @@
 //!
 //! Not here: which directories may be used (`survey`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -83,7 +83,8 @@ impl ListFile {
     }
 }
 
-/// Returns the directory of a replica.
+/// Returns the directory of a replica. Here and below, 1 stands for the server's first replica, whose
+/// raft id in a cluster is the configured one.
 pub(super) fn replica_dir(dir: &Path, group: Group, raft_id: u64) -> PathBuf {
     match raft_id {
         1 => dir.join(group.name()),
@@ -146,6 +147,19 @@ pub fn refuse_member(dir: &Path) -> anyhow::Result<()> {
         dir.display(),
         paths.join(" ")
     )
+}
+
+/// Returns the `disks` and the `metadata_dirs` of the server that a directory belongs to, or `None`
+/// if it is not one of several disks.
+///
+/// # Errors
+/// If its list cannot be read.
+pub fn directories_of(dir: &Path) -> anyhow::Result<Option<(Vec<PathBuf>, Vec<PathBuf>)>> {
+    let Some(ListFile { list, .. }) = ListFile::read(dir)? else { return Ok(None) };
+    let paths: BTreeSet<PathBuf> = list.paths.into_values().collect();
+    let has_data =
+        |path: &PathBuf| path.join(DATANODE_NAME).exists() || !path.join(LIST_NAME).exists();
+    Ok(Some(paths.into_iter().partition(has_data)))
 }
 
 /// Returns whether a directory with this name in it still counts as empty. A format that failed

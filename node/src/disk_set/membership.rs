@@ -1,9 +1,12 @@
-//! Keeps three voters of each group on three working disks.
+//! Keeps the voters of a server on working disks.
 //!
-//! One rule founds a set, grows a plain server into one, and replaces a lost voter: while fewer than
-//! three voters work, add a learner on another disk and promote it. Then remove the voters that do
-//! not work. Each step follows from what the leader says and from what runs here, so a crash between
-//! two steps needs no recovery.
+//! One rule founds a set, grows a plain server into one, and replaces a lost voter: while too few
+//! voters work, add a learner on another disk and promote it. Then remove the voters that do not
+//! work or are not needed. Each step follows from what the leader says and from what runs here, so a
+//! crash between two steps needs no recovery.
+//!
+//! A server that has all voters wants three. In a cluster it gives one up for each voter on another
+//! node, but keeps at least one. It changes only its own members, and operators add and remove nodes.
 //!
 //! Invariants:
 //! * A new replica has a raft id that its group has never had. A directory is never used again.
@@ -21,21 +24,25 @@ use client::service::{call_om, call_scm};
 use platform::worker::{Progress, Spec, Worker};
 use tokio::time::{Instant, timeout};
 use uuid::Uuid;
-use wire::group::{GroupInfo, MemberInfo, MemberRole, MembershipChange};
+use wire::group::{GroupInfo, Member, MemberInfo, MemberRole, MembershipChange};
 use wire::operator::GetGroup;
 use wire::status::{Failure, Status};
 
 use super::DiskSet;
 use super::disk::Disk;
-use super::list::replica_dir;
 use super::survey::on_disk;
 use super::voters::{Replica, Voters};
-use crate::config::Group;
+use crate::config::{Config, Group};
+use crate::contacts::leader_info;
 
 /// Number of voters of each group.
 pub(super) const VOTERS: usize = 3;
 /// Time between two looks at a group.
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+/// The same in a cluster, where the leader may be on another node.
+const CLUSTER_LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// In a cluster, new replicas get raft ids above this. `cluster add-node` gives out the lower ones.
+const CLUSTER_RAFT_ID_BASE: u64 = 1_000_000;
 /// How long the leader may take for a call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// A disk gets at most one new replica in this time, in case they keep failing there.
@@ -49,6 +56,8 @@ enum Step {
     Change(MembershipChange),
     /// Start a learner on a disk that has no replica of the group.
     AddLearner,
+    /// The same, but only in one of `metadata_dirs`.
+    MoveToMetadataDir,
 }
 
 /// What a replica in this process does.
@@ -56,23 +65,37 @@ enum Step {
 enum ReplicaState {
     Opening,
     Running,
+    /// It runs on a data disk, although the server has `metadata_dirs`.
+    RunningBesideData,
     Stopped,
 }
 
-/// Returns the next step, given the leader's view and the replicas here by their raft id.
-fn next_step(group: &GroupInfo, here: &BTreeMap<u64, ReplicaState>) -> Option<Step> {
+/// Returns the next step, given the leader's view, the replicas here by their raft id, and which
+/// other members belong to this server.
+fn next_step(
+    group: &GroupInfo,
+    here: &BTreeMap<u64, ReplicaState>,
+    is_own: impl Fn(&Member) -> bool,
+) -> Option<Step> {
     let raft_id = |info: &MemberInfo| info.member.raft_id;
-    let is_lost = |info: &&MemberInfo| {
-        here.get(&raft_id(info)).is_none_or(|state| *state == ReplicaState::Stopped)
-    };
+    let state = |info: &MemberInfo| *here.get(&raft_id(info)).unwrap_or(&ReplicaState::Stopped);
+    let is_lost = |info: &&MemberInfo| state(info) == ReplicaState::Stopped;
+    let is_active = |info: &&MemberInfo| info.is_active == Some(true);
     let remove =
         |info| Step::Change(MembershipChange::Remove { raft_id: raft_id(info), force: false });
-    let (voters, learners): (Vec<_>, Vec<_>) =
-        group.members.iter().partition(|info| info.role == MemberRole::Voter);
 
     // A leader that is about to lose its majority may be out of date.
-    let active = voters.iter().filter(|info| info.is_active == Some(true)).count();
-    if group.leader != Some(group.raft_id) || 2 * active <= voters.len() {
+    let all_voters = || group.members.iter().filter(|info| info.role == MemberRole::Voter);
+    let active = all_voters().filter(is_active).count();
+    if group.leader != Some(group.raft_id) || 2 * active <= all_voters().count() {
+        return None;
+    }
+
+    // A node without members waits to be added, or an operator has removed it.
+    let is_own = |info: &&MemberInfo| here.contains_key(&raft_id(info)) || is_own(&info.member);
+    let (voters, learners): (Vec<_>, Vec<_>) =
+        group.members.iter().filter(&is_own).partition(|info| info.role == MemberRole::Voter);
+    if voters.is_empty() && learners.is_empty() {
         return None;
     }
 
@@ -81,29 +104,43 @@ fn next_step(group: &GroupInfo, here: &BTreeMap<u64, ReplicaState>) -> Option<St
         return Some(Step::Discard(*id));
     }
 
-    let working = voters.len() - voters.iter().copied().filter(is_lost).count();
     if let Some(learner) = learners.first() {
-        if is_lost(learner) || working >= VOTERS {
+        if is_lost(learner) {
             return Some(remove(learner));
         }
         // A voter that still copies the state could not take part in a commit.
-        let has_state = learner.match_index > Some(0) && learner.is_active == Some(true);
+        let has_state = learner.match_index > Some(0) && is_active(learner);
         return has_state
             .then(|| Step::Change(MembershipChange::Promote { raft_id: raft_id(learner) }));
     }
 
+    // Two nodes must not fill the same gap, so only the one with the oldest voter does.
+    let share = VOTERS.saturating_sub(all_voters().count() - voters.len()).max(1);
+    let has_oldest =
+        all_voters().min_by_key(|info| raft_id(info)).is_some_and(|info| is_own(&info));
+    let wanted = if has_oldest { share } else { share.min(voters.len()) };
+    let is_beside_data = |info: &MemberInfo| state(info) == ReplicaState::RunningBesideData;
+
     // A lost voter stays until another has its place, because its disk may come back.
     let lost = voters.iter().copied().find(is_lost);
     match lost {
-        Some(lost) if voters.len() > VOTERS => Some(remove(lost)),
-        _ if working < VOTERS => Some(Step::AddLearner),
-        _ => None,
+        Some(lost) if voters.len() > wanted => Some(remove(lost)),
+        Some(_) => Some(Step::AddLearner),
+        None if voters.len() < wanted => Some(Step::AddLearner),
+        None if active < all_voters().count() => None,
+        None if voters.len() > wanted => {
+            let surplus = voters.iter().max_by_key(|info| (is_beside_data(info), !info.is_leader));
+            surplus.copied().map(remove)
+        }
+        None => voters.iter().copied().any(is_beside_data).then_some(Step::MoveToMetadataDir),
     }
 }
 
 /// The worker that looks after one group.
 pub(super) struct VoterKeeper {
     voters: Arc<Voters>,
+    /// Time between two looks.
+    interval: Duration,
     /// The highest raft id that was seen or tried.
     last_raft_id: u64,
     /// Until when each disk gets no new replica.
@@ -113,10 +150,15 @@ pub(super) struct VoterKeeper {
 }
 
 impl VoterKeeper {
-    pub(super) fn new(voters: Arc<Voters>) -> Self {
+    pub(super) fn new(voters: Arc<Voters>, config: &Config) -> Self {
+        let (interval, last_raft_id) = match config.is_cluster() {
+            true => (CLUSTER_LOOK_INTERVAL, CLUSTER_RAFT_ID_BASE),
+            false => (LOOK_INTERVAL, 1),
+        };
         Self {
             voters,
-            last_raft_id: 1,
+            interval,
+            last_raft_id,
             paused_until: BTreeMap::new(),
             silent_looks: BTreeMap::new(),
         }
@@ -128,25 +170,32 @@ impl VoterKeeper {
         if replicas.values().any(|replica| replica.bulkhead.is_stopped()) {
             set.restart_without_majority(&self.voters).await;
         }
-        let Ok(info) = self.voters.info().await else { return Ok(false) };
+        let group = self.voters.group;
+        let Some(info) = set.leader_info(group).await else { return Ok(false) };
         self.stop_silent(&info, &replicas, set.config.scm.dead_after.0);
 
         let members = info.members.iter().map(|info| info.member.raft_id);
         self.last_raft_id =
             members.chain(replicas.keys().copied()).fold(self.last_raft_id, u64::max);
 
+        let has_metadata_dirs = !set.config.metadata_dirs.is_empty();
         let state_of = |replica: &Replica| match replica.is_running() {
+            true if has_metadata_dirs && !replica.disk.is_for_metadata => {
+                ReplicaState::RunningBesideData
+            }
             true => ReplicaState::Running,
             false if replica.bulkhead.is_stopped() => ReplicaState::Stopped,
             false => ReplicaState::Opening,
         };
         let here = replicas.iter().map(|(id, replica)| (*id, state_of(replica))).collect();
-        match next_step(&info, &here) {
+        match next_step(&info, &here, |member| is_own(&set.config, member)) {
             None => return Ok(false),
             Some(Step::Discard(raft_id)) => self.discard(&replicas[&raft_id]).await?,
-            Some(Step::Change(change)) => self.voters.change(change).await?,
-            Some(Step::AddLearner) => {
-                let Some(disk) = self.choose_disk(set, &replicas) else { return Ok(false) };
+            Some(Step::Change(change)) => set.change_members(group, change).await?,
+            Some(step @ (Step::AddLearner | Step::MoveToMetadataDir)) => {
+                let fits = |disk: &Arc<Disk>| step == Step::AddLearner || disk.is_for_metadata;
+                let disk = self.choose_disk(set, &replicas).filter(fits);
+                let Some(disk) = disk else { return Ok(false) };
                 self.add_learner(set, disk).await?;
             }
         }
@@ -170,13 +219,14 @@ impl VoterKeeper {
             };
             let looks = before.get(&raft_id).map_or(1, |looks| looks + 1);
             self.silent_looks.insert(raft_id, looks);
-            if LOOK_INTERVAL * looks > limit {
+            if self.interval * looks > limit {
                 replica.bulkhead.stop("it does not answer its leader");
             }
         }
     }
 
-    /// Returns a working disk without a working replica, if possible on a device without one.
+    /// Returns a working disk without a working replica. It prefers `metadata_dirs`, and then a
+    /// device without a replica.
     fn choose_disk(
         &self,
         set: &DiskSet,
@@ -189,7 +239,8 @@ impl VoterKeeper {
                 && self.paused_until.get(&disk.id).is_none_or(|until| *until <= Instant::now())
         };
         let free = set.working_disks().into_iter().filter(is_free);
-        free.min_by_key(|disk| taken.iter().any(|other| other.device == disk.device))
+        let shares_device = |disk: &Disk| taken.iter().any(|other| other.device == disk.device);
+        free.min_by_key(|disk| (!disk.is_for_metadata, shares_device(disk)))
     }
 
     async fn add_learner(&mut self, set: &Arc<DiskSet>, disk: Arc<Disk>) -> anyhow::Result<()> {
@@ -199,24 +250,24 @@ impl VoterKeeper {
 
         // The directory comes last, so that no two ever have the same raft id.
         self.last_raft_id += 1;
-        let learner = MembershipChange::AddLearner(disk.member(self.last_raft_id));
-        if let Err(error) = self.voters.change(learner).await {
+        let learner =
+            MembershipChange::AddLearner(disk.member(self.last_raft_id, set.address.clone()));
+        if let Err(error) = set.change_members(self.voters.group, learner).await {
             // That is not the disk's fault. The raft id may be that of a former member.
             self.paused_until.remove(&disk.id);
             return Err(error);
         }
-        set.start_replica(&self.voters, &disk, self.last_raft_id)
+        set.start_replica(&self.voters, &disk, self.last_raft_id, false)
     }
 
     async fn discard(&self, replica: &Arc<Replica>) -> anyhow::Result<()> {
-        let (group, raft_id) = (self.voters.group, replica.member.raft_id);
         replica.close().await;
-        self.voters.remove(raft_id);
+        self.voters.remove(replica.member.raft_id);
         if replica.disk.fault().is_some() {
             return Ok(());
         }
 
-        let dir = replica_dir(&replica.disk.path, group, raft_id);
+        let dir = replica.dir.clone();
         tracing::info!(dir = %dir.display(), "deleting a replica that its group has replaced");
         on_disk(move || match std::fs::remove_dir_all(&dir) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
@@ -235,7 +286,7 @@ impl Worker for VoterKeeper {
             Group::Scm => "scm-voters",
         };
         let essential = Some("it replaces the metadata of a lost disk");
-        Spec { essential, ..Spec::new(name, "changes", LOOK_INTERVAL) }
+        Spec { essential, ..Spec::new(name, "changes", self.interval) }
     }
 
     async fn turn(&mut self, set: &Arc<DiskSet>) -> Result<Progress, Failure> {
@@ -245,34 +296,53 @@ impl Worker for VoterKeeper {
     }
 }
 
+/// Returns whether a member belongs to this server, even if it does not run here.
+fn is_own(config: &Config, member: &Member) -> bool {
+    !config.is_cluster()
+        || member.is_on(&config.node.name)
+        || (member.has_no_address() && config.was_made_from_server())
+}
+
 impl Voters {
-    /// Returns the group as its leader sees it, or as another replica does if none leads.
-    pub(super) async fn info(&self) -> anyhow::Result<GroupInfo> {
+    /// Returns the group as its leader sees it, or as another replica does if none leads here.
+    pub(crate) async fn info(&self) -> anyhow::Result<GroupInfo> {
         Ok(match self.group {
             Group::Om => timeout(CALL_TIMEOUT, call_om(self, GetGroup {})).await??,
             Group::Scm => timeout(CALL_TIMEOUT, call_scm(self, GetGroup {})).await??,
         })
     }
+}
 
-    async fn change(&self, change: MembershipChange) -> anyhow::Result<()> {
-        let described = format!("{change:?}");
-        match self.group {
-            Group::Om => timeout(CALL_TIMEOUT, call_om(self, change)).await??,
-            Group::Scm => timeout(CALL_TIMEOUT, call_scm(self, change)).await??,
+impl DiskSet {
+    /// Returns the group as its leader sees it. Without a leader it may be another replica's view.
+    async fn leader_info(&self, group: Group) -> Option<GroupInfo> {
+        let own = self.voters(group).info().await.ok();
+        if !self.config.is_cluster()
+            || own.as_ref().is_some_and(|own| own.leader == Some(own.raft_id))
+        {
+            return own;
         }
-        tracing::info!(group = self.group.name(), change = described, "changed the members");
+        timeout(CALL_TIMEOUT, leader_info(&*self.om, &*self.scm, group)).await.ok()?
+    }
+
+    async fn change_members(&self, group: Group, change: MembershipChange) -> anyhow::Result<()> {
+        let described = format!("{change:?}");
+        match group {
+            Group::Om => timeout(CALL_TIMEOUT, call_om(&*self.om, change)).await??,
+            Group::Scm => timeout(CALL_TIMEOUT, call_scm(&*self.scm, change)).await??,
+        }
+        tracing::info!(group = group.name(), change = described, "changed the members");
         Ok(())
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use wire::group::Member;
-
-    use super::ReplicaState::{Opening, Running, Stopped};
+    use super::ReplicaState::{Opening, Running, RunningBesideData, Stopped};
     use super::*;
 
     /// Returns the next step of a group whose leader is replica 1. Members that run are active.
+    /// Those from 100 on are on other nodes, and the even ones among them are active.
     fn step(voters: &[u64], learners: &[u64], here: &[(u64, ReplicaState)]) -> Option<Step> {
         let here: BTreeMap<_, _> = here.iter().copied().collect();
         let member = |raft_id: &u64| MemberInfo {
@@ -285,7 +355,10 @@ mod tests {
             role: if voters.contains(raft_id) { MemberRole::Voter } else { MemberRole::Learner },
             is_leader: *raft_id == 1,
             match_index: Some(9),
-            is_active: Some(here.get(raft_id) == Some(&Running)),
+            is_active: Some(match raft_id {
+                100.. => raft_id.is_multiple_of(2),
+                _ => matches!(here.get(raft_id), Some(Running | RunningBesideData)),
+            }),
         };
         let group = GroupInfo {
             group: "om".to_owned(),
@@ -301,7 +374,7 @@ mod tests {
             vote: 1,
             protection: Default::default(),
         };
-        next_step(&group, &here)
+        next_step(&group, &here, |member| member.raft_id < 100)
     }
 
     fn removal(raft_id: u64) -> Option<Step> {
@@ -331,10 +404,36 @@ mod tests {
     }
 
     #[test]
-    fn a_learner_that_is_lost_or_not_needed_is_removed() {
+    fn a_learner_that_is_lost_is_removed() {
         assert_eq!(step(&[1], &[2], &[(1, Running)]), removal(2));
-        let all = [1, 2, 3, 4].map(|raft_id| (raft_id, Running));
-        assert_eq!(step(&[1, 2, 3], &[4], &all), removal(4));
+    }
+
+    #[test]
+    fn voters_give_way_to_those_of_other_nodes() {
+        let here = [1, 2, 3].map(|raft_id| (raft_id, Running));
+        assert_eq!(step(&[1, 2, 3], &[100], &here), None);
+        assert_eq!(step(&[1, 2, 3, 101], &[], &here), None, "the other does not answer");
+        assert_eq!(step(&[1, 2, 3, 100], &[], &here), removal(3));
+        assert_eq!(step(&[1, 2, 100], &[], &here[..2]), None);
+        assert_eq!(step(&[1, 2, 100, 102], &[], &here[..2]), removal(2));
+        assert_eq!(step(&[1, 100], &[], &here[..1]), Some(Step::AddLearner));
+        assert_eq!(step(&[100, 202], &[], &[(202, Running)]), None, "the other node adds one");
+        assert_eq!(step(&[1, 100, 102, 104, 106], &[], &here[..1]), None);
+    }
+
+    #[test]
+    fn a_node_replaces_only_its_own_voter() {
+        assert_eq!(step(&[1, 100, 102], &[], &[]), Some(Step::AddLearner));
+        assert_eq!(step(&[1, 2, 100, 102], &[], &[(2, Running)]), removal(1));
+        assert_eq!(step(&[1, 100, 101], &[103], &[(1, Running)]), None);
+        assert_eq!(step(&[100, 102], &[], &[(1, Running)]), None, "it waits to be added");
+    }
+
+    #[test]
+    fn voters_move_to_the_directories_for_metadata() {
+        let here = [(1, RunningBesideData), (2, Running), (3, Running), (4, Running)];
+        assert_eq!(step(&[1, 2, 3], &[], &here[..3]), Some(Step::MoveToMetadataDir));
+        assert_eq!(step(&[1, 2, 3, 4], &[], &here), removal(1));
     }
 
     #[test]

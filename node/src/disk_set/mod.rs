@@ -1,4 +1,4 @@
-//! A *disk set*: one server on three or more disks, which survives the loss of any one.
+//! A *disk set*: one server on several disks, which survives the loss of any one.
 //!
 //! ```text
 //!                       gateway, admin API
@@ -12,6 +12,9 @@
 //! treat it as a cluster treats a machine. Three disks each hold a voter of OM and of SCM. Every
 //! datanode and replica runs in a bulkhead (`platform::bulkhead`), so an error or a hang of its disk
 //! stops nothing else.
+//!
+//! Such a server can also be a node of a cluster. Its datanodes then share its address, and its
+//! voters give way to those of other nodes.
 //!
 //! Code map:
 //! * `list`: the files on each disk. `survey`: which directories are used at a start.
@@ -50,7 +53,8 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 use wire::block::Replication;
-use wire::group::MemberRole;
+use wire::group::{Member, MemberRole};
+use wire::host::HostPort;
 use wire::ids::ContainerId;
 use wire::operator::{
     DatanodeChange, ListDatanodes, PAGE_MAX, RaiseReplication, SetDatanode, SetDefaultReplication,
@@ -58,13 +62,13 @@ use wire::operator::{
 
 use self::disk::Disk;
 use self::list::{DATANODE_NAME, DiskList, ListFile, REPLACE_NAME, replica_dir};
-pub use self::list::{RestoreTarget, allow_replacement, refuse_member};
+pub use self::list::{RestoreTarget, allow_replacement, directories_of, refuse_member};
 use self::membership::{VOTERS, VoterKeeper};
 use self::survey::{AdoptedDisk, Findings, is_ready_for_format, on_disk};
 pub(crate) use self::survey::{Survey, survey};
 use self::voters::Service;
 pub(crate) use self::voters::Voters;
-use crate::config::{Config, Group};
+use crate::config::{Config, Group, Replicas};
 use crate::endpoints::Endpoints;
 use crate::files::{read_json, write_json};
 use crate::identity::ClusterIdentity;
@@ -84,15 +88,27 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// time leaves a thread behind.
 const HANGS_MAX: usize = 64;
 
+/// How the roles on the disks reach one another, and other nodes.
+pub(crate) struct DiskSetLinks {
+    pub(crate) om_voters: Arc<Voters>,
+    pub(crate) scm_voters: Arc<Voters>,
+    pub(crate) om: Arc<OmClient>,
+    pub(crate) scm: Arc<ScmClient>,
+    pub(crate) datanodes: Arc<Datanodes>,
+    /// The address of this node, if it is in a cluster.
+    pub(crate) address: Option<HostPort>,
+}
+
 /// The disks of a server, and what runs on them.
 pub(crate) struct DiskSet {
     config: Config,
     cluster: ClusterIdentity,
     om_voters: Arc<Voters>,
     scm_voters: Arc<Voters>,
-    pub(crate) om: Arc<OmClient>,
-    pub(crate) scm: Arc<ScmClient>,
-    pub(crate) datanodes: Arc<Datanodes>,
+    om: Arc<OmClient>,
+    scm: Arc<ScmClient>,
+    datanodes: Arc<Datanodes>,
+    address: Option<HostPort>,
     clock: SharedClock,
     /// The disk in each directory, or why the directory was left out.
     disks: Mutex<BTreeMap<PathBuf, Result<Arc<Disk>, String>>>,
@@ -101,7 +117,9 @@ pub(crate) struct DiskSet {
     /// The files that every disk with a replica must have, by name.
     shared_files: tokio::sync::Mutex<BTreeMap<&'static str, serde_json::Value>>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
-    /// Whether both groups have had a leader.
+    /// The one of two disks that goes on without the other in this start.
+    survivor: Option<Uuid>,
+    /// Whether both groups have had a leader. A node of a cluster never waits for that.
     has_started: AtomicBool,
 }
 
@@ -111,9 +129,12 @@ impl DiskSet {
         config: &Config,
         cluster: &ClusterIdentity,
         survey: Survey,
+        links: DiskSetLinks,
         workers: &Workers,
     ) -> anyhow::Result<Arc<Self>> {
-        let Survey { list, disks, left_out, to_found } = survey;
+        let Survey { list, disks, left_out, to_found, continuation } = survey;
+        let (survivor, to_continue) = continuation.map(|it| (it.survivor, it.groups)).unzip();
+        let to_continue = to_continue.unwrap_or_default();
         for (path, why) in &left_out {
             tracing::error!(disk = %path.display(), why, "a disk is left out");
         }
@@ -122,27 +143,29 @@ impl DiskSet {
             bail!("a new store needs all its disks, and {} cannot be used: {why}", path.display());
         }
 
-        let (om_voters, scm_voters) = (Voters::new(Group::Om), Voters::new(Group::Scm));
+        let DiskSetLinks { om_voters, scm_voters, om, scm, datanodes, address } = links;
         let set = Arc::new(Self {
             config: config.clone(),
             cluster: cluster.clone(),
-            om: OmClient::sole(om_voters.clone()),
-            scm: ScmClient::sole(scm_voters.clone()),
             om_voters,
             scm_voters,
-            datanodes: Arc::new(Datanodes::local_only()),
+            om,
+            scm,
+            datanodes,
+            address,
             clock: SharedClock::default(),
             disks: Mutex::new(left_out.into_iter().map(|(path, why)| (path, Err(why))).collect()),
             list: list.into(),
             shared_files: shared_files(config)?.into(),
             tasks: Mutex::default(),
-            has_started: AtomicBool::new(false),
+            survivor,
+            has_started: AtomicBool::new(config.is_cluster()),
         });
 
         for adopted in disks {
             let Findings { mut replicas, mut complete, is_replacement, .. } =
                 adopted.findings.clone();
-            let disk = Disk::new(adopted, &set.scm)?;
+            let disk = Disk::new(adopted, config, &set.scm)?;
             replicas
                 .retain(|replica| !complete.contains(replica) && !to_found.contains(&replica.0));
             if disk.path == config.data_dir {
@@ -151,10 +174,15 @@ impl DiskSet {
 
             // What is left of a replica must not begin anew, because it has forgotten its votes.
             for (group, raft_id) in replicas {
-                set.voters(group).add(&disk, raft_id)?.bulkhead.stop("its directory is incomplete");
+                let (member, dir) =
+                    (set.member(group, &disk, raft_id)?, replica_dir(&disk.path, group, raft_id));
+                set.voters(group)
+                    .add(member, &disk, dir)?
+                    .bulkhead
+                    .stop("its directory is incomplete");
             }
             for (group, raft_id) in complete {
-                set.start_replica(set.voters(group), &disk, raft_id)?;
+                set.start_replica(set.voters(group), &disk, raft_id, to_continue.contains(&group))?;
             }
             set.disks.lock().insert(disk.path.clone(), Ok(disk.clone()));
             set.spawn(set.clone().watch(disk, is_replacement, !to_found.is_empty()));
@@ -162,8 +190,8 @@ impl DiskSet {
 
         let unused = set.disks.lock().clone().into_iter().filter(|(_, disk)| disk.is_err());
         unused.for_each(|(path, _)| set.spawn(set.clone().await_replacement(path)));
-        for voters in [&set.om_voters, &set.scm_voters] {
-            let keeper = workers.start(&set, VoterKeeper::new(voters.clone()));
+        for group in config.groups() {
+            let keeper = workers.start(&set, VoterKeeper::new(set.voters(group).clone(), config));
             set.tasks.lock().push(keeper);
         }
         Ok(set)
@@ -171,6 +199,15 @@ impl DiskSet {
 
     /// Waits until the set can take writes that survive the loss of a disk.
     pub(crate) async fn wait_ready(self: &Arc<Self>, readiness: &Readiness) -> anyhow::Result<()> {
+        if self.config.is_cluster() {
+            readiness.wait_for("the registration of the datanodes with SCM");
+            self.wait_for_datanodes().await;
+            while !self.working_disks().iter().any(|disk| disk.is_registered()) {
+                sleep(POLL_INTERVAL).await;
+            }
+            return Ok(());
+        }
+
         for voters in [&self.scm_voters, &self.om_voters] {
             readiness.wait_for("a majority of the disks with metadata");
             while timeout(DATANODES_TIMEOUT, voters.wait_for_leader()).await.is_err() {
@@ -184,20 +221,13 @@ impl DiskSet {
                 sleep(POLL_INTERVAL).await;
             }
         }
+        if let Some(survivor) = self.survivor {
+            self.retire_replaced_disk(survivor).await?;
+        }
         self.has_started.store(true, Ordering::Relaxed);
 
         readiness.wait_for("the datanodes");
-        let registered = async |disk: Arc<Disk>| {
-            let is_registered = || disk.datanode().is_some_and(datanode::Datanode::is_registered);
-            while disk.fault().is_none() && !is_registered() {
-                sleep(POLL_INTERVAL).await;
-            }
-        };
-        // The others can serve meanwhile.
-        let _ =
-            timeout(DATANODES_TIMEOUT, join_all(self.working_disks().into_iter().map(registered)))
-                .await;
-        self.scm_voters.grants_leases.send_replace(true);
+        self.wait_for_datanodes().await;
 
         if let Err(error) = self.raise_replication().await {
             tracing::warn!(%error, "the replication is not raised to three yet");
@@ -209,6 +239,43 @@ impl DiskSet {
             });
         }
         Ok(())
+    }
+
+    /// Raises the generation, so that the replicas on the replaced one of two disks never run again.
+    /// Call it only after the survivor has shown that it can lead.
+    async fn retire_replaced_disk(&self, survivor: Uuid) -> anyhow::Result<()> {
+        let mut disks = self.working_disks();
+        let mut list = self.list.lock().await;
+        list.advance();
+        list.generation = list.epoch;
+        list.paths.retain(|id, _| disks.iter().any(|disk| disk.id == *id));
+
+        // The survivor comes first, because a disk with a lower generation loses its replicas.
+        disks.sort_by_key(|disk| disk.id != survivor);
+        if disks.first().is_none_or(|disk| disk.id != survivor) {
+            bail!("the disk that was to continue alone has failed");
+        }
+        for disk in disks {
+            let file = ListFile { disk: disk.id, list: list.clone() };
+            on_disk(move || file.write(&disk.path)).await?;
+        }
+        Ok(())
+    }
+
+    async fn wait_until_started(&self) {
+        while !self.has_started.load(Ordering::Relaxed) {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Waits a moment for all datanodes, and then lets SCM open containers.
+    async fn wait_for_datanodes(&self) {
+        let is_awaited = |disk: &Arc<Disk>| !disk.is_for_metadata && !disk.is_registered();
+        let deadline = Instant::now() + DATANODES_TIMEOUT;
+        while self.working_disks().iter().any(is_awaited) && Instant::now() < deadline {
+            sleep(POLL_INTERVAL).await;
+        }
+        self.scm_voters.grants_leases.send_replace(true);
     }
 
     /// Fails if a group has no leader because too few of its voters are here.
@@ -224,9 +291,15 @@ impl DiskSet {
         });
         let unused =
             self.status().unused.into_iter().map(|disk| format!("{}: {}", disk.path, disk.why));
+        let advice = match self.list.lock().await.paths.len() {
+            2 if alive > 0 => {
+                "Mount the other disk. If it is lost, nothing else is: put an empty directory in its \
+                 place, run `ferrozone disk replace DIR`, and start again"
+            }
+            _ => "Mount and name the others. If they are lost, restore a backup (docs/backup.md)",
+        };
         bail!(
-            "too few of the disks with the metadata of {} can be used. Mount and name the others. \
-             If they are lost, restore a backup (docs/backup.md). {}",
+            "too few of the disks with the metadata of {} can be used. {advice}. {}",
             voters.group.name(),
             unused.chain(stopped).collect::<Vec<_>>().join("; ")
         )
@@ -236,6 +309,7 @@ impl DiskSet {
     /// again.
     async fn restart_without_majority(&self, voters: &Voters) {
         if self.has_started.load(Ordering::Relaxed)
+            && !self.config.is_cluster()
             && let Err(error) = self.refuse_without_majority(voters).await
         {
             tracing::error!(%error, "the server restarts");
@@ -285,8 +359,12 @@ impl DiskSet {
         self.shared_files.lock().await.insert("endpoints.json", serde_json::to_value(endpoints)?);
         let replicas =
             self.om_voters.all().into_values().chain(self.scm_voters.all().into_values());
-        let disks: BTreeMap<Uuid, Arc<Disk>> =
+        let mut disks: BTreeMap<Uuid, Arc<Disk>> =
             replicas.map(|replica| (replica.disk.id, replica.disk.clone())).collect();
+        // A node of a cluster keeps its keys elsewhere, and may have no replica.
+        if self.config.is_cluster() && self.config.cluster.key_file.is_some() {
+            disks.extend(self.working_disks().into_iter().map(|disk| (disk.id, disk)));
+        }
         for disk in disks.values().filter(|disk| disk.fault().is_none()) {
             if let Err(error) = self.share_files(disk).await {
                 tracing::warn!(disk = %disk.name(), %error, "its files may be out of date");
@@ -316,7 +394,7 @@ impl DiskSet {
     pub(crate) fn status(&self) -> DiskSetStatus {
         let unused = self.disks.lock().clone().into_iter().filter_map(|(path, disk)| {
             let why = disk.map_or_else(Some, |disk| disk.fault().map(str::to_owned))?;
-            Some(UnusedDisk { path: path.display().to_string(), why })
+            Some(UnusedDisk { path: disk::name_of(&self.config, &path), why })
         });
 
         let mut by_device: BTreeMap<u64, Vec<String>> = BTreeMap::new();
@@ -349,7 +427,7 @@ impl DiskSet {
     /// Returns the disks in service, in the order in which they were named.
     fn working_disks(&self) -> Vec<Arc<Disk>> {
         let disks = self.disks.lock();
-        let named = self.config.disks.iter().filter_map(|path| disks.get(path)?.as_ref().ok());
+        let named = self.config.all_disks().filter_map(|path| disks.get(path)?.as_ref().ok());
         named.filter(|disk| disk.fault().is_none()).cloned().collect()
     }
 
@@ -360,23 +438,36 @@ impl DiskSet {
         tasks.push(task::spawn_vital(work));
     }
 
-    /// Begins to open a replica, or to create it. A new one with raft id 1 founds its group, and any
-    /// other waits to be added.
+    /// Returns the identity of the replica whose directory has this number.
+    fn member(&self, group: Group, disk: &Disk, number: u64) -> anyhow::Result<Member> {
+        let configured = self.config.membership(group)?.filter(|_| number == 1);
+        Ok(configured.map_or_else(|| disk.member(number, self.address.clone()), |own| own.member))
+    }
+
+    /// Begins to open a replica, or to create it. The server's first one (number 1) founds or joins
+    /// its group as the configuration says, and any other waits to be added.
     fn start_replica(
         self: &Arc<Self>,
         voters: &Arc<Voters>,
         disk: &Arc<Disk>,
-        raft_id: u64,
+        number: u64,
+        continues_alone: bool,
     ) -> anyhow::Result<()> {
-        let replica = voters.add(disk, raft_id)?;
+        let (group, member) = (voters.group, self.member(voters.group, disk, number)?);
+        let config = match number {
+            1 => role_config::replica_config(&self.config, group)?,
+            _ => ReplicaConfig { join: true, ..role_config::sole_voter(&self.config) },
+        };
         let config = ReplicaConfig {
-            member: Some(replica.member.clone()),
-            join: raft_id != 1,
-            transport: Some(voters.transport(raft_id)),
-            ..role_config::sole_voter(&self.config)
+            transport: Some(voters.transport(member.raft_id)),
+            member: Some(member.clone()),
+            continues_alone,
+            stops_with_peers: !self.config.is_cluster(),
+            ..config
         };
 
-        let open = self.clone().open_replica(voters.group, disk.clone(), raft_id, config);
+        let replica = voters.add(member, disk, replica_dir(&disk.path, group, number))?;
+        let open = self.clone().open_replica(group, disk.clone(), replica.dir.clone(), config);
         let (voters, opening) = (voters.clone(), replica);
         task::spawn(async move {
             match opening.bulkhead.run(open).await {
@@ -397,26 +488,27 @@ impl DiskSet {
         self: Arc<Self>,
         group: Group,
         disk: Arc<Disk>,
-        raft_id: u64,
+        dir: PathBuf,
         replica: ReplicaConfig,
     ) -> anyhow::Result<Service> {
         let (mut config, cluster) = (self.config.clone(), &self.cluster);
-        let dir = Some(replica_dir(&disk.path, group, raft_id));
         let workers = disk.workers.clone();
         match group {
             Group::Om => {
-                config.om.dir = dir;
+                config.om.dir = Some(dir);
+                if !config.is_cluster() {
+                    config.om.replication = Replicas::Three;
+                }
                 let config = OmConfig {
                     replica,
                     workers,
-                    default_replication: Replication::Three,
                     shared_clock: Some(self.clock.clone()),
                     ..role_config::om_config(&config, cluster, cluster.key()?)?
                 };
                 Ok(Service::Om(meta::Om::open(config, self.scm.clone()).await?))
             }
             Group::Scm => {
-                config.scm.dir = dir;
+                config.scm.dir = Some(dir);
                 let config =
                     ScmConfig { replica, workers, ..role_config::scm_config(&config, cluster) };
                 Ok(Service::Scm(scm::Scm::open(config).await?))
@@ -428,16 +520,19 @@ impl DiskSet {
     async fn watch(self: Arc<Self>, disk: Arc<Disk>, is_replacement: bool, is_founding: bool) {
         let serve = async {
             // A datanode proves that the store exists, so it comes after both groups.
-            if is_founding {
+            if is_founding && !self.config.is_cluster() {
                 self.scm_voters.wait_for_leader().await;
                 self.om_voters.wait_for_leader().await;
             }
-            let config = self.datanode_config(&disk);
-            if let Err(error) =
-                disk.start_datanode(config, self.scm.clone(), self.datanodes.clone()).await
+            let (config, scm) = (self.datanode_config(&disk), self.scm.clone());
+            if !disk.is_for_metadata
+                && let Err(error) = disk.start_datanode(config, scm, self.datanodes.clone()).await
             {
                 return error;
             }
+
+            // The next start needs the operator's word too, if this one fails.
+            self.wait_until_started().await;
             while is_replacement && let Err(error) = self.forget_predecessor(&disk).await {
                 tracing::info!(disk = %disk.name(), %error, "the old disk is not forgotten yet");
                 sleep(PROBE_INTERVAL).await;
@@ -468,11 +563,11 @@ impl DiskSet {
     }
 
     fn datanode_config(&self, disk: &Disk) -> DatanodeConfig {
-        let config = role_config::datanode_config(&self.config, &self.cluster, None);
+        let config =
+            role_config::datanode_config(&self.config, &self.cluster, self.address.clone());
         DatanodeConfig {
             disks: vec![disk.path.join(DATANODE_NAME)],
             node: disk.name(),
-            rack: String::new(),
             open_files_max: config.open_files_max.div_ceil(self.config.disks.len()),
             workers: disk.workers.clone(),
             ..config
@@ -486,6 +581,7 @@ impl DiskSet {
         path: PathBuf,
     ) -> futures_util::future::BoxFuture<'static, ()> {
         Box::pin(async move {
+            self.wait_until_started().await;
             let mut hangs = 0;
             while hangs < HANGS_MAX {
                 sleep(PROBE_INTERVAL / 2).await;
@@ -519,7 +615,7 @@ impl DiskSet {
         let (dir, known) = (path.to_owned(), list.clone());
         let adopted = on_disk(move || AdoptedDisk::adopt(Findings::of(&dir)?, &known)).await?;
         list.place(&adopted);
-        let disk = Disk::new(adopted, &self.scm)?;
+        let disk = Disk::new(adopted, &self.config, &self.scm)?;
         self.disks.lock().insert(path.to_owned(), Ok(disk.clone()));
         self.save_list(&mut list).await;
 
@@ -537,7 +633,9 @@ impl DiskSet {
             .collect();
         for known in call_scm(&*self.scm, ListDatanodes {}).await? {
             let datanode = known.datanode.id;
-            if known.node == disk.name() && !running.contains(&datanode) {
+            // It may have failed before the server became a node of a cluster.
+            let had_path = known.datanode.address.is_none() && disk.path == Path::new(&known.node);
+            if (known.node == disk.name() || had_path) && !running.contains(&datanode) {
                 let forget = SetDatanode { datanode, wish: DatanodeChange::Forget, force: true };
                 call_scm(&*self.scm, forget).await?;
             }

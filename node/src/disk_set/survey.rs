@@ -29,12 +29,17 @@ use wire::ids::ClusterId;
 
 use super::list::{self, DATANODE_NAME, DiskList, ListFile, REPLACE_NAME, RESTORING_NAME};
 use crate::config::{Config, Group};
-use crate::files::read_json;
+use crate::files::{read_json, write_json};
 use crate::identity::{ClusterIdentity, Credentials, cluster_of_data};
-use crate::{data_dir, foreign_data, mount_check};
+use crate::{data_dir, foreign_data, mount_check, role_config};
 
 /// How long a disk may take for one step. A hard disk that was asleep needs up to ten seconds.
 const DISK_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The name of the note, beside a cluster node's configuration, that its disks have been used.
+const LIVED_NAME: &str = "disks.lived";
+/// The text for a person who finds the note.
+const LIVED_TEXT: &str = "This node keeps data on its disks, and must not start without them.";
 
 /// Runs blocking work on a disk that may hang.
 pub(super) async fn on_disk<T: Send + 'static>(
@@ -83,6 +88,14 @@ pub(crate) struct Survey {
     pub(super) left_out: BTreeMap<PathBuf, String>,
     /// The groups that do not exist yet.
     pub(super) to_found: Vec<Group>,
+    pub(super) continuation: Option<Continuation>,
+}
+
+/// One of two disks goes on without the other, which the operator has replaced.
+pub(super) struct Continuation {
+    pub(super) survivor: Uuid,
+    /// The groups whose voter on that disk must remove its peer.
+    pub(super) groups: Vec<Group>,
 }
 
 impl Findings {
@@ -156,8 +169,9 @@ fn check_self_contained(config: &Config) -> anyhow::Result<()> {
 pub(crate) async fn survey(config: &mut Config) -> anyhow::Result<Survey> {
     let mut left_out = BTreeMap::new();
     let examine = |path: PathBuf| (path.clone(), move || Findings::of(&path));
-    let mut found = on_each(config.disks.iter().cloned().map(examine), &mut left_out).await;
+    let mut found = on_each(config.all_disks().cloned().map(examine), &mut left_out).await;
     refuse_mistakes(&found)?;
+    refuse_wrong_roles(config, &found)?;
 
     // A copy from the time of one disk would elect itself.
     let has_lists = found.iter().any(|findings| findings.list.is_some());
@@ -186,15 +200,18 @@ pub(crate) async fn survey(config: &mut Config) -> anyhow::Result<Survey> {
         left_out.insert(findings.path, why);
     }
 
-    // Only a store that has never had a datanode may lack a group.
     let generation = newest.as_ref().map(|newest| newest.list.generation);
     let current =
         found.iter().filter(|at| at.age().map(|(generation, _)| generation) == generation);
     let groups: Vec<Group> = current.flat_map(|at| &at.complete).map(|(group, _)| *group).collect();
-    let lacks = |group: &Group| !groups.contains(group);
-    let to_found: Vec<Group> = [Group::Scm, Group::Om].into_iter().filter(lacks).collect();
+    let mut to_found: Vec<Group> =
+        config.groups().filter(|group| !groups.contains(group)).collect();
+
+    // Only a store that has never had a datanode may lack a group. In a cluster, other nodes have it.
     let is_new = is_complete && found.iter().all(|findings| !findings.has_datanode);
-    if !to_found.is_empty() && !is_new {
+    if config.is_cluster() {
+        to_found = never_run(config, to_found)?;
+    } else if !to_found.is_empty() && !is_new {
         bail!(
             "none of the disks that can be used has the store's metadata, and nothing was \
              changed. Mount the others. If they are lost, restore a backup (docs/backup.md). {}",
@@ -217,10 +234,68 @@ pub(crate) async fn survey(config: &mut Config) -> anyhow::Result<Survey> {
         paths: BTreeMap::new(),
         is_raised: to_found.contains(&Group::Om),
     });
+    let continuation = continuation(&list, &found).filter(|_| !config.is_cluster());
+
     drop(locks);
-    let mut survey = Survey { list, disks: Vec::new(), left_out, to_found };
+    let mut survey = Survey { list, disks: Vec::new(), left_out, to_found, continuation };
     survey.adopt_all(found).await;
+    let note = config.marker_dir().join(LIVED_NAME);
+    if config.is_cluster() && !note.exists() {
+        write_json(&note, &LIVED_TEXT)?;
+    }
     Ok(survey)
+}
+
+/// Refuses directories that do not fit what the configuration says about them.
+fn refuse_wrong_roles(config: &Config, found: &[Findings]) -> anyhow::Result<()> {
+    let is_for_metadata = |at: &&Findings| config.metadata_dirs.contains(&at.path);
+    if let Some(at) = found.iter().filter(is_for_metadata).find(|at| at.has_datanode) {
+        bail!(
+            "{} holds objects, so it belongs to disks and not to metadata_dirs. Nothing was changed",
+            at.path.display()
+        );
+    }
+
+    let note = config.marker_dir().join(LIVED_NAME);
+    let is_unmounted = |at: &Findings| at.is_empty() && !at.is_replacement;
+    if config.is_cluster() && found.iter().all(is_unmounted) && note.exists() {
+        bail!(
+            "all disks of this node are empty, but it has kept data on them ({}). Mount them. If \
+             they are lost, make a new node with `ferrozone cluster add-node`. Nothing was changed",
+            note.display()
+        );
+    }
+    Ok(())
+}
+
+/// Returns those of the groups in which this node of a cluster has never had a replica. One that it
+/// has lost must not begin anew, because it has forgotten its votes.
+fn never_run(config: &Config, groups: Vec<Group>) -> anyhow::Result<Vec<Group>> {
+    let markers = role_config::markers(config)?;
+    let mut new = Vec::new();
+    for group in groups.into_iter().filter(|_| !config.was_made_from_server()) {
+        let membership = config.membership(group)?.context("the node has a role of the group")?;
+        if !markers.has_run(group.name(), &membership.member)? {
+            new.push(group);
+        }
+    }
+    Ok(new)
+}
+
+/// Returns how a server with two disks continues, if the operator has replaced one of them.
+fn continuation(list: &DiskList, found: &[Findings]) -> Option<Continuation> {
+    let [first, second] = found else { return None };
+    let (survivor, new) = if second.is_replacement { (first, second) } else { (second, first) };
+    let others = list.paths.keys().filter(|id| Some(**id) != new.id()).count();
+    if !new.is_replacement || others > 2 {
+        return None;
+    }
+
+    // An earlier start may have come as far as to give the new disk a replica.
+    let is_current = new.age().is_some_and(|(generation, _)| generation == list.generation);
+    let is_lost = |group: &Group| !is_current || new.complete.iter().all(|(has, _)| has != group);
+    let groups = [Group::Scm, Group::Om].into_iter().filter(is_lost).collect();
+    Some(Continuation { survivor: survivor.id()?, groups })
 }
 
 impl Survey {

@@ -5,9 +5,12 @@
 //! nothing and gets no calls. Calls that wait for it end with `Unknown`, and so do those that wait
 //! for a leader whose disk hangs, once another one is elected.
 //!
+//! In a cluster, the other nodes see all of them as one service and one peer.
+//!
 //! Not here: which replicas there should be (`membership`).
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -19,6 +22,7 @@ use consensus::{Leadership, PeerEndpoint, PeerTransport, SnapshotStream};
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use parking_lot::RwLock;
+use peers::HttpPeers;
 use platform::bulkhead::Bulkhead;
 use platform::{task, watch};
 use wire::group::Member;
@@ -41,6 +45,7 @@ pub(super) enum Service {
 pub(super) struct Replica {
     pub(super) member: Member,
     pub(super) disk: Arc<Disk>,
+    pub(super) dir: PathBuf,
     pub(super) bulkhead: Arc<Bulkhead>,
     open: OnceLock<OpenReplica>,
 }
@@ -54,6 +59,8 @@ struct OpenReplica {
 /// All replicas of one group.
 pub(crate) struct Voters {
     pub(super) group: Group,
+    /// The network to the other nodes of a cluster.
+    peers: Option<Arc<HttpPeers>>,
     /// By raft id.
     replicas: RwLock<BTreeMap<u64, Arc<Replica>>>,
     leader: watch::Sender<Option<Arc<Replica>>>,
@@ -74,8 +81,11 @@ impl Replica {
 
     /// Has this replica's threads read its snapshot, so that damage there stops no other.
     fn isolate(&self, snapshot: SnapshotStream) -> SnapshotStream {
-        let message = format!("the replica on {} has stopped", self.member.node);
-        self.bulkhead.clone().run_stream(snapshot, Failure::new(Status::Retry, message))
+        self.bulkhead.clone().run_stream(snapshot, self.stopped())
+    }
+
+    fn stopped(&self) -> Failure {
+        Failure::new(Status::Retry, format!("the replica on {} has stopped", self.member.node))
     }
 
     /// Shuts it down in order, as far as its disk allows.
@@ -100,9 +110,10 @@ impl Replica {
 }
 
 impl Voters {
-    pub(super) fn new(group: Group) -> Arc<Self> {
+    pub(crate) fn new(group: Group, peers: Option<Arc<HttpPeers>>) -> Arc<Self> {
         Arc::new(Self {
             group,
+            peers,
             replicas: RwLock::default(),
             leader: watch::Sender::new(None),
             grants_leases: watch::Sender::new(false),
@@ -115,16 +126,22 @@ impl Voters {
     }
 
     /// Adds a replica that is not open yet.
-    pub(super) fn add(&self, disk: &Arc<Disk>, raft_id: u64) -> anyhow::Result<Arc<Replica>> {
+    pub(super) fn add(
+        &self,
+        member: Member,
+        disk: &Arc<Disk>,
+        dir: PathBuf,
+    ) -> anyhow::Result<Arc<Replica>> {
         // OM's threads answer all reads of the namespace.
         let threads = if self.group == Group::Om { task::cores() } else { 2 };
         let replica = Arc::new(Replica {
-            member: disk.member(raft_id),
+            member,
+            dir,
             disk: disk.clone(),
             bulkhead: Bulkhead::start(self.group.name(), threads).context("start threads")?.into(),
             open: OnceLock::new(),
         });
-        self.replicas.write().insert(raft_id, replica.clone());
+        self.replicas.write().insert(replica.member.raft_id, replica.clone());
         Ok(replica)
     }
 
@@ -135,7 +152,7 @@ impl Voters {
 
     /// Returns the network as the replica with this raft id uses it.
     pub(super) fn transport(self: &Arc<Self>, raft_id: u64) -> Arc<dyn PeerTransport> {
-        Arc::new(MemoryTransport { voters: Arc::downgrade(self), from: raft_id })
+        Arc::new(ReplicaTransport { voters: Arc::downgrade(self), from: raft_id })
     }
 
     /// Lets an opened replica take part. Returns when it has stopped.
@@ -193,9 +210,19 @@ impl Voters {
         Some((replica, service))
     }
 
-    /// Returns the bytes of a backup, from the leader if there is one.
-    pub(crate) fn backup(&self, needs_leader: bool) -> Option<SnapshotStream> {
-        let (replica, service) = self.choose(!needs_leader)?;
+    /// Returns the replica with this raft id and its endpoint, if it runs.
+    fn endpoint(
+        &self,
+        raft_id: Option<u64>,
+    ) -> Result<(Arc<Replica>, Arc<dyn PeerEndpoint>), Failure> {
+        let replica = raft_id.and_then(|raft_id| self.replicas.read().get(&raft_id).cloned());
+        let found = replica.and_then(|at| Some((at.clone(), at.running()?.endpoint.clone())));
+        found.ok_or_else(|| Failure::new(Status::Retry, "the replica does not run on this node"))
+    }
+
+    /// Returns the bytes of a backup, from the leader if it is here.
+    pub(crate) fn backup(&self) -> Option<SnapshotStream> {
+        let (replica, service) = self.choose(true)?;
         Some(replica.isolate(match service {
             Service::Om(om) => om.backup(),
             Service::Scm(scm) => scm.backup(),
@@ -210,8 +237,12 @@ impl Voters {
     ) -> Result<T, Failure> {
         let name = self.group.name();
         let mut leader = self.leader.subscribe();
-        let Some((replica, service)) = self.choose(any_will_do) else {
-            let message = format!("{name} has no leader: two of its three disks must work");
+        // In a cluster, a follower tells the caller which node leads.
+        let Some((replica, service)) = self.choose(any_will_do || self.peers.is_some()) else {
+            let message = match self.peers {
+                Some(_) => format!("no replica of {name} runs on this node"),
+                None => format!("{name} has no leader: most of its disks must work"),
+            };
             return Err(Failure::new(Status::Retry, message));
         };
 
@@ -259,27 +290,57 @@ impl ScmService for Voters {
     }
 }
 
-/// Carries one replica's packets to the others.
-struct MemoryTransport {
+#[async_trait]
+impl PeerEndpoint for Voters {
+    fn group(&self) -> &str {
+        self.group.name()
+    }
+
+    async fn receive(&self, batch: Bytes) -> Result<(), Failure> {
+        self.endpoint(consensus::receiver_of_batch(&batch))?.1.receive(batch).await
+    }
+
+    async fn receive_snapshot(&self, head: Bytes, body: SnapshotStream) -> Result<(), Failure> {
+        let (replica, endpoint) = self.endpoint(consensus::receiver_of_snapshot(&head))?;
+        let receive = async move { endpoint.receive_snapshot(head, body).await };
+        replica.bulkhead.run(receive).await.unwrap_or_else(|| Err(replica.stopped()))
+    }
+}
+
+/// Carries one replica's packets to the others: in memory, or over the network to another node.
+struct ReplicaTransport {
     voters: Weak<Voters>,
     from: u64,
 }
 
-impl MemoryTransport {
-    /// Returns the receiver, if both ends run.
-    fn receiver(&self, to: &Member) -> Option<(Arc<Replica>, Arc<dyn PeerEndpoint>)> {
+impl ReplicaTransport {
+    /// Returns the group and the sender, unless that has stopped.
+    fn sender(&self) -> Option<(Arc<Voters>, Arc<Replica>)> {
         let voters = self.voters.upgrade()?;
-        let replicas = voters.replicas.read();
-        replicas.get(&self.from).filter(|sender| !sender.bulkhead.is_stopped())?;
-        let receiver = replicas.get(&to.raft_id)?;
-        Some((receiver.clone(), receiver.running()?.endpoint.clone()))
+        let sender = voters.replicas.read().get(&self.from).cloned()?;
+        (!sender.bulkhead.is_stopped()).then_some((voters, sender))
+    }
+}
+
+impl Voters {
+    /// Returns the network, if the member is on another node.
+    fn peers_for(&self, to: &Member, from: &Member) -> Option<&HttpPeers> {
+        let is_elsewhere = || {
+            to.address != from.address
+                && !to.has_no_address()
+                && !self.replicas.read().contains_key(&to.raft_id)
+        };
+        self.peers.as_deref().filter(|_| is_elsewhere())
     }
 }
 
 #[async_trait]
-impl PeerTransport for MemoryTransport {
-    fn send(&self, _group: &str, to: &Member, batch: Bytes) {
-        if let Some((_, endpoint)) = self.receiver(to) {
+impl PeerTransport for ReplicaTransport {
+    fn send(&self, group: &str, to: &Member, batch: Bytes) {
+        let Some((voters, sender)) = self.sender() else { return };
+        if let Some(peers) = voters.peers_for(to, &sender.member) {
+            peers.send(group, to, batch);
+        } else if let Ok((_, endpoint)) = voters.endpoint(Some(to.raft_id)) {
             // The endpoint only queues the batch. Raft sends again what it refuses.
             drop(endpoint.receive(batch).now_or_never());
         }
@@ -287,16 +348,17 @@ impl PeerTransport for MemoryTransport {
 
     async fn send_snapshot(
         &self,
-        _group: &str,
+        group: &str,
         to: &Member,
         head: Bytes,
         body: SnapshotStream,
     ) -> Result<(), Failure> {
-        let stopped = || Failure::new(Status::Retry, format!("no replica runs on {}", to.node));
-        let (receiver, endpoint) = self.receiver(to).ok_or_else(stopped)?;
-        let sender = self.voters.upgrade().and_then(|voters| voters.all().remove(&self.from));
-        let body = sender.ok_or_else(stopped)?.isolate(body);
-        let receive = async move { endpoint.receive_snapshot(head, body).await };
-        receiver.bulkhead.run(receive).await.unwrap_or_else(|| Err(stopped()))
+        let stopped = || Failure::new(Status::Retry, "the sender has stopped");
+        let (voters, sender) = self.sender().ok_or_else(stopped)?;
+        let body = sender.isolate(body);
+        match voters.peers_for(to, &sender.member) {
+            Some(peers) => peers.send_snapshot(group, to, head, body).await,
+            None => voters.receive_snapshot(head, body).await,
+        }
     }
 }

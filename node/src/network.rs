@@ -1,0 +1,210 @@
+//! How a node reaches the services of other nodes, and serves its own to them.
+//!
+//! Not here: starting the services (`roles`), the calls on the wire (`client::http`).
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use client::failover::{Connector, OmClient, Routing, ScmClient};
+use client::http::tls::Tls;
+use client::http::{
+    DatanodeLookup, DatanodeStub, OmStub, ScmStub, Transport as Stubs, TransportConfig, Verifier,
+    datanodes_router, gateway_router, om_relay_router, om_router, scm_relay_router, scm_router,
+};
+use client::relay::Relay;
+use client::service::{DatanodeService, Datanodes, GatewayService, OmService, ScmService};
+use consensus::{PeerEndpoint, PeerTransport, ReplicaConfig};
+use peers::{HttpPeers, peer_router};
+use wire::block::DatanodeAddress;
+use wire::cluster_key::ClusterKey;
+use wire::host::HostPort;
+
+use crate::config::{Config, Group};
+use crate::{contacts, role_config};
+
+/// What this process serves to other nodes, apart from its gateway.
+#[derive(Default)]
+pub(crate) struct ServedRoles {
+    pub(crate) om: Option<Arc<dyn OmService>>,
+    pub(crate) scm: Option<Arc<dyn ScmService>>,
+    pub(crate) peers: Vec<Arc<dyn PeerEndpoint>>,
+    pub(crate) datanodes: Option<Arc<DatanodeLookup>>,
+}
+
+/// How this node reaches others and is reached by them.
+pub(crate) struct Network {
+    /// Certificates, if the nodes use TLS.
+    pub(crate) tls: Option<Arc<Tls>>,
+    pub(crate) stubs: Option<Arc<Stubs>>,
+    /// Raft's connections to peers. They are separate, so that heartbeats never wait for other
+    /// calls.
+    pub(crate) peers: Option<Arc<HttpPeers>>,
+    /// The address that others connect to. `None` while everything is in this process.
+    pub(crate) advertised: Option<HostPort>,
+}
+
+impl Network {
+    pub(crate) fn new(
+        config: &Config,
+        key: ClusterKey,
+        tls: Option<Arc<Tls>>,
+        bound: Option<SocketAddr>,
+    ) -> anyhow::Result<Self> {
+        let advertised = config.advertised()?.or_else(|| bound.map(HostPort::from));
+        let transport =
+            TransportConfig { tls: tls.clone(), ..TransportConfig::new(key, &config.node.name) };
+        let stubs = bound.map(|_| Stubs::of_node(transport.clone()));
+        let peers = config.is_cluster().then(|| HttpPeers::new(Stubs::of_node(transport)));
+        Ok(Self { tls, stubs, peers, advertised })
+    }
+
+    /// Returns the settings of this node's replica in a group.
+    pub(crate) fn replica_config(
+        &self,
+        config: &Config,
+        group: Group,
+    ) -> anyhow::Result<ReplicaConfig> {
+        let transport = self.peers.clone().map(|peers| peers as Arc<dyn PeerTransport>);
+        Ok(ReplicaConfig { transport, ..role_config::replica_config(config, group)? })
+    }
+
+    /// Returns the routes of the internal port.
+    pub(crate) fn router(
+        &self,
+        served: ServedRoles,
+        gateway: Option<Arc<dyn GatewayService>>,
+        key: ClusterKey,
+    ) -> axum::Router {
+        let verifier = Verifier::of_node(key, self.advertised.iter().cloned().collect());
+        let mut router = axum::Router::new();
+        if self.peers.is_some() && !served.peers.is_empty() {
+            peers::metrics::describe();
+            router = router.merge(peer_router(served.peers, verifier.clone()));
+        }
+
+        if let Some(om) = served.om {
+            let relay = Relay::new(om.clone(), self.om_connector(Some(om.clone())));
+            router = router.merge(om_router(om, verifier.clone()));
+            router = router.merge(om_relay_router(relay, verifier.clone()));
+        }
+        if let Some(scm) = served.scm {
+            let relay = Relay::new(scm.clone(), self.scm_connector(Some(scm.clone())));
+            router = router.merge(scm_router(scm, verifier.clone()));
+            router = router.merge(scm_relay_router(relay, verifier.clone()));
+        }
+
+        if let Some(datanodes) = served.datanodes {
+            router = router.merge(datanodes_router(datanodes, verifier.clone()));
+        }
+        if let Some(gateway) = gateway {
+            router = router.merge(gateway_router(gateway, verifier));
+        }
+        router
+    }
+
+    /// Returns where replicas of a group may be: the configured nodes, this one, and the remembered
+    /// ones.
+    fn addresses(&self, config: &Config, has_replica: bool) -> Vec<HostPort> {
+        let contacts = contacts::read(&contacts::file(config));
+        let own = self.advertised.iter().filter(|_| has_replica);
+        let mut addresses: Vec<HostPort> = Vec::new();
+        for address in config.meta.iter().map(|meta| &meta.address).chain(own).chain(&contacts) {
+            if !addresses.contains(address) {
+                addresses.push(address.clone());
+            }
+        }
+        addresses
+    }
+
+    /// Returns a function that connects to an OM, which may be the one in this process.
+    fn om_connector(&self, local: Option<Arc<dyn OmService>>) -> Connector<dyn OmService> {
+        let (own, stubs) = (self.advertised.clone(), self.stubs.clone());
+        Box::new(move |peer, routing| match (&local, &stubs, routing) {
+            (Some(local), _, _) if own.as_ref() == Some(peer) => local.clone(),
+            (_, Some(stubs), Routing::Direct) => Arc::new(OmStub::new(stubs.clone(), peer.clone())),
+            (_, Some(stubs), Routing::Through) => {
+                Arc::new(OmStub::through(stubs.clone(), peer.clone()))
+            }
+            (Some(local), None, _) => local.clone(),
+            (None, None, _) => {
+                unreachable!("a process without OM has other nodes, and stubs for them")
+            }
+        })
+    }
+
+    /// Returns a client of OM that knows the addresses of peers and follows the leader that they
+    /// name.
+    pub(crate) fn om(&self, config: &Config, local: Option<Arc<dyn OmService>>) -> Arc<OmClient> {
+        let connect = self.om_connector(local.clone());
+
+        match (config.is_cluster(), local.clone()) {
+            (false, Some(local)) => match (&self.stubs, &self.advertised) {
+                (Some(stubs), Some(own)) => {
+                    OmClient::sole(Arc::new(OmStub::new(stubs.clone(), own.clone())))
+                }
+                _ => OmClient::sole(local),
+            },
+            _ => {
+                let addresses = self.addresses(config, local.is_some());
+                let peers = addresses.into_iter().map(|address| {
+                    let service = connect(&address, Routing::Direct);
+                    (address, service)
+                });
+                OmClient::with_connector(peers.collect(), connect)
+            }
+        }
+    }
+
+    /// Returns a function that connects to an SCM, which may be the one in this process.
+    fn scm_connector(&self, local: Option<Arc<dyn ScmService>>) -> Connector<dyn ScmService> {
+        let (own, stubs) = (self.advertised.clone(), self.stubs.clone());
+        Box::new(move |peer, routing| match (&local, &stubs, routing) {
+            (Some(local), _, _) if own.as_ref() == Some(peer) => local.clone(),
+            (_, Some(stubs), Routing::Direct) => {
+                Arc::new(ScmStub::new(stubs.clone(), peer.clone()))
+            }
+            (_, Some(stubs), Routing::Through) => {
+                Arc::new(ScmStub::through(stubs.clone(), peer.clone()))
+            }
+            (Some(local), None, _) => local.clone(),
+            (None, None, _) => {
+                unreachable!("a process without SCM has other nodes, and stubs for them")
+            }
+        })
+    }
+
+    /// Returns a client of SCM, which works like that of OM.
+    pub(crate) fn scm(
+        &self,
+        config: &Config,
+        local: Option<Arc<dyn ScmService>>,
+    ) -> Arc<ScmClient> {
+        let connect = self.scm_connector(local.clone());
+
+        match (config.is_cluster(), local.clone()) {
+            (false, Some(local)) => match (&self.stubs, &self.advertised) {
+                (Some(stubs), Some(own)) => {
+                    ScmClient::sole(Arc::new(ScmStub::new(stubs.clone(), own.clone())))
+                }
+                _ => ScmClient::sole(local),
+            },
+            _ => {
+                let addresses = self.addresses(config, local.is_some());
+                let peers = addresses.into_iter().map(|address| {
+                    let service = connect(&address, Routing::Direct);
+                    (address, service)
+                });
+                ScmClient::with_connector(peers.collect(), connect)
+            }
+        }
+    }
+
+    /// Returns clients of the datanodes on other nodes.
+    pub(crate) fn datanodes(&self) -> Datanodes {
+        let Some(stubs) = self.stubs.clone() else { return Datanodes::local_only() };
+        Datanodes::new(Box::new(move |datanode: &DatanodeAddress| {
+            let stub = DatanodeStub::connect(stubs.clone(), datanode)?;
+            Ok(Arc::new(stub) as Arc<dyn DatanodeService>)
+        }))
+    }
+}

@@ -17,6 +17,8 @@ Objects have 8 MiB. The limit of PUTs is disks x rate / replicas, that of GETs i
 Written and read bytes are counted at the devices. During GETs the objects are evicted from the page
 cache again and again.
 
+The disks' images lie in memory, up to 16 GiB of it. On a real disk, its pauses would stop them all.
+
 Needs Linux, root, and what slow-disks/disks needs. It stops only processes that it started.
 """
 
@@ -312,8 +314,8 @@ def panel(left, title, results, axis):
         points = [(x(step), y(rate), rate) for step, rate in sorted(line.items())]
         path = " ".join(f"{px},{py}" for px, py, _ in points)
         parts.append(f'<polyline class="{kind}" points="{path}"/>')
-        if kind in ("server", "minio"):
-            shift = 16 if kind == "server" else -7
+        if kind in ("cluster", "minio"):
+            shift = 18 if kind == "cluster" else -7
             parts += [
                 f'<text x="{px}" y="{py + shift}">{rate:.0f}</text>' for px, py, rate in points
             ]
@@ -365,7 +367,7 @@ def main():
     parser.add_argument("--minio", help="MinIO's program")
     parser.add_argument("--duration", default="30s", help="of the PUTs, and of the GETs")
     parser.add_argument("--no-get", action="store_true", help="measure only PUTs")
-    parser.add_argument("--dir", help="where the disks' images lie [default: a temporary one]")
+    parser.add_argument("--dir", default="/dev/shm", help="where the disks' images lie")
     parser.add_argument("--plot", type=pathlib.Path, help="write an SVG picture to this file")
     arguments = parser.parse_args()
 

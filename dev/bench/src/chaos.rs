@@ -14,10 +14,13 @@
 //! everything down) may fail requests, but nothing may be lost or wrong. Each round prints which
 //! rule applied. A fault that could not be caused fails its round.
 //!
-//! Not here: the processes (`cluster`), the rules (`checker`).
+//! Not here: the processes (`harness`), the rules (`checker`), the faults of one server with several
+//! disks (`disks`).
 
+mod disks;
 mod lifecycle;
 mod versions;
+mod volumes;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -36,6 +39,7 @@ use harness::{Cluster, Role, Stopwatch, Topology, wait_until_every};
 use http::{HeaderMap, HeaderValue};
 use md5::{Digest, Md5};
 use s3_client::{Error, ListRequest, Payload, S3Client};
+use tokio::runtime::Runtime;
 use wire::checksum::Etag;
 use wire::om::VersionName;
 use wire::version_id::VersionIdKey;
@@ -60,8 +64,8 @@ const FILL_ATTEMPTS: usize = 5;
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum time until every node takes part again.
 const HEALTHY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Number of clients, over all gateways.
-const CLIENTS: usize = 8;
+/// Number of clients for each gateway. Each client uses all gateways.
+const CLIENTS_PER_GATEWAY: usize = 4;
 const KEYS: usize = 24;
 const BUCKET: &str = "chaos";
 /// Number of keys per page. Small, so that listings have several pages.
@@ -78,6 +82,16 @@ const SMALL_META_DISK: &str = "size=1500m";
 /// Size of the disk that is filled on a datanode. Overwritten data stays for the grace, so a
 /// smaller disk would always be nearly full, which would be a second fault in each round.
 const SMALL_DATANODE_DISK: &str = "size=6g";
+/// The environment of every server.
+const SETTINGS: [(&str, &str); 5] = [
+    ("FERROZONE_S3__WITNESS", "true"),
+    ("RUST_LOG", "info"),
+    ("RUST_BACKTRACE", "1"),
+    // Short, so that deletions happen under faults and the disk does not fill, but longer than any
+    // request.
+    ("FERROZONE_OM__DELETE_GRACE", "2m"),
+    ("FERROZONE_OM__LIFECYCLE_DAY", lifecycle::DAY),
+];
 
 /// What `chaos` does.
 #[derive(Debug, Args)]
@@ -94,6 +108,13 @@ pub(crate) struct Arguments {
     /// Number of nodes with a datanode, three or more. With three, every key lies on all of them.
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u64).range(3..=16))]
     datanodes: u64,
+    /// Instead of a cluster, run one server on this many loop volumes, and break these.
+    #[arg(long, conflicts_with_all = ["metas", "datanodes"])]
+    #[arg(value_parser = clap::value_parser!(u64).range(4..=16))]
+    disks: Option<u64>,
+    /// With --disks: a request that takes more seconds fails its round.
+    #[arg(long, default_value_t = 5, requires = "disks")]
+    request_seconds: u64,
     /// Directory for the cluster. Its old content is deleted first, and the new one is kept.
     #[arg(long)]
     dir: Option<PathBuf>,
@@ -110,54 +131,81 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
         std::fs::remove_dir_all(&directory).context("remove the last run")?;
     }
 
-    let topology = Topology {
-        metas: arguments.metas,
-        datanodes: usize::try_from(arguments.datanodes)?,
-        gateways: 2,
-    };
-    let settings = [
-        ("FERROZONE_S3__WITNESS", "true"),
-        ("RUST_LOG", "info"),
-        ("RUST_BACKTRACE", "1"),
-        // Short, so that deletions happen under faults and the disk does not fill, but longer than
-        // any request.
-        ("FERROZONE_OM__DELETE_GRACE", "2m"),
-        ("FERROZONE_OM__LIFECYCLE_DAY", lifecycle::DAY),
-    ];
-    let mut cluster = Cluster::create(&binary, &directory, topology, &settings)?;
-    let mounts = SmallDisks::mount(&cluster)?;
-    cluster.start_all()?;
-
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    let load = ChaosLoad::begin(&runtime, &cluster)?;
-    let mut rules = lifecycle::LifecycleTest::begin(&runtime, &cluster)?;
+    let (passed, failed) = match arguments.disks {
+        Some(count) => {
+            let count = usize::try_from(count)?;
+            let limit = Duration::from_secs(arguments.request_seconds);
+            let (server, load) = disks::ServerOnDisks::start(
+                workspace, &runtime, &binary, &directory, count, limit,
+            )?;
+            println!("one server with {count} disks");
+            run_rounds(server, &load, &runtime, arguments)?
+        }
+        None => {
+            let (cluster, load) = ClusterTarget::start(&runtime, binary, &directory, arguments)?;
+            run_rounds(cluster, &load, &runtime, arguments)?
+        }
+    };
+
+    if failed == 0 && arguments.dir.is_none() {
+        std::fs::remove_dir_all(&directory).context("remove the run's directory")?;
+    }
+    println!("{passed} passed, {failed} failed");
+    Ok(failed == 0)
+}
+
+/// What the faults are done to.
+trait Target {
+    /// What is done in one round.
+    type Fault: std::fmt::Debug;
+
+    fn draw(&self, rng: &mut ChaosRng) -> Self::Fault;
+
+    /// Returns whether every request must succeed during the fault.
+    fn is_survivable(&self, fault: &Self::Fault) -> bool;
+
+    /// Causes the fault, ends it, and waits until the next one can be survived.
+    fn break_and_heal(
+        &mut self,
+        fault: &Self::Fault,
+        rng: &mut ChaosRng,
+        load: &ChaosLoad,
+    ) -> Result<()>;
+}
+
+/// Runs the rounds and checks the history. Returns how many checks passed and how many failed.
+fn run_rounds(
+    mut target: impl Target,
+    load: &ChaosLoad,
+    runtime: &Runtime,
+    arguments: &Arguments,
+) -> Result<(u64, u64)> {
+    let mut rules = lifecycle::LifecycleTest::begin(runtime, load.shared.gateways[0].1.clone())?;
     let mut rng = ChaosRng::new(arguments.seed);
-    println!(
-        "{} meta nodes, {} datanodes, {} gateways",
-        topology.metas, topology.datanodes, topology.gateways
-    );
+    let limit = load.shared.request_limit.as_secs();
 
     let (mut passed, mut failed) = (0, 0);
     let mut strict = 0;
     let mut strict_since = 0;
     for round in 1..=arguments.faults {
-        let fault = Fault::draw(&mut rng, &cluster);
+        let fault = target.draw(&mut rng);
         let watch = Stopwatch::start();
-        load.begin_round(&runtime, round);
+        load.begin_round(runtime, round);
         let outcome = rules
             .write_versions(round)
-            .and_then(|()| break_and_heal(&mut cluster, &binary, &fault, &mut rng, &load))
+            .and_then(|()| target.break_and_heal(&fault, &mut rng, load))
             .and_then(|()| rules.check_newest());
 
-        let is_survivable = fault.is_survivable(arguments.metas);
+        let is_survivable = target.is_survivable(&fault);
         if !is_survivable {
             strict_since = round + 1;
         }
         let failures = load.end_round(strict_since);
         let judged = if is_survivable {
             strict += 1;
-            "each request within 3 s"
+            &format!("each request within {limit} s")
         } else {
             "nothing lost or wrong"
         };
@@ -185,7 +233,7 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
         }
     }
 
-    let (mut violations, operations, unanswered) = load.finish(&runtime)?;
+    let (mut violations, operations, unanswered) = load.finish(runtime)?;
     violations.extend(rules.finish().err().map(|error| format!("{error:#}")));
     for what in violations.iter().take(20) {
         println!("violation: {what}");
@@ -196,19 +244,70 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
     }
     failed += (violations.len() + late.len()) as u64;
     passed += u64::from(violations.is_empty());
-    println!("{strict} rounds were judged by each request's outcome and 3 s, all by the history");
+    println!(
+        "{strict} rounds were judged by each request's outcome and {limit} s, all by the history"
+    );
     println!(
         "{operations} operations, {unanswered} without an answer, {} violations",
         violations.len()
     );
+    Ok((passed, failed))
+}
 
-    drop(cluster);
-    drop(mounts);
-    if failed == 0 && arguments.dir.is_none() {
-        std::fs::remove_dir_all(&directory).context("remove the run's directory")?;
+/// A cluster of processes under test.
+struct ClusterTarget {
+    /// It is the first field, so that its processes end before their disks are unmounted.
+    cluster: Cluster,
+    _mounts: SmallDisks,
+    binary: PathBuf,
+}
+
+impl ClusterTarget {
+    /// Starts a new cluster, and its load.
+    fn start(
+        runtime: &Runtime,
+        binary: PathBuf,
+        directory: &Path,
+        arguments: &Arguments,
+    ) -> Result<(Self, ChaosLoad)> {
+        let (metas, datanodes) = (arguments.metas, usize::try_from(arguments.datanodes)?);
+        let topology = Topology { metas, datanodes, gateways: 2 };
+        let cluster = Cluster::create(&binary, directory, topology, &SETTINGS)?;
+        let mut target = Self { _mounts: SmallDisks::mount(&cluster)?, cluster, binary };
+        target.cluster.start_all()?;
+        println!("{metas} meta nodes, {datanodes} datanodes, {} gateways", topology.gateways);
+
+        let cluster = &target.cluster;
+        let connections = CLIENTS_PER_GATEWAY * topology.gateways + 1;
+        let mut gateways = Vec::new();
+        for name in cluster.names(Role::Gateway) {
+            gateways.push((name.clone(), cluster.client(&name, connections)?));
+        }
+        let om = cluster.om(&cluster.transport()?)?;
+        let id_key = runtime.block_on(versions::create_bucket(&om, &gateways[0].1))?;
+        Ok((target, ChaosLoad::begin(runtime, gateways, id_key, REQUEST_LIMIT)?))
     }
-    println!("{passed} passed, {failed} failed");
-    Ok(failed == 0)
+}
+
+impl Target for ClusterTarget {
+    type Fault = Fault;
+
+    fn draw(&self, rng: &mut ChaosRng) -> Fault {
+        Fault::draw(rng, &self.cluster)
+    }
+
+    fn is_survivable(&self, fault: &Fault) -> bool {
+        fault.is_survivable(self.cluster.names(Role::Meta).len())
+    }
+
+    fn break_and_heal(
+        &mut self,
+        fault: &Fault,
+        rng: &mut ChaosRng,
+        load: &ChaosLoad,
+    ) -> Result<()> {
+        break_and_heal(&mut self.cluster, &self.binary, fault, rng, load)
+    }
 }
 
 /// What is done to the cluster in one round.
@@ -500,22 +599,19 @@ struct LoadState {
     unanswered: AtomicU64,
     /// The key of the version ids. The checker needs the Raft indexes in them.
     id_key: VersionIdKey,
+    /// A request that takes longer counts as failed.
+    request_limit: Duration,
 }
 
 impl ChaosLoad {
-    fn begin(runtime: &tokio::runtime::Runtime, cluster: &Cluster) -> Result<Self> {
-        let names = cluster.names(Role::Gateway);
-        let gateways: Result<Vec<(String, S3Client)>> = names
-            .into_iter()
-            .map(|name| Ok((name.clone(), cluster.client(&name, CLIENTS)?)))
-            .collect();
-        let gateways = gateways?;
-        let id_key = runtime.block_on(async {
-            gateways[0].1.create_bucket(BUCKET, None).await.context("create the bucket")?;
-            versions::create_bucket(cluster, &gateways[0].1)
-                .await
-                .context("create the bucket with versions")
-        })?;
+    /// Starts the clients. The bucket with versions must exist.
+    fn begin(
+        runtime: &Runtime,
+        gateways: Vec<(String, S3Client)>,
+        id_key: VersionIdKey,
+        request_limit: Duration,
+    ) -> Result<Self> {
+        runtime.block_on(gateways[0].1.create_bucket(BUCKET, None)).context("create the bucket")?;
 
         let shared = Arc::new(LoadState {
             history: Mutex::default(),
@@ -527,9 +623,10 @@ impl ChaosLoad {
             is_over: AtomicBool::new(false),
             unanswered: AtomicU64::new(0),
             id_key,
+            request_limit,
         });
 
-        let clients = (0..CLIENTS)
+        let clients = (0..CLIENTS_PER_GATEWAY * shared.gateways.len())
             .map(|number| runtime.spawn(client(shared.clone(), number as u64)))
             .collect();
         Ok(Self { shared, clients: Mutex::new(clients) })
@@ -547,7 +644,7 @@ impl ChaosLoad {
 
     /// Begins a round while no fault is active. Every third one suspends the versioning of the
     /// bucket that has it.
-    fn begin_round(&self, runtime: &tokio::runtime::Runtime, round: u64) {
+    fn begin_round(&self, runtime: &Runtime, round: u64) {
         self.shared.round.store(round, Ordering::Release);
         let set =
             self.shared.gateways[0].1.set_versioning(versions::BUCKET, !round.is_multiple_of(3));
@@ -567,7 +664,7 @@ impl ChaosLoad {
     }
 
     /// Stops the load, reads everything once more, and checks the history.
-    fn finish(&self, runtime: &tokio::runtime::Runtime) -> Result<(Vec<String>, usize, u64)> {
+    fn finish(&self, runtime: &Runtime) -> Result<(Vec<String>, usize, u64)> {
         self.shared.is_over.store(true, Ordering::Release);
         runtime.block_on(async {
             let clients = std::mem::take(&mut *lock(&self.clients));
@@ -688,7 +785,7 @@ async fn perform(shared: &LoadState, at: usize, request: OpRequest) -> OpRespons
         }
         OpResponse::Unknown
     });
-    if took > REQUEST_LIMIT && !is_avoided {
+    if took > shared.request_limit && !is_avoided {
         failure(format!("op {id} {request:?} of {name} took {took:?}"));
     }
 

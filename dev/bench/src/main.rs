@@ -30,8 +30,8 @@ enum Command {
     S3Tests(ceph::Arguments),
     /// Measure a published build on a quiet machine: restart, idle memory, memory under uploads.
     RestartMillion(million::Arguments),
-    /// Break a cluster of real processes under load and check the answers that clients got. Needs
-    /// root.
+    /// Break a cluster of real processes, or the disks of one server, under load and check the
+    /// answers that clients got. Needs root.
     Chaos(chaos::Arguments),
     /// Kill the leader again and again, and measure the time until writes go on.
     Failover(failover::Arguments),

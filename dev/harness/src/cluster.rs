@@ -324,12 +324,7 @@ impl Cluster {
 
     /// Returns what sends requests to the nodes as one of them.
     pub fn transport(&self) -> Result<Arc<Transport>> {
-        let file = self.cluster_file(&self.names(Role::Gateway)[0]);
-        let text = std::fs::read(file).context("read cluster.json")?;
-        let ClusterFile { id, key } = serde_json::from_slice(&text).context("cluster.json")?;
-        let mut secret = [0; 32];
-        hex::decode_to_slice(key, &mut secret).context("the cluster's key")?;
-        Ok(Transport::new(ClusterKey::new(id, secret)))
+        transport_of(&self.cluster_file(&self.names(Role::Gateway)[0]))
     }
 
     /// Returns a client of OM.
@@ -350,27 +345,47 @@ impl Cluster {
 
     /// Returns the root user's access key and secret.
     pub fn access_key(&self) -> Result<(String, String)> {
-        let name = &self.names(Role::Gateway)[0];
-        let file = self.file(name, "credentials.json");
-        let text = std::fs::read(&file).with_context(|| format!("read {}", file.display()))?;
-        let value: Value = serde_json::from_slice(&text).context("credentials.json")?;
-        let field = |field: &str| {
-            value[field].as_str().map(str::to_owned).context("credentials.json lacks a field")
-        };
-        Ok((field("access_key")?, field("secret_key")?))
+        read_access_key(&self.file(&self.names(Role::Gateway)[0], "credentials.json"))
     }
 
     /// Returns a client of a gateway that never retries, so that every failure is seen.
     pub fn client(&self, name: &str, connections: usize) -> Result<S3Client> {
-        let endpoint: Endpoint =
-            self.s3(name)?.parse().map_err(|error| anyhow::anyhow!("{error}"))?;
-        Ok(S3Client::new(Config {
-            credentials: Some(self.credentials()?),
-            connections,
-            payload: PayloadMode::Unsigned,
-            attempts: 1,
-            response_timeout: REQUEST_TIMEOUT,
-            ..Config::new(endpoint)
-        }))
+        strict_client(&self.s3(name)?, self.credentials()?, connections)
     }
+}
+
+/// Returns what sends requests as a node with this `cluster.json`.
+pub(crate) fn transport_of(file: &Path) -> Result<Arc<Transport>> {
+    let text = std::fs::read(file).context("read cluster.json")?;
+    let ClusterFile { id, key } = serde_json::from_slice(&text).context("cluster.json")?;
+    let mut secret = [0; 32];
+    hex::decode_to_slice(key, &mut secret).context("the cluster's key")?;
+    Ok(Transport::new(ClusterKey::new(id, secret)))
+}
+
+/// Returns the access key and the secret in a `credentials.json`.
+pub(crate) fn read_access_key(file: &Path) -> Result<(String, String)> {
+    let text = std::fs::read(file).with_context(|| format!("read {}", file.display()))?;
+    let value: Value = serde_json::from_slice(&text).context("credentials.json")?;
+    let field = |field: &str| {
+        value[field].as_str().map(str::to_owned).context("credentials.json lacks a field")
+    };
+    Ok((field("access_key")?, field("secret_key")?))
+}
+
+/// Returns a client that never retries.
+pub(crate) fn strict_client(
+    url: &str,
+    credentials: Credentials,
+    connections: usize,
+) -> Result<S3Client> {
+    let endpoint: Endpoint = url.parse().map_err(|error| anyhow::anyhow!("{error}"))?;
+    Ok(S3Client::new(Config {
+        credentials: Some(credentials),
+        connections,
+        payload: PayloadMode::Unsigned,
+        attempts: 1,
+        response_timeout: REQUEST_TIMEOUT,
+        ..Config::new(endpoint)
+    }))
 }

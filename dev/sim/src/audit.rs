@@ -15,7 +15,9 @@
 //! commands for other generations of a replica. Terms and votes never go back. In a gentle run no
 //! replica is left out. Read-backs and repairs find only the damage that was done on purpose.
 //!
-//! Not here: the answers given during the load (crate `checker`).
+//! Not here: the answers given during the load (crate `checker`), failure domains (`domains`).
+
+pub(crate) mod domains;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -59,6 +61,9 @@ pub(crate) async fn audit(run: &Rc<Run>) {
     reads(run).await;
     within(run, "state machines differ", CONVERGENCE_TIMEOUT, converged).await;
     within(run, "redundancy is not restored", REPAIR_TIMEOUT, redundancy).await;
+    if run.cluster.machines().is_some() {
+        within(run, "replicas share a failure domain", REPAIR_TIMEOUT, domains::spread).await;
+    }
     within(run, "replicas are not whole", REPAIR_TIMEOUT, intact).await;
     within(run, "space is not reclaimed", REPAIR_TIMEOUT, space).await;
     reads(run).await;

@@ -11,7 +11,10 @@
 //! its tasks are never polled again and nothing is shut down in order. If it lost power, its disks
 //! lose what was not synced.
 //!
-//! Not here: when nodes end (`faults`), how they talk (`services`).
+//! Not here: when nodes end (`faults`), how they talk (`services`), machines with several disks
+//! (`machines`).
+
+mod machines;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,7 +43,7 @@ use uuid::Uuid;
 use wire::block::{DatanodeAddress, Replication};
 use wire::group::{GroupInfo, Member};
 use wire::host::HostPort;
-use wire::ids::{ClusterId, ContainerId};
+use wire::ids::{ClusterId, ContainerId, DatanodeId};
 use wire::lifecycle::Day;
 use wire::operator::GetGroup;
 use wire::status::{Failure, Status};
@@ -168,6 +171,8 @@ pub(crate) struct ClusterShape {
     pub(crate) metas: u32,
     pub(crate) datanodes: u32,
     pub(crate) gateways: u32,
+    /// Number of machines that the datanodes and meta nodes share. None if each is its own.
+    machines: Option<u32>,
     pub(crate) knobs: NodeSettings,
 }
 
@@ -180,6 +185,7 @@ impl ClusterShape {
             metas,
             datanodes,
             gateways: *[1, 2, 2, 3].choose(rng).unwrap_or(&2),
+            machines: None,
             knobs: NodeSettings::draw(rng),
         }
     }
@@ -188,7 +194,7 @@ impl ClusterShape {
 /// The cluster of a run.
 pub(crate) struct Cluster {
     pub(crate) network: Network,
-    registry: ServiceRegistry,
+    pub(crate) registry: ServiceRegistry,
     world: Rc<SimulatedWorld>,
     trace: Rc<Trace>,
     shape: ClusterShape,
@@ -207,6 +213,10 @@ pub(crate) struct Cluster {
     stale_commands: Arc<StaleCommands>,
     /// Containers whose bytes were damaged on purpose. Copies may inherit the damage.
     rotten: RefCell<BTreeSet<ContainerId>>,
+    /// Nodes that do not start, because their disk is broken.
+    on_broken_disk: RefCell<BTreeSet<NodeIndex>>,
+    /// Datanodes whose disks were replaced.
+    lost_datanodes: RefCell<Vec<DatanodeId>>,
 }
 
 impl Cluster {
@@ -226,10 +236,8 @@ impl Cluster {
             );
         }
         for index in DATANODE_FIRST..DATANODE_FIRST + shape.datanodes {
-            disks.insert(
-                index,
-                vec![SimulatedDisk::new(DATA_DISK_BYTES), SimulatedDisk::new(DATA_DISK_BYTES)],
-            );
+            let count = if shape.machines.is_some() { 1 } else { 2 };
+            disks.insert(index, (0..count).map(|_| SimulatedDisk::new(DATA_DISK_BYTES)).collect());
         }
 
         for disk in &disks[&DATANODE_FIRST] {
@@ -254,6 +262,8 @@ impl Cluster {
             start_counts: RefCell::default(),
             should_run: RefCell::default(),
             rotten: RefCell::default(),
+            on_broken_disk: RefCell::default(),
+            lost_datanodes: RefCell::default(),
             stale_commands: Arc::default(),
         }
     }
@@ -325,7 +335,15 @@ impl Cluster {
     fn link(&self, from: NodeIndex, to: NodeIndex) -> Link {
         let stale_commands = self.stale_commands.clone();
         let (network, registry) = (self.network.clone(), self.registry.clone());
-        Link { network, registry, stale_commands, from, to, routing: Routing::Direct }
+        Link {
+            network,
+            registry,
+            stale_commands,
+            from,
+            to,
+            routing: Routing::Direct,
+            datanode: None,
+        }
     }
 
     /// Returns a link from outside to each meta node.
@@ -364,14 +382,11 @@ impl Cluster {
     }
 
     fn datanodes_from(&self, from: NodeIndex) -> Arc<Datanodes> {
-        let (network, registry, stale_commands) =
-            (self.network.clone(), self.registry.clone(), self.stale_commands.clone());
+        let link = self.link(from, from);
         Arc::new(Datanodes::new(Box::new(move |address: &DatanodeAddress| {
-            let to = address.address.as_ref().map_or(NodeIndex::MAX, index_of);
-            let (network, registry, stale_commands) =
-                (network.clone(), registry.clone(), stale_commands.clone());
-            let link =
-                Link { network, registry, stale_commands, from, to, routing: Routing::Direct };
+            // The datanodes of a machine share its address, so only the id tells which one is meant.
+            let to = link.registry.home_of(address.id).unwrap_or(NodeIndex::MAX);
+            let link = Link { to, datanode: Some(address.id), ..link.clone() };
             Ok(Arc::new(link) as Arc<dyn DatanodeService>)
         })))
     }
@@ -381,8 +396,15 @@ impl Cluster {
         self.gateways.borrow().iter().map(|(index, gateway)| (*index, gateway.clone())).collect()
     }
 
-    /// Ends a node.
+    /// Ends a node, and all others on its machine.
     pub(crate) fn end(&self, index: NodeIndex, end: CrashKind, crash_seed: u64) {
+        for (at, index) in self.on_machine_of(index).into_iter().enumerate() {
+            self.end_alone(index, end, crash_seed.wrapping_add(2 * at as u64));
+        }
+    }
+
+    /// Ends a node while the others on its machine go on.
+    pub(crate) fn end_alone(&self, index: NodeIndex, end: CrashKind, crash_seed: u64) {
         if self.should_run.borrow_mut().insert(index, false) != Some(true) {
             return;
         }
@@ -430,7 +452,7 @@ impl Cluster {
         let Some(raft_id) = self.member(index).map(|member| member.raft_id + RAFT_ID_STEP) else {
             return;
         };
-        self.end(index, CrashKind::Killed, crash_seed);
+        self.end_alone(index, CrashKind::Killed, crash_seed);
         self.trace.line(format!("node {index} has lost its disks, and comes back as {raft_id}"));
         let disks = vec![SimulatedDisk::new(META_DISK_BYTES), SimulatedDisk::new(META_DISK_BYTES)];
         self.disks.borrow_mut().insert(index, disks);
@@ -465,9 +487,18 @@ impl Cluster {
         }
     }
 
-    /// Starts a node that is down. If the start fails for a reason that may pass, it is retried.
+    /// Starts a node, and all others on its machine, if they are down.
     pub(crate) async fn start(&self, run: &Rc<Run>, index: NodeIndex) {
-        if self.should_run.borrow_mut().insert(index, true) == Some(true) {
+        for index in self.on_machine_of(index) {
+            self.start_alone(run, index).await;
+        }
+    }
+
+    /// Starts a node that is down. If the start fails for a reason that may pass, it is retried.
+    async fn start_alone(&self, run: &Rc<Run>, index: NodeIndex) {
+        if self.on_broken_disk.borrow().contains(&index)
+            || self.should_run.borrow_mut().insert(index, true) == Some(true)
+        {
             return;
         }
 
@@ -503,7 +534,8 @@ impl Cluster {
                     }
                     Ok(Err(why)) => {
                         run.trace.line(format!("node {index} does not start: {why}"));
-                        if why.status != Status::Retry {
+                        let is_expected = cluster.on_broken_disk.borrow().contains(&index);
+                        if why.status != Status::Retry && !is_expected {
                             run.violation(format!("node {index} does not start: {why}"));
                             return;
                         }
@@ -529,7 +561,7 @@ impl Cluster {
         let datanodes = self.datanodes_from(index);
         let history = self.history.clone();
         let (member, initial_voters) = (self.member(index), self.initial_voters.clone());
-        let knobs = self.shape.knobs.clone();
+        let (knobs, address) = (self.shape.knobs.clone(), address_of(self.machine_of(index)));
         let peers = Arc::new(SimulatedPeers {
             network: self.network.clone(),
             registry: self.registry.clone(),
@@ -543,7 +575,7 @@ impl Cluster {
                     open_meta(disks, &knobs, member, initial_voters, peers, scm).await
                 }
                 DATANODE_FIRST..GATEWAY_FIRST => {
-                    open_datanode(index, disks, &knobs, datanodes, scm).await
+                    open_datanode(index, address, disks, &knobs, datanodes, scm).await
                 }
                 _ => open_gateway(om, datanodes, history, knobs.readable_ms()).await,
             }
@@ -788,13 +820,14 @@ async fn open_meta(
 
 async fn open_datanode(
     index: NodeIndex,
+    address: HostPort,
     disks: Vec<SimulatedDisk>,
     knobs: &NodeSettings,
     datanodes: Arc<Datanodes>,
     scm: Arc<dyn ScmService>,
 ) -> Result<StartedNode, Failure> {
     let config = DatanodeConfig {
-        address: Some(address_of(index)),
+        address: Some(address),
         container_bytes_max: knobs.container_bytes_max,
         growth_step: GROWTH_STEP,
         reserve_bytes: RESERVE_BYTES,

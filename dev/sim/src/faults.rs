@@ -11,9 +11,10 @@
 //! `audit::watch_gently` checks that.
 //!
 //! Not here: what a node is made of (`cluster`), faults that test one question of consensus
-//! (`consensus`), replaced meta nodes (`members`).
+//! (`consensus`), replaced meta nodes (`members`), faults of single disks (`disks`).
 
 mod consensus;
+mod disks;
 mod members;
 
 use std::rc::Rc;
@@ -112,6 +113,10 @@ pub(crate) enum FaultKind {
     /// Several replicas of a container lose bits, sectors and whole blocks. Often one of their
     /// datanodes is decommissioned or loses power next.
     RotOfReplicas,
+    /// One disk of a machine answers with errors or loses its files. Often it is replaced.
+    DiskFails,
+    /// One disk of a machine hangs, for a while or for good.
+    DiskHangs,
 }
 
 const KINDS: &[FaultKind] = &[
@@ -241,6 +246,16 @@ impl FaultSwarm {
         self.kinds.retain(|(kind, _)| *kind != FaultKind::Rot);
         let weight = self.kinds.iter().map(|(_, weight)| weight).sum::<u32>().max(1);
         self.kinds.push((FaultKind::RotOfReplicas, weight));
+        self.is_gentle = false;
+    }
+
+    /// Adds faults of single disks, more often than all other kinds together. They replace `Rot`,
+    /// which could hit the last copy that a lost disk leaves.
+    pub(crate) fn add_disk_faults(&mut self) {
+        self.kinds.retain(|(kind, _)| *kind != FaultKind::Rot);
+        let weight = self.kinds.iter().map(|(_, weight)| weight).sum::<u32>().max(1);
+        self.kinds
+            .extend([(FaultKind::DiskFails, weight), (FaultKind::DiskHangs, weight.div_ceil(2))]);
         self.is_gentle = false;
     }
 
@@ -391,6 +406,8 @@ async fn inject_fault(run: &Rc<Run>, kind: FaultKind, rng: &mut ChaCha8Rng) {
         }
         FaultKind::CutUnderWriters => cut_under_writers(run, datanode, rng).await,
         FaultKind::RotOfReplicas => rot_replicas(run, pause, rng).await,
+        FaultKind::DiskFails => disks::fail(run, datanode, pause, rng).await,
+        FaultKind::DiskHangs => disks::hang(run, datanode, pause, rng).await,
     }
 }
 

@@ -75,6 +75,9 @@ struct Args {
     /// Lets replicas rot in every run, not only in a quarter of them.
     #[arg(long)]
     rot: bool,
+    /// Runs machines with several disks, and lets single disks fail, hang and be replaced.
+    #[arg(long, conflicts_with = "rot")]
+    disks: bool,
     /// Switches a planted bug on.
     #[arg(long)]
     bug: Option<String>,
@@ -159,6 +162,7 @@ fn run_one(seed: u64, args: &Args) -> ExitCode {
         &RunOptions {
             minutes: args.minutes,
             has_rot: args.rot,
+            has_disks: args.disks,
             is_verbose: args.trace,
             prints_messages: args.messages,
         },
@@ -212,7 +216,7 @@ fn run_many(seeds: &str, args: &Args) -> anyhow::Result<ExitCode> {
             if let Some(bug) = &args.bug {
                 command.args(["--bug", bug]);
             }
-            command.args(args.rot.then_some("--rot"));
+            command.args(args.rot.then_some("--rot")).args(args.disks.then_some("--disks"));
             command.stdout(Stdio::piped());
             let runs = (0..times).map(|_| command.spawn()).collect::<Result<_, _>>()?;
             running.push_back((next, runs));

@@ -44,6 +44,8 @@ pub(crate) struct RunOptions {
     pub(crate) minutes: u64,
     /// Lets replicas rot, whatever the seed draws.
     pub(crate) has_rot: bool,
+    /// Gives machines several disks, which fail one by one.
+    pub(crate) has_disks: bool,
     /// Prints every trace line as it happens.
     pub(crate) is_verbose: bool,
     /// Prints every message between nodes.
@@ -202,7 +204,11 @@ async fn play(seed: u64, options: RunOptions) -> RunResult {
     swarm.draw_of_consensus(&mut seed::stream(seed, "kinds of consensus"));
     swarm.draw_of_data(&mut seed::stream(seed, "kinds of data"));
     let mut rng = seed::stream(seed, "rot");
-    if (rng.random_ratio(1, 4) && !swarm.is_gentle) || options.has_rot {
+    if options.has_disks {
+        shape.draw_machines(&mut seed::stream(seed, "machines"));
+        swarm.add_disk_faults();
+        plan.prepare_for_lost_disks();
+    } else if (rng.random_ratio(1, 4) && !swarm.is_gentle) || options.has_rot {
         shape.knobs.prepare_for_rot(&mut rng);
         swarm.add_rot();
         plan.prepare_for_rot();
@@ -253,6 +259,9 @@ async fn play(seed: u64, options: RunOptions) -> RunResult {
 
 /// Runs clients and faults for the run's time, then stops the faults and audits the cluster.
 async fn load(run: &Rc<Run>, options: &RunOptions) {
+    if options.has_disks {
+        audit::domains::wait_until_in_force(run).await;
+    }
     run.trace.line("serving".to_owned());
     let mut clients = Vec::new();
     for number in 0..run.plan.clients {
@@ -265,6 +274,9 @@ async fn load(run: &Rc<Run>, options: &RunOptions) {
     tokio::task::spawn_local(audit::watch_terms(run.clone()));
     tokio::task::spawn_local(audit::watch_read_backs(run.clone()));
     tokio::task::spawn_local(rot::watch(run.clone()));
+    if options.has_disks {
+        tokio::task::spawn_local(audit::domains::watch(run.clone()));
+    }
     let faults = tokio::task::spawn_local(faults::inject_faults(run.clone()));
     if run.swarm.is_gentle {
         tokio::task::spawn_local(audit::watch_gently(run.clone()));

@@ -5,7 +5,7 @@
 //!
 //! Not here: which peer leads (`client::failover` finds out), delays and losses (`network`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,6 +29,7 @@ use wire::datanode::{
 };
 use wire::group::Member;
 use wire::host::HostPort;
+use wire::ids::{BlockId, ContainerId, DatanodeId};
 use wire::om::{OmReply, OmRequest};
 use wire::scm::{ReplicaReport, ScmReply, ScmRequest};
 use wire::status::{Failure, Status};
@@ -45,10 +46,19 @@ const PIECES_MAX: usize = 4;
 /// The receiver gives a stream up if nothing arrives for this long, as over HTTP.
 const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The services of all nodes that are up.
+/// How often a call that waits for a hanging disk checks whether it goes on.
+const HANG_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The services of all nodes that are up, and what is known of the datanodes.
 #[derive(Clone, Default)]
 pub(crate) struct ServiceRegistry {
     services: Arc<Mutex<BTreeMap<NodeIndex, NodeServices>>>,
+    /// The node of each datanode that has run, up or not.
+    homes: Arc<Mutex<BTreeMap<DatanodeId, NodeIndex>>>,
+    /// The datanodes whose disk hangs.
+    hanging: Arc<Mutex<BTreeSet<NodeIndex>>>,
+    /// The nodes from which the writer of each block has got a receipt.
+    receipts: Arc<Mutex<BTreeMap<BlockId, BTreeSet<NodeIndex>>>>,
 }
 
 /// The services of a node, from its start to its end.
@@ -62,7 +72,41 @@ pub(crate) struct NodeServices {
 
 impl ServiceRegistry {
     pub(crate) fn set(&self, node: NodeIndex, services: NodeServices) {
+        self.homes.lock().extend(services.datanode.iter().map(|datanode| (datanode.id(), node)));
         self.services.lock().insert(node, services);
+    }
+
+    /// Returns the node of a datanode. None if its disk was replaced.
+    pub(crate) fn home_of(&self, datanode: DatanodeId) -> Option<NodeIndex> {
+        self.homes.lock().get(&datanode).copied()
+    }
+
+    /// Forgets the datanode of a node, and returns its id.
+    pub(crate) fn remove_home(&self, node: NodeIndex) -> Option<DatanodeId> {
+        let mut homes = self.homes.lock();
+        let datanode = *homes.iter().find(|(_, home)| **home == node)?.0;
+        homes.remove(&datanode);
+        Some(datanode)
+    }
+
+    /// Sets whether calls that need a datanode's disk wait.
+    pub(crate) fn set_hanging(&self, node: NodeIndex, is_hanging: bool) {
+        let mut hanging = self.hanging.lock();
+        if is_hanging {
+            hanging.insert(node);
+        } else {
+            hanging.remove(&node);
+        }
+    }
+
+    /// Returns the nodes that have told the writer of a block that it is durable.
+    pub(crate) fn receipts(&self, block: BlockId) -> BTreeSet<NodeIndex> {
+        self.receipts.lock().get(&block).cloned().unwrap_or_default()
+    }
+
+    /// Returns the containers to which a block was written.
+    pub(crate) fn written_containers(&self) -> BTreeSet<ContainerId> {
+        self.receipts.lock().keys().map(|block| block.container).collect()
     }
 
     pub(crate) fn remove(&self, node: NodeIndex) -> Option<NodeServices> {
@@ -94,6 +138,8 @@ pub(crate) struct Link {
     pub(crate) to: NodeIndex,
     /// Whether OM and SCM there pass a call on to the leader.
     pub(crate) routing: Routing,
+    /// The datanode that is meant, if the link leads to one.
+    pub(crate) datanode: Option<DatanodeId>,
 }
 
 #[async_trait]
@@ -179,17 +225,16 @@ impl DatanodeService for Link {
         // The first delivery takes the body. A repeated request finds none, like a replayed one
         // over HTTP.
         let body = Arc::new(Mutex::new(Some(self.pump(self.from, self.to, body))));
-        let (registry, to) = (self.registry.clone(), self.to);
+        let (link, block) = (self.clone(), request.block);
         let serve = move || {
-            let (registry, request, body) = (registry.clone(), request.clone(), body.lock().take());
+            let (link, request, body) = (link.clone(), request.clone(), body.lock().take());
             async move {
-                let datanode = registry.get(to, |services| services.datanode.clone())?;
                 let broken =
                     || -> ChunkStream { Box::pin(stream::once(async { Err(broke_off()) })) };
-                datanode.write_block(request, body.unwrap_or_else(broken)).await
+                link.disk().await?.write_block(request, body.unwrap_or_else(broken)).await
             }
         };
-        self.network.call(self.from, self.to, serve).await
+        self.network.call(self.from, self.to, serve).await.inspect(|_| self.note_receipt(block))
     }
 
     async fn write_small_block(
@@ -197,15 +242,12 @@ impl DatanodeService for Link {
         request: WriteBlock,
         body: ChunkRun,
     ) -> Result<BlockReceipt, Failure> {
-        let (registry, to) = (self.registry.clone(), self.to);
+        let (link, block) = (self.clone(), request.block);
         let serve = move || {
-            let (registry, request, body) = (registry.clone(), request.clone(), body.clone());
-            async move {
-                let datanode = registry.get(to, |services| services.datanode.clone())?;
-                datanode.write_small_block(request, body).await
-            }
+            let (link, request, body) = (link.clone(), request.clone(), body.clone());
+            async move { link.disk().await?.write_small_block(request, body).await }
         };
-        self.network.call(self.from, self.to, serve).await
+        self.network.call(self.from, self.to, serve).await.inspect(|_| self.note_receipt(block))
     }
 
     async fn read_block(&self, request: ReadBlock) -> Result<ChunkStream, Failure> {
@@ -213,7 +255,7 @@ impl DatanodeService for Link {
         let serve = move || {
             let (link, request) = (link.clone(), request.clone());
             async move {
-                let datanode = link.registry.get(link.to, |services| services.datanode.clone())?;
+                let datanode = link.disk().await?;
                 let runs = datanode.read_block(request).await?;
                 Ok(link.pump(link.to, link.from, runs))
             }
@@ -231,10 +273,10 @@ impl DatanodeService for Link {
     }
 
     async fn ping(&self, request: Ping) -> Result<PingReply, Failure> {
-        let (registry, to) = (self.registry.clone(), self.to);
+        let link = self.clone();
         let serve = move || {
-            let registry = registry.clone();
-            async move { registry.get(to, |services| services.datanode.clone())?.ping(request).await }
+            let link = link.clone();
+            async move { link.datanode()?.ping(request).await }
         };
         self.network.call(self.from, self.to, serve).await
     }
@@ -247,7 +289,7 @@ impl DatanodeService for Link {
         let serve = move || {
             let (link, request) = (link.clone(), request.clone());
             async move {
-                let datanode = link.registry.get(link.to, |services| services.datanode.clone())?;
+                let datanode = link.disk().await?;
                 let pieces = datanode.fetch_replica(request).await?;
                 Ok(link.pump::<ReplicaPiece>(link.to, link.from, pieces))
             }
@@ -259,6 +301,28 @@ impl DatanodeService for Link {
 type Pieces<T> = std::pin::Pin<Box<dyn Stream<Item = Result<T, Failure>> + Send>>;
 
 impl Link {
+    /// Returns the datanode that is meant. After a disk was replaced, its node has another one.
+    fn datanode(&self) -> Result<Arc<Datanode>, Failure> {
+        let datanode = self.registry.get(self.to, |services| services.datanode.clone())?;
+        if self.datanode == Some(datanode.id()) {
+            Ok(datanode)
+        } else {
+            Err(Failure::new(Status::Retry, "this node has no such datanode"))
+        }
+    }
+
+    /// Returns the datanode for a call that needs its disk, once that does not hang.
+    async fn disk(&self) -> Result<Arc<Datanode>, Failure> {
+        while self.registry.hanging.lock().contains(&self.to) {
+            tokio::time::sleep(HANG_POLL_INTERVAL).await;
+        }
+        self.datanode()
+    }
+
+    fn note_receipt(&self, block: BlockId) {
+        self.registry.receipts.lock().entry(block).or_default().insert(self.to);
+    }
+
     /// Returns a link from this link's end to another node, for a call that is passed on. It does
     /// not record orders. That happens once, on the way back to the datanode.
     fn onward(&self, to: &HostPort, routing: Routing) -> Arc<Self> {
@@ -375,6 +439,7 @@ impl PeerTransport for SimulatedPeers {
             from: self.from,
             to,
             routing: Routing::Direct,
+            datanode: None,
         };
         let body = Arc::new(Mutex::new(Some(link.pump(self.from, to, body))));
         let (registry, group) = (self.registry.clone(), group.to_owned());

@@ -141,6 +141,11 @@ impl WorkloadPlan {
         self.audit_key() + 1
     }
 
+    /// Gives every key three replicas, because a key with one is lost with its disk.
+    pub(crate) fn prepare_for_lost_disks(&mut self) {
+        self.single = 0;
+    }
+
     /// Draws the replication of a write.
     pub(crate) fn replication(&self, rng: &mut ChaCha8Rng) -> Replication {
         if rng.random_range(0..100) < self.single { Replication::One } else { Replication::Three }

@@ -10,6 +10,7 @@
 //!     roles over HTTP    -                     -                     those marked `transports`
 //!     a cluster          -                     a few files           all that a cluster can run
 //!   the manual           -                     -                     its commands
+//!   chaos                -                     -                     a few faults of disks
 //! ```
 //!
 //! `test` is for each change. It needs neither root nor a browser, and none of its tests may depend
@@ -38,11 +39,16 @@ use crate::{OperationsArguments, TestArguments};
 const SOME_SEEDS: &[&str] = &["--seeds", "1..11", "--minutes", "1"];
 const MORE_SEEDS: &[&str] = &["--seeds", "11..41", "--minutes", "1"];
 const ROT_SEEDS: &[&str] = &["--seeds", "41..61", "--minutes", "2", "--rot"];
+const DISK_SEEDS: &[&str] = &["--seeds", "61..71", "--minutes", "1", "--disks"];
 /// Power, networks and disks fail in these. Two runs of a seed must give the same result.
 const SEEDS_TWICE: &[&str] = &["--seeds", "201..205", "--minutes", "2", "--twice"];
 /// A simulator that finds nothing proves nothing: each planted bug must be caught at its known
 /// seed.
 const PLANTED_BUGS: &[&str] = &["--planted"];
+
+/// Arguments of dev/bench for a few faults of a server with several disks. The dev build is too
+/// slow for the usual time limit.
+const DISK_FAULTS: &[&str] = &["chaos", "--disks", "4", "--faults", "3", "--request-seconds", "30"];
 
 /// Arguments of pytest that select the tests for each change.
 const QUICK_TESTS: &[&str] = &["-m", "not clients and not slow"];
@@ -81,7 +87,7 @@ pub(crate) fn run(workspace: &Workspace, arguments: &TestArguments, stages: &mut
 
     if with_simulator {
         let runs: &[_] = if arguments.full {
-            &[SOME_SEEDS, MORE_SEEDS, ROT_SEEDS, SEEDS_TWICE, PLANTED_BUGS]
+            &[SOME_SEEDS, MORE_SEEDS, ROT_SEEDS, DISK_SEEDS, SEEDS_TWICE, PLANTED_BUGS]
         } else {
             &[SOME_SEEDS]
         };
@@ -94,6 +100,13 @@ pub(crate) fn run(workspace: &Workspace, arguments: &TestArguments, stages: &mut
 
     if !arguments.rust_only {
         run_python(workspace, arguments, &programs.server, stages);
+    }
+
+    if arguments.full && with_rust && !arguments.rust_only && arguments.pytest.is_empty() {
+        stages.check(&DISK_FAULTS.join(" "), || {
+            let mut bench = Command::new(workspace.build_program("bench", Profile::Dev)?);
+            process::succeeds(bench.args(DISK_FAULTS).arg("--binary").arg(&programs.server))
+        });
     }
 }
 

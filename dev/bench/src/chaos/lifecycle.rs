@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use harness::{Cluster, Role, wait_until_every};
+use harness::wait_until_every;
 use http::{HeaderMap, HeaderValue};
 use s3_client::{Payload, S3Client};
 use tokio::runtime::Runtime;
@@ -85,8 +85,7 @@ pub(super) struct LifecycleTest<'a> {
 
 impl<'a> LifecycleTest<'a> {
     /// Creates the bucket, and gives the rules to all buckets.
-    pub(super) fn begin(runtime: &'a Runtime, cluster: &Cluster) -> Result<Self> {
-        let gateway = cluster.client(&cluster.names(Role::Gateway)[0], 1)?;
+    pub(super) fn begin(runtime: &'a Runtime, gateway: S3Client) -> Result<Self> {
         let rule = |(filter, action)| {
             format!("<Rule><Filter>{filter}</Filter><Status>Enabled</Status>{action}</Rule>")
         };

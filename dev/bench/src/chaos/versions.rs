@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, Result};
 use checker::{Condition, KeyIndex, OpId, OpRequest, OpResponse, ReadVersions, Version};
+use client::failover::OmClient;
 use client::service::call_om;
-use harness::Cluster;
 use http::HeaderMap;
 use s3_client::{Error, ListRequest, S3Client, VersionEntry};
 use wire::checksum::Etag;
@@ -34,11 +34,11 @@ const REMOVALS_MAX: u64 = 50;
 const NULL: &str = "null";
 
 /// Creates the bucket and returns the key of its version ids.
-pub(super) async fn create_bucket(cluster: &Cluster, gateway: &S3Client) -> Result<VersionIdKey> {
+pub(super) async fn create_bucket(om: &OmClient, gateway: &S3Client) -> Result<VersionIdKey> {
     gateway.create_bucket(BUCKET, None).await?;
     gateway.set_versioning(BUCKET, true).await?;
     let get = GetBucket { name: BucketName::new(BUCKET)?, authority: Authority::default() };
-    let bucket = call_om(&*cluster.om(&cluster.transport()?)?, get).await?;
+    let bucket = call_om(om, get).await?;
     Ok(bucket.settings.versioning.context("the bucket has no versions")?.id_key)
 }
 

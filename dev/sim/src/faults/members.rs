@@ -57,6 +57,21 @@ pub(super) fn replace(run: &Rc<Run>, rng: &mut ChaCha8Rng) {
         return;
     }
 
+    begin(run, index, order, crash_seed, away);
+}
+
+/// Begins to replace a meta node whose disk is lost, in the order of a server with several disks.
+pub(super) fn replace_lost(run: &Rc<Run>, index: NodeIndex, crash_seed: u64) {
+    begin(run, index, ReplacementOrder::SuccessorFirst, crash_seed, Duration::ZERO);
+}
+
+fn begin(
+    run: &Rc<Run>,
+    index: NodeIndex,
+    order: ReplacementOrder,
+    crash_seed: u64,
+    away: Duration,
+) {
     run.trace.line(format!("node {index} is replaced, {order:?}"));
     run.set_replacing(true);
     let run = run.clone();

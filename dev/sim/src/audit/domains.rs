@@ -1,0 +1,94 @@
+//! Checks that blocks are spread over failure domains, in runs with `--disks`.
+//!
+//! The domain is the machine if there are three or more, and the disk otherwise.
+//!
+//! * [`watch`]: before a block with three replicas is committed, two domains have told its writer
+//!   that it is durable.
+//! * [`spread`]: after the faults, no domain has two VALID replicas of a container.
+//!
+//! Not here: whether a datanode keeps what it has acknowledged (`audit`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+
+use client::service::call_scm;
+use platform::node::NodeIndex;
+use wire::block::Replication;
+use wire::domain::FailureDomain;
+use wire::ids::{BlockId, ContainerId};
+use wire::operator::GetScmOverview;
+
+use super::{containers, owned};
+use crate::run::Run;
+
+/// How often new blocks are checked. A block that is freed sooner may be missed.
+const WATCH_INTERVAL: Duration = Duration::from_secs(1);
+/// With this many machines, each is a failure domain.
+const MACHINES_MIN: u32 = 3;
+/// Maximum number of seconds until all machines of a new cluster have registered.
+const START_SECONDS_MAX: u32 = 60;
+/// How long SCM may take to close a misplaced container.
+const CLOSING_TIME: Duration = Duration::from_secs(5);
+
+fn domain_of(run: &Run, datanode: NodeIndex) -> NodeIndex {
+    let is_machine = run.cluster.machines() >= Some(MACHINES_MIN);
+    if is_machine { run.cluster.machine_of(datanode) } else { datanode }
+}
+
+/// Waits until SCM counts machines as failure domains, if there are enough of them, and has closed
+/// the containers that it opened before.
+pub(crate) async fn wait_until_in_force(run: &Run) {
+    if run.cluster.machines() < Some(MACHINES_MIN) {
+        return;
+    }
+    for _ in 0..START_SECONDS_MAX {
+        let overview = call_scm(&*run.cluster.scm(), GetScmOverview {}).await;
+        if overview.is_ok_and(|overview| overview.failure_domain == FailureDomain::Node) {
+            return tokio::time::sleep(CLOSING_TIME).await;
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    run.violation("the failure domain did not rise to the node".to_owned());
+}
+
+/// Watches that every block in the block table was durable in two domains. In these runs all blocks
+/// have three replicas.
+pub(crate) async fn watch(run: Rc<Run>) {
+    // A commit may come long after the write, so a container is checked as long as the load runs.
+    while !run.has_failed() && !run.is_load_over() {
+        tokio::time::sleep(WATCH_INTERVAL).await;
+        let written: BTreeSet<ContainerId> = run.cluster.registry.written_containers();
+        for container in written {
+            let Ok(owned) = owned(&run, container).await else { break };
+            for local in owned.blocks.into_keys() {
+                let block = BlockId { container, local };
+                let nodes = run.cluster.registry.receipts(block);
+                let domains: BTreeSet<_> = nodes.iter().map(|at| domain_of(&run, *at)).collect();
+                if domains.len() < 2 {
+                    run.violation(format!(
+                        "block {block} was committed in one failure domain, on the nodes {nodes:?}"
+                    ));
+                    return;
+                }
+            }
+        }
+    }
+}
+
+/// Checks that the VALID replicas of each container are in different domains.
+pub(crate) async fn spread(run: Rc<Run>) -> Result<(), String> {
+    let all = containers(&run).await?;
+    for container in all.iter().filter(|container| container.replication == Replication::Three) {
+        let mut by_domain = BTreeMap::new();
+        for replica in container.replicas.iter().filter(|replica| replica.state == "valid") {
+            let Some(node) = run.cluster.registry.home_of(replica.datanode) else {
+                return Err(format!("a replica is on a disk that was replaced: {container:?}"));
+            };
+            if let Some(other) = by_domain.insert(domain_of(&run, node), node) {
+                return Err(format!("the nodes {other} and {node} both have {container:?}"));
+            }
+        }
+    }
+    Ok(())
+}

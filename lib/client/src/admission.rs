@@ -206,8 +206,26 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_burst_waits_for_busy_disks_in_order() {
         let seconds = admitted_after(&["a"; 5 * PLACES], 2, true).await;
-        let expected = [0, 0, 10, 20, 30].map(|second| [second; PLACES]).concat();
-        assert_eq!(seconds, expected, "busy disks get half as many");
+        let expected = [[0; 2 * PLACES].as_slice(), &[10; 2 * PLACES], &[20; PLACES]].concat();
+        assert_eq!(seconds, expected);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn one_long_wait_halves_the_places_and_charges_all_that_move() {
+        let admission = Arc::new(Admission::default());
+        let admit = |_| admission.admit("a", WEIGHT_BYTES_MAX, || 1);
+        let uploads = join_all((0..PLACES / 2).map(admit)).await;
+        let has_room_after = async |wait: Duration| {
+            uploads[0].wait_for(sleep(wait)).await;
+            join_all(uploads.iter().map(|upload| upload.wait_for(async {}))).await;
+            admission.has_room(WEIGHT_BYTES_MAX, 1)
+        };
+
+        sleep(SECOND).await;
+        assert!(has_room_after(LONG_WAIT / 2).await);
+        assert!(!has_room_after(LONG_WAIT).await);
+        sleep(LONG_WAIT_CHARGE).await;
+        assert!(has_room_after(Duration::ZERO).await);
     }
 
     #[tokio::test(start_paused = true)]
@@ -220,6 +238,6 @@ mod tests {
     async fn another_account_does_not_wait_behind_a_long_queue() {
         let accounts = [["greedy"; 10 * PLACES].as_slice(), &["other"; 2]].concat();
         let seconds = admitted_after(&accounts, 1, true).await;
-        assert_eq!(seconds[10 * PLACES - 1..], [181, 0, 10]);
+        assert_eq!(seconds[10 * PLACES - 1..], [101, 0, 10]);
     }
 }

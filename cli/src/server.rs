@@ -30,7 +30,7 @@ const BLOCKING_THREADS_MAX: usize = 128;
 /// Arguments of `ferrozone server`.
 #[derive(Debug, Args)]
 pub(crate) struct ServerArgs {
-    /// The data directory, or one directory on each of three or more disks, such as /d{1...4}. With
+    /// The data directory, or one directory on each of two or more disks, such as /d{1...4}. With
     /// several, any one disk may fail [default: ./ferrozone-data].
     #[arg(value_name = "DIR")]
     directories: Vec<PathBuf>,

@@ -436,7 +436,6 @@ def test_mistakes_with_disks_change_nothing(make_disk_server, tmp_path):
         ([d1, d2, d3, d1 / "below"], "one lies in the other"),
         ([d1, d2, d3, copy], "one is a copy of the other"),
         ([new, d1, d2, d3, other.disks[0]], "different stores"),
-        ([d1, d2], "at least three"),
     ]:
         server.disks = given
         assert message in server.refusal(), given

@@ -138,8 +138,10 @@ impl DiskLoad {
         }
         rates.last_sync_ns = time_ns.end;
         rates.window.written_bytes += bytes;
-        if is_saturated {
-            rates.window.saturated_ns += time_ns.end - time_ns.start;
+        // Writers that take turns may leave permits unused, even on a very slow disk.
+        let took_ns = time_ns.end - time_ns.start;
+        if is_saturated || took_ns >= WINDOW_NS {
+            rates.window.saturated_ns += took_ns;
         }
 
         let length_ns = time_ns.end.saturating_sub(rates.window.start_ns);
@@ -297,6 +299,17 @@ mod tests {
         assert!(!disk.has_slowed(), "it may have recovered");
         disk.write(1, 5 * MIB, true);
         assert!(!disk.has_slowed());
+    }
+
+    #[test]
+    fn long_syncs_show_that_a_disk_has_slowed() {
+        let mut disk = SyncingDisk::new();
+        disk.write(2, 16 * MIB, true);
+        for _ in 0..SLOW_WINDOWS {
+            disk.load.record_sync(MIB, disk.now_ns..disk.now_ns + SECOND_NS, false);
+            disk.now_ns += SECOND_NS;
+        }
+        assert!(disk.has_slowed());
     }
 
     #[test]

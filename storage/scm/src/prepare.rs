@@ -452,7 +452,9 @@ impl<R: Rows> ClusterView<'_, R> {
                         let capacity = node.and_then(|node| node.disk_bytes(report));
                         let share =
                             (capacity.unwrap_or(u64::MAX) / DISK_SHARE).max(CONTAINER_BYTES_MIN);
-                        report.is_sealed || is_damaged || report.written_bytes >= full_at.min(share)
+                        // The share counts only stored bytes, because clients can declare any length.
+                        let is_full = report.written_bytes >= full_at || report.used_bytes >= share;
+                        report.is_sealed || is_damaged || is_full
                     })
             })
     }

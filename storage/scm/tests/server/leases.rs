@@ -644,11 +644,13 @@ async fn a_container_closes_at_a_part_of_its_disk() {
     cluster.register(1, 1).await;
     let lease = cluster.grant(Replication::One, 1, &[]).await.unwrap();
 
-    for (incarnation, written_mib, is_closed) in [(2, 1023, false), (3, 1024, true)] {
+    // Declared bytes make the file longer, and do not count.
+    for (incarnation, used_mib, is_closed) in [(2, 1023, false), (3, 1024, true)] {
         let mut small = registration(CLUSTER, 1, incarnation);
         (small.disks[0].capacity_bytes, small.disks[0].available_bytes) = (32 << 30, 16 << 30);
-        let (written_bytes, disk) = (written_mib << 20, small.disks[0].path.clone());
-        small.replicas = vec![ReplicaReport { written_bytes, disk, ..replica(lease.container) }];
+        let (used_bytes, disk) = (used_mib << 20, small.disks[0].path.clone());
+        let report = ReplicaReport { written_bytes: 3 << 30, ..replica(lease.container) };
+        small.replicas = vec![ReplicaReport { used_bytes, disk, ..report }];
         call_scm(&*cluster.scm, small).await.unwrap();
         assert_eq!(!cluster.ends(&[&lease]).await.is_empty(), is_closed);
     }

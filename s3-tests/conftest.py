@@ -14,6 +14,7 @@ import pytest
 from harness import cluster
 from harness import server as servers
 from harness.clients import client_of, fresh_name, set_versioning
+from harness.iam import Caller
 from harness.raw import Raw
 
 pytest_plugins = ["harness.browser"]
@@ -65,6 +66,18 @@ def s3(server):
 def alt(server):
     """A client of a second user with buckets of its own."""
     return client_of(server, servers.ALT_ACCESS_KEY, servers.ALT_SECRET_KEY)
+
+
+@pytest.fixture(scope="session")
+def root(server):
+    """The root user, with clients for S3, IAM, STS and the admin API."""
+    return Caller(server)
+
+
+@pytest.fixture(scope="session")
+def alt_root(server):
+    """The root of a second account, which the configuration declares."""
+    return Caller(server, servers.ALT_ACCESS_KEY, servers.ALT_SECRET_KEY)
 
 
 @pytest.fixture

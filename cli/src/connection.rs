@@ -2,7 +2,8 @@
 //! certificate authority.
 //!
 //! What the command line does not say is taken from a node's configuration (`--config`), or else
-//! from the data directory of a server on this machine.
+//! from the data directory of a server on this machine. With `--admin` and without a cluster file,
+//! calls are signed with the access key in the environment.
 //!
 //! Invariants:
 //! * The cluster's key is never sent. The signature is made from it but reveals nothing of it, and
@@ -15,15 +16,17 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use admin_api::{Client, Refusal};
+use admin_api::{AccessKey, Client, ClientKey, Refusal};
 use anyhow::{Context, bail};
 use clap::Args;
 use http_client::{ClientTls, TrustStore, system_authorities};
 use node::Endpoints;
-use node::config::Config;
+use node::config::{Config, Role};
 use node::files::read_json;
-use node::identity::ClusterIdentity;
+use node::identity::{ClusterIdentity, Credentials};
+use s3_client::{Config as S3Config, Endpoint, PayloadMode, S3Client};
 use wire::cluster_key::ClusterKey;
+use wire::om::Secret;
 
 use crate::data_dir::DATA_DIR_DEFAULT;
 
@@ -36,7 +39,9 @@ pub(crate) struct ConnectionArgs {
     /// Data directory of a server on this machine.
     #[arg(long, global = true, value_name = "DIR", default_value = DATA_DIR_DEFAULT)]
     pub(crate) data_dir: PathBuf,
-    /// URL of a node's operators' port [default: from the configuration or the data directory].
+    /// URL of a node's operators' port. If there is no cluster file, calls are signed with
+    /// AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY [default: from the configuration or the data
+    /// directory].
     #[arg(long, global = true, value_name = "URL")]
     pub(crate) admin: Option<String>,
     /// File with the cluster's id and key [default: from the configuration, else
@@ -55,10 +60,7 @@ pub(crate) struct ConnectionArgs {
 impl ConnectionArgs {
     /// Finds the address, the key and the authority, and returns a client that uses them.
     pub(crate) fn client(&self) -> anyhow::Result<Client> {
-        let config = match &self.config {
-            Some(file) => Some(Config::load(Some(file), std::env::vars())?),
-            None => None,
-        };
+        let config = self.load_config()?;
         let url = match (&self.admin, &config) {
             (Some(url), _) => url.trim_end_matches('/').to_owned(),
             (None, Some(config)) => of_config(config)?,
@@ -66,34 +68,153 @@ impl ConnectionArgs {
         };
         let address: http::Uri = url.parse().with_context(|| format!("{url} is no URL"))?;
 
-        let key_file = self.key_file(config.as_ref());
-        let cluster = ClusterIdentity::load(&key_file)?;
+        let key = match self.access_key() {
+            Some(key) => ClientKey::Access(key),
+            None if self.needs_access_key() => bail!(
+                "there is no key to sign with: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or \
+                 name a node's files by --config, --data-dir or --cluster-file"
+            ),
+            None => {
+                let cluster = ClusterIdentity::load(&self.key_file(config.as_ref()))?;
+                ClientKey::Cluster(ClusterKey::new(cluster.id, cluster.key()?))
+            }
+        };
 
         let tls: Option<Arc<dyn ClientTls>> = match address.scheme_str() {
             Some("http") => None,
-            Some("https") => {
-                let authority = authority(self.ca.clone(), config.as_ref(), Some(&key_file))?;
-                Some(TrustStore::open(
-                    &authority,
-                    Some(certified_name(&address, config.as_ref())?),
-                )?)
-            }
+            Some("https") => Some(self.tls(&address, config.as_ref())?),
             _ => bail!(
                 "{address} is no URL of an operators' port: write http://HOST:PORT or \
                  https://HOST:PORT"
             ),
         };
-        Ok(Client::new(url.parse()?, tls, ClusterKey::new(cluster.id, cluster.key()?)))
+        Ok(Client::new(url.parse()?, tls, key))
+    }
+
+    /// Returns the URL and the region of S3. The URL is `given`, or else that of the node. It is
+    /// empty if the node has no gateway.
+    pub(crate) fn endpoints(&self, given: Option<String>) -> anyhow::Result<Endpoints> {
+        let config = self.load_config()?;
+        let data_dir = config.as_ref().map_or(&self.data_dir, |config| &config.data_dir);
+        let stored: Option<Endpoints> = read_json(&Endpoints::file(data_dir))?;
+        // The default directory may be that of another server than the one that `--admin` names.
+        let is_guessed = config.is_none() && *data_dir == Path::new(DATA_DIR_DEFAULT);
+        let is_other = |stored: &Endpoints| {
+            self.admin.as_ref().is_some_and(|url| url.trim_end_matches('/') != stored.admin)
+        };
+        let stored = stored.filter(|stored| !(is_guessed && is_other(stored)));
+        let admin = stored.as_ref().map(|stored| stored.admin.clone()).unwrap_or_default();
+
+        let (s3, region) = match (stored, config) {
+            (Some(stored), _) => (stored.s3, stored.region),
+            (None, Some(config)) if config.has_role(Role::Gateway) => {
+                let scheme = if config.s3.certificate.is_some() { "https" } else { "http" };
+                (format!("{scheme}://{}", config.s3.address), config.s3.region)
+            }
+            (None, Some(config)) => (String::new(), config.s3.region),
+            (None, None) => (variable("AWS_ENDPOINT_URL").unwrap_or_default(), region()),
+        };
+        let s3 = given.unwrap_or(s3);
+        Ok(Endpoints { s3, admin, console: None, region, credentials_file: None })
+    }
+
+    /// Returns a client of S3 at [`Self::endpoints`]. It acts as the root user, unless the calls of
+    /// the admin API are signed with an access key.
+    pub(crate) fn s3_client(&self, given: Option<String>) -> anyhow::Result<S3Client> {
+        let config = self.load_config()?;
+        let data_dir = config.as_ref().map_or(&self.data_dir, |config| &config.data_dir);
+        let Endpoints { s3, region, .. } = self.endpoints(given)?;
+        if s3.is_empty() {
+            bail!(
+                "{} is no data directory of a node with a gateway: name one by --config or \
+                 --data-dir",
+                data_dir.display()
+            );
+        }
+
+        let of_root =
+            |root: Credentials| s3_client::Credentials::new(root.access_key, root.secret_key);
+        let credentials = match (self.access_key(), &config) {
+            (Some(AccessKey { id, secret, token, .. }), _) => {
+                let credentials = s3_client::Credentials::new(id, secret.0);
+                match token {
+                    Some(token) => credentials.with_session_token(token.0),
+                    None => credentials,
+                }
+            }
+            (None, Some(config)) => {
+                let file = config.credentials_file();
+                let missing = || format!("{} does not exist", file.display());
+                of_root(read_json(&file)?.with_context(missing)?)
+            }
+            (None, None) => of_root(Endpoints::credentials(data_dir)?),
+        };
+
+        let endpoint: Endpoint = s3.parse().with_context(|| format!("S3 at {s3}"))?;
+        let tls = match endpoint.is_https() {
+            true => Some(self.tls(&s3.parse()?, config.as_ref())?),
+            false => None,
+        };
+        Ok(S3Client::new(S3Config {
+            tls,
+            credentials: Some(credentials),
+            region,
+            payload: PayloadMode::Unsigned,
+            ..S3Config::new(endpoint)
+        }))
+    }
+
+    fn load_config(&self) -> anyhow::Result<Option<Config>> {
+        self.config.as_deref().map(|file| Config::load(Some(file), std::env::vars())).transpose()
+    }
+
+    /// Returns whether calls are signed with the access key in the environment. The cluster key
+    /// comes first, because a shell often has the key of some app.
+    fn needs_access_key(&self) -> bool {
+        let has_cluster_file =
+            self.config.is_some() || self.cluster_file.is_some() || self.key_file(None).exists();
+        self.admin.is_some() && !has_cluster_file
+    }
+
+    fn access_key(&self) -> Option<AccessKey> {
+        if !self.needs_access_key() {
+            return None;
+        }
+        Some(AccessKey {
+            id: variable("AWS_ACCESS_KEY_ID")?,
+            secret: Secret(variable("AWS_SECRET_ACCESS_KEY")?),
+            token: variable("AWS_SESSION_TOKEN").map(Secret),
+            region: region(),
+        })
+    }
+
+    fn tls(
+        &self,
+        address: &http::Uri,
+        config: Option<&Config>,
+    ) -> anyhow::Result<Arc<dyn ClientTls>> {
+        let authority = authority(self.ca.clone(), config, Some(&self.key_file(config)))?;
+        Ok(TrustStore::open(&authority, Some(certified_name(address, config)?))?)
     }
 
     /// Returns the file with the cluster's id and key.
-    pub(crate) fn key_file(&self, config: Option<&Config>) -> PathBuf {
+    fn key_file(&self, config: Option<&Config>) -> PathBuf {
         match (&self.cluster_file, config) {
             (Some(file), _) => file.clone(),
             (None, Some(config)) => config.cluster_file(),
             (None, None) => self.data_dir.join("cluster.json"),
         }
     }
+}
+
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+/// Returns the region in the environment, or else the default of servers.
+fn region() -> String {
+    let given = variable("AWS_REGION").or_else(|| variable("AWS_DEFAULT_REGION"));
+    given.unwrap_or_else(|| Config::default().s3.region)
 }
 
 /// Returns the exit code of a refusal, for scripts. 1 is a failure of another kind.

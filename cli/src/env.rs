@@ -22,7 +22,7 @@ pub(crate) struct EnvArgs {
 
 /// The program that the settings are for.
 #[derive(Debug, Clone, Copy, ValueEnum)]
-enum Format {
+pub(crate) enum Format {
     /// Export lines for a shell: eval "$(ferrozone env)".
     Sh,
     /// One JSON object.
@@ -50,7 +50,8 @@ pub(crate) fn run(args: &EnvArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn settings(
+/// Returns the settings. Those whose value is not known are left out.
+pub(crate) fn settings(
     format: Format,
     credentials: &Credentials,
     endpoints: &Endpoints,
@@ -58,7 +59,7 @@ fn settings(
     let Credentials { access_key, secret_key } = credentials;
     let Endpoints { s3, region, .. } = endpoints;
 
-    Ok(match format {
+    let text = match format {
         Format::Sh => format!(
             "export AWS_ENDPOINT_URL={}\nexport S3_ENDPOINT_URL={}\nexport AWS_ACCESS_KEY_ID={}\n\
              export AWS_SECRET_ACCESS_KEY={}\nexport AWS_DEFAULT_REGION={}\nexport \
@@ -88,7 +89,9 @@ fn settings(
              access_key_id = {access_key}\nsecret_access_key = {secret_key}\nforce_path_style = \
              true\n"
         ),
-    })
+    };
+    let is_unknown = |line: &str| line.ends_with("_URL=\n") || line.ends_with(" = \n");
+    Ok(text.split_inclusive('\n').filter(|line| !is_unknown(line)).collect())
 }
 
 /// Quotes a word for a POSIX shell.

@@ -1,8 +1,9 @@
 //! The `ferrozone` program: `server` runs the roles, `disk` replaces a disk, `cluster` makes the
 //! files of nodes, `env` prints client settings,
 //! `mb`, `ls`, `du`, `cp`, `mv`, `sync`, `mirror`, `cat`, `rm`, `rb` and
-//! `share` use S3, `admin` and `sh` manage a cluster, `top` shows it live, `doctor` looks for
-//! faults, `bench` measures, `completions` and `man` print what shells and `man` need.
+//! `share` use S3, `admin` and `sh` manage a cluster, `provision` makes it match a file, `top`
+//! shows it live, `doctor` looks for faults, `bench` measures, `completions` and `man` print what
+//! shells and `man` need.
 //!
 //! Exit codes: 0 success; 1 failure, explained on standard error; 2 wrong arguments; 78 (EX_CONFIG)
 //! a configuration or data directory that cannot be used. `admin`, `sh` and `bench` have more,
@@ -20,6 +21,7 @@ mod disk;
 mod doctor;
 mod env;
 mod manual;
+mod provision;
 mod restart;
 mod s3;
 mod salvage;
@@ -74,8 +76,10 @@ enum Command {
     Disk(disk::DiskArgs),
     /// Make the files of a cluster's nodes.
     Cluster(cluster_init::ClusterArgs),
-    /// Manage a cluster: status, datanodes, containers, repair, where a key is.
+    /// Manage a cluster: status, access keys, users, datanodes, containers, repair.
     Admin(admin::AdminArgs),
+    /// Declare buckets, users, keys and policies in one file, and make a server match it.
+    Provision(provision::ProvisionArgs),
     /// Look for what makes a server slow, unreachable or unsafe, and say what to do.
     Doctor(doctor::DoctorArgs),
     /// Show the cluster live in a terminal.
@@ -108,6 +112,7 @@ fn main() -> ExitCode {
         Command::Disk(args) => disk::run(&args).map(|()| ExitCode::SUCCESS),
         Command::Cluster(args) => cluster_init::run(&args).map(|()| ExitCode::SUCCESS),
         Command::Admin(args) => run_async(admin::run(args)),
+        Command::Provision(args) => run_async(provision::run(args)),
         Command::Doctor(args) => run_async(doctor::run(args)),
         Command::Top(args) => run_async(top::run(args)),
         Command::Sh(args) => run_async(sh::run(args)),

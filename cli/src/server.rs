@@ -9,7 +9,7 @@
 
 use std::io::{IsTerminal, Write};
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ use platform::open_files;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use wire::names::BucketName;
 
-use crate::restart;
+use crate::{provision, restart};
 
 /// Maximum number of threads for blocking work, such as disk access. Each thread costs its stack.
 const BLOCKING_THREADS_MAX: usize = 128;
@@ -53,6 +53,10 @@ pub(crate) struct ServerArgs {
     /// Buckets to create, owned by the root user.
     #[arg(long, value_name = "NAMES", value_delimiter = ',', env = "FERROZONE_BUCKETS")]
     buckets: Vec<String>,
+    /// TOML file of buckets, users, keys and policies, which is applied at every start. Nothing is
+    /// deleted (docs/provisioning.md).
+    #[arg(long, value_name = "FILE", env = "FERROZONE_PROVISION")]
+    provision: Option<PathBuf>,
 }
 
 /// Runs the server until a signal stops it.
@@ -69,7 +73,7 @@ pub(crate) fn run(args: ServerArgs) -> anyhow::Result<ExitCode> {
         .build()
         .context("start the runtime")?;
 
-    let outcome = runtime.block_on(serve(config));
+    let outcome = runtime.block_on(serve(config, args.provision.as_deref()));
     // Background work that is still running has nothing durable to finish.
     runtime.shutdown_timeout(Duration::from_secs(1));
     outcome.map(|()| ExitCode::SUCCESS)
@@ -93,6 +97,9 @@ fn configure(args: &ServerArgs) -> anyhow::Result<Config> {
     config.buckets.extend(args.buckets.iter().filter(|name| !name.is_empty()).cloned());
     for name in &config.buckets {
         BucketName::new(name)?;
+    }
+    if let Some(file) = &args.provision {
+        provision::check(file, &config)?;
     }
     Ok(config)
 }
@@ -122,7 +129,7 @@ fn raise_open_files() {
     tracing::info!(before, now, "set the limit of open files");
 }
 
-async fn serve(config: Config) -> anyhow::Result<()> {
+async fn serve(config: Config, provisioning_file: Option<&Path>) -> anyhow::Result<()> {
     // A signal that arrives during the start is kept for later, and does not end the process.
     let mut stop = StopSignals::listen()?;
     let hangup = signal(SignalKind::hangup()).context("listen for signals")?;
@@ -130,9 +137,14 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     let mut node = Node::start(config).await?;
     tokio::spawn(reload_on(hangup, node.certificates()));
 
+    let provision = async |node: &Node| match provisioning_file {
+        Some(file) => provision::apply_at_start(file, node).await,
+        None => Ok(()),
+    };
+
     // Other nodes may take long to start, so a signal ends the wait.
     tokio::select! {
-        outcome = node.ready() => {
+        outcome = node.ready_after(provision) => {
             outcome?;
             announce(&node).await?;
             systemd::notify(systemd::READY);

@@ -73,6 +73,14 @@ pub(crate) fn size(bytes: u64) -> String {
     ByteSize(bytes).display().iec().to_string()
 }
 
+/// Describes how much of a quota is used: `3 of 10`.
+pub(crate) fn used(used: String, quota: Option<String>) -> String {
+    match quota {
+        Some(quota) => format!("{used} of {quota}"),
+        None => format!("{used}, no quota"),
+    }
+}
+
 /// Formats a number, or `-` if there is none.
 pub(crate) fn or_dash(value: Option<u64>, show: impl Fn(u64) -> String) -> String {
     value.map_or_else(|| "-".to_owned(), show)

@@ -7,11 +7,12 @@ use client::http::Throttle;
 use platform::worker::Workers;
 use wire::block::Replication;
 use wire::host::HostPort;
-use wire::om::{BucketInfo, StorageClass};
+use wire::om::{BucketInfo, StorageClass, UserId};
 
 use crate::key_service::KeyService;
 use crate::logs::access_log::AccessLog;
 use crate::proxies::TrustedProxies;
+use crate::web_token::WebTokenVerifier;
 
 /// The settings of the S3 port that an operator can change.
 #[derive(Debug, Clone)]
@@ -41,6 +42,10 @@ pub struct GatewayConfig {
     pub customer_keys_without_tls: bool,
     /// The service that has the named encryption keys. None: OM has them.
     pub key_service: Option<Arc<dyn KeyService>>,
+    /// Verifies the tokens of OpenID Connect providers. None: all such tokens are refused.
+    pub web_tokens: Option<Arc<dyn WebTokenVerifier>>,
+    /// The canonical id of the first account, whose root is the root user.
+    pub first_account: Option<UserId>,
     /// Domains under which `bucket.domain` names a bucket. The default is `localhost`, because
     /// resolvers send all its subdomains to the loopback address.
     pub domains: Vec<String>,
@@ -98,6 +103,8 @@ impl Default for GatewayConfig {
             single_replica_classes: vec![StorageClass::ReducedRedundancy],
             customer_keys_without_tls: false,
             key_service: None,
+            web_tokens: None,
+            first_account: None,
             domains: vec!["localhost".to_owned()],
             website_domains: vec!["s3-website.localhost".to_owned()],
             connections_max: 8192,

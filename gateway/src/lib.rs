@@ -5,8 +5,10 @@
 //! service/       the axum service: tower layers, extractors, the routers of S3 and of websites
 //! routes         the table of all operations: what each asks the authorizer, and its handler
 //! log_delivery   stores the access logs of buckets as objects
+//! key_use        records when access keys were last used
 //! bucket/        operations on buckets; config/ has a file for each kind of configuration
-//! object/, sts   operations on objects and uploads; GetCallerIdentity
+//! object/        operations on objects and uploads
+//! identity/      the APIs of IAM and STS
 //! body/          request bodies: removes the framing, computes digests, stores blocks
 //! access/        who sends a request and what they may do; the state that all requests share
 //! logs/          the logs of requests, for operators and for the owners of buckets
@@ -31,7 +33,9 @@ mod access;
 mod body;
 mod bucket;
 pub mod config;
+mod identity;
 mod key_service;
+mod key_use;
 mod limits;
 mod log_delivery;
 mod logs;
@@ -42,11 +46,12 @@ mod proxies;
 mod routes;
 mod server;
 mod service;
-mod sts;
 #[cfg(test)]
 mod tests;
+mod web_token;
 
 pub use access::gateway::Gateway;
+pub use bucket::config::offline::normalize_bucket_document;
 pub use config::GatewayConfig;
 pub use key_service::KeyService;
 pub use logs::access_log::AccessLog;
@@ -54,3 +59,4 @@ pub use logs::access_log::AccessLog;
 pub use protocol::fuzz::is_valid_document;
 pub use protocol::lifecycle::read_file as read_lifecycle_file;
 pub use proxies::TrustedProxies;
+pub use web_token::{WebToken, WebTokenError, WebTokenVerifier};

@@ -34,13 +34,13 @@ use crate::bucket::config::{
     versioning,
 };
 use crate::bucket::{acl, basics, list_buckets, list_objects, list_uploads, list_versions};
+use crate::identity;
 use crate::object::{copy, delete, get, list_parts, parts, post, put, settings, uploads};
 use crate::protocol::arguments::Argument;
 use crate::protocol::error::S3Error;
 use crate::protocol::query::Query;
 use crate::protocol::response::HandlerResult;
 use crate::protocol::target::RequestTarget;
-use crate::sts;
 
 /// The kind of resource that a request names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -232,7 +232,7 @@ const ROUTES: &[Route] = routes! {
         GET => ListBuckets [ListAllMyBuckets] list_buckets::list_buckets;
         // Identity services, which AWS runs separately from S3. Some other servers answer them on
         // the same port.
-        POST => IdentityServices [] sts::handle, before_authentication;
+        POST => IdentityServices [] identity::handle, before_authentication;
     }
     Service "Action" {
         GET => IdentityServices [] not_built;
@@ -723,7 +723,7 @@ mod tests {
             "`x-amz-bypass-governance-retention` is ignored, not refused, in a bucket without \
              object lock",
         ),
-        ("IdentityServices", "only GetCallerIdentity of STS"),
+        ("IdentityServices", "IAM and STS, as far as access.md lists them"),
         (
             "PutBucketEncryption",
             "an object's ETag is the MD5 of its content with SSE-C and SSE-KMS too",

@@ -73,6 +73,17 @@ pub fn row(table: &str, row_key: &[u8], value: &[u8]) -> Option<String> {
         schema::ACCESS if row_key.starts_with(b"user\0") => {
             text::<schema::UserRow>(table, row_key, value)
         }
+        schema::ACCESS if row_key.starts_with(b"account\0") => {
+            text::<schema::AccountRow>(table, row_key, value)
+        }
+        schema::ACCESS if row_key.starts_with(b"entity\0") => {
+            text::<schema::EntityRow>(table, row_key, value)
+        }
+        schema::ACCESS if row_key.starts_with(b"id\0") => {
+            text::<schema::IdRow>(table, row_key, value)
+        }
+        schema::ACCESS if row_key.starts_with(b"link\0") => value.is_empty().then(String::new),
+        schema::ACCESS if row_key.starts_with(b"used\0") => text::<u64>(table, row_key, value),
         // The secrets are encrypted, so the rows are safe to print.
         schema::ACCESS if row_key.starts_with(b"encryption\0") => {
             text::<schema::EncryptionKeyRow>(table, row_key, value)

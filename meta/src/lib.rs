@@ -44,8 +44,10 @@ mod server;
 mod state;
 mod workers;
 
+pub use calls::iam::check_access_key;
 pub use config::OmConfig;
 pub use error::OmError;
 pub use lock_clock::SharedClock;
 pub use salvage::StoppedOm;
 pub use server::{Om, OmStatus, restore};
+pub use state::iam::rules::check_entity;

@@ -5,17 +5,23 @@
 //! is bound to the name of its access key, so it cannot be decrypted if it is moved to another row.
 //! The nonce is chosen before the command is logged, and is part of the command.
 //!
+//! A session token is encrypted in the same way, and bound to its temporary access key.
+//!
 //! Not here: verifying requests (gateway and `auth`).
 
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use chacha20poly1305::aead::{Aead, Payload};
 use chacha20poly1305::{ChaCha20Poly1305, XChaCha20Poly1305};
 use hmac::{Hmac, KeyInit, Mac};
 use serde_bytes::ByteBuf;
 use sha1::Sha1;
 use sha2::Sha256;
-use wire::om::DataKey;
+use wire::message_pack;
+use wire::om::{DataKey, Rejection, Secret};
 use zeroize::Zeroizing;
 
+use crate::state::iam::principal::TokenClaims;
 use crate::state::schema::{AccessKeyRow, EncryptionKeyVersion};
 
 /// Names the use of the derived key, so that no other use of the cluster key shares it.
@@ -24,11 +30,16 @@ const PURPOSE: &[u8] = b"ferrozone om seal of access keys 1";
 /// The same for the material of encryption keys.
 const MATERIAL_PURPOSE: &[u8] = b"ferrozone om seal of encryption keys 1";
 
+/// The same for session tokens.
+const TOKEN_PURPOSE: &[u8] = b"ferrozone om seal of session tokens 1";
+
 /// Encrypts and decrypts secrets.
 pub(crate) struct Sealer {
     cipher: ChaCha20Poly1305,
     /// Encrypts the material of encryption keys.
     material: XChaCha20Poly1305,
+    /// Encrypts session tokens.
+    tokens: XChaCha20Poly1305,
 }
 
 /// A nonce that is long enough to be drawn at random any number of times.
@@ -41,7 +52,26 @@ impl Sealer {
         Self {
             cipher: chacha20poly1305::KeyInit::new(&key.into()),
             material: chacha20poly1305::KeyInit::new(&material.into()),
+            tokens: chacha20poly1305::KeyInit::new(&hmac_sha256(cluster_key, TOKEN_PURPOSE).into()),
         }
+    }
+
+    /// Returns the session token for a temporary access key.
+    pub(crate) fn seal_token(&self, access_key: &str, claims: &TokenClaims) -> Secret {
+        let plain = Zeroizing::new(message_pack::encode(claims));
+        let sealed = encrypt(&self.tokens, access_key, &plain, wire::random::array());
+        Secret(URL_SAFE_NO_PAD.encode(sealed))
+    }
+
+    /// Returns what a session token holds, if this cluster made it for this access key.
+    pub(crate) fn open_token(
+        &self,
+        access_key: &str,
+        token: &Secret,
+    ) -> Result<TokenClaims, Rejection> {
+        let sealed = URL_SAFE_NO_PAD.decode(&token.0).ok();
+        let plain = sealed.and_then(|sealed| decrypt_bytes(&self.tokens, access_key, &sealed));
+        plain.and_then(|plain| message_pack::decode(&plain).ok()).ok_or(Rejection::InvalidToken)
     }
 
     /// Encrypts the material of an encryption key's new version.
@@ -103,7 +133,7 @@ impl Sealer {
 }
 
 /// Returns the nonce and the encrypted key, bound to `name`.
-fn encrypt(cipher: &XChaCha20Poly1305, name: &str, plain: &[u8; 32], nonce: LongNonce) -> Vec<u8> {
+fn encrypt(cipher: &XChaCha20Poly1305, name: &str, plain: &[u8], nonce: LongNonce) -> Vec<u8> {
     let payload = Payload { msg: plain, aad: name.as_bytes() };
     let sealed =
         cipher.encrypt(&nonce.into(), payload).expect("a key is far below the cipher's limit");
@@ -111,9 +141,17 @@ fn encrypt(cipher: &XChaCha20Poly1305, name: &str, plain: &[u8; 32], nonce: Long
 }
 
 fn decrypt(cipher: &XChaCha20Poly1305, name: &str, sealed: &[u8]) -> Option<Zeroizing<[u8; 32]>> {
+    decrypt_bytes(cipher, name, sealed)?.as_slice().try_into().ok().map(Zeroizing::new)
+}
+
+fn decrypt_bytes(
+    cipher: &XChaCha20Poly1305,
+    name: &str,
+    sealed: &[u8],
+) -> Option<Zeroizing<Vec<u8>>> {
     let (nonce, sealed) = sealed.split_first_chunk::<24>()?;
     let plain = cipher.decrypt(nonce.into(), Payload { msg: sealed, aad: name.as_bytes() }).ok()?;
-    Zeroizing::new(plain).as_slice().try_into().ok().map(Zeroizing::new)
+    Some(Zeroizing::new(plain))
 }
 
 /// Returns SigV4's signing key for a day, region and service.
@@ -156,6 +194,7 @@ mod tests {
             sealed,
             origin: Default::default(),
             access_version: 0,
+            details: None,
         };
 
         assert_eq!(sealer.open("AK", &row).as_deref().map(String::as_str), Some("secret"));

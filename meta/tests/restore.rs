@@ -44,6 +44,7 @@ impl OmFixture {
         self.call(put).await.unwrap();
 
         let get = GetSigningKey {
+            token: None,
             access_key: "AK".into(),
             day: "20260101".into(),
             region: "us-east-1".into(),

@@ -250,6 +250,7 @@ async fn users_sign_and_a_change_makes_old_knowledge_stale() {
     fixture.call(put.clone()).await.unwrap();
 
     let request = GetSigningKey {
+        token: None,
         access_key: "AK".into(),
         day: "20260101".into(),
         region: "us-east-1".into(),
@@ -285,7 +286,7 @@ async fn users_sign_and_a_change_makes_old_knowledge_stale() {
         fixture.call(request.clone()).await.unwrap(),
         SigningKey { access_version: 5, ..again }
     );
-    let sign = SignV2 { access_key: "AK".into(), string_to_sign: "GET\n".into() };
+    let sign = SignV2 { token: None, access_key: "AK".into(), string_to_sign: "GET\n".into() };
     assert_eq!(fixture.call(sign).await.unwrap().user, user("root"));
 
     fixture.call(RetainAccessKeys { access_keys: Vec::new() }).await.unwrap();
@@ -324,7 +325,8 @@ async fn a_start_drops_the_keys_of_the_configuration_alone() {
     let dir = TempDir::new().unwrap();
     let fixture = OmFixture::open(&dir, Arc::default()).await;
     let is_known = async |access_key: &str| {
-        let sign = SignV2 { access_key: access_key.into(), string_to_sign: "GET\n".into() };
+        let sign =
+            SignV2 { token: None, access_key: access_key.into(), string_to_sign: "GET\n".into() };
         fixture.call(sign).await.is_ok()
     };
 

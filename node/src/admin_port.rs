@@ -39,6 +39,7 @@ pub(crate) fn router(
     config: &Config,
     readiness: Readiness,
     api: AdminApi,
+    is_secure: bool,
 ) -> anyhow::Result<Router> {
     let metrics = admin::record_metrics()?;
     gateway::metrics::describe();
@@ -46,16 +47,24 @@ pub(crate) fn router(
 
     let proxies = config.trusted_proxies()?;
     Ok(admin::router(readiness, metrics).fallback(move |mut request: Request| {
-        let sender = sender_of(&request, &proxies);
-        request.extensions_mut().insert(sender);
+        describe_origin(&mut request, &proxies, is_secure, false);
         api.call(request)
     }))
 }
 
-/// Returns who is charged if a call to the admin API has a wrong signature.
-fn sender_of(request: &Request, proxies: &TrustedProxies) -> ClientOrigin {
+/// Tells the admin API where a call comes from, for its policies and its limit of wrong signatures.
+pub(crate) fn describe_origin(
+    request: &mut Request,
+    proxies: &TrustedProxies,
+    is_secure: bool,
+    is_console: bool,
+) {
     let peer = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|peer| peer.0.ip());
     let proxy = peer.filter(|peer| proxies.contains(*peer));
     let forwarded = proxy.and_then(|_| proxies.client_address(request.headers()));
-    ClientOrigin { address: forwarded.or(peer), is_console: false }
+
+    request.extensions_mut().insert(ClientOrigin { address: forwarded.or(peer), is_console });
+    if is_secure {
+        request.extensions_mut().insert(admin::SecureTransport);
+    }
 }

@@ -13,14 +13,14 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use client::service::{CallError, GatewayService, ScmService, call_scm};
-use gateway::Gateway;
+use gateway::{Gateway, TrustedProxies};
 use platform::worker::{Progress, Spec, Worker};
 use web_console::ConsoleSettings;
 use wire::gateway::{ClusterSpace, GatewayReply, GatewayRequest};
 use wire::operator::{DatanodeInfo, ListDatanodes};
 use wire::status::{Failure, Status};
 
-use crate::admin_port::AdminApi;
+use crate::admin_port::{AdminApi, describe_origin};
 
 /// Time between two measurements of the space on all disks.
 const SPACE_INTERVAL: Duration = Duration::from_secs(60);
@@ -83,14 +83,16 @@ pub(crate) fn router(
     settings: ConsoleSettings,
     gateway: Arc<LocalGateway>,
     api: AdminApi,
+    proxies: TrustedProxies,
 ) -> Router {
     let is_secure = settings.is_secure;
-    web_console::router(Arc::new(LocalBackend { gateway, api, is_secure }), settings)
+    web_console::router(Arc::new(LocalBackend { gateway, api, proxies, is_secure }), settings)
 }
 
 struct LocalBackend {
     gateway: Arc<LocalGateway>,
     api: AdminApi,
+    proxies: TrustedProxies,
     is_secure: bool,
 }
 
@@ -103,7 +105,8 @@ impl web_console::Backend for LocalBackend {
         }
     }
 
-    async fn admin(&self, request: Request) -> Response {
+    async fn admin(&self, mut request: Request) -> Response {
+        describe_origin(&mut request, &self.proxies, self.is_secure, true);
         self.api.clone().call(request).await
     }
 }

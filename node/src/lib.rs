@@ -14,6 +14,7 @@
 //!   links to other nodes;
 //! * [`disk_set`]: the roles of a server with several disks;
 //! * [`backup_file`], `backup_schedule`: the file of a backup, and making one regularly;
+//! * `web_identity`: the OpenID Connect issuers of STS and the console;
 //! * `worker_report`: tells SCM about the background workers, and pauses those that it names;
 //! * `listeners`, `s3`, `vault`, `admin_port`, `backup`, `console`: the ports and what they serve.
 //!
@@ -44,6 +45,7 @@ mod roles;
 mod s3;
 pub mod systemd;
 mod vault;
+mod web_identity;
 mod worker_report;
 
 pub use self::endpoints::Endpoints;

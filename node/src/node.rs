@@ -33,6 +33,7 @@ use crate::files::write_unless_disk_full;
 use crate::identity::{ClusterIdentity, Credentials, CredentialsOrigin};
 use crate::listeners::{Certificates, Listeners, scheme};
 use crate::roles::{RoleContext, Roles};
+use crate::web_identity::WebIdentity;
 use crate::{data_dir, disk_set, mount_check, s3};
 
 /// The task that serves a port.
@@ -51,6 +52,7 @@ pub struct Node {
     readiness: Readiness,
     /// Counts wrong signatures for S3 and the admin API together.
     throttle: Arc<Throttle>,
+    web_identity: Arc<WebIdentity>,
     roles: Roles,
     gateway: Arc<LocalGateway>,
     /// The S3 port, until the gateway takes it.
@@ -89,6 +91,8 @@ impl Node {
             Credentials::establish(&config.credentials_file(), |name| std::env::var(name).ok())
                 .context(SetupError)?;
 
+        let web_identity = WebIdentity::open(&config).context(SetupError)?;
+        let single_sign_on = web_identity.single_sign_on(&config.console).context(SetupError)?;
         let certificates = Certificates::open(&config)?;
         let listeners = Listeners::bind(&config).await?;
         let endpoints = listeners.endpoints(&config, &certificates)?;
@@ -107,11 +111,17 @@ impl Node {
         let admin_task = tokio::spawn(serve_operators(
             listeners.admin,
             certificates.admin.clone(),
-            admin_port::router(&config, readiness.clone(), api.clone())?,
+            admin_port::router(
+                &config,
+                readiness.clone(),
+                api.clone(),
+                certificates.admin.is_some(),
+            )?,
             stopping.clone().cancelled_owned(),
         ));
 
         let gateway = Arc::new(LocalGateway::default());
+        let proxies = config.trusted_proxies()?;
         let s3_address = listeners.s3.as_ref().map(TcpListener::local_addr).transpose()?;
         let console_task = s3_address.zip(listeners.console).map(|(s3_address, listener)| {
             let settings = web_console::ConsoleSettings {
@@ -120,9 +130,10 @@ impl Node {
                 s3_scheme: scheme(&certificates.s3),
                 s3_port: s3_address.port(),
                 is_secure: certificates.console.is_some(),
+                single_sign_on,
             };
 
-            let router = console::router(settings, gateway.clone(), api.clone());
+            let router = console::router(settings, gateway.clone(), api.clone(), proxies);
             let closed = draining.clone().cancelled_owned();
             tokio::spawn(serve_operators(listener, certificates.console.clone(), router, closed))
         });
@@ -144,6 +155,7 @@ impl Node {
             certificates,
             readiness,
             throttle: Arc::default(),
+            web_identity,
             backups: Arc::new(roles.backups()),
             backup_schedule: None,
             roles,
@@ -166,13 +178,37 @@ impl Node {
     ///
     /// Other nodes may take any time to start. The caller may drop the future and shut down.
     pub async fn ready(&mut self) -> anyhow::Result<()> {
+        self.ready_after(async |_| Ok(())).await
+    }
+
+    /// Like [`Node::ready`], but runs `last_step` before the node reports that it is ready. S3 and
+    /// the admin API answer during that step.
+    pub async fn ready_after(
+        &mut self,
+        last_step: impl AsyncFnOnce(&Self) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        self.open_s3().await?;
+        last_step(self).await?;
+
+        match &self.roles.disk_set {
+            Some(set) => set.publish(&self.endpoints).await?,
+            None => {
+                write_unless_disk_full(&Endpoints::file(&self.config.data_dir), &self.endpoints)?;
+            }
+        }
+        self.readiness.set_ready();
+        Ok(())
+    }
+
+    async fn open_s3(&mut self) -> anyhow::Result<()> {
         let Self { config, cluster, root, roles, readiness, draining, .. } = self;
         roles.wait_ready(readiness).await?;
 
         if self.s3_listener.is_some() {
-            let throttle = self.throttle.clone();
+            let (throttle, issuers) = (self.throttle.clone(), self.web_identity.clone());
             let gateway =
-                s3::open_gateway(config, cluster, root, roles, readiness, throttle).await?;
+                s3::open_gateway(config, cluster, root, roles, readiness, throttle, issuers)
+                    .await?;
             self.gateway.set(&gateway);
             let history = SpaceHistory(roles.scm.clone());
             self.space_history = Some(roles.workers.start(&self.gateway, history));
@@ -184,12 +220,7 @@ impl Node {
 
         let schedule = BackupSchedule::of(config, cluster.id);
         self.backup_schedule = schedule.map(|worker| roles.workers.start(&self.backups, worker));
-
-        match &roles.disk_set {
-            Some(set) => set.publish(&self.endpoints).await?,
-            None => write_unless_disk_full(&Endpoints::file(&config.data_dir), &self.endpoints)?,
-        }
-        readiness.set_ready();
+        readiness.wait_for("the last step of the start, such as provisioning");
         Ok(())
     }
 

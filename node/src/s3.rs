@@ -21,6 +21,7 @@ use crate::config::Config;
 use crate::identity::{ClusterIdentity, Credentials};
 use crate::roles::Roles;
 use crate::vault::Vault;
+use crate::web_identity::WebIdentity;
 
 /// Time between two attempts to reach an OM that has no leader yet.
 const OM_RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -33,6 +34,7 @@ pub(crate) async fn open_gateway(
     roles: &Roles,
     readiness: &Readiness,
     throttle: Arc<Throttle>,
+    web_identity: Arc<WebIdentity>,
 ) -> anyhow::Result<Arc<Gateway>> {
     readiness.wait_for("a leader of the ozone manager");
     let session = open_session(roles).await?;
@@ -55,6 +57,8 @@ pub(crate) async fn open_gateway(
     readiness.wait_for("the gateway");
     let settings = GatewayConfig {
         throttle,
+        web_tokens: Some(web_identity),
+        first_account: Some(root_user(cluster).id),
         workers: roles.workers.clone(),
         ..gateway_config(config, roles)?
     };

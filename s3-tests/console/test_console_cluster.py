@@ -66,6 +66,11 @@ def test_every_page_of_a_cluster_serves_everybody(browser, cluster, tmp_path):
         f"objects?{where}",
         f"where?{where}",
         "access",
+        "keys",
+        "keys?setting=new",
+        "users?setting=new",
+        "groups",
+        "policies?name=readonly",
         "cluster",
         "activity",
     ]

@@ -469,7 +469,7 @@ def test_a_folder_is_opened_to_everybody(page, server, s3, bucket):
     for key in ("public/a", "b"):
         s3.put_object(Bucket=bucket, Key=key, Body=b"")
     forms = Settings(page, bucket, "access")
-    page.sees("Only root may use it.")
+    page.sees("Only root may use it, and those of its IAM users whose policies allow it.")
 
     forms.open("policy")
     page.find("input[name=answer]").send_keys("public/")
@@ -559,9 +559,9 @@ def test_an_operator_learns_who_may_and_why_not(page, s3, alt, bucket):
 def test_others_see_neither_rules_nor_questions(page, s3, bucket):
     page.sign_in(ALT_ACCESS_KEY, ALT_SECRET_KEY)
     page.open(f"access?bucket={bucket}")
-    page.sees("Access Denied")
+    page.sees("do not let you see who may use this bucket")
     page.open(f"bucket?bucket={bucket}")
-    page.sees("You may not see this.")
+    page.sees("do not let you see these settings")
     assert "Ask" not in page.text() and "Holds" not in page.text()
 
 

@@ -3,12 +3,15 @@
 import datetime
 import glob
 import json
+import urllib.error
+import urllib.request
 
 import botocore.auth
 import pytest
 
 from harness.admin import admin, problems
 from harness.clients import WAYS_TO_PUT, body_of, client_of, keys_of, put, refusal, set_versioning
+from harness.iam import OK, UNKNOWN_KEY, Caller, allow, outcome, trust
 from harness.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -277,3 +280,30 @@ def test_a_night_off_warns_only_if_something_waits(make_server, clock, waiting):
     assert keys_of(s3, "locked") + keys_of(s3, "box") == ["k"]
     check_new_dates(s3, clock)
     server.check_log()
+
+
+def test_tokens_and_keys_expire(make_server, clock):
+    server = make_server().start()
+    root, expired = Caller(server), (400, "ExpiredToken")
+    bucket, role = root.new_bucket(), root.new_role(trust("*"), allow("s3:GetObject"))
+    request = {"user": "app", "policies": ["readonly"], "expires_s": 3600}
+    key = root.operate("POST", "access-keys", request)
+    app = Caller(server, key["access_key"], key["secret_key"])
+
+    # The last session would last twelve hours, but it ends with its key.
+    callers = [root.assume(role, DurationSeconds=900), app, app.session()]
+    assert [caller.reads(bucket) for caller in callers] == [OK] * 3
+    where = {"Bucket": bucket, "Key": "k"}
+    link = callers[0].s3.generate_presigned_url("get_object", where, ExpiresIn=24 * 3600)
+
+    clock.set(HOUR / 2)
+    assert [caller.reads(bucket) for caller in callers] == [expired, OK, OK]
+    assert outcome(callers[0].assume, role) == (403, "ExpiredToken")
+    with pytest.raises(urllib.error.HTTPError) as refused:
+        urllib.request.urlopen(link)
+    assert b"<Code>ExpiredToken</Code>" in refused.value.read()
+
+    clock.set(2 * HOUR)
+    assert [caller.reads(bucket) for caller in callers] == [expired, UNKNOWN_KEY, expired]
+    assert outcome(app.session) == (403, "InvalidClientTokenId")
+    assert root.reads(bucket) == OK

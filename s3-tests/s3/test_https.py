@@ -10,7 +10,6 @@ import os
 import signal
 import socket
 import ssl
-import subprocess
 import types
 
 import boto3
@@ -19,20 +18,9 @@ import botocore.exceptions
 import pytest
 
 from harness import server as servers
+from harness.authority import Authority
 from harness.clients import pattern
-from harness.server import binary
 from harness.waiting import wait_until
-
-
-class Authority:
-    def __init__(self, directory):
-        out = directory / "cluster"
-        words = ["cluster", "init", "--hosts", "127.0.0.1", "--tls", "true", "--out", str(out)]
-        made = subprocess.run([binary(), *words], capture_output=True, text=True)
-        assert made.returncode == 0, made.stderr
-        self.ca, self.certificate, self.key = (
-            out / "127.0.0.1" / name for name in ("ca.pem", "node.pem", "node.key")
-        )
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
-use http::{Method, Request, StatusCode};
+use http::{HeaderMap, Method, Request, StatusCode};
 use http_client::{ClientTls, Config, Error, Response, full};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Map, Value};
@@ -18,7 +18,8 @@ use wire::clock;
 use wire::cluster_key::ClusterKey;
 use wire::ids::ClusterId;
 
-use crate::endpoint::{ByteStream, Endpoint, Refusal, has_body};
+use crate::access_key::AccessKey;
+use crate::endpoint::{ByteStream, Endpoint, Page, Refusal, has_body};
 use crate::signature::{CHALLENGE_PATH, WRONG_CHALLENGE, sign};
 
 /// Maximum size of a response in bytes. A page of a thousand containers takes about a MiB.
@@ -33,12 +34,23 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 const CHALLENGE_TIMEOUT: Duration = Duration::from_secs(4);
 /// Maximum number of attempts to get the challenge and the request to the same node.
 const ATTEMPTS_MAX: usize = 5;
+/// Number of entries that one call of a whole list asks for. Even the largest entities then fit
+/// into a response.
+const ENTRIES_PER_PAGE: u32 = 100;
+
+/// The key with which a client signs.
+pub enum ClientKey {
+    /// The cluster key. It may make every call, also while OM has no leader.
+    Cluster(ClusterKey),
+    /// An access key.
+    Access(AccessKey),
+}
 
 /// A client of one node's admin API.
 pub struct Client {
     address: http_client::Endpoint,
     config: Config,
-    key: ClusterKey,
+    key: ClientKey,
 }
 
 impl Client {
@@ -46,21 +58,40 @@ impl Client {
     pub fn new(
         address: http_client::Endpoint,
         tls: Option<Arc<dyn ClientTls>>,
-        key: ClusterKey,
+        key: ClientKey,
     ) -> Self {
         let config = Config { tls, response_timeout: RESPONSE_TIMEOUT, ..Config::default() };
         Self { address, config, key }
     }
 
-    /// Returns the id of the cluster whose key is used.
-    pub fn cluster(&self) -> ClusterId {
-        self.key.id
+    /// Returns the id of the cluster whose key is used, or None for an access key.
+    pub fn cluster(&self) -> Option<ClusterId> {
+        match &self.key {
+            ClientKey::Cluster(key) => Some(key.id),
+            ClientKey::Access(_) => None,
+        }
     }
 
     /// Calls an endpoint.
     pub async fn call<E: Endpoint>(&self, request: E) -> Result<E::Response, Refusal> {
         let request = EncodedRequest::new(E::ROUTE, serde_json::to_value(request));
         serde_json::from_value(self.exchange(request).await?).map_err(version_mismatch)
+    }
+
+    /// Returns all entries of a list. `page` makes the request from its `after` and `max`.
+    pub async fn call_all<T, E: Endpoint<Response = Page<T>>>(
+        &self,
+        page: impl Fn(Option<String>, Option<u32>) -> E,
+    ) -> Result<Vec<T>, Refusal> {
+        let (mut all, mut after) = (Vec::new(), None);
+        loop {
+            let Page { items, next } = self.call(page(after, Some(ENTRIES_PER_PAGE))).await?;
+            all.extend(items);
+            if next.is_none() {
+                return Ok(all);
+            }
+            after = next;
+        }
     }
 
     /// Returns the JSON at any path, which may have a query.
@@ -115,18 +146,17 @@ impl Client {
         let challenge =
             timeout(CHALLENGE_TIMEOUT, self.challenge(&http)).await.map_err(silent)??;
 
-        let EncodedRequest { method, target, body } = request;
-        let signature =
-            sign(&self.key, &challenge, method.as_str(), target, body.as_bytes(), clock::now_ms());
-        let request = Request::builder()
+        let (target, signature) = self.sign(request, &challenge)?;
+        let EncodedRequest { method, body, .. } = request;
+        let mut request = Request::builder()
             .method(method)
-            .uri(target)
+            .uri(&target)
             .header(CONTENT_TYPE, "application/json")
-            .header(AUTHORIZATION, signature)
             .body(full(body.clone()))
             .map_err(|error| {
                 Refusal::new("bad_request", format!("{target} is no path: {error}"))
             })?;
+        request.headers_mut().extend(signature);
 
         let response = http.send(request).await.map_err(|error| match error {
             Error::Connect { .. } => self.unreachable(&error.reason()),
@@ -138,6 +168,29 @@ impl Client {
         }
         Err(serde_json::from_value(self.read_json(method, response).await?)
             .unwrap_or_else(version_mismatch))
+    }
+
+    /// Returns the path with the query, and the headers of the signature.
+    fn sign(
+        &self,
+        EncodedRequest { method, target, body }: &EncodedRequest,
+        challenge: &str,
+    ) -> Result<(String, HeaderMap), Refusal> {
+        let body = body.as_bytes();
+        match &self.key {
+            ClientKey::Cluster(key) => {
+                let value = sign(key, challenge, method.as_str(), target, body, clock::now_ms());
+                Ok((target.clone(), HeaderMap::from_iter([(AUTHORIZATION, value)])))
+            }
+            ClientKey::Access(key) => {
+                let separator = if target.contains('?') { '&' } else { '?' };
+                let target = format!("{target}{separator}challenge={}", escape(&challenge.into()));
+                let headers = key.sign(method, self.address.authority(), &target, body);
+                let refuse =
+                    |error| Refusal::new("bad_request", format!("cannot sign the call: {error}"));
+                Ok((target, headers.map_err(refuse)?))
+            }
+        }
     }
 
     async fn challenge(&self, http: &http_client::Client) -> Result<String, Refusal> {

@@ -6,10 +6,13 @@
 //!
 //! Not here: the handlers and the check of signatures (the crate `admin`).
 
+mod access_key;
+mod bucket_grant;
 mod client;
 mod endpoint;
 mod gateway;
 mod group;
+mod iam;
 mod namespace;
 mod om;
 mod reconcile;
@@ -19,10 +22,13 @@ pub mod signature;
 mod status;
 mod workers;
 
-pub use client::Client;
+pub use access_key::AccessKey;
+pub use bucket_grant::{BucketGrant, BucketRight};
+pub use client::{Client, ClientKey};
 pub use endpoint::*;
 pub use gateway::*;
 pub use group::*;
+pub use iam::*;
 pub use namespace::*;
 pub use om::*;
 pub use scm::*;

@@ -13,6 +13,12 @@ pub(crate) enum ConsoleError {
     ForeignSite,
     #[error("The access key or the secret is wrong.")]
     WrongKeys,
+    #[error("{0}")]
+    SignInRefused(String),
+    #[error("No role of this console trusts you. Ask its operator to allow the subject {0}.")]
+    NoRole(String),
+    #[error("{0}")]
+    IssuerUnavailable(String),
     #[error("Too many attempts to sign in. Wait a minute.")]
     TooManyAttempts,
     #[error("{0}")]
@@ -25,12 +31,24 @@ pub(crate) enum ConsoleError {
     Unavailable,
 }
 
+impl From<oidc::Error> for ConsoleError {
+    fn from(error: oidc::Error) -> Self {
+        match error {
+            oidc::Error::Unavailable(message) => Self::IssuerUnavailable(message),
+            refusal => Self::SignInRefused(refusal.to_string()),
+        }
+    }
+}
+
 impl IntoResponse for ConsoleError {
     fn into_response(self) -> Response {
         let (status, code) = match self {
             Self::NoSession => (StatusCode::UNAUTHORIZED, "no_session"),
             Self::ForeignSite => (StatusCode::FORBIDDEN, "foreign_site"),
             Self::WrongKeys => (StatusCode::FORBIDDEN, "wrong_keys"),
+            Self::SignInRefused(_) => (StatusCode::FORBIDDEN, "sign_in_refused"),
+            Self::NoRole(_) => (StatusCode::FORBIDDEN, "no_role"),
+            Self::IssuerUnavailable(_) => (StatusCode::BAD_GATEWAY, "issuer_unavailable"),
             Self::TooManyAttempts => (StatusCode::TOO_MANY_REQUESTS, "too_many_attempts"),
             Self::BadRequest(_) => (StatusCode::BAD_REQUEST, "bad_request"),
             Self::TooSlow => (StatusCode::REQUEST_TIMEOUT, "too_slow"),

@@ -17,11 +17,11 @@ use wire::clock;
 use crate::error::ConsoleError;
 
 /// The host in requests that stay in this process. It names no bucket, so the path does.
-const INTERNAL_HOST: &str = "localhost";
+pub(crate) const INTERNAL_HOST: &str = "localhost";
 /// What a query value may not contain.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 
-/// A user's access key and secret, for one region.
+/// A user's access key and secret for one region, with a session token if they are temporary.
 pub(crate) struct UserKeys {
     credentials: Credentials,
     region: String,
@@ -34,9 +34,14 @@ impl fmt::Debug for UserKeys {
 }
 
 impl UserKeys {
-    pub(crate) fn new(access_key: String, secret_key: String, region: String) -> Self {
+    pub(crate) fn new(
+        access_key: String,
+        secret_key: String,
+        token: Option<String>,
+        region: String,
+    ) -> Self {
         Self {
-            credentials: Credentials::new(access_key, secret_key, None, None, "console"),
+            credentials: Credentials::new(access_key, secret_key, token, None, "console"),
             region,
         }
     }

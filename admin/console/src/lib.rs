@@ -7,6 +7,7 @@
 //!
 //! * `routes`: the table of routes, and the path that every request takes.
 //! * `session`: who is signed in, and how a request proves it.
+//! * `single_sign_on`: signing in through OpenID Connect.
 //! * `keys`: signs requests with Signature Version 4.
 //! * `proxy`: the two routes that pass requests on, and links to share an object.
 //! * `files`: the page itself. `dist/` holds it as built from `web/`, so that `cargo build` needs
@@ -34,6 +35,7 @@ mod keys;
 mod proxy;
 mod routes;
 mod session;
+mod single_sign_on;
 
 use std::net::IpAddr;
 
@@ -43,12 +45,12 @@ use axum::response::Response;
 
 pub use routes::{ROUTES, Route, SIGN_IN, router};
 pub use session::CONSOLE_HEADER;
+pub use single_sign_on::SingleSignOn;
 
 /// The services to which the console passes requests.
 #[async_trait]
 pub trait Backend: Send + Sync {
-    /// Answers a signed S3 request as the S3 port does. `peer` is the other end of the browser's
-    /// connection.
+    /// Answers a request as the S3 port does. `peer` is the other end of the browser's connection.
     async fn s3(&self, request: Request, peer: IpAddr) -> Response;
     /// Answers a signed call of the admin API.
     async fn admin(&self, request: Request) -> Response;
@@ -68,4 +70,6 @@ pub struct ConsoleSettings {
     pub s3_port: u16,
     /// Whether the console's own port speaks HTTPS.
     pub is_secure: bool,
+    /// Signing in through OpenID Connect. None: people can only sign in with keys.
+    pub single_sign_on: Option<SingleSignOn>,
 }

@@ -5,12 +5,13 @@
 //! In a path, browsers and proxies would resolve `..` and merge slashes, and both may stand in a
 //! key.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use aws_sigv4::http_request::SignableBody;
 use axum::Json;
 use axum::body::{Body, to_bytes};
-use axum::extract::Request;
+use axum::extract::{ConnectInfo, Request};
 use axum::response::IntoResponse;
 use http::header::{
     CONTENT_DISPOSITION, CONTENT_ENCODING, CONTENT_LANGUAGE, CONTENT_LENGTH,
@@ -69,7 +70,7 @@ pub(crate) async fn s3(console: &Console, call: SessionRequest) -> HandlerResult
 
     // The gateway reads the body as it comes, so its digest is not known yet. It never leaves this
     // process.
-    call.session.keys.sign(
+    call.session.user.keys.sign(
         head.method.as_str(),
         target.as_str(),
         &mut headers,
@@ -119,7 +120,7 @@ fn sandbox_response(method: &Method, headers: &mut HeaderMap) {
     }
 }
 
-/// Passes a call on to the admin API, which lets only the root user in.
+/// Passes a call on to the admin API, which decides what the user may call.
 pub(crate) async fn admin(console: &Console, call: SessionRequest) -> HandlerResult {
     let target = target_of(call.request.uri())?;
 
@@ -137,14 +138,17 @@ pub(crate) async fn admin(console: &Console, call: SessionRequest) -> HandlerRes
     // would be equal.
     let nonce = HeaderValue::from(u64::from_le_bytes(wire::random::array()));
     let mut headers = HeaderMap::from_iter([(NONCE, nonce)]);
-    call.session.keys.sign(
+    call.session.user.keys.sign(
         head.method.as_str(),
         &target,
         &mut headers,
         SignableBody::Bytes(&body),
     )?;
 
+    // Policies can refer to the browser's address.
+    copy_forwarded(&head.headers, &mut headers);
     let mut request = Request::new(Body::from(body));
+    request.extensions_mut().insert(ConnectInfo(SocketAddr::new(call.peer, 0)));
     *request.method_mut() = head.method;
     *request.headers_mut() = headers;
     // If there is no admin API here, the challenge is an error text that is not valid in a
@@ -187,7 +191,7 @@ pub(crate) async fn share(console: &Console, call: SessionRequest) -> HandlerRes
     }
 
     let url = format!("{}{}", s3_url.trim_end_matches('/'), target(&to)?);
-    let url = call.session.keys.share(&url, Duration::from_secs(expires_s))?;
+    let url = call.session.user.keys.share(&url, Duration::from_secs(expires_s))?;
     Ok(Json(serde_json::json!({ "url": url })).into_response())
 }
 

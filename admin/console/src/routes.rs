@@ -29,10 +29,11 @@ use serde::de::DeserializeOwned;
 
 use crate::error::ConsoleError;
 use crate::keys::UserKeys;
-use crate::session::{CONSOLE_HEADER, Session, Sessions};
-use crate::{Backend, ConsoleSettings, docs, files, proxy};
+use crate::session::{CONSOLE_HEADER, Session, Sessions, SignedIn};
+use crate::{Backend, ConsoleSettings, docs, files, proxy, single_sign_on};
 
-/// The only route that needs no session: `{access_key, secret_key}`.
+/// The route for signing in with `{access_key, secret_key}`. Only it and those of the sign-in
+/// through an issuer need no session.
 pub const SIGN_IN: (Method, &str) = (Method::POST, "/api/session");
 
 /// Maximum size of a JSON body in bytes. Request targets are the longest part.
@@ -40,7 +41,7 @@ const JSON_BYTES_MAX: usize = 32 << 10;
 /// How long a JSON body may take to arrive.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum size of S3's answer to the first request of a session.
-const RESPONSE_BYTES_MAX: usize = 64 << 10;
+pub(crate) const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
 pub(crate) type HandlerResult = Result<Response, ConsoleError>;
 type Handler =
@@ -129,13 +130,21 @@ async fn dispatch(console: Arc<Console>, path: &str, request: Request) -> Handle
 
     let peer = request.extensions().get::<ConnectInfo<SocketAddr>>();
     let peer = peer.map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |peer| peer.0.ip());
-    if (request.method(), path) == (&SIGN_IN.0, SIGN_IN.1) {
-        return sign_in(&console, peer, request).await;
+
+    // A session must begin directly in `/api/`, because its cookie is sent only below that folder.
+    match (request.method(), path) {
+        route if route == (&SIGN_IN.0, SIGN_IN.1) => return sign_in(&console, peer, request).await,
+        (&Method::GET, "/api/oidc") => return single_sign_on::describe(&console),
+        (&Method::POST, "/api/oidc-begin") => return single_sign_on::begin(&console).await,
+        (&Method::POST, "/api/oidc-finish") => {
+            return single_sign_on::finish(&console, peer, request).await;
+        }
+        _ => {}
     }
 
     let session = find_session(&console.sessions, path, &request)?;
     if let Some(user_slot) = request.extensions().get::<UserSlot>() {
-        user_slot.charge_to(session.keys.access_key());
+        user_slot.charge_to(&session.user.id);
     }
 
     let route =
@@ -210,7 +219,7 @@ struct SignInRequest {
 async fn sign_in(console: &Console, peer: IpAddr, request: Request) -> HandlerResult {
     let (head, body) = request.into_parts();
     let SignInRequest { access_key, secret_key } = json(body).await?;
-    let keys = UserKeys::new(access_key, secret_key, console.settings.region.clone());
+    let keys = UserKeys::new(access_key, secret_key, None, console.settings.region.clone());
 
     // The gateway limits wrong secrets, so it must learn the address that a proxy reports.
     let mut check = Request::new(Body::empty());
@@ -235,11 +244,15 @@ async fn sign_in(console: &Console, peer: IpAddr, request: Request) -> HandlerRe
     }
 
     tracing::info!(access_key = keys.access_key(), %peer, "signed in to the console");
-    console.sessions.end(&head.headers);
-    let came_by_https =
-        head.headers.get("x-forwarded-proto").is_some_and(|scheme| scheme == "https");
-    let (cookie, token) = console.sessions.begin(keys, console.settings.is_secure || came_by_https);
-    Ok((StatusCode::NO_CONTENT, [(SET_COOKIE, cookie)], [(CONSOLE_HEADER, token)]).into_response())
+    Ok(begin_session(console, &head.headers, SignedIn::by_keys(keys)))
+}
+
+/// Replaces the session of a request, if it has one, by a new one for `user`.
+pub(crate) fn begin_session(console: &Console, headers: &HeaderMap, user: SignedIn) -> Response {
+    console.sessions.end(headers);
+    let came_by_https = headers.get("x-forwarded-proto").is_some_and(|scheme| scheme == "https");
+    let (cookie, token) = console.sessions.begin(user, console.settings.is_secure || came_by_https);
+    (StatusCode::NO_CONTENT, [(SET_COOKIE, cookie)], [(CONSOLE_HEADER, token)]).into_response()
 }
 
 fn sign_out(console: &Console, call: &SessionRequest) -> Response {
@@ -250,7 +263,9 @@ fn sign_out(console: &Console, call: &SessionRequest) -> Response {
 /// Says who is signed in, and whether the admin API lets them in.
 async fn get_session(console: &Console, call: SessionRequest) -> Response {
     let mut response = serde_json::json!({
-        "access_key": call.session.keys.access_key(),
+        "access_key": call.session.user.keys.access_key(),
+        "name": call.session.user.name,
+        "expires_ms": call.session.user.expires_ms,
         "region": console.settings.region,
         "s3_url": proxy::s3_url(&console.settings, call.request.headers()),
     });

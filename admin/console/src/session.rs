@@ -7,9 +7,9 @@
 //! one target in one session.
 //!
 //! Invariants:
-//! * A session ends after [`SESSION_MS`], when its user signs out, or when the user has begun
-//!   [`SESSIONS_PER_KEY_MAX`] newer ones. Its keys are checked with every request anyway, so a key
-//!   that is taken away stops working at once.
+//! * A session ends after [`SESSION_MS`] or with its temporary keys, when its user signs out, or
+//!   when the user has begun [`SESSIONS_PER_USER_MAX`] newer ones. Its keys are checked with every
+//!   request anyway, so a key that is taken away stops working at once.
 //! * Signing in always makes a new session, so nobody can prepare one for somebody else.
 //! * No session is found or ended by its cookie alone.
 //!
@@ -18,13 +18,14 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use hmac::{Hmac, KeyInit, Mac};
 use http::HeaderMap;
 use http::header::COOKIE;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
-use wire::clock;
+use wire::clock::{self, UnixMs};
 
 use crate::error::ConsoleError;
 use crate::keys::UserKeys;
@@ -37,16 +38,45 @@ pub const CONSOLE_HEADER: &str = "x-ferrozone-console";
 const COOKIE_NAME: &str = "ferrozone-session";
 /// How long a session lasts: a working day.
 const SESSION_MS: u64 = 12 * 3_600_000;
-/// Maximum number of sessions with the same access key. The oldest one ends for a new one.
-const SESSIONS_PER_KEY_MAX: usize = 32;
+/// Maximum number of sessions of the same user. The oldest one ends for a new one.
+const SESSIONS_PER_USER_MAX: usize = 32;
 
 /// SHA-256 of a text. Names, tokens and tickets are compared by their digests, so the time that
 /// takes reveals nothing about them.
 type Sha256Digest = [u8; 32];
 
-/// A signed-in user.
-pub(crate) struct Session {
+/// A user who has signed in.
+pub(crate) struct SignedIn {
     pub(crate) keys: UserKeys,
+    /// What limits are counted by: the access key, or the subject at the issuer. Temporary keys
+    /// would not do, because they differ with each sign-in.
+    pub(crate) id: String,
+    /// The name that the page shows.
+    pub(crate) name: String,
+    /// When the keys expire, if they are temporary.
+    pub(crate) expires_ms: Option<UnixMs>,
+}
+
+impl SignedIn {
+    pub(crate) fn by_keys(keys: UserKeys) -> Self {
+        let id = keys.access_key().to_owned();
+        Self { keys, name: id.clone(), id, expires_ms: None }
+    }
+
+    /// Returns a person who has just got temporary keys for `duration`.
+    pub(crate) fn by_issuer(keys: UserKeys, identity: &oidc::Identity, duration: Duration) -> Self {
+        Self {
+            keys,
+            id: format!("subject {}", identity.subject),
+            name: identity.name.clone(),
+            expires_ms: Some(clock::now_ms() + duration.as_millis() as u64),
+        }
+    }
+}
+
+/// The session of a user in one browser.
+pub(crate) struct Session {
+    pub(crate) user: SignedIn,
     token: Sha256Digest,
     began_ms: u64,
 }
@@ -59,9 +89,9 @@ pub(crate) struct Sessions {
 
 impl Sessions {
     /// Begins a session. Returns the value of `Set-Cookie` and the token.
-    pub(crate) fn begin(&self, keys: UserKeys, is_secure: bool) -> (String, String) {
+    pub(crate) fn begin(&self, user: SignedIn, is_secure: bool) -> (String, String) {
         let [name, token] = [(); 2].map(|()| hex::encode(wire::random::array::<32>()));
-        self.insert(&name, Session { keys, token: digest(&token), began_ms: steady_ms() });
+        self.insert(&name, Session { user, token: digest(&token), began_ms: steady_ms() });
         let secure = if is_secure { "; Secure" } else { "" };
         (format!("{COOKIE_NAME}={name}; HttpOnly; SameSite=Strict{secure}"), token)
     }
@@ -71,12 +101,11 @@ impl Sessions {
         let mut open = self.open.lock();
         open.retain(|_, session| session.is_open(now_ms));
 
-        // If this access key has too many sessions, end its oldest one.
-        let same =
-            open.iter().filter(|(_, other)| other.keys.access_key() == session.keys.access_key());
+        // If this user has too many sessions, end its oldest one.
+        let same = open.iter().filter(|(_, other)| other.user.id == session.user.id);
         let same: Vec<(u64, Sha256Digest)> =
             same.map(|(name, other)| (other.began_ms, *name)).collect();
-        if same.len() >= SESSIONS_PER_KEY_MAX
+        if same.len() >= SESSIONS_PER_USER_MAX
             && let Some((_, oldest)) = same.iter().min()
         {
             open.remove(oldest);
@@ -137,6 +166,7 @@ impl Session {
 
     fn is_open(&self, now_ms: u64) -> bool {
         now_ms.saturating_sub(self.began_ms) < SESSION_MS
+            && self.user.expires_ms.is_none_or(|expires_ms| clock::now_ms() < expires_ms)
     }
 }
 
@@ -162,8 +192,8 @@ mod tests {
     use super::*;
 
     fn session(access_key: &str, began_ms: u64) -> Session {
-        let keys = UserKeys::new(access_key.to_owned(), "secret".to_owned(), "r".to_owned());
-        Session { keys, token: digest("token"), began_ms }
+        let keys = UserKeys::new(access_key.to_owned(), "secret".to_owned(), None, "r".to_owned());
+        Session { user: SignedIn::by_keys(keys), token: digest("token"), began_ms }
     }
 
     fn cookie(text: &str) -> HeaderMap {
@@ -177,9 +207,9 @@ mod tests {
     fn a_session_ends_by_time_by_its_user_and_for_newer_ones() {
         let sessions = Sessions::default();
         sessions.insert("first", session("a", steady_ms()));
-        let (planted, _) = sessions.begin(session("stranger", 0).keys, false);
+        let (planted, _) = sessions.begin(session("stranger", 0).user, false);
         let first = cookie(&format!("a=b; {planted}; {COOKIE_NAME}=first"));
-        assert_eq!(sessions.find(&first).unwrap().keys.access_key(), "a");
+        assert_eq!(sessions.find(&first).unwrap().user.id, "a");
         assert!(
             sessions.find(&cookie("ferrozone-session=00")).is_err()
                 && sessions.find(&HeaderMap::new()).is_err()
@@ -194,11 +224,20 @@ mod tests {
 
         let now_ms = steady_ms();
         sessions.insert("other", session("b", now_ms));
-        for number in 0..=SESSIONS_PER_KEY_MAX as u64 {
+        for number in 0..=SESSIONS_PER_USER_MAX as u64 {
             sessions.insert(&number.to_string(), session("a", now_ms + number));
         }
         let is_known =
             |name: &str| sessions.find(&cookie(&format!("{COOKIE_NAME}={name}"))).is_ok();
         assert!(!is_known("0") && is_known("1") && is_known("other"));
+    }
+
+    #[test]
+    fn a_session_ends_with_its_temporary_keys() {
+        let mut session = session("a", 0);
+        session.user.expires_ms = Some(u64::MAX);
+        assert!(session.is_open(0));
+        session.user.expires_ms = Some(clock::now_ms());
+        assert!(!session.is_open(0));
     }
 }

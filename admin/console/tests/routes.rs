@@ -66,6 +66,7 @@ fn console() -> (Arc<FakeBackend>, Router) {
         s3_scheme: "http",
         s3_port: 9000,
         is_secure: false,
+        single_sign_on: None,
     };
     (fake.clone(), router(fake, settings))
 }

@@ -40,7 +40,7 @@ pub enum Gateways {
 pub(crate) type NamedGateway = (String, Arc<dyn GatewayService>);
 
 pub(crate) fn routes() -> Vec<Route> {
-    vec![Route::new(explain), Route::new(check)]
+    vec![Route::new(explain)]
 }
 
 pub(crate) async fn gateways(context: &AdminContext) -> ApiResult<Vec<NamedGateway>> {
@@ -104,7 +104,11 @@ async fn explain(context: &AdminContext, request: ExplainRefusal) -> ApiResult<R
     Err(ApiError::Failed { service: "gateway", failure: Failure::new(Status::Retry, message) })
 }
 
-async fn check(context: &AdminContext, request: CheckAccess) -> ApiResult<AccessDecision> {
+/// Asks any gateway. It knows IAM users only by their ARNs.
+pub(crate) async fn check(
+    context: &AdminContext,
+    request: CheckAccess,
+) -> ApiResult<AccessDecision> {
     let mut responses = call_all(gateways(context).await?, &request);
     let mut failure = Failure::new(Status::Retry, "no gateway answers");
     while let Some((name, response)) = responses.next().await {

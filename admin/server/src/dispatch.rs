@@ -1,7 +1,7 @@
 //! Leads requests to their routes. Every call takes the same steps:
 //!
 //! ```text
-//!   check the signature -> read and check the body -> decode the request -> handler -> JSON
+//!   check the signature -> check permission -> read and check the body -> decode -> handler
 //! ```
 //!
 //! Invariants: a path under `/api` without a route is refused without a signature like any other,
@@ -14,17 +14,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use admin_api::signature::CHALLENGE_PATH;
+use auth::RequestProperties;
 use axum::Router;
 use axum::extract::{RawPathParams, Request, State};
 use axum::response::Response;
 use axum::routing::{any, get, on};
 use bytes::Bytes;
+use client::http::ClientOrigin;
 use http::Method;
 use http::request::Parts;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use wire::clock;
 
 use crate::api::AdminContext;
+use crate::caller::{ACTOR, AdminCaller};
 use crate::error::{ApiError, ApiResult};
 use crate::routes::Route;
 
@@ -32,6 +35,10 @@ use crate::routes::Route;
 const BODY_BYTES_MAX: usize = 64 << 10;
 /// How long a call's body may take to arrive.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The extension of a request that came over TLS. Policies can refer to that.
+#[derive(Debug, Clone, Copy)]
+pub struct SecureTransport;
 
 /// Serves the admin API under `/api`. Merge it with [`crate::router`].
 pub fn api_router(context: Arc<AdminContext>) -> Router {
@@ -63,24 +70,40 @@ async fn serve(
     path: RawPathParams,
     request: Request,
 ) -> ApiResult<Response> {
-    let (head, body) = authenticate(context, request).await?;
+    let (head, body, caller) = authenticate(context, request, &route.operation.id).await?;
+
+    let by = caller.name();
     if head.method != Method::GET {
-        tracing::info!(method = %head.method, path = head.uri.path(), "an operator's call");
+        tracing::info!(method = %head.method, path = head.uri.path(), by, "an operator's call");
     }
 
     let fields = route.operation.collect_fields(&path, &head.uri, &body)?;
-    (route.handler)(context, fields).map_err(|error| route.operation.bad_request(&error))?.await
+    let response = (route.handler)(context, fields);
+    ACTOR.scope(by, response.map_err(|error| route.operation.bad_request(&error))?).await
 }
 
 async fn no_route(State(context): State<Arc<AdminContext>>, request: Request) -> ApiResult<()> {
-    let (head, _) = authenticate(&context, request).await?;
+    let (head, ..) = authenticate(&context, request, "NoSuchRoute").await?;
     Err(ApiError::NoRoute(format!("{} {}", head.method, head.uri.path())))
 }
 
-/// Checks a request's signature and reads its body.
-async fn authenticate(context: &AdminContext, request: Request) -> ApiResult<(Parts, Bytes)> {
+/// Checks a request's signature and its permission for the endpoint, and reads its body.
+async fn authenticate(
+    context: &AdminContext,
+    request: Request,
+    endpoint: &str,
+) -> ApiResult<(Parts, Bytes, AdminCaller)> {
     let (head, body) = request.into_parts();
-    let signature = context.verifier.verify(&head, clock::now_ms())?;
+    let conditions = RequestProperties {
+        address: head.extensions.get::<ClientOrigin>().and_then(|origin| origin.address),
+        time_ms: clock::now_ms(),
+        is_secure: head.extensions.get::<SecureTransport>().is_some(),
+        ..RequestProperties::default()
+    };
+    let authorize = |caller: &AdminCaller| caller.authorize(endpoint, conditions);
+    let accounts = (&*context.om, &context.root_user);
+    let (signature, caller) =
+        context.verifier.verify(&head, clock::now_ms(), accounts, authorize).await?;
 
     let body =
         tokio::time::timeout(BODY_TIMEOUT, Limited::new(body, BODY_BYTES_MAX).collect()).await;
@@ -96,5 +119,5 @@ async fn authenticate(context: &AdminContext, request: Request) -> ApiResult<(Pa
 
     let body = body.to_bytes();
     signature.check(&body)?;
-    Ok((head, body))
+    Ok((head, body, caller))
 }

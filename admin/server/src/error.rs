@@ -8,7 +8,7 @@ use client::http::Throttled;
 use client::service::CallError;
 use http::StatusCode;
 use http::header::RETRY_AFTER;
-use wire::om::Rejection;
+use wire::om::{IamErrorKind, Rejection};
 use wire::status::{Failure, Status};
 
 /// Why a call was refused or failed.
@@ -20,6 +20,9 @@ pub enum ApiError {
     /// The signature is valid, but its owner may not call this.
     #[error("{0}")]
     Forbidden(&'static str),
+    /// The caller's policies do not allow the call.
+    #[error("{0}")]
+    Denied(String),
     /// The caller has sent too many wrong signatures.
     #[error(transparent)]
     Throttled(#[from] Throttled),
@@ -35,6 +38,9 @@ pub enum ApiError {
     /// The named thing does not exist.
     #[error("there is no {0}")]
     NotFound(String),
+    /// Something that the call refers to does not exist. The text is a whole sentence.
+    #[error("{0}")]
+    Missing(String),
     /// The current state does not allow the call.
     #[error("{0}")]
     Conflict(String),
@@ -67,7 +73,11 @@ impl ApiError {
                     Self::NotFound(format!("encryption key {key}"))
                 }
                 Rejection::NoSuchVolume => Self::NotFound("such volume".to_owned()),
-                Rejection::Invalid(message) => Self::BadRequest(message.clone()),
+                Rejection::Iam(IamErrorKind::NoSuchEntity, message) => {
+                    Self::Missing(message.clone())
+                }
+                Rejection::Iam(IamErrorKind::ValidationError, message)
+                | Rejection::Invalid(message) => Self::BadRequest(message.clone()),
                 _ => Self::Conflict(rejection.to_string()),
             },
         }
@@ -84,12 +94,12 @@ impl ApiError {
     fn parts(&self) -> (StatusCode, &'static str) {
         match self {
             Self::Unauthenticated(_) => (StatusCode::UNAUTHORIZED, "unauthenticated"),
-            Self::Forbidden(_) => (StatusCode::FORBIDDEN, "forbidden"),
+            Self::Forbidden(_) | Self::Denied(_) => (StatusCode::FORBIDDEN, "forbidden"),
             Self::Throttled(_) => (StatusCode::TOO_MANY_REQUESTS, "too_many_attempts"),
             Self::BadRequest(_) => (StatusCode::BAD_REQUEST, "bad_request"),
             Self::TooLarge(_) => (StatusCode::PAYLOAD_TOO_LARGE, "too_large"),
             Self::NoRoute(_) => (StatusCode::NOT_FOUND, "no_route"),
-            Self::NotFound(_) => (StatusCode::NOT_FOUND, "not_found"),
+            Self::NotFound(_) | Self::Missing(_) => (StatusCode::NOT_FOUND, "not_found"),
             Self::Conflict(_) => (StatusCode::CONFLICT, "conflict"),
             Self::Failed { failure, .. } => match failure.status {
                 Status::Retry | Status::NotLeader | Status::NotReady => {

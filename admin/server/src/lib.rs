@@ -4,8 +4,9 @@
 //!   they show no data.
 //! * `routes`: connects the endpoints that `admin_api` declares with their handlers. `operation`:
 //!   decodes requests. `dispatch`: the steps of every call. `api`: what all routes use.
-//! * `signature`: checks who may call the API, even for reading: holders of the cluster key or of
-//!   the root credentials.
+//! * `signature`: checks who may call the API, even for reading: holders of the cluster key, of
+//!   the root credentials, or of a key of the first account. `caller`: what the last may do.
+//! * `iam`: accounts, users, policies and access keys.
 //! * `om`, `scm`, `group`, `namespace`: routes for one resource each. Each route calls OM or SCM.
 //! * `locate`: finds a key's bytes from OM's block list and SCM's containers.
 //! * `openapi`: describes the routes to programs.
@@ -20,7 +21,7 @@
 //! * `error`: errors with status, code and message.
 //!
 //! Invariants:
-//! * Nothing here is served on the S3 port, and nothing here shows a secret.
+//! * Nothing here is served on the S3 port, and nothing here shows a secret but a new key's.
 //! * Every route of `/api` checks a signature before it reads a body or calls anything. The only
 //!   exception is the route for the challenge that a signature needs.
 //! * This crate has no state and no database. It knows only what the services answer.
@@ -32,12 +33,14 @@ mod access;
 mod activity;
 mod api;
 mod backup;
+mod caller;
 mod damage;
 mod dispatch;
 mod encryption;
 mod error;
 mod group;
 mod health;
+mod iam;
 mod lifecycle;
 mod locate;
 mod namespace;
@@ -59,7 +62,7 @@ pub use access::{GatewayConnector, Gateways};
 pub use admin_api::{DiskSetStatus, UnusedDisk};
 pub use api::AdminContext;
 pub use backup::{BackupStream, Backups};
-pub use dispatch::api_router;
+pub use dispatch::{SecureTransport, api_router};
 pub use error::ApiError;
 pub use health::{MetricsError, Readiness, record_metrics, router};
 pub use signature::RootCredentials;
@@ -73,6 +76,7 @@ fn all_routes() -> impl Iterator<Item = routes::Route> {
         damage::routes(),
         encryption::routes(),
         group::routes(),
+        iam::routes(),
         lifecycle::routes(),
         locate::routes(),
         namespace::routes(),

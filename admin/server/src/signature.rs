@@ -1,6 +1,6 @@
 //! Checks who may call the admin API: whoever signs with the cluster key (nodes, and the command
-//! line beside a node's files) or the root credentials (`curl --aws-sigv4 "aws:amz:REGION:s3"`,
-//! other tools).
+//! line beside a node's files) or with credentials of the first account
+//! (`curl --aws-sigv4 "aws:amz:REGION:s3"`, other tools).
 //!
 //! The signature ([`admin_api::signature`]) is checked before the body is read, and then the body
 //! is checked against the digest. Root's signature covers the query, so root sends the challenge
@@ -18,14 +18,18 @@
 //! * A signature for calls between nodes is not valid here, and the reverse, because their purposes
 //!   differ.
 //!
-//! Not here: other users (only root administers); secrets in OM (the API must work without a
-//! leader, too).
+//! * The cluster key and the root credentials work while OM has no leader. Other keys are read from
+//!   OM for each call.
+//!
+//! Not here: what users may call (see `caller`).
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use admin_api::signature::{PURPOSE, SCHEME, WRONG_CHALLENGE, signed_parts};
+use auth::{Permissions, Policy, UserIdentity};
 use client::http::{ClientOrigin, Throttle, UserSlot};
+use client::service::{CallError, OmService, call_om};
 use http::header::AUTHORIZATION;
 use http::request::Parts;
 use parking_lot::Mutex;
@@ -33,7 +37,9 @@ use sha2::{Digest, Sha256};
 use wire::clock::UnixMs;
 use wire::cluster_key::{ClusterKey, SECRET_BYTES, body_digest};
 use wire::limits::CLOCK_SKEW_MS;
+use wire::om::{GetSigningKey, KEY_USE_INTERVAL_MS, NoteKeyUse, Secret, UserId};
 
+use crate::caller::AdminCaller;
 use crate::error::ApiError;
 
 /// The query parameter with the challenge. Root sends it there because root's signature covers the
@@ -47,6 +53,8 @@ const NONCES_MAX: usize = 1 << 16;
 const WINDOW_MS: u64 = 30 * 60 * 1000;
 
 type Nonce = [u8; 16];
+/// OM, and the canonical id of the first account.
+type Accounts<'a> = (&'a dyn OmService, &'a UserId);
 
 /// The root user's credentials.
 #[derive(Clone)]
@@ -97,6 +105,8 @@ pub(crate) struct AdminVerifier {
     /// Identifies this process. Drawn when it starts.
     challenge: String,
     seen: Mutex<NonceCache>,
+    /// Users have a memory of their own, so that they cannot fill that of the operator.
+    seen_of_members: Mutex<NonceCache>,
 }
 
 /// Signatures accepted in this window and in the last one.
@@ -110,7 +120,7 @@ struct NonceCache {
 impl AdminVerifier {
     pub(crate) fn new(key: ClusterKey, root: Option<RootCredentials>) -> Self {
         let challenge = hex::encode(wire::random::array::<16>());
-        Self { key, root, challenge, seen: Mutex::new(NonceCache::default()) }
+        Self { key, root, challenge, seen: Mutex::default(), seen_of_members: Mutex::default() }
     }
 
     pub(crate) fn challenge(&self) -> &str {
@@ -128,8 +138,14 @@ impl AdminVerifier {
         }
     }
 
-    /// Checks the signature in a call's head.
-    pub(crate) fn verify(&self, head: &Parts, now_ms: UnixMs) -> Result<SignedBody, ApiError> {
+    /// Checks the signature in a call's head, and then the caller's permission by `authorize`.
+    pub(crate) async fn verify(
+        &self,
+        head: &Parts,
+        now_ms: UnixMs,
+        accounts: Accounts<'_>,
+        authorize: impl FnOnce(&AdminCaller) -> Result<(), ApiError>,
+    ) -> Result<(SignedBody, AdminCaller), ApiError> {
         let mut given = head.headers.get_all(AUTHORIZATION).iter();
         let (Some(value), None) = (given.next(), given.next()) else {
             return Err(ApiError::Unauthenticated(
@@ -140,16 +156,20 @@ impl AdminVerifier {
 
         let text =
             value.to_str().map_err(|_| ApiError::Unauthenticated("the proof is malformed"))?;
-        let (nonce, body) = match text.strip_prefix(SCHEME) {
-            Some(fields) => self.verify_key(head, fields, now_ms)?,
-            None => self.verify_root(head, now_ms)?,
+        let ((nonce, body), caller) = match text.strip_prefix(SCHEME) {
+            Some(fields) => (self.verify_key(head, fields, now_ms)?, AdminCaller::ClusterKey),
+            None => self.verify_v4(head, now_ms, accounts).await?,
         };
 
-        self.seen.lock().insert(nonce, now_ms)?;
+        // A caller without permission must not use up the memory for nonces.
+        authorize(&caller)?;
+        let is_member = matches!(caller, AdminCaller::Member(_));
+        let seen = if is_member { &self.seen_of_members } else { &self.seen };
+        seen.lock().insert(nonce, now_ms)?;
         if let Some(user_slot) = head.extensions.get::<UserSlot>() {
-            user_slot.charge_to(if text.starts_with(SCHEME) { "cluster key" } else { "root" });
+            user_slot.charge_to(&if is_member { "users".to_owned() } else { caller.name() });
         }
-        Ok(body)
+        Ok((body, caller))
     }
 
     fn verify_key(
@@ -194,7 +214,12 @@ impl AdminVerifier {
         Ok((nonce, SignedBody::Digest(digest)))
     }
 
-    fn verify_root(&self, head: &Parts, now_ms: UnixMs) -> Result<(Nonce, SignedBody), ApiError> {
+    async fn verify_v4(
+        &self,
+        head: &Parts,
+        now_ms: UnixMs,
+        accounts: Accounts<'_>,
+    ) -> Result<((Nonce, SignedBody), AdminCaller), ApiError> {
         let Some(root) = &self.root else {
             return Err(ApiError::Unauthenticated("the proof is malformed"));
         };
@@ -204,7 +229,9 @@ impl AdminVerifier {
             ..auth::SignatureSettings::default()
         };
         let wrong = || {
-            ApiError::Unauthenticated("the signature is malformed, wrong, expired or not root's")
+            ApiError::Unauthenticated(
+                "the signature is malformed, wrong, expired or of another account",
+            )
         };
         let auth::UnverifiedSignature::V4(presented) =
             auth::parse(head, now_ms, &settings).map_err(|_| wrong())?
@@ -212,21 +239,22 @@ impl AdminVerifier {
             return Err(wrong());
         };
 
-        // This comes first. Otherwise root's secret could be tried under any number of access keys,
-        // each with its own limit.
-        if presented.access_key() != root.access_key {
-            return Err(wrong());
-        }
-
         let sender = head.extensions.get::<ClientOrigin>().copied().unwrap_or_default();
-        let mut attempt = root.throttle.begin(sender, &root.access_key)?;
-        let key = auth::SigningKey::derive(
-            &auth::SecretKey::new(root.secret_key.clone()),
-            presented.day(),
-            presented.region(),
-            presented.service(),
-        );
-        attempt.record(presented.verify(head, &key.ok_or_else(wrong)?))?.map_err(|_| wrong())?;
+        let mut attempt = root.throttle.begin(sender, presented.access_key())?;
+        let (key, caller) = if presented.access_key() == root.access_key {
+            let secret = auth::SecretKey::new(root.secret_key.clone());
+            let (day, region, service) = (presented.day(), presented.region(), presented.service());
+            let key = auth::SigningKey::derive(&secret, day, region, service);
+            (key.ok_or_else(wrong)?, None)
+        } else {
+            let token = auth::session_token(head).map_err(|_| wrong())?.map(Secret);
+            let Some(found) = find_member(accounts, &presented, token, now_ms).await? else {
+                attempt.record_unknown_key()?;
+                return Err(wrong());
+            };
+            (auth::SigningKey::from_bytes(found.key), Some(found))
+        };
+        attempt.record(presented.verify(head, &key))?.map_err(|_| wrong())?;
 
         let auth::PayloadMode::Signed(hash) = presented.payload() else {
             return Err(ApiError::Unauthenticated(
@@ -244,8 +272,63 @@ impl AdminVerifier {
         let mut nonce = Nonce::default();
         // Hash the signature and not the header's text, which an extra blank would change.
         nonce.copy_from_slice(&Sha256::digest(presented.signature())[..16]);
-        Ok((nonce, SignedBody::Payload(hash.clone())))
+        let caller = match caller {
+            None => AdminCaller::Root,
+            Some(found) => member(accounts.0, presented.access_key(), found, now_ms).await,
+        };
+        Ok(((nonce, SignedBody::Payload(hash.clone())), caller))
     }
+}
+
+/// Asks OM for the signing key of credentials. Returns None unless they are valid now and belong to
+/// the first account.
+async fn find_member(
+    (om, first_account): Accounts<'_>,
+    presented: &auth::SignatureV4,
+    token: Option<Secret>,
+    now_ms: UnixMs,
+) -> Result<Option<wire::om::SigningKey>, ApiError> {
+    let request = GetSigningKey {
+        access_key: presented.access_key().to_owned(),
+        day: presented.day().to_owned(),
+        region: presented.region().to_owned(),
+        service: presented.service().to_owned(),
+        token,
+    };
+    let found = match call_om(om, request).await {
+        Ok(found) => found,
+        Err(CallError::Rejected(_)) => return Ok(None),
+        // The caller is a stranger so far, and learns no details.
+        Err(CallError::Failed(failure)) => {
+            let message = "users cannot be verified now; root and the cluster key still work";
+            let failure = wire::status::Failure::new(failure.status, message);
+            return Err(ApiError::Failed { service: "om", failure });
+        }
+    };
+
+    let is_valid = found.credential.as_ref().is_some_and(|credential| {
+        credential.expires_ms.is_none_or(|expires_ms| now_ms < expires_ms)
+    });
+    Ok((is_valid && found.user.id == *first_account).then_some(found))
+}
+
+/// Returns the caller with these verified credentials, and records the use of its key.
+async fn member(
+    om: &dyn OmService,
+    access_key: &str,
+    found: wire::om::SigningKey,
+    now_ms: UnixMs,
+) -> AdminCaller {
+    let credential = found.credential.expect("`find_member` has checked it");
+    let is_due = credential.last_used_ms.is_none_or(|ms| now_ms >= ms + KEY_USE_INTERVAL_MS);
+    if is_due && credential.principal.session.is_none() {
+        // The call must also work while OM's disk is full.
+        let _ = call_om(om, NoteKeyUse { uses: vec![(access_key.to_owned(), now_ms)] }).await;
+    }
+
+    let permissions = Permissions::of(&credential, |text| Policy::parse_identity(text).ok());
+    let identity = UserIdentity::new(access_key, found.user, Some(credential.principal));
+    AdminCaller::Member(Box::new((identity, permissions)))
 }
 
 impl NonceCache {

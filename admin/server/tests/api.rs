@@ -37,7 +37,7 @@ use wire::ids::{
 };
 use wire::names::BucketName;
 use wire::om::{
-    KeyAttributes, KeyHead, KeyInfo, OmReply, OmRequest, Rejection, StorageClass, UserId,
+    self, KeyAttributes, KeyHead, KeyInfo, OmReply, OmRequest, Rejection, StorageClass, UserId,
 };
 use wire::operator::*;
 use wire::scm::{ContainerState, DiskReport, ScmReply, ScmRequest};
@@ -272,6 +272,7 @@ impl OmService for FakeServices {
             Q::SetBucketQuota(_) => OmReply::SetBucketQuota(()),
             Q::DeleteNamespaceBucket(_) => OmReply::DeleteNamespaceBucket(()),
             Q::ListNamespaceBuckets(list) => OmReply::ListNamespaceBuckets(vec![NamespaceBucket {
+                is_blocked: false,
                 volume: list.volume.to_string(),
                 name: BucketName::new("abc").unwrap(),
                 owner: UserId("root".into()),
@@ -282,6 +283,42 @@ impl OmService for FakeServices {
                 replication: None,
                 source: None,
                 hidden: Default::default(),
+            }]),
+            Q::GetSigningKey(_) | Q::SignV2(_) => return Err(Rejection::NoSuchAccessKey.into()),
+            Q::FindUsers(find) => {
+                let user = |name: &om::UserName| match name {
+                    om::UserName::Principal(id) if id != "ci" => Some(om::UserInfo {
+                        id: UserId(id.clone()),
+                        display_name: id.clone(),
+                        email: None,
+                    }),
+                    _ => None,
+                };
+                OmReply::FindUsers(find.names.iter().map(user).collect())
+            }
+            Q::ListAccounts(_) => OmReply::ListAccounts(Vec::new()),
+            Q::GetAccount(get) => OmReply::GetAccount(om::Account {
+                id: om::account_id(&get.account.0),
+                canonical_id: get.account,
+                name: "root".into(),
+                is_suspended: false,
+                quota: Default::default(),
+                buckets: 0,
+                used_bytes: 0,
+                entities: Default::default(),
+            }),
+            Q::ChangeAccount(_) => OmReply::ChangeAccount(()),
+            Q::InterveneInBucket(_) => OmReply::InterveneInBucket(()),
+            Q::GetEntity(get) => OmReply::GetEntity((get.name != "ci").then(Box::default)),
+            Q::ListEntities(_) => OmReply::ListEntities(Default::default()),
+            Q::ChangeEntities(_) => OmReply::ChangeEntities(None),
+            Q::GetAccessKeys(_) => OmReply::GetAccessKeys(vec![om::AccessKeyInfo {
+                access_key: "AK".into(),
+                user: Some("app".into()),
+                is_active: true,
+                created_ms: 1,
+                expires_ms: None,
+                last_used_ms: None,
             }]),
             other => panic!("the admin API does not ask {}", other.name()),
         })
@@ -530,6 +567,77 @@ const CALLS: &[(&str, &str, &str, &str, &str)] = &[
         "/api/v1/requests?text=a%2Fb&status=4xx&max=5",
         "",
         "gateway ListRequests",
+    ),
+    ("GET", "/api/v1/accounts", "/api/v1/accounts", "", "om ListAccounts"),
+    ("POST", "/api/v1/accounts", "/api/v1/accounts", r#"{"name":"t"}"#, "om ChangeAccount"),
+    ("GET", "/api/v1/account", "/api/v1/account", "", "om GetAccount"),
+    (
+        "PUT",
+        "/api/v1/accounts/{account}",
+        "/api/v1/accounts/t",
+        r#"{"is_suspended":true}"#,
+        "om ChangeAccount",
+    ),
+    ("DELETE", "/api/v1/accounts/{account}", "/api/v1/accounts/t", "", "om ChangeAccount"),
+    ("GET", "/api/v1/iam/entities", "/api/v1/iam/entities?kind=user", "", "om ListEntities"),
+    ("GET", "/api/v1/iam/entity", "/api/v1/iam/entity?kind=user&name=app", "", "om GetEntity"),
+    (
+        "POST",
+        "/api/v1/iam/changes",
+        "/api/v1/iam/changes",
+        r#"{"changes":[{"kind":"user","name":"app","edits":["purge"]}]}"#,
+        "om ChangeEntities",
+    ),
+    ("GET", "/api/v1/iam/built-in-policies", "/api/v1/iam/built-in-policies", "", ""),
+    ("GET", "/api/v1/access-keys", "/api/v1/access-keys", "", "om GetAccessKeys"),
+    (
+        "POST",
+        "/api/v1/access-keys",
+        "/api/v1/access-keys",
+        r#"{"user":"app"}"#,
+        "om ChangeEntities",
+    ),
+    (
+        "POST",
+        "/api/v1/imported-access-keys",
+        "/api/v1/imported-access-keys",
+        r#"{"user":"app","access_key":"AK1","secret_key":"12345678"}"#,
+        "om ChangeEntities",
+    ),
+    (
+        "POST",
+        "/api/v1/access-key-comparisons",
+        "/api/v1/access-key-comparisons",
+        r#"{"access_key":"AK1","secret_key":"12345678"}"#,
+        "om SignV2",
+    ),
+    (
+        "PUT",
+        "/api/v1/access-keys/{access_key}",
+        "/api/v1/access-keys/AK",
+        r#"{"is_active":false}"#,
+        "om ChangeEntities",
+    ),
+    (
+        "DELETE",
+        "/api/v1/access-keys/{access_key}",
+        "/api/v1/access-keys/AK",
+        "",
+        "om ChangeEntities",
+    ),
+    (
+        "PUT",
+        "/api/v1/buckets/{bucket}/block",
+        "/api/v1/buckets/abc/block",
+        r#"{"is_blocked":true}"#,
+        "om InterveneInBucket",
+    ),
+    (
+        "PUT",
+        "/api/v1/buckets/{bucket}/owner",
+        "/api/v1/buckets/abc/owner",
+        "{}",
+        "om InterveneInBucket",
     ),
     ("GET", "/api/v1/om", "/api/v1/om", "", "om GetOmOverview"),
     ("POST", "/api/v1/om/confirm-time", "/api/v1/om/confirm-time", "", "om ConfirmTime"),
@@ -1178,5 +1286,5 @@ async fn root_may_sign_as_for_s3_and_nobody_else() {
 
     let (status, _) = api.send(signed_by("OTHERKEY", SECRET, path, query, body, now_ms)).await;
     assert_eq!(status, StatusCode::UNAUTHORIZED, "the answer must not confirm the secret");
-    assert_eq!(api.fake.calls.lock().len(), 1);
+    assert_eq!(*api.fake.calls.lock(), ["om CreateVolume", "om GetSigningKey"]);
 }

@@ -80,13 +80,13 @@ fn waiting_member(
 ) -> anyhow::Result<Option<Member>> {
     let config = Config::load(Some(file), std::iter::empty())?;
     let cluster = ClusterIdentity::load(&config.cluster_file())?;
-    if cluster.id != context.api.cluster() {
+    if let Some(own) = context.api.cluster().filter(|own| *own != cluster.id) {
         bail!(
             "{} is of cluster {}, the members are of cluster {}: make the node's files by \
              `ferrozone cluster add-node` from the directory of that cluster",
             file.display(),
             cluster.id,
-            context.api.cluster()
+            own
         );
     }
 

@@ -6,7 +6,8 @@
 //!   `membership`: adding and removing members. `datanode`, `container`, `repair`, `locate`
 //!   (`where`), `damage`: one resource each. `access`: who may do what. `encryption_key`: keys of
 //!   the built-in key service. `workers`: background jobs. `reconcile`: orphans and restores.
-//!   `scrub`: verifying disks. `failure_domain`: what holds at most one replica.
+//!   `scrub`: verifying disks. `failure_domain`: what holds at most one replica. `iam`: accounts,
+//!   users, groups, policies and access keys.
 //!
 //! A command calls the API, then shows a table for people, or with `--json` the API's own answer.
 //! The functions that make the text depend only on the answer and the current time, so that tests
@@ -27,6 +28,7 @@ mod datanode;
 mod encryption_key;
 mod failure_domain;
 mod group;
+pub(crate) mod iam;
 mod lifecycle;
 mod locate;
 mod membership;
@@ -65,6 +67,20 @@ enum AdminCommand {
         #[arg(long)]
         check: bool,
     },
+    /// Give an app an access key, and list, import, disable or delete keys.
+    Key(iam::InAccount<iam::key::KeyCommand>),
+    /// Manage IAM users, and what they may do in buckets.
+    User(iam::InAccount<iam::user::UserCommand>),
+    /// Manage groups of users, and what their members may do in buckets.
+    Group(iam::InAccount<iam::user::GroupCommand>),
+    /// Manage policies, and attach them to users, groups and roles.
+    Policy(iam::InAccount<iam::policy::PolicyCommand>),
+    /// Create, limit, suspend and delete accounts.
+    #[command(subcommand)]
+    Account(iam::account::AccountCommand),
+    /// List, block and take over the buckets of all accounts.
+    #[command(subcommand)]
+    Bucket(iam::bucket::BucketCommand),
     /// Show and change the Ozone Manager: its state, its Raft group, its members.
     #[command(subcommand)]
     Om(group::OmCommand),
@@ -169,6 +185,14 @@ pub(crate) async fn run(args: AdminArgs) -> anyhow::Result<ExitCode> {
 
     match args.command {
         AdminCommand::Status { check } => return status::run(&context, check).await,
+        AdminCommand::Key(command) => iam::key::run(&context, &args.connection, command).await?,
+        AdminCommand::User(command) => iam::user::run_user(&context, command).await?,
+        AdminCommand::Group(command) => iam::user::run_group(&context, command).await?,
+        AdminCommand::Policy(command) => iam::policy::run(&context, command).await?,
+        AdminCommand::Account(command) => {
+            iam::account::run(&context, &args.connection, command).await?;
+        }
+        AdminCommand::Bucket(command) => iam::bucket::run(&context, command).await?,
         AdminCommand::Om(command) => group::run_om(&context, command).await?,
         AdminCommand::Scm(command) => group::run(&context, Service::Scm, command).await?,
         AdminCommand::AddNode { new, catch_up } => {

@@ -190,6 +190,7 @@ mod tests {
     #[test]
     fn buckets_and_links_are_shown() {
         let bucket = NamespaceBucket {
+            is_blocked: false,
             volume: "s3v".to_owned(),
             name: BucketName::new("photos").unwrap(),
             owner: UserId("ann".to_owned()),

@@ -10,19 +10,13 @@ mod versions;
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use admin_api::Refusal;
 use anyhow::{Context, bail};
 use clap::Subcommand;
 use futures_util::TryStreamExt;
-use http_client::{ClientTls, TrustStore};
 use jiff::Timestamp;
-use node::Endpoints;
-use node::config::Config;
-use node::files::read_json;
-use node::identity::Credentials;
-use s3_client::{Config as S3Config, Endpoint, ListRequest, Payload, PayloadMode, S3Client};
+use s3_client::{ListRequest, Payload, S3Client};
 use serde_json::json;
 use tokio_util::io::ReaderStream;
 use wire::names::S3_VOLUME;
@@ -30,7 +24,7 @@ use wire::names::S3_VOLUME;
 use self::versions::{KeySelectorArgs, RestorePoint};
 use super::parts;
 use crate::atomic_file::AtomicFile;
-use crate::connection::{ConnectionArgs, authority, certified_name};
+use crate::connection::ConnectionArgs;
 use crate::s3::write_out;
 use crate::show::{fields, size, table};
 
@@ -121,7 +115,7 @@ pub(super) enum KeyCommand {
 }
 
 pub(super) async fn run(connection: &ConnectionArgs, command: KeyCommand) -> anyhow::Result<()> {
-    let client = client(connection)?;
+    let client = connection.s3_client(None)?;
     let is_json = connection.json;
 
     match command {
@@ -186,61 +180,6 @@ pub(super) async fn run(connection: &ConnectionArgs, command: KeyCommand) -> any
             versions::restore(&client, is_json, &place, RestorePoint::At(at), dry_run).await
         }
     }
-}
-
-/// Returns a client of the gateway that the configuration or the data directory names. It acts as
-/// root.
-fn client(connection: &ConnectionArgs) -> anyhow::Result<S3Client> {
-    let config = match &connection.config {
-        Some(file) => Some(Config::load(Some(file), std::env::vars())?),
-        None => None,
-    };
-
-    let data_dir = config.as_ref().map_or(&connection.data_dir, |config| &config.data_dir);
-    let endpoints: Option<Endpoints> = read_json(&Endpoints::file(data_dir))?;
-    let (s3, region) = match (&config, endpoints) {
-        (_, Some(endpoints)) if !endpoints.s3.is_empty() => (endpoints.s3, endpoints.region),
-        (Some(config), _) if config.has_role(node::config::Role::Gateway) => {
-            let scheme = if config.s3.certificate.is_some() { "https" } else { "http" };
-            (format!("{scheme}://{}", config.s3.address), config.s3.region.clone())
-        }
-        _ => bail!(
-            "{} is no data directory of a node with a gateway: name one by --config or --data-dir",
-            data_dir.display()
-        ),
-    };
-
-    let credentials = match &config {
-        Some(config) => {
-            let file = config.credentials_file();
-            read_json::<Credentials>(&file)?
-                .with_context(|| format!("{} does not exist", file.display()))?
-        }
-        None => Endpoints::credentials(data_dir)?,
-    };
-
-    let endpoint: Endpoint = s3.parse().map_err(|error| anyhow::anyhow!("S3 at {s3}: {error}"))?;
-    let tls: Option<Arc<dyn ClientTls>> = match endpoint.is_https() {
-        true => {
-            let key_file = connection.key_file(config.as_ref());
-            let authority = authority(connection.ca.clone(), config.as_ref(), Some(&key_file))?;
-            let address = s3.parse().with_context(|| format!("S3 at {s3}"))?;
-            let name = certified_name(&address, config.as_ref())?;
-            Some(TrustStore::open(&authority, Some(name))?)
-        }
-        false => None,
-    };
-
-    Ok(S3Client::new(S3Config {
-        tls,
-        credentials: Some(s3_client::Credentials::new(
-            credentials.access_key,
-            credentials.secret_key,
-        )),
-        region,
-        payload: PayloadMode::Unsigned,
-        ..S3Config::new(endpoint)
-    }))
 }
 
 /// Turns an error of S3 into a refusal, so that exit codes are the same as for the admin API.

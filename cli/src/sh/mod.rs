@@ -21,6 +21,7 @@ use wire::operator::Quota;
 
 use crate::admin::CliContext;
 use crate::connection::{ConnectionArgs, EXIT_CODES};
+use crate::show::used;
 
 /// Arguments of `ferrozone sh`.
 #[derive(Debug, Args)]
@@ -130,14 +131,6 @@ impl ClearQuotaArgs {
             bytes: current.bytes.filter(|_| !self.space_quota),
             count: current.count.filter(|_| !self.namespace_quota),
         }
-    }
-}
-
-/// Describes how much of a quota is used: `3 of 10`.
-fn used(used: String, quota: Option<String>) -> String {
-    match quota {
-        Some(quota) => format!("{used} of {quota}"),
-        None => format!("{used}, no quota"),
     }
 }
 

@@ -1,11 +1,12 @@
 //! Runs a checkout of the public ceph/s3-tests, unpatched, against a fresh release server or a
 //! cluster of processes.
 //!
-//! The suite needs an account for each of three users, so the server is configured with the users
+//! The suite needs an account for each of five users, so the server is configured with the users
 //! of `s3-tests/s3/ceph/s3tests.conf` and gets the encryption keys that it names; only the port is
 //! filled in. The suite also expects that new buckets have ACLs and may be public, and that a day
 //! of lifecycle rules lasts ten seconds. Most tests run on several workers, because each picks its
 //! own bucket prefix. Two tests count every bucket of the account, so they run alone afterwards.
+//! So do the tests of IAM and STS, because each deletes the users and roles of the others.
 //!
 //! A skipped test counts as failed, because it needs something that we do not offer.
 
@@ -24,6 +25,12 @@ use xtask::workspace::{Profile, Workspace};
 
 /// Tests that need an account without other buckets, as the suite remarks at both.
 const ALONE: [&str; 2] = ["test_list_buckets_paginated", "test_buckets_list_ctime"];
+
+/// The files with the tests of IAM and STS.
+const IDENTITY_FILES: [&str; 2] = ["/test_iam.py::", "/test_sts.py::"];
+
+/// The sections of the suite's configuration that each describe the root of an account.
+const ACCOUNTS: [&str; 5] = ["s3 main", "s3 alt", "s3 tenant", "iam root", "iam alt root"];
 
 /// Prefix of the groups that test S3 itself. The others test other services or one vendor's
 /// extensions.
@@ -103,8 +110,7 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
         config: &suite_config,
         directory: &directory,
     };
-    let (alone, together): (Vec<_>, Vec<_>) =
-        tests.into_iter().partition(|test| ALONE.contains(&short_name(test)));
+    let (alone, together): (Vec<_>, Vec<_>) = tests.into_iter().partition(|test| runs_alone(test));
     let mut cases = runner.pytest("together", &together, &["-n", "4"])?;
     cases.extend(runner.pytest("alone", &alone, &[])?);
 
@@ -283,6 +289,11 @@ fn select(groups: &Groups, names: &[String], keyword: Option<&str>) -> Result<Ve
     Ok(tests)
 }
 
+/// Returns whether other tests would disturb this one.
+fn runs_alone(test: &str) -> bool {
+    ALONE.contains(&short_name(test)) || IDENTITY_FILES.iter().any(|file| test.contains(file))
+}
+
 /// Returns `test_x[a-b]` of `path/file.py::test_x[a-b]`.
 fn short_name(test: &str) -> &str {
     test.rsplit("::").next().unwrap_or(test)
@@ -291,7 +302,7 @@ fn short_name(test: &str) -> &str {
 /// Returns the users of the suite's configuration in our format.
 fn server_config(template: &str) -> Result<String> {
     let mut config = String::new();
-    for section in ["s3 main", "s3 alt", "s3 tenant"] {
+    for section in ACCOUNTS {
         let field = |name: &str| {
             ini_field(template, section, name).with_context(|| format!("[{section}] has no {name}"))
         };
@@ -412,24 +423,21 @@ mod tests {
         Case { name: name.to_owned(), outcome, message: String::new() }
     }
 
-    const INI: &str = "[DEFAULT]\nport = 9000\n[s3 main]\nuser_id = m\ndisplay_name = main\n\
-                       email = m@e\naccess_key = A\nsecret_key = S\n\n[s3 alt]\nuser_id = a\n\
-                       display_name = alt\nemail = a@e\naccess_key = B\nsecret_key = T\n[s3 \
-                       tenant]\nuser_id = t\ndisplay_name = tenant\nemail = t@e\naccess_key = C\n\
-                       secret_key = U\n";
+    const INI: &str = include_str!("../../../s3-tests/s3/ceph/s3tests.conf");
 
     #[test]
     fn users_of_the_suite_become_ours() {
         let config = server_config(INI).unwrap();
-        assert!(config.starts_with("[[users]]\nid = \"m\"\ndisplay_name = \"main\"\n"), "{config}");
-        assert_eq!(config.matches("[[users]]").count(), 3);
+        let first = "[[users]]\nid = \"main-user-id\"\ndisplay_name = \"main\"\n";
+        assert!(config.starts_with(first), "{config}");
+        assert_eq!(config.matches("[[users]]").count(), 5);
         assert!(server_config("[s3 main]\n").is_err());
     }
 
     #[test]
     fn the_port_is_filled_in() {
         let text = suite_config_for(INI, "http://127.0.0.1:4123").unwrap();
-        assert!(text.contains("\nport = 4123\n") && !text.contains("9000"), "{text}");
+        assert!(text.contains("\nport = 4123\n") && !text.contains("= 9000"), "{text}");
     }
 
     #[test]

@@ -38,6 +38,9 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
 
 pub(crate) fn run(input: &[u8]) -> Result<()> {
     let [document, value] = split(input);
+    if let Ok(text) = std::str::from_utf8(document) {
+        drop((Policy::parse_identity(text), Policy::parse_trust(text)));
+    }
     let policy = Policy::parse(document, "bucket")?;
     let rules =
         AccessRules { owner: Some("owner"), policy: Some(&policy), ..AccessRules::default() };
@@ -51,6 +54,8 @@ pub(crate) fn run(input: &[u8]) -> Result<()> {
         user_id: "user".into(),
         display_name: text.into(),
         email: None,
+        account_id: "111122223333".to_owned(),
+        principal: None,
     };
     let base = AccessQuery {
         requester: Requester::Anonymous,

@@ -76,10 +76,12 @@ impl Gateway {
         let mut found = self.session.call(FindUsers { names: names.clone() }).await?;
         for (name, found) in names.into_iter().zip(&mut found) {
             match name {
-                UserName::Id(id) if id.0 == ANONYMOUS_ID || id.0 == MACHINES_ID => {
-                    *found = Some(nameless(&id.0));
+                UserName::Id(UserId(id)) | UserName::Principal(id)
+                    if id == ANONYMOUS_ID || id == MACHINES_ID =>
+                {
+                    *found = Some(nameless(&id));
                 }
-                UserName::Id(_) | UserName::Email(_) | UserName::DisplayName(_) => {}
+                _ => {}
             }
         }
         Ok(found)

@@ -1,9 +1,9 @@
 //! Finds out who sent a request. Connects requests, signature verification and OM, which keeps the
 //! secrets.
 //!
-//! Signing keys are cached, but an outdated one cannot lead to a wrong permission. Every call tells
-//! OM which access key it relies on and when that was read. OM refuses the call if the key or its
-//! user has changed since.
+//! Signing keys are cached with the policies of their users, but an outdated one cannot lead to a
+//! wrong permission. Every call tells OM which rows it relies on and when they were read. OM
+//! refuses the call if the key, its user or a policy has changed since.
 //!
 //! Invariants:
 //! * A request with an unknown access key takes the same steps as one with a known key and a wrong
@@ -15,7 +15,6 @@
 //! Not here: signatures (auth), permission (see `permission`).
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use auth::{
     AuthError, LoggedBucket, PayloadMode, Requester, SignatureInfo, SignatureSettings, SigningKey,
@@ -24,25 +23,43 @@ use auth::{
 use client::http::{AuthAttempt, ClientOrigin};
 use client::service::CallError;
 use http::request::Parts;
-use quick_cache::sync::Cache;
+use parking_lot::Mutex;
 use wire::clock::UnixMs;
-use wire::om::{Authority, GetSigningKey, Rejection, SignV2, UserInfo};
+use wire::om::{Authority, GetSigningKey, Rejection, SESSION_TOKEN_BYTES_MAX, Secret, SignV2};
 
+use crate::access::byte_cache::ByteCache;
 use crate::access::gateway::Gateway;
 use crate::access::lookups::SharedLookups;
+use crate::access::signer::Signer;
 use crate::config::GatewayConfig;
 use crate::protocol::error::S3Error;
 use crate::protocol::target::RequestTarget;
 
-/// Maximum number of cached signing keys. Each access key needs one for each day and region name.
-const KEYS_MAX: usize = 10_000;
+/// Maximum size of the cached signing keys and their policies in bytes. Each access key needs one
+/// for each day and region name, and a user with a usual policy takes about 8 KiB.
+const CACHE_BYTES: usize = 128 << 20;
+
+/// The services that share the port of S3.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum IdentityService {
+    Iam,
+    Sts,
+}
+
+impl IdentityService {
+    /// Returns its name in signatures and actions.
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Iam => "iam",
+            Self::Sts => "sts",
+        }
+    }
+}
 
 /// The cache of signing keys, and the settings for verifying signatures.
 pub(crate) struct SigningKeyCache {
     settings: SignatureSettings,
-    /// The same for requests to STS.
-    sts: SignatureSettings,
-    cached: Cache<KeyScope, Arc<CachedSigningKey>>,
+    cached: ByteCache<KeyScope, Arc<CachedSigningKey>>,
     lookups: SharedLookups<KeyScope, Arc<CachedSigningKey>>,
 }
 
@@ -53,12 +70,12 @@ pub(super) struct KeyScope {
     day: String,
     region: String,
     service: &'static str,
+    token: Option<Secret>,
 }
 
 pub(super) struct CachedSigningKey {
     key: SigningKey,
-    pub(super) identity: Arc<UserIdentity>,
-    access_version: u64,
+    pub(super) signer: Arc<Signer>,
 }
 
 impl SigningKeyCache {
@@ -75,14 +92,14 @@ impl SigningKeyCache {
             sigv2_header: config.sigv2_header,
             ..SignatureSettings::default()
         };
-        let sts = SignatureSettings { service: "sts", sigv2_presign: false, ..settings.clone() };
-        Self { settings, sts, cached: Cache::new(KEYS_MAX), lookups: SharedLookups::new() }
+        Self { settings, cached: ByteCache::new(CACHE_BYTES), lookups: SharedLookups::new() }
     }
 
     /// Removes a signing key from the cache because OM called it outdated. Keeps it if it has been
     /// replaced since.
     pub(super) fn forget(&self, scope: &KeyScope, access_version: u64) {
-        if self.cached.get(scope).is_some_and(|cached| cached.access_version == access_version) {
+        let version = self.cached.get(scope).map(|cached| cached.signer.authority.access_version);
+        if version == Some(access_version) {
             self.cached.remove(scope);
         }
     }
@@ -103,10 +120,11 @@ pub(crate) enum Caller {
 /// A user whose signature was verified.
 #[derive(Debug)]
 pub(crate) struct VerifiedUser {
+    /// Who it was when the request arrived. This is for owners and logs.
     pub(crate) identity: Arc<UserIdentity>,
     pub(crate) verified: VerifiedRequest,
-    /// The version of OM's users and keys by which the signature was verified.
-    pub(super) access_version: AtomicU64,
+    /// What permission is decided by. It is replaced if OM calls it outdated.
+    pub(super) signer: Mutex<Arc<Signer>>,
     /// The scope of the signing key that verified the request. None if OM computed the signature
     /// itself, as for Signature Version 2.
     pub(super) key_scope: Option<Box<KeyScope>>,
@@ -132,11 +150,28 @@ impl Caller {
         }
     }
 
-    pub(super) fn requester(&self) -> Requester<'_> {
+    /// Returns who asks the authorizer. `signer` is what [`Self::signer`] has returned.
+    pub(super) fn requester<'a>(&'a self, signer: Option<&'a Signer>) -> Requester<'a> {
+        match (self, signer) {
+            (Self::LogDelivery(source), _) => Requester::LogDelivery(source),
+            (_, Some(signer)) => Requester::User(&signer.identity),
+            (_, None) => Requester::Anonymous,
+        }
+    }
+
+    /// Returns the user with its policies, as OM has last described them.
+    pub(crate) fn signer(&self) -> Option<Arc<Signer>> {
         match self {
-            Self::Anonymous(_) => Requester::Anonymous,
-            Self::User(user) => Requester::User(&user.identity),
-            Self::LogDelivery(source) => Requester::LogDelivery(source),
+            Self::Anonymous(_) | Self::LogDelivery(_) => None,
+            Self::User(user) => Some(user.signer.lock().clone()),
+        }
+    }
+
+    /// Returns the session token of a request with Signature Version 4.
+    pub(crate) fn session_token(&self) -> Option<&Secret> {
+        match self {
+            Self::User(VerifiedUser { key_scope: Some(scope), .. }) => scope.token.as_ref(),
+            Self::User(_) | Self::Anonymous(_) | Self::LogDelivery(_) => None,
         }
     }
 
@@ -160,10 +195,7 @@ impl Caller {
     pub(super) fn authority(&self) -> Authority {
         match self {
             Self::Anonymous(_) | Self::LogDelivery(_) => Authority::default(),
-            Self::User(user) => Authority {
-                access_key: user.identity.access_key.clone(),
-                access_version: user.access_version.load(Ordering::Acquire),
-            },
+            Self::User(user) => user.signer.lock().authority.clone(),
         }
     }
 }
@@ -173,8 +205,8 @@ impl Caller {
 pub(crate) enum SignedContent<'a> {
     /// The head of a request.
     Head(&'a Parts, &'a RequestTarget),
-    /// The head of a request to STS, with the digest of its body in `x-amz-content-sha256`.
-    ToSts(&'a Parts, &'a RequestTarget),
+    /// The head of a request to IAM or STS, with the digest of its body in `x-amz-content-sha256`.
+    Form(IdentityService, &'a Parts, &'a RequestTarget),
     /// The policy of a form.
     Policy(&'a Arc<SignedPolicy>),
 }
@@ -186,6 +218,8 @@ pub(crate) struct SignedPolicy {
     pub(crate) presented: UnverifiedSignature,
     /// The policy as sent, in base64.
     pub(crate) policy: String,
+    /// The session token, if the form has one.
+    pub(crate) token: Option<Secret>,
 }
 
 /// Authenticates a request. This is the only function that does so. Every request passes it before
@@ -196,14 +230,28 @@ pub(crate) async fn authenticate(
     signed: SignedContent<'_>,
     now_ms: UnixMs,
 ) -> Result<Caller, S3Error> {
-    let presented = match signed {
-        SignedContent::Head(parts, _) => auth::parse(parts, now_ms, &gateway.keys.settings)?,
-        SignedContent::ToSts(parts, _) => auth::parse(parts, now_ms, &gateway.keys.sts)?,
-        SignedContent::Policy(form) => form.presented.clone(),
+    let (presented, token, policy) = match signed {
+        SignedContent::Head(parts, _) => {
+            let presented = auth::parse(parts, now_ms, &gateway.keys.settings)?;
+            (presented, auth::session_token(parts)?.map(Secret), None)
+        }
+        SignedContent::Form(service, parts, _) => {
+            let (service, settings) = (service.name(), gateway.keys.settings.clone());
+            let settings = SignatureSettings { service, sigv2_presign: false, ..settings };
+            (auth::parse(parts, now_ms, &settings)?, auth::session_token(parts)?.map(Secret), None)
+        }
+        SignedContent::Policy(form) => {
+            (form.presented.clone(), form.token.clone(), Some(form.clone()))
+        }
     };
-    let policy = match signed {
-        SignedContent::Head(..) | SignedContent::ToSts(..) => None,
-        SignedContent::Policy(form) => Some(form.clone()),
+    if token.as_ref().is_some_and(|token| token.0.len() > SESSION_TOKEN_BYTES_MAX) {
+        return Err(Rejection::InvalidToken.into());
+    }
+    let accept = |signer: Arc<Signer>, verified, key_scope| {
+        signer.check_time(now_ms)?;
+        gateway.signers.note_use(&signer, now_ms);
+        let (identity, signer) = (signer.identity.clone(), Mutex::new(signer));
+        Ok(Caller::User(VerifiedUser { identity, verified, signer, key_scope, policy }))
     };
 
     match presented {
@@ -215,10 +263,11 @@ pub(crate) async fn authenticate(
                 day: presented.day().to_owned(),
                 region: presented.region().to_owned(),
                 service: presented.service(),
+                token,
             };
 
             let verify = |key: &SigningKey| match signed {
-                SignedContent::Head(parts, _) | SignedContent::ToSts(parts, _) => {
+                SignedContent::Head(parts, _) | SignedContent::Form(_, parts, _) => {
                     presented.verify(parts, key)
                 }
                 SignedContent::Policy(form) => presented.verify_policy(&form.policy, key),
@@ -227,7 +276,9 @@ pub(crate) async fn authenticate(
                 attempt.record(verify(&cached.key).map(|verified| (verified, cached)))
             };
 
+            // An expired key may have been replaced by one with the same id and secret.
             let cache_hit = gateway.keys.cached.get(&scope);
+            let cache_hit = cache_hit.filter(|cached| cached.signer.check_time(now_ms).is_ok());
             let (verified, cached) = match cache_hit.map(&mut verify_cached).transpose()? {
                 Some(Ok(verified)) => verified,
                 // The cached key may be outdated.
@@ -240,19 +291,13 @@ pub(crate) async fn authenticate(
                 },
             };
 
-            Ok(Caller::User(VerifiedUser {
-                identity: cached.identity.clone(),
-                verified,
-                access_version: AtomicU64::new(cached.access_version),
-                key_scope: Some(Box::new(scope)),
-                policy,
-            }))
+            accept(cached.signer.clone(), verified, Some(Box::new(scope)))
         }
         UnverifiedSignature::V2(presented) => {
             let mut attempt = gateway.config.throttle.begin(sender, presented.access_key())?;
 
             let strings = match signed {
-                SignedContent::Head(parts, target) | SignedContent::ToSts(parts, target) => {
+                SignedContent::Head(parts, target) | SignedContent::Form(_, parts, target) => {
                     let host_bucket = target.bucket.as_deref().filter(|_| target.is_virtual_host);
                     presented.strings_to_sign(parts, host_bucket)
                 }
@@ -265,6 +310,7 @@ pub(crate) async fn authenticate(
                 let request = SignV2 {
                     access_key: presented.access_key().to_owned(),
                     string_to_sign: string.clone(),
+                    token: token.clone(),
                 };
                 let signed = match gateway.session.call(request).await {
                     Ok(signed) => signed,
@@ -286,15 +332,9 @@ pub(crate) async fn authenticate(
             let (verified, signed) =
                 attempt.record(compared.unwrap_or(Err(AuthError::AccessDenied)))??;
 
-            let identity = Arc::new(identity_of(presented.access_key(), signed.user));
-            let access_version = AtomicU64::new(signed.access_version);
-            Ok(Caller::User(VerifiedUser {
-                identity,
-                verified,
-                access_version,
-                key_scope: None,
-                policy,
-            }))
+            let (access_key, version) = (presented.access_key(), signed.access_version);
+            let signer = gateway.signers.of(access_key, signed.user, signed.credential, version);
+            accept(Arc::new(signer.await), verified, None)
         }
     }
 }
@@ -313,15 +353,6 @@ fn unknown_key(
     }
 }
 
-fn identity_of(access_key: &str, user: UserInfo) -> UserIdentity {
-    UserIdentity {
-        access_key: access_key.to_owned(),
-        user_id: user.id.0,
-        display_name: user.display_name,
-        email: user.email,
-    }
-}
-
 /// Asks OM for a signing key and caches it. Returns None if the access key does not exist.
 pub(super) async fn fetch_signing_key(
     gateway: &Gateway,
@@ -334,21 +365,25 @@ pub(super) async fn fetch_signing_key(
             day: scope.day.clone(),
             region: scope.region.clone(),
             service: scope.service.to_owned(),
+            token: scope.token.clone(),
         };
-        let response = gateway.session.call(request).await?;
+        let wire::om::SigningKey { user, key, access_version, credential } =
+            gateway.session.call(request).await?;
+        let signer = gateway.signers.of(&scope.access_key, user, credential, access_version).await;
         Ok(Arc::new(CachedSigningKey {
-            key: SigningKey::from_bytes(response.key),
-            identity: Arc::new(identity_of(&scope.access_key, response.user)),
-            access_version: response.access_version,
+            key: SigningKey::from_bytes(key),
+            signer: Arc::new(signer),
         }))
     };
 
     match keys.lookups.fetch(scope, call).await.result {
         Ok(cached) => {
-            // OM refuses requests with a removed key that a gateway still remembers. STS asks it
-            // nothing else, so its keys are not remembered.
+            // OM refuses requests with a removed key that a gateway still remembers. Not every
+            // call of IAM and STS gives it that chance, so their keys are not remembered.
             if scope.service == keys.settings.service {
-                keys.cached.insert(scope.clone(), cached.clone());
+                let bytes =
+                    cached.signer.bytes + scope.token.as_ref().map_or(0, |token| token.0.len());
+                keys.cached.insert(scope.clone(), cached.clone(), bytes);
             }
             Ok(Some(cached))
         }

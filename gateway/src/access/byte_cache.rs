@@ -48,6 +48,10 @@ impl<K: Eq + Hash, V: Clone> ByteCache<K, V> {
         self.0.get(key).map(|entry| entry.value)
     }
 
+    pub(super) fn remove(&self, key: &K) {
+        self.0.remove(key);
+    }
+
     /// `bytes` is the approximate size of key and value.
     pub(super) fn insert(&self, key: K, value: V, bytes: usize) {
         self.0.insert(key, SizedValue { value, bytes: bytes as u64 });

@@ -6,17 +6,20 @@
 use async_trait::async_trait;
 use auth::{
     AccessQuery, AccessVerdict, Action, ActionScope, ListingArguments, ObjectAccessInfo,
-    RequestProperties, Requester, SignatureInfo, SignatureScheme, UserIdentity,
+    RequestProperties, Requester, SignatureInfo, SignatureScheme,
 };
 use client::service::{CallError, GatewayService};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use wire::clock::{self, UnixMs};
 use wire::gateway::{AccessDecision, CheckAccess, GatewayReply, GatewayRequest};
-use wire::om::{Authority, FindUsers, LookupKey, Rejection, UserId, UserName};
+use wire::om::{
+    Authority, EntityKind, FindUsers, GetEntity, GetPrincipal, LookupKey, Rejection, UserName,
+};
 
 use crate::access::gateway::Gateway;
 use crate::access::operation::RequiredAction;
 use crate::access::permission::{AUTHORIZATION_ATTEMPTS_MAX, object_of};
+use crate::access::signer::Signer;
 use crate::protocol::arguments::{Argument, Arguments};
 use crate::protocol::encryption::RequestedEncryption;
 use crate::protocol::ids::version_name;
@@ -37,7 +40,7 @@ const ARGUMENTS: &[Argument] = &[
 
 /// A question whose parts were checked.
 struct ValidatedAccessCheck {
-    user: Option<UserIdentity>,
+    user: Option<Signer>,
     action: Action,
     headers: HeaderMap,
     arguments: Arguments,
@@ -100,23 +103,30 @@ impl Gateway {
         self.decide(check, &checked).await
     }
 
-    async fn find_user(&self, name: Option<&str>) -> Result<Option<UserIdentity>, CallError> {
+    /// Finds the root of an account by its name or id, or a user or role by its ARN.
+    async fn find_user(&self, name: Option<&str>) -> Result<Option<Signer>, CallError> {
         let Some(name) = name else { return Ok(None) };
-        let names =
-            vec![UserName::Id(UserId(name.to_owned())), UserName::DisplayName(name.to_owned())];
-        let found = self.session.call(FindUsers { names }).await?.into_iter().flatten().next();
-        let user = found.ok_or_else(|| {
+        let unknown = || {
             invalid(format!(
-                "no user, or more than one, is called {name}: give the user's canonical id"
+                "no user, or more than one, is called {name}: give the ARN of a user or role, or \
+                 the id of an account"
             ))
-        })?;
+        };
+        let names =
+            vec![UserName::Principal(name.to_owned()), UserName::DisplayName(name.to_owned())];
+        let found = self.session.call(FindUsers { names }).await?.into_iter().flatten().next();
+        let account = found.ok_or_else(unknown)?;
 
-        Ok(Some(UserIdentity {
-            access_key: String::new(),
-            user_id: user.id.0,
-            display_name: user.display_name,
-            email: user.email,
-        }))
+        let mut credential = None;
+        if name.starts_with("arn:") {
+            let split = |kind: EntityKind| Some((kind, kind.split_arn(name)?.1));
+            let (kind, name) =
+                split(EntityKind::User).or(split(EntityKind::Role)).ok_or_else(unknown)?;
+            let entity = self.session.call(GetEntity::of(&account.id, kind, name)).await?;
+            let id = entity.ok_or_else(unknown)?.id;
+            credential = Some(self.session.call(GetPrincipal { id }).await?);
+        }
+        Ok(Some(self.signers.of("", account, credential, 0).await))
     }
 
     async fn decide(
@@ -129,8 +139,10 @@ impl Gateway {
         let payload =
             checked.headers.get("x-amz-content-sha256").and_then(|value| value.to_str().ok());
 
+        let user = checked.user.as_ref();
+        let permissions = user.map(|user| &user.permissions);
         let mut query = AccessQuery {
-            requester: checked.user.as_ref().map_or(Requester::Anonymous, Requester::User),
+            requester: user.map_or(Requester::Anonymous, |user| Requester::User(&user.identity)),
             action: checked.action,
             bucket: check.bucket.as_ref().map(|bucket| bucket.as_str()),
             key: key.filter(|_| is_of_object),
@@ -156,12 +168,17 @@ impl Gateway {
             },
         };
 
-        let Some(bucket) = &check.bucket else {
-            return Ok(decision(&query, &Default::default(), ""));
+        let is_of_bucket = checked.action.scope() != ActionScope::Service;
+        let Some(bucket) = check.bucket.as_ref().filter(|_| is_of_bucket) else {
+            return Ok(decision(
+                &query,
+                &auth::AccessRules { permissions, ..Default::default() },
+                "",
+            ));
         };
         let info = self.fetch_bucket_info(bucket).await?;
         let rules = self.rules(&info).await?;
-        let rules = rules.of_owner(&info.owner.id.0);
+        let rules = auth::AccessRules { permissions, ..rules.of_owner(&info.owner.id.0) };
 
         // Look the object up only if the decision depends on it.
         let Some(key) = check
@@ -229,6 +246,7 @@ fn action_of(check: &CheckAccess) -> Result<Action, CallError> {
         | (ActionScope::Object, Some(_), Some(_))
         | (ActionScope::Bucket, Some(_), None) => {}
         (ActionScope::Bucket, Some(_), Some(_)) if is_listing => {}
+        (ActionScope::Service, Some(_), None) if action == Action::CreateBucket => {}
         (ActionScope::Service, ..) => return Err(invalid(format!("{name} is about no bucket"))),
         (ActionScope::Bucket, ..) => {
             return Err(invalid(format!("{name} is about a bucket and no key")));

@@ -16,6 +16,7 @@ use crate::access::authentication::SigningKeyCache;
 use crate::access::documents::DocumentCache;
 use crate::access::permission::BucketCache;
 use crate::access::rules::BucketRulesCache;
+use crate::access::signer::Signers;
 use crate::config::GatewayConfig;
 use crate::key_service::EncryptionKeys;
 use crate::limits::budget::Budget;
@@ -38,6 +39,7 @@ pub struct Gateway {
     pub(crate) writer: KeyWriter,
     pub(crate) reader: Arc<KeyReader>,
     pub(crate) keys: SigningKeyCache,
+    pub(crate) signers: Signers,
     pub(crate) encryption_keys: EncryptionKeys,
     pub(crate) buckets: BucketCache,
     pub(crate) documents: DocumentCache,
@@ -87,6 +89,7 @@ impl Gateway {
             writer,
             reader,
             keys,
+            signers: Signers::new(),
             buckets: BucketCache::new(),
             documents: DocumentCache::new(),
             rules: BucketRulesCache::new(),

@@ -17,3 +17,4 @@ pub(crate) mod operation;
 pub(crate) mod permission;
 pub(crate) mod request;
 pub(crate) mod rules;
+pub(crate) mod signer;

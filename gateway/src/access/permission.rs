@@ -17,6 +17,7 @@
 //!
 //! Invariants:
 //! * A permission is always checked for exactly the bucket and owner that the call to OM names.
+//! * The caller's own policies are cached and checked in the same way as a configuration.
 //! * No user is refused because of a cached configuration. After a refusal there is no call to OM
 //!   that could correct the cache. So a gateway that remembered a bucket's former owner would lock
 //!   out the new one forever.
@@ -25,11 +26,10 @@
 
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use auth::{
     AccessQuery, AccessRules, AccessVerdict, Action, ListingArguments, ObjectAccessInfo, Ownership,
-    Requester, VerdictReason, WriteArguments,
+    Permissions, Requester, VerdictReason, WriteArguments,
 };
 use client::service::CallError;
 use quick_cache::sync::Cache;
@@ -39,7 +39,7 @@ use wire::limits::BUCKET_CACHE_TTL;
 use wire::names::{BucketName, KeyName};
 use wire::om::{
     Authority, BucketInfo, BucketRef, GetBucket, GetUpload, KeyInfo, LookupKey, ObservedVersion,
-    Rejection, WriteCondition,
+    Rejection, WriteCondition, account_id,
 };
 
 use crate::access::authentication::{
@@ -50,6 +50,7 @@ use crate::access::lookups::SharedLookups;
 use crate::access::operation::{RequiredAction, ResourceRole};
 use crate::access::request::RequestContext;
 use crate::access::rules::BucketRules;
+use crate::access::signer::Signer;
 use crate::protocol::arguments::Argument;
 use crate::protocol::error::{S3Error, clip};
 use crate::protocol::ids::version_name;
@@ -60,6 +61,9 @@ const BUCKETS_MAX: usize = 100_000;
 /// attempt uses newer data, so more would be needed only if somebody changed the bucket faster than
 /// the gateway can ask.
 pub(super) const AUTHORIZATION_ATTEMPTS_MAX: usize = 4;
+
+/// Number of keys of a batch that the policies of a user judge before other requests may run.
+const KEYS_PER_PAUSE: usize = 8;
 
 /// The cache of bucket configurations.
 pub(crate) struct BucketCache {
@@ -259,6 +263,10 @@ fn refuse_undecided(needs_object: bool) -> Result<(), S3Error> {
     if needs_object { Err(S3Error::access_denied("the rules come to no decision")) } else { Ok(()) }
 }
 
+fn permissions_of(signer: &Option<Arc<Signer>>) -> Option<&Permissions> {
+    signer.as_ref().map(|signer| &signer.permissions)
+}
+
 pub(super) fn object_of(info: &KeyInfo) -> ObjectAccessInfo<'_> {
     ObjectAccessInfo {
         owner: &info.head.owner.0,
@@ -293,7 +301,14 @@ impl RequestContext {
     async fn authorize_head(&self) -> Result<(), S3Error> {
         let required_actions = self.operation.required_actions;
         if required_actions.iter().any(|required| required.resource == ResourceRole::Service) {
-            return self.authorize_service();
+            // ListBuckets shows users of the console what they may use.
+            let is_filtered = self.connection.is_console && self.target.bucket.is_none();
+            return match self.authorize_service_afresh().await {
+                Err(refusal) if is_filtered && refusal.code == "AccessDenied" => {
+                    self.user().map(drop)
+                }
+                outcome => outcome,
+            };
         }
         if required_actions.is_empty() {
             return self.user().map(drop);
@@ -310,22 +325,38 @@ impl RequestContext {
         self.bucket_of(subject, false).await.map(drop)
     }
 
-    /// Checks that the caller may perform the operation on the service as a whole.
+    /// Checks that the caller may perform the operation on the service as a whole. The call to OM
+    /// must check it again, inside [`Self::with_authority`].
     pub(crate) fn authorize_service(&self) -> Result<(), S3Error> {
-        let mut required_actions = self
-            .operation
-            .required_actions
-            .iter()
-            .filter(|required| required.resource == ResourceRole::Service);
-        required_actions.try_for_each(|required| {
-            refuse_undecided(self.check_action(
-                required,
-                None,
-                None,
-                true,
-                &AccessRules::default(),
-            )?)
-        })
+        let required_actions = self.operation.required_actions.iter();
+        let mut of_service =
+            required_actions.filter(|required| required.resource == ResourceRole::Service);
+        of_service.try_for_each(|required| self.authorize_own(required.action))
+    }
+
+    /// Like [`Self::authorize_service`], but refuses nobody by cached policies.
+    async fn authorize_service_afresh(&self) -> Result<(), S3Error> {
+        if self.authorize_service().is_err() && self.caller.identity().is_some() {
+            self.authenticate_again().await?;
+        }
+        self.authorize_service()
+    }
+
+    /// Checks an action on the service, or on a bucket that the request creates for the caller's
+    /// account.
+    pub(crate) fn authorize_own(&self, action: Action) -> Result<(), S3Error> {
+        let owner = self.caller.identity().map(|identity| identity.user_id.as_str());
+        let rules = AccessRules { owner, ..AccessRules::default() };
+        let required = RequiredAction::of(action);
+        refuse_undecided(self.check_action(&required, self.target().ok(), None, true, &rules)?)
+    }
+
+    /// Returns whether the caller's policies may allow something in a bucket.
+    pub(crate) fn may_use(&self, bucket: &BucketName) -> bool {
+        let Some(signer) = self.caller.signer() else { return false };
+        let requester = Requester::User(&signer.identity);
+        let query = AccessQuery::of_service(requester, Action::ListBucket, self.conditions());
+        signer.permissions.concern(&AccessQuery { bucket: Some(bucket.as_str()), ..query })
     }
 
     /// Returns the request's bucket if the caller may perform the operation on it. This is for
@@ -403,14 +434,14 @@ impl RequestContext {
         Err(S3Error::slow_down("the bucket's configuration changes too fast"))
     }
 
-    /// Whether the access key still belongs to the user for whom the request was decided.
+    /// Whether the access key still belongs to the account for whom the request was decided.
     async fn is_same_user(&self) -> Result<bool, S3Error> {
         let Caller::User(VerifiedUser { key_scope: Some(scope), identity, .. }) = &self.caller
         else {
             return Ok(true);
         };
         let cached = fetch_signing_key(&self.gateway, scope).await?;
-        Ok(cached.is_none_or(|cached| cached.identity.user_id == identity.user_id))
+        Ok(cached.is_none_or(|cached| cached.signer.identity.user_id == identity.user_id))
     }
 
     async fn fetch_bucket(&self, name: &BucketName) -> Result<Arc<BucketInfo>, S3Error> {
@@ -439,7 +470,7 @@ impl RequestContext {
     }
 
     /// Calls OM with the caller's access key, but without a bucket's configuration. If OM answers
-    /// that the key has changed, authenticates again and repeats the call.
+    /// that the key or its policies have changed, authenticates again and repeats the call.
     pub(crate) async fn with_authority<T, Fut>(
         &self,
         call: impl Fn(Authority) -> Fut,
@@ -468,6 +499,8 @@ impl RequestContext {
         object: Option<ObjectAccessInfo<'_>>,
         is_final: bool,
     ) -> Result<AuthorizedBucket, S3Error> {
+        // This comes first, so that the call never names newer policies than those that decided.
+        let reference = info.reference(self.caller.authority());
         let owner = info.owner.id.0.as_str();
         let needs_object = self.evaluate(subject, object, is_final, &rules.of_owner(owner))?;
 
@@ -480,6 +513,7 @@ impl RequestContext {
         // Compare bytes, because a value that is not text must not match either.
         if let Some(expected_owner) = self.headers().get(expected)
             && expected_owner.as_bytes() != owner.as_bytes()
+            && expected_owner.as_bytes() != account_id(owner).as_bytes()
         {
             return Err(S3Error::access_denied(format!(
                 "{} belongs to {owner}, and the request allows only {} ({expected})",
@@ -488,7 +522,6 @@ impl RequestContext {
             )));
         }
 
-        let reference = info.reference(self.caller.authority());
         Ok(AuthorizedBucket { info, reference, rules, judged: None, needs_object })
     }
 
@@ -525,7 +558,9 @@ impl RequestContext {
         is_final: bool,
         rules: &AccessRules<'_>,
     ) -> Result<bool, S3Error> {
-        let requester = self.caller.requester();
+        let signer = self.caller.signer();
+        let requester = self.caller.requester(signer.as_deref());
+        let rules = &AccessRules { permissions: permissions_of(&signer), ..*rules };
         let version_id = subject.and_then(|subject| subject.version_id);
         let object = match requester {
             _ if !required.is_about_new_object() => object,
@@ -561,10 +596,13 @@ impl RequestContext {
 
         let verdict = match auth::authorize(&query, rules) {
             // The bucket has no ACLs, so the header sets none.
-            AccessVerdict::Denied(VerdictReason::NoRule)
-                if required.is_about_new_object()
-                    && required.action == Action::PutObjectAcl
-                    && rules.ownership == Ownership::BucketOwnerEnforced =>
+            AccessVerdict::Denied(
+                VerdictReason::NoRule
+                | VerdictReason::NoIdentityPolicy
+                | VerdictReason::NoSessionPolicy,
+            ) if required.is_about_new_object()
+                && required.action == Action::PutObjectAcl
+                && rules.ownership == Ownership::BucketOwnerEnforced =>
             {
                 return Ok(false);
             }
@@ -601,6 +639,11 @@ impl RequestContext {
             AccessVerdict::Denied(VerdictReason::OnlyBucketOwner(_)) => {
                 Err(S3Error::method_not_allowed(self.parts.method.as_str(), "BUCKETPOLICY"))
             }
+            AccessVerdict::Denied(VerdictReason::Blocked) => Err(S3Error::new(
+                "AllAccessDisabled",
+                http::StatusCode::FORBIDDEN,
+                "All access to this bucket has been disabled by the operator.",
+            )),
             verdict @ AccessVerdict::Denied(_) => {
                 Err(S3Error::access_denied(auth::explain(&query, rules, verdict)))
             }
@@ -615,8 +658,9 @@ impl RequestContext {
         owner: &str,
         rules: &BucketRules,
     ) -> bool {
+        let signer = self.caller.signer();
         let query = AccessQuery {
-            requester: self.caller.requester(),
+            requester: self.caller.requester(signer.as_deref()),
             action: Action::ListBucket,
             bucket: Some(subject.bucket.as_str()),
             key: subject.key,
@@ -628,13 +672,15 @@ impl RequestContext {
             conditions: self.conditions(),
         };
 
-        auth::may_learn_absence(&query, &rules.of_owner(owner))
+        let rules = AccessRules { permissions: permissions_of(&signer), ..rules.of_owner(owner) };
+        auth::may_learn_absence(&query, &rules)
     }
 
     /// Makes the answer to a caller who may not learn that an object does not exist.
     fn hide_absence(&self, subject: AccessResource<'_>) -> S3Error {
         let (bucket, key) = (subject.bucket, subject.key.unwrap_or_default());
-        let who = self.caller.requester().name();
+        let signer = self.caller.signer();
+        let who = self.caller.requester(signer.as_deref()).name();
         let what =
             subject.version_id.map_or_else(String::new, |id| format!("version {} of ", clip(id)));
         S3Error::access_denied(format!(
@@ -803,10 +849,14 @@ impl RequestContext {
         bucket.rules = bucket.rules.for_batch(keys.len());
         let (name, rules) = (&bucket.info.name, bucket.rules.of_owner(&bucket.info.owner.id.0));
 
+        let has_policies = self.caller.identity().is_some_and(|user| user.iam().is_some());
         let mut verdicts = Vec::with_capacity(keys.len());
         for key in keys {
             verdicts.push(self.evaluate(AccessResource::of_list(name, *key), None, true, &rules));
             bucket.rules.pause().await;
+            if has_policies && verdicts.len() % KEYS_PER_PAUSE == 0 {
+                tokio::task::yield_now().await;
+            }
         }
         verdicts
     }
@@ -915,12 +965,12 @@ impl RequestContext {
         }
     }
 
-    /// Verifies the signature again after the access key has changed. Fails if the key now belongs
-    /// to another user.
+    /// Verifies the signature again after the access key or its policies have changed. Fails if the
+    /// key now belongs to another account.
     async fn authenticate_again(&self) -> Result<(), S3Error> {
         let Caller::User(user) = &self.caller else { return Ok(()) };
         if let Some(scope) = &user.key_scope {
-            self.gateway.keys.forget(scope, user.access_version.load(Ordering::Acquire));
+            self.gateway.keys.forget(scope, self.caller.authority().access_version);
         }
 
         let signed = match &user.policy {
@@ -929,7 +979,7 @@ impl RequestContext {
         };
         match authenticate(&self.gateway, self.connection.sender, signed, self.received_ms).await? {
             Caller::User(now) if now.identity.user_id == user.identity.user_id => {
-                user.access_version.store(now.access_version.into_inner(), Ordering::Release);
+                *user.signer.lock() = now.signer.into_inner();
                 Ok(())
             }
             // If the client tries again, the request is decided for the new user.

@@ -258,7 +258,12 @@ impl RequestContext {
 
     /// Returns the facts about the request that policies can refer to.
     pub(super) fn conditions(&self) -> RequestProperties<'_> {
-        let (signature, payload) = (self.caller.signature(), self.caller.payload());
+        self.conditions_of(&self.caller)
+    }
+
+    /// Like [`Self::conditions`], for a request whose signature was found in its body.
+    pub(crate) fn conditions_of<'a>(&'a self, caller: &'a Caller) -> RequestProperties<'a> {
+        let (signature, payload) = (caller.signature(), caller.payload());
         RequestProperties {
             address: self.connection.address,
             time_ms: self.received_ms,

@@ -15,10 +15,11 @@ use serde::de::DeserializeOwned;
 use wire::ids::BucketId;
 use wire::message_pack;
 use wire::names::BucketName;
-use wire::om::{BucketInfo, ConfigKind};
+use wire::om::{ACCESS_DOCUMENTS, BLOCKED, BucketInfo, ConfigKind};
 
 use crate::access::byte_cache::ByteCache;
 use crate::access::gateway::Gateway;
+use crate::access::signer::COMPILED_SIZE;
 
 /// The bucket's policy, as the client wrote it.
 pub(crate) static POLICY: ConfigKind = ConfigKind::from_static("policy");
@@ -52,6 +53,10 @@ pub(crate) struct BucketRules {
     /// Whether one of the documents is not understood, for example because a newer program wrote
     /// it.
     has_unknown_rule: bool,
+    /// Whether the operator has blocked the bucket.
+    is_blocked: bool,
+    /// The name of the bucket itself, if these are the rules of a link to it.
+    source: Option<BucketName>,
 }
 
 /// The rules of a bucket on which none were set.
@@ -62,6 +67,8 @@ static DEFAULT_RULES: LazyLock<Arc<BucketRules>> = LazyLock::new(|| {
         ownership: Some(Ownership::BucketOwnerEnforced),
         block: Some(DEFAULT_ACCESS_BLOCK),
         has_unknown_rule: false,
+        is_blocked: false,
+        source: None,
     })
 });
 
@@ -74,7 +81,7 @@ impl BucketRules {
     /// Returns the same rules for this many keys of one request. See [`Policy::for_batch`].
     pub(super) fn for_batch(&self, keys: usize) -> Arc<Self> {
         let policy = self.policy.as_ref().map(|policy| policy.for_batch(keys));
-        Arc::new(Self { policy, acl: self.acl.clone(), ..*self })
+        Arc::new(Self { policy, acl: self.acl.clone(), source: self.source.clone(), ..*self })
     }
 
     /// Lets other tasks run if the last keys of a batch took much work.
@@ -99,14 +106,15 @@ impl BucketRules {
             ownership: self.ownership(),
             block: self.block(),
             has_unknown_rule: self.has_unknown_rule,
+            is_blocked: self.is_blocked,
+            source: self.source.as_ref().map(BucketName::as_str),
+            permissions: None,
         }
     }
 }
 
 /// Maximum size of the cache in bytes.
 const CACHE_BYTES: usize = 64 << 20;
-/// Approximate size of the compiled form of a policy, in multiples of its text.
-const COMPILED_SIZE: usize = 12;
 
 /// The cache of rules, by bucket, version of its configuration, and name. The name matters for a
 /// policy that names a link.
@@ -124,9 +132,8 @@ impl Gateway {
     /// Returns the rules of a bucket as they were at the version in `info`. Fails with
     /// `StaleBucket` if the configuration has changed since.
     pub(crate) async fn rules(&self, info: &BucketInfo) -> Result<Arc<BucketRules>, CallError> {
-        let is_rule =
-            |kind: &ConfigKind| [&POLICY, &ACL, &OWNERSHIP, &PUBLIC_ACCESS_BLOCK].contains(&kind);
-        if !info.settings.documents.iter().any(is_rule) {
+        let is_rule = |kind: &ConfigKind| ACCESS_DOCUMENTS.contains(kind) || *kind == BLOCKED;
+        if info.source.is_none() && !info.settings.documents.iter().any(is_rule) {
             return Ok(DEFAULT_RULES.clone());
         }
 
@@ -183,5 +190,7 @@ fn parse(
         ownership: decode(ownership, &mut has_unknown_rule).unwrap_or(DEFAULT_RULES.ownership),
         block: decode(block, &mut has_unknown_rule).unwrap_or(DEFAULT_RULES.block),
         has_unknown_rule,
+        is_blocked: info.settings.documents.contains(&BLOCKED),
+        source: info.source.clone(),
     }
 }

@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 
-use auth::Ownership;
+use auth::{Action, Ownership};
 use client::service::CallError;
 use http::StatusCode;
 use http::header::LOCATION;
 use serde_bytes::ByteBuf;
 use tokio::time::Instant;
 use wire::om::{
-    Authority, ConfigKind, CreateBucket, DeleteBucket, NewBucketOptions, Rejection, UserId,
+    Authority, ConfigKind, CreateBucket, DeleteBucket, GetBucket, NewBucketOptions, Rejection,
+    UserId,
 };
 use wire::version_id::VersionIdKey;
 
@@ -36,7 +37,6 @@ pub(crate) async fn create_bucket(
     context: &Arc<RequestContext>,
     body: BodySource,
 ) -> HandlerResult {
-    context.authorize_service()?;
     let name = context.bucket_name()?.clone();
     let owner = context.owner()?;
     let body = read_whole(context, body, XML_BYTES_MAX).await?;
@@ -47,6 +47,7 @@ pub(crate) async fn create_bucket(
     let mut documents: Vec<_> = new_bucket_tags(&configuration)?.into_iter().collect();
     documents.extend(new_bucket_rules(context, &owner.id).await?);
     let is_plain = lock.is_none() && documents.is_empty();
+    let actions = actions_of_new_bucket(lock.is_some(), &documents);
     if context.gateway.config.new_buckets_open {
         let is_missing = |kind: &ConfigKind| documents.iter().all(|(given, _)| given != kind);
         if is_missing(&OWNERSHIP) {
@@ -62,8 +63,20 @@ pub(crate) async fn create_bucket(
     let outcome = detached(async move {
         let create = |authority: Authority| {
             let (name, owner, location, options) = (&name, &owner, &location, &options);
-            let session = &task_context.gateway.session;
+            let (context, actions) = (&task_context, &actions);
+            let session = &context.gateway.session;
             async move {
+                // A refusal is final only after OM has confirmed the caller's policies.
+                if let Err(refusal) = actions.iter().try_for_each(|one| context.authorize_own(*one))
+                {
+                    return match session.call(GetBucket { name: name.clone(), authority }).await {
+                        Err(stale @ CallError::Rejected(Rejection::StaleAccess { .. })) => {
+                            Err(stale)
+                        }
+                        _ => Ok(Err(refusal)),
+                    };
+                }
+
                 let make = |context| CreateBucket {
                     context,
                     name: name.clone(),
@@ -72,7 +85,7 @@ pub(crate) async fn create_bucket(
                     authority: authority.clone(),
                     options: options.clone(),
                 };
-                session.command(make).await
+                session.command(make).await.map(Ok)
             }
         };
         task_context.with_authority(create).await
@@ -80,7 +93,7 @@ pub(crate) async fn create_bucket(
     .await?;
 
     match outcome {
-        Ok(info) => context.gateway.buckets.insert(Arc::new(info), asked),
+        Ok(info) => context.gateway.buckets.insert(Arc::new(info?), asked),
         Err(CallError::Rejected(Rejection::BucketExists { owner })) if owner == id => {
             if context.gateway.config.region != CLASSIC_REGION || !is_plain {
                 let message = "Your previous request to create the named bucket succeeded and \
@@ -95,6 +108,20 @@ pub(crate) async fn create_bucket(
     let mut response = response::empty(StatusCode::OK);
     response::set(response.headers_mut(), LOCATION, &format!("/{bucket_name}"));
     Ok(response)
+}
+
+/// Returns the actions that an IAM user needs for a new bucket with these settings.
+fn actions_of_new_bucket(has_lock: bool, documents: &[(ConfigKind, ByteBuf)]) -> Vec<Action> {
+    let has = |kind: &ConfigKind| documents.iter().any(|(given, _)| given == kind);
+    let actions = [
+        (Action::CreateBucket, true),
+        (Action::PutBucketObjectLockConfiguration, has_lock),
+        (Action::PutBucketVersioning, has_lock),
+        (Action::PutBucketAcl, has(&ACL)),
+        (Action::PutBucketOwnershipControls, has(&OWNERSHIP)),
+        (Action::TagResource, has(&TAGGING.name)),
+    ];
+    actions.into_iter().filter(|(_, is_needed)| *is_needed).map(|(action, _)| action).collect()
 }
 
 /// Whether the new bucket gets an object lock.

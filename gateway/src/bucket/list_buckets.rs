@@ -15,9 +15,9 @@ use crate::protocol::xml::XmlWriter;
 /// Number of buckets to request from OM in one call.
 const PAGE: u32 = 1000;
 
-/// Lists the caller's buckets.
+/// Lists the buckets of the caller's account. A user of the console who may not do that sees those
+/// that its policies concern.
 pub(crate) async fn list_buckets(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
-    context.authorize_service()?;
     let owner = context.owner()?;
 
     let maximum = match context.query.get_non_empty("max-buckets") {
@@ -50,10 +50,19 @@ pub(crate) async fn list_buckets(context: &Arc<RequestContext>, _: BodySource) -
             let (owner, prefix, after) = (owner.id.clone(), prefix.clone(), after.clone());
             context.gateway.session.call(ListBuckets { owner, prefix, after, max, authority })
         };
-        let page = context.with_authority(list).await??;
+        let mut page = context.with_authority(list).await??;
         is_truncated = page.is_truncated;
         if let Some(last) = page.buckets.last() {
             after = last.name.as_str().to_owned();
+        }
+
+        // OM has just confirmed the caller's policies.
+        match context.authorize_service() {
+            Ok(()) => {}
+            Err(_) if context.connection.is_console => {
+                page.buckets.retain(|bucket| context.may_use(&bucket.name))
+            }
+            Err(refusal) => return Err(refusal),
         }
         buckets.extend(page.buckets);
         if !is_truncated {

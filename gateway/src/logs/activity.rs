@@ -97,7 +97,7 @@ impl CompletedRequest {
             || has(*operation)
             || has(self.error)
             || has(Some(self.id.as_str()))
-            || has(user.map(|user| user.display_name.as_str()))
+            || has(user.map(|user| user.name()))
             || has(user.map(|user| user.access_key.as_str()))
             || has(self.address.map(|address| address.to_string()).as_deref())
     }
@@ -118,7 +118,7 @@ impl CompletedRequest {
             why: self.denial.as_ref().map(|denial| denial.why.clone()),
             bytes_in: self.bytes_in,
             bytes_out: self.bytes_out,
-            user: user.map(|user| user.display_name.clone()),
+            user: user.map(|user| user.name().to_owned()),
             access_key: user.map(|user| user.access_key.clone()),
             address: self.address,
         }
@@ -286,7 +286,7 @@ impl ActivityLog {
             request_id: request.id.as_str().to_owned(),
             why: denial.why.clone(),
             operation: request.summary.operation.map(str::to_owned),
-            user: user.map(|user| user.display_name.clone()),
+            user: user.map(|user| user.name().to_owned()),
             user_id: user.map(|user| user.user_id.clone()),
             address: request.address,
             refused_ms: request.answered_ms,
@@ -342,6 +342,8 @@ mod tests {
             access_key: "AK".to_owned(),
             user_id: "id".to_owned(),
             display_name: "ci".to_owned(),
+            account_id: String::new(),
+            principal: None,
             email: None,
         })
     }

@@ -130,7 +130,8 @@ pub(crate) async fn delete_objects(
     // Permission is checked for each key later. Only policies and ACLs make a difference between
     // keys. Without them, a check with any name tells whether the body is worth reading.
     let bucket = context.bucket().await?;
-    if bucket.rules.policy.is_none() && !bucket.rules.has_acls() {
+    let has_own_policies = context.caller.identity().is_some_and(|user| user.iam().is_some());
+    if !has_own_policies && bucket.rules.policy.is_none() && !bucket.rules.has_acls() {
         let (_, verdicts) =
             context.authorize_keys(bucket, &[("any", None, &WriteCondition::None)]).await?;
         verdicts.into_iter().collect::<Result<Vec<_>, S3Error>>()?;

@@ -81,7 +81,9 @@ async fn authenticate_form(
         (None, auth::UnverifiedSignature::Anonymous(_)) => String::new(),
         (None, _) => return Err(auth::AuthError::FormIncomplete { field: "Policy" }.into()),
     };
-    let signed = Arc::new(SignedPolicy { presented, policy });
+    let token = fields.get("x-amz-security-token").filter(|token| !token.is_empty());
+    let token = token.map(|token| wire::om::Secret(token.to_owned()));
+    let signed = Arc::new(SignedPolicy { presented, policy, token });
     authenticate(
         gateway,
         context.connection.sender,

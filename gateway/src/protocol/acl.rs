@@ -91,7 +91,10 @@ impl UnresolvedAcl {
         let Self::Grants(grants) = self else { return Vec::new() };
         let text = |named: &UnresolvedGrantee| match named {
             UnresolvedGrantee::User(UserName::Email(email), _) => format!("emailAddress={email}"),
-            UnresolvedGrantee::User(UserName::Id(UserId(id)) | UserName::DisplayName(id), _) => {
+            UnresolvedGrantee::User(
+                UserName::Id(UserId(id)) | UserName::DisplayName(id) | UserName::Principal(id),
+                _,
+            ) => {
                 format!("id={id}")
             }
             UnresolvedGrantee::Group(group) => format!("uri={}", group_uri(group)),
@@ -262,7 +265,7 @@ fn check_count(count: usize) -> Result<(), S3Error> {
 /// The refusal of a user that does not exist.
 pub(crate) fn no_such_user(name: &UserName, argument: &str) -> S3Error {
     match name {
-        UserName::Id(UserId(id)) | UserName::DisplayName(id) => {
+        UserName::Id(UserId(id)) | UserName::DisplayName(id) | UserName::Principal(id) => {
             S3Error::invalid_argument("Invalid id", argument, id)
         }
         UserName::Email(email) => S3Error::bad_request(
@@ -377,7 +380,10 @@ pub(crate) fn write_grant(
         UnresolvedGrantee::User(UserName::Email(email), _) => {
             write("AmazonCustomerByEmail", "EmailAddress", email.as_str())
         }
-        UnresolvedGrantee::User(UserName::Id(UserId(id)) | UserName::DisplayName(id), _) => {
+        UnresolvedGrantee::User(
+            UserName::Id(UserId(id)) | UserName::DisplayName(id) | UserName::Principal(id),
+            _,
+        ) => {
             write("CanonicalUser", "ID", id.as_str());
         }
         UnresolvedGrantee::Group(group) => write("Group", "URI", group_uri(group)),

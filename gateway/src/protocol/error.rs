@@ -16,7 +16,7 @@ use client::http::Throttled;
 use client::service::CallError;
 use http::StatusCode;
 use wire::names::NameError;
-use wire::om::Rejection;
+use wire::om::{IamErrorKind, Rejection};
 use wire::status::{Failure, Status};
 
 /// Seconds after which a client should try again when the server is overloaded or starting.
@@ -153,6 +153,11 @@ impl S3Error {
     pub(crate) fn access_denied(why: impl Into<String>) -> Self {
         let denial = Some(Box::new(Denial { user: None, why: why.into() }));
         Self { denial, ..Self::new("AccessDenied", StatusCode::FORBIDDEN, "Access Denied") }
+    }
+
+    /// 403 AccessDenied with a reason that the caller may know.
+    pub(crate) fn access_denied_openly(why: &str) -> Self {
+        Self { message: why.to_owned(), ..Self::access_denied(why) }
     }
 
     /// 403 AccessDenied for what a bucket's block of public access keeps out. The requester may
@@ -465,6 +470,24 @@ impl From<Rejection> for S3Error {
             Rejection::EncryptionKeyDisabled(key) => {
                 Self::bad_request("KMS.DisabledException", format!("{} is disabled.", clip(&key)))
             }
+            Rejection::InvalidToken => Self::bad_request(
+                "InvalidToken",
+                "The provided token is malformed or otherwise invalid.",
+            ),
+            Rejection::Iam(kind, message) => match kind {
+                IamErrorKind::NoSuchEntity => Self::not_found("NoSuchEntity", message),
+                IamErrorKind::EntityAlreadyExists => {
+                    Self::new("EntityAlreadyExists", StatusCode::CONFLICT, message)
+                }
+                IamErrorKind::DeleteConflict => {
+                    Self::new("DeleteConflict", StatusCode::CONFLICT, message)
+                }
+                IamErrorKind::LimitExceeded => {
+                    Self::new("LimitExceeded", StatusCode::CONFLICT, message)
+                }
+                IamErrorKind::ValidationError => Self::bad_request("ValidationError", message),
+                IamErrorKind::AccessDenied => Self::access_denied_openly(&message),
+            },
             // These come only from operators' calls.
             Rejection::NoSuchVolume => {
                 Self::not_found("NoSuchVolume", "The specified volume does not exist.")

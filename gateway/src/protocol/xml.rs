@@ -27,6 +27,8 @@ use crate::protocol::error::S3Error;
 pub(crate) const NAMESPACE: &str = "http://s3.amazonaws.com/doc/2006-03-01/";
 /// The namespace of the responses of STS.
 pub(crate) const STS_NAMESPACE: &str = "https://sts.amazonaws.com/doc/2011-06-15/";
+/// The namespace of IAM's documents.
+pub(crate) const IAM_NAMESPACE: &str = "https://iam.amazonaws.com/doc/2010-05-08/";
 /// Maximum size of an XML body in bytes.
 pub(crate) const XML_BYTES_MAX: usize = 1 << 20;
 /// Maximum size of a DeleteObjects body in bytes: 1,000 keys of 1,024 bytes, with percent encoding

@@ -43,6 +43,7 @@ use tower::ServiceExt;
 
 use crate::access::gateway::Gateway;
 use crate::access::request::ConnectionInfo;
+use crate::key_use::KeyUse;
 use crate::limits::budget::Budget;
 use crate::limits::connection_slot::ConnectionSlot;
 use crate::log_delivery;
@@ -91,8 +92,10 @@ impl Gateway {
         Box::pin(async move {
             let stop = CancellationToken::new();
             let logs = platform::task::spawn(log_delivery::deliver(self.clone(), stop.clone()));
+            let key_use = self.config.workers.start(&self, KeyUse);
             let outcome = serve(self.clone(), listener, tls, shutdown).await;
 
+            platform::worker::stop(vec![key_use]).await;
             stop.cancel();
             if tokio::time::timeout(LOG_FLUSH_TIMEOUT, logs).await.is_err() {
                 tracing::warn!(

@@ -52,8 +52,9 @@ pub(super) fn collect(
         context.log_fields.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     let reserved = log_fields.reserved.take();
     let (identity, signature) = log_fields.form_user.take().unzip();
-    let requester =
-        identity.as_ref().or(context.caller.identity()).map(|user| user.user_id.clone());
+    // As on AWS, a root appears with its canonical id and all others with their ARN.
+    let requester = identity.as_ref().or(context.caller.identity());
+    let requester = requester.map(|user| user.iam().map_or(user.user_id.clone(), |_| user.arn()));
     let scheme =
         signature.or(context.caller.signature()).map(|signature: SignatureInfo| signature.scheme);
     let header = |name| context.parts.headers.get(name).cloned();

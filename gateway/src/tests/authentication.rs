@@ -289,11 +289,11 @@ async fn a_removed_access_key_has_no_identity() {
         service: "sts",
         ..TestRequest::new("POST", "/").body(b"Action=GetCallerIdentity")
     };
-    assert_eq!(ask.send(&gateway).await.element("UserId"), Some("main-id"));
+    assert_eq!(ask.send(&gateway).await.element("UserId"), Some(&*wire::om::account_id("main-id")));
     om.give_access_key(MAIN, ALT).await;
-    assert_eq!(ask.send(&gateway).await.element("UserId"), Some("alt-id"));
+    assert_eq!(ask.send(&gateway).await.element("UserId"), Some(&*wire::om::account_id("alt-id")));
     om.remove_access_key(MAIN).await;
-    assert_eq!(ask.send(&gateway).await.verdict(), "403 InvalidAccessKeyId");
+    assert_eq!(ask.send(&gateway).await.verdict(), "403 InvalidClientTokenId");
 }
 
 #[tokio::test]

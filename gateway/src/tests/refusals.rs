@@ -247,7 +247,7 @@ async fn senseless_questions_are_refused() {
         (question("alt", "s3:Read", "key"), "is no action"),
         (question("alt", "s3:GetObject", ""), "about a bucket and a key"),
         (question("alt", "s3:GetBucketAcl", "key"), "about a bucket and no key"),
-        (question("alt", "s3:CreateBucket", ""), "about no bucket"),
+        (question("alt", "s3:ListAllMyBuckets", ""), "about no bucket"),
         (
             CheckAccess { headers: header("a b"), ..question("alt", "s3:GetObject", "key") },
             "is no header",

@@ -1,18 +1,21 @@
 //! Decides whether a requester may perform an action on a resource.
 //!
 //! [`authorize`] is a pure function of a [`AccessQuery`], which describes the request, and the
-//! [`AccessRules`] of the bucket. Any user may create buckets and list their own. For all else the
-//! rules count in this order, as on AWS:
+//! [`AccessRules`] of the bucket. Any account may create buckets and list its own. For all else
+//! the rules count in this order, as on AWS:
 //!
 //! 1. A statement of the bucket's policy that denies the request. It counts for the bucket's owner,
-//!    too. Only the policy itself remains in the owner's hands, or a wrong one could never be
-//!    replaced.
+//!    too. Only the policy itself remains in the hands of the owner's root, or a wrong one could
+//!    never be replaced.
 //! 2. The owner may do everything. Nobody else may read or change the policy.
 //! 3. A statement of the policy that allows it, unless `RestrictPublicBuckets` is set and the
 //!    policy is public. The service that delivers access logs is not restricted, but writes only to
 //!    buckets of the owner of the logged bucket.
 //! 4. A grant in an ACL, unless the bucket has no ACLs (`BucketOwnerEnforced`) or ignores this one
 //!    because it is public (`IgnorePublicAcls`).
+//!
+//! These rules say what an account may do. Its IAM users and roles need a policy of their own as
+//! well (see `permissions`), unless the policy of one of its buckets names them.
 //!
 //! Without ACLs the bucket's owner owns all objects. With them, an object can have another owner.
 //! Then its data and its ACL are a matter of that owner alone: neither the bucket's owner nor the
@@ -36,11 +39,14 @@
 
 use crate::acl::{Ownership, PublicAccessBlock};
 use crate::action::{Action, ActionScope};
+use crate::permissions::{OwnVerdict, Permissions};
 use crate::policy::{Effect, Policy, PolicyContext, PolicyMatch};
 use crate::question::{AccessQuery, ListingArguments, Requester};
+use crate::verdict::{AccessVerdict, VerdictReason};
 use wire::om::{Acl, Grantee, Permission};
 
-/// The rules of a bucket. The default is for actions on the service as a whole.
+/// The rules of a bucket and of the requester. The default is for actions on the service as a
+/// whole.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct AccessRules<'a> {
     /// The canonical user id of the bucket's owner. None for the service as a whole.
@@ -55,55 +61,12 @@ pub struct AccessRules<'a> {
     pub block: PublicAccessBlock,
     /// Whether the bucket has a further rule that is not understood.
     pub has_unknown_rule: bool,
-}
-
-/// The answer to a question.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum AccessVerdict {
-    /// The requester may do it.
-    Allowed(VerdictReason),
-    /// The requester may not do it.
-    Denied(VerdictReason),
-    /// The answer depends on what the question does not say yet: the object's owner, ACL or tags,
-    /// or the tags, retention or legal hold that the request sets, or the multipart upload that it
-    /// continues.
-    NeedsObject,
-}
-
-/// The rule that decided.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum VerdictReason {
-    /// Every user may do it.
-    SignedIn,
-    /// The requester owns the bucket.
-    BucketOwner,
-    /// The requester owns the object.
-    ObjectOwner,
-    /// The requester began the multipart upload.
-    Uploader,
-    /// The statement at this position of the bucket's policy. [`Policy::sid`] returns its name.
-    Statement(usize),
-    /// The grant at this position of the bucket's ACL.
-    BucketGrant(usize),
-    /// The grant at this position of the object's ACL.
-    ObjectGrant(usize),
-    /// The statement at this position would allow it, but the policy is public and the bucket
-    /// restricts that.
-    PublicPolicyRestricted(usize),
-    /// The statement at this position would allow it, but only the bucket's owner may read or
-    /// change the policy.
-    OnlyBucketOwner(usize),
-    /// The grant at this position would allow it, but the ACL is public and the bucket ignores such
-    /// ACLs.
-    PublicAclIgnored(usize),
-    /// The bucket has a rule that is not understood, and which may deny it.
-    UnknownRule,
-    /// It takes too much work to compare the request with the patterns of the policy.
-    TooCostly,
-    /// No rule allows it.
-    NoRule,
-    /// The question does not name the resource of its action.
-    NoResource,
+    /// Whether the operator has blocked the bucket.
+    pub is_blocked: bool,
+    /// The name of the bucket itself, if the question names a link to it.
+    pub source: Option<&'a str>,
+    /// The policies of the requester. An IAM user or role without them is allowed nothing.
+    pub permissions: Option<&'a Permissions>,
 }
 
 /// Decides whether the requester may perform the action.
@@ -111,14 +74,91 @@ pub fn authorize(question: &AccessQuery<'_>, rules: &AccessRules<'_>) -> AccessV
     if !question.has_resource() {
         return AccessVerdict::Denied(VerdictReason::NoResource);
     }
+    if rules.is_blocked {
+        return AccessVerdict::Denied(VerdictReason::Blocked);
+    }
+
+    let of_account = authorize_account(question, rules);
+    match question.requester {
+        Requester::User(user) if user.iam().is_some() => {
+            authorize_member(question, rules, of_account)
+        }
+        Requester::User(_) | Requester::Anonymous | Requester::LogDelivery(_) => of_account,
+    }
+}
+
+/// Decides for an IAM user or role. `of_account` is what its account may do.
+fn authorize_member(
+    question: &AccessQuery<'_>,
+    rules: &AccessRules<'_>,
+    of_account: AccessVerdict,
+) -> AccessVerdict {
+    let Some(permissions) = rules.permissions else {
+        return AccessVerdict::Denied(VerdictReason::NoIdentityPolicy);
+    };
+    let owner = rules.owner.or(question.requester.user_id());
+    let (mut allowed_by, mut may_be_allowed, mut may_be_denied) =
+        match permissions.judge(&PolicyContext::new(question, owner)) {
+            OwnVerdict::Denied(reason) => return AccessVerdict::Denied(reason),
+            OwnVerdict::Open { allowed_by, may_be_allowed, may_be_denied } => {
+                (allowed_by, may_be_allowed, may_be_denied)
+            }
+        };
+
+    // A link must not lead around a denial. Permissions for the source's name do not count for the
+    // link, because the source can be in another volume than the bucket that they mean.
+    if rules.source.is_some() {
+        let question = &AccessQuery { bucket: rules.source, ..*question };
+        match permissions.find_denial(&PolicyContext::new(question, owner)) {
+            Ok(is_open) => may_be_denied |= is_open,
+            Err(reason) => return AccessVerdict::Denied(reason),
+        }
+    }
+
+    // In its own account, a bucket policy that names it takes the place of its own policies.
+    if let (None, Some(policy)) = (allowed_by, rules.policy)
+        && question.requester.user_id() == rules.owner
+    {
+        let question = &AccessQuery { bucket: Some(policy.bucket()), ..*question };
+        let context = PolicyContext { is_direct: true, ..PolicyContext::new(question, owner) };
+        match policy.find(Effect::Allow, &context) {
+            PolicyMatch::Statement(position) => {
+                (allowed_by, may_be_allowed) = (Some(VerdictReason::Statement(position)), true);
+            }
+            PolicyMatch::Unknown => may_be_allowed = true,
+            PolicyMatch::TooCostly => return AccessVerdict::Denied(VerdictReason::TooCostly),
+            PolicyMatch::Nothing => {}
+        }
+    }
+
+    // Callers take `NoRule` to mean that only the bucket's rules are missing.
+    match (of_account, allowed_by) {
+        (AccessVerdict::Denied(reason), _) if reason != VerdictReason::NoRule => of_account,
+        _ if !may_be_allowed => AccessVerdict::Denied(VerdictReason::NoIdentityPolicy),
+        (_, None) => AccessVerdict::NeedsObject,
+        _ if may_be_denied => AccessVerdict::NeedsObject,
+        (
+            AccessVerdict::Allowed(
+                VerdictReason::Root | VerdictReason::BucketOwner | VerdictReason::ObjectOwner,
+            ),
+            Some(reason),
+        ) => AccessVerdict::Allowed(reason),
+        _ => of_account,
+    }
+}
+
+/// Decides whether the requester's account may perform the action.
+fn authorize_account(question: &AccessQuery<'_>, rules: &AccessRules<'_>) -> AccessVerdict {
     if question.action.scope() == ActionScope::Service {
         return match question.requester.user_id() {
-            Some(_) => AccessVerdict::Allowed(VerdictReason::SignedIn),
+            Some(_) => AccessVerdict::Allowed(VerdictReason::Root),
             None => AccessVerdict::Denied(VerdictReason::NoRule),
         };
     }
+    let is_root = matches!(question.requester, Requester::User(user) if user.iam().is_none());
     if rules.has_unknown_rule {
-        let is_owner = rules.owner.is_some() && question.requester.user_id() == rules.owner;
+        let is_owner =
+            is_root && rules.owner.is_some() && question.requester.user_id() == rules.owner;
         if !is_owner || !is_about_rules(question.action) {
             return AccessVerdict::Denied(VerdictReason::UnknownRule);
         }
@@ -129,16 +169,15 @@ pub fn authorize(question: &AccessQuery<'_>, rules: &AccessRules<'_>) -> AccessV
     let question =
         &AccessQuery { bucket: rules.policy.map(Policy::bucket).or(question.bucket), ..*question };
 
-    // Policies of the user, of its groups and of its session belong here. They can deny as a bucket
-    // policy does, and a session can do no more than its policy allows.
     let verdict = find_permission(question, rules);
     let Some(policy) = rules.policy else { return verdict };
     if verdict == AccessVerdict::Allowed(VerdictReason::BucketOwner)
+        && is_root
         && is_about_policy(question.action)
     {
         return verdict;
     }
-    match policy.find(Effect::Deny, &PolicyContext { question, owner: rules.owner }) {
+    match policy.find(Effect::Deny, &PolicyContext::new(question, rules.owner)) {
         PolicyMatch::Statement(position) => {
             AccessVerdict::Denied(VerdictReason::Statement(position))
         }
@@ -202,7 +241,7 @@ fn find_permission(question: &AccessQuery<'_>, rules: &AccessRules<'_>) -> Acces
         let is_restricted = rules.block.restrict_public_buckets
             && policy.is_public()
             && question.requester.service().is_none();
-        match policy.find(Effect::Allow, &PolicyContext { question, owner: rules.owner }) {
+        match policy.find(Effect::Allow, &PolicyContext::new(question, rules.owner)) {
             PolicyMatch::Statement(position) if is_about_policy(question.action) => {
                 return AccessVerdict::Denied(VerdictReason::OnlyBucketOwner(position));
             }
@@ -373,6 +412,8 @@ mod tests {
             user_id: user_id.to_owned(),
             display_name: "main".to_owned(),
             email: None,
+            account_id: "111122223333".to_owned(),
+            principal: None,
         };
 
         let question = AccessQuery {
@@ -443,6 +484,8 @@ mod tests {
             user_id: String::new(),
             display_name: String::new(),
             email: None,
+            account_id: "111122223333".to_owned(),
+            principal: None,
         };
         assert_eq!(Requester::User(&identity).user_id(), None);
         let rules = AccessRules {

@@ -3,9 +3,12 @@
 //!
 //! Not here: the decision (see `authorize`).
 
-use crate::authorize::{AccessRules, AccessVerdict, VerdictReason};
+use crate::authorize::AccessRules;
 use crate::error::clip;
-use crate::question::{AccessQuery, Requester};
+use crate::permissions::Permissions;
+use crate::policy::Policy;
+use crate::question::{AccessQuery, Requester, ServiceCall};
+use crate::verdict::{AccessVerdict, VerdictReason};
 
 /// Explains the answer that `authorize` gave to a question by these rules.
 pub fn explain(
@@ -15,6 +18,7 @@ pub fn explain(
 ) -> String {
     let who = question.requester.name();
     let what = match (question.bucket, question.key, question.version_id) {
+        _ if !question.has_resource() => question.action.name().to_owned(),
         (None, _, _) => question.action.name().to_owned(),
         (Some(bucket), None, _) => format!("{} on {bucket}", question.action.name()),
         (Some(bucket), Some(key), None) => format!("{} on {bucket}/{key}", question.action.name()),
@@ -23,12 +27,39 @@ pub fn explain(
         }
     };
 
+    sentence(who, &what, rules, "the bucket policy", verdict)
+}
+
+/// Explains the answer that `authorize_call` or `authorize_assumption` gave.
+pub fn explain_call(
+    call: &ServiceCall<'_>,
+    permissions: &Permissions,
+    trust: Option<&Policy>,
+    verdict: AccessVerdict,
+) -> String {
+    let who = call.provider.unwrap_or(call.requester.name());
+    let what = format!("{} on {}", call.action, clip(call.resource));
+    if verdict == AccessVerdict::Denied(VerdictReason::NoRule) && trust.is_some() {
+        return format!("no statement of the trust policy allows {what} to {who}");
+    }
+    let rules = AccessRules { policy: trust, permissions: Some(permissions), ..Default::default() };
+    sentence(who, &what, &rules, "the trust policy", verdict)
+}
+
+/// `policy_name` is what to call the policy of the resource.
+fn sentence(
+    who: &str,
+    what: &str,
+    rules: &AccessRules<'_>,
+    policy_name: &str,
+    verdict: AccessVerdict,
+) -> String {
+    let statement_of = |position: usize, sid: Option<&str>, policy: &str| match sid {
+        Some(sid) => format!("statement {} (\"{}\") of {policy}", position + 1, clip(sid)),
+        None => format!("statement {} of {policy}", position + 1),
+    };
     let statement = |position: usize| {
-        let number = position + 1;
-        match rules.policy.and_then(|policy| policy.sid(position)) {
-            Some(sid) => format!("statement {number} (\"{}\") of the bucket policy", clip(sid)),
-            None => format!("statement {number} of the bucket policy"),
-        }
+        statement_of(position, rules.policy.and_then(|policy| policy.sid(position)), policy_name)
     };
 
     let (reason, verb) = match verdict {
@@ -40,7 +71,23 @@ pub fn explain(
     };
 
     match reason {
-        VerdictReason::SignedIn => format!("every user may do {what}"),
+        VerdictReason::Root => format!("{who} is the root of an account and may do {what}"),
+        VerdictReason::OwnStatement { is_of_session, policy, statement } => {
+            let found =
+                rules.permissions.and_then(|own| own.name(is_of_session, policy, statement));
+            let (origin, sid) = found.unwrap_or(("a policy", None));
+            format!("{} {verb} {what} to {who}", statement_of(statement, sid, origin))
+        }
+        VerdictReason::NoIdentityPolicy => format!("no policy of {who} allows {what}"),
+        VerdictReason::NoSessionPolicy => format!("no session policy allows {what} to {who}"),
+        VerdictReason::UnknownIdentityPolicy => {
+            format!(
+                "{what} is denied, because the policies of {who} are too large or not understood"
+            )
+        }
+        VerdictReason::Blocked => {
+            format!("the operator has blocked the bucket, so {what} is denied to {who}")
+        }
         VerdictReason::BucketOwner => format!("{who} owns the bucket and may do {what}"),
         VerdictReason::ObjectOwner => format!("{who} owns the object and may do {what}"),
         VerdictReason::Uploader => format!("{who} began the multipart upload and may do {what}"),
@@ -74,12 +121,10 @@ pub fn explain(
         ),
         VerdictReason::TooCostly => format!(
             "{what} is denied to {who}, because the request's headers or keys are too long to \
-             compare with all patterns of the bucket policy"
+             compare with all patterns of the policies"
         ),
         VerdictReason::NoRule => format!("no rule allows {what} to {who}"),
-        VerdictReason::NoResource => {
-            format!("the request does not name what {} is about", question.action.name())
-        }
+        VerdictReason::NoResource => format!("the request does not name what {what} is about"),
     }
 }
 
@@ -89,8 +134,7 @@ impl<'a> Requester<'a> {
         match self {
             Self::Anonymous => "anonymous requests",
             Self::LogDelivery(_) => "the service that delivers access logs",
-            Self::User(user) if user.display_name.is_empty() => &user.user_id,
-            Self::User(user) => &user.display_name,
+            Self::User(user) => user.name(),
         }
     }
 }

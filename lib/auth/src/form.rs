@@ -22,9 +22,6 @@ pub fn parse_form<'a>(
 ) -> Result<UnverifiedSignature, AuthError> {
     let needed = |name: &'static str| field(name).ok_or(AuthError::FormIncomplete { field: name });
     let (v4, v2) = (V4_FIELDS.map(&field), V2_FIELDS.map(&field));
-    if field("x-amz-security-token").is_some_and(|token| !token.is_empty()) {
-        return Err(AuthError::NotImplemented { what: "temporary credentials".to_owned() });
-    }
 
     match (v4.iter().any(Option::is_some), v2.iter().any(Option::is_some)) {
         (false, false) => Ok(UnverifiedSignature::Anonymous(PayloadMode::Unsigned)),

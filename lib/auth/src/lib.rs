@@ -19,14 +19,16 @@
 //! * [`ChunkDecoder`] removes the `aws-chunked` framing from a body and checks the
 //!   signature of every chunk and trailer.
 //! * [`authorize`](fn@authorize) decides whether the request is allowed, by the bucket's owner, its
-//!   [`Policy`] and ACLs. What no rule allows is denied.
+//!   [`Policy`] and ACLs, and the caller's own [`Permissions`]. What no rule allows is denied.
+//!   [`authorize_call`] and [`authorize_assumption`] decide calls of IAM, STS and the admin API.
 //!
 //! Modules: `parse` finds the signature, `form` that of a POST form; `v4` and `v2` verify it;
 //! `canonical` builds the canonical request; `uri` decodes and encodes the URI; `chunk` decodes
 //! framed bodies; `payload` tells how the body is protected; `key` has the secrets; `date` parses
 //! dates; `error` has every error with its S3 code. `identity`, `action` and `question` describe a
-//! request to the authorizer, `acl` and `policy` are the rules, `authorize` decides, and `explain`
-//! says why. `redact` keeps credentials out of answers and logs.
+//! request to the authorizer, `acl` and `policy` are the rules, `authorize` and `permissions`
+//! decide, `verdict` is the answer, and `explain` says why. `redact` keeps credentials out of
+//! answers and logs.
 //!
 //! Invariants:
 //! * Nothing here does I/O, reads a clock or panics on input.
@@ -49,6 +51,7 @@ mod identity;
 mod key;
 mod parse;
 mod payload;
+mod permissions;
 mod policy;
 mod question;
 pub mod redact;
@@ -56,30 +59,33 @@ mod settings;
 mod uri;
 mod v2;
 mod v4;
+mod verdict;
 mod verified;
 
 pub use acl::{Ownership, PublicAccessBlock};
 pub use action::{Action, ActionScope};
-pub use authorize::{AccessRules, AccessVerdict, VerdictReason, authorize, may_learn_absence};
+pub use authorize::{AccessRules, authorize, may_learn_absence};
 pub use chunk::{
     CHUNK_LINE_BYTES_MAX, ChunkDecoder, TRAILER_BYTES_MAX, TRAILER_LINE_BYTES_MAX, TRAILERS_MAX,
     Trailer,
 };
 pub use date::{parse_iso_time, utc_time};
 pub use error::{AuthError, PRESIGN_RANGE_STATUS, SignatureMismatch};
-pub use explain::explain;
+pub use explain::{explain, explain_call};
 pub use form::parse_form;
 pub use identity::UserIdentity;
 pub use key::{SecretKey, SigningKey, sign_v2};
-pub use parse::{UnverifiedSignature, parse};
+pub use parse::{UnverifiedSignature, parse, session_token};
 pub use payload::{PayloadHash, PayloadMode};
+pub use permissions::{Permissions, authorize_assumption, authorize_call, check_documents};
 pub use policy::{Policy, PolicyError};
 pub use question::{
     AccessQuery, ListingArguments, LoggedBucket, ObjectAccessInfo, RequestProperties, Requester,
-    WriteArguments,
+    ServiceCall, WriteArguments,
 };
 pub use settings::{MAX_SKEW_MS, PRESIGN_EXPIRES_S_MAX, SignatureSettings};
 pub use v2::SignatureV2;
 pub use v4::{ACCESS_KEY_BYTES_MAX, REGION_BYTES_MAX, SIGNED_HEADERS_MAX, SignatureV4};
+pub use verdict::{AccessVerdict, VerdictReason};
 pub use verified::{SignatureInfo, SignatureScheme, VerifiedRequest, anonymous_chunk_decoder};
 pub use wire::om::{Acl, Grantee, Permission};

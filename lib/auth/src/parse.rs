@@ -43,8 +43,10 @@ const SINGLE_HEADERS: [&str; 12] = [
 /// `x-amz-*` headers that are lists and may be repeated.
 const LIST_HEADERS: [&str; 2] = ["x-amz-object-attributes", "x-amz-optional-object-attributes"];
 
-/// Headers of temporary credentials, which need a token service.
-const SESSION_HEADERS: [&str; 2] = ["x-amz-security-token", "x-amz-s3session-token"];
+/// The header and query parameter with the session token of temporary credentials.
+const TOKEN_HEADER: &str = "x-amz-security-token";
+/// The same for the sessions of directory buckets, which do not exist here.
+const EXPRESS_TOKEN_HEADER: &str = "x-amz-s3session-token";
 
 /// The signature of a request, not verified yet.
 #[derive(Debug, Clone)]
@@ -65,6 +67,10 @@ pub fn parse(
 ) -> Result<UnverifiedSignature, AuthError> {
     refuse_repeated_headers(&parts.headers)?;
     let query = parts.uri.query().unwrap_or("");
+    if tokens(parts, EXPRESS_TOKEN_HEADER).next().is_some() {
+        let what = "the session token of a directory bucket".to_owned();
+        return Err(AuthError::NotImplemented { what });
+    }
     let authorization = parts.headers.get(AUTHORIZATION);
     let in_query = QueryCredentials::find(query);
     // Only a time after the year 292 million does not fit.
@@ -76,19 +82,16 @@ pub fn parse(
         }
         (None, true, true) => Err(AuthError::SeveralMechanisms { has_header: false }),
         (Some(value), false, false) => {
-            refuse_session_token(parts, query)?;
             let value = value.to_str().map_err(|_| AuthError::UnsupportedAuthorization)?;
             authorization_header(parts, value.trim(), now_ms, settings)
         }
         (None, true, false) => {
-            refuse_session_token(parts, query)?;
             SignatureV4::from_query(parts, query, now_ms, settings).map(UnverifiedSignature::V4)
         }
         (None, false, true) => {
-            refuse_session_token(parts, query)?;
             SignatureV2::from_query(parts, query, now_ms, settings).map(UnverifiedSignature::V2)
         }
-        (None, false, false) => anonymous(parts, query),
+        (None, false, false) => anonymous(parts),
     }
 }
 
@@ -137,8 +140,11 @@ fn authorization_header(
     }
 }
 
-fn anonymous(parts: &Parts, query: &str) -> Result<UnverifiedSignature, AuthError> {
-    refuse_session_token(parts, query)?;
+fn anonymous(parts: &Parts) -> Result<UnverifiedSignature, AuthError> {
+    // Its sender believes to be signed in.
+    if session_token(parts)?.is_some() {
+        return Err(AuthError::AccessDenied);
+    }
     let payload = payload_header(&parts.headers)?.unwrap_or(PayloadMode::Unsigned);
     if payload.has_signed_chunks() {
         return Err(AuthError::StreamingUnsignedRequest);
@@ -179,24 +185,26 @@ fn is_single(name: &str) -> bool {
     }
 }
 
-/// Refuses session tokens. Some clients send an empty token for "none", which is accepted.
-fn refuse_session_token(parts: &Parts, query: &str) -> Result<(), AuthError> {
-    let in_header = SESSION_HEADERS.into_iter().any(|name| {
-        parts.headers.get_all(HeaderName::from_static(name)).iter().any(|value| !value.is_empty())
-    });
-    let in_query = || {
-        uri::pairs(query).any(|(name, value)| {
-            !value.is_empty()
-                && SESSION_HEADERS.iter().any(|token| uri::is_ignoring_case(name, token))
-        })
-    };
-
-    if in_header || in_query() {
-        return Err(AuthError::NotImplemented {
-            what: "temporary credentials with a session token".to_owned(),
-        });
+/// Returns the session token of a request, from its header or its query. A request with two
+/// different ones is refused.
+pub fn session_token(parts: &Parts) -> Result<Option<String>, AuthError> {
+    let mut tokens = tokens(parts, TOKEN_HEADER);
+    let first = tokens.next();
+    if tokens.any(|other| Some(&other) != first.as_ref()) {
+        return Err(AuthError::DuplicateHeader { name: TOKEN_HEADER.to_owned() });
     }
-    Ok(())
+    Ok(first)
+}
+
+/// Returns the values of a header and of the parameter with its name. Some clients send an empty
+/// token for "none", which is left out.
+fn tokens<'a>(parts: &'a Parts, name: &'static str) -> impl Iterator<Item = String> + 'a {
+    let in_header = parts.headers.get_all(HeaderName::from_static(name)).into_iter();
+    let in_header = in_header.map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
+    let in_query = uri::pairs(parts.uri.query().unwrap_or(""))
+        .filter(move |(given, _)| uri::is_ignoring_case(given, name))
+        .map(|(_, value)| uri::decode(value));
+    in_header.chain(in_query).filter(|token| !token.is_empty())
 }
 
 /// Returns the hosts in `Host` and in `X-Forwarded-Host`, if they differ.

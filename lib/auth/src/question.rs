@@ -38,9 +38,14 @@ impl<'a> Requester<'a> {
     /// Returns the canonical user id. An empty id is an error elsewhere and counts as none, so that
     /// it matches nobody.
     pub(crate) fn user_id(self) -> Option<&'a str> {
+        self.user().map(|user| user.user_id.as_str())
+    }
+
+    /// Returns the identity of a signed request.
+    pub(crate) fn user(self) -> Option<&'a UserIdentity> {
         match self {
             Self::Anonymous | Self::LogDelivery(_) => None,
-            Self::User(user) => Some(user.user_id.as_str()).filter(|id| !id.is_empty()),
+            Self::User(user) => Some(user).filter(|user| !user.user_id.is_empty()),
         }
     }
 
@@ -60,7 +65,7 @@ pub struct AccessQuery<'a> {
     pub requester: Requester<'a>,
     /// What the request does.
     pub action: Action,
-    /// The bucket's name. None if the action is about the service as a whole.
+    /// The bucket's name. None if the action is about no bucket, not even a new one.
     pub bucket: Option<&'a str>,
     /// The object's key, if the action is about an object.
     pub key: Option<&'a str>,
@@ -79,7 +84,53 @@ pub struct AccessQuery<'a> {
     pub conditions: RequestProperties<'a>,
 }
 
-impl AccessQuery<'_> {
+/// A question about a call of IAM, STS or the admin API.
+#[derive(Debug, Clone, Copy)]
+pub struct ServiceCall<'a> {
+    /// Who calls. The bearer of a provider's token is anonymous.
+    pub requester: Requester<'a>,
+    /// The ARN of the OpenID Connect provider whose verified token the caller has.
+    pub provider: Option<&'a str>,
+    /// The action, such as `iam:CreateUser` or `admin:GetStatus`.
+    pub action: &'a str,
+    /// The ARN of what it is about, or `*`.
+    pub resource: &'a str,
+    /// The condition keys that only such calls have, such as `sts:ExternalId`, with their values.
+    pub values: &'a [(String, Vec<String>)],
+    /// How the call was sent.
+    pub conditions: RequestProperties<'a>,
+}
+
+impl ServiceCall<'_> {
+    /// The beginning of the actions of the admin API.
+    pub(crate) const ADMIN_PREFIX: &'static str = "admin:";
+
+    pub(crate) fn is_admin_action(&self) -> bool {
+        self.action.starts_with(Self::ADMIN_PREFIX)
+    }
+}
+
+impl<'a> AccessQuery<'a> {
+    /// Returns a question that names no bucket and has no arguments.
+    pub fn of_service(
+        requester: Requester<'a>,
+        action: Action,
+        conditions: RequestProperties<'a>,
+    ) -> Self {
+        Self {
+            requester,
+            action,
+            bucket: None,
+            key: None,
+            version_id: None,
+            object: None,
+            settings: None,
+            listing: ListingArguments::default(),
+            writing: WriteArguments::default(),
+            conditions,
+        }
+    }
+
     /// Returns whether the question names the resource of its action.
     pub(crate) fn has_resource(&self) -> bool {
         match self.action.scope() {

@@ -93,7 +93,7 @@ fn dates_and_payload_modes_of_every_bad_kind() {
             "STREAMING-AWS4-ECDSA-P256-SHA256-PAYLOAD",
         ),
         (vec![("x-amz-acl", "public-read")], 403, "AccessDenied", "not signed"),
-        (vec![("x-amz-security-token", "t")], 501, "NotImplemented", "session token"),
+        (vec![("x-amz-security-token", "t")], 403, "AccessDenied", "not signed"),
         (vec![("x-amz-s3session-token", "t")], 501, "NotImplemented", "session token"),
         // Added by proxies, or not S3's: no signature needed.
         (vec![("x-amz-cf-id", "1"), ("x-amzn-trace-id", "1")], 403, "SignatureDoesNotMatch", ""),
@@ -248,7 +248,7 @@ fn presigned_urls_of_every_bad_kind() {
         ("&acl", 403, "SignatureDoesNotMatch", ""),
         ("&X-Amz-Expires=60", 400, malformed, "only once"),
         ("&X-Amz-Signature=00", 400, malformed, "only once"),
-        ("&X-Amz-Security-Token=t", 501, "NotImplemented", "session token"),
+        ("&X-Amz-Security-Token=t", 403, "SignatureDoesNotMatch", ""),
         ("&Signature=c2ln", 400, "InvalidArgument", "Only one auth mechanism"),
     ] {
         assert_refused(&presigned(&[], more, &[]), status, code, words);
@@ -316,7 +316,7 @@ fn anonymous_requests_are_told_apart_from_unbuilt_ways() {
     assert_eq!(error, AuthError::StreamingUnsignedRequest);
 
     let error = anonymous("GET", "/b", &[("x-amz-security-token", "t")]).unwrap_err();
-    assert_eq!(error.s3_code(), "NotImplemented");
+    assert_eq!(error.s3_code(), "AccessDenied");
     assert!(anonymous("GET", "/b", &[("x-amz-security-token", "")]).is_ok());
     assert!(anonymous_chunk_decoder(&PayloadMode::StreamingSigned, &HeaderMap::new()).is_err());
 }

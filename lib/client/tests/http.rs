@@ -250,6 +250,7 @@ async fn om_answers_rejects_and_fails_as_in_process() {
 
 fn signing_key_request(access_key: &str) -> GetSigningKey {
     GetSigningKey {
+        token: None,
         access_key: access_key.to_owned(),
         day: "20260101".to_owned(),
         region: "us-east-1".to_owned(),

@@ -88,6 +88,11 @@ impl S3Client {
         let call = S3Call { key, ..S3Call::bucket(Method::GET, bucket)? };
         Ok(String::from_utf8_lossy(&self.call(call.query(&query)).await?).into_owned())
     }
+
+    /// Deletes a document about a bucket. `name` says which one, such as `cors`.
+    pub async fn delete_document(&self, bucket: &str, name: &str) -> Result<(), Error> {
+        self.call(S3Call::bucket(Method::DELETE, bucket)?.query(&[(name, "")])).await.map(drop)
+    }
 }
 
 #[cfg(test)]

@@ -36,7 +36,9 @@ pub struct ExplainRefusal {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CheckAccess {
-    /// The user's display name or canonical id. None stands for a request without a signature.
+    /// An account's display name or id, `ACCOUNT/USER`, or the ARN of a user or role. A plain name
+    /// can also be that of an IAM user of the first account. None stands for a request without a
+    /// signature.
     pub user: Option<String>,
     /// The action by its name in policies, such as `s3:GetObject`.
     pub action: String,

@@ -663,6 +663,9 @@ pub struct NamespaceBucket {
     /// What it has besides the visible objects.
     #[serde(default)]
     pub hidden: HiddenUsage,
+    /// Whether the operator has blocked it.
+    #[serde(default)]
+    pub is_blocked: bool,
 }
 
 /// What a bucket has besides its visible objects.

@@ -12,6 +12,7 @@ mod bucket;
 mod clock;
 mod encryption_key;
 mod group;
+pub(crate) mod iam;
 mod key;
 mod listing;
 mod loan;

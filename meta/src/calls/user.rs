@@ -4,7 +4,8 @@
 
 use client::service::CallError;
 use wire::om::{
-    FindUsers, GetSigningKey, PutUser, RetainAccessKeys, SignV2, SignedV2, SigningKey, UserInfo,
+    FindUsers, GetSigningKey, PutUser, Rejection, RetainAccessKeys, Secret, SignV2, SignedV2,
+    SigningKey, UserInfo, UserName,
 };
 use wire::status::{Failure, Status};
 use zeroize::Zeroizing;
@@ -14,12 +15,21 @@ use crate::leader_memory::LeaderMemory;
 use crate::seal;
 use crate::server::Om;
 use crate::state::command;
-use crate::state::{ClusterSettings, RowsExt, StateError, access};
+use crate::state::iam::principal::{self, Signer};
+use crate::state::iam::{account, rows};
+use crate::state::{RowsExt, StateError, access};
 
 impl Handle for PutUser {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<(), CallError> {
         let view = om.view().await?;
         match access::get(view.as_ref(), &self.access_key) {
+            Ok((row, _)) if row.details.is_some() => {
+                let message = format!(
+                    "the access key {} was created by a call, so the configuration cannot have it",
+                    self.access_key
+                );
+                return Err(Rejection::Invalid(message).into());
+            }
             Ok((row, user)) => {
                 let secret = om.sealer().open(&self.access_key, &row);
                 // The configured users are sent again at every start. If nothing has changed, the
@@ -55,41 +65,72 @@ impl Handle for RetainAccessKeys {
 
 impl Handle for FindUsers {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<Vec<Option<UserInfo>>, CallError> {
-        om.read(|view| Ok(access::find_users(view, &self.names)?)).await
+        om.read(|view| {
+            let mut found = access::find_users(view, &self.names)?;
+            for (name, found) in self.names.iter().zip(&mut found) {
+                if let UserName::Principal(arn) = name
+                    && let Some(member) = rows::by_arn(view, arn)?
+                {
+                    *found = Some(account::existing(view, &member.owner)?.into_info());
+                }
+            }
+            Ok(found)
+        })
+        .await
     }
 }
 
 impl Handle for GetSigningKey {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<SigningKey, CallError> {
-        let (secret, user, access_version) = om.secret(&self.access_key).await?;
-        let key = seal::signing_key(&secret, &self.day, &self.region, &self.service);
-        Ok(SigningKey { user, key, access_version })
+        let (secret, signer, access_version) = om.secret(&self.access_key, self.token).await?;
+        Ok(SigningKey {
+            user: signer.account.into_info(),
+            key: seal::signing_key(&secret, &self.day, &self.region, &self.service),
+            access_version,
+            credential: signer.credential.map(Box::new),
+        })
     }
 }
 
 impl Handle for SignV2 {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<SignedV2, CallError> {
-        let (secret, user, access_version) = om.secret(&self.access_key).await?;
+        let (secret, signer, access_version) = om.secret(&self.access_key, self.token).await?;
         Ok(SignedV2 {
-            user,
+            user: signer.account.into_info(),
             signature: seal::sign_v2(&secret, &self.string_to_sign),
             access_version,
+            credential: signer.credential.map(Box::new),
         })
     }
 }
 
 impl Om {
-    /// Returns the secret of an access key, its user, and the access version at which they were
+    /// Returns the secret of an access key, who has it, and the access version at which they were
     /// read.
     async fn secret(
         &self,
         access_key: &str,
-    ) -> Result<(Zeroizing<String>, UserInfo, u64), CallError> {
-        let ((row, user), ClusterSettings { access_version, .. }) =
-            self.read(|view| Ok((access::get(view, access_key)?, view.current()?))).await?;
-        let secret = self.sealer().open(access_key, &row).ok_or_else(|| {
+        token: Option<Secret>,
+    ) -> Result<(Zeroizing<String>, Signer, u64), CallError> {
+        let read = self.read(|view| {
+            let (secret, signer) = match &token {
+                Some(token) => {
+                    let claims = self.sealer().open_token(access_key, token)?;
+                    let signer = principal::of_token(view, &claims)?;
+                    (Some(Zeroizing::new(claims.secret.0)), signer)
+                }
+                None => {
+                    let (row, signer) = principal::of_key(view, access_key)?;
+                    (self.sealer().open(access_key, &row), signer)
+                }
+            };
+            Ok((secret, signer, view.current()?.access_version))
+        });
+
+        let (secret, signer, access_version) = read.await?;
+        let secret = secret.ok_or_else(|| {
             Failure::new(Status::Internal, "the access key is sealed under another cluster key")
         })?;
-        Ok((secret, user.into_info(), access_version))
+        Ok((secret, signer, access_version))
     }
 }

@@ -10,7 +10,8 @@ use wire::limits::{
     BUCKET_DOCUMENT_BYTES_MAX, COMMIT_BLOCKS_MAX, LIST_ENTRIES_MAX, LOAN_IDS_MAX, PARTS_MAX,
 };
 use wire::om::{
-    DELETE_KEYS_PER_COMMAND, EncryptionKeyChange, LAYOUT_PAGE_ENTRIES_MAX, OmRequest, Rejection,
+    DELETE_KEYS_PER_COMMAND, EncryptionKeyChange, KEY_USES_PER_COMMAND, LAYOUT_PAGE_ENTRIES_MAX,
+    OmRequest, Rejection,
 };
 
 /// Maximum length of user ids, access keys, secrets and locations, in bytes.
@@ -20,6 +21,10 @@ const ENCRYPTION_KEY_NAME_BYTES_MAX: usize = 64;
 /// Maximum number of containers or datanodes in one request. A gateway remembers only a few that
 /// failed.
 const AVOID_MAX: usize = 256;
+/// Maximum number of edits of entities in one call.
+const EDITS_MAX: usize = 512;
+/// Maximum number of edits of an account in one call.
+const ACCOUNT_EDITS_MAX: usize = 16;
 
 /// Refuses requests that no state would accept, and limits page sizes.
 pub(super) fn validate(request: &mut OmRequest) -> Result<(), Rejection> {
@@ -66,6 +71,18 @@ pub(super) fn validate(request: &mut OmRequest) -> Result<(), Rejection> {
             at_most(put.user.id.0.len(), NAME_BYTES_MAX, "bytes in a user id")?;
             at_most(put.access_key.len(), NAME_BYTES_MAX, "bytes in an access key")?;
             at_most(put.secret.0.len(), NAME_BYTES_MAX, "bytes in a secret")?;
+        }
+        OmRequest::ListEntities(list) => list.max = list.max.min(LIST_ENTRIES_MAX),
+        OmRequest::ListAccounts(list) => list.max = list.max.min(LIST_ENTRIES_MAX),
+        OmRequest::ChangeEntities(change) => {
+            let edits = change.changes.iter().map(|change| change.edits.len().max(1)).sum();
+            at_most(edits, EDITS_MAX, "edits in one call")?;
+        }
+        OmRequest::ChangeAccount(change) => {
+            at_most(change.edits.len(), ACCOUNT_EDITS_MAX, "edits in one call")?
+        }
+        OmRequest::NoteKeyUse(note) => {
+            at_most(note.uses.len(), KEY_USES_PER_COMMAND, "keys in one command")?
         }
         OmRequest::SealDataKey(seal) => {
             at_most(seal.key.len(), NAME_BYTES_MAX, "bytes in a key's name")?

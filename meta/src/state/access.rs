@@ -1,25 +1,74 @@
-//! Users and access keys. Secrets are encrypted under the cluster key.
+//! The names of accounts, and access keys. Secrets are encrypted under the cluster key.
 //!
 //! `access_version` counts all changes, and each row has the count of its own last change. Gateways
 //! cache access keys together with the count at which they read them, and every call contains both.
 //! So [`check`] refuses only callers whose access key or user has changed since.
 //!
-//! Not here: sealing (see `seal`), permission (gateways decide it).
+//! Not here: IAM users and the keys that calls create (see `iam`), sealing (see `seal`), permission
+//! (gateways decide it).
 
 use std::ops::ControlFlow;
 
 use consensus::{Priority, Rows, StoreError};
-use wire::om::{KeyOrigin, Rejection, UserInfo, UserName};
+use wire::om::{KeyOrigin, Rejection, UserInfo, UserName, account_id};
 
 use crate::state::command::{Apply, PutUser, RetainAccessKeys};
 use crate::state::schema::{
-    ACCESS, ACCESS_KEY, ACCESS_USER, AccessKeyRow, META, META_ACCESS_VERSION, UserRow,
-    access_row_key, decode,
+    ACCESS, ACCESS_ID, ACCESS_KEY, ACCESS_USER, AccessKeyRow, IdRow, META, META_ACCESS_VERSION,
+    UserRow, access_row_key, decode,
 };
 use crate::state::{ClusterSettings, RowsExt, StateError, Txn, end_of};
 
 /// Maximum number of access keys that one command drops.
 const DROPPED_MAX: usize = 400;
+
+/// A row on which a gateway's cached credentials depend. A call names either one plain access key,
+/// or a list of these, each of which begins with a zero byte.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Dependency<'a> {
+    /// The key of a root, together with the names of its account.
+    Key(&'a str),
+    /// The `id` row of an entity or account.
+    Id(&'a str),
+}
+
+impl<'a> Dependency<'a> {
+    pub(crate) fn encode(self) -> String {
+        match self {
+            Self::Key(access_key) => format!("\0k{access_key}"),
+            Self::Id(id) => format!("\0i{id}"),
+        }
+    }
+
+    fn decode_all(text: &'a str) -> impl Iterator<Item = Self> {
+        let is_list = text.starts_with('\0');
+        text.split('\0').skip(is_list.into()).map(move |item| match item.split_at_checked(1) {
+            Some(("i", id)) if is_list => Self::Id(id),
+            Some(("k", access_key)) if is_list => Self::Key(access_key),
+            _ => Self::Key(item),
+        })
+    }
+}
+
+/// Returns the access version of the last change of these dependencies, or None if one is gone.
+fn last_change(rows: &impl Rows, dependencies: &str) -> Result<Option<u64>, StateError> {
+    let mut last = 0;
+    for dependency in Dependency::decode_all(dependencies) {
+        let changed = match dependency {
+            Dependency::Id(id) => rows
+                .row::<IdRow>(ACCESS, &access_row_key(ACCESS_ID, id))?
+                .map(|row| row.access_version),
+            Dependency::Key(access_key) => match get(rows, access_key) {
+                Ok((key, user)) => Some(key.access_version.max(user.access_version)),
+                Err(StateError::Reject(_)) => None,
+                Err(fault) => return Err(fault),
+            },
+        };
+        let Some(changed) = changed else { return Ok(None) };
+        last = last.max(changed);
+    }
+    Ok(Some(last))
+}
 
 /// Refuses a call as stale if the access key that it relies on, or its user, has changed since
 /// `access_version`.
@@ -37,11 +86,7 @@ pub(crate) fn check(
         _ if access_version == current.access_version => true,
         // The gateway read the key from a newer state than the restored backup.
         _ if access_version > current.access_version => false,
-        _ => match get(rows, access_key) {
-            Ok((key, user)) => key.access_version.max(user.access_version) <= access_version,
-            Err(StateError::Reject(_)) => false,
-            Err(fault) => return Err(fault),
-        },
+        _ => last_change(rows, access_key)?.is_some_and(|changed| changed <= access_version),
     };
 
     if is_unchanged {
@@ -63,7 +108,7 @@ pub(crate) fn get(
     Ok((key, user.ok_or(Rejection::NoSuchAccessKey)?))
 }
 
-/// Finds users, each by id, e-mail address or display name.
+/// Finds accounts, each by an id, its e-mail address or its display name.
 pub(crate) fn find_users(
     rows: &impl Rows,
     names: &[UserName],
@@ -74,25 +119,29 @@ pub(crate) fn find_users(
             UserName::Id(id) => rows
                 .row::<UserRow>(ACCESS, &access_row_key(ACCESS_USER, &id.0))?
                 .map(UserRow::into_info),
-            UserName::Email(_) | UserName::DisplayName(_) => None,
+            UserName::Email(_) | UserName::DisplayName(_) | UserName::Principal(_) => None,
         });
     }
     if names.iter().all(|name| matches!(name, UserName::Id(_))) {
         return Ok(found);
     }
 
-    // E-mail addresses and display names have no index, so scan all users.
+    // E-mail addresses, display names and twelve-digit ids have no index, so scan all accounts.
     let prefix = access_row_key(ACCESS_USER, "");
     let mut match_counts = vec![0; names.len()];
     let mut fault = None;
     rows.scan(ACCESS, &prefix, Some(&end_of(&prefix)), &mut |row_key, value| {
         match decode::<UserRow>(ACCESS, row_key, value).map(UserRow::into_info) {
             Ok(user) => {
+                let number = account_id(&user.id.0);
                 for ((name, found), match_counts) in
                     names.iter().zip(&mut found).zip(&mut match_counts)
                 {
                     match name {
                         UserName::Email(email) if user.email.as_ref() == Some(email) => {
+                            *found = Some(user.clone());
+                        }
+                        UserName::Principal(name) if *name == user.id.0 || *name == number => {
                             *found = Some(user.clone());
                         }
                         UserName::DisplayName(name) if user.display_name == *name => {
@@ -158,6 +207,7 @@ impl Apply for PutUser {
             sealed: self.sealed,
             origin: self.origin,
             access_version,
+            details: None,
         };
 
         if known.is_none_or(|known| known.into_info() != self.user) {
@@ -187,7 +237,8 @@ impl Apply for RetainAccessKeys {
     }
 }
 
-fn raise_version(txn: &mut Txn<'_, '_>) -> Result<u64, StoreError> {
+/// Counts a change of access, and returns the new count.
+pub(crate) fn raise_version(txn: &mut Txn<'_, '_>) -> Result<u64, StoreError> {
     let version = txn.current.access_version + 1;
     txn.put(META, META_ACCESS_VERSION, &version)?;
     txn.current.access_version = version;

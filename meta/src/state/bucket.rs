@@ -22,8 +22,8 @@ use wire::limits::BUCKETS_PER_OWNER_MAX;
 use wire::names::{BucketName, S3_VOLUME, VolumeName};
 use wire::om::{
     BucketInfo, BucketPage, BucketRef, BucketSettings, CreateBucket, DeleteBucket, GetBucket,
-    ListBuckets, NewBucketOptions, ObjectLock, Rejection, SetBucketVersioning, SetObjectLock,
-    UserId, Versioning, WriteContext,
+    ListBuckets, NewBucketOptions, ObjectLock, QuotaUnit, Rejection, SetBucketVersioning,
+    SetObjectLock, UserId, Versioning, WriteContext,
 };
 use wire::operator::{Quota, SetDefaultReplication};
 use wire::version_id::VersionIdKey;
@@ -35,7 +35,7 @@ use crate::state::schema::{
 };
 use crate::state::{
     Bucket, ClusterSettings, RowsExt, StateError, Txn, access, after, bucket_config, end_of,
-    upload_usage, volume, work,
+    upload_usage, usage, volume, work,
 };
 
 /// Maximum number of links that are followed one after the other.
@@ -67,10 +67,8 @@ pub(crate) fn resolve(
         match row.source {
             None => {
                 let BucketSettings { versioning, lock, .. } = row.settings;
-                return Ok((
-                    Bucket { id: row.id, volume, name, quota: row.quota, versioning, lock },
-                    row,
-                ));
+                let (id, owner, quota) = (row.id, row.owner.id.clone(), row.quota);
+                return Ok((Bucket { id, volume, name, owner, quota, versioning, lock }, row));
             }
             Some(source) => (volume, name) = source,
         }
@@ -266,12 +264,13 @@ pub(crate) fn add(
     row: &BucketRow,
 ) -> Result<(), StateError> {
     if volume.as_str() == S3_VOLUME {
-        let count = owned_count(txn, &row.owner.id)?;
-        if count >= BUCKETS_PER_OWNER_MAX as u64 {
-            return Err(Rejection::TooManyBuckets.into());
+        let limit = usage::account_quota(txn, &row.owner.id)?.buckets;
+        let wanted = owned_count(txn, &row.owner.id)? + 1;
+        if let Some(limit) = limit.filter(|limit| wanted > *limit) {
+            let (of, unit) = (usage::account_name(&row.owner.id), QuotaUnit::Buckets);
+            return Err(Rejection::QuotaExceeded { of, unit, limit, wanted }.into());
         }
-        txn.put_bytes(OWNER, &owner_row_key(&row.owner.id, name.as_str()), &[])?;
-        txn.put(OWNER, &owner_row_key(&row.owner.id, ""), &(count + 1))?;
+        add_to_owner(txn, &row.owner.id, name)?;
     }
 
     volume::add_bucket(txn, volume)?;
@@ -324,9 +323,7 @@ pub(crate) fn remove(
     }
 
     if volume.as_str() == S3_VOLUME {
-        let count = owned_count(txn, &row.owner.id)?;
-        txn.delete(OWNER, &owner_row_key(&row.owner.id, name.as_str()))?;
-        txn.put(OWNER, &owner_row_key(&row.owner.id, ""), &count.saturating_sub(1))?;
+        remove_from_owner(txn, &row.owner.id, name)?;
     }
 
     volume::remove_bucket(txn, volume)?;
@@ -441,7 +438,33 @@ pub(crate) fn count(rows: &impl Rows, count_max: usize) -> Result<usize, StoreEr
     Ok(count)
 }
 
-fn owned_count(rows: &impl Rows, owner: &UserId) -> Result<u64, StoreError> {
+/// Adds a bucket of volume `s3v` to the list of its owner.
+pub(crate) fn add_to_owner(
+    txn: &mut Txn<'_, '_>,
+    owner: &UserId,
+    name: &BucketName,
+) -> Result<(), StateError> {
+    let count = owned_count(txn, owner)?;
+    if count >= BUCKETS_PER_OWNER_MAX as u64 {
+        return Err(Rejection::TooManyBuckets.into());
+    }
+    txn.put_bytes(OWNER, &owner_row_key(owner, name.as_str()), &[])?;
+    Ok(txn.put(OWNER, &owner_row_key(owner, ""), &(count + 1))?)
+}
+
+/// Removes a bucket of volume `s3v` from the list of its owner.
+pub(crate) fn remove_from_owner(
+    txn: &mut Txn<'_, '_>,
+    owner: &UserId,
+    name: &BucketName,
+) -> Result<(), StoreError> {
+    let count = owned_count(txn, owner)?;
+    txn.delete(OWNER, &owner_row_key(owner, name.as_str()))?;
+    txn.put(OWNER, &owner_row_key(owner, ""), &count.saturating_sub(1))
+}
+
+/// Returns the number of an account's buckets and links in volume `s3v`.
+pub(crate) fn owned_count(rows: &impl Rows, owner: &UserId) -> Result<u64, StoreError> {
     Ok(rows.row(OWNER, &owner_row_key(owner, ""))?.unwrap_or(0))
 }
 

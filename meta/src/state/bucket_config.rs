@@ -85,18 +85,27 @@ impl Apply for DeleteBucketConfig {
 
     fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
         let (bucket, mut row) = bucket::check_row(txn, txn.current, &self.bucket)?;
-        let Ok(at) = row.settings.documents.binary_search(&self.kind) else {
-            return Ok(());
-        };
-
-        row.settings.documents.remove(at);
-        txn.delete(BUCKET_CONFIG, &document_row_key(bucket.id, &self.kind))?;
-        bucket::put_changed(txn, &bucket, row)?;
+        if remove(txn, bucket.id, &mut row.settings, &self.kind)? {
+            bucket::put_changed(txn, &bucket, row)?;
+        }
         Ok(())
     }
 }
 
 impl DirectCall for DeleteBucketConfig {}
+
+/// The opposite of [`add`]. Returns whether there was such a document.
+pub(crate) fn remove(
+    txn: &mut Txn<'_, '_>,
+    bucket: BucketId,
+    settings: &mut BucketSettings,
+    kind: &ConfigKind,
+) -> Result<bool, StoreError> {
+    let Ok(at) = settings.documents.binary_search(kind) else { return Ok(false) };
+    settings.documents.remove(at);
+    txn.delete(BUCKET_CONFIG, &document_row_key(bucket, kind))?;
+    Ok(true)
+}
 
 /// Deletes all documents of a bucket that is being deleted. These are at most
 /// `BUCKET_DOCUMENTS_MAX` rows.

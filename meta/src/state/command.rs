@@ -22,10 +22,11 @@ use wire::ids::{
 use wire::message_pack::{self, Decoder};
 use wire::names::{BucketName, KeyName};
 use wire::om::{
-    AbortUpload, BucketRef, ChangeSettings, CommitKey, CommitPart, CompleteUpload, CopyKey,
-    CreateBucket, CreateUpload, DeleteBucket, DeleteBucketConfig, DeleteKeys, DeletedVersion,
-    EncryptionKeyChange, KeyOrigin, OmCall, PutBucketConfig, ReleaseBlocks, SetBucketVersioning,
-    SetObjectLock, StorageClass, UserInfo, VersionName, WriteCondition, WriteContext,
+    AbortUpload, BucketRef, ChangeAccount, ChangeEntities, ChangeSettings, CommitKey, CommitPart,
+    CompleteUpload, CopyKey, CreateBucket, CreateUpload, DeleteBucket, DeleteBucketConfig,
+    DeleteKeys, DeletedVersion, EncryptionKeyChange, InterveneInBucket, KeyOrigin, NoteKeyUse,
+    OmCall, PutBucketConfig, ReleaseBlocks, SetBucketVersioning, SetObjectLock, StorageClass,
+    UserInfo, VersionName, WriteCondition, WriteContext,
 };
 use wire::operator::{
     ConfirmTime, CreateNamespaceBucket, CreateVolume, DeleteNamespaceBucket, DeleteVolume,
@@ -298,6 +299,15 @@ pub(crate) struct RetainAccessKeys {
     pub(crate) access_keys: Vec<String>,
 }
 
+/// Change users, groups, roles, managed policies or providers. New secrets are sealed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct EditEntities {
+    pub(crate) request: ChangeEntities,
+    /// The ids of new entities are derived from it.
+    #[serde(with = "serde_bytes")]
+    pub(crate) seed: [u8; 16],
+}
+
 /// Create or change an encryption key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SetEncryptionKey {
@@ -404,6 +414,10 @@ commands! {
     45 => FreeOrphans,
     46 => ConfirmRestore,
     47 => NoteSalvage,
+    48 => EditEntities,
+    49 => ChangeAccount,
+    50 => InterveneInBucket,
+    51 => NoteKeyUse,
 }
 
 /// MessagePack's markers of arrays with two and three elements. The array around a body is written

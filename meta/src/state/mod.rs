@@ -30,6 +30,7 @@ pub(crate) mod damage;
 pub(crate) mod deletion;
 pub(crate) mod encryption_key;
 pub(crate) mod hold;
+pub(crate) mod iam;
 pub(crate) mod key;
 pub(crate) mod layout;
 pub(crate) mod lease;
@@ -65,7 +66,7 @@ use serde::de::DeserializeOwned;
 use wire::clock::UnixMs;
 use wire::ids::{BucketId, VersionId};
 use wire::names::{BucketName, VolumeName};
-use wire::om::{ObjectLock, Rejection, Versioning};
+use wire::om::{ObjectLock, Rejection, UserId, Versioning};
 use wire::operator::Quota;
 
 pub(crate) use self::machine::OmState;
@@ -123,6 +124,8 @@ pub(crate) struct Bucket {
     pub(crate) id: BucketId,
     pub(crate) volume: VolumeName,
     pub(crate) name: BucketName,
+    /// The canonical id of its owner.
+    pub(crate) owner: UserId,
     pub(crate) quota: Quota,
     /// Its versioning. None if it was never set: then each key has one version.
     pub(crate) versioning: Option<Versioning>,

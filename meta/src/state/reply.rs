@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use wire::block::Pipeline;
 use wire::ids::{ContainerId, Generation, LoanId, LocalId, SessionId, WriteId};
 use wire::om::{
-    BucketInfo, KeyCommitted, KeysDeleted, Rejection, SettingsChanged, UploadCompleted,
+    BucketInfo, Entity, KeyCommitted, KeysDeleted, Rejection, SettingsChanged, UploadCompleted,
 };
 
 use crate::state::schema::HandoverRow;
@@ -55,6 +55,8 @@ pub(crate) enum Reply {
     SettingsChanged(SettingsChanged),
     /// See `MoveVersions`: whether each of them was moved.
     Moved(Vec<bool>),
+    /// See `EditEntities`.
+    Entity(Option<Box<Entity>>),
 }
 
 /// What a command returns if it succeeds.
@@ -126,4 +128,5 @@ outputs! {
     Worked(u32),
     SettingsChanged(SettingsChanged),
     Moved(Vec<bool>),
+    Entity(Option<Box<Entity>>),
 }

@@ -17,9 +17,10 @@ use wire::reconcile::ConfirmRestore;
 
 use crate::state::command::{Apply, EndLeases, NoteSalvage};
 use crate::state::schema::{
-    ACCESS, ACCESS_KEY, ACCESS_USER, AccessKeyRow, LEASE, LeaseRow, META, META_ACCESS_VERSION,
-    META_DEFAULTS, META_HANDOVER, META_HANDOVER_BATCH, META_RESTORED, META_SALVAGED, SESSION,
-    SessionRow, UserRow, WORK, WORK_NOW, Work, WorkRow, access_row_key, encode, work_row_key,
+    ACCESS, ACCESS_ID, ACCESS_KEY, ACCESS_USER, AccessKeyRow, IdRow, LEASE, LeaseRow, META,
+    META_ACCESS_VERSION, META_DEFAULTS, META_HANDOVER, META_HANDOVER_BATCH, META_RESTORED,
+    META_SALVAGED, SESSION, SessionRow, UserRow, WORK, WORK_NOW, Work, WorkRow, access_row_key,
+    encode, work_row_key,
 };
 use crate::state::{ClusterSettings, RowsExt, StateError, Txn, end_of, session};
 
@@ -89,6 +90,13 @@ fn raise_counts(batch: &mut WriteBatch<'_>, now_ms: UnixMs) -> Result<(), StoreE
         batch.rows::<AccessKeyRow>(ACCESS, &prefix, Some(&end_of(&prefix)), usize::MAX)?
     {
         batch.put(ACCESS, &row_key, &encode(&AccessKeyRow { access_version, ..row }))?;
+    }
+
+    let prefix = access_row_key(ACCESS_ID, "");
+    for (row_key, row) in
+        batch.rows::<IdRow>(ACCESS, &prefix, Some(&end_of(&prefix)), usize::MAX)?
+    {
+        batch.put(ACCESS, &row_key, &encode(&IdRow { access_version, ..row }))?;
     }
 
     // Each bucket's version is the sum of its own count and this one. The first leader of a cluster

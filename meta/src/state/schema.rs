@@ -25,9 +25,9 @@ use wire::ids::{
 use wire::message_pack;
 use wire::names::{BucketName, KeyName, VolumeName};
 use wire::om::{
-    BucketInfo, BucketSettings, ConfigKind, DeleteMarker, KeyAttributes, KeyHead, KeyInfo,
-    KeyOrigin, KeySettings, ObservedVersion, PartInfo, PartRun, StorageClass, UploadCompleted,
-    UploadInfo, UploadOptions, UserId, UserInfo, VersionName,
+    AccountQuota, BucketInfo, BucketSettings, ConfigKind, DeleteMarker, Entity, EntityCounts,
+    KeyAttributes, KeyHead, KeyInfo, KeyOrigin, KeySettings, ObservedVersion, PartInfo, PartRun,
+    StorageClass, UploadCompleted, UploadInfo, UploadOptions, UserId, UserInfo, VersionName,
 };
 use wire::operator::{LifecycleCounts, Quota};
 
@@ -71,7 +71,8 @@ pub(crate) const LOAN_SESSION: Table = Table::new(17, "loan_session");
 pub(crate) const DELETED: Table = Table::new(18, "deleted");
 /// queue, index, ordinal -> [`WorkRow`].
 pub(crate) const WORK: Table = Table::new(19, "work");
-/// kind, 0, name -> [`UserRow`] | [`AccessKeyRow`] | [`EncryptionKeyRow`].
+/// kind, 0, name -> [`UserRow`] | [`AccessKeyRow`] | [`EncryptionKeyRow`] | [`AccountRow`] |
+/// [`EntityRow`] | [`IdRow`] | a time | nothing.
 pub(crate) const ACCESS: Table = Table::new(20, "access");
 /// nonce -> session id. Opening a session twice with the same nonce gives the same session.
 pub(crate) const SESSION_NONCE: Table = Table::new(21, "session_nonce");
@@ -784,7 +785,7 @@ pub(crate) enum Work {
     },
 }
 
-/// A user: the fields of [`UserInfo`], then its own.
+/// The names of an account: the fields of [`UserInfo`], then its own.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct UserRow {
     pub(crate) id: UserId,
@@ -819,6 +820,53 @@ pub(crate) struct AccessKeyRow {
     /// The access version of its last change.
     #[serde(default)]
     pub(crate) access_version: u64,
+    /// None for a key of the configuration, whose bytes are the same as from former versions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) details: Option<KeyDetails>,
+}
+
+/// See [`AccessKeyRow::details`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct KeyDetails {
+    /// The unique id of its IAM user. None if it is a key of the account's root.
+    pub(crate) user_id: Option<String>,
+    pub(crate) is_active: bool,
+    pub(crate) created_ms: UnixMs,
+    pub(crate) expires_ms: Option<UnixMs>,
+}
+
+/// The settings of an account.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct AccountRow {
+    pub(crate) is_suspended: bool,
+    pub(crate) quota: AccountQuota,
+    /// The access keys that calls created for its root.
+    pub(crate) root_keys: Vec<String>,
+    pub(crate) entities: EntityCounts,
+}
+
+/// A user, group, role, managed policy or provider.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct EntityRow {
+    /// The canonical id of its account.
+    pub(crate) owner: UserId,
+    /// Its `groups` are empty here, because groups can be renamed.
+    pub(crate) entity: Entity,
+    pub(crate) group_ids: Vec<String>,
+    /// The highest number that a version of the policy ever had.
+    pub(crate) last_version: u32,
+    /// Whether an IAM user or role has created or changed it, and so may be able to act as it.
+    pub(crate) is_changed_by_member: bool,
+}
+
+/// The row of an entity's unique id, or of an account's twelve-digit id. Calls read it, so it is
+/// small.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct IdRow {
+    /// The access version of the last change that gateways must know.
+    pub(crate) access_version: u64,
+    /// The row key of the entity. None for an account.
+    pub(crate) entity: Option<ByteBuf>,
 }
 
 /// An encryption key.
@@ -977,6 +1025,16 @@ pub(crate) const ACCESS_USER: &str = "user";
 pub(crate) const ACCESS_KEY: &str = "key";
 /// See [`ACCESS_USER`].
 pub(crate) const ACCESS_ENCRYPTION_KEY: &str = "encryption";
+/// See [`ACCESS_USER`].
+pub(crate) const ACCESS_ACCOUNT: &str = "account";
+/// See [`ACCESS_USER`].
+pub(crate) const ACCESS_ENTITY: &str = "entity";
+/// See [`ACCESS_USER`].
+pub(crate) const ACCESS_ID: &str = "id";
+/// See [`ACCESS_USER`].
+pub(crate) const ACCESS_LINK: &str = "link";
+/// See [`ACCESS_USER`].
+pub(crate) const ACCESS_USED: &str = "used";
 
 /// Marks the end of an escaped key. It sorts before any longer key that begins in the same way.
 pub(crate) const ESCAPE_END: [u8; 2] = [0, 1];

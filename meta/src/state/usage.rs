@@ -1,4 +1,5 @@
-//! Counters of buckets and volumes, written once per apply batch.
+//! Counters of buckets, volumes and accounts, written once per apply batch. An account has them only
+//! while it has a quota of bytes.
 //!
 //! Otherwise every command would rewrite the counters of a busy bucket. The changes of a batch are
 //! kept in memory, and reach their rows in the same transaction as the commands that caused them.
@@ -8,16 +9,19 @@
 //! Quotas are checked against the rows and the changes in memory together, so that the result does
 //! not depend on how commands are grouped into batches.
 //!
-//! Not here: the quotas themselves (in the rows of buckets and volumes).
+//! Not here: the quotas themselves (in the rows of buckets, volumes and accounts).
 
 use std::collections::BTreeMap;
 
 use consensus::{Rows, StoreError, WriteBatch};
 use wire::ids::BucketId;
-use wire::om::{QuotaUnit, Rejection};
+use wire::names::S3_VOLUME;
+use wire::om::{AccountQuota, QuotaUnit, Rejection, UserId, account_id};
 use wire::operator::Quota;
 
-use crate::state::schema::{USAGE, UsageRow, decode, encode};
+use crate::state::schema::{
+    ACCESS, ACCESS_ACCOUNT, AccountRow, USAGE, UsageRow, access_row_key, decode, encode,
+};
 use crate::state::{Bucket, RowsExt, StateError, Txn, volume};
 
 /// Changes by row key of `usage`.
@@ -36,12 +40,41 @@ pub(crate) fn volume_usage_key(volume: &str) -> Vec<u8> {
     [b"v", volume.as_bytes()].concat()
 }
 
+/// Row key of an account's counters.
+pub(crate) fn account_usage_key(account: &UserId) -> Vec<u8> {
+    [b"a", account.0.as_bytes()].concat()
+}
+
+/// Returns the limits of an account.
+pub(crate) fn account_quota(
+    rows: &impl Rows,
+    account: &UserId,
+) -> Result<AccountQuota, StoreError> {
+    let row = rows.row::<AccountRow>(ACCESS, &access_row_key(ACCESS_ACCOUNT, &account.0))?;
+    Ok(row.unwrap_or_default().quota)
+}
+
+/// Returns what messages about a quota call an account.
+pub(crate) fn account_name(account: &UserId) -> String {
+    format!("account {}", account_id(&account.0))
+}
+
 impl UsageDeltas {
-    /// Adds to the counters of the bucket and its volume.
+    /// Adds to the counters of the bucket, its volume and its account.
     pub(crate) fn add(&mut self, bucket: &Bucket, delta: UsageRow) {
         for row_key in [bucket_usage_key(bucket.id), volume_usage_key(bucket.volume.as_str())] {
             self.deltas.entry(row_key).or_default().add(&delta);
         }
+        if bucket.volume.as_str() == S3_VOLUME {
+            self.deltas.entry(account_usage_key(&bucket.owner)).or_default().add(&delta);
+        }
+    }
+
+    /// Moves the counters of a bucket from one account to another.
+    pub(crate) fn transfer(&mut self, from: &UserId, to: &UserId, used: UsageRow) {
+        let removed = UsageRow::default().minus(&used);
+        self.deltas.entry(account_usage_key(from)).or_default().add(&removed);
+        self.deltas.entry(account_usage_key(to)).or_default().add(&used);
     }
 
     pub(crate) fn merge(&mut self, other: Self) {
@@ -68,8 +101,9 @@ pub(crate) fn read(rows: &impl Rows, row_key: &[u8]) -> Result<UsageRow, StoreEr
     Ok(rows.row(USAGE, row_key)?.unwrap_or_default())
 }
 
-/// Refuses a change that would exceed a quota of the bucket or its volume. A command that adds
-/// neither keys nor bytes in all always passes, such as the one that makes an object of an upload.
+/// Refuses a change that would exceed a quota of the bucket, its volume or its account. A command
+/// that adds neither keys nor bytes in all always passes, such as the one that makes an object of
+/// an upload.
 pub(crate) fn check_quota(
     txn: &Txn<'_, '_>,
     bucket: &Bucket,
@@ -123,7 +157,32 @@ pub(crate) fn check_quota_with(
             delta.charged_bytes(),
         )?;
     }
+
+    let account_bytes = account_quota(rows, &bucket.owner)?.bytes;
+    if account_bytes.is_some() && bucket.volume.as_str() == S3_VOLUME {
+        let now = current(&account_usage_key(&bucket.owner))?;
+        check_limit(
+            || account_name(&bucket.owner),
+            QuotaUnit::Bytes,
+            account_bytes,
+            now.charged_bytes(),
+            delta.charged_bytes(),
+        )?;
+    }
     Ok(())
+}
+
+/// Sets counters to `total`, whatever earlier commands of this batch have added to them.
+pub(super) fn reset(
+    txn: &mut Txn<'_, '_>,
+    row_key: &[u8],
+    total: UsageRow,
+) -> Result<(), StoreError> {
+    let row = total.minus(&txn.pending.of(row_key));
+    if row == UsageRow::default() {
+        return txn.delete(USAGE, row_key).map(drop);
+    }
+    txn.put(USAGE, row_key, &row)
 }
 
 /// Returns the counters: their row, plus the changes by earlier commands of this batch.
@@ -154,6 +213,13 @@ fn add_to_row(
     row_key: &[u8],
     delta: &UsageRow,
 ) -> Result<(), StoreError> {
+    if let Some(account) = row_key.strip_prefix(b"a") {
+        let account = UserId(String::from_utf8_lossy(account).into_owned());
+        if account_quota(batch, &account)?.bytes.is_none() {
+            return Ok(());
+        }
+    }
+
     let mut row: UsageRow = match batch.get(USAGE, row_key)? {
         Some(value) => decode(USAGE, row_key, &value)?,
         None => UsageRow::default(),

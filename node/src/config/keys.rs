@@ -138,6 +138,22 @@ pub(super) const KEYS: &[(&str, &str)] = &[
          the name by which the browser found the console]",
     ),
     (
+        "console.oidc_issuer",
+        "URL of an OpenID Connect issuer through which people sign in to the console",
+    ),
+    ("console.oidc_client_id", "the console's client id at that issuer"),
+    ("console.oidc_client_secret_file", "file with the client's secret, if it has one"),
+    ("console.oidc_redirect_url", "URL of the console's page, as it is registered at the issuer"),
+    (
+        "console.oidc_roles",
+        "ARNs of roles; a person gets the first one whose trust policy allows it",
+    ),
+    ("console.oidc_scopes", "scopes that the console asks for besides openid"),
+    (
+        "console.oidc_session_duration",
+        "how long such a session lasts; each of the roles must allow it",
+    ),
+    (
         "internal.transport",
         "how roles of one process reach each other: in-process or http; a cluster always uses http",
     ),
@@ -234,6 +250,22 @@ pub(super) const KEYS: &[(&str, &str)] = &[
     ("users.email", "[[users]]: e-mail address, optional"),
     ("users.access_key", "[[users]]: access key id"),
     ("users.secret_key", "[[users]]: secret access key"),
+    (
+        "oidc_issuers.url",
+        "[[oidc_issuers]]: URL of an OpenID Connect issuer that may be internal or use http",
+    ),
+    (
+        "oidc_issuers.ca",
+        "[[oidc_issuers]]: PEM file with the authorities that may sign its certificate",
+    ),
+    (
+        "oidc_issuers.keys_file",
+        "[[oidc_issuers]]: file with its JSON Web Key Set; then it is never called",
+    ),
+    (
+        "oidc_issuers.all_accounts",
+        "[[oidc_issuers]]: the entry counts for all accounts, not only for the first",
+    ),
 ];
 
 /// Refuses keys that are not in [`KEYS`], and names the nearest one.

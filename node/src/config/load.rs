@@ -82,6 +82,7 @@ impl Config {
             &mut self.admin.key,
             &mut self.console.certificate,
             &mut self.console.key,
+            &mut self.console.oidc_client_secret_file,
             &mut self.internal.certificate,
             &mut self.internal.key,
             &mut self.internal.ca,
@@ -90,7 +91,10 @@ impl Config {
             &mut self.backup.dir,
         ];
         let lists = [&mut self.datanode.dirs, &mut self.disks, &mut self.metadata_dirs];
-        for path in single.into_iter().flatten().chain(lists.into_iter().flatten()) {
+        let issuers = self.oidc_issuers.iter_mut();
+        let of_issuers = issuers.flat_map(|issuer| [&mut issuer.ca, &mut issuer.keys_file]);
+        let optional = single.into_iter().chain(of_issuers);
+        for path in optional.flatten().chain(lists.into_iter().flatten()) {
             *path = dir.join(&*path);
         }
     }
@@ -99,7 +103,7 @@ impl Config {
 fn set(table: &mut toml::Table, path: &str, value: &str) -> anyhow::Result<()> {
     let dotted = path.replace("__", ".");
     if !KEYS.iter().any(|(key, _)| *key == dotted)
-        || ["users.", "meta."].iter().any(|list| dotted.starts_with(list))
+        || ["users.", "meta.", "oidc_issuers."].iter().any(|list| dotted.starts_with(list))
     {
         bail!("unknown key `{dotted}`; did you mean `{}`?", nearest(&dotted));
     }

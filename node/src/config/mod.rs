@@ -19,8 +19,8 @@ mod units;
 mod validate;
 
 pub use sections::{
-    Admin, Backup, ClusterFiles, Config, Console, Datanode, Internal, Node, Om, Replicas, S3, Scm,
-    Transport, User, Vault,
+    Admin, Backup, ClusterFiles, Config, Console, Datanode, Internal, Node, OidcIssuer, Om,
+    Replicas, S3, Scm, Transport, User, Vault,
 };
 pub use topology::{Group, GroupMembership, MetaNode, Role};
 pub use units::{Size, Span};
@@ -65,6 +65,7 @@ mod tests {
             &mut config.admin.key,
             &mut config.console.certificate,
             &mut config.console.key,
+            &mut config.console.oidc_client_secret_file,
             &mut config.internal.certificate,
             &mut config.internal.key,
             &mut config.internal.ca,
@@ -77,6 +78,15 @@ mod tests {
         config.internal.advertise = Some(HostPort::new("a:1").unwrap());
         config.console.address = Some(config.s3.address);
         config.console.s3_url = Some("u".into());
+        config.console.oidc_issuer = Some("u".into());
+        config.console.oidc_client_id = Some("c".into());
+        config.console.oidc_redirect_url = Some("u".into());
+        config.oidc_issuers.push(OidcIssuer {
+            url: "u".into(),
+            ca: path.clone(),
+            keys_file: path,
+            all_accounts: false,
+        });
         config.vault.address = Some("u".into());
         (config.om.raft_id, config.scm.raft_id) = (Some(1), Some(1));
         (config.om.incarnation, config.scm.incarnation) = (Some(Uuid::nil()), Some(Uuid::nil()));
@@ -212,6 +222,8 @@ mod tests {
             ("[s3]\nsingle_replica_classes = [\"GLACIER\"]", "there is no class GLACIER"),
             ("[console]\ns3_url = \"s3.example.com\"", "write https://s3.example.com"),
             ("[console]\ns3_url = \"https://a.test/s3\"", "without a path"),
+            ("[console]\noidc_client_id = \"c\"", "set all of console.oidc_issuer"),
+            ("[console]\noidc_session_duration = \"13h\"", "must be 15m to 12h"),
             (
                 "[[users]]\nid = \"u\"\ndisplay_name = \"u\"\naccess_key = \"k\"\nsecret_key = \
                  \"s\"",

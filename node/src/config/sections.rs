@@ -42,6 +42,8 @@ pub struct Config {
     pub backup: Backup,
     pub meta: Vec<MetaNode>,
     pub users: Vec<User>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub oidc_issuers: Vec<OidcIssuer>,
 }
 
 impl Default for Config {
@@ -65,6 +67,7 @@ impl Default for Config {
             backup: Backup::default(),
             meta: Vec::new(),
             users: Vec::new(),
+            oidc_issuers: Vec::new(),
         }
     }
 }
@@ -204,7 +207,7 @@ impl Default for Admin {
 }
 
 /// Settings of the web console.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Console {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -215,6 +218,49 @@ pub struct Console {
     pub key: Option<PathBuf>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub s3_url: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub oidc_issuer: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub oidc_client_id: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub oidc_client_secret_file: Option<PathBuf>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub oidc_redirect_url: Option<String>,
+    pub oidc_roles: Vec<String>,
+    pub oidc_scopes: Vec<String>,
+    pub oidc_session_duration: Span,
+}
+
+impl Default for Console {
+    fn default() -> Self {
+        Self {
+            address: None,
+            certificate: None,
+            key: None,
+            s3_url: None,
+            oidc_issuer: None,
+            oidc_client_id: None,
+            oidc_client_secret_file: None,
+            oidc_redirect_url: None,
+            oidc_roles: Vec::new(),
+            oidc_scopes: vec!["profile".to_owned(), "email".to_owned()],
+            // Every role allows this much.
+            oidc_session_duration: Span(Duration::from_secs(3600)),
+        }
+    }
+}
+
+/// An OpenID Connect issuer that may be internal.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct OidcIssuer {
+    pub url: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca: Option<PathBuf>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keys_file: Option<PathBuf>,
+    #[serde(default)]
+    pub all_accounts: bool,
 }
 
 /// How the roles of one process reach each other.

@@ -56,6 +56,7 @@ impl Config {
         self.single_replica_classes()?;
         self.check_domains()?;
         self.check_console()?;
+        self.check_single_sign_on()?;
         self.check_backup()?;
         if self.s3.body_memory.0 < 8 << 20 {
             bail!("s3.body_memory must be at least 8MiB");
@@ -121,6 +122,42 @@ impl Config {
         }
         if self.backup.dir.is_some() && self.has_role(Role::Om) != self.has_role(Role::Scm) {
             bail!("backup.dir needs a node whose node.roles has both om and scm");
+        }
+        Ok(())
+    }
+
+    /// Refuses a sign-in through OpenID Connect that could not succeed.
+    fn check_single_sign_on(&self) -> anyhow::Result<()> {
+        let console = &self.console;
+        if !(15 * 60..=12 * 3600).contains(&console.oidc_session_duration.0.as_secs()) {
+            bail!("console.oidc_session_duration must be 15m to 12h");
+        }
+
+        let texts = [&console.oidc_issuer, &console.oidc_client_id, &console.oidc_redirect_url];
+        let has_roles = !console.oidc_roles.is_empty();
+        if texts.iter().any(|text| text.is_some() != has_roles) {
+            bail!(
+                "set all of console.oidc_issuer, oidc_client_id, oidc_redirect_url and oidc_roles, \
+                 or none of them"
+            );
+        }
+
+        let is_role = |arn: &&String| arn.starts_with("arn:aws:iam::") && arn.contains(":role/");
+        if let Some(role) = console.oidc_roles.iter().find(|role| !is_role(role)) {
+            bail!("console.oidc_roles has {role}; write arn:aws:iam::ACCOUNT:role/NAME");
+        }
+        if let Some(url) = &console.oidc_redirect_url
+            && !(url.starts_with("http") && url.ends_with('/'))
+        {
+            bail!(
+                "console.oidc_redirect_url is {url}; write the URL of the console's page, with a \
+                 slash at its end: https://console.example.com/"
+            );
+        }
+
+        let mut with_files = self.oidc_issuers.iter().filter(|issuer| issuer.keys_file.is_some());
+        if with_files.any(|issuer| console.oidc_issuer.as_ref() == Some(&issuer.url)) {
+            bail!("the console must call console.oidc_issuer, so it cannot have a keys_file");
         }
         Ok(())
     }

@@ -104,7 +104,8 @@ terraform {
   }
 }
 provider "aws" {
-  s3_use_path_style = true
+  s3_use_path_style          = true
+  skip_requesting_account_id = true
 }
 resource "aws_s3_bucket" "b" {
   bucket        = "BUCKET"
@@ -158,10 +159,52 @@ resource "aws_s3_object" "b" {
 """
 
 
-def test_terraform_provider(from_conda, program, s3, tmp_path):
+IDENTITIES = """
+data "aws_caller_identity" "own" {}
+resource "aws_iam_user" "app" {
+  name          = "BUCKET"
+  force_destroy = true
+  tags          = { team = "web" }
+}
+resource "aws_iam_access_key" "app" { user = aws_iam_user.app.name }
+resource "aws_iam_policy" "read" {
+  name = "BUCKET"
+  policy = jsonencode({
+    Version   = "2012-10-17"
+    Statement = [{ Effect = "Allow", Action = "s3:ListBucket", Resource = aws_s3_bucket.b.arn }]
+  })
+}
+resource "aws_iam_group" "readers" { name = "BUCKET" }
+resource "aws_iam_group_policy" "readers" {
+  group  = aws_iam_group.readers.name
+  policy = aws_iam_policy.read.policy
+}
+resource "aws_iam_user_group_membership" "app" {
+  user   = aws_iam_user.app.name
+  groups = [aws_iam_group.readers.name]
+}
+resource "aws_iam_role" "reader" {
+  name = "BUCKET"
+  assume_role_policy = jsonencode({
+    Version = "2012-10-17"
+    Statement = [{
+      Effect    = "Allow"
+      Action    = "sts:AssumeRole"
+      Principal = { AWS = data.aws_caller_identity.own.arn }
+    }]
+  })
+}
+resource "aws_iam_role_policy_attachment" "reader" {
+  role       = aws_iam_role.reader.name
+  policy_arn = aws_iam_policy.read.arn
+}
+"""
+
+
+def test_terraform_provider(from_conda, program, root, s3, tmp_path):
     """Reads every setting of a bucket at each run, and must then find nothing to change."""
     bucket = fresh_name()
-    (tmp_path / "main.tf").write_text(BUCKET.replace("BUCKET", bucket))
+    (tmp_path / "main.tf").write_text((BUCKET + IDENTITIES).replace("BUCKET", bucket))
     mirror = (
         f"provider_installation {{ filesystem_mirror {{ path = "
         f'"{from_conda("terraform")}/plugins" }} }}'
@@ -170,9 +213,11 @@ def test_terraform_provider(from_conda, program, s3, tmp_path):
     program("tofu", "init", "-input=false", cwd=tmp_path)
     program("tofu", "apply", "-auto-approve", cwd=tmp_path)
     assert s3.get_bucket_tagging(Bucket=bucket)["TagSet"] == [{"Key": "team", "Value": "web"}]
+    assert root.new_key(bucket).s3.list_objects_v2(Bucket=bucket)["KeyCount"] == 1
     program("tofu", "plan", "-detailed-exitcode", cwd=tmp_path)
     program("tofu", "destroy", "-auto-approve", cwd=tmp_path)
     assert refusal(s3.head_bucket, Bucket=bucket)[0] == 404
+    assert refusal(root.iam.get_user, UserName=bucket)[0] == 404
 
 
 def test_litestream(program, environment, bucket, tmp_path):

@@ -1,7 +1,7 @@
 // Who may use the buckets: in general, and for one bucket with everything that decides about it.
 
 import { useEffect, useState } from "preact/hooks";
-import { type Account, type Bucket, buckets } from "./api";
+import { type Account, type Bucket, buckets, isDenied } from "./api";
 import { WhoCan, WhyRefused } from "./access-check";
 import { count, visible } from "./format";
 import { Name, Problem, Rows } from "./components";
@@ -84,7 +84,13 @@ function Line({ bucket: { name } }: { bucket: Bucket }) {
       });
     };
     rulesOf(name).then(tell, (error) =>
-      setFound({ text: error instanceof Error ? error.message : String(error) }),
+      setFound({
+        text: isDenied(error)
+          ? "You may not see its rules."
+          : error instanceof Error
+            ? error.message
+            : String(error),
+      }),
     );
   }, []);
   return (
@@ -106,7 +112,14 @@ function OfBucket({ place, bucket }: { place: Route; bucket: string }) {
   return (
     <>
       <BucketHead bucket={bucket} page="access" />
-      <Problem of={problem} />
+      {isDenied(problem) ? (
+        <p>
+          Your policies do not let you see who may use this bucket. You may still be able to{" "}
+          <a href={address({ page: "objects", bucket })}>use its objects</a>.
+        </p>
+      ) : (
+        <Problem of={problem} />
+      )}
       {rules && (
         <>
           <p class="verdict">
@@ -125,6 +138,10 @@ function OfBucket({ place, bucket }: { place: Route; bucket: string }) {
                   <Name of={rules.owner.name} /> may do everything that no rule forbids.
                 </td>
                 <td>Owner</td>
+              </tr>
+              <tr>
+                <td>Its IAM users and roles may do what their own policies allow.</td>
+                <td>Their policies</td>
               </tr>
               {all.map(({ text, source, ignored, isPublic }) => (
                 <tr>
@@ -297,9 +314,9 @@ function Grants({ place, bucket, rules, loaded }: Props) {
         ))}
         <div class="row end-aligned">
           <Field name="Grant to">
-            <Choice name="who" options={{ "": "a user:", ...GROUPS }} />
+            <Choice name="who" options={{ "": "an account:", ...GROUPS }} />
           </Field>
-          <Field name="Id or e-mail of the user">
+          <Field name="Canonical id or e-mail of the account">
             <input name="user" spellcheck={false} />
           </Field>
           <Field name="They may">

@@ -2,6 +2,7 @@
 
 import { useEffect, useState } from "preact/hooks";
 import type { Activity as History, GatewayRequest, Requests } from "./admin-api";
+import { isDenied } from "./api";
 import { Charts, charts, duration, isYoung, useHistory } from "./charts";
 import { count, exact } from "./format";
 import { Name, Problem, Size } from "./components";
@@ -75,6 +76,17 @@ function Latest({ place }: { place: Route }) {
   const filter = (changed: Partial<Route>) =>
     location.replace(address({ ...place, ...changed, request: undefined }));
   const requests = value?.requests ?? [];
+  if (isDenied(problem)) {
+    return (
+      <>
+        <h2>Latest requests</h2>
+        <p class="quiet">
+          They name objects and users. To see them, your policy must allow{" "}
+          <code>admin:ListRequests</code>.
+        </p>
+      </>
+    );
+  }
   return (
     <>
       <h2>Latest requests</h2>

@@ -29,11 +29,23 @@ export class Failure extends Error {
   }
 }
 
+/** Returns whether a request failed because the user may not make it. */
+export function isDenied(problem: unknown): problem is Failure {
+  return problem instanceof Failure && ["AccessDenied", "forbidden"].includes(problem.code);
+}
+
 export type Account = {
   access_key: string;
+  /** The access key, or the name of a person who signed in through an issuer. */
+  name: string;
+  /** When the keys of this session expire, if they are temporary. */
+  expires_ms: number | null;
   region: string;
   s3_url: string;
-  /** Whether this user may use the admin API, and it is there. */
+  /**
+   * Whether the user has the whole admin API, as far as one call can tell: the root user, or a user
+   * with a policy such as `admin-full`. Others may still be allowed single calls.
+   */
   is_operator: boolean;
 };
 
@@ -77,7 +89,8 @@ export function failure(status: number, text: string, requestId: string | null):
     if (detail && !message.includes(detail))
       message = `${message.replace(/\.$/, "")}: ${visible(detail)}`;
   }
-  if (code === "no_session" || code === "InvalidAccessKeyId") onSignedOut();
+  if (["no_session", "InvalidAccessKeyId", "InvalidToken", "ExpiredToken"].includes(code))
+    onSignedOut();
   // The answer to a HEAD has no text.
   const plain =
     { 403: "Access Denied", 404: "There is no such object." }[status] ??
@@ -85,12 +98,27 @@ export function failure(status: number, text: string, requestId: string | null):
   return new Failure(status, code, message || plain, requestId ?? "");
 }
 
-export async function signIn(access_key: string, secret_key: string) {
-  const answer = await call("api/session", {
-    method: "POST",
-    body: JSON.stringify({ access_key, secret_key }),
-  });
+async function beginSession(url: string, proof: object) {
+  const answer = await call(url, { method: "POST", body: JSON.stringify(proof) });
   localStorage.setItem(TOKEN_ITEM, answer.headers.get(TOKEN_HEADER) ?? "none");
+}
+
+export async function signIn(access_key: string, secret_key: string) {
+  await beginSession("api/session", { access_key, secret_key });
+}
+
+/** Returns whether people can sign in through an OpenID Connect issuer. */
+export async function hasSingleSignOn(): Promise<boolean> {
+  return (await (await call("api/oidc")).json()).is_enabled;
+}
+
+/** Returns the URL of the issuer's page, and the value to keep until the browser is back. */
+export async function beginSingleSignOn(): Promise<{ url: string; flow: string }> {
+  return (await call("api/oidc-begin", { method: "POST" })).json();
+}
+
+export async function finishSingleSignOn(flow: string, state: string, code: string) {
+  await beginSession("api/oidc-finish", { flow, state, code });
 }
 
 export async function signOut() {
@@ -107,6 +135,14 @@ export async function account(): Promise<Account> {
 export async function admin<T>(path: string, body?: object, method = "POST"): Promise<T> {
   const init = body && { method, body: JSON.stringify(body) };
   return (await call(`api/admin?to=${encodeURIComponent(path)}`, init)).json();
+}
+
+/** Returns whether the admin API lets the user read this, even if it cannot answer now. */
+export async function mayRead(path: string): Promise<boolean> {
+  return admin(path).then(
+    () => true,
+    (problem) => problem instanceof Failure && problem.status >= 500,
+  );
 }
 
 export async function share(to: string, expires_s: number): Promise<string> {
@@ -309,7 +345,8 @@ export type ObjectDetails = {
   etag: string;
   versionId?: string;
   metadata: [string, string][];
-  tags: [string, string][];
+  /** Undefined if the user may not read them. */
+  tags?: [string, string][];
   /** Why this version cannot be deleted now. */
   lock: string;
 };
@@ -321,7 +358,11 @@ export async function details(
   versionId?: string,
 ): Promise<ObjectDetails> {
   const { headers } = await s3(target(bucket, key, { versionId }), { method: "HEAD" });
-  const tagging = xml(await (await s3(target(bucket, key, { versionId, tagging: "" }))).text());
+  // A user may be allowed to read an object but not its tags.
+  const tagging = await s3(target(bucket, key, { versionId, tagging: "" })).then(
+    async (answer) => xml(await answer.text()),
+    (problem) => (isDenied(problem) ? undefined : Promise.reject(problem)),
+  );
   const prefix = "x-amz-meta-";
   const until = headers.get("x-amz-object-lock-retain-until-date");
   const isLocked = until && new Date(until).getTime() > Date.now();
@@ -340,10 +381,9 @@ export async function details(
       .filter(([name]) => name.startsWith(prefix))
       .map(([name, value]) => [name.slice(prefix.length), value]),
     lock: locks.filter(Boolean).join(", and "),
-    tags: [...tagging.querySelectorAll("Tag")].map((tag) => [
-      field(tag, "Key"),
-      field(tag, "Value"),
-    ]),
+    tags:
+      tagging &&
+      [...tagging.querySelectorAll("Tag")].map((tag) => [field(tag, "Key"), field(tag, "Value")]),
   };
 }
 

@@ -4,13 +4,13 @@ import { useState } from "preact/hooks";
 import type { NamespaceBucket } from "./admin-api";
 import { AccessLog } from "./access-log";
 import { type Account, admin, listVersions, s3, target } from "./api";
-import { CLIENTS } from "./clients";
-import { count } from "./format";
+import { ClientSettings } from "./client-settings";
+import { count, joined } from "./format";
 import { Lifecycle } from "./lifecycle";
-import { Confirm, Copy, Problem, Size } from "./components";
+import { Confirm, Problem, Size } from "./components";
 import { type Route, address, go } from "./route";
 import { rulesOf, sentences, verdict } from "./rules";
-import { BucketHead, Setting, useLoaded } from "./setting";
+import { BucketHead, OnDenied, Setting, useLoaded } from "./setting";
 import {
   Copies,
   Encryption,
@@ -25,7 +25,7 @@ import {
 
 export function Bucket({ place, user }: { place: Route; user: Account }) {
   const bucket = place.bucket ?? "";
-  const [client, setClient] = useState(CLIENTS[0]!);
+  const [denied, setDenied] = useState<string[]>([]);
   const [problem, setProblem] = useState<unknown>();
   const [isDoomed, setDoomed] = useState(false);
   // Only operators may ask. Others do without it.
@@ -57,38 +57,41 @@ export function Bucket({ place, user }: { place: Route; user: Account }) {
     <div class="page">
       <BucketHead bucket={bucket} page="bucket" />
       {usage && <Holds usage={usage} />}
-      <WhoMay bucket={bucket} />
-      <Versions place={place} bucket={bucket} />
-      <Lock place={place} bucket={bucket} />
-      <Lifecycle place={place} bucket={bucket} isOperator={user.is_operator} />
-      <Encryption place={place} bucket={bucket} />
-      {usage && <Limit place={place} usage={usage} loaded={loaded} />}
-      {usage && <Copies place={place} bucket={bucket} usage={usage} loaded={loaded} />}
-      <Website place={place} bucket={bucket} s3Url={user.s3_url} />
-      <OtherSites place={place} bucket={bucket} />
-      <AccessLog place={place} bucket={bucket} isOperator={user.is_operator} />
-      <Tags place={place} bucket={bucket} />
-      <UnfinishedUploads place={place} bucket={bucket} bytes={usage?.hidden.upload_bytes} />
+      {denied.length > 0 && (
+        <p>
+          Your policies do not let you see these settings: {joined(denied)}. You may still be able
+          to <a href={address({ page: "objects", bucket })}>use the objects</a>.
+        </p>
+      )}
+      <OnDenied.Provider
+        value={(title) => setDenied((known) => [...new Set([...known, title])].sort())}
+      >
+        <WhoMay bucket={bucket} />
+        <Versions place={place} bucket={bucket} />
+        <Lock place={place} bucket={bucket} />
+        <Lifecycle place={place} bucket={bucket} isOperator={user.is_operator} />
+        <Encryption place={place} bucket={bucket} />
+        {usage && <Limit place={place} usage={usage} loaded={loaded} />}
+        {usage && <Copies place={place} bucket={bucket} usage={usage} loaded={loaded} />}
+        <Website place={place} bucket={bucket} s3Url={user.s3_url} />
+        <OtherSites place={place} bucket={bucket} />
+        <AccessLog place={place} bucket={bucket} isOperator={user.is_operator} />
+        <Tags place={place} bucket={bucket} />
+        <UnfinishedUploads place={place} bucket={bucket} bytes={usage?.hidden.upload_bytes} />
+      </OnDenied.Provider>
       <h2>Use this bucket from</h2>
-      <p>
-        <select
-          aria-label="Program"
-          value={client.name}
-          onChange={(event) => setClient(CLIENTS[event.currentTarget.selectedIndex]!)}
-        >
-          {CLIENTS.map(({ name }) => (
-            <option value={name}>{name}</option>
-          ))}
-        </select>
-      </p>
-      <Copy text={client.text(user, bucket)} />
+      <ClientSettings of={{ ...user, secret_key: "...", bucket, prefix: "", mayList: true }} />
       <p class="quiet">Put your secret key in place of the three dots.</p>
-      <h2>Delete</h2>
-      <p>Only an empty bucket can be deleted. Old versions count, too.</p>
-      <Problem of={problem} />
-      <button class="danger" onClick={ask}>
-        Delete bucket
-      </button>
+      {denied.length === 0 && (
+        <>
+          <h2>Delete</h2>
+          <p>Only an empty bucket can be deleted. Old versions count, too.</p>
+          <Problem of={problem} />
+          <button class="danger" onClick={ask}>
+            Delete bucket
+          </button>
+        </>
+      )}
       {isDoomed && (
         <Confirm
           title={`Delete the bucket ${bucket}`}

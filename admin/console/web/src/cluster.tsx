@@ -27,7 +27,7 @@ function load({ write_rate: written = 0, read_rate: read = 0 }: DiskReport) {
   return written || read ? `writes ${size(written)}/s, reads ${size(read)}/s` : "idle";
 }
 
-export function Cluster() {
+export function Cluster({ mayChange }: { mayChange: boolean }) {
   const { status, asOf, problem, refresh } = useStatus();
   const [refusal, setRefusal] = useState<unknown>();
   const [doomed, setDoomed] = useState<DatanodeInfo>();
@@ -57,6 +57,11 @@ export function Cluster() {
       <p class="quiet">
         As of <Time at={asOf} />. In a terminal: <code>ferrozone admin datanode list</code>
       </p>
+      {!mayChange && (
+        <p class="quiet">
+          The buttons that change the cluster are shown to users with the policy admin-full.
+        </p>
+      )}
       <Problem of={problem} />
       <Problem of={refusal} />
       <Problems of={status} />
@@ -109,34 +114,37 @@ export function Cluster() {
                   />
                 </td>
                 <td class="number actions">
-                  {datanode.operational === "in_service" && datanode.liveness === "live" && (
-                    <>
-                      <button
-                        class="plain"
-                        title="Let it be away for a while, and copy nothing meanwhile"
-                        onClick={() => act(datanode, "maintenance")}
-                      >
-                        Maintenance
-                      </button>
-                      <button
-                        class="plain"
-                        title="Copy what it has elsewhere, so that it can go"
-                        onClick={() => act(datanode, "decommission")}
-                      >
-                        Decommission
-                      </button>
-                    </>
-                  )}
-                  {datanode.operational !== "in_service" && (
+                  {mayChange &&
+                    datanode.operational === "in_service" &&
+                    datanode.liveness === "live" && (
+                      <>
+                        <button
+                          class="plain"
+                          title="Let it be away for a while, and copy nothing meanwhile"
+                          onClick={() => act(datanode, "maintenance")}
+                        >
+                          Maintenance
+                        </button>
+                        <button
+                          class="plain"
+                          title="Copy what it has elsewhere, so that it can go"
+                          onClick={() => act(datanode, "decommission")}
+                        >
+                          Decommission
+                        </button>
+                      </>
+                    )}
+                  {mayChange && datanode.operational !== "in_service" && (
                     <button class="plain" onClick={() => act(datanode, "recommission")}>
                       Recommission
                     </button>
                   )}
-                  {(datanode.liveness === "dead" || datanode.operational === "decommissioned") && (
-                    <button class="plain" onClick={() => setDoomed(datanode)}>
-                      Remove
-                    </button>
-                  )}
+                  {mayChange &&
+                    (datanode.liveness === "dead" || datanode.operational === "decommissioned") && (
+                      <button class="plain" onClick={() => setDoomed(datanode)}>
+                        Remove
+                      </button>
+                    )}
                 </td>
               </tr>
             ))}
@@ -199,7 +207,7 @@ export function Cluster() {
           </tbody>
         </table>
       </div>
-      <StartScrub />
+      {mayChange && <StartScrub />}
       <h2>Containers</h2>
       {scm && (
         <p>
@@ -231,7 +239,7 @@ export function Cluster() {
           {[status.om_group, status.scm_group].flatMap((group) => (group ? members(group) : []))}
         </tbody>
       </table>
-      <Workers onChange={refresh} />
+      <Workers mayChange={mayChange} onChange={refresh} />
       {doomed && (
         <Confirm
           title={`Remove datanode ${doomed.node || doomed.datanode.id}`}

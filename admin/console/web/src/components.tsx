@@ -46,7 +46,7 @@ export function Name({ of: name }: { of: string }) {
   return <bdi class="name">{shown}</bdi>;
 }
 
-export function Copy({ text }: { text: string }) {
+export function Copy({ text, label = "Text to copy" }: { text: string; label?: string }) {
   const [isCopied, setCopied] = useState(false);
   useEffect(() => setCopied(false), [text]);
   const field = useRef<HTMLTextAreaElement>(null);
@@ -64,7 +64,7 @@ export function Copy({ text }: { text: string }) {
         rows={text.split("\n").length}
         wrap="off"
         value={text}
-        aria-label="Text to copy"
+        aria-label={label}
       />
       <button class="plain" onClick={copy}>
         {isCopied ? "Copied" : "Copy"}
@@ -157,7 +157,7 @@ export function Rows<T>({ items, head, columns, row, onEnd, empty }: RowsProps<T
           {space(items.length - last)}
         </tbody>
       </table>
-      {items.length === 0 && <div class="empty">{empty}</div>}
+      {items.length === 0 && empty && <div class="empty">{empty}</div>}
     </div>
   );
 }

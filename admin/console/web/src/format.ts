@@ -35,8 +35,8 @@ export function size(bytes: number): string {
 }
 
 /** `1,204 objects`, `1 object`. */
-export function count(number: number, noun: string): string {
-  return `${number.toLocaleString("en")} ${noun}${number === 1 ? "" : "s"}`;
+export function count(number: number, noun: string, plural = `${noun}s`): string {
+  return `${number.toLocaleString("en")} ${number === 1 ? noun : plural}`;
 }
 
 /** `a, b and c`. */

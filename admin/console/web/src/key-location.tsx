@@ -1,5 +1,5 @@
 // "Where is it?": from a key to its blocks, containers, datanodes and disks, with the health of
-// each replica, and one sentence about what may fail. Only the root user may see this.
+// each replica, and one sentence about what may fail. Only operators may see this.
 
 import { useEffect, useMemo, useRef, useState } from "preact/hooks";
 import type { BlockLocation, KeyLocation, ReplicaInfo } from "./admin-api";

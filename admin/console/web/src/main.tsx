@@ -5,39 +5,65 @@ import { render } from "preact";
 import { useEffect, useState } from "preact/hooks";
 import { Access } from "./access";
 import { Activity } from "./activity";
-import { type Account, account, signOut, whenSignedOut } from "./api";
+import { type Account, account, mayRead, signOut, whenSignedOut } from "./api";
 import { Bucket } from "./bucket";
 import { Cluster } from "./cluster";
+import { Entities } from "./entities";
 import { visible } from "./format";
+import { ACCESS_KEYS, ENTITIES } from "./iam";
+import { Keys } from "./keys";
 import { Objects } from "./objects";
 import { Overview } from "./overview";
 import { Palette } from "./palette";
-import { type Route, useRoute } from "./route";
+import { type Route, address, useRoute } from "./route";
 import { SignIn } from "./sign-in";
 import { Uploads } from "./transfers";
 import { Where } from "./key-location";
 
+const STATUS = "/api/v1/status";
+const USERS = `${ENTITIES}?kind=user&max=1`;
+
+/** A page that `needs` a call of the admin API is shown only to those who may make that call. */
 const PAGES = [
-  { path: "overview", name: "Overview", inside: [], isForOperators: true },
+  { path: "overview", name: "Overview", inside: [], needs: STATUS },
   { path: "objects", name: "Objects", inside: ["bucket", "where"] },
   { path: "access", name: "Access", inside: [] },
-  { path: "cluster", name: "Cluster", inside: [], isForOperators: true },
-  { path: "activity", name: "Activity", inside: [], isForOperators: true },
+  { path: "keys", name: "Access keys", inside: [], needs: `${ACCESS_KEYS}?max=1` },
+  { path: "users", name: "Users", inside: [], needs: USERS },
+  { path: "groups", name: "Groups", inside: [], needs: USERS },
+  { path: "policies", name: "Policies", inside: [], needs: USERS },
+  { path: "cluster", name: "Cluster", inside: [], needs: STATUS },
+  { path: "activity", name: "Activity", inside: [], needs: "/api/v1/activity?span=hour" },
 ];
+/** The pages that show one account. The choice of it stays from one to the next. */
+const ACCOUNT_PAGES = ["keys", "users", "groups", "policies"];
+
+/** Returns the pages that a user may see. */
+async function pagesOf(user: Account): Promise<typeof PAGES> {
+  // An operator must get in at once, even while the cluster does not answer.
+  if (user.is_operator) return PAGES;
+  const calls = [...new Set(PAGES.flatMap(({ needs }) => needs ?? []))];
+  const isAllowed = await Promise.all(calls.map(mayRead));
+  return PAGES.filter(({ needs }) => !needs || isAllowed[calls.indexOf(needs)]);
+}
 
 function App() {
   // Undefined until the server has said whether somebody is signed in.
   const [user, setUser] = useState<Account | null>();
-  const address = useRoute();
-  const pages = PAGES.filter(({ isForOperators }) => user?.is_operator || !isForOperators);
-  const isThere = pages.some(({ path, inside }) => [path, ...inside].includes(address.page));
-  const place = isThere ? address : { page: pages[0]!.path };
+  const [pages, setPages] = useState(PAGES);
+  const route = useRoute();
+  const isThere = pages.some(({ path, inside }) => [path, ...inside].includes(route.page));
+  const place: Route = isThere ? route : { page: pages[0]!.path };
   useEffect(() => {
     const page = PAGES.find(({ path, inside }) => [path, ...inside].includes(place.page));
     const name = [place.bucket, place.key ?? place.prefix].filter(Boolean).join("/") || page?.name;
     document.title = name ? `${visible(name)} – Ferrozone` : "Ferrozone";
   }, [location.hash, user]);
-  const load = () => account().then(setUser, () => setUser(null));
+  const load = async () => {
+    const user = await account().catch(() => null);
+    if (user) setPages(await pagesOf(user));
+    setUser(user);
+  };
   useEffect(() => {
     whenSignedOut(() => setUser(null));
     void load();
@@ -54,7 +80,10 @@ function App() {
         <strong>Ferrozone</strong>
         {pages.map(({ path, name, inside }) => (
           <a
-            href={`#/${path}`}
+            href={address({
+              page: path,
+              account: ACCOUNT_PAGES.includes(path) ? place.account : undefined,
+            })}
             aria-current={[path, ...inside].includes(place.page) ? "page" : undefined}
           >
             {name}
@@ -66,8 +95,8 @@ function App() {
         <a href="docs/" target="_blank">
           Help
         </a>
-        <span class="quiet key" title="The access key of this session">
-          {user.access_key}
+        <span class="quiet key" title={`The access key of this session: ${user.access_key}`}>
+          {visible(user.name)}
         </span>
         <button class="plain" onClick={leave}>
           Sign out
@@ -90,8 +119,16 @@ function Page({ place, user }: { place: Route; user: Account }) {
       return <Bucket key={place.bucket} place={place} user={user} />;
     case "access":
       return <Access place={place} user={user} />;
+    case "keys":
+      return <Keys key={place.account} place={place} user={user} />;
+    case "users":
+      return <Entities key={`users ${place.account}`} place={place} kind="user" />;
+    case "groups":
+      return <Entities key={`groups ${place.account}`} place={place} kind="group" />;
+    case "policies":
+      return <Entities key={`policies ${place.account}`} place={place} kind="policy" />;
     case "cluster":
-      return <Cluster />;
+      return <Cluster mayChange={user.is_operator} />;
     case "activity":
       return <Activity place={place} />;
     case "where":

@@ -170,7 +170,7 @@ export function ObjectPanel({ user, bucket, name, onClose, onChange }: Props) {
             <dd class="key">{about.etag}</dd>
           </dl>
           <Pairs title="Metadata" pairs={about.metadata} />
-          <Tags bucket={bucket} name={name} tags={about.tags} onChange={load} />
+          {about.tags && <Tags bucket={bucket} name={name} tags={about.tags} onChange={load} />}
           <h3>Share</h3>
           <form class="row" onSubmit={makeLink}>
             <label class="row">
@@ -184,6 +184,11 @@ export function ObjectPanel({ user, bucket, name, onClose, onChange }: Props) {
             <button class="plain">Make link</button>
           </form>
           {link && <Copy text={link} />}
+          {user.expires_ms && (
+            <p class="quiet">
+              You have temporary keys, so no link works after {exact(new Date(user.expires_ms))}.
+            </p>
+          )}
         </>
       )}
       {versions.length > 0 && (versions.length > 1 || isDeleted) && (

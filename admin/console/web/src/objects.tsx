@@ -2,9 +2,19 @@
 // objects back.
 
 import { useCallback, useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
-import { type Account, type Bucket, type Entry, buckets, list, listVersions, remove } from "./api";
+import {
+  type Account,
+  type Bucket,
+  type Entry,
+  buckets,
+  isDenied,
+  list,
+  listVersions,
+  remove,
+} from "./api";
 import { Chosen } from "./selection";
 import { count, visible } from "./format";
+import { DeniedFolder } from "./denied-folder";
 import { NewBucket } from "./new-bucket";
 import { ObjectPanel } from "./object";
 import { Name, Problem, Rows, Size, Time } from "./components";
@@ -13,7 +23,7 @@ import { BucketHead } from "./setting";
 import { add, dropped, isOpen, uploads, watch } from "./uploads";
 
 export function Objects({ place, user }: { place: Route; user: Account }) {
-  if (!place.bucket) return <Buckets />;
+  if (!place.bucket) return <Buckets user={user} />;
   // A new key makes a new list for each folder, so that nothing of the last one is left.
   return (
     <Folder
@@ -25,7 +35,7 @@ export function Objects({ place, user }: { place: Route; user: Account }) {
   );
 }
 
-function Buckets() {
+function Buckets({ user }: { user: Account }) {
   const [all, setAll] = useState<Bucket[]>();
   const [problem, setProblem] = useState<unknown>();
   const load = () => buckets().then(setAll, setProblem);
@@ -59,7 +69,7 @@ function Buckets() {
         )}
         empty={
           all
-            ? "A bucket holds objects. Name one above, or run: ferrozone mb s3://demo"
+            ? `${user.is_operator ? "" : "Your account has no bucket that you may use. "}A bucket holds objects. Name one above, or run: ferrozone mb s3://demo`
             : !problem && "Loading"
         }
       />
@@ -198,6 +208,7 @@ function Folder({ place, bucket, user }: { place: Route; bucket: string; user: A
     }
   };
 
+  const isListDenied = isDenied(problem) && !!next && entries.length === 0;
   const link = (change: Partial<Route>) => address({ ...place, key: undefined, ...change });
   return (
     <div
@@ -255,7 +266,11 @@ function Folder({ place, bucket, user }: { place: Route; bucket: string; user: A
           Deleted objects that can come back. Folders are shown whether they hold some or not.
         </p>
       )}
-      <Problem of={problem} onRetry={reload} />
+      {isListDenied ? (
+        <DeniedFolder place={place} denial={problem} />
+      ) : (
+        <Problem of={problem} onRetry={reload} />
+      )}
       {next && entries.length > 0 && chosen.size === entries.length && (
         <p class="row note">
           There is more than the {entries.length.toLocaleString("en")} that are chosen.
@@ -265,7 +280,7 @@ function Folder({ place, bucket, user }: { place: Route; bucket: string; user: A
         </p>
       )}
       <div class="split">
-        <div class="list">
+        <div class={isListDenied ? "list denied" : "list"}>
           <Chosen
             bucket={bucket}
             prefix={prefix}

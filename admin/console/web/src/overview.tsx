@@ -1,4 +1,4 @@
-// Is the store healthy? One sentence, then what it rests on. Only the root user may see this.
+// Is the store healthy? One sentence, then what it rests on.
 
 import { useEffect, useState } from "preact/hooks";
 import type { Activity, ClusterStatus, DatanodeInfo, Loss } from "./admin-api";
@@ -56,7 +56,7 @@ export function Overview({ user }: { user: Account }) {
       </p>
       <Problem of={problem} />
       <Problems of={status} />
-      {om && om.keys === 0 && <FirstSteps url={user.s3_url} />}
+      {user.is_operator && om?.keys === 0 && <FirstSteps url={user.s3_url} />}
       <h2>Space</h2>
       <p>
         <Size bytes={free} /> of <Size bytes={capacity} /> free
@@ -255,6 +255,9 @@ function FirstSteps({ url }: { url: string }) {
         <li>
           Use any other S3 client at <code>{url}</code>
           <Copy text={'eval "$(ferrozone env)"'} />
+        </li>
+        <li>
+          Give an app <a href="#/keys?setting=new">a key for one bucket</a>
         </li>
       </ol>
     </>

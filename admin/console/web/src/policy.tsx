@@ -1,6 +1,7 @@
 // Writes a bucket's policy: says what it means while one types, and what is wrong where. The server
 // decides when it is saved.
 
+import type { Ref } from "preact";
 import { useRef, useState } from "preact/hooks";
 import { named } from "./actions";
 import { visible } from "./format";
@@ -31,7 +32,7 @@ const TEMPLATES: Template[] = [
   },
   {
     name: "A user may read",
-    asks: "Id of the user",
+    asks: "ARN of a user, or id of an account",
     statement: (bucket, user) => ({
       Effect: "Allow",
       Principal: { AWS: user },
@@ -41,7 +42,7 @@ const TEMPLATES: Template[] = [
   },
   {
     name: "A user may read, store and delete",
-    asks: "Id of the user",
+    asks: "ARN of a user, or id of an account",
     statement: (bucket, user) => ({
       Effect: "Allow",
       Principal: { AWS: user },
@@ -75,7 +76,7 @@ const TEMPLATES: Template[] = [
 type PolicyIssue = { line?: number; text: string };
 
 /** Returns the policy, or what is wrong with its JSON. */
-function parse(text: string): { policy?: Policy; note?: PolicyIssue } {
+export function parse(text: string): { policy?: Policy; note?: PolicyIssue } {
   try {
     return { policy: JSON.parse(text) };
   } catch (error) {
@@ -137,7 +138,6 @@ export function PolicyEditor({ place, bucket, rules, loaded }: Props) {
   const notes = note ? [note] : policy ? mistakes(text, bucket, policy) : [];
   const names = { [rules.owner.id]: rules.owner.name };
   const told = policy && notes.length === 0 ? policySentences(bucket, policy, names) : [];
-  const lines = text.split("\n").length;
   const add = () => {
     const { asks, statement } = TEMPLATES[template]!;
     if (asks && !answer.trim()) return setRefusal(`Say first: ${asks}.`);
@@ -217,20 +217,7 @@ export function PolicyEditor({ place, bucket, rules, loaded }: Props) {
       </div>
       <Problem of={refusal} />
       <div class="beside">
-        <div class="editor">
-          <pre aria-hidden="true">
-            {Array.from({ length: lines }, (_, index) => `${index + 1}\n`).join("")}
-          </pre>
-          <textarea
-            ref={field}
-            aria-label="Policy as JSON"
-            rows={Math.max(lines, 6)}
-            wrap="off"
-            spellcheck={false}
-            value={text}
-            onInput={(event) => setText(event.currentTarget.value)}
-          />
-        </div>
+        <JsonEditor text={text} onInput={setText} field={field} />
         <div role="status">
           {notes.map(({ line, text }) => (
             <p class="bad">
@@ -263,6 +250,36 @@ export function PolicyEditor({ place, bucket, rules, loaded }: Props) {
   );
 }
 
+type EditorProps = {
+  text: string;
+  onInput: (text: string) => void;
+  /** The name of the field in its form. */
+  name?: string;
+  field?: Ref<HTMLTextAreaElement>;
+};
+
+/** A field for the JSON of a policy, with the numbers of its lines. */
+export function JsonEditor({ text, onInput, name, field }: EditorProps) {
+  const lines = text.split("\n").length;
+  return (
+    <div class="editor">
+      <pre aria-hidden="true">
+        {Array.from({ length: lines }, (_, index) => `${index + 1}\n`).join("")}
+      </pre>
+      <textarea
+        ref={field}
+        name={name}
+        aria-label="Policy as JSON"
+        rows={Math.max(lines, 6)}
+        wrap="off"
+        spellcheck={false}
+        value={text}
+        onInput={(event) => onInput(event.currentTarget.value)}
+      />
+    </div>
+  );
+}
+
 /** A policy as text, with short lists on one line. */
 function written(policy: object): string {
   const list = /\[\n([^[\]{}]+)\n\s*\]/g;
@@ -272,7 +289,7 @@ function written(policy: object): string {
   );
 }
 
-function pretty(text: string): string {
+export function pretty(text: string): string {
   try {
     return text && written(JSON.parse(text));
   } catch {

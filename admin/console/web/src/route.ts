@@ -9,6 +9,10 @@ export type Route = {
   prefix?: string;
   key?: string;
   deleted?: string;
+  /** The account whose keys, users, groups or policies are shown. The default is the first one. */
+  account?: string;
+  /** The user, group or policy that is open. */
+  name?: string;
   /** The setting whose form is open. */
   setting?: string;
   /** The request that is explained. */

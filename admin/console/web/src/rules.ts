@@ -328,7 +328,8 @@ export function verdict(all: AccessSummary[], owner: string): string {
   const allowed = all.filter(({ isDenial, ignored }) => !isDenial && !ignored);
   const open = allowed.filter(({ isPublic }) => isPublic);
   const told = open.length ? open : allowed;
-  if (told.length === 0) return `Only ${visible(owner)} may use it.`;
+  if (told.length === 0)
+    return `Only ${visible(owner)} may use it, and those of its IAM users whose policies allow it.`;
   return told.length > 2
     ? `${told[0]!.text} ${told.length - 1} more rules let others in.`
     : told.map(({ text }) => text).join(" ");

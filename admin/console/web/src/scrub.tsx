@@ -2,7 +2,7 @@
 
 import { useState } from "preact/hooks";
 import type { ClusterStatus, Damage, DatanodeInfo, DiskReport, KeyRef } from "./admin-api";
-import { admin } from "./api";
+import { admin, isDenied } from "./api";
 import { Name, Problem, Time } from "./components";
 import { count, size } from "./format";
 import { useFresh } from "./status";
@@ -93,7 +93,7 @@ export function DamagedKeys({ status }: { status: ClusterStatus }) {
         {states.length > KEYS_MAX && `These are the first ${KEYS_MAX}. `}
         In a terminal: <code>ferrozone admin damage</code>
       </p>
-      <Problem of={problem} />
+      {!isDenied(problem) && <Problem of={problem} />}
       <div class="wide" tabIndex={0} role="region" aria-label="Damaged keys">
         <table>
           <thead>

@@ -1,9 +1,9 @@
 // What all settings of a bucket share: reading and writing S3's documents, and a line that says how
 // it is now and opens a form.
 
-import type { ComponentChildren } from "preact";
-import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
-import { Failure, s3, target, xml } from "./api";
+import { type ComponentChildren, createContext } from "preact";
+import { useContext, useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
+import { Failure, isDenied, s3, target, xml } from "./api";
 import { Name, Problem } from "./components";
 import { type Route, address, go } from "./route";
 
@@ -119,16 +119,25 @@ type SettingProps = {
   action?: ComponentChildren;
 };
 
+/** Gets the title of each setting that the user may not read. Such a setting has no line. */
+export const OnDenied = createContext<(title: string) => void>(() => {});
+
 /** A line for a setting. Its form has an address, so that links and Back work. */
 export function Setting({ place, id, title, now, problem, verb, children, action }: SettingProps) {
   const isOpen = place.setting === id;
-  const isForbidden = now === undefined && problem instanceof Failure && problem.status === 403;
+  const isHidden = now === undefined && isDenied(problem);
+  const onDenied = useContext(OnDenied);
+  useEffect(() => {
+    if (isHidden) onDenied(title);
+  }, [isHidden]);
+  if (isHidden) return null;
+
   return (
     <section class="setting" aria-label={title}>
       <h2>{title}</h2>
       <div class="now">
         {now ?? (!problem && "…")}
-        {isForbidden ? <span class="quiet">You may not see this.</span> : <Problem of={problem} />}
+        <Problem of={problem} />
       </div>
       {action}
       {now !== undefined && verb && (

@@ -2,7 +2,7 @@
 
 import { useEffect, useState } from "preact/hooks";
 import type { ClusterStatus, DatanodeInfo } from "./admin-api";
-import { admin } from "./api";
+import { admin, isDenied } from "./api";
 import { byName } from "./format";
 
 const REFRESH_MS = 3000;
@@ -25,7 +25,7 @@ export function useStatus() {
   return { status: value && { ...value, datanodes }, ...rest };
 }
 
-/** Asks the admin API again and again, or not at all while `everyMs` is 0. */
+/** Asks the admin API again and again, or not at all while `everyMs` is 0. A denial ends that. */
 export function useFresh<T>(path: string, everyMs: number) {
   const [value, setValue] = useState<T>();
   const [asOf, setAsOf] = useState(new Date());
@@ -45,6 +45,7 @@ export function useFresh<T>(path: string, everyMs: number) {
       } catch (error) {
         if (!isOpen) return;
         setProblem(error);
+        if (isDenied(error)) return;
       }
       timer = setTimeout(load, everyMs);
     };

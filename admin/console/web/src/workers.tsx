@@ -8,7 +8,7 @@ import { useFresh } from "./status";
 
 const REFRESH_MS = 2000;
 
-export function Workers({ onChange }: { onChange: () => void }) {
+export function Workers({ mayChange, onChange }: { mayChange: boolean; onChange: () => void }) {
   const { value, problem, refresh } = useFresh<WorkerList>("/api/v1/workers", REFRESH_MS);
   const [refusal, setRefusal] = useState<unknown>();
   const [showsAll, setShowsAll] = useState(false);
@@ -55,7 +55,7 @@ export function Workers({ onChange }: { onChange: () => void }) {
                   key={`${worker.name} ${worker.node}`}
                   worker={worker}
                   isPaused={value.paused.includes(worker.name)}
-                  setPaused={setPaused}
+                  setPaused={mayChange ? setPaused : undefined}
                 />
               ))}
             </tbody>
@@ -74,7 +74,8 @@ export function Workers({ onChange }: { onChange: () => void }) {
 function Row(props: {
   worker: WorkerInfo;
   isPaused: boolean;
-  setPaused: (name: string, isPaused: boolean) => void;
+  /** Undefined if the user may not pause workers. */
+  setPaused?: (name: string, isPaused: boolean) => void;
 }) {
   const { worker, isPaused, setPaused } = props;
   const verb = isPaused ? "Resume" : "Pause";
@@ -103,13 +104,15 @@ function Row(props: {
             essential
           </span>
         ) : (
-          <button
-            class="plain"
-            aria-label={`${verb} ${worker.name}`}
-            onClick={() => setPaused(worker.name, !isPaused)}
-          >
-            {verb}
-          </button>
+          setPaused && (
+            <button
+              class="plain"
+              aria-label={`${verb} ${worker.name}`}
+              onClick={() => setPaused(worker.name, !isPaused)}
+            >
+              {verb}
+            </button>
+          )
         )}
       </td>
     </tr>

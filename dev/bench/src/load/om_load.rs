@@ -117,7 +117,13 @@ impl OmLoad {
         let scope = ["20260101", "us-east-1", "s3"].map(str::to_owned);
         let [day, region, service] = scope;
         let signing = session
-            .call(GetSigningKey { access_key: access_key.clone(), day, region, service })
+            .call(GetSigningKey {
+                token: None,
+                access_key: access_key.clone(),
+                day,
+                region,
+                service,
+            })
             .await;
         let signing = signing.context("ask for the root user")?;
 

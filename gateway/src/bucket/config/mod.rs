@@ -14,6 +14,7 @@ pub(crate) mod encryption;
 pub(crate) mod lifecycle;
 pub(crate) mod logging;
 pub(crate) mod object_lock;
+pub(crate) mod offline;
 pub(crate) mod ownership_controls;
 pub(crate) mod policy;
 pub(crate) mod public_access_block;

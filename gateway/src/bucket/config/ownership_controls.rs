@@ -21,7 +21,7 @@ use crate::protocol::error::S3Error;
 use crate::protocol::response::{self, HandlerResult};
 use crate::protocol::xml::{self, ELEMENTS_MAX, XML_BYTES_MAX, XmlElement, XmlWriter};
 
-const ROOT: &str = "OwnershipControls";
+pub(super) const ROOT: &str = "OwnershipControls";
 const MISSING: (&str, &str) =
     ("OwnershipControlsNotFoundError", "The bucket ownership controls were not found");
 
@@ -34,12 +34,16 @@ pub(crate) fn document(ownership: Option<Ownership>) -> ByteBuf {
 pub(crate) async fn get(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
     let bucket = context.fresh_bucket().await?;
     let ownership = bucket.rules.ownership.ok_or_else(|| config::not_set(&bucket, MISSING))?;
+    Ok(response::xml(write(ownership)))
+}
+
+pub(super) fn write(ownership: Ownership) -> XmlWriter {
     let mut xml = XmlWriter::of(ROOT);
     xml.open("Rule");
     xml.text("ObjectOwnership", acl::ownership_name(ownership));
     xml.close("Rule");
     xml.close(ROOT);
-    Ok(response::xml(xml))
+    xml
 }
 
 /// PutBucketOwnershipControls. A bucket whose ACL grants something to others must keep its ACLs.
@@ -70,7 +74,7 @@ pub(crate) async fn delete(context: &Arc<RequestContext>, _: BodySource) -> Hand
     Ok(response::empty(StatusCode::NO_CONTENT))
 }
 
-fn read(root: &XmlElement) -> Result<Ownership, S3Error> {
+pub(super) fn read(root: &XmlElement) -> Result<Ownership, S3Error> {
     let [rule] = root.children.as_slice() else { return Err(root.needs("one Rule")) };
     let name = rule
         .child_text("ObjectOwnership")

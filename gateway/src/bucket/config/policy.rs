@@ -8,7 +8,7 @@ use auth::{Policy, PolicyError};
 use http::StatusCode;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use serde_bytes::ByteBuf;
-use wire::om::{UserId, UserName};
+use wire::om::UserName;
 
 use crate::access::permission::AuthorizedBucket;
 use crate::access::request::RequestContext;
@@ -62,12 +62,12 @@ pub(crate) async fn put(context: &Arc<RequestContext>, body: BodySource) -> Hand
     Ok(response::empty(StatusCode::NO_CONTENT))
 }
 
-/// Refuses a policy that names an unknown user.
+/// Refuses a policy that names an unknown account, user or role.
 async fn check_users(context: &RequestContext, policy: &Policy) -> Result<(), S3Error> {
-    let mut ids: Vec<&str> = policy.users().collect();
+    let mut ids: Vec<&str> = policy.principals().collect();
     ids.sort_unstable();
     ids.dedup();
-    let names = ids.iter().map(|id| UserName::Id(UserId((*id).to_owned()))).collect();
+    let names = ids.iter().map(|id| UserName::Principal((*id).to_owned())).collect();
     let found = context.gateway.find_users(names).await?;
     match ids.iter().zip(found).find(|(_, found)| found.is_none()) {
         Some((id, _)) => Err(PolicyError::no_such_principal(id).into()),

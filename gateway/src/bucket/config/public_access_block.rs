@@ -17,7 +17,7 @@ use crate::protocol::error::S3Error;
 use crate::protocol::response::{self, HandlerResult};
 use crate::protocol::xml::{self, ELEMENTS_MAX, XML_BYTES_MAX, XmlElement, XmlWriter};
 
-const ROOT: &str = "PublicAccessBlockConfiguration";
+pub(super) const ROOT: &str = "PublicAccessBlockConfiguration";
 const MISSING: (&str, &str) =
     ("NoSuchPublicAccessBlockConfiguration", "The public access block configuration was not found");
 
@@ -30,14 +30,17 @@ pub(crate) fn document(block: Option<PublicAccessBlock>) -> ByteBuf {
 pub(crate) async fn get(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
     let bucket = context.fresh_bucket().await?;
     let block = bucket.rules.block.ok_or_else(|| config::not_set(&bucket, MISSING))?;
+    Ok(response::xml(write(block)))
+}
 
+pub(super) fn write(block: PublicAccessBlock) -> XmlWriter {
     let mut xml = XmlWriter::of(ROOT);
     xml.boolean("BlockPublicAcls", block.block_public_acls);
     xml.boolean("IgnorePublicAcls", block.ignore_public_acls);
     xml.boolean("BlockPublicPolicy", block.block_public_policy);
     xml.boolean("RestrictPublicBuckets", block.restrict_public_buckets);
     xml.close(ROOT);
-    Ok(response::xml(xml))
+    xml
 }
 
 /// PutPublicAccessBlock.
@@ -57,7 +60,7 @@ pub(crate) async fn delete(context: &Arc<RequestContext>, _: BodySource) -> Hand
 }
 
 /// Reads the four settings. Those that are missing are off.
-fn read(root: &XmlElement) -> Result<PublicAccessBlock, S3Error> {
+pub(super) fn read(root: &XmlElement) -> Result<PublicAccessBlock, S3Error> {
     let mut block = PublicAccessBlock::default();
     for element in &root.children {
         let setting = match element.name.as_str() {

@@ -13,6 +13,7 @@
 //! Not here: the values of keys (see `key`).
 
 use std::cmp::Ordering;
+use std::convert::identity;
 use std::net::IpAddr;
 
 use base64::Engine;
@@ -156,6 +157,15 @@ impl Condition {
             return wanted.contains(&matches!(values, KeyValues::Missing));
         }
 
+        // A wildcard could match the former value by chance.
+        if let Some(former) = self.key.former_value(context)
+            && !self.is_negated
+            && self.test.is_fixed()
+            && self.test.matches(&former, context, work)
+        {
+            return true;
+        }
+
         let fulfils =
             |value: &ConditionValue<'_>| self.test.matches(value, context, work) != self.is_negated;
         let fulfils_in_set = |value: &ConditionValue<'_>| {
@@ -172,6 +182,15 @@ impl Condition {
             (KeyValues::Missing, Some(SetOperator::Any)) => self.if_exists,
             (KeyValues::Missing, None) => self.if_exists || self.is_negated,
             (KeyValues::One(value), _) => fulfils_in_set(value),
+            (KeyValues::Either(spellings), _) if self.is_negated => spellings.iter().all(fulfils),
+            (KeyValues::Either(spellings), _) => spellings.iter().any(fulfils),
+            (KeyValues::Many(texts), set) => {
+                let mut each =
+                    texts.iter().map(|text| fulfils_in_set(&ConditionValue::of_text(text)));
+                // Without a set operator, one harmless value must not fulfil a negated operator.
+                let needs_all = set.map_or(self.is_negated, |set| set == SetOperator::All);
+                if needs_all { each.all(identity) } else { each.any(identity) }
+            }
             (KeyValues::TagKeys(tags), Some(SetOperator::All)) => {
                 tags.iter().all(|(key, _)| fulfils_in_set(&ConditionValue::of_text(key)))
             }
@@ -372,7 +391,7 @@ mod tests {
         let listing = ListingArguments { prefix, ..ListingArguments::default() };
         let question = AccessQuery { listing, ..question(Action::ListBucket) };
         condition(operator, "s3:prefix", wanted)
-            .holds(&PolicyContext { question: &question, owner: None }, &WorkBudget::default())
+            .holds(&PolicyContext::new(&question, None), &WorkBudget::default())
     }
 
     /// Judges a condition on the keys of the tags that a request sets.
@@ -380,7 +399,7 @@ mod tests {
         let tags = tags.iter().map(|tag| ((*tag).to_owned(), String::new())).collect();
         let settings = KeySettings { tags, ..KeySettings::default() };
         let question = AccessQuery { settings: Some(&settings), ..question(Action::PutObject) };
-        let context = PolicyContext { question: &question, owner: None };
+        let context = PolicyContext::new(&question, None);
         condition(operator, "s3:RequestObjectTagKeys", wanted)
             .holds(&context, &WorkBudget::default())
     }
@@ -519,7 +538,7 @@ mod tests {
         }
 
         let client = question(Action::GetObject);
-        let context = PolicyContext { question: &client, owner: None };
+        let context = PolicyContext::new(&client, None);
         assert!(
             condition("IpAddress", "aws:SourceIp", &["192.0.2.0/24"])
                 .holds(&context, &WorkBudget::default())

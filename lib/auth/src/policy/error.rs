@@ -1,4 +1,4 @@
-//! Why a bucket policy is refused, with S3's code and messages.
+//! Why a policy is refused, with S3's code and messages.
 
 use std::borrow::Cow;
 
@@ -6,7 +6,7 @@ use http::StatusCode;
 
 use crate::error::clip;
 
-/// Why a bucket policy is refused.
+/// Why a policy is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct PolicyError {
@@ -25,9 +25,17 @@ impl PolicyError {
     }
 
     /// Returns the error for a principal that does not exist. The caller finds that out with
-    /// [`Policy::users`](super::Policy::users).
+    /// [`Policy::principals`](super::Policy::principals).
     pub fn no_such_principal(name: &str) -> Self {
         Self::new("Invalid principal in policy").with_detail(name)
+    }
+
+    /// Returns the message together with the part of the policy that is wrong.
+    pub fn with_details(&self) -> String {
+        match &self.detail {
+            Some(detail) => format!("{}: {detail}", self.message),
+            None => self.message.to_string(),
+        }
     }
 
     /// Returns the `<Code>`.

@@ -8,25 +8,33 @@
 //! Some keys describe services that do not exist here, such as VPC endpoints and organizations.
 //! They are known but never have a value, as on AWS for a request from outside.
 //!
+//! An account has two ids, and stored policies name it by the canonical one. So a key such as
+//! `aws:PrincipalAccount` has two spellings, and a condition may use either. A variable has the
+//! first.
+//!
 //! Not here: how values are compared (see `condition`).
 
-use wire::om::{CLUSTER_ENCRYPTION_KEY, DataKeyHolder, Permission, RetentionMode, WriteCondition};
+use wire::om::{
+    CLUSTER_ENCRYPTION_KEY, DataKeyHolder, EntityKind, Permission, PrincipalKind, RetentionMode,
+    WriteCondition, account_id,
+};
 
 use super::value::ConditionValue;
 use crate::action::{Action, ActionSet};
-use crate::question::{AccessQuery, Requester};
+use crate::question::{AccessQuery, Requester, ServiceCall};
 use crate::verified::SignatureScheme;
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
 /// What a listing without `max-keys` means.
 const MAX_KEYS_DEFAULT: u32 = 1000;
+/// Steps of work that it takes to compute the id of an account.
+const ACCOUNT_ID_STEPS: usize = 128;
 
 /// Keys that never have a value.
-const ABSENT: [&str; 33] = [
+const ABSENT: [&str; 30] = [
     "aws:calledvia",
     "aws:calledviafirst",
     "aws:calledvialast",
-    "aws:federatedprovider",
     "aws:multifactorauthage",
     "aws:multifactorauthpresent",
     "aws:principalorgid",
@@ -40,8 +48,6 @@ const ABSENT: [&str; 33] = [
     "aws:sourceowner",
     "aws:sourcevpc",
     "aws:sourcevpce",
-    "aws:tagkeys",
-    "aws:tokenissuetime",
     "aws:vpcsourceip",
     "s3:accessgrantsinstancearn",
     "s3:accesspointnetworkorigin",
@@ -58,9 +64,11 @@ const ABSENT: [&str; 33] = [
     "s3:x-amz-object-if-match",
 ];
 
-/// Families of keys with a tag's key at the end that never have a value.
-const ABSENT_TAGS: [&str; 4] =
-    ["aws:principaltag", "aws:requesttag", "aws:resourcetag", "s3:buckettag"];
+/// Keys that only calls of IAM and STS have.
+const OF_CALLS: [&str; 4] =
+    ["aws:tagkeys", "iam:policyarn", "sts:externalid", "sts:rolesessionname"];
+/// Families of such keys, with a tag's key at the end.
+const TAGS_OF_CALLS: [&str; 3] = ["aws:requesttag", "aws:resourcetag", "iam:resourcetag"];
 
 /// Keys that tell where a request comes from. A policy that allows access only for a fixed value of
 /// one of them is not public.
@@ -128,6 +136,35 @@ pub(crate) struct PolicyContext<'a> {
     pub(crate) question: &'a AccessQuery<'a>,
     /// The canonical id of the bucket's owner.
     pub(crate) owner: Option<&'a str>,
+    /// The call of another service than S3, if the question stands for one.
+    pub(crate) call: Option<&'a ServiceCall<'a>>,
+    /// Whether a statement must name an IAM user or role itself, and not only its account.
+    pub(crate) is_direct: bool,
+    /// Whether the statements are denials of a bucket policy.
+    pub(crate) is_bucket_denial: bool,
+    /// Whether the policy is the requester's own, and not that of a bucket or a trust policy.
+    pub(crate) is_own_policy: bool,
+}
+
+impl<'a> PolicyContext<'a> {
+    pub(crate) fn new(question: &'a AccessQuery<'a>, owner: Option<&'a str>) -> Self {
+        Self {
+            question,
+            owner,
+            call: None,
+            is_direct: false,
+            is_bucket_denial: false,
+            is_own_policy: false,
+        }
+    }
+
+    pub(crate) fn of_call(
+        question: &'a AccessQuery<'a>,
+        call: &'a ServiceCall<'a>,
+        owner: &'a str,
+    ) -> Self {
+        Self { call: Some(call), ..Self::new(question, Some(owner)) }
+    }
 }
 
 /// A condition key.
@@ -163,7 +200,16 @@ enum RequestAttribute {
     Redirect,
     Grant(Permission),
     UserId,
+    UserName,
+    UserAccount,
     UserArn,
+    UserTag(String),
+    TokenIssueTime,
+    Provider,
+    /// A key of [`ServiceCall::values`].
+    OfCall(String),
+    /// A claim of a provider's token, as `PROVIDER:CLAIM`.
+    Claim(String),
     UserType,
     /// Whether a service sends the request, or another one on behalf of a user.
     IsService,
@@ -199,6 +245,10 @@ pub(super) enum KeyValues<'a> {
     One(ConditionValue<'a>),
     /// The keys of these tags. There is at least one.
     TagKeys(&'a [(String, String)]),
+    /// Two or more texts.
+    Many(&'a [String]),
+    /// One value in two spellings.
+    Either([ConditionValue<'a>; 2]),
 }
 
 impl KeyValues<'_> {
@@ -207,6 +257,8 @@ impl KeyValues<'_> {
         2 * match self {
             Self::One(ConditionValue::Text(text)) => text.len(),
             Self::TagKeys(tags) => tags.iter().map(|(key, _)| key.len()).sum(),
+            Self::Many(texts) => texts.iter().map(String::len).sum(),
+            Self::Either(_) => ACCOUNT_ID_STEPS,
             Self::Missing | Self::One(_) => 0,
         }
     }
@@ -224,9 +276,11 @@ impl ConditionKey {
         let (attribute, actions) = match lower.as_str() {
             "aws:currenttime" => everywhere(RequestAttribute::CurrentTime),
             "aws:epochtime" => everywhere(RequestAttribute::EpochTime),
-            "aws:principalaccount" | "aws:userid" | "aws:username" => {
-                everywhere(RequestAttribute::UserId)
-            }
+            "aws:federatedprovider" => everywhere(RequestAttribute::Provider),
+            "aws:principalaccount" => everywhere(RequestAttribute::UserAccount),
+            "aws:tokenissuetime" => everywhere(RequestAttribute::TokenIssueTime),
+            "aws:userid" => everywhere(RequestAttribute::UserId),
+            "aws:username" => everywhere(RequestAttribute::UserName),
             "aws:principalarn" => everywhere(RequestAttribute::UserArn),
             "aws:principalisawsservice" | "aws:viaawsservice" => {
                 everywhere(RequestAttribute::IsService)
@@ -298,6 +352,10 @@ impl ConditionKey {
             }
             "s3:x-amz-website-redirect-location" => only(RequestAttribute::Redirect, &WRITES),
             absent if ABSENT.contains(&absent) => everywhere(RequestAttribute::Nothing),
+            known if OF_CALLS.contains(&known) => {
+                everywhere(RequestAttribute::OfCall(name.to_owned()))
+            }
+            claim if is_claim(claim) => everywhere(RequestAttribute::Claim(name.to_owned())),
             _ => {
                 let (family, _) = lower.split_once('/')?;
                 let tag = name[family.len() + 1..].to_owned();
@@ -305,7 +363,11 @@ impl ConditionKey {
                     _ if tag.is_empty() => return None,
                     "s3:existingobjecttag" => only(RequestAttribute::ObjectTag(tag), &TAGGED),
                     "s3:requestobjecttag" => only(RequestAttribute::NewTag(tag), &SETS_TAGS),
-                    _ if ABSENT_TAGS.contains(&family) => everywhere(RequestAttribute::Nothing),
+                    "s3:buckettag" => everywhere(RequestAttribute::Nothing),
+                    "aws:principaltag" => everywhere(RequestAttribute::UserTag(tag)),
+                    _ if TAGS_OF_CALLS.contains(&family) => {
+                        everywhere(RequestAttribute::OfCall(name.to_owned()))
+                    }
                     _ => return None,
                 }
             }
@@ -401,7 +463,7 @@ impl ConditionKey {
 
     /// Returns the values that the key has in the request.
     pub(super) fn values<'a>(&self, context: &PolicyContext<'a>) -> KeyValues<'a> {
-        let PolicyContext { question, owner } = *context;
+        let question = context.question;
         if !self.actions.contains(question.action) {
             return KeyValues::Missing;
         }
@@ -412,21 +474,118 @@ impl ConditionKey {
                 _ => KeyValues::Missing,
             };
         }
-        match self.value(question, owner) {
-            Some(value) => KeyValues::One(value),
-            None => KeyValues::Missing,
-        }
+        let values = self.values_of_identity(context);
+        values.or_else(|| self.value(question).map(KeyValues::One)).unwrap_or(KeyValues::Missing)
     }
 
-    fn value<'a>(
+    /// Returns the value that the key had for the account of an IAM user or role before there were
+    /// any. A stored denial names an account by it, and its root must not escape by making a user.
+    pub(super) fn former_value(
         &self,
-        question: &'a AccessQuery<'a>,
-        owner: Option<&'a str>,
-    ) -> Option<ConditionValue<'a>> {
+        context: &PolicyContext<'_>,
+    ) -> Option<ConditionValue<'static>> {
+        let user = context.question.requester.user()?;
+        let id = &user.user_id;
+        let text = match self.attribute {
+            _ if !context.is_bucket_denial || user.iam().is_none() || *id == user.account_id => {
+                return None;
+            }
+            RequestAttribute::UserId | RequestAttribute::UserName => id.clone(),
+            RequestAttribute::UserArn => format!("arn:aws:iam::{id}:user/{id}"),
+            _ => return None,
+        };
+        Some(ConditionValue::Text(text.into()))
+    }
+
+    /// Returns the values of a key that tells who asks, or who owns the resource.
+    fn values_of_identity<'a>(&self, context: &PolicyContext<'a>) -> Option<KeyValues<'a>> {
+        let owned = |text: String| ConditionValue::Text(text.into());
+        let one = |text: &'a str| KeyValues::One(ConditionValue::of_text(text));
+        let account =
+            |id: &'a str| KeyValues::Either([ConditionValue::of_text(id), owned(account_id(id))]);
+        let of_call = |name: &str| {
+            let mut values = context.call?.values.iter();
+            match values.find(|(known, _)| known.eq_ignore_ascii_case(name))?.1.as_slice() {
+                [] => None,
+                [value] => Some(one(value)),
+                values => Some(KeyValues::Many(values)),
+            }
+        };
+
+        let requester = context.question.requester;
+        let user = requester.user();
+        let member = user.and_then(|user| user.iam());
+        let session = user.and_then(|user| user.principal.as_ref()?.session.as_ref());
+        let web_identity = session.and_then(|session| session.web_identity.as_ref());
+
+        Some(match (&self.attribute, member) {
+            (RequestAttribute::Owner, _) => account(context.owner?),
+            (RequestAttribute::SourceAccount, _) => match requester {
+                Requester::LogDelivery(source) => account(&source.owner),
+                Requester::Anonymous | Requester::User(_) => return None,
+            },
+            (RequestAttribute::UserAccount, _) | (RequestAttribute::UserId, None) => {
+                account(&user?.user_id)
+            }
+            (RequestAttribute::UserId, Some(_)) => KeyValues::One(owned(user?.unique_id())),
+            (RequestAttribute::UserName, None) => one(&user?.user_id),
+            (RequestAttribute::UserName, Some(member)) if member.kind == PrincipalKind::User => {
+                // A bucket policy may trust this name as the canonical id of an account. Other
+                // accounts choose their users' names, so they must not be able to take it.
+                let user = user?;
+                let is_at_home = context.owner == Some(user.user_id.as_str());
+                if is_at_home || context.is_own_policy || context.call.is_some() {
+                    one(&member.name)
+                } else {
+                    KeyValues::One(owned(format!("{}:{}", user.account_id, member.name)))
+                }
+            }
+            (RequestAttribute::UserArn, None) => {
+                let id = &user?.user_id;
+                KeyValues::Either([format!("arn:aws:iam::{id}:user/{id}"), user?.arn()].map(owned))
+            }
+            (RequestAttribute::UserArn, Some(member)) => one(&member.arn),
+            (RequestAttribute::UserType, None) => match requester {
+                Requester::Anonymous => one("Anonymous"),
+                Requester::LogDelivery(_) => one("Service"),
+                Requester::User(_) => {
+                    KeyValues::Either(["User", "Account"].map(ConditionValue::of_text))
+                }
+            },
+            (RequestAttribute::UserType, Some(member)) => {
+                one(if member.kind == PrincipalKind::Role { "AssumedRole" } else { "User" })
+            }
+            (RequestAttribute::UserTag(key), Some(member)) => {
+                one(member.tags.iter().find(|(other, _)| other.eq_ignore_ascii_case(key))?.1)
+            }
+            (RequestAttribute::TokenIssueTime, _) => {
+                KeyValues::One(ConditionValue::Time(seconds(session?.issued_ms)))
+            }
+            (RequestAttribute::Provider, _) => KeyValues::One(owned(EntityKind::Provider.arn(
+                &user?.account_id,
+                "/",
+                &web_identity?.provider,
+            ))),
+            (RequestAttribute::OfCall(name), _) => of_call(name)?,
+            // A session keeps two claims of the token with which it began.
+            (RequestAttribute::Claim(name), _) => match (web_identity, name.rsplit_once(':')?) {
+                (None, _) => of_call(name)?,
+                (Some(web), (provider, _)) if !web.provider.eq_ignore_ascii_case(provider) => {
+                    return None;
+                }
+                (Some(web), (_, claim)) if claim.eq_ignore_ascii_case("sub") => one(&web.subject),
+                (Some(web), (_, claim)) if claim.eq_ignore_ascii_case("aud") => one(&web.audience),
+                (Some(_), _) => return None,
+            },
+            _ => return None,
+        })
+    }
+
+    /// Returns the value of any other key.
+    fn value<'a>(&self, question: &'a AccessQuery<'a>) -> Option<ConditionValue<'a>> {
         let AccessQuery { conditions, writing, .. } = question;
         // A value that is no text still counts, or a client could make it unseen.
         let text = |bytes: &'a [u8]| ConditionValue::Text(String::from_utf8_lossy(bytes));
-        let user_id = question.requester.user_id();
         let source = match question.requester {
             Requester::LogDelivery(source) => Some(source),
             Requester::Anonymous | Requester::User(_) => None,
@@ -434,7 +593,20 @@ impl ConditionKey {
         let retention = question.settings.and_then(|settings| settings.retention);
 
         let value = match &self.attribute {
-            RequestAttribute::Nothing | RequestAttribute::NewTagKeys => return None,
+            RequestAttribute::Nothing
+            | RequestAttribute::NewTagKeys
+            | RequestAttribute::Owner
+            | RequestAttribute::SourceAccount
+            | RequestAttribute::UserAccount
+            | RequestAttribute::UserId
+            | RequestAttribute::UserName
+            | RequestAttribute::UserArn
+            | RequestAttribute::UserType
+            | RequestAttribute::UserTag(_)
+            | RequestAttribute::TokenIssueTime
+            | RequestAttribute::Provider
+            | RequestAttribute::OfCall(_)
+            | RequestAttribute::Claim(_) => return None,
             // An IPv4 client of an IPv6 socket has a mapped address.
             RequestAttribute::Address => {
                 ConditionValue::Address(conditions.address?.to_canonical())
@@ -491,23 +663,11 @@ impl ConditionKey {
                 DataKeyHolder::Customer => ConditionValue::of_text("AES256"),
                 _ => return None,
             },
-            RequestAttribute::UserId => ConditionValue::of_text(user_id?),
-            RequestAttribute::UserArn => {
-                let id = user_id?;
-                ConditionValue::Text(format!("arn:aws:iam::{id}:user/{id}").into())
-            }
-            RequestAttribute::UserType => ConditionValue::of_text(match question.requester {
-                Requester::Anonymous => "Anonymous",
-                Requester::User(_) => "User",
-                Requester::LogDelivery(_) => "Service",
-            }),
             RequestAttribute::IsService => ConditionValue::Bool(source.is_some()),
             RequestAttribute::ServiceName => ConditionValue::of_text(question.requester.service()?),
             RequestAttribute::SourceArn => {
                 ConditionValue::Text(format!("arn:aws:s3:::{}", source?.name).into())
             }
-            RequestAttribute::SourceAccount => ConditionValue::of_text(&source?.owner),
-            RequestAttribute::Owner => ConditionValue::of_text(owner?),
             RequestAttribute::AuthType => {
                 ConditionValue::of_text(match conditions.signature?.scheme {
                     SignatureScheme::HeaderV4 | SignatureScheme::HeaderV2 => "REST-HEADER",
@@ -561,6 +721,18 @@ impl ConditionKey {
     }
 }
 
+/// Returns whether a key has the form `PROVIDER:CLAIM`, such as `login.example.org/realm:sub`.
+fn is_claim(name: &str) -> bool {
+    let Some((provider, claim)) = name.rsplit_once(':') else { return false };
+    let host = provider.split([':', '/']).next().unwrap_or("");
+
+    // A host without a dot needs a port or a path, or it could be a misspelled service.
+    let mut rest = provider[host.len()..].chars();
+    let has_port_or_path =
+        matches!((rest.next(), rest.next()), (Some('/'), _) | (_, Some('0'..='9')));
+    (host.contains('.') || host == "localhost" || has_port_or_path) && !claim.is_empty()
+}
+
 fn seconds(ms: u64) -> i64 {
     i64::try_from(ms / 1000).unwrap_or(i64::MAX)
 }
@@ -582,7 +754,10 @@ mod tests {
     fn value(key: &str, context: &PolicyContext<'_>) -> Option<String> {
         match ConditionKey::parse(key).unwrap_or_else(|| panic!("{key}")).values(context) {
             KeyValues::Missing => None,
-            KeyValues::One(value) => Some(value.text().into_owned()),
+            KeyValues::One(value) | KeyValues::Either([value, _]) => {
+                Some(value.text().into_owned())
+            }
+            KeyValues::Many(texts) => Some(texts.join(",")),
             KeyValues::TagKeys(tags) => {
                 Some(tags.iter().map(|(key, _)| key.as_str()).collect::<Vec<_>>().join(","))
             }
@@ -662,7 +837,7 @@ mod tests {
     fn strangers_have_no_name() {
         let anonymous =
             AccessQuery { requester: Requester::Anonymous, ..question(Action::GetObject) };
-        let context = PolicyContext { question: &anonymous, owner: Some("owner") };
+        let context = PolicyContext::new(&anonymous, Some("owner"));
         for key in ["aws:username", "aws:userid", "aws:PrincipalArn", "aws:PrincipalAccount"] {
             assert_eq!(value(key, &context), None, "{key}");
         }
@@ -674,7 +849,7 @@ mod tests {
         let known = question(Action::PutObjectTagging);
         let (object, settings) = ("s3:ExistingObjectTag/team", "s3:RequestObjectTagKeys");
         let is_unknown = |key: &str, question: &AccessQuery<'_>| {
-            ConditionKey::parse(key).unwrap().is_unknown(&PolicyContext { question, owner: None })
+            ConditionKey::parse(key).unwrap().is_unknown(&PolicyContext::new(question, None))
         };
 
         assert!(!is_unknown(object, &known) && !is_unknown(settings, &known));

@@ -1,5 +1,5 @@
-//! Bucket policies in AWS's policy language. A policy is parsed once and then judges requests
-//! without looking at its JSON again.
+//! Bucket, identity and trust policies in AWS's policy language. A policy is parsed once and then
+//! judges requests without looking at its JSON again.
 //!
 //! ```text
 //!   error, value <- key <- pattern <- condition <- statement <- parse <- Policy
@@ -29,13 +29,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use condition::Dependence;
 pub use error::PolicyError;
 pub(crate) use key::PolicyContext;
+use parse::PolicyKind;
 pub(crate) use statement::Effect;
-use statement::{ConditionMatch, Statement};
+use statement::{ConditionMatch, NamedPrincipal, Statement};
 use work::{BatchBudget, WorkBudget};
 
-/// A bucket policy.
+/// A policy.
 #[derive(Debug, Clone)]
 pub struct Policy {
+    /// Empty unless it is a bucket policy.
     bucket: String,
     statements: Arc<[Statement]>,
     is_public: bool,
@@ -61,14 +63,36 @@ impl Policy {
     /// Parses the document of a policy for this bucket. Refuses a document that is not understood
     /// whole.
     pub fn parse(document: &[u8], bucket: &str) -> Result<Self, PolicyError> {
-        let statements = parse::parse(document, bucket)?;
-        let is_public = statements.iter().any(Statement::is_public);
+        Self::of_kind(document, PolicyKind::Bucket(bucket))
+    }
+
+    /// Like [`Self::parse`], for a policy of a user, group, role or session.
+    pub fn parse_identity(document: &str) -> Result<Self, PolicyError> {
+        Self::of_kind(document.trim_start().as_bytes(), PolicyKind::Identity)
+    }
+
+    /// Like [`Self::parse`], for the trust policy of a role.
+    pub fn parse_trust(document: &str) -> Result<Self, PolicyError> {
+        Self::of_kind(document.trim_start().as_bytes(), PolicyKind::Trust)
+    }
+
+    fn of_kind(document: &[u8], kind: PolicyKind<'_>) -> Result<Self, PolicyError> {
+        let statements = parse::parse(document, kind)?;
+        let (bucket, is_public) = match kind {
+            PolicyKind::Bucket(bucket) => (bucket, statements.iter().any(Statement::is_public)),
+            PolicyKind::Identity | PolicyKind::Trust => ("", false),
+        };
         Ok(Self {
             bucket: bucket.to_owned(),
             statements: statements.into(),
             is_public,
             batch: None,
         })
+    }
+
+    /// Returns whether a statement allows or denies actions of the admin API by their names.
+    pub fn names_admin_actions(&self) -> bool {
+        self.statements.iter().any(|statement| !statement.admin_calls.is_empty())
     }
 
     /// Returns the name of the bucket that the policy was parsed for.
@@ -100,12 +124,13 @@ impl Policy {
         self.is_public
     }
 
-    /// Returns the canonical ids of the users that the policy names, with repetitions.
-    pub fn users(&self) -> impl Iterator<Item = &str> {
+    /// Returns the ids of the accounts and the ARNs of the users and roles that the policy names,
+    /// with repetitions.
+    pub fn principals(&self) -> impl Iterator<Item = &str> {
         let principals = self.statements.iter().flat_map(|statement| &statement.principals.list);
         principals.filter_map(|principal| match principal {
-            statement::Principal::User(id) => Some(id.as_str()),
-            statement::Principal::Everybody | statement::Principal::Service(_) => None,
+            NamedPrincipal::Account(name) | NamedPrincipal::Member(name) => Some(name.as_str()),
+            _ => None,
         })
     }
 
@@ -116,19 +141,55 @@ impl Policy {
 
     /// Finds the first statement with this effect that applies to a request.
     pub(crate) fn find(&self, effect: Effect, context: &PolicyContext<'_>) -> PolicyMatch {
+        self.find_within(effect, context, &WorkBudget::default())
+    }
+
+    /// Like [`Self::find`] for several policies, which share one limit of work. Also returns the
+    /// position of the policy with the statement.
+    pub(crate) fn find_in(
+        policies: &[Self],
+        effect: Effect,
+        context: &PolicyContext<'_>,
+    ) -> (usize, PolicyMatch) {
+        let work = WorkBudget::default();
+        let mut found = PolicyMatch::Nothing;
+        for (position, policy) in policies.iter().enumerate() {
+            match policy.find_within(effect, context, &work) {
+                PolicyMatch::Nothing => {}
+                PolicyMatch::Unknown => found = PolicyMatch::Unknown,
+                decided => return (position, decided),
+            }
+        }
+        (0, found)
+    }
+
+    /// Returns whether one of the policies may allow something in the question's bucket.
+    pub(crate) fn any_concerns_bucket(policies: &[Self], context: &PolicyContext<'_>) -> bool {
+        let work = WorkBudget::default();
+        let mut statements = policies.iter().flat_map(|policy| policy.statements.iter());
+        statements.any(|statement| statement.concerns_bucket(context, &work))
+    }
+
+    fn find_within(
+        &self,
+        effect: Effect,
+        context: &PolicyContext<'_>,
+        work: &WorkBudget,
+    ) -> PolicyMatch {
+        let is_bucket_denial = effect == Effect::Deny && !self.bucket.is_empty();
+        let context = &PolicyContext { is_bucket_denial, ..*context };
         let mut batch = self.batch();
         if batch.as_ref().is_some_and(|batch| batch.is_exceeded()) {
             return PolicyMatch::TooCostly;
         }
 
-        let work = WorkBudget::default();
         let mut found = PolicyMatch::Nothing;
         for (position, statement) in self.statements.iter().enumerate() {
-            if statement.effect != effect || !statement.is_about(context, &work) {
+            if statement.effect != effect || !statement.is_about(context, work) {
                 continue;
             }
 
-            let evaluate = || statement.holds(Dependence::Request, context, &work);
+            let evaluate = || statement.holds(Dependence::Request, context, work);
             let common = match &mut batch {
                 Some(batch) => *batch
                     .common
@@ -139,7 +200,7 @@ impl Policy {
             if common == ConditionMatch::No {
                 continue;
             }
-            match (common, statement.holds(Dependence::Object, context, &work)) {
+            match (common, statement.holds(Dependence::Object, context, work)) {
                 (_, ConditionMatch::No) => {}
                 (ConditionMatch::Yes, ConditionMatch::Yes) => {
                     found = PolicyMatch::Statement(position);
@@ -150,7 +211,7 @@ impl Policy {
         }
 
         if let Some(batch) = &mut batch {
-            batch.add(&work);
+            batch.add(work);
         }
         if work.is_exceeded() { PolicyMatch::TooCostly } else { found }
     }
@@ -219,7 +280,7 @@ mod tests {
     #[test]
     fn a_policy_tells_its_users_and_the_names_of_its_statements() {
         let policy = policy(r#""Effect":"Deny","NotPrincipal":{"AWS":["a","b"],"Service":"s"}"#);
-        assert_eq!(policy.users().collect::<Vec<_>>(), ["friend", "a", "b"]);
+        assert_eq!(policy.principals().collect::<Vec<_>>(), ["friend", "a", "b"]);
         assert_eq!((policy.sid(0), policy.sid(1), policy.sid(2)), (Some("private"), None, None));
     }
 
@@ -266,7 +327,7 @@ mod tests {
     fn find_for(policy: &Policy, action: Action, text: &str) -> PolicyMatch {
         let mut question = testing::question(action);
         (question.listing.prefix, question.version_id) = (Some(text), Some(text));
-        policy.find(Effect::Deny, &PolicyContext { question: &question, owner: None })
+        policy.find(Effect::Deny, &PolicyContext::new(&question, None))
     }
 
     #[test]
@@ -274,7 +335,7 @@ mod tests {
         for (key, pattern, count) in [
             ("s3:prefix", "*ab*", 256),
             ("s3:prefix", "*?b*", 85),
-            ("aws:userid", "${s3:prefix}", 200),
+            ("aws:username", "${s3:prefix}", 200),
         ] {
             let policy = denying(key, &vec![pattern.to_owned(); count]);
             assert_eq!(

@@ -1,15 +1,16 @@
-//! Parses and checks the document of a bucket policy.
+//! Parses and checks the document of a policy.
 //!
 //! A policy is refused if any part of it is not understood, or if a part of it could never apply.
 //! Whoever writes it then learns of a mistake at once, and not when the data turns out to be
 //! public. The messages are S3's where it has one. Actions that are not about a bucket, such as
 //! `s3:ListAllMyBuckets`, are an exception. People copy them from the policies of users, so they
-//! are accepted and have no effect.
+//! are accepted and have no effect. The policy of a user may name any service and any resource, as
+//! on AWS, but an action of S3 and a condition key must exist.
 //!
 //! # Principals
 //!
-//! A user here is what an account with one user is on AWS. Its canonical id is the id of the
-//! account, the name of the user and the user's unique id. So these are the same principal:
+//! IAM users, roles and sessions are named by their ARNs. An account is named by its twelve-digit
+//! id or by its canonical id, in any of these forms:
 //!
 //! ```text
 //!   {"CanonicalUser": "reports"}               {"AWS": "reports"}
@@ -20,18 +21,21 @@
 //! Display names and access keys name nobody: a display name can have several users, and keys
 //! change.
 //!
-//! Not here: whether the users exist (see [`Policy::users`](super::Policy::users)).
+//! Not here: whether the users exist (see [`Policy::principals`](super::Policy::principals)).
 
 use std::sync::LazyLock;
+
+use wire::om::{EntityKind, is_account_id};
 
 use super::condition::Condition;
 use super::error::PolicyError;
 use super::json::Json;
 use super::key::ConditionKey;
 use super::pattern::{MatchStyle, Pattern, like};
-use super::statement::{Effect, PolicyElement, Principal, Resource, Statement};
+use super::statement::{Effect, NamedPrincipal, PolicyElement, Resource, S3_ARN as ARN, Statement};
 use crate::action::{Action, ActionScope, ActionSet, CONTROL_ACTIONS};
 use crate::error::clip;
+use crate::question::ServiceCall;
 
 /// Maximum size of a policy in bytes, as on AWS.
 const POLICY_BYTES_MAX: usize = 20 * 1024;
@@ -39,7 +43,6 @@ const POLICY_BYTES_MAX: usize = 20 * 1024;
 /// decision.
 const PASSES_MAX: usize = 256;
 
-const ARN: &str = "arn:aws:s3:::";
 const INVALID_SYNTAX: &str = "Invalid policy syntax.";
 const FIELDS: [&str; 9] = [
     "Sid",
@@ -67,8 +70,19 @@ static OTHER_ACTIONS: LazyLock<Vec<String>> = LazyLock::new(|| {
     of_service.map(|action| action.name().to_ascii_lowercase()).chain(of_control).collect()
 });
 
-/// Parses the document of a policy for this bucket.
-pub(super) fn parse(document: &[u8], bucket: &str) -> Result<Vec<Statement>, PolicyError> {
+/// What a policy belongs to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum PolicyKind<'a> {
+    /// The bucket with this name.
+    Bucket(&'a str),
+    /// A user, group, role or session. Its statements name no principal.
+    Identity,
+    /// The trust policy of a role. Its statements name no resource.
+    Trust,
+}
+
+/// Parses the document of a policy.
+pub(super) fn parse(document: &[u8], kind: PolicyKind<'_>) -> Result<Vec<Statement>, PolicyError> {
     if document.len() > POLICY_BYTES_MAX {
         return Err(PolicyError::new(
             "Normalized policy document exceeds the maximum allowed size",
@@ -99,7 +113,7 @@ pub(super) fn parse(document: &[u8], bucket: &str) -> Result<Vec<Statement>, Pol
     if statements.is_empty() {
         return Err(PolicyError::new("Could not parse the policy: Statement is empty!"));
     }
-    let parse = |statement| parse_statement(statement, bucket, has_variables);
+    let parse = |statement| parse_statement(statement, kind, has_variables);
     let statements: Vec<Statement> = statements.iter().map(parse).collect::<Result<_, _>>()?;
 
     if statements.iter().map(Statement::passes).sum::<usize>() > PASSES_MAX {
@@ -130,6 +144,13 @@ impl<'a> JsonObject<'a> {
         self.get(name).ok_or_else(|| PolicyError::new(format!("Missing required field {name}")))
     }
 
+    fn refuse(&self, names: [&str; 2]) -> Result<(), PolicyError> {
+        match names.into_iter().find(|name| self.get(name).is_some()) {
+            Some(name) => Err(PolicyError::new(format!("Has prohibited field {name}"))),
+            None => Ok(()),
+        }
+    }
+
     /// Returns the element or its opposite, and whether it is the opposite.
     fn either(&self, name: &str, opposite: &str) -> Result<(&'a Json, bool), PolicyError> {
         match (self.get(name), self.get(opposite)) {
@@ -147,7 +168,7 @@ fn repeated(name: &str) -> PolicyError {
 
 fn parse_statement(
     json: &Json,
-    bucket: &str,
+    kind: PolicyKind<'_>,
     has_variables: bool,
 ) -> Result<Statement, PolicyError> {
     let object = JsonObject::of(json, &FIELDS)?;
@@ -165,15 +186,137 @@ fn parse_statement(
         _ => return Err(PolicyError::new(INVALID_SYNTAX)),
     };
 
-    let (principals, is_negated) = object.either("Principal", "NotPrincipal")?;
-    if is_negated && effect == Effect::Allow {
-        return Err(PolicyError::new("Allow with NotPrincipal is not allowed."));
-    }
-    let principals = PolicyElement { is_negated, list: parse_principals(principals)? };
+    let principals = if kind == PolicyKind::Identity {
+        object.refuse(["Principal", "NotPrincipal"])?;
+        PolicyElement { is_negated: false, list: vec![NamedPrincipal::Everybody] }
+    } else {
+        let (principals, is_negated) = object.either("Principal", "NotPrincipal")?;
+        if is_negated && effect == Effect::Allow {
+            return Err(PolicyError::new("Allow with NotPrincipal is not allowed."));
+        }
+        PolicyElement { is_negated, list: parse_principals(principals, kind)? }
+    };
 
     let (actions, is_opposite) = object.either("Action", "NotAction")?;
     let actions = actions.texts().ok_or_else(|| PolicyError::new("Policy has invalid action"))?;
 
+    let mut statement = Statement {
+        sid,
+        effect,
+        principals,
+        actions: ActionSet::default(),
+        calls: PolicyElement { is_negated: false, list: Vec::new() },
+        admin_calls: Vec::new(),
+        resources: PolicyElement { is_negated: false, list: vec![Resource::Everything] },
+        conditions: Vec::new(),
+    };
+    let actions = PolicyElement { is_negated: is_opposite, list: actions };
+    match kind {
+        PolicyKind::Bucket(bucket) => {
+            complete_for_bucket(&mut statement, &object, actions, bucket, has_variables)?
+        }
+        _ => complete_for_iam(&mut statement, &object, actions, kind, has_variables)?,
+    }
+    Ok(statement)
+}
+
+/// Adds the actions, resources and conditions to a statement of an identity or trust policy.
+fn complete_for_iam(
+    statement: &mut Statement,
+    object: &JsonObject<'_>,
+    actions: PolicyElement<&str>,
+    kind: PolicyKind<'_>,
+    has_variables: bool,
+) -> Result<(), PolicyError> {
+    for text in &actions.list {
+        let invalid = || PolicyError::new("Policy has invalid action").with_detail(text);
+        let wanted = text.to_ascii_lowercase();
+        let service = wanted.split_once(':').map(|(service, _)| service);
+        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
+        match service {
+            None if wanted == "*" => {}
+            Some(service) if kind == PolicyKind::Trust && service != "sts" => return Err(invalid()),
+            Some(service) if !service.is_empty() && service.bytes().all(is_plain) => {}
+            _ => return Err(invalid()),
+        }
+
+        if matches!(service, None | Some("s3")) {
+            let is_named = like(&wanted);
+            let of_service = ActionSet::of(|action| {
+                action.scope() == ActionScope::Service
+                    && is_named(&action.name().to_ascii_lowercase())
+            });
+            let named = parse_action(text).ok_or_else(invalid)?.union(of_service);
+            statement.actions = statement.actions.union(named);
+        }
+        if service != Some("s3") {
+            let pattern =
+                Pattern::parse(&wanted, MatchStyle::Wildcards, false).ok_or_else(invalid)?;
+            if wanted.starts_with(ServiceCall::ADMIN_PREFIX) && !actions.is_negated {
+                statement.admin_calls.push(pattern.clone());
+            }
+            statement.calls.list.push(pattern);
+        }
+    }
+    if actions.is_negated {
+        statement.actions = statement.actions.complement();
+        statement.calls.is_negated = true;
+    }
+
+    // Admin actions have no resource, so a statement with nothing else needs none.
+    let has_resources = object.get("Resource").or(object.get("NotResource")).is_some();
+    if kind == PolicyKind::Trust {
+        object.refuse(["Resource", "NotResource"])?;
+    } else if has_resources || statement.admin_calls.len() < actions.list.len() {
+        let (resources, is_negated) = object.either("Resource", "NotResource")?;
+        let invalid = || PolicyError::new("Policy has invalid resource");
+        let parse = |text: &str| {
+            parse_any_resource(text, has_variables).ok_or_else(|| invalid().with_detail(text))
+        };
+        let list = resources.texts().ok_or_else(invalid)?.into_iter().map(parse);
+        statement.resources = PolicyElement { is_negated, list: list.collect::<Result<_, _>>()? };
+    }
+
+    if let Some(conditions) = object.get("Condition") {
+        statement.conditions = parse_conditions(conditions, has_variables)?;
+    }
+    Ok(())
+}
+
+/// Parses `*` or an ARN of any service.
+fn parse_any_resource(text: &str, has_variables: bool) -> Option<Resource> {
+    if text == "*" {
+        return Some(Resource::Everything);
+    }
+    let pattern = |text| resource_pattern(text, has_variables);
+    let Some(path) = text.strip_prefix(ARN) else {
+        let is_arn =
+            text.starts_with("arn:") && (text.split(':').count() >= 6 || text.ends_with('*'));
+        return pattern(text).filter(|_| is_arn).map(Resource::Arn);
+    };
+
+    let (name, key) = path.split_once('/').map_or((path, None), |(name, key)| (name, Some(key)));
+    match key {
+        _ if name.contains(['*', '?', '$']) => pattern(path).map(Resource::Path),
+        Some(key) => Some(Resource::InBucket(name.to_owned(), Some(pattern(key)?))),
+        None => Some(Resource::InBucket(name.to_owned(), None)),
+    }
+}
+
+/// Parses a part of a resource. Its variables must not depend on the object.
+fn resource_pattern(text: &str, has_variables: bool) -> Option<Pattern> {
+    let pattern = Pattern::parse(text, MatchStyle::Wildcards, has_variables)?;
+    if pattern.variables().any(ConditionKey::reads_object) { None } else { Some(pattern) }
+}
+
+/// Adds the actions, resources and conditions to a statement of a bucket policy.
+fn complete_for_bucket(
+    statement: &mut Statement,
+    object: &JsonObject<'_>,
+    PolicyElement { is_negated: is_opposite, list: actions }: PolicyElement<&str>,
+    bucket: &str,
+    has_variables: bool,
+) -> Result<(), PolicyError> {
     let (resources, is_negated) = object.either("Resource", "NotResource")?;
     let paths = resources.texts().ok_or_else(|| PolicyError::new("Policy has invalid resource"))?;
     let parse = |text: &&str| {
@@ -218,8 +361,9 @@ fn parse_statement(
         }
     }
 
-    let actions = if is_opposite { set.complement() } else { set };
-    Ok(Statement { sid, effect, principals, actions, resources, conditions })
+    statement.actions = if is_opposite { set.complement() } else { set };
+    (statement.resources, statement.conditions) = (resources, conditions);
+    Ok(())
 }
 
 /// Returns the actions on buckets and objects that a text such as `s3:Get*` names. None if it names
@@ -239,10 +383,7 @@ fn parse_action(text: &str) -> Option<ActionSet> {
 /// Parses an ARN with wildcards. Returns None if it cannot name this bucket or an object in it.
 fn parse_resource(text: &str, bucket: &str, has_variables: bool) -> Option<Resource> {
     let path = text.strip_prefix(ARN)?;
-    let pattern = |text| {
-        let pattern = Pattern::parse(text, MatchStyle::Wildcards, has_variables)?;
-        if pattern.variables().any(ConditionKey::reads_object) { None } else { Some(pattern) }
-    };
+    let pattern = |text| resource_pattern(text, has_variables);
     match path.split_once('/') {
         None if path == bucket => Some(Resource::Bucket),
         Some((name, key)) if name == bucket => pattern(key).map(Resource::Objects),
@@ -253,9 +394,12 @@ fn parse_resource(text: &str, bucket: &str, has_variables: bool) -> Option<Resou
     }
 }
 
-fn parse_principals(json: &Json) -> Result<Vec<Principal>, PolicyError> {
+fn parse_principals(
+    json: &Json,
+    policy: PolicyKind<'_>,
+) -> Result<Vec<NamedPrincipal>, PolicyError> {
     let kinds = match json {
-        Json::Text(text) if text == "*" => return Ok(vec![Principal::Everybody]),
+        Json::Text(text) if text == "*" => return Ok(vec![NamedPrincipal::Everybody]),
         Json::Text(text) => return Err(PolicyError::no_such_principal(text)),
         Json::Object(kinds) if !kinds.is_empty() => kinds,
         _ => return Err(PolicyError::new("Missing required field Principal cannot be empty!")),
@@ -266,10 +410,14 @@ fn parse_principals(json: &Json) -> Result<Vec<Principal>, PolicyError> {
         let names = names.texts().ok_or_else(|| PolicyError::no_such_principal(kind))?;
         for name in names {
             let principal = match kind.as_str() {
-                "AWS" if name == "*" => Some(Principal::Everybody),
-                "AWS" => user_of_arn(name).map(Principal::User),
-                "CanonicalUser" => user(name).map(Principal::User),
-                "Service" => Some(Principal::Service(name.to_owned())),
+                "AWS" if name == "*" => Some(NamedPrincipal::Everybody),
+                "AWS" => user_of_arn(name).map(NamedPrincipal::Account).or_else(|| member(name)),
+                "Federated" if policy == PolicyKind::Trust => EntityKind::Provider
+                    .split_arn(name)
+                    .filter(|(account, _)| is_account_id(account))
+                    .map(|_| NamedPrincipal::Provider(name.to_owned())),
+                "CanonicalUser" => user(name).map(NamedPrincipal::Account),
+                "Service" => Some(NamedPrincipal::Service(name.to_owned())),
                 _ => None,
             };
             principals.push(principal.ok_or_else(|| PolicyError::no_such_principal(name))?);
@@ -289,6 +437,16 @@ fn user_of_arn(name: &str) -> Option<String> {
         None if resource == "root" => user(account),
         _ => None,
     }
+}
+
+/// Parses the ARN of an IAM user, a role or a role's session.
+fn member(arn: &str) -> Option<NamedPrincipal> {
+    let of_session = || arn.strip_prefix("arn:aws:sts::")?.split_once(":assumed-role/");
+    let (account, _) = EntityKind::User
+        .split_arn(arn)
+        .or_else(|| EntityKind::Role.split_arn(arn))
+        .or_else(of_session)?;
+    user(arn).filter(|_| is_account_id(account)).map(NamedPrincipal::Member)
 }
 
 /// Refuses an empty id, and one with a wildcard, which would match nobody.
@@ -332,7 +490,9 @@ mod tests {
     }
 
     fn refusal(document: &str) -> Option<String> {
-        parse(document.as_bytes(), "bucket").err().map(|error| error.to_string())
+        parse(document.as_bytes(), PolicyKind::Bucket("bucket"))
+            .err()
+            .map(|error| error.to_string())
     }
 
     #[test]
@@ -467,8 +627,12 @@ mod tests {
             r#"{"AWS":"arn:aws:iam::reports:user/reports"}"#,
             r#"{"AWS":"arn:aws:iam:::user/reports"}"#,
         ] {
-            let principals = parse_principals(&serde_json::from_str(principal).unwrap()).unwrap();
-            assert_eq!(principals, [Principal::User("reports".to_owned())], "{principal}");
+            let principals = parse_principals(
+                &serde_json::from_str(principal).unwrap(),
+                PolicyKind::Bucket("b"),
+            )
+            .unwrap();
+            assert_eq!(principals, [NamedPrincipal::Account("reports".to_owned())], "{principal}");
         }
     }
 

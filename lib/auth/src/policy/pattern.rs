@@ -112,8 +112,10 @@ impl Pattern {
                     let values = key.values(context);
                     work.add(values.steps());
                     match values {
-                        KeyValues::One(value) => Some(Cow::Owned(value.text().into_owned())),
-                        KeyValues::Missing | KeyValues::TagKeys(_) => None,
+                        KeyValues::One(value) | KeyValues::Either([value, _]) => {
+                            Some(Cow::Owned(value.text().into_owned()))
+                        }
+                        KeyValues::Missing | KeyValues::TagKeys(_) | KeyValues::Many(_) => None,
                     }
                 };
                 // What is longer than the text cannot match it.

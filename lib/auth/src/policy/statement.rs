@@ -1,4 +1,4 @@
-//! A statement of a bucket policy, and whether it applies to a request.
+//! A statement of a policy, and whether it applies to a request.
 //!
 //! Not here: how it is parsed (see `parse`).
 
@@ -7,6 +7,10 @@ use super::key::PolicyContext;
 use super::pattern::Pattern;
 use super::work::WorkBudget;
 use crate::action::{ActionScope, ActionSet};
+use crate::identity::UserIdentity;
+
+/// The beginning of the ARNs of buckets and objects.
+pub(super) const S3_ARN: &str = "arn:aws:s3:::";
 
 /// What a statement does with the requests that it applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -21,8 +25,14 @@ pub(super) struct Statement {
     /// Its name, if it has one.
     pub(super) sid: Option<String>,
     pub(super) effect: Effect,
-    pub(super) principals: PolicyElement<Principal>,
+    pub(super) principals: PolicyElement<NamedPrincipal>,
+    /// The actions of S3 that it is about.
     pub(super) actions: ActionSet,
+    /// The actions of other services that it is about, in lower case.
+    pub(super) calls: PolicyElement<Pattern>,
+    /// Those of `calls` that are written with the prefix of the admin API. Only these allow its
+    /// actions, so that neither `*` nor `NotAction` does.
+    pub(super) admin_calls: Vec<Pattern>,
     pub(super) resources: PolicyElement<Resource>,
     pub(super) conditions: Vec<Condition>,
 }
@@ -43,11 +53,15 @@ impl<T> PolicyElement<T> {
 
 /// Who a statement is about.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Principal {
+pub(super) enum NamedPrincipal {
     /// Everybody, with or without a signature.
     Everybody,
-    /// The user with this canonical id.
-    User(String),
+    /// The account with this canonical or twelve-digit id.
+    Account(String),
+    /// The IAM user, role or session with this ARN.
+    Member(String),
+    /// The users of the OpenID Connect provider with this ARN.
+    Provider(String),
     /// The service of AWS with this name.
     Service(String),
 }
@@ -62,6 +76,12 @@ pub(super) enum Resource {
     /// A pattern with a wildcard in the bucket's name. It is compared with `bucket` and
     /// `bucket/key`.
     Path(Pattern),
+    /// In the policy of a user: the bucket with this name, or its objects whose key matches.
+    InBucket(String, Option<Pattern>),
+    /// Every resource of every service.
+    Everything,
+    /// A pattern that is compared with the whole ARN.
+    Arn(Pattern),
 }
 
 /// Whether a statement applies to a request.
@@ -76,15 +96,40 @@ pub(super) enum ConditionMatch {
 impl Statement {
     /// Returns whether it names the action, the requester and the resource of a request.
     pub(super) fn is_about(&self, context: &PolicyContext<'_>, work: &WorkBudget) -> bool {
-        let question = context.question;
-        let user_id = question.requester.user_id();
-        self.actions.contains(question.action)
-            && self.principals.includes(|principal| match principal {
-                Principal::Everybody => true,
-                Principal::User(id) => user_id == Some(id),
-                Principal::Service(name) => question.requester.service() == Some(name),
-            })
+        let has_action = match context.call {
+            None => self.actions.contains(context.question.action),
+            Some(call) => {
+                let action = call.action.to_ascii_lowercase();
+                let is_named = |pattern: &Pattern| pattern.matches(&action, context, work);
+                if call.is_admin_action() && self.effect == Effect::Allow {
+                    self.admin_calls.iter().any(is_named)
+                } else {
+                    self.calls.includes(is_named)
+                }
+            }
+        };
+
+        // `NotPrincipal` with an account exempts its root, and none of its users.
+        let is_direct = context.is_direct || self.principals.is_negated;
+        has_action
+            && self.principals.includes(|principal| principal.includes(context, is_direct))
             && self.resources.includes(|resource| resource.matches(context, work))
+    }
+
+    /// Returns whether it may allow an action of S3 on the question's bucket or on an object in it.
+    pub(super) fn concerns_bucket(&self, context: &PolicyContext<'_>, work: &WorkBudget) -> bool {
+        let bucket = context.question.bucket.unwrap_or("");
+        let in_bucket = ActionSet::of(|action| action.scope() != ActionScope::Service);
+        let concerns = |resource: &Resource| match resource {
+            Resource::InBucket(name, _) => name == bucket,
+            Resource::Path(pattern) => [bucket.to_owned(), format!("{bucket}/")]
+                .iter()
+                .any(|path| pattern.matches(path, context, work)),
+            other => other.matches(context, work),
+        };
+        self.effect == Effect::Allow
+            && !self.actions.intersection(in_bucket).is_empty()
+            && self.resources.includes(concerns)
     }
 
     /// Judges whether a request fulfils those of its conditions that have this dependence.
@@ -110,35 +155,74 @@ impl Statement {
     /// Returns whether it gives access to others than fixed users, accounts, addresses or networks.
     pub(super) fn is_public(&self) -> bool {
         self.effect == Effect::Allow
-            && self.principals.includes(|principal| *principal == Principal::Everybody)
+            && self.principals.includes(|principal| *principal == NamedPrincipal::Everybody)
             && !self.conditions.iter().any(Condition::fixes_origin)
     }
 
     /// Returns [`Pattern::passes`] of all its patterns.
     pub(super) fn passes(&self) -> usize {
         let of_resource = |resource: &Resource| match resource {
-            Resource::Bucket => 0,
-            Resource::Objects(pattern) | Resource::Path(pattern) => pattern.passes(),
+            Resource::Bucket | Resource::Everything | Resource::InBucket(_, None) => 0,
+            Resource::Objects(pattern)
+            | Resource::Path(pattern)
+            | Resource::Arn(pattern)
+            | Resource::InBucket(_, Some(pattern)) => pattern.passes(),
         };
         let of_resources: usize = self.resources.list.iter().map(of_resource).sum();
         of_resources + self.conditions.iter().map(Condition::passes).sum::<usize>()
     }
 }
 
+impl NamedPrincipal {
+    /// Returns whether it means the requester. If `is_direct` is set, an account means only its
+    /// root.
+    fn includes(&self, context: &PolicyContext<'_>, is_direct: bool) -> bool {
+        let requester = context.question.requester;
+        match (self, requester.user()) {
+            // A trust policy for everybody is not one for every token of a provider.
+            (Self::Everybody, user) => context.call.is_none() || user.is_some(),
+            (Self::Account(id), Some(user)) => {
+                user.is_of_account(id) && !(is_direct && user.iam().is_some())
+            }
+            (Self::Member(arn), Some(user)) => is_member(arn, user),
+            (Self::Account(_) | Self::Member(_), None) => false,
+            (Self::Provider(arn), _) => context
+                .call
+                .and_then(|call| call.provider)
+                .is_some_and(|provider| provider.eq_ignore_ascii_case(arn)),
+            (Self::Service(name), _) => requester.service() == Some(name),
+        }
+    }
+}
+
+/// Returns whether the ARN names this user, its role or its session. Names have no case.
+fn is_member(arn: &str, user: &UserIdentity) -> bool {
+    user.iam().is_some_and(|principal| {
+        principal.arn.eq_ignore_ascii_case(arn)
+            || (arn.starts_with("arn:aws:sts:") && user.arn() == arn)
+    })
+}
+
 impl Resource {
     fn matches(&self, context: &PolicyContext<'_>, work: &WorkBudget) -> bool {
         let question = context.question;
         let key = question.key.filter(|_| question.action.scope() == ActionScope::Object);
-        match (self, key) {
-            (Self::Bucket, key) => key.is_none(),
-            (Self::Objects(pattern), Some(key)) => pattern.matches(key, context, work),
-            (Self::Objects(_), None) => false,
-            (Self::Path(pattern), key) => {
-                let bucket = question.bucket.unwrap_or("");
-                match key {
-                    Some(key) => pattern.matches(&format!("{bucket}/{key}"), context, work),
-                    None => pattern.matches(bucket, context, work),
-                }
+        let bucket = question.bucket.unwrap_or("");
+        let path = |prefix: &str| match key {
+            Some(key) => format!("{prefix}{bucket}/{key}"),
+            None => format!("{prefix}{bucket}"),
+        };
+
+        match (self, context.call) {
+            (Self::Everything, _) => true,
+            (Self::Arn(pattern), Some(call)) => pattern.matches(call.resource, context, work),
+            (_, Some(_)) => false,
+            (Self::Arn(pattern), None) => pattern.matches(&path(S3_ARN), context, work),
+            (Self::Path(pattern), None) => pattern.matches(&path(""), context, work),
+            (Self::InBucket(name, _), None) if name != bucket => false,
+            (Self::Bucket | Self::InBucket(_, None), None) => key.is_none(),
+            (Self::Objects(pattern) | Self::InBucket(_, Some(pattern)), None) => {
+                key.is_some_and(|key| pattern.matches(key, context, work))
             }
         }
     }

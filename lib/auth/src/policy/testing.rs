@@ -31,8 +31,10 @@ pub(crate) fn question(action: Action) -> AccessQuery<'static> {
         requester: Requester::User(leak(UserIdentity {
             access_key: "AK".to_owned(),
             user_id: "us*r".to_owned(),
+            account_id: "111122223333".to_owned(),
             display_name: "User".to_owned(),
             email: None,
+            principal: None,
         })),
         action,
         bucket: Some("bucket"),
@@ -80,5 +82,5 @@ pub(crate) fn question(action: Action) -> AccessQuery<'static> {
 
 /// Returns what conditions are judged by in this question.
 pub(crate) fn context(action: Action) -> PolicyContext<'static> {
-    PolicyContext { question: leak(question(action)), owner: Some("owner") }
+    PolicyContext::new(leak(question(action)), Some("owner"))
 }

@@ -343,6 +343,8 @@ impl Case {
                 user_id: user.to_owned(),
                 display_name: "owner".to_owned(),
                 email: None,
+                account_id: "111122223333".to_owned(),
+                principal: None,
             }),
             action,
             key,
@@ -409,6 +411,9 @@ impl Case {
         let has_acls = self.bucket.are_acls_enabled;
         let rules = AccessRules {
             has_unknown_rule: false,
+            is_blocked: false,
+            permissions: None,
+            source: None,
             owner: Some("owner"),
             policy: self.policy.as_ref(),
             acl: Some(&self.acl),

@@ -28,6 +28,18 @@ pub struct ConfigKind(Cow<'static, str>);
 /// [`Lifecycle`](crate::lifecycle::Lifecycle).
 pub static LIFECYCLE: ConfigKind = ConfigKind::from_static("lifecycle");
 
+/// The kind of the document that a bucket has while the operator blocks it. It is empty.
+pub static BLOCKED: ConfigKind = ConfigKind::from_static("blocked");
+
+/// The kinds of the documents that say who may use a bucket: its policy, its ACL, its ownership
+/// controls and its block of public access. A bucket without them is private.
+pub static ACCESS_DOCUMENTS: [ConfigKind; 4] = [
+    ConfigKind::from_static("policy"),
+    ConfigKind::from_static("acl"),
+    ConfigKind::from_static("ownership"),
+    ConfigKind::from_static("public-access-block"),
+];
+
 /// The error that a text is not the name of a [`ConfigKind`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(

@@ -7,27 +7,35 @@
 //! Not here: operators' other requests ([`crate::operator`]), commands in the Raft log (meta's
 //! `command`), the layout of rows (meta's `schema`).
 
+mod account;
 mod acl;
 mod bucket;
 mod bucket_config;
+mod built_in;
 mod encryption;
+mod iam;
 mod key;
 mod listing;
 mod multipart;
 mod rejection;
 mod session;
+mod token;
 mod user;
 mod version;
 
+pub use account::*;
 pub use acl::*;
 pub use bucket::*;
 pub use bucket_config::*;
+pub use built_in::*;
 pub use encryption::*;
+pub use iam::*;
 pub use key::*;
 pub use listing::*;
 pub use multipart::*;
 pub use rejection::*;
 pub use session::*;
+pub use token::*;
 pub use user::*;
 pub use version::*;
 
@@ -129,6 +137,17 @@ service_calls! {
     once StartReconciliation => (),
     read GetReconciliation => ReconciliationStatus,
     once ConfirmRestore => bool,
+    read ListAccounts => Vec<Account>,
+    read GetAccount => Account,
+    change ChangeAccount => (),
+    change InterveneInBucket => (),
+    read GetEntity => Option<Box<Entity>>,
+    read ListEntities => EntityPage,
+    change ChangeEntities => Option<Box<Entity>>,
+    read GetAccessKeys => Vec<AccessKeyInfo>,
+    once NoteKeyUse => (),
+    read GetPrincipal => Box<Credential>,
+    read IssueToken => TemporaryCredentials,
 }
 
 // Operators' requests that OM logs as commands. Their fields are a stored format.

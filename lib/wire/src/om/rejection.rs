@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{BucketInfo, DeleteMarker, UserId};
+use super::{BucketInfo, DeleteMarker, IamErrorKind, UserId};
 use crate::checksum::{ChecksumAlgorithm, Etag};
 use crate::ids::BlockId;
 
@@ -158,6 +158,12 @@ pub enum Rejection {
     /// An encryption key with this name exists.
     #[error("the encryption key {0:?} exists already")]
     EncryptionKeyExists(String),
+    /// A call about accounts, users, roles or policies is refused. The text is a whole sentence.
+    #[error("{1}")]
+    Iam(IamErrorKind, String),
+    /// The session token was not made by this cluster for this access key.
+    #[error("the session token is not valid")]
+    InvalidToken,
 }
 
 /// What a quota limits.

@@ -1,10 +1,16 @@
-//! Users and access keys.
+//! Who signs requests: the owners of access keys, and what gateways learn about them.
+//!
+//! [`UserId`] and [`UserInfo`] describe an account, which S3's documents call a canonical user.
 //!
 //! Secrets never leave OM. A gateway only gets keys that verify signatures of one day, region and
 //! service.
 
+use std::collections::BTreeMap;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+use crate::clock::UnixMs;
 
 /// A canonical user id, as in `<Owner><ID>`.
 #[derive(
@@ -25,7 +31,7 @@ pub struct UserInfo {
 }
 
 /// A string that never appears in logs.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 pub struct Secret(pub String);
 
@@ -42,7 +48,8 @@ impl std::fmt::Debug for Secret {
 /// itself.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub struct Authority {
-    /// The access key that signed the request. It is empty for anonymous requests.
+    /// The access key that signed the request, or [`Credential::dependencies`]. It is empty for
+    /// anonymous requests.
     pub access_key: String,
     /// The version of the users and keys with which the gateway checked the signature. OM refuses
     /// the call if the access key or its user has changed since then.
@@ -91,19 +98,25 @@ pub struct GetSigningKey {
     pub day: String,
     /// The region of the credential scope.
     pub region: String,
-    /// The service of the credential scope, which is `s3`.
+    /// The service of the credential scope: `s3`, `iam` or `sts`.
     pub service: String,
+    /// The session token, if the credentials are temporary.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub token: Option<Secret>,
 }
 
 /// The answer to [`GetSigningKey`].
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SigningKey {
-    /// The user of the access key.
+    /// The account of the access key.
     pub user: UserInfo,
     /// The signing key.
     pub key: [u8; 32],
     /// See [`Authority::access_version`].
     pub access_version: u64,
+    /// Who in the account has the key. None for a key of the configuration, which is the root's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub credential: Option<Box<Credential>>,
 }
 
 impl std::fmt::Debug for SigningKey {
@@ -119,17 +132,23 @@ pub struct SignV2 {
     pub access_key: String,
     /// The string to sign.
     pub string_to_sign: String,
+    /// See [`GetSigningKey::token`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub token: Option<Secret>,
 }
 
 /// The answer to [`SignV2`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SignedV2 {
-    /// The user of the access key.
+    /// The account of the access key.
     pub user: UserInfo,
     /// The signature.
     pub signature: [u8; 20],
     /// See [`Authority::access_version`].
     pub access_version: u64,
+    /// See [`SigningKey::credential`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub credential: Option<Box<Credential>>,
 }
 
 /// Names a user.
@@ -141,6 +160,9 @@ pub enum UserName {
     Email(String),
     /// By the display name, if no other user has the same one.
     DisplayName(String),
+    /// As a policy does: by the canonical id, the twelve-digit id, or the ARN of one of the
+    /// account's users or roles.
+    Principal(String),
 }
 
 /// Looks users up. The answer has one entry for each name, which is None if there is no such user.
@@ -148,4 +170,92 @@ pub enum UserName {
 pub struct FindUsers {
     /// The names.
     pub names: Vec<UserName>,
+}
+
+/// What kind of principal signs a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum PrincipalKind {
+    /// The root of an account. It needs no policy.
+    Root,
+    /// An IAM user.
+    User,
+    /// The session of a role.
+    Role,
+}
+
+/// Who in an account signs a request.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Principal {
+    /// Its kind.
+    pub kind: PrincipalKind,
+    /// The unique id of the user or role, or the twelve-digit id for a root.
+    pub id: String,
+    /// The name of the user or role. It is empty for a root.
+    pub name: String,
+    /// The ARN of the user, role or root.
+    pub arn: String,
+    /// The tags of the user or role.
+    pub tags: BTreeMap<String, String>,
+    /// The session, if the credentials are temporary.
+    pub session: Option<TokenSession>,
+    /// Whether admin actions in its policies count. They do not count in a session that an IAM user
+    /// or another role began, because whoever may create keys could begin one too.
+    pub may_administer: bool,
+}
+
+/// What a session token says about its session.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct TokenSession {
+    /// The name that its caller gave a role's session.
+    pub name: String,
+    /// When it began.
+    pub issued_ms: UnixMs,
+    /// Who began it, if it was begun with the token of a provider.
+    pub web_identity: Option<WebIdentity>,
+}
+
+/// A user of an OpenID Connect provider.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct WebIdentity {
+    /// The provider's URL without the scheme.
+    pub provider: String,
+    /// The claim `sub`.
+    pub subject: String,
+    /// The client id for which the token was made.
+    pub audience: String,
+}
+
+/// A policy that counts for a principal.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EffectivePolicy {
+    /// Where it comes from, such as `policy readonly of group staff`.
+    pub origin: String,
+    /// Its JSON document.
+    pub document: String,
+}
+
+/// An access key or session: who has it, and the policies that count for it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Credential {
+    /// Who has it.
+    pub principal: Principal,
+    /// The policies of the user and its groups, or of the role.
+    pub policies: Vec<EffectivePolicy>,
+    /// The session policies. If there are any, one of them must allow a request too.
+    pub session_policies: Vec<EffectivePolicy>,
+    /// When it expires, if it does. OM does not check that.
+    pub expires_ms: Option<UnixMs>,
+    /// When an access key was last recorded as used.
+    pub last_used_ms: Option<UnixMs>,
+    /// Names the rows that all this was read from. Calls give it as [`Authority::access_key`], and
+    /// OM refuses them once one of the rows has changed.
+    pub dependencies: String,
+}
+
+/// Reads the policies that count for a user or role, without any of its keys. The answer has no
+/// session.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GetPrincipal {
+    /// The unique id of the user or role.
+    pub id: String,
 }

@@ -1,4 +1,4 @@
-//! Checks that this version writes the committed bytes: `tests/fixtures/{rows,commands}_4.txt`, one
+//! Checks that this version writes the committed bytes: `tests/fixtures/{rows,commands}_5.txt`, one
 //! sample per line.
 //!
 //! A change of the encoding fails here. If the change is intended (an appended field), keep the old
@@ -391,6 +391,9 @@ fn commands() -> Vec<Command> {
         wire::reconcile::ConfirmRestore {}.into(),
         command::NoteSalvage { leases: vec![LeaseId(5)] }.into(),
     ]
+    .into_iter()
+    .chain(super::iam::commands("bucket"))
+    .collect()
 }
 
 fn lease() -> Command {
@@ -485,13 +488,22 @@ fn the_log_of_an_earlier_version_gives_the_rows_of_that_version() {
         bytes_of(&rows_text(core)),
         bytes_of(include_str!("../../../tests/fixtures/rows_3.txt"))
     );
+
+    let mut core = TestState::new();
+    for bytes in bytes_of(include_str!("../../../tests/fixtures/commands_4.txt")) {
+        core.apply(Command::decode(&hex::decode(bytes).unwrap()).unwrap().1);
+    }
+    assert_eq!(
+        bytes_of(&rows_text(core)),
+        bytes_of(include_str!("../../../tests/fixtures/rows_4.txt"))
+    );
 }
 
 #[test]
 fn what_is_written_is_what_is_committed() {
     let dir = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
     let (rows, commands) = samples();
-    for (name, text) in [("rows_4.txt", rows), ("commands_4.txt", commands)] {
+    for (name, text) in [("rows_5.txt", rows), ("commands_5.txt", commands)] {
         if std::env::var_os("UPDATE_FORMATS").is_some() {
             std::fs::create_dir_all(&dir).unwrap();
             std::fs::write(dir.join(name), &text).unwrap();

@@ -24,7 +24,7 @@ use crate::state::schema::{
     bucket_of_row_key, document_row_key, version_order_of,
 };
 use crate::state::upload_usage::{part_bytes, upload_usage_key};
-use crate::state::usage::{bucket_usage_key, volume_usage_key};
+use crate::state::usage::{account_quota, account_usage_key, bucket_usage_key, volume_usage_key};
 use crate::state::{RowsExt, end_of};
 
 fn all<T: DeserializeOwned>(view: &ReadView, table: consensus::Table) -> Vec<(Vec<u8>, T)> {
@@ -388,6 +388,9 @@ pub(super) fn check_usage(view: &ReadView) {
                 .entry(volume_usage_key(bucket_of_row_key(&row_key).unwrap().0))
                 .or_default()
                 .add(&usage);
+            if account_quota(view, &row.owner.id).unwrap().bytes.is_some() {
+                expected.entry(account_usage_key(&row.owner.id)).or_default().add(&usage);
+            }
         }
     }
 

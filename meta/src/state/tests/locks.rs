@@ -149,6 +149,9 @@ fn other_commands(harness: &mut ModelHarness) -> Vec<Command> {
         }
         .into(),
     ]
+    .into_iter()
+    .chain(super::iam::commands(harness.workload.bucket.name.as_str()))
+    .collect()
 }
 
 /// Returns the command that calls all blocks with a row in the first container orphans.

@@ -2,6 +2,7 @@
 
 mod damage;
 mod format;
+mod iam;
 mod invariants;
 mod lifecycle;
 mod listing;

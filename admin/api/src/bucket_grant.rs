@@ -1,0 +1,224 @@
+//! What an app may do in a bucket, in a few words, and the policy that says the same.
+
+use std::fmt;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use wire::names::BucketName;
+
+/// Maximum length of a policy's name.
+const NAME_BYTES_MAX: usize = 128;
+
+/// One thing that an app may do with objects.
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
+#[serde(rename_all = "snake_case")]
+pub enum BucketRight {
+    /// List them.
+    List,
+    /// List and download them.
+    Read,
+    /// Upload and overwrite them.
+    Write,
+    /// Delete them. In a versioned bucket their versions stay.
+    Delete,
+}
+
+/// What an app may do in a bucket.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct BucketGrant {
+    /// What it may do. There must be at least one right.
+    pub allow: Vec<BucketRight>,
+    /// The bucket.
+    pub bucket: BucketName,
+    /// Only keys that begin with this. It has no wildcards.
+    #[serde(default)]
+    pub prefix: String,
+}
+
+impl BucketGrant {
+    /// Returns the grant that made an inline policy, or None if the policy was written otherwise.
+    pub fn of_policy(name: &str, document: &str) -> Option<Self> {
+        let document: Value = serde_json::from_str(document).ok()?;
+        let statements = document["Statement"].as_array()?;
+        let right = |statement: &Value| {
+            serde_json::from_value(statement["Sid"].as_str()?.to_lowercase().into()).ok()
+        };
+        let mut allow: Vec<BucketRight> = statements.iter().filter_map(right).collect();
+        if allow.contains(&BucketRight::Read) {
+            allow.retain(|right| *right != BucketRight::List);
+        }
+
+        // The last statement names the keys, in its resource or in its condition.
+        let last = statements.last()?;
+        let resource = last["Resource"].as_str()?.strip_prefix("arn:aws:s3:::")?;
+        let listed = last["Condition"]["StringLike"]["s3:prefix"].as_str().unwrap_or("*");
+        let (bucket, keys) = resource.split_once('/').unwrap_or((resource, listed));
+        let prefix =
+            keys.strip_suffix('*')?.replace("${*}", "*").replace("${?}", "?").replace("${$}", "$");
+
+        let grant = Self { allow, bucket: BucketName::new(bucket).ok()?, prefix };
+        let is_same = serde_json::from_str::<Value>(&grant.policy()).ok()? == document;
+        (is_same && !grant.allow.is_empty() && grant.policy_name() == name).then_some(grant)
+    }
+
+    /// Returns the keys that it is about, such as `s3://builds/nightly/*`.
+    pub fn place(&self) -> String {
+        format!("s3://{}/{}*", self.bucket, self.prefix)
+    }
+
+    /// Returns the name of the inline policy. It differs for each bucket and prefix.
+    pub fn policy_name(&self) -> String {
+        let mut name = self.bucket.to_string();
+        if !self.prefix.is_empty() {
+            name.push('@');
+        }
+
+        // Names have no case and few characters, so all others are written in hexadecimal.
+        for byte in self.prefix.bytes() {
+            match byte {
+                b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.' => name.push(byte.into()),
+                b'/' => name.push(','),
+                _ => name.push_str(&format!("={byte:02x}")),
+            }
+        }
+        if name.len() > NAME_BYTES_MAX {
+            let digest = hex::encode(&wire::cluster_key::body_digest(name.as_bytes())[..8]);
+            name.truncate(NAME_BYTES_MAX - digest.len() - 1);
+            name = format!("{name}+{digest}");
+        }
+        name
+    }
+
+    /// Returns the JSON document of the policy.
+    pub fn policy(&self) -> String {
+        let has = |right| self.allow.contains(&right);
+        let bucket = format!("arn:aws:s3:::{}", self.bucket);
+        let escape = |character| match character {
+            '*' | '?' | '$' => format!("${{{character}}}"),
+            _ => character.to_string(),
+        };
+        let keys = self.prefix.chars().map(escape).collect::<String>() + "*";
+
+        // Many clients ask for the bucket's region before anything else. The listing of uploads has
+        // no condition key for its prefix.
+        let mut on_bucket = vec!["s3:GetBucketLocation"];
+        if has(BucketRight::Write) && self.prefix.is_empty() {
+            on_bucket.push("s3:ListBucketMultipartUploads");
+        }
+        let mut statements = vec![
+            json!({"Sid": "Bucket", "Effect": "Allow", "Action": on_bucket, "Resource": bucket}),
+        ];
+
+        if has(BucketRight::List) || has(BucketRight::Read) {
+            let mut statement = json!({
+                "Sid": "List",
+                "Effect": "Allow",
+                "Action": ["s3:ListBucket", "s3:ListBucketVersions"],
+                "Resource": bucket,
+            });
+            if !self.prefix.is_empty() {
+                statement["Condition"] = json!({"StringLike": {"s3:prefix": keys}});
+            }
+            statements.push(statement);
+        }
+
+        let on_objects: [(_, _, &[&str]); 3] = [
+            (
+                BucketRight::Read,
+                "Read",
+                &[
+                    "s3:GetObject",
+                    "s3:GetObjectAttributes",
+                    "s3:GetObjectTagging",
+                    "s3:GetObjectVersion",
+                    "s3:GetObjectVersionAttributes",
+                    "s3:GetObjectVersionTagging",
+                ],
+            ),
+            (
+                BucketRight::Write,
+                "Write",
+                &[
+                    "s3:PutObject",
+                    "s3:PutObjectTagging",
+                    "s3:AbortMultipartUpload",
+                    "s3:ListMultipartUploadParts",
+                ],
+            ),
+            (BucketRight::Delete, "Delete", &["s3:DeleteObject"]),
+        ];
+        let objects = format!("{bucket}/{keys}");
+        for (_, sid, actions) in on_objects.into_iter().filter(|(right, ..)| has(*right)) {
+            statements.push(
+                json!({"Sid": sid, "Effect": "Allow", "Action": actions, "Resource": objects}),
+            );
+        }
+        json!({"Version": "2012-10-17", "Statement": statements}).to_string()
+    }
+}
+
+/// Writes it in words, such as `list, read and write s3://builds/nightly/*`.
+impl fmt::Display for BucketGrant {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let has = |right| self.allow.contains(&right);
+        let verbs = [
+            ("list", has(BucketRight::List) || has(BucketRight::Read)),
+            ("read", has(BucketRight::Read)),
+            ("write", has(BucketRight::Write)),
+            ("delete", has(BucketRight::Delete)),
+        ];
+        let verbs: Vec<_> = verbs.iter().filter(|(_, has)| *has).map(|(verb, _)| *verb).collect();
+        match verbs.as_slice() {
+            [first @ .., last] if !first.is_empty() => write!(f, "{} and {last}", first.join(", ")),
+            _ => f.write_str(&verbs.concat()),
+        }?;
+        write!(f, " {}", self.place())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn grant(prefix: &str) -> BucketGrant {
+        let bucket = BucketName::new("builds").unwrap();
+        BucketGrant { allow: vec![BucketRight::Write], bucket, prefix: prefix.to_owned() }
+    }
+
+    #[test]
+    fn each_prefix_has_its_own_name() {
+        let long = "x".repeat(500);
+        let prefixes = ["", "a/", "A/", "a,", "=41/", &long, &format!("{long}y")];
+        let mut names = prefixes.map(|prefix| grant(prefix).policy_name().to_lowercase()).to_vec();
+        assert_eq!(names[..2], ["builds", "builds@a,"]);
+        assert!(names.iter().all(|name| name.len() <= NAME_BYTES_MAX));
+
+        names.sort();
+        names.dedup();
+        assert_eq!(names.len(), prefixes.len());
+    }
+
+    #[test]
+    fn a_grant_is_recognised_by_its_policy_unless_that_was_edited() {
+        use BucketRight::{Delete, List, Read, Write};
+
+        for allow in [vec![List], vec![Read], vec![Write], vec![List, Write, Delete]] {
+            for prefix in ["", "a/", "*${*}?$"] {
+                let grant = BucketGrant { allow: allow.clone(), ..grant(prefix) };
+                let (name, policy) = (grant.policy_name(), grant.policy());
+                let edited = policy.replace("s3:GetBucketLocation", "s3:*");
+                assert_eq!(BucketGrant::of_policy(&name, &edited), None);
+                assert_eq!(BucketGrant::of_policy(&name, &policy), Some(grant));
+            }
+        }
+    }
+
+    #[test]
+    fn a_prefix_has_no_wildcards() {
+        assert!(grant("*${a}?").policy().contains("builds/${*}${$}{a}${?}*"));
+    }
+}

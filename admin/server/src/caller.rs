@@ -1,0 +1,75 @@
+//! Who calls the admin API, and which of its actions they may use.
+//!
+//! The action of an endpoint is `admin:` and the name of its type, such as `admin:GetStatus`.
+//!
+//! Not here: signatures (see `signature`), the policy language (auth).
+
+use auth::{
+    AccessVerdict, Permissions, RequestProperties, Requester, ServiceCall, UserIdentity,
+    authorize_call,
+};
+
+use crate::error::{ApiError, ApiResult};
+
+tokio::task_local! {
+    /// The name of whoever makes the current call.
+    pub(crate) static ACTOR: String;
+}
+
+/// Returns who makes the current call, for the log of changes.
+pub(crate) fn actor() -> String {
+    ACTOR.try_with(String::clone).unwrap_or_default()
+}
+
+/// A caller whose signature was verified.
+#[derive(Debug)]
+pub(crate) enum AdminCaller {
+    /// It has the cluster key.
+    ClusterKey,
+    /// It has the root credentials of the configuration.
+    Root,
+    /// It has another key or a session token of the first account.
+    Member(Box<(UserIdentity, Permissions)>),
+}
+
+impl AdminCaller {
+    /// Returns its name for the log.
+    pub(crate) fn name(&self) -> String {
+        match self {
+            Self::ClusterKey => "cluster key".to_owned(),
+            Self::Root => "root".to_owned(),
+            Self::Member(member) => format!("{} with key {}", member.0.arn(), member.0.access_key),
+        }
+    }
+
+    /// Checks that it may call the endpoint with this name.
+    pub(crate) fn authorize(
+        &self,
+        endpoint: &str,
+        conditions: RequestProperties<'_>,
+    ) -> ApiResult<()> {
+        let Self::Member(member) = self else { return Ok(()) };
+        let (identity, permissions) = &**member;
+
+        let action = format!("admin:{endpoint}");
+        let call = ServiceCall {
+            requester: Requester::User(identity),
+            provider: None,
+            action: &action,
+            resource: "*",
+            values: &[],
+            conditions,
+        };
+        // The root's session tokens are for S3 alone, as they are on AWS.
+        let is_root_session = identity.iam().is_none() && identity.is_temporary();
+        if !is_root_session
+            && matches!(authorize_call(&call, permissions), AccessVerdict::Allowed(_))
+        {
+            return Ok(());
+        }
+        Err(ApiError::Denied(format!(
+            "{} may not call {action}: a policy must allow it by a name that begins with `admin:`",
+            identity.name()
+        )))
+    }
+}

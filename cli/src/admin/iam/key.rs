@@ -1,0 +1,305 @@
+//! `ferrozone admin key`: creates, imports, lists, disables and deletes access keys.
+//!
+//! A new key's settings go to standard output and all sentences to standard error, so that the
+//! settings can be saved in a file or evaluated by a shell.
+
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+use admin_api::{
+    CreateAccessKey, DeleteAccessKey, ImportAccessKey, ListAccessKeys, NewAccessKey, SetAccessKey,
+};
+use anyhow::{Context, ensure};
+use clap::{Args, Subcommand};
+use node::config::Span;
+use node::identity::Credentials;
+use wire::clock::{self, UnixMs};
+use wire::om::{AccessKeyInfo, Entity, Secret};
+
+use super::entity::{GrantArgs, group_permissions, own_permissions, policy_line, section};
+use super::{AccountEntities, InAccount};
+use crate::admin::CliContext;
+use crate::admin::container::{PageArgs, more};
+use crate::connection::ConnectionArgs;
+use crate::env::{Format, settings};
+use crate::show::{ago, printable, table, time, until};
+
+/// The environment variable from which `import` takes the secret.
+const SECRET_VARIABLE: &str = "FERROZONE_SECRET_KEY";
+/// Maximum number of bytes that are read from a file with a secret. No secret is that long.
+const SECRET_FILE_BYTES_MAX: u64 = 4096;
+
+const CREATE_EXAMPLES: &str = "\
+Examples:
+  ferrozone admin key create --user ci --allow read,write --bucket builds --prefix nightly/ \
+--expires 90d
+  ferrozone admin key create --user reports --policy readonly > reports.env
+  ferrozone admin key create --user monitor --policy admin-monitoring
+  ferrozone admin key create --root --account sales";
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum KeyCommand {
+    /// Create a key, and if needed its user, its policy and the bucket. Prints client settings.
+    #[command(after_help = CREATE_EXAMPLES)]
+    Create(CreateArgs),
+    /// List keys with their last use. The keys of the configuration are not listed.
+    List {
+        /// Only the keys of this user.
+        #[arg(long)]
+        user: Option<String>,
+        #[command(flatten)]
+        page: PageArgs,
+    },
+    /// Give a user a key from another store. An existing key is never replaced.
+    Import {
+        /// The access key id.
+        access_key: String,
+        /// Its user, which is created if it does not exist.
+        #[arg(long)]
+        user: String,
+        /// File with the secret, or - for standard input [default: the secret is in the
+        /// environment variable FERROZONE_SECRET_KEY].
+        #[arg(long, value_name = "FILE")]
+        secret_file: Option<PathBuf>,
+        /// Time after which it expires, such as 12h or 90d [default: never].
+        #[arg(long, value_name = "SPAN")]
+        expires: Option<Span>,
+    },
+    /// Refuse a key and its sessions until it is enabled again.
+    Disable {
+        /// The access key id.
+        access_key: String,
+    },
+    /// Accept a disabled key again.
+    Enable {
+        /// The access key id.
+        access_key: String,
+    },
+    /// Delete a key, which also ends its sessions. Its user stays.
+    Delete {
+        /// The access key id.
+        access_key: String,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct CreateArgs {
+    /// Its user, which is created if it does not exist. All keys of a user may do the same.
+    #[arg(long, required_unless_present = "root")]
+    user: Option<String>,
+    /// Create a key of the account's root, which may do everything.
+    #[arg(long, conflicts_with_all = ["user", "allow", "bucket", "policies"])]
+    root: bool,
+    #[command(flatten)]
+    grant: GrantArgs,
+    /// Policies to attach to the user, such as readonly, readwrite or writeonly.
+    #[arg(long = "policy", value_name = "NAMES", value_delimiter = ',')]
+    policies: Vec<String>,
+    /// Time after which it expires, such as 12h or 90d [default: never].
+    #[arg(long, value_name = "SPAN")]
+    expires: Option<Span>,
+    #[command(flatten)]
+    settings: SettingsArgs,
+}
+
+/// How the client settings of a new key are printed.
+#[derive(Debug, Args)]
+pub(crate) struct SettingsArgs {
+    /// Program to print the settings for.
+    #[arg(long, value_enum, default_value = "sh")]
+    format: Format,
+    /// URL at which the app reaches S3 [default: from the configuration or the data directory].
+    #[arg(long, value_name = "URL")]
+    endpoint: Option<String>,
+}
+
+impl SettingsArgs {
+    /// Returns a function that prints a new key. The files are read before the key exists, so that
+    /// an error in them cannot lose its secret.
+    pub(super) fn printer(
+        self,
+        context: &CliContext,
+        connection: &ConnectionArgs,
+    ) -> anyhow::Result<impl FnOnce(&NewAccessKey) -> anyhow::Result<()>> {
+        let endpoints = connection.endpoints(self.endpoint)?;
+        Ok(move |key: &NewAccessKey| {
+            let (access_key, secret_key) = (key.access_key.clone(), key.secret_key.0.clone());
+            let text = settings(self.format, &Credentials { access_key, secret_key }, &endpoints)?;
+            context.print(key, &text)?;
+
+            if !context.is_json {
+                eprintln!("Keep the secret now. It is never shown again.");
+                if endpoints.s3.is_empty() {
+                    eprintln!("The URL of S3 is not known here. Add that of a gateway.");
+                }
+            }
+            Ok(())
+        })
+    }
+}
+
+pub(crate) async fn run(
+    context: &CliContext,
+    connection: &ConnectionArgs,
+    InAccount { account, command }: InAccount<KeyCommand>,
+) -> anyhow::Result<()> {
+    let api = &context.api;
+    let (access_key, done) = match command {
+        KeyCommand::Create(args) => return create(context, connection, account, args).await,
+        KeyCommand::List { user, page: PageArgs { after, max } } => {
+            let request = ListAccessKeys { account, user, after, max };
+            let now_ms = clock::now_ms();
+            return context
+                .show(request, |page| list_text(&page.items, now_ms) + &more(&page.next))
+                .await;
+        }
+        KeyCommand::Import { access_key: id, user, secret_file, expires } => {
+            let secret_key = match secret_file {
+                Some(file) if file == Path::new("-") => read_secret(std::io::stdin())?,
+                Some(file) => secret_of_file(&file)?,
+                None => secret_of_variable(SECRET_VARIABLE)
+                    .context("without --secret-file, the secret comes from the environment")?,
+            };
+            let lifetime_ms = expires.map(|span| span.0.as_millis() as u64);
+            let expires_ms = lifetime_ms.map(|ms| clock::now_ms().saturating_add(ms));
+            let access_key = id.clone();
+            api.call(ImportAccessKey { account, user, access_key, secret_key, expires_ms }).await?;
+            (id, "imported. It may do what the policies of its user allow")
+        }
+        KeyCommand::Disable { access_key: id } => {
+            api.call(SetAccessKey { account, access_key: id.clone(), is_active: false }).await?;
+            (id, "disabled")
+        }
+        KeyCommand::Enable { access_key: id } => {
+            api.call(SetAccessKey { account, access_key: id.clone(), is_active: true }).await?;
+            (id, "enabled")
+        }
+        KeyCommand::Delete { access_key: id } => {
+            api.call(DeleteAccessKey { account, access_key: id.clone() }).await?;
+            (id, "deleted")
+        }
+    };
+    context.done(&(), &format!("The key {access_key} is {done}."))
+}
+
+async fn create(
+    context: &CliContext,
+    connection: &ConnectionArgs,
+    account: Option<String>,
+    args: CreateArgs,
+) -> anyhow::Result<()> {
+    let print = args.settings.printer(context, connection)?;
+    let grant = args.grant.grant();
+    let request = CreateAccessKey {
+        account: account.clone(),
+        user: args.user,
+        is_root: args.root,
+        grant: grant.clone(),
+        policies: args.policies.clone(),
+        expires_s: args.expires.map(|span| span.0.as_secs()),
+    };
+    let key = context.api.call(request).await?;
+    print(&key)?;
+    if context.is_json {
+        return Ok(());
+    }
+
+    if let Some(grant) = grant.as_ref().filter(|_| key.is_bucket_new) {
+        eprintln!("The bucket {} was created.", grant.bucket);
+    }
+    if let Some(expires_ms) = key.expires_ms {
+        eprintln!("The key expires at {}.", time(expires_ms));
+    }
+    let Some(user) = &key.user else {
+        eprintln!("It is a root key, and may do everything in the account {}.", key.account);
+        return Ok(());
+    };
+
+    // Permissions belong to the user, so the key may do more than was asked for.
+    let asked: Vec<_> = args.policies.iter().map(|name| policy_line(name)).collect();
+    let entities = AccountEntities { api: &context.api, account };
+    let of_groups = group_permissions(&entities, user).await.unwrap_or_else(|_| {
+        user.groups.iter().map(|group| format!("the policies of group {group}")).collect()
+    });
+    eprint!("{}", permissions_text(user, grant.map(|grant| grant.to_string()), &asked, of_groups));
+    Ok(())
+}
+
+/// Says what a new key may do: first what the command asked for, then what its user had before.
+fn permissions_text(
+    user: &Entity,
+    grant: Option<String>,
+    policies: &[String],
+    of_groups: Vec<String>,
+) -> String {
+    let name = &user.name;
+    let mut text = String::new();
+    if let Some(grant) = &grant {
+        text += &format!("The key may {}.\n", printable(grant));
+    }
+    text.extend(policies.iter().map(|line| format!("The key has the {}\n", sentence(line))));
+
+    let is_asked = |line: &String| {
+        grant.as_ref() == Some(line) || policies.iter().any(|new| new.eq_ignore_ascii_case(line))
+    };
+    let mut others = own_permissions(user);
+    others.retain(|line| !is_asked(line));
+    others.extend(of_groups);
+
+    let is_changed = !text.is_empty();
+    text += &match (is_changed, others.is_empty()) {
+        (true, true) => format!("Its user {name} has no other permissions.\n"),
+        (false, true) => format!(
+            "Its user {name} has no permissions yet: see `ferrozone admin user grant --help`.\n"
+        ),
+        (_, false) => section(&format!("It may also do what its user {name} already may"), &others),
+    };
+    if is_changed && user.access_keys.len() > 1 {
+        text += &format!("The other keys of {name} may now do the same.\n");
+    }
+    text
+}
+
+fn sentence(line: &str) -> String {
+    format!("{}.", line.trim_end_matches('.'))
+}
+
+/// Reads a secret from a file. A line break at its end is not part of the secret.
+pub(crate) fn secret_of_file(file: &Path) -> anyhow::Result<Secret> {
+    let secret = std::fs::File::open(file).map_err(Into::into).and_then(read_secret);
+    secret.with_context(|| format!("read the secret in {}", file.display()))
+}
+
+/// Reads a secret from an environment variable.
+pub(crate) fn secret_of_variable(name: &str) -> anyhow::Result<Secret> {
+    // The error of `var` can contain the value.
+    let secret = std::env::var(name).ok().filter(|secret| !secret.is_empty());
+    secret.map(Secret).with_context(|| format!("the environment variable {name} is not set"))
+}
+
+fn read_secret(source: impl Read) -> anyhow::Result<Secret> {
+    let text = std::io::read_to_string(source.take(SECRET_FILE_BYTES_MAX))?;
+    let secret = text.trim_end_matches(['\r', '\n']);
+    ensure!(!secret.is_empty() && !secret.contains('\n'), "a secret must be exactly one line");
+    Ok(Secret(secret.to_owned()))
+}
+
+pub(super) fn list_text(keys: &[AccessKeyInfo], now_ms: UnixMs) -> String {
+    let row = |key: &AccessKeyInfo| {
+        let is_expired = key.expires_ms.is_some_and(|expires_ms| expires_ms <= now_ms);
+        let state = match (is_expired, key.is_active) {
+            (true, _) => "expired",
+            (false, true) => "enabled",
+            (false, false) => "disabled",
+        };
+        vec![
+            key.access_key.clone(),
+            key.user.clone().unwrap_or_else(|| "(root)".to_owned()),
+            state.to_owned(),
+            ago(key.created_ms, now_ms),
+            key.expires_ms.map_or_else(|| "never".to_owned(), |ms| until(ms, now_ms)),
+            key.last_used_ms.map_or_else(|| "-".to_owned(), |ms| ago(ms, now_ms)),
+        ]
+    };
+    table(&["key", "user", "state", "created", "expires", "last used"], keys.iter().map(row))
+}

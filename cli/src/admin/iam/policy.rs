@@ -1,0 +1,158 @@
+//! `ferrozone admin policy`: manages managed policies, and attaches them to users, groups and
+//! roles.
+
+use std::path::{Path, PathBuf};
+
+use admin_api::{ListBuiltInPolicies, Refusal};
+use anyhow::Context;
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+use wire::om::{Edit, EntityKind, PolicyDocument, PolicyRef, built_in_policy};
+
+use super::entity::section;
+use super::{AccountEntities, InAccount};
+use crate::admin::CliContext;
+use crate::show::table;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum PolicyCommand {
+    /// List the account's policies and the ready-made ones.
+    List,
+    /// Show a policy's document, and who has it.
+    Show { name: String },
+    /// Create a policy.
+    Create {
+        name: String,
+        /// File with its document in AWS's policy language, or - for standard input.
+        file: PathBuf,
+    },
+    /// Give a policy a new document. It counts from the next request on.
+    Update {
+        name: String,
+        /// File with the document, or - for standard input.
+        file: PathBuf,
+    },
+    /// Delete a policy that is not attached.
+    Delete { name: String },
+    /// Attach a policy to a user, group or role.
+    Attach {
+        name: String,
+        #[command(flatten)]
+        holder: HolderArgs,
+    },
+    /// Detach a policy from a user, group or role.
+    Detach {
+        name: String,
+        #[command(flatten)]
+        holder: HolderArgs,
+    },
+}
+
+/// Who has a policy.
+#[derive(Debug, Args)]
+#[group(required = true, multiple = false)]
+pub(crate) struct HolderArgs {
+    /// Name of the user.
+    #[arg(long)]
+    user: Option<String>,
+    /// Name of the group.
+    #[arg(long)]
+    group: Option<String>,
+    /// Name of the role.
+    #[arg(long)]
+    role: Option<String>,
+}
+
+impl HolderArgs {
+    fn entity(self) -> (EntityKind, String) {
+        match (self.user, self.group) {
+            (Some(user), _) => (EntityKind::User, user),
+            (_, Some(group)) => (EntityKind::Group, group),
+            _ => (EntityKind::Role, self.role.unwrap_or_default()),
+        }
+    }
+}
+
+pub(crate) async fn run(
+    context: &CliContext,
+    InAccount { account, command }: InAccount<PolicyCommand>,
+) -> anyhow::Result<()> {
+    let entities = AccountEntities { api: &context.api, account };
+    let ((kind, name), edits, done) = match command {
+        PolicyCommand::List => return list(context, &entities).await,
+        PolicyCommand::Show { name } => return show(context, &entities, &name).await,
+        PolicyCommand::Create { name, file } => {
+            let create = Edit::Create { path: "/".to_owned() };
+            let edits = vec![create, Edit::SetDocument(read(&file)?)];
+            ((EntityKind::Policy, name), edits, "is created".to_owned())
+        }
+        PolicyCommand::Update { name, .. } | PolicyCommand::Delete { name }
+            if built_in_policy(&name).is_some() =>
+        {
+            return Err(Refusal::conflict(format!("{name} is ready-made and cannot change")).into());
+        }
+        PolicyCommand::Update { name, file } => {
+            let edits = vec![Edit::SetDocument(read(&file)?)];
+            ((EntityKind::Policy, name), edits, "has the new document".to_owned())
+        }
+        PolicyCommand::Delete { name } => {
+            ((EntityKind::Policy, name), vec![Edit::Purge], "is deleted".to_owned())
+        }
+        PolicyCommand::Attach { name, holder } => {
+            let done = format!("has the policy {name}");
+            (holder.entity(), vec![Edit::Attach(PolicyRef::named(&name))], done)
+        }
+        PolicyCommand::Detach { name, holder } => {
+            let done = format!("no longer has the policy {name}");
+            (holder.entity(), vec![Edit::Detach(PolicyRef::named(&name))], done)
+        }
+    };
+
+    entities.edit(kind, &name, edits).await?;
+    context.done(&(), &format!("The {} {name} {done}.", kind.name()))
+}
+
+fn read(file: &Path) -> anyhow::Result<PolicyDocument> {
+    let text = match file == Path::new("-") {
+        true => std::io::read_to_string(std::io::stdin()),
+        false => std::fs::read_to_string(file),
+    };
+    Ok(text.with_context(|| format!("read {}", file.display()))?.into())
+}
+
+async fn list(context: &CliContext, entities: &AccountEntities<'_>) -> anyhow::Result<()> {
+    let own = entities.all(EntityKind::Policy).await?;
+    let built_in = context.api.call(ListBuiltInPolicies {}).await?;
+
+    let own_rows = own.iter().map(|policy| [&policy.name, "own", &policy.description]);
+    let others = built_in.iter().map(|policy| [&policy.name, "ready-made", &policy.description]);
+    let rows = own_rows.chain(others).map(|row| row.map(str::to_owned).to_vec());
+    let text = table(&["policy", "kind", "description"], rows);
+    context.print(&json!({"own": own, "built_in": built_in}), &text)
+}
+
+async fn show(
+    context: &CliContext,
+    entities: &AccountEntities<'_>,
+    name: &str,
+) -> anyhow::Result<()> {
+    if built_in_policy(name).is_some() {
+        let all = context.api.call(ListBuiltInPolicies {}).await?;
+        let policy = all.iter().find(|policy| policy.name.eq_ignore_ascii_case(name));
+        let policy = policy.with_context(|| format!("the server has no policy {name}"))?;
+        let text = format!("{}\n\n{}", policy.description, indented(&policy.document)?);
+        return context.print(policy, &text);
+    }
+
+    let policy = entities.get(EntityKind::Policy, name).await?;
+    let document = indented(&policy.document().context("the policy has no document")?.text)?;
+    let holders = entities.referring_to(&policy).await?;
+    let holders: Vec<_> =
+        holders.iter().map(|holder| format!("{} {}", holder.kind.name(), holder.name)).collect();
+    let text = format!("{}\n\n{document}\n{}", policy.arn(), section("Attached to", &holders));
+    context.print(&policy, &text)
+}
+
+fn indented(document: &str) -> anyhow::Result<String> {
+    Ok(format!("{:#}\n", serde_json::from_str::<Value>(document)?))
+}

@@ -1,0 +1,205 @@
+//! `ferrozone admin user` and `ferrozone admin group`: manage IAM users, their groups, and what
+//! both may do in buckets.
+
+use admin_api::{BucketGrant, ListAccessKeys, ListEntities};
+use anyhow::Context;
+use clap::Subcommand;
+use wire::clock;
+use wire::names::BucketName;
+use wire::om::{Edit, Entity, EntityChange, EntityKind, PolicyRef};
+
+use super::entity::{
+    GrantArgs, group_permissions, own_permissions, parse_bucket, policy_names, section,
+};
+use super::{AccountEntities, InAccount, key};
+use crate::admin::CliContext;
+use crate::admin::container::{PageArgs, more};
+use crate::show::{fields, printable, table, time};
+
+/// The commands that users and groups have in common.
+#[derive(Debug, Subcommand)]
+pub(crate) enum UserCommand {
+    /// List them with their policies.
+    List(PageArgs),
+    /// Show one with its permissions, and its keys or members.
+    Show { name: String },
+    /// Create one. It may do nothing until a policy allows it.
+    Create {
+        name: String,
+        /// Policies to attach, such as readonly, readwrite or writeonly.
+        #[arg(long = "policy", value_name = "NAMES", value_delimiter = ',')]
+        policies: Vec<String>,
+    },
+    /// Allow something in a bucket. This replaces a grant for the same bucket and prefix.
+    #[command(mut_arg("allow", |allow| allow.required(true)))]
+    Grant {
+        name: String,
+        #[command(flatten)]
+        grant: GrantArgs,
+    },
+    /// Take back a grant.
+    Revoke {
+        name: String,
+        /// The bucket of the grant.
+        #[arg(long, value_parser = parse_bucket)]
+        bucket: BucketName,
+        /// The prefix of the grant, if it has one.
+        #[arg(long)]
+        prefix: Option<String>,
+    },
+    /// Delete one that has no keys, policies, groups or members. Buckets and objects stay.
+    Delete {
+        name: String,
+        /// Also delete its keys and inline policies, and end its memberships.
+        #[arg(long)]
+        force: bool,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum GroupCommand {
+    #[command(flatten)]
+    Common(UserCommand),
+    /// Add users to a group.
+    Add {
+        group: String,
+        #[arg(required = true)]
+        users: Vec<String>,
+    },
+    /// Remove users from a group.
+    Remove {
+        group: String,
+        #[arg(required = true)]
+        users: Vec<String>,
+    },
+}
+
+pub(crate) async fn run_user(
+    context: &CliContext,
+    InAccount { account, command }: InAccount<UserCommand>,
+) -> anyhow::Result<()> {
+    run(context, &AccountEntities { api: &context.api, account }, EntityKind::User, command).await
+}
+
+pub(crate) async fn run_group(
+    context: &CliContext,
+    InAccount { account, command }: InAccount<GroupCommand>,
+) -> anyhow::Result<()> {
+    let entities = AccountEntities { api: &context.api, account };
+    let (users, edit, done) = match command {
+        GroupCommand::Common(command) => {
+            return run(context, &entities, EntityKind::Group, command).await;
+        }
+        GroupCommand::Add { group, users } => {
+            (users, Edit::JoinGroup(group.clone()), format!("Added to the group {group}"))
+        }
+        GroupCommand::Remove { group, users } => {
+            (users, Edit::LeaveGroup(group.clone()), format!("Removed from the group {group}"))
+        }
+    };
+
+    let text = format!("{done}: {}.", users.join(", "));
+    let change = |name| EntityChange { kind: EntityKind::User, name, edits: vec![edit.clone()] };
+    entities.change(users.into_iter().map(change).collect()).await?;
+    context.done(&(), &text)
+}
+
+async fn run(
+    context: &CliContext,
+    entities: &AccountEntities<'_>,
+    kind: EntityKind,
+    command: UserCommand,
+) -> anyhow::Result<()> {
+    let (name, edits, done) = match command {
+        UserCommand::List(PageArgs { after, max }) => {
+            let account = entities.account.clone();
+            let request = ListEntities { account, kind, referring_to: None, after, max };
+            return context
+                .show(request, |page| list_text(kind, &page.items) + &more(&page.next))
+                .await;
+        }
+        UserCommand::Show { name } => {
+            return show(context, entities, &entities.get(kind, &name).await?).await;
+        }
+        UserCommand::Create { name, policies } => {
+            let mut edits = vec![Edit::Create { path: "/".to_owned() }];
+            edits.extend(policies.iter().map(|policy| Edit::Attach(PolicyRef::named(policy))));
+            (name, edits, "is created".to_owned())
+        }
+        UserCommand::Grant { name, grant } => {
+            let grant = grant.grant().context("name a bucket by --bucket")?;
+            let document = grant.policy().into();
+            let edit = Edit::PutInlinePolicy { name: grant.policy_name(), document };
+            (name, vec![edit], format!("may {grant}"))
+        }
+        UserCommand::Revoke { name, bucket, prefix } => {
+            let grant = BucketGrant { allow: vec![], bucket, prefix: prefix.unwrap_or_default() };
+            let done = format!("has no grant for {} any more", grant.place());
+            (name, vec![Edit::DeleteInlinePolicy(grant.policy_name())], done)
+        }
+        UserCommand::Delete { name, force } => {
+            if force && kind == EntityKind::Group {
+                for member in entities.referring_to(&entities.get(kind, &name).await?).await? {
+                    let edits = vec![Edit::LeaveGroup(name.clone())];
+                    entities.edit(member.kind, &member.name, edits).await?;
+                }
+            }
+            (name, vec![if force { Edit::Purge } else { Edit::Delete }], "is deleted".to_owned())
+        }
+    };
+
+    let is_careful = edits == [Edit::Delete];
+    entities.edit(kind, &name, edits).await.map_err(|mut refusal| {
+        if is_careful && refusal.is_conflict() {
+            refusal.message += " --force does that.";
+        }
+        refusal
+    })?;
+    context.done(&(), &printable(&format!("The {} {name} {done}.", kind.name())))
+}
+
+async fn show(
+    context: &CliContext,
+    entities: &AccountEntities<'_>,
+    entity: &Entity,
+) -> anyhow::Result<()> {
+    let mut lines = vec![
+        (entity.kind.name(), entity.name.clone()),
+        ("ARN", entity.arn()),
+        ("created", time(entity.created_ms)),
+    ];
+    if !entity.groups.is_empty() {
+        lines.push(("groups", entity.groups.join(", ")));
+    }
+    let mut permissions = own_permissions(entity);
+    permissions.extend(group_permissions(entities, entity).await?);
+
+    let rest = if entity.kind == EntityKind::Group {
+        let members = entities.referring_to(entity).await?;
+        section("Members", &members.into_iter().map(|user| user.name).collect::<Vec<_>>())
+    } else if entity.access_keys.is_empty() {
+        section("Keys", &[])
+    } else {
+        let (account, user) = (entities.account.clone(), Some(entity.name.clone()));
+        let page = context.api.call(ListAccessKeys { account, user, after: None, max: None });
+        key::list_text(&page.await?.items, clock::now_ms())
+    };
+
+    let text = format!("{}\n{}\n{rest}", fields(&lines), section("Permissions", &permissions));
+    context.print(entity, &text)
+}
+
+fn list_text(kind: EntityKind, entities: &[Entity]) -> String {
+    if kind == EntityKind::Group {
+        let row = |group: &Entity| {
+            vec![group.name.clone(), group.references.to_string(), policy_names(group)]
+        };
+        return table(&["group", ">members", "policies"], entities.iter().map(row));
+    }
+
+    let row = |user: &Entity| {
+        let keys = user.access_keys.len().to_string();
+        vec![user.name.clone(), keys, user.groups.join(", "), policy_names(user)]
+    };
+    table(&["user", ">keys", "groups", "policies"], entities.iter().map(row))
+}

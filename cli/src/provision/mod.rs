@@ -1,0 +1,201 @@
+//! `ferrozone provision` and `ferrozone server --provision`: make a server match a file that
+//! declares its buckets, users, groups, roles, policies, providers and quotas.
+//!
+//! ```text
+//!   file (read, check) --+
+//!                        +--> plan (compare, find conflicts) --> store (one call for each step)
+//!   store (read) --------+--> export
+//! ```
+//!
+//! `entity` and `setting` compare one entity and one setting of a bucket. `pinned` lets a server
+//! call its own ports.
+//!
+//! Invariant: nothing changes before the whole file is checked. The steps are not one transaction,
+//! but each plan starts from what the server has, so a second run completes an interrupted one.
+
+mod entity;
+mod export;
+mod file;
+mod pinned;
+mod plan;
+mod setting;
+mod store;
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use admin_api::{Client, ClientKey, Refusal};
+use anyhow::{Context, ensure};
+use clap::{Args, Subcommand};
+use node::config::{Config, Role};
+use node::identity::ClusterIdentity;
+use node::{Node, SetupError};
+use s3_client::{Credentials, S3Client};
+use wire::cluster_key::ClusterKey;
+
+use self::plan::Change;
+use self::store::Store;
+use crate::admin::CliContext;
+use crate::connection::{ConnectionArgs, EXIT_CODES};
+
+/// Exit code of `plan --check` if there is something to do.
+const EXIT_DIFFERENT: u8 = 10;
+/// Stands for the account's id while a file is checked without a server.
+const ANY_ACCOUNT: &str = "000000000000";
+
+/// Arguments of `ferrozone provision`.
+#[derive(Debug, Args)]
+#[command(after_help = EXIT_CODES)]
+pub(crate) struct ProvisionArgs {
+    #[command(flatten)]
+    connection: ConnectionArgs,
+    /// URL of S3 [default: from the configuration or the data directory, else AWS_ENDPOINT_URL].
+    #[arg(long, global = true, value_name = "URL")]
+    endpoint: Option<String>,
+    #[command(subcommand)]
+    command: ProvisionCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum ProvisionCommand {
+    /// Show what apply would change.
+    Plan {
+        #[command(flatten)]
+        file: FileArgs,
+        /// Exit with code 10 if there is something to do.
+        #[arg(long)]
+        check: bool,
+    },
+    /// Show the changes, and make them.
+    Apply(FileArgs),
+    /// Print a file that declares what the server has now, without secrets.
+    Export,
+}
+
+#[derive(Debug, Args)]
+struct FileArgs {
+    /// The TOML file (docs/provisioning.md).
+    file: PathBuf,
+    /// Also delete the users, keys, policies, settings and empty buckets that the file does not
+    /// declare.
+    #[arg(long)]
+    prune: bool,
+}
+
+/// Runs a command.
+pub(crate) async fn run(args: ProvisionArgs) -> anyhow::Result<ExitCode> {
+    let context = CliContext { api: args.connection.client()?, is_json: args.connection.json };
+    let store = Store::open(&context.api, args.connection.s3_client(args.endpoint)?).await?;
+    let show_plan = async |FileArgs { file, prune }| {
+        let declaration = file::load(&file, &store.account.id)?;
+        let plan = plan::make(&store, &declaration, prune).await?;
+        context.print(&plan, &plan.to_string())?;
+        anyhow::Ok(plan.changes)
+    };
+
+    match args.command {
+        ProvisionCommand::Plan { file, check } => {
+            if !show_plan(file).await?.is_empty() && check {
+                return Ok(ExitCode::from(EXIT_DIFFERENT));
+            }
+        }
+        ProvisionCommand::Apply(file) => {
+            let changes = show_plan(file).await?;
+            let count = changes.len();
+            for (done, change) in changes.into_iter().enumerate() {
+                apply(&store, change).await.with_context(|| {
+                    format!(
+                        "stopped after {done} of {count} changes; another apply goes on from there"
+                    )
+                })?;
+            }
+            if count > 0 && !context.is_json {
+                context.done(&(), "Done.")?;
+            }
+        }
+        ProvisionCommand::Export => {
+            let text = export::export(&store).await?;
+            context.print(&toml::from_str::<toml::Table>(&text)?, &text)?;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn apply(store: &Store<'_>, change: Change) -> anyhow::Result<()> {
+    for step in change.steps {
+        store.apply(step).await.with_context(|| change.subject.clone())?;
+    }
+    Ok(())
+}
+
+/// Checks the file of a server that has not started yet.
+pub(crate) fn check(file: &Path, config: &Config) -> anyhow::Result<()> {
+    ensure!(
+        config.has_role(Role::Gateway) && config.has_role(Role::Admin),
+        "--provision needs a node with the roles gateway and admin"
+    );
+    file::load(file, ANY_ACCOUNT).map(drop)
+}
+
+/// Applies a file to the server in this process. Nothing is pruned.
+pub(crate) async fn apply_at_start(file: &Path, node: &Node) -> anyhow::Result<()> {
+    let (api, s3) = own_clients(node)?;
+    let mut steps_before = usize::MAX;
+    loop {
+        let store = Store::open(&api, s3.clone()).await?;
+        let declaration = file::load(file, &store.account.id).context(SetupError)?;
+        let plan = match plan::make(&store, &declaration, false).await {
+            // Users can cause a conflict, and that must not keep the store from starting.
+            Err(error) if error.downcast_ref().is_some_and(Refusal::is_conflict) => {
+                let conflicts = format!("{error:#}");
+                tracing::warn!(conflicts, "the provisioning file was not applied");
+                return Ok(());
+            }
+            plan => plan?,
+        };
+
+        let steps: usize = plan.changes.iter().map(|change| change.steps.len()).sum();
+        let changes = async {
+            for change in plan.changes {
+                let (action, subject) = (change.action, change.subject.clone());
+                apply(&store, change).await?;
+                tracing::info!(?action, subject, "provisioned");
+            }
+            anyhow::Ok(())
+        };
+        match changes.await {
+            // A step fails if another node with the same file has just made it. So this node tries
+            // again as long as each plan is shorter than the last.
+            Err(error) if steps < steps_before => {
+                tracing::info!(error = format!("{error:#}"), "provisioning failed and is retried");
+                steps_before = steps;
+            }
+            outcome => {
+                for note in plan.notes {
+                    tracing::warn!(note, "the server differs from its provisioning file");
+                }
+                return outcome.with_context(|| format!("apply {}", file.display()));
+            }
+        }
+    }
+}
+
+/// Returns clients of a node's own ports. They sign with the cluster key and as the root user.
+fn own_clients(node: &Node) -> anyhow::Result<(Client, S3Client)> {
+    let (config, endpoints) = (node.config(), node.endpoints());
+    let tls = |certificate: &Option<PathBuf>| certificate.as_deref().map(pinned::pinned_to);
+
+    let cluster = ClusterIdentity::load(&config.cluster_file())?;
+    let key = ClientKey::Cluster(ClusterKey::new(cluster.id, cluster.key()?));
+    let api =
+        Client::new(endpoints.admin.parse()?, tls(&config.admin.certificate).transpose()?, key);
+
+    let (root, _) = node.root_credentials();
+    let s3 = S3Client::new(s3_client::Config {
+        credentials: Some(Credentials::new(&root.access_key, &root.secret_key)),
+        region: endpoints.region.clone(),
+        tls: tls(&config.s3.certificate).transpose()?,
+        ..s3_client::Config::new(endpoints.s3.parse()?)
+    });
+    Ok((api, s3))
+}

@@ -1,0 +1,429 @@
+//! Compares a file with a server, and returns the changes that are needed.
+//!
+//! Invariants:
+//! * Making a plan changes nothing. There is no plan if any part of the file conflicts with the
+//!   server.
+//! * Without `prune`, no change removes anything that the file does not mention.
+//! * No change replaces a key, or deletes a bucket that has data.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use admin_api::{CompareAccessKey, GetEntity, KeyComparison, Refusal};
+use auth::Policy;
+use serde::Serialize;
+use toml::Value;
+use wire::clock;
+use wire::names::BucketName;
+use wire::om::{Account, Edit, Entity, EntityKind};
+use wire::operator::{HiddenUsage, Quota};
+
+use super::entity;
+use super::export::quota_line;
+use super::file::{BucketSettings, Declaration, DeclaredKey};
+use super::setting::{OBJECT_LOCK, POLICY, PUBLIC_ACCESS_BLOCK, SETTINGS, Setting, VERSIONING};
+use super::store::{Inventory, Step, Store};
+use crate::show::printable;
+
+/// The changes that make a server match a file, in the order in which they are made.
+#[derive(Default, Serialize)]
+pub(super) struct Plan {
+    pub(super) changes: Vec<Change>,
+    /// Differences that stay, each in a sentence.
+    pub(super) notes: Vec<String>,
+}
+
+/// The change of one bucket, entity or account.
+#[derive(Serialize)]
+pub(super) struct Change {
+    pub(super) action: Action,
+    /// What it changes, such as `user ci`.
+    pub(super) subject: String,
+    /// What is added and removed, one in each line.
+    details: Vec<String>,
+    #[serde(skip)]
+    pub(super) steps: Vec<Step>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Action {
+    Create,
+    Update,
+    Delete,
+}
+
+impl fmt::Display for Plan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for Change { action, subject, details, .. } in &self.changes {
+            let sign = match action {
+                Action::Create => '+',
+                Action::Update => '~',
+                Action::Delete => '-',
+            };
+            writeln!(f, "{sign} {}", printable(subject))?;
+            details.iter().try_for_each(|line| writeln!(f, "    {}", printable(line)))?;
+        }
+        self.notes.iter().try_for_each(|note| writeln!(f, "Note: {}", printable(note)))?;
+
+        if self.changes.is_empty() {
+            return writeln!(f, "Nothing to do.");
+        }
+        let [create, update, delete] = [Action::Create, Action::Update, Action::Delete]
+            .map(|action| self.changes.iter().filter(|change| change.action == action).count());
+        writeln!(f, "{create} to create, {update} to change, {delete} to delete.")
+    }
+}
+
+/// Returns the plan, or a refusal that lists all conflicts.
+pub(super) async fn make(
+    store: &Store<'_>,
+    declaration: &Declaration,
+    prune: bool,
+) -> anyhow::Result<Plan> {
+    let inventory = store.inventory().await?;
+    let mut planner = Planner {
+        store,
+        declaration,
+        inventory: &inventory,
+        prune,
+        plan: Plan::default(),
+        conflicts: Vec::new(),
+    };
+
+    planner.accounts();
+    let mut existing: BTreeMap<_, _> =
+        inventory.entities.iter().map(|entity| (identity(entity), entity)).collect();
+    for declared in &declaration.entities {
+        planner.entity(declared, existing.remove(&identity(declared))).await?;
+    }
+
+    // Buckets are deleted before others are created, because the account may have a quota.
+    if prune {
+        planner.prune_buckets();
+    }
+    for (name, declared) in &declaration.buckets {
+        planner.bucket(name, declared).await?;
+    }
+    planner.check_bucket_count();
+
+    // An entity is deleted before the groups and policies to which it refers.
+    let undeclared = |entity: &&Entity| prune && existing.contains_key(&identity(entity));
+    for entity in inventory.entities.iter().rev().filter(undeclared) {
+        let keys = entity.access_keys.iter().map(|id| format!("- key {id}")).collect();
+        let step = Step::EditEntity(entity.kind, entity.name.clone(), vec![Edit::Purge]);
+        planner.add(Action::Delete, subject(entity), keys, vec![step]);
+    }
+
+    if planner.conflicts.is_empty() {
+        return Ok(planner.plan);
+    }
+    let lines: String = planner.conflicts.iter().map(|line| format!("\n  {line}")).collect();
+    Err(Refusal::conflict(format!("the file conflicts with the server:{lines}")).into())
+}
+
+fn identity(entity: &Entity) -> (&'static str, String) {
+    (entity.kind.name(), entity.name.to_ascii_lowercase())
+}
+
+fn subject(entity: &Entity) -> String {
+    format!("{} {}", entity.kind.name(), entity.name)
+}
+
+/// Returns the lines for a value that changes, or none if it stays.
+fn changed_lines(old: Option<String>, new: Option<String>) -> Vec<String> {
+    if old == new {
+        return Vec::new();
+    }
+    let removed = old.map(|line| format!("- {line}"));
+    removed.into_iter().chain(new.map(|line| format!("+ {line}"))).collect()
+}
+
+struct Planner<'a> {
+    store: &'a Store<'a>,
+    declaration: &'a Declaration,
+    inventory: &'a Inventory,
+    prune: bool,
+    plan: Plan,
+    conflicts: Vec<String>,
+}
+
+impl Planner<'_> {
+    fn add(&mut self, action: Action, subject: String, details: Vec<String>, steps: Vec<Step>) {
+        if !steps.is_empty() {
+            self.plan.changes.push(Change { action, subject, details, steps });
+        }
+    }
+
+    fn accounts(&mut self) {
+        let mut seen = BTreeSet::new();
+        for (name, quota) in &self.declaration.quotas {
+            let is_named = |account: &&Account| {
+                [&account.name, &account.id, &account.canonical_id.0].contains(&name)
+            };
+            let found: Vec<_> = self.inventory.accounts.iter().filter(is_named).collect();
+            let account = match found[..] {
+                [account] if seen.insert(&account.id) => account,
+                [] => {
+                    let advice = "`ferrozone admin account create` creates one";
+                    self.conflicts.push(format!("There is no account {name}. {advice}."));
+                    continue;
+                }
+                _ => {
+                    let problem = "is declared twice, or several accounts have this name";
+                    self.conflicts.push(format!("The account {name} {problem}."));
+                    continue;
+                }
+            };
+
+            if account.quota != *quota {
+                let [old, new] = [&account.quota, quota]
+                    .map(|quota| quota_line(quota.bytes, "buckets", quota.buckets));
+                let step = Step::SetAccountQuota(account.id.clone(), *quota);
+                let details = changed_lines(old, new);
+                self.add(Action::Update, format!("account {name}"), details, vec![step]);
+            }
+        }
+    }
+
+    async fn entity(&mut self, declared: &Entity, existing: Option<&Entity>) -> anyhow::Result<()> {
+        let subject = subject(declared);
+        let target = entity::target(declared, existing, self.prune);
+
+        let can_move = matches!(target.kind, EntityKind::User | EntityKind::Group);
+        let conflict = existing.and_then(|old| match () {
+            () if old.name != target.name => Some(format!("exists as {}", old.name)),
+            () if old.url != target.url => Some(format!("exists with the URL {}", old.url)),
+            () if old.path != target.path && !can_move => {
+                Some(format!("has the path {}, which cannot change", old.path))
+            }
+            () => None,
+        });
+        self.conflicts.extend(conflict.map(|conflict| format!("The {subject} {conflict}.")));
+        if let Err(error) = meta::check_entity(&target) {
+            self.conflicts.push(format!("The {subject} has too much already. {error}"));
+        }
+
+        let (mut details, edits) = entity::difference(&target, existing);
+        let mut steps = Vec::new();
+        if !edits.is_empty() {
+            steps.push(Step::EditEntity(target.kind, target.name, edits));
+        }
+        for id in &declared.access_keys {
+            if let Some(import) = self.key(id, &self.declaration.keys[id]).await? {
+                details.push(format!("+ key {id}"));
+                steps.push(import);
+            }
+        }
+
+        let action = if existing.is_some() { Action::Update } else { Action::Create };
+        self.add(action, subject, details, steps);
+        Ok(())
+    }
+
+    /// Checks a key, and returns the step that imports it if it is missing.
+    async fn key(&mut self, id: &str, declared: &DeclaredKey) -> anyhow::Result<Option<Step>> {
+        let DeclaredKey { user, secret, expires_ms } = declared;
+        let comparison = match secret.clone() {
+            Some(secret_key) => {
+                let request = CompareAccessKey { access_key: id.to_owned(), secret_key };
+                self.store.api.call(request).await?
+            }
+            None => KeyComparison::Unknown,
+        };
+        let is_expired = expires_ms.is_some_and(|ms| ms <= clock::now_ms());
+
+        let Self { conflicts, plan: Plan { notes, .. }, .. } = self;
+        let (list, finding) = match (self.inventory.keys.get(id), secret) {
+            (Some((account, _)), _) if *account != self.store.account.id => {
+                (conflicts, format!("belongs to the account {account}"))
+            }
+            (Some((_, key)), _) if key.user.as_ref() != Some(user) => {
+                (conflicts, format!("belongs to {}", key.user.as_deref().unwrap_or("the root")))
+            }
+            (Some(_), _) if comparison == KeyComparison::OtherSecret => {
+                let advice = "A key is never replaced, so give the new secret a new access key";
+                (conflicts, format!("exists with another secret. {advice}"))
+            }
+            (Some((_, key)), _) if !key.is_active => {
+                (notes, "stays disabled, and its secret was not compared".to_owned())
+            }
+            (Some((_, key)), _) if key.expires_ms != *expires_ms => {
+                (notes, "keeps its expiry, which is not the one in the file".to_owned())
+            }
+            (Some(_), _) => return Ok(None),
+
+            (None, _) if comparison == KeyComparison::Root => {
+                (conflicts, "is a key of the server's configuration".to_owned())
+            }
+            (None, _) if is_expired => (notes, "has expired, so it is not created".to_owned()),
+            (None, None) => {
+                (conflicts, "does not exist, so it needs secret_file or secret_env".to_owned())
+            }
+            (None, Some(secret)) => {
+                let (user, access_key, secret) = (user.clone(), id.to_owned(), secret.clone());
+                return Ok(Some(Step::ImportKey {
+                    user,
+                    access_key,
+                    secret,
+                    expires_ms: *expires_ms,
+                }));
+            }
+        };
+        list.push(format!("The key {id} of user {user} {finding}."));
+        Ok(None)
+    }
+
+    fn prune_buckets(&mut self) {
+        for (name, bucket) in &self.inventory.buckets {
+            if !self.store.manages(bucket) || self.declaration.buckets.contains_key(name) {
+                continue;
+            }
+            if bucket.keys > 0 || bucket.hidden != HiddenUsage::default() || bucket.is_blocked {
+                let reason = if bucket.is_blocked { "is blocked" } else { "is not empty" };
+                let note =
+                    format!("The bucket {name} is not in the file. It {reason}, so it stays.");
+                self.plan.notes.push(note);
+                continue;
+            }
+            let step = Step::DeleteBucket(name.clone());
+            self.add(Action::Delete, format!("bucket {name}"), Vec::new(), vec![step]);
+        }
+    }
+
+    async fn bucket(&mut self, name: &BucketName, declared: &BucketSettings) -> anyhow::Result<()> {
+        let (mut details, mut steps) = (Vec::new(), Vec::new());
+        let (action, current) = match self.inventory.buckets.get(name) {
+            Some(bucket) if !self.store.manages(bucket) => {
+                let problem = "belongs to another account, or is a link";
+                self.conflicts.push(format!("The bucket {name} {problem}."));
+                return Ok(());
+            }
+            Some(bucket) if bucket.is_blocked => {
+                self.plan
+                    .notes
+                    .push(format!("The bucket {name} is blocked, so it stays as it is."));
+                return Ok(());
+            }
+            Some(bucket) => (Action::Update, self.store.settings(bucket).await?),
+            None => {
+                steps.push(Step::CreateBucket(name.clone()));
+                (Action::Create, BucketSettings::default())
+            }
+        };
+
+        let old_quota = current.quota.unwrap_or_default();
+        let quota = declared.quota.unwrap_or(if self.prune { Quota::default() } else { old_quota });
+        if quota != old_quota {
+            let [old, new] =
+                [old_quota, quota].map(|quota| quota_line(quota.bytes, "objects", quota.count));
+            details.extend(changed_lines(old, new));
+            steps.push(Step::SetBucketQuota(name.clone(), quota));
+        }
+
+        for setting in &SETTINGS {
+            let [old, new] = [&current, declared].map(|all| all.values.get(setting.field));
+            let stays = match new {
+                Some(new) => old.is_none() && Setting::is_unset(new),
+                None => !(self.prune && setting.is_pruned),
+            };
+            let [old_line, new_line] = [old, new].map(|value| value.map(|it| setting.line(it)));
+            if stays || old_line == new_line {
+                continue;
+            }
+
+            details.extend(changed_lines(old_line, new_line));
+            steps.push(Step::WriteSetting(name.clone(), setting, new.cloned()));
+            match (setting.field, new) {
+                (VERSIONING, Some(Value::Boolean(false)))
+                    if current.values.contains_key(OBJECT_LOCK) =>
+                {
+                    let problem = "has an object lock, so its versioning cannot be suspended";
+                    self.conflicts.push(format!("The bucket {name} {problem}."));
+                }
+                (POLICY, Some(Value::String(text))) => {
+                    let block = [declared, &current].map(|all| all.values.get(PUBLIC_ACCESS_BLOCK));
+                    self.check_policy(name, text, block[0].or(block[1])).await?;
+                }
+                _ => {}
+            }
+        }
+
+        self.add(action, format!("bucket {name}"), details, steps);
+        Ok(())
+    }
+
+    /// Makes the checks of PutBucketPolicy. `block` is None for that of a new bucket.
+    async fn check_policy(
+        &mut self,
+        bucket: &BucketName,
+        text: &str,
+        block: Option<&Value>,
+    ) -> anyhow::Result<()> {
+        let policy = Policy::parse(text.as_bytes(), bucket.as_str())?;
+        let blocks_public = block.and_then(|block| block.get("BlockPublicPolicy")?.as_bool());
+        if policy.is_public() && blocks_public != Some(false) {
+            self.conflicts.push(format!(
+                "The policy of bucket {bucket} is public. That needs a public_access_block with \
+                 BlockPublicPolicy = false."
+            ));
+        }
+
+        for name in policy.principals().collect::<BTreeSet<_>>() {
+            if !self.will_exist(name).await? {
+                let problem = format!("names {name}, which is not declared or does not exist");
+                self.conflicts.push(format!("The policy of bucket {bucket} {problem}."));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether a principal of a bucket policy exists once the plan is applied.
+    async fn will_exist(&self, principal: &str) -> anyhow::Result<bool> {
+        let of_session = || {
+            let rest = principal.strip_prefix("arn:aws:sts::")?;
+            let (account, rest) = rest.split_once(":assumed-role/")?;
+            Some((EntityKind::Role, (account, rest.split_once('/')?.0)))
+        };
+        let split = |kind: EntityKind| Some((kind, kind.split_arn(principal)?));
+        let member = split(EntityKind::User).or(split(EntityKind::Role));
+        let Some((kind, (account, name))) = member.or_else(of_session) else {
+            let mut accounts = self.inventory.accounts.iter();
+            return Ok(accounts.any(|it| it.id == principal || it.canonical_id.0 == principal));
+        };
+
+        let request = GetEntity { account: Some(account.to_owned()), kind, name: name.to_owned() };
+        let existing = match self.store.api.call(request).await {
+            Err(refusal) if refusal.code == "not_found" => None,
+            found => Some(found?),
+        };
+        let is_own = account == self.store.account.id;
+        let mut declared = self.declaration.entities.iter().filter(|_| is_own);
+        let entity = match declared.find(|it| it.kind == kind && it.name.eq_ignore_ascii_case(name))
+        {
+            Some(declared) => Some(entity::target(declared, existing.as_ref(), self.prune)),
+            None => existing.filter(|_| !(is_own && self.prune)),
+        };
+
+        // The ARN of a session has no path.
+        Ok(entity.is_some_and(|it| member.is_none() || it.arn().eq_ignore_ascii_case(principal)))
+    }
+
+    /// Checks that the account's quota allows the new buckets.
+    fn check_bucket_count(&mut self) {
+        let account = &self.store.account;
+        let (mut count, mut max, mut has_new) = (account.buckets, account.quota.buckets, false);
+        for step in self.plan.changes.iter().flat_map(|change| &change.steps) {
+            match step {
+                Step::SetAccountQuota(id, quota) if *id == account.id => max = quota.buckets,
+                Step::DeleteBucket(_) => count = count.saturating_sub(1),
+                Step::CreateBucket(_) => (count, has_new) = (count + 1, true),
+                _ => {}
+            }
+        }
+        if let Some(max) = max.filter(|max| has_new && count > *max) {
+            let problem = format!("would have {count} buckets, and its quota allows {max}");
+            self.conflicts.push(format!("The account {} {problem}.", account.name));
+        }
+    }
+}

@@ -1,0 +1,249 @@
+//! The settings of a bucket that S3 reads and writes as documents.
+//!
+//! A setting's value is TOML in the form that `export` writes. A policy is its JSON text, tags are
+//! a table, and versioning is true or false. Each other setting is a table with the elements of
+//! S3's XML document. Declared documents pass the gateway's own parser and writer first, so two
+//! values are equal if the server would store the same.
+
+use anyhow::{Context, anyhow, bail};
+use auth::Policy;
+use quick_xml::escape::{escape, unescape};
+use quick_xml::events::Event;
+use s3_client::S3Client;
+use toml::{Table, Value};
+use wire::names::BucketName;
+
+/// Maximum number of nested elements. The documents of S3 have fewer than ten.
+const DEPTH_MAX: usize = 32;
+
+/// A kind of setting.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Setting {
+    /// Its name in the file.
+    pub(super) field: &'static str,
+    /// Its name in a request.
+    query: &'static str,
+    /// The root element of its document.
+    root: &'static str,
+    /// Whether `--prune` removes it. The others protect data, or cannot be removed.
+    pub(super) is_pruned: bool,
+}
+
+const fn kept(field: &'static str, query: &'static str, root: &'static str) -> Setting {
+    Setting { field, query, root, is_pruned: false }
+}
+
+const fn pruned(field: &'static str, query: &'static str, root: &'static str) -> Setting {
+    Setting { field, query, root, is_pruned: true }
+}
+
+pub(super) const VERSIONING: &str = "versioning";
+pub(super) const OBJECT_LOCK: &str = "object_lock";
+pub(super) const PUBLIC_ACCESS_BLOCK: &str = "public_access_block";
+pub(super) const POLICY: &str = "policy";
+const OWNERSHIP: &str = "ownership_controls";
+const TAGS: &str = "tags";
+
+/// All settings, in the order in which they are written. A lock needs versioning, and a policy can
+/// forbid the other writes.
+pub(super) static SETTINGS: [Setting; 10] = [
+    kept(VERSIONING, "versioning", "VersioningConfiguration"),
+    kept(OBJECT_LOCK, "object-lock", "ObjectLockConfiguration"),
+    kept("encryption", "encryption", "ServerSideEncryptionConfiguration"),
+    kept(OWNERSHIP, "ownershipControls", "OwnershipControls"),
+    kept(PUBLIC_ACCESS_BLOCK, "publicAccessBlock", "PublicAccessBlockConfiguration"),
+    pruned(TAGS, "tagging", "Tagging"),
+    pruned("lifecycle", "lifecycle", "LifecycleConfiguration"),
+    pruned("cors", "cors", "CORSConfiguration"),
+    pruned("website", "website", "WebsiteConfiguration"),
+    pruned(POLICY, "policy", ""),
+];
+
+impl Setting {
+    /// Checks a declared value, and returns it as [`Self::read`] would after it was written.
+    pub(super) fn normalize(&self, bucket: &BucketName, given: Value) -> anyhow::Result<Value> {
+        let normalized = |text: &str| {
+            gateway::normalize_bucket_document(self.root, text).map_err(|error| anyhow!(error))
+        };
+        match (self.field, &given) {
+            (VERSIONING, Value::Boolean(_)) => Ok(given),
+            (VERSIONING, _) => bail!("write true or false"),
+            (TAGS, Value::Table(tags)) if tags.values().all(Value::is_str) => {
+                normalized(&self.document(&given)).map(|_| given)
+            }
+            (TAGS, _) => bail!("write a table of strings, such as {{ team = \"ci\" }}"),
+            (POLICY, _) => {
+                let text = policy_text(given)?.trim().to_owned();
+                Policy::parse(text.as_bytes(), bucket.as_str())
+                    .map_err(|error| anyhow!(error.with_details()))?;
+                Ok(text.into())
+            }
+            (_, Value::String(text)) => of_xml(&normalized(text.trim())?),
+            _ => of_xml(&normalized(&self.document(&given))?),
+        }
+    }
+
+    /// Returns the value of a bucket, or None if it is not set.
+    pub(super) async fn read(
+        &self,
+        s3: &S3Client,
+        bucket: &BucketName,
+    ) -> anyhow::Result<Option<Value>> {
+        let text = match s3.get_document(bucket.as_str(), None, self.query).await {
+            // A bucket without these two settings behaves as if it had the following values.
+            Err(error) if error.is_not_found() => {
+                let open = match self.field {
+                    PUBLIC_ACCESS_BLOCK => Table::new(),
+                    OWNERSHIP => toml::toml! { Rule = { ObjectOwnership = "ObjectWriter" } },
+                    _ => return Ok(None),
+                };
+                return self.normalize(bucket, open.into()).map(Some);
+            }
+            text => text.with_context(|| format!("read the {} of bucket {bucket}", self.field))?,
+        };
+
+        Ok(match self.field {
+            POLICY => Some(text.into()),
+            VERSIONING => {
+                of_xml(&text)?.get("Status").map(|status| (text_of(status) == "Enabled").into())
+            }
+            TAGS => {
+                let root = of_xml(&text)?;
+                let tags = root.get("TagSet").and_then(|set| set.get("Tag")).map(items);
+                let pair = |tag: &Value| {
+                    Some((text_of(tag.get("Key")?), text_of(tag.get("Value")?).into()))
+                };
+                Some(Value::Table(tags.into_iter().flatten().filter_map(pair).collect()))
+            }
+            _ => Some(of_xml(&text)?),
+        })
+    }
+
+    /// Returns whether a value means the same as no value, as `versioning = false` does.
+    pub(super) fn is_unset(value: &Value) -> bool {
+        value.as_bool() == Some(false) || value.as_table().is_some_and(Table::is_empty)
+    }
+
+    /// Writes a value, or deletes the setting.
+    pub(super) async fn write(
+        &self,
+        s3: &S3Client,
+        bucket: &BucketName,
+        value: Option<&Value>,
+    ) -> anyhow::Result<()> {
+        let (bucket, query) = (bucket.as_str(), self.query);
+        let written = match value {
+            Some(value) => s3.put_document(bucket, "", &[(query, "")], self.document(value)).await,
+            None => s3.delete_document(bucket, query).await,
+        };
+        written.with_context(|| format!("write the {}", self.field))
+    }
+
+    /// Returns a value in one line. Values that mean the same have the same line.
+    pub(super) fn line(&self, value: &Value) -> String {
+        match (self.field, value) {
+            (POLICY, Value::String(text)) => format!("{POLICY} = {}", compact_json(text)),
+            _ => format!("{} = {value}", self.field),
+        }
+    }
+
+    /// Returns the body of the request that writes a value.
+    fn document(&self, value: &Value) -> String {
+        match (self.field, value) {
+            (POLICY, _) => text_of(value),
+            (VERSIONING, Value::Boolean(is_enabled)) => {
+                let status = if *is_enabled { "Enabled" } else { "Suspended" };
+                format!("<{0}><Status>{status}</Status></{0}>", self.root)
+            }
+            (TAGS, Value::Table(tags)) => {
+                let tag = |(key, value): (&String, _)| {
+                    let key = to_xml("Key", &key.as_str().into());
+                    format!("<Tag>{key}{}</Tag>", to_xml("Value", value))
+                };
+                let tags: String = tags.iter().map(tag).collect();
+                format!("<Tagging><TagSet>{tags}</TagSet></Tagging>")
+            }
+            _ => to_xml(self.root, value),
+        }
+    }
+}
+
+/// Returns the JSON of a policy that is given as text or as a table.
+pub(super) fn policy_text(given: Value) -> anyhow::Result<String> {
+    match given {
+        Value::String(text) => Ok(text),
+        Value::Table(table) => Ok(serde_json::to_string(&table)?),
+        _ => bail!("write a policy as JSON text, as a table, or as {{ file = \"PATH\" }}"),
+    }
+}
+
+/// Returns JSON without blanks and with sorted keys.
+pub(super) fn compact_json(text: &str) -> String {
+    let json = serde_json::from_str::<serde_json::Value>(text);
+    json.map_or_else(|_| text.to_owned(), |json| json.to_string())
+}
+
+fn text_of(value: &Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+}
+
+/// Returns the items of an array, or else the value itself.
+fn items(value: &Value) -> &[Value] {
+    value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
+}
+
+/// Returns an element with a value, or one for each item of an array.
+fn to_xml(name: &str, value: &Value) -> String {
+    let content = match value {
+        Value::Array(items) => return items.iter().map(|item| to_xml(name, item)).collect(),
+        Value::Table(table) => table.iter().map(|(name, value)| to_xml(name, value)).collect(),
+        Value::Datetime(time) => time.to_string(),
+        // Parsers turn a bare carriage return into a newline.
+        _ => escape(text_of(value)).replace('\r', "&#13;"),
+    };
+    format!("<{name}>{content}</{name}>")
+}
+
+/// Returns the content of a document's root. It is the reverse of [`to_xml`].
+fn of_xml(text: &str) -> anyhow::Result<Value> {
+    let mut reader = quick_xml::Reader::from_str(text);
+    reader.config_mut().expand_empty_elements = true;
+    // Each open element has its children so far, and the position where its content begins.
+    let mut open: Vec<(Table, usize)> = Vec::new();
+
+    loop {
+        let position = reader.buffer_position() as usize;
+        match reader.read_event()? {
+            Event::Start(_) if open.len() < DEPTH_MAX => {
+                open.push((Table::new(), reader.buffer_position() as usize));
+            }
+            Event::End(end) => {
+                let (children, start) = open.pop().context("an element ends twice")?;
+                let Some((parent, _)) = open.last_mut() else { return Ok(children.into()) };
+                let value = match children.is_empty() {
+                    true => scalar(&unescape(&text[start..position])?),
+                    false => children.into(),
+                };
+
+                let name = end.local_name().as_ref().to_owned();
+                let value = match parent.remove(&name) {
+                    Some(Value::Array(mut all)) => {
+                        all.push(value);
+                        all.into()
+                    }
+                    Some(first) => vec![first, value].into(),
+                    None => value,
+                };
+                parent.insert(name, value);
+            }
+            Event::Start(_) | Event::Eof => bail!("the answer is not a document of S3"),
+            _ => {}
+        }
+    }
+}
+
+/// Returns a number or a truth value if that has exactly this text, and else a string.
+fn scalar(text: &str) -> Value {
+    let typed = text.parse().map(Value::Integer).ok().or(text.parse().map(Value::Boolean).ok());
+    typed.filter(|value| value.to_string() == text).unwrap_or_else(|| text.into())
+}

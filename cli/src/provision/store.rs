@@ -1,0 +1,134 @@
+//! Reads what a server has, and writes the steps of a plan to it.
+
+use std::collections::BTreeMap;
+
+use admin_api::{
+    Client, DeleteBucket, GetAccount, ImportAccessKey, ListAccessKeys, ListAccounts, SetAccount,
+    SetBucketQuota,
+};
+use anyhow::Context;
+use futures_util::future::try_join_all;
+use s3_client::S3Client;
+use toml::Value;
+use wire::clock::UnixMs;
+use wire::names::BucketName;
+use wire::om::{AccessKeyInfo, Account, AccountQuota, Edit, Entity, EntityKind, Secret};
+use wire::operator::{NamespaceBucket, Quota};
+
+use super::file::{BucketSettings, SECTIONS};
+use super::setting::{SETTINGS, Setting};
+use crate::admin::iam::AccountEntities;
+use crate::admin::iam::bucket::{all_buckets, s3_volume};
+
+/// A server. The settings of buckets go through S3, and all else through the admin API.
+pub(super) struct Store<'a> {
+    pub(super) api: &'a Client,
+    pub(super) s3: S3Client,
+    /// The first account, in which the file declares everything.
+    pub(super) account: Account,
+}
+
+/// What a server has, apart from the settings of buckets.
+pub(super) struct Inventory {
+    pub(super) accounts: Vec<Account>,
+    /// The entities of the first account, in the order of [`SECTIONS`].
+    pub(super) entities: Vec<Entity>,
+    /// The keys of all accounts by their ids, each with the twelve-digit id of its account.
+    pub(super) keys: BTreeMap<String, (String, AccessKeyInfo)>,
+    /// The buckets of all accounts.
+    pub(super) buckets: BTreeMap<BucketName, NamespaceBucket>,
+}
+
+/// One call that changes a server.
+pub(super) enum Step {
+    EditEntity(EntityKind, String, Vec<Edit>),
+    ImportKey {
+        user: String,
+        access_key: String,
+        secret: Secret,
+        expires_ms: Option<UnixMs>,
+    },
+    CreateBucket(BucketName),
+    /// None deletes the setting.
+    WriteSetting(BucketName, &'static Setting, Option<Value>),
+    SetBucketQuota(BucketName, Quota),
+    DeleteBucket(BucketName),
+    SetAccountQuota(String, AccountQuota),
+}
+
+impl<'a> Store<'a> {
+    pub(super) async fn open(api: &'a Client, s3: S3Client) -> anyhow::Result<Self> {
+        let account = api.call(GetAccount { account: None }).await?;
+        // A wrong address or key must not show only after the first changes.
+        s3.list_buckets().await.with_context(|| format!("use S3 at {}", s3.endpoint()))?;
+        Ok(Self { api, s3, account })
+    }
+
+    fn entities(&self) -> AccountEntities<'a> {
+        AccountEntities { api: self.api, account: None }
+    }
+
+    pub(super) async fn inventory(&self) -> anyhow::Result<Inventory> {
+        let mut entities = Vec::new();
+        for (kind, _) in SECTIONS {
+            entities.extend(self.entities().all(kind).await?);
+        }
+
+        let accounts = self.api.call_all(|after, max| ListAccounts { after, max }).await?;
+        let mut keys = BTreeMap::new();
+        for Account { id, .. } in &accounts {
+            let page =
+                |after, max| ListAccessKeys { account: Some(id.clone()), user: None, after, max };
+            for key in self.api.call_all(page).await? {
+                keys.insert(key.access_key.clone(), (id.clone(), key));
+            }
+        }
+
+        let buckets = all_buckets(self.api).await?;
+        let buckets = buckets.into_iter().map(|bucket| (bucket.name.clone(), bucket)).collect();
+        Ok(Inventory { accounts, entities, keys, buckets })
+    }
+
+    /// Returns whether a bucket belongs to the first account and is not a link.
+    pub(super) fn manages(&self, bucket: &NamespaceBucket) -> bool {
+        bucket.owner == self.account.canonical_id && bucket.source.is_none()
+    }
+
+    pub(super) async fn settings(
+        &self,
+        bucket: &NamespaceBucket,
+    ) -> anyhow::Result<BucketSettings> {
+        let reads = SETTINGS.iter().map(|setting| setting.read(&self.s3, &bucket.name));
+        let values = SETTINGS.iter().zip(try_join_all(reads).await?);
+        Ok(BucketSettings {
+            quota: Some(bucket.quota).filter(|quota| *quota != Quota::default()),
+            values: values.filter_map(|(setting, value)| Some((setting.field, value?))).collect(),
+        })
+    }
+
+    pub(super) async fn apply(&self, step: Step) -> anyhow::Result<()> {
+        let api = self.api;
+        match step {
+            Step::EditEntity(kind, name, edits) => self.entities().edit(kind, &name, edits).await?,
+            Step::ImportKey { user, access_key, secret: secret_key, expires_ms } => {
+                let account = None;
+                api.call(ImportAccessKey { account, user, access_key, secret_key, expires_ms })
+                    .await?;
+            }
+            Step::CreateBucket(bucket) => self.s3.create_bucket(bucket.as_str(), None).await?,
+            Step::WriteSetting(bucket, setting, value) => {
+                setting.write(&self.s3, &bucket, value.as_ref()).await?;
+            }
+            Step::SetBucketQuota(bucket, Quota { bytes, count }) => {
+                api.call(SetBucketQuota { volume: s3_volume(), bucket, bytes, count }).await?;
+            }
+            Step::DeleteBucket(bucket) => {
+                api.call(DeleteBucket { volume: s3_volume(), bucket }).await?;
+            }
+            Step::SetAccountQuota(account, quota) => {
+                api.call(SetAccount { account, is_suspended: None, quota: Some(quota) }).await?;
+            }
+        }
+        Ok(())
+    }
+}

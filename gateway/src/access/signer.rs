@@ -1,0 +1,153 @@
+//! Who signs a request, with the policies that count for them, as OM has last said.
+//!
+//! Not here: finding the signer of a request (see `authentication`), what the policies allow
+//! (auth).
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use auth::{AuthError, Permissions, Policy, UserIdentity};
+use parking_lot::Mutex;
+use wire::clock::UnixMs;
+use wire::om::{Authority, Credential, EntityKind, KEY_USE_INTERVAL_MS, UserInfo};
+
+use crate::access::byte_cache::ByteCache;
+use crate::protocol::error::S3Error;
+
+/// Maximum size of the parsed policies in bytes.
+const POLICY_CACHE_BYTES: usize = 32 << 20;
+/// Approximate size of the parsed form of a policy, in multiples of its text.
+pub(super) const COMPILED_SIZE: usize = 12;
+/// Approximate size in bytes of a signer without its policies.
+const SIGNER_BYTES: usize = 1024;
+/// Maximum number of keys whose use waits to be recorded.
+const PENDING_USES_MAX: usize = EntityKind::User.count_max() as usize;
+
+/// The holder of an access key or a session token.
+#[derive(Debug)]
+pub(crate) struct Signer {
+    pub(crate) identity: Arc<UserIdentity>,
+    /// The policies of an IAM user or role. A root has none.
+    pub(crate) permissions: Permissions,
+    /// What calls to OM say that they rely on.
+    pub(crate) authority: Authority,
+    /// Its approximate size in bytes.
+    pub(super) bytes: usize,
+    expires_ms: Option<UnixMs>,
+    /// From when a request is recorded as the last use of its key.
+    next_record_ms: AtomicU64,
+}
+
+impl Signer {
+    /// Refuses credentials that have expired.
+    pub(super) fn check_time(&self, now_ms: UnixMs) -> Result<(), S3Error> {
+        if self.expires_ms.is_none_or(|expires_ms| now_ms < expires_ms) {
+            return Ok(());
+        }
+        if self.identity.is_temporary() {
+            return Err(S3Error::bad_request("ExpiredToken", "The provided token has expired."));
+        }
+
+        let access_key = self.identity.access_key.clone();
+        let message = "The access key has expired. Ask the operator for a new one.".to_owned();
+        Err(S3Error { message, ..AuthError::InvalidAccessKeyId { access_key }.into() })
+    }
+}
+
+/// Makes signers. Many users have the same policy, so each text is parsed once.
+pub(crate) struct Signers {
+    /// None for a policy that is not understood.
+    policies: Arc<ByteCache<String, Option<Policy>>>,
+    /// When keys were used, as far as OM has not been told.
+    pending_uses: Mutex<HashMap<String, UnixMs>>,
+}
+
+impl Signers {
+    pub(super) fn new() -> Self {
+        let policies = Arc::new(ByteCache::new(POLICY_CACHE_BYTES));
+        Self { policies, pending_uses: Mutex::default() }
+    }
+
+    /// Returns the signer that OM has described.
+    pub(crate) async fn of(
+        &self,
+        access_key: &str,
+        account: UserInfo,
+        credential: Option<Box<Credential>>,
+        access_version: u64,
+    ) -> Signer {
+        let mut signer = Signer {
+            identity: Arc::new(UserIdentity::new(
+                access_key,
+                account,
+                credential.as_ref().map(|credential| credential.principal.clone()),
+            )),
+            permissions: Permissions::default(),
+            authority: Authority { access_key: access_key.to_owned(), access_version },
+            bytes: SIGNER_BYTES,
+            expires_ms: None,
+            next_record_ms: AtomicU64::new(UnixMs::MAX),
+        };
+        let Some(credential) = credential else { return signer };
+
+        // The signer keeps its policies alive after they have left their own cache.
+        let policies = || credential.policies.iter().chain(&credential.session_policies);
+        let tags = credential.principal.tags.iter().map(|(key, value)| key.len() + value.len());
+        signer.bytes += tags.sum::<usize>()
+            + COMPILED_SIZE * policies().map(|policy| policy.document.len()).sum::<usize>();
+        signer.authority.access_key.clone_from(&credential.dependencies);
+        signer.expires_ms = credential.expires_ms;
+        if credential.principal.session.is_none() {
+            let next_ms = credential.last_used_ms.map_or(0, |ms| ms + KEY_USE_INTERVAL_MS);
+            signer.next_record_ms = AtomicU64::new(next_ms);
+        }
+
+        // Thousands of actions with wildcards take milliseconds to parse.
+        let is_cached = policies().all(|policy| self.policies.get(&policy.document).is_some());
+        let cache = self.policies.clone();
+        let parse = move || Permissions::of(&credential, |text| parse_cached(&cache, text));
+        signer.permissions = match is_cached {
+            true => parse(),
+            false => {
+                platform::task::spawn_bulk(parse).await.unwrap_or_else(|_| Permissions::none())
+            }
+        };
+        signer
+    }
+
+    /// Notes that a signer has signed a request, unless that was noted lately.
+    pub(super) fn note_use(&self, signer: &Signer, now_ms: UnixMs) {
+        if now_ms < signer.next_record_ms.load(Ordering::Relaxed) {
+            return;
+        }
+        let mut pending = self.pending_uses.lock();
+        if pending.len() < PENDING_USES_MAX {
+            pending.insert(signer.identity.access_key.clone(), now_ms);
+            signer.next_record_ms.store(now_ms + KEY_USE_INTERVAL_MS, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns up to `max` uses that OM has not been told.
+    pub(crate) fn pending_uses(&self, max: usize) -> Vec<(String, UnixMs)> {
+        self.pending_uses.lock().iter().take(max).map(|(key, ms)| (key.clone(), *ms)).collect()
+    }
+
+    /// Forgets uses that OM has recorded.
+    pub(crate) fn forget_uses(&self, recorded: &[(String, UnixMs)]) {
+        let mut pending = self.pending_uses.lock();
+        for (access_key, _) in recorded {
+            pending.remove(access_key);
+        }
+    }
+}
+
+fn parse_cached(cache: &ByteCache<String, Option<Policy>>, text: &str) -> Option<Policy> {
+    let text = text.to_owned();
+    cache.get(&text).unwrap_or_else(|| {
+        let policy = Policy::parse_identity(&text).ok();
+        let bytes = (COMPILED_SIZE + 1) * text.len();
+        cache.insert(text, policy.clone(), bytes);
+        policy
+    })
+}

@@ -1,0 +1,154 @@
+//! A request to IAM or STS as its operation sees it.
+
+use std::sync::Arc;
+
+use auth::{
+    AccessVerdict, Permissions, Policy, PolicyError, Requester, ServiceCall, VerdictReason,
+};
+use client::service::CallError;
+use wire::om::OmCall;
+
+use super::form::Form;
+use crate::access::authentication::{Caller, IdentityService};
+use crate::access::request::RequestContext;
+use crate::access::signer::Signer;
+use crate::protocol::error::{S3Error, clip};
+use crate::protocol::response::{self, Response};
+use crate::protocol::xml::{IAM_NAMESPACE, STS_NAMESPACE, XmlWriter};
+
+/// Condition keys with their values.
+pub(super) type ConditionValues = Vec<(String, Vec<String>)>;
+
+/// A request whose signature, if it has one, was verified.
+pub(super) struct IdentityCall<'a> {
+    pub(super) context: &'a RequestContext,
+    pub(super) caller: &'a Caller,
+    pub(super) form: &'a Form,
+    /// The name of its operation.
+    pub(super) action: &'a str,
+    service: IdentityService,
+}
+
+/// What a call wants to do.
+#[derive(Clone, Copy)]
+pub(super) struct CallTarget<'a> {
+    /// The action without its service.
+    pub(super) action: &'a str,
+    pub(super) resource: &'a str,
+    pub(super) values: &'a [(String, Vec<String>)],
+}
+
+/// Returns the error for a policy that is not understood.
+pub(super) fn malformed(error: &PolicyError) -> S3Error {
+    S3Error::bad_request("MalformedPolicyDocument", error.with_details())
+}
+
+/// Parses policies on another thread, because thousands of actions take milliseconds.
+pub(super) async fn parse_apart<T: Send + 'static>(
+    parse: impl FnOnce() -> Result<T, PolicyError> + Send + 'static,
+) -> Result<T, S3Error> {
+    let failed = |_| S3Error::internal("The policy could not be checked. Please try again.");
+    platform::task::spawn_bulk(parse).await.map_err(failed)?.map_err(|error| malformed(&error))
+}
+
+impl<'a> IdentityCall<'a> {
+    pub(super) fn new(
+        context: &'a RequestContext,
+        service: IdentityService,
+        caller: &'a Caller,
+        form: &'a Form,
+    ) -> Result<Self, S3Error> {
+        let action = form.get("Action").ok_or_else(|| match caller.identity() {
+            Some(_) => S3Error::not_implemented("a POST request to / without an Action"),
+            None => S3Error::access_denied("The request is not signed."),
+        })?;
+        Ok(Self { context, caller, form, action, service })
+    }
+
+    /// Returns who signed the request. Fails if nobody did.
+    pub(super) fn signer(&self) -> Result<Arc<Signer>, S3Error> {
+        self.caller.signer().ok_or_else(|| S3Error::access_denied("The request is not signed."))
+    }
+
+    pub(super) async fn om<C: OmCall>(&self, request: C) -> Result<C::Reply, CallError> {
+        self.context.gateway.session.call(request).await
+    }
+
+    /// Checks that the caller's own policies allow an action in its account.
+    pub(super) fn authorize(&self, target: CallTarget<'_>) -> Result<(), S3Error> {
+        self.decide(target, None, None, auth::authorize_call)
+    }
+
+    /// Checks that the caller may assume a role of `account`. `provider` is the ARN of the provider
+    /// whose token it has.
+    pub(super) fn authorize_assumption(
+        &self,
+        target: CallTarget<'_>,
+        provider: Option<&str>,
+        trust: Option<&Policy>,
+        account: &str,
+    ) -> Result<(), S3Error> {
+        self.decide(target, provider, trust, |call, permissions| match trust {
+            Some(trust) => auth::authorize_assumption(call, permissions, trust, account),
+            None => AccessVerdict::Denied(VerdictReason::NoResource),
+        })
+    }
+
+    fn decide(
+        &self,
+        target: CallTarget<'_>,
+        provider: Option<&str>,
+        trust: Option<&Policy>,
+        decide: impl Fn(&ServiceCall<'_>, &Permissions) -> AccessVerdict,
+    ) -> Result<(), S3Error> {
+        // The bearer of a provider's token is judged by the token alone.
+        let signer = self.caller.signer().filter(|_| provider.is_none());
+        let none = Permissions::default();
+        let permissions = signer.as_ref().map_or(&none, |signer| &signer.permissions);
+
+        let action = format!("{}:{}", self.service.name(), target.action);
+        let call = ServiceCall {
+            requester: signer
+                .as_ref()
+                .map_or(Requester::Anonymous, |s| Requester::User(&s.identity)),
+            provider,
+            action: &action,
+            resource: target.resource,
+            values: target.values,
+            conditions: self.context.conditions_of(self.caller),
+        };
+        let verdict = decide(&call, permissions);
+        if matches!(verdict, AccessVerdict::Allowed(_)) {
+            return Ok(());
+        }
+
+        // The caller learns what was refused, as on AWS. Only operators learn by which rule.
+        let resource = clip(target.resource);
+        let message = match &signer {
+            Some(signer) => format!(
+                "User: {} is not authorized to perform: {action} on resource: {resource}",
+                signer.identity.arn()
+            ),
+            None => format!("Not authorized to perform {action} on resource: {resource}"),
+        };
+        let why = auth::explain_call(&call, permissions, trust, verdict);
+        Err(S3Error { message, ..S3Error::access_denied(why) }.refusing(self.caller.identity()))
+    }
+
+    /// Returns the response whose result `write` writes.
+    pub(super) fn respond(&self, write: impl FnOnce(&mut XmlWriter)) -> Response {
+        let [root, result] = ["Response", "Result"].map(|end| format!("{}{end}", self.action));
+        let namespace = match self.service {
+            IdentityService::Iam => IAM_NAMESPACE,
+            IdentityService::Sts => STS_NAMESPACE,
+        };
+
+        let mut xml = XmlWriter::new();
+        xml.root_in(&root, namespace);
+        xml.open(&result);
+        write(&mut xml);
+        xml.close(&result);
+        xml.close(&root);
+        response::xml(xml)
+    }
+}

@@ -1,0 +1,126 @@
+//! The APIs of IAM and STS.
+//!
+//! AWS runs them as services of their own. Here they have the address of S3, as on some other
+//! servers. A request is a form, and its signature names the service `iam` or `sts`, so it is valid
+//! for no other service.
+//!
+//! * `form`: the parameters. `call`: the caller, and its permission.
+//! * `operations`: the table of IAM's operations. `iam` performs them, and `xml` writes entities.
+//! * `sts`: temporary credentials.
+//!
+//! Invariants:
+//! * The signature covers the body. Nothing in a signed body counts before it was verified.
+//! * The caller's key and policies are read from OM for each request, never from a cache.
+//!
+//! Not here: the rules of entities (meta), the form of errors (`protocol::response`).
+
+mod call;
+mod form;
+mod iam;
+mod operations;
+mod sts;
+mod xml;
+
+use std::sync::Arc;
+
+use client::service::CallError;
+use http::header::AUTHORIZATION;
+use http::{HeaderValue, StatusCode};
+use wire::om::Rejection;
+
+use self::call::IdentityCall;
+use self::form::Form;
+use crate::access::authentication::{Caller, IdentityService, SignedContent, authenticate};
+use crate::access::permission::AttemptError;
+use crate::access::request::RequestContext;
+use crate::body::request_body::{BodySource, read_whole};
+use crate::protocol::checksum::sha256;
+use crate::protocol::error::S3Error;
+use crate::protocol::response::HandlerResult;
+
+/// Maximum size of a form in bytes. The largest policy fits, even if all its bytes are escaped.
+const FORM_BYTES_MAX: usize = 64 << 10;
+/// Maximum number of attempts if the caller's policies change while a request is decided. Terraform
+/// makes ten changes at once.
+const ATTEMPTS_MAX: usize = 16;
+
+/// Answers a request to IAM or STS.
+pub(crate) async fn handle(context: &Arc<RequestContext>, source: BodySource) -> HandlerResult {
+    perform(context, source).await.map_err(in_words_of_iam)
+}
+
+async fn perform(context: &Arc<RequestContext>, source: BodySource) -> HandlerResult {
+    let body = read_whole(context, source, FORM_BYTES_MAX).await?;
+    let service = service_of(context);
+
+    let mut attempts = 0;
+    loop {
+        let caller = authenticate_form(context, service, &body).await?;
+        let form = Form::parse(&body)?;
+        let call = IdentityCall::new(context, service, &caller, &form)?;
+        let outcome = match service {
+            IdentityService::Iam => iam::perform(&call).await,
+            IdentityService::Sts => sts::perform(&call).await,
+        };
+
+        attempts += 1;
+        match outcome {
+            Err(AttemptError::Call(CallError::Rejected(
+                Rejection::StaleAccess { .. } | Rejection::ObjectChanged,
+            ))) => {
+                if attempts == ATTEMPTS_MAX {
+                    let message = "Other requests keep changing the same entities. Try again.";
+                    let status = StatusCode::CONFLICT;
+                    return Err(S3Error::new("ConcurrentModification", status, message));
+                }
+            }
+            outcome => return Ok(outcome?),
+        }
+    }
+}
+
+/// Returns the service that the signature names. A request without one can only be for STS.
+fn service_of(context: &RequestContext) -> IdentityService {
+    let authorization = context.header(AUTHORIZATION.as_str()).unwrap_or("");
+    match authorization.contains("/iam/aws4_request") {
+        true => IdentityService::Iam,
+        false => IdentityService::Sts,
+    }
+}
+
+/// Finds out who signed the form.
+async fn authenticate_form(
+    context: &RequestContext,
+    service: IdentityService,
+    body: &[u8],
+) -> Result<Caller, S3Error> {
+    let mut parts = context.parts.clone();
+    let digest = HeaderValue::from_str(&hex::encode(sha256(body)));
+    // Only clients of S3 send this header. Others sign the digest all the same.
+    parts
+        .headers
+        .insert("x-amz-content-sha256", digest.expect("hexadecimal digits are a header value"));
+
+    let signed = SignedContent::Form(service, &parts, &context.target);
+    let caller =
+        authenticate(&context.gateway, context.connection.sender, signed, context.received_ms)
+            .await?;
+
+    context.connection.charge(&caller, context.parts.uri.path())?;
+    let signer = caller.identity().cloned().zip(caller.signature());
+    context.update_log_fields(|log| log.form_user = signer);
+    Ok(caller)
+}
+
+/// Gives an error the form of these services, and their codes where they differ from S3's.
+fn in_words_of_iam(error: S3Error) -> S3Error {
+    let renamed = match error.code {
+        "InvalidAccessKeyId" | "InvalidToken" => {
+            let message = "The security token included in the request is invalid.";
+            S3Error::new("InvalidClientTokenId", StatusCode::FORBIDDEN, message)
+        }
+        "ExpiredToken" => S3Error { status: StatusCode::FORBIDDEN, ..error },
+        _ => error,
+    };
+    renamed.of_sts()
+}

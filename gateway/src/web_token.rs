@@ -1,0 +1,49 @@
+//! The check of tokens from OpenID Connect providers, as STS needs it.
+//!
+//! Not here: JWTs, discovery, and which addresses may be called (the implementation).
+
+use std::fmt;
+
+use async_trait::async_trait;
+
+/// Verifies the tokens of OpenID Connect providers.
+#[async_trait]
+pub trait WebTokenVerifier: fmt::Debug + Send + Sync {
+    /// Returns the claim `iss` of a token. Nothing is verified, and nothing is called.
+    fn issuer_of(&self, token: &str) -> Result<String, WebTokenError>;
+
+    /// Checks that `issuer` has signed the token for one of `client_ids`, and that it is valid now.
+    /// `is_of_first_account` says whether the operator's own account has registered the issuer.
+    async fn verify(
+        &self,
+        token: &str,
+        issuer: &str,
+        client_ids: &[String],
+        is_of_first_account: bool,
+    ) -> Result<WebToken, WebTokenError>;
+}
+
+/// What a verified token says.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WebToken {
+    /// The claim `sub`.
+    pub subject: String,
+    /// The client id for which it was made.
+    pub audience: String,
+    /// Its other claims that are a text, a number, a truth value or a list of these, as texts.
+    pub claims: Vec<(String, Vec<String>)>,
+}
+
+/// Why a token is refused. The texts are whole sentences for the caller, and name no address.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum WebTokenError {
+    /// It is malformed, its signature is wrong, or it is for somebody else.
+    #[error("{0}")]
+    Invalid(String),
+    /// It has expired.
+    #[error("The web identity token has expired.")]
+    Expired,
+    /// The issuer's keys could not be fetched.
+    #[error("{0}")]
+    IssuerUnavailable(String),
+}

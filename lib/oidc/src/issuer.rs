@@ -1,0 +1,248 @@
+//! The keys of one issuer: where they come from, and when they are fetched again.
+//!
+//! Anybody can send a token that names an unknown key. So one fetch runs at a time, all who wait
+//! share its result, and the next one begins after [`FETCH_INTERVAL`] at the earliest. A token
+//! whose key is known and fresh never waits.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use serde::Deserialize;
+use tokio::time::Instant;
+
+use crate::Error;
+use crate::fetch::{FetchError, Fetcher};
+use crate::token::{KeySet, Token, Unverified};
+
+/// Minimum time from the end of one fetch to the start of the next.
+const FETCH_INTERVAL: Duration = Duration::from_secs(5);
+/// Age at which keys are fetched again. A key that its issuer withdraws works for this long.
+const REFRESH_AFTER: Duration = Duration::from_secs(5 * 60);
+/// Maximum age of keys that are used while their issuer is away.
+const KEY_AGE_MAX: Duration = Duration::from_secs(3600);
+
+/// An issuer and its cached keys.
+#[derive(Debug)]
+pub(crate) struct Issuer {
+    /// Its URL in the form of [`canonical`].
+    url: String,
+    /// The file with its keys. None: they are fetched.
+    keys_file: Option<PathBuf>,
+    pub(crate) fetcher: Fetcher,
+    cache: Mutex<KeyCache>,
+    /// Held while a fetch runs.
+    fetching: Arc<tokio::sync::Mutex<()>>,
+}
+
+/// The parts of an issuer's discovery document that are used.
+#[derive(Debug, Deserialize)]
+pub(crate) struct Discovery {
+    issuer: String,
+    jwks_uri: String,
+    pub(crate) authorization_endpoint: Option<String>,
+    pub(crate) token_endpoint: Option<String>,
+}
+
+/// What an issuer has published.
+#[derive(Debug)]
+pub(crate) struct Published {
+    keys: KeySet,
+    /// None if the keys come from a file.
+    pub(crate) discovery: Option<Discovery>,
+}
+
+impl Issuer {
+    pub(crate) fn new(url: String, keys_file: Option<PathBuf>, fetcher: Fetcher) -> Arc<Self> {
+        Arc::new(Self {
+            url,
+            keys_file,
+            fetcher,
+            cache: Mutex::default(),
+            fetching: Arc::default(),
+        })
+    }
+
+    /// Checks that this issuer has signed a token for one of `client_ids`, and that it is valid.
+    pub(crate) async fn verify(
+        self: &Arc<Self>,
+        token: &str,
+        client_ids: &[String],
+    ) -> Result<Token, Error> {
+        let token = Unverified::parse(token)?;
+        if canonical(&token.issuer) != self.url {
+            return Err(Error::invalid(
+                "The issuer (iss) of the web identity token is not the provider's URL.",
+            ));
+        }
+
+        let published = self.published(|keys| keys.find(&token).is_some()).await?;
+        let key = published.keys.find(&token).ok_or_else(|| {
+            Error::invalid(
+                "The web identity token is signed with a key that its issuer does not publish. If \
+                 the key is new, try again in a few seconds.",
+            )
+        })?;
+        token.verify(key, client_ids)
+    }
+
+    /// Returns what the issuer has published. It is fetched again if it is old, or if
+    /// `is_sufficient` is false of the cached keys.
+    pub(crate) async fn published(
+        self: &Arc<Self>,
+        is_sufficient: impl Fn(&KeySet) -> bool,
+    ) -> Result<Arc<Published>, Error> {
+        let cached = || self.cache.lock().lookup(Instant::now(), &is_sufficient);
+        loop {
+            if let Some(outcome) = cached() {
+                return outcome;
+            }
+
+            // Another caller's fetch may end during this wait.
+            let fetching = self.fetching.clone().lock_owned().await;
+            if let Some(outcome) = cached() {
+                return outcome;
+            }
+
+            // The fetch has its own task, so that it counts even if the caller hangs up.
+            let issuer = self.clone();
+            let fetch = tokio::spawn(async move {
+                let outcome = issuer.fetch().await;
+                issuer.cache.lock().record(Instant::now(), outcome);
+                drop(fetching);
+            });
+            fetch.await.map_err(|_| Error::Unavailable("The server is stopping.".to_owned()))?;
+        }
+    }
+
+    async fn fetch(&self) -> Result<Published, Error> {
+        if let Some(file) = self.keys_file.clone() {
+            let keys = tokio::task::spawn_blocking(move || read_keys(&file)).await;
+            let keys = keys.unwrap_or_else(|error| Err(error.to_string()));
+            let keys = keys.map_err(|why| self.failure("file of keys cannot be used", &why))?;
+            return Ok(Published { keys, discovery: None });
+        }
+
+        let url = format!("{}/.well-known/openid-configuration", self.url);
+        let document = self.fetcher.get(&url).await;
+        let document = document.map_err(|error| self.call_failure("URL", &error))?;
+        let discovery: Discovery = serde_json::from_slice(&document).map_err(|_| {
+            self.failure("discovery document is not JSON with issuer and jwks_uri", "")
+        })?;
+        if canonical(&discovery.issuer) != self.url {
+            return Err(self.failure("discovery document names another issuer", ""));
+        }
+
+        let document = self.fetcher.get(&discovery.jwks_uri).await;
+        let document = document.map_err(|error| self.call_failure("jwks_uri", &error))?;
+        let keys = KeySet::parse(&document)
+            .ok_or_else(|| self.failure("jwks_uri does not lead to a JSON Web Key Set", ""))?;
+        Ok(Published { keys, discovery: Some(discovery) })
+    }
+
+    /// Logs that the URL called `name` has failed, and returns the error for callers.
+    pub(crate) fn call_failure(&self, name: &str, error: &FetchError) -> Error {
+        let detail = if let FetchError::Unreachable(detail) = error { detail } else { "" };
+        self.failure(&format!("{name} {error}"), detail)
+    }
+
+    /// Logs a problem, and returns the error for callers. Only the log gets `detail`, which may
+    /// name addresses and files.
+    fn failure(&self, problem: &str, detail: &str) -> Error {
+        // The operator cannot mend the issuers that other accounts register.
+        if self.fetcher.allowed.is_some() {
+            tracing::warn!(issuer = self.url, problem, detail, "an OpenID Connect issuer failed");
+        } else {
+            tracing::info!(issuer = self.url, problem, detail, "an OpenID Connect issuer failed");
+        }
+        Error::Unavailable(format!("The issuer's {problem}."))
+    }
+}
+
+/// Returns an issuer's URL without slashes at its end. Some issuers write one, and people leave it
+/// out. If each spelling had a cache of its own, tokens could evade the limit on fetches.
+pub(crate) fn canonical(url: &str) -> &str {
+    url.trim_end_matches('/')
+}
+
+/// Reads a file with a JSON Web Key Set.
+pub(crate) fn read_keys(file: &Path) -> Result<KeySet, String> {
+    let shown = file.display();
+    let document = std::fs::read(file).map_err(|error| format!("cannot read {shown}: {error}"))?;
+    let keys = KeySet::parse(&document).filter(|keys| !keys.is_empty());
+    keys.ok_or_else(|| {
+        format!("{shown} is not a JSON Web Key Set with a public key for signatures")
+    })
+}
+
+/// The results of the last fetches.
+#[derive(Debug, Default)]
+struct KeyCache {
+    /// The last success and its time.
+    published: Option<(Instant, Arc<Published>)>,
+    /// The last attempt and its time.
+    attempt: Option<(Instant, Result<Arc<Published>, Error>)>,
+}
+
+impl KeyCache {
+    /// Returns the answer for a caller, or None if a fetch is needed first.
+    fn lookup(
+        &self,
+        now: Instant,
+        is_sufficient: impl Fn(&KeySet) -> bool,
+    ) -> Option<Result<Arc<Published>, Error>> {
+        let younger_than = |age| {
+            let (at, published) = self.published.as_ref()?;
+            (now - *at < age && is_sufficient(&published.keys)).then(|| Ok(published.clone()))
+        };
+
+        younger_than(REFRESH_AFTER).or_else(|| {
+            let (_, last) = self.attempt.as_ref().filter(|(at, _)| now - *at < FETCH_INTERVAL)?;
+            younger_than(KEY_AGE_MAX).or_else(|| Some(last.clone()))
+        })
+    }
+
+    fn record(&mut self, now: Instant, outcome: Result<Published, Error>) {
+        let outcome = outcome.map(Arc::new);
+        if let Ok(published) = &outcome {
+            self.published = Some((now, published.clone()));
+        }
+        self.attempt = Some((now, outcome));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_are_fetched_rarely_and_outlast_a_short_outage() {
+        let start = Instant::now();
+        let mut cache = KeyCache::default();
+        let outcome =
+            |cache: &KeyCache, after, has_key| match cache.lookup(start + after, |_| has_key) {
+                None => "fetch",
+                Some(Ok(_)) => "keys",
+                Some(Err(_)) => "error",
+            };
+        assert_eq!(outcome(&cache, Duration::ZERO, true), "fetch");
+
+        // An unknown key causes a fetch, but not at once. A known key does so when it is old.
+        let keys = KeySet::parse(br#"{"keys": []}"#).unwrap();
+        cache.record(start, Ok(Published { keys, discovery: None }));
+        assert_eq!(outcome(&cache, FETCH_INTERVAL / 2, false), "keys");
+        assert_eq!(outcome(&cache, FETCH_INTERVAL, false), "fetch");
+        assert_eq!(outcome(&cache, FETCH_INTERVAL, true), "keys");
+        assert_eq!(outcome(&cache, REFRESH_AFTER, true), "fetch");
+
+        // While the issuer is away, known keys work for a limited time.
+        let away = || Err(Error::Unavailable("away".to_owned()));
+        cache.record(start + REFRESH_AFTER, away());
+        assert_eq!(outcome(&cache, REFRESH_AFTER, true), "keys");
+        assert_eq!(outcome(&cache, REFRESH_AFTER, false), "error");
+        assert_eq!(outcome(&cache, REFRESH_AFTER + FETCH_INTERVAL, true), "fetch");
+        cache.record(start + KEY_AGE_MAX, away());
+        assert_eq!(outcome(&cache, KEY_AGE_MAX, true), "error");
+    }
+}

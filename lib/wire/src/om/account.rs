@@ -1,0 +1,274 @@
+//! Accounts, and the access keys that calls create.
+//!
+//! An account owns buckets, and has a root and any number of IAM users and roles. It has two ids,
+//! as on AWS. Buckets, objects and ACLs name it by its canonical id ([`UserId`]). ARNs name it by
+//! twelve digits, which [`account_id`] computes from the canonical id.
+//!
+//! Not here: users, groups, roles and policies (see `iam`), the keys of the configuration (see
+//! `user`).
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+use sha2::{Digest, Sha256};
+
+use super::user::{Authority, Secret, UserId, UserInfo};
+use crate::clock::UnixMs;
+use crate::names::BucketName;
+use crate::random;
+
+/// Maximum number of access keys of a user, or of an account's root. AWS allows two.
+pub const KEYS_PER_USER_MAX: usize = 10;
+/// Minimum time in milliseconds between two records of an access key's use.
+pub const KEY_USE_INTERVAL_MS: u64 = 15 * 60 * 1000;
+/// Maximum number of access keys in one [`NoteKeyUse`].
+pub const KEY_USES_PER_COMMAND: usize = 256;
+
+/// Returns whether a text has the form of an account id.
+pub fn is_account_id(text: &str) -> bool {
+    text.len() == 12 && text.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+/// Returns the twelve-digit id of the account with this canonical id. A canonical id of twelve
+/// digits is its own account id. Policies contain the result, so the function must never change.
+pub fn account_id(canonical_id: &str) -> String {
+    if is_account_id(canonical_id) {
+        return canonical_id.to_owned();
+    }
+    let digest = Sha256::digest(canonical_id);
+    twelve_digits(u64::from_be_bytes(*digest.first_chunk().expect("SHA-256 has 32 bytes")))
+}
+
+/// Draws the id of a new account.
+pub fn new_account_id() -> UserId {
+    UserId(twelve_digits(random::u64()))
+}
+
+/// The first digit is never 0, because tools that take the id for a number would drop it.
+fn twelve_digits(number: u64) -> String {
+    (100_000_000_000 + number % 900_000_000_000).to_string()
+}
+
+/// Returns an id in AWS's form, such as `AKIA...`: the prefix, then a letter or digit for each
+/// byte.
+pub fn id_of_bytes(prefix: &str, bytes: &[u8]) -> String {
+    const ALPHABET: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
+    let letters = bytes.iter().map(|byte| char::from(ALPHABET[usize::from(byte % 32)]));
+    prefix.chars().chain(letters).collect()
+}
+
+/// Draws an access key id of 20 characters and a secret of 40.
+pub fn new_key_pair(prefix: &str) -> (String, Secret) {
+    (id_of_bytes(prefix, &random::array::<16>()), Secret(id_of_bytes("", &random::array::<40>())))
+}
+
+/// The limits of an account. None means no limit.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AccountQuota {
+    /// The maximum size of all its buckets in bytes, before replication.
+    pub bytes: Option<u64>,
+    /// The maximum number of its buckets.
+    pub buckets: Option<u64>,
+}
+
+/// How many entities of each kind an account has.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct EntityCounts {
+    /// IAM users.
+    pub users: u32,
+    /// Groups.
+    pub groups: u32,
+    /// Roles.
+    pub roles: u32,
+    /// Managed policies.
+    pub policies: u32,
+    /// OpenID Connect providers.
+    pub providers: u32,
+}
+
+/// An account.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Account {
+    /// Its twelve-digit id.
+    pub id: String,
+    /// Its canonical id.
+    pub canonical_id: UserId,
+    /// Its display name.
+    pub name: String,
+    /// Whether all its keys and tokens are refused.
+    pub is_suspended: bool,
+    /// Its limits.
+    pub quota: AccountQuota,
+    /// The number of its buckets.
+    pub buckets: u64,
+    /// The size of all its buckets in bytes, with older versions and unfinished uploads.
+    pub used_bytes: u64,
+    /// The number of its users, roles and so on.
+    pub entities: EntityCounts,
+}
+
+/// Lists accounts in the order of their canonical ids.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListAccounts {
+    /// Only canonical ids after this one.
+    pub after: String,
+    /// The maximum number of accounts.
+    pub max: u32,
+}
+
+/// Reads an account.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GetAccount {
+    /// Its canonical id.
+    pub account: UserId,
+}
+
+/// An access key, without its secret.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct AccessKeyInfo {
+    /// The access key id.
+    pub access_key: String,
+    /// The name of its user. None if it is a key of the account's root.
+    pub user: Option<String>,
+    /// Whether it is accepted.
+    pub is_active: bool,
+    /// When it was created.
+    pub created_ms: UnixMs,
+    /// When it expires, if it does.
+    pub expires_ms: Option<UnixMs>,
+    /// When it last signed a request. Uses in the 15 minutes after that time are not recorded.
+    pub last_used_ms: Option<UnixMs>,
+}
+
+/// Reads access keys of an account. Keys that are unknown, belong to another account or come from
+/// the configuration are left out.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GetAccessKeys {
+    /// The account's canonical id.
+    pub account: UserId,
+    /// The access key ids. None: those of the account's root.
+    pub access_keys: Option<Vec<String>>,
+}
+
+/// Records when access keys were used.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NoteKeyUse {
+    /// The access key ids, each with the time of a request that it signed.
+    pub uses: Vec<(String, UnixMs)>,
+}
+
+/// The secret of a new access key.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum KeySecret {
+    /// As callers send it. It is never logged.
+    Plain(Secret),
+    /// Encrypted under the cluster key by OM's leader.
+    Sealed {
+        /// The nonce.
+        #[serde(with = "serde_bytes")]
+        nonce: [u8; 12],
+        /// The encrypted secret.
+        sealed: ByteBuf,
+    },
+}
+
+/// A change of an access key.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum KeyEdit {
+    /// Adds a key. It is refused if anybody has a key with this id.
+    #[schemars(skip)]
+    Add {
+        /// The access key id.
+        access_key: String,
+        /// The secret.
+        secret: KeySecret,
+        /// When it expires, if it does.
+        expires_ms: Option<UnixMs>,
+    },
+    /// Enables or disables a key.
+    SetActive {
+        /// The access key id.
+        access_key: String,
+        /// Whether it is accepted from now on.
+        is_active: bool,
+    },
+    /// Deletes a key.
+    Delete {
+        /// The access key id.
+        access_key: String,
+    },
+}
+
+impl KeyEdit {
+    /// Says what it does, for the log. The text has no secret.
+    pub fn summary(&self) -> String {
+        match self {
+            Self::Add { access_key, .. } => format!("add key {access_key}"),
+            Self::SetActive { access_key, is_active: true } => format!("enable key {access_key}"),
+            Self::SetActive { access_key, .. } => format!("disable key {access_key}"),
+            Self::Delete { access_key } => format!("delete key {access_key}"),
+        }
+    }
+}
+
+/// A change of an account.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AccountEdit {
+    /// Creates it with this display name, which no other account may have.
+    Create(String),
+    /// Suspends it, or ends the suspension.
+    SetSuspended(bool),
+    /// Sets its limits.
+    SetQuota(AccountQuota),
+    /// Changes a key of its root.
+    Key(KeyEdit),
+    /// Deletes it and the keys of its root. It must have nothing else.
+    Delete,
+}
+
+/// Changes an account. All edits take effect, or none.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangeAccount {
+    /// Its canonical id.
+    pub account: UserId,
+    /// The edits, in order.
+    pub edits: Vec<AccountEdit>,
+    /// Who asks, for the log.
+    pub actor: String,
+    /// The caller's access key.
+    pub authority: Authority,
+}
+
+/// What the operator does to a bucket of any account.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BucketIntervention {
+    /// Refuses all requests for the bucket, or ends that.
+    SetBlocked(bool),
+    /// Gives the bucket and its objects to another account, and makes it private.
+    TakeOver(UserInfo),
+}
+
+/// Blocks or takes over a bucket. Object locks stay as they are.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InterveneInBucket {
+    /// The bucket in volume `s3v`.
+    pub bucket: BucketName,
+    /// What happens to it.
+    pub intervention: BucketIntervention,
+    /// Who asks, for the log.
+    pub actor: String,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn account_ids_never_change() {
+        assert_eq!(account_id("reports"), "625427799623");
+        assert_eq!(account_id("012345678901"), "012345678901");
+        assert!(is_account_id(&new_account_id().0));
+    }
+}

@@ -1,0 +1,295 @@
+//! Accounts, IAM entities and temporary credentials. The leader seals new secrets, draws the seed
+//! of new ids, and logs who has changed what.
+//!
+//! Not here: the rows and their rules (see `state::iam`), permission (gateway, admin API).
+
+use client::service::CallError;
+use consensus::{Priority, ReadView};
+use wire::om::{
+    AccessKeyInfo, Account, AccountEdit, BucketIntervention, ChangeAccount, ChangeEntities,
+    Credential, Edit, Entity, EntityChange, EntityKind, EntityPage, GetAccessKeys, GetAccount,
+    GetEntity, GetPrincipal, IamErrorKind, InterveneInBucket, IssueToken, KeyEdit, KeySecret,
+    ListAccounts, ListEntities, PolicyRef, ROLE_CHAIN_MAX, Rejection, SESSION_TOKEN_BYTES_MAX,
+    Secret, TemporaryCredentials, TokenSession, TokenSource, account_id, built_in_policy,
+    new_key_pair,
+};
+
+use super::Handle;
+use crate::leader_memory::LeaderMemory;
+use crate::server::Om;
+use crate::state::command::EditEntities;
+use crate::state::iam::principal::{self, SessionPolicy, TokenClaims, TokenOrigin};
+use crate::state::iam::rows::{self, no_such, refuse};
+use crate::state::iam::{account, describe_keys};
+use crate::state::{RowsExt, StateError, access};
+
+/// The lengths that an imported access key id may have.
+const ACCESS_KEY_BYTES: std::ops::RangeInclusive<usize> = 3..=128;
+/// The lengths that an imported secret may have.
+const SECRET_BYTES: std::ops::RangeInclusive<usize> = 8..=256;
+
+impl Handle for ListAccounts {
+    async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<Vec<Account>, CallError> {
+        om.read_many(false, move |view| Ok(account::list(view, &self)?)).await
+    }
+}
+
+impl Handle for GetAccount {
+    async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<Account, CallError> {
+        om.read_many(false, move |view| {
+            Ok(account::describe(view, account::existing(view, &self.account)?)?)
+        })
+        .await
+    }
+}
+
+impl Handle for GetEntity {
+    async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<Option<Box<Entity>>, CallError> {
+        om.read(|view| {
+            let row = rows::by_name(view, &self.account, self.kind, &self.name)?;
+            Ok(row.map(|row| rows::describe(view, row).map(Box::new)).transpose()?)
+        })
+        .await
+    }
+}
+
+impl Handle for ListEntities {
+    async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<EntityPage, CallError> {
+        om.read_many(false, move |view| Ok(rows::list(view, &self)?)).await
+    }
+}
+
+impl Handle for GetAccessKeys {
+    async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<Vec<AccessKeyInfo>, CallError> {
+        om.read_many(false, move |view| Ok(describe_keys(view, self)?)).await
+    }
+}
+
+impl Handle for GetPrincipal {
+    async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<Box<Credential>, CallError> {
+        om.read(|view| {
+            let row = rows::by_id(view, &self.id)?.ok_or_else(|| no_such("user", &self.id))?;
+            principal::of_entity(view, &row).map(Box::new)
+        })
+        .await
+    }
+}
+
+impl Handle for ChangeAccount {
+    async fn handle(mut self, om: &Om, _: &LeaderMemory) -> Result<(), CallError> {
+        let account = self.account.clone();
+        if self.edits.contains(&AccountEdit::Delete) {
+            let id = account.clone();
+            if om.read_many(false, move |view| Ok(account::is_configured(view, &id)?)).await? {
+                let message = "The configuration has this account's root. Remove it there first.";
+                return Err(Rejection::Iam(IamErrorKind::DeleteConflict, message.to_owned()).into());
+            }
+        }
+
+        let mut summaries = Vec::new();
+        for edit in &mut self.edits {
+            summaries.push(match edit {
+                AccountEdit::Create(name) => format!("create as {name}"),
+                AccountEdit::SetSuspended(true) => "suspend".to_owned(),
+                AccountEdit::SetSuspended(false) => "resume".to_owned(),
+                AccountEdit::SetQuota(_) => "set quota".to_owned(),
+                AccountEdit::Delete => "delete".to_owned(),
+                AccountEdit::Key(edit) => {
+                    seal(om, edit)?;
+                    edit.summary()
+                }
+            });
+        }
+
+        let actor = self.actor.clone();
+        let outcome = om.propose(self).await;
+        log_change(&outcome, &actor, &format!("account {}", account_id(&account.0)), &summaries);
+        outcome
+    }
+}
+
+impl Handle for InterveneInBucket {
+    async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<(), CallError> {
+        let summary = match &self.intervention {
+            BucketIntervention::SetBlocked(true) => "block".to_owned(),
+            BucketIntervention::SetBlocked(false) => "unblock".to_owned(),
+            BucketIntervention::TakeOver(owner) => {
+                format!("give to account {}", account_id(&owner.id.0))
+            }
+        };
+        let (actor, subject) = (self.actor.clone(), format!("bucket {}", self.bucket));
+        let outcome = om.propose(self).await;
+        log_change(&outcome, &actor, &subject, &[summary]);
+        outcome
+    }
+}
+
+impl Handle for ChangeEntities {
+    async fn handle(mut self, om: &Om, _: &LeaderMemory) -> Result<Option<Box<Entity>>, CallError> {
+        self.changes.iter_mut().try_for_each(|change| prepare(om, change))?;
+        let is_removal = self.changes.iter().flat_map(|change| &change.edits).all(Edit::is_removal);
+        let priority = if is_removal { Priority::Freeing } else { Priority::Ordinary };
+
+        let (actor, account) = (self.actor.clone(), account_id(&self.account.0));
+        let summarize = |change: &EntityChange| {
+            let subject = format!("{} {} of account {account}", change.kind.name(), change.name);
+            (subject, change.edits.iter().map(Edit::summary).collect::<Vec<_>>())
+        };
+        let summaries: Vec<_> = self.changes.iter().map(summarize).collect();
+
+        let command = EditEntities { request: self, seed: wire::random::array() };
+        let outcome = om.propose_with(command, priority).await;
+        for (subject, edits) in &summaries {
+            log_change(&outcome, &actor, subject, edits);
+        }
+        outcome
+    }
+}
+
+/// Logs a change that took effect, or may have.
+fn log_change<T>(outcome: &Result<T, CallError>, actor: &str, subject: &str, edits: &[String]) {
+    let edits = edits.join(", ");
+    match outcome {
+        Ok(_) => tracing::info!(by = actor, of = subject, edits, "changed access"),
+        Err(CallError::Failed(failure)) if failure.status == wire::status::Status::Unknown => {
+            tracing::info!(by = actor, of = subject, edits, "may have changed access");
+        }
+        Err(_) => {}
+    }
+}
+
+/// Seals secrets, and checks what depends on this version's ready-made policies. Apply must not
+/// know them.
+fn prepare(om: &Om, change: &mut EntityChange) -> Result<(), Rejection> {
+    let is_reserved = change.kind == EntityKind::Policy && built_in_policy(&change.name).is_some();
+    for edit in &mut change.edits {
+        match edit {
+            Edit::Create { .. } | Edit::CreateIfMissing if is_reserved => {
+                let message = format!("{} is the name of a ready-made policy.", change.name);
+                return Err(Rejection::Iam(IamErrorKind::EntityAlreadyExists, message));
+            }
+            Edit::Attach(policy) if policy.is_built_in => {
+                (policy.name, policy.path) = (built_in_name(policy)?, "/".to_owned());
+            }
+            Edit::Key(edit) => seal(om, edit)?,
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// Returns the name of a ready-made policy in its own spelling.
+fn built_in_name(policy: &PolicyRef) -> Result<String, Rejection> {
+    built_in_policy(&policy.name).map(|found| found.name.to_owned()).ok_or_else(|| {
+        let message = format!("There is no ready-made policy with name {}.", policy.name);
+        Rejection::Iam(IamErrorKind::NoSuchEntity, message)
+    })
+}
+
+/// Checks a new key and encrypts its secret, so that the log never has it.
+fn seal(om: &Om, edit: &mut KeyEdit) -> Result<(), Rejection> {
+    let KeyEdit::Add { access_key, secret, .. } = edit else { return Ok(()) };
+    let invalid = |message: &str| Rejection::Iam(IamErrorKind::ValidationError, message.to_owned());
+    let KeySecret::Plain(plain) = secret else { return Err(invalid("The secret is sealed.")) };
+    check_access_key(access_key, Some(plain)).map_err(invalid)?;
+
+    let nonce = wire::random::array();
+    let sealed = om.sealer().seal(access_key, &plain.0, &nonce);
+    *secret = KeySecret::Sealed { nonce, sealed };
+    Ok(())
+}
+
+/// Checks the form of an access key id, and of its secret if one is given.
+pub fn check_access_key(access_key: &str, secret: Option<&Secret>) -> Result<(), &'static str> {
+    // Signatures separate their parts by slashes, commas, colons and blanks.
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"+=.@_-".contains(&byte);
+    if !ACCESS_KEY_BYTES.contains(&access_key.len()) || !access_key.bytes().all(is_plain) {
+        return Err("An access key has 3 to 128 letters, digits or characters of +=.@_-");
+    }
+    if secret.is_some_and(|secret| !SECRET_BYTES.contains(&secret.0.len())) {
+        return Err("A secret key has 8 to 256 bytes.");
+    }
+    Ok(())
+}
+
+impl Handle for IssueToken {
+    async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<TemporaryCredentials, CallError> {
+        om.read(|view| issue(om, view, self)).await
+    }
+}
+
+fn issue(
+    om: &Om,
+    view: &ReadView,
+    request: IssueToken,
+) -> Result<TemporaryCredentials, StateError> {
+    let IssueToken { source, role_id, session_name, issued_ms, mut expires_ms, .. } = request;
+
+    // Find what the session comes from.
+    let is_chained = matches!(source, TokenSource::Credentials { token: Some(_), .. });
+    let (origin, mut role_ids, web_identity) = match source {
+        TokenSource::Web { provider_id, identity } => {
+            (TokenOrigin::Provider(provider_id), Vec::new(), Some(identity))
+        }
+        TokenSource::Credentials { access_key, token, authority } => {
+            access::check(view, view.current()?, &authority.access_key, authority.access_version)?;
+            match token {
+                None => {
+                    let nonce = access::get(view, &access_key)?.0.nonce;
+                    (TokenOrigin::Key(access_key, nonce), Vec::new(), None)
+                }
+                // Without a role, the new token would shed the session policies of the old one.
+                Some(_) if role_id.is_none() => return Err(Rejection::InvalidToken.into()),
+                Some(token) => {
+                    let parent = om.sealer().open_token(&access_key, &token)?;
+                    (parent.origin, parent.role_ids, None)
+                }
+            }
+        }
+    };
+    if let TokenOrigin::Key(access_key, _) = &origin {
+        let details = access::get(view, access_key)?.0.details;
+        expires_ms = expires_ms.min(details.and_then(|key| key.expires_ms).unwrap_or(u64::MAX));
+    }
+
+    let role = role_id.as_deref().map(|id| rows::by_id(view, id)).transpose()?.flatten();
+    role_ids.extend(role_id);
+    if role_ids.len() > ROLE_CHAIN_MAX {
+        let message = format!(
+            "At most {ROLE_CHAIN_MAX} roles can be assumed one after the other. Begin again with \
+             an access key or a web identity."
+        );
+        return Err(refuse(IamErrorKind::AccessDenied, message));
+    }
+
+    let account = role.map(|role| role.entity.account).unwrap_or_default();
+    let managed = |policy: &PolicyRef| -> Result<_, StateError> {
+        Ok(match policy.is_built_in {
+            true => SessionPolicy::BuiltIn(built_in_name(policy)?),
+            false => SessionPolicy::Own(
+                rows::existing(view, &account, EntityKind::Policy, &policy.name)?.entity.id,
+            ),
+        })
+    };
+
+    // Seal it, unless a part of it is gone or suspended.
+    let (access_key, secret) = new_key_pair("ASIA");
+    let claims = TokenClaims {
+        secret,
+        origin,
+        role_ids,
+        is_chained,
+        session: TokenSession { name: session_name, issued_ms, web_identity },
+        expires_ms,
+        policy: request.policy,
+        managed_policies: request.managed_policies.iter().map(managed).collect::<Result<_, _>>()?,
+    };
+    principal::of_token(view, &claims)?;
+
+    let token = om.sealer().seal_token(&access_key, &claims);
+    if token.0.len() > SESSION_TOKEN_BYTES_MAX {
+        let message = "The session policies and the identity do not fit into a session token.";
+        return Err(refuse(IamErrorKind::ValidationError, message));
+    }
+    Ok(TemporaryCredentials { access_key, secret: claims.secret, token, expires_ms })
+}

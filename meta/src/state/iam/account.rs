@@ -1,0 +1,230 @@
+//! Creates, limits, suspends and deletes accounts, and lets the operator block or take over their
+//! buckets.
+//!
+//! An account with a quota of bytes has a row of counters, which is the sum over its buckets in
+//! volume `s3v`. Other accounts have none, so their writes cost no further row.
+
+use consensus::{Priority, Rows, StoreError};
+use serde_bytes::ByteBuf;
+use wire::names::BucketName;
+use wire::om::{
+    ACCESS_DOCUMENTS, Account, AccountEdit, AccountQuota, BLOCKED, BucketIntervention,
+    ChangeAccount, EntityCounts, IamErrorKind, InterveneInBucket, KEYS_PER_USER_MAX, ListAccounts,
+    Rejection, UserId, UserInfo, account_id,
+};
+
+use super::keys;
+use super::rows::{self, account_key, id_key, no_such, refuse};
+use super::rules::{at_most, check_name};
+use crate::state::command::Apply;
+use crate::state::schema::{
+    ACCESS, ACCESS_KEY, ACCESS_USER, AccessKeyRow, AccountRow, IdRow, OWNER, USAGE, UsageRow,
+    UserRow, access_row_key, owner_row_key,
+};
+use crate::state::usage::{self, account_usage_key, bucket_usage_key};
+use crate::state::{RowsExt, StateError, Txn, access, after, bucket, bucket_config, end_of};
+
+/// Returns the names of an account, or refuses the call.
+pub(crate) fn existing(rows: &impl Rows, account: &UserId) -> Result<UserRow, StateError> {
+    let row = rows.row(ACCESS, &access_row_key(ACCESS_USER, &account.0))?;
+    row.ok_or_else(|| no_such("account", &account.0))
+}
+
+/// Makes stale what gateways have cached of all users and roles of an account.
+pub(super) fn raise(txn: &mut Txn<'_, '_>, account: &UserId) -> Result<(), StoreError> {
+    let row = IdRow { access_version: txn.current.access_version, entity: None };
+    txn.put(ACCESS, &id_key(&account_id(&account.0)), &row)
+}
+
+/// Returns the names of all accounts after this canonical id, up to `max`.
+fn names(rows: &impl Rows, behind: &str, max: usize) -> Result<Vec<UserRow>, StoreError> {
+    let from = after(&access_row_key(ACCESS_USER, behind));
+    let end = end_of(&access_row_key(ACCESS_USER, ""));
+    Ok(rows.rows(ACCESS, &from, Some(&end), max)?.into_iter().map(|(_, row)| row).collect())
+}
+
+/// Returns the names of all accounts. Only the operator adds to them.
+pub(crate) fn all(rows: &impl Rows) -> Result<Vec<UserRow>, StoreError> {
+    names(rows, "", usize::MAX)
+}
+
+/// Answers `ListAccounts`.
+pub(crate) fn list(rows: &impl Rows, request: &ListAccounts) -> Result<Vec<Account>, StoreError> {
+    let names = names(rows, &request.after, request.max as usize)?;
+    names.into_iter().map(|user| describe(rows, user)).collect()
+}
+
+/// Returns an account as operators see it.
+pub(crate) fn describe(rows: &impl Rows, user: UserRow) -> Result<Account, StoreError> {
+    let AccountRow { is_suspended, quota, entities, .. } = rows::account(rows, &user.id)?;
+    let used = total_usage(rows, &user.id, |row_key| usage::read(rows, row_key))?;
+    Ok(Account {
+        id: account_id(&user.id.0),
+        name: user.display_name,
+        is_suspended,
+        quota,
+        buckets: bucket::owned_count(rows, &user.id)?,
+        used_bytes: used.charged_bytes().max(0) as u64,
+        entities,
+        canonical_id: user.id,
+    })
+}
+
+/// Adds up the counters of an account's buckets, which `counters` returns by their row keys.
+fn total_usage(
+    rows: &impl Rows,
+    account: &UserId,
+    counters: impl Fn(&[u8]) -> Result<UsageRow, StoreError>,
+) -> Result<UsageRow, StoreError> {
+    let prefix = owner_row_key(account, "");
+    let mut names = Vec::new();
+    rows.scan(OWNER, &after(&prefix), Some(&end_of(&prefix)), &mut |row_key, _| {
+        names.extend(BucketName::new(&String::from_utf8_lossy(&row_key[prefix.len()..])));
+        std::ops::ControlFlow::Continue(())
+    })?;
+
+    // A link has no counters.
+    let mut total = UsageRow::default();
+    for name in names {
+        if let Some(row) = bucket::row(rows, &bucket::s3_volume(), &name)? {
+            total.add(&counters(&bucket_usage_key(row.id))?);
+        }
+    }
+    Ok(total)
+}
+
+/// Returns whether the configuration gives the account's root a key.
+pub(crate) fn is_configured(rows: &impl Rows, account: &UserId) -> Result<bool, StoreError> {
+    let prefix = access_row_key(ACCESS_KEY, "");
+    let keys = rows.rows::<AccessKeyRow>(ACCESS, &prefix, Some(&end_of(&prefix)), usize::MAX)?;
+    Ok(keys.iter().any(|(_, key)| key.user == *account && key.details.is_none()))
+}
+
+impl Apply for ChangeAccount {
+    type Output = ();
+    // A key must be revocable while the disk is full. An account has only a few rows.
+    const PRIORITY: Priority = Priority::Freeing;
+
+    fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
+        let Self { account, edits, authority, .. } = self;
+        access::check(txn, txn.current, &authority.access_key, authority.access_version)?;
+        let access_version = access::raise_version(txn)?;
+        let user_key = access_row_key(ACCESS_USER, &account.0);
+
+        for edit in edits {
+            if let AccountEdit::Create(name) = &edit {
+                create(txn, &account, name)?;
+            }
+            let user = existing(txn, &account)?;
+            let mut row = rows::account(txn, &account)?;
+
+            match edit {
+                AccountEdit::Create(_) => {}
+                AccountEdit::SetSuspended(is_suspended) => {
+                    row.is_suspended = is_suspended;
+                    txn.put(ACCESS, &user_key, &UserRow { access_version, ..user })?;
+                    raise(txn, &account)?;
+                }
+                AccountEdit::SetQuota(quota) => {
+                    count_usage(txn, &account, quota)?;
+                    row.quota = quota;
+                }
+                AccountEdit::Key(edit) => {
+                    keys::edit(txn, &account, None, &mut row.root_keys, edit)?;
+                    at_most(row.root_keys.len(), KEYS_PER_USER_MAX, "access keys for a root")?;
+                }
+                AccountEdit::Delete => return delete(txn, &user, &row),
+            }
+            txn.put(ACCESS, &account_key(&account), &row)?;
+        }
+        Ok(())
+    }
+}
+
+fn create(txn: &mut Txn<'_, '_>, account: &UserId, name: &str) -> Result<(), StateError> {
+    check_name("account", name, 64)?;
+    let number = account_id(&account.0);
+    let is_same = |other: &UserRow| {
+        other.display_name.eq_ignore_ascii_case(name)
+            || other.id.0.eq_ignore_ascii_case(name)
+            || [number.as_str(), name].contains(&account_id(&other.id.0).as_str())
+    };
+    if all(txn)?.iter().any(is_same) {
+        let message = format!("The account with name {name} already exists.");
+        return Err(refuse(IamErrorKind::EntityAlreadyExists, message));
+    }
+
+    let user = UserInfo { id: account.clone(), display_name: name.to_owned(), email: None };
+    let row = UserRow::new(user, txn.current.access_version);
+    Ok(txn.put(ACCESS, &access_row_key(ACCESS_USER, &account.0), &row)?)
+}
+
+fn delete(txn: &mut Txn<'_, '_>, user: &UserRow, row: &AccountRow) -> Result<(), StateError> {
+    let remains = match bucket::owned_count(txn, &user.id)? {
+        0 if row.entities == EntityCounts::default() => None,
+        0 => Some("users, groups, roles, policies and providers"),
+        _ => Some("buckets"),
+    };
+    if let Some(what) = remains {
+        let name = &user.display_name;
+        let message = format!("Cannot delete the account {name}. Remove its {what} first.");
+        return Err(refuse(IamErrorKind::DeleteConflict, message));
+    }
+
+    row.root_keys.iter().try_for_each(|access_key| keys::delete(txn, access_key))?;
+    txn.delete(USAGE, &account_usage_key(&user.id))?;
+    txn.delete(ACCESS, &id_key(&account_id(&user.id.0)))?;
+    txn.delete(ACCESS, &account_key(&user.id))?;
+    txn.delete(ACCESS, &access_row_key(ACCESS_USER, &user.id.0))?;
+    Ok(())
+}
+
+/// Writes or deletes the account's row of counters, as its new quota needs.
+fn count_usage(
+    txn: &mut Txn<'_, '_>,
+    account: &UserId,
+    quota: AccountQuota,
+) -> Result<(), StoreError> {
+    let row_key = account_usage_key(account);
+    if quota.bytes.is_none() {
+        return txn.delete(USAGE, &row_key).map(drop);
+    }
+    let total = total_usage(txn, account, |row_key| usage::before_command(txn, row_key))?;
+    usage::reset(txn, &row_key, total)
+}
+
+/// A bucket that is taken over gets the rules of a new one, because its policy and ACLs could keep
+/// it open to its former owner. Without ACLs, the bucket's owner owns all objects.
+impl Apply for InterveneInBucket {
+    type Output = ();
+    const PRIORITY: Priority = Priority::Freeing;
+
+    fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
+        let (found, mut row) = bucket::resolve(txn, bucket::s3_volume(), self.bucket.clone())?;
+        match self.intervention {
+            BucketIntervention::SetBlocked(true) => {
+                bucket_config::add(txn, row.id, &mut row.settings, BLOCKED.clone(), ByteBuf::new())?
+            }
+            BucketIntervention::SetBlocked(false) => {
+                bucket_config::remove(txn, row.id, &mut row.settings, &BLOCKED)?;
+            }
+            BucketIntervention::TakeOver(owner) => {
+                if (&found.volume, &found.name) != (&bucket::s3_volume(), &self.bucket) {
+                    let message = format!("{} is a link, and cannot be taken over", self.bucket);
+                    return Err(Rejection::Invalid(message).into());
+                }
+                existing(txn, &owner.id)?;
+                for kind in &ACCESS_DOCUMENTS {
+                    bucket_config::remove(txn, row.id, &mut row.settings, kind)?;
+                }
+
+                bucket::remove_from_owner(txn, &row.owner.id, &found.name)?;
+                bucket::add_to_owner(txn, &owner.id, &found.name)?;
+                let used = usage::before_command(txn, &bucket_usage_key(row.id))?;
+                txn.usage.transfer(&row.owner.id, &owner.id, used);
+                row.owner = owner;
+            }
+        }
+        Ok(bucket::put_changed(txn, &found, row)?)
+    }
+}

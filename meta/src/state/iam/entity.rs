@@ -1,0 +1,470 @@
+//! Applies changes of users, groups, roles, managed policies and providers.
+//!
+//! Invariants:
+//! * A group with members and a policy with attachments cannot be deleted, so no row refers to a
+//!   missing one.
+//! * Only the account's root and the operator change an entity that has admin actions, before or
+//!   after the change. Otherwise `iam:*` would lead to the admin API.
+//! * For the same reason, nothing that an IAM user or role has changed ever gets admin actions.
+
+use consensus::{Rows, StoreError};
+use sha2::{Digest, Sha256};
+use wire::limits::COMMAND_ROWS_MAX;
+use wire::om::{
+    ADMIN_POLICY_PREFIX, ChangeEntities, Edit, Entity, EntityChange, EntityCounts, EntityKind,
+    IamErrorKind, POLICY_VERSIONS_MAX, PolicyDocument, PolicyRef, PolicyVersion, Rejection,
+    SESSION_DEFAULT_S, UserId, account_id, id_of_bytes,
+};
+
+use super::rows::{self, entity_key, id_key, link_key, no_such, refuse};
+use super::rules::{self, at_most, invalid};
+use super::{account, keys};
+use crate::state::command::{Apply, EditEntities};
+use crate::state::schema::{ACCESS, EntityRow, IdRow};
+use crate::state::{StateError, Txn, access};
+
+/// Maximum number of rows that one edit writes, together with those that finish its change.
+const EDIT_ROWS_MAX: usize = 80;
+/// Maximum number of entities that get admin actions through the change of a group or policy.
+const PROMOTED_MAX: usize = 200;
+
+impl Apply for EditEntities {
+    type Output = Option<Box<Entity>>;
+
+    fn apply(self, txn: &mut Txn) -> Result<Self::Output, StateError> {
+        let ChangeEntities { account, changes, judged, is_privileged, authority, .. } =
+            self.request;
+        access::check(txn, txn.current, &authority.access_key, authority.access_version)?;
+        account::existing(txn, &account)?;
+        let number = account_id(&account.0);
+
+        if let Some((kind, arn)) = judged {
+            let name = kind.split_arn(&arn).map_or("", |(_, name)| name);
+            if rows::by_name(txn, &number, kind, name)?.is_none_or(|row| row.entity.arn() != arn) {
+                return Err(Rejection::ObjectChanged.into());
+            }
+        }
+
+        access::raise_version(txn)?;
+        let mut last = None;
+        for (position, change) in changes.into_iter().enumerate() {
+            let id = new_id(change.kind, &self.seed, position);
+            let editor = Editor { txn, account: &account, number: &number, is_privileged };
+            last = editor.apply(change, id)?;
+        }
+        Ok(last.map(|row| rows::describe(txn, row).map(Box::new)).transpose()?)
+    }
+}
+
+/// Returns the id for an entity that the change at this position creates.
+fn new_id(kind: EntityKind, seed: &[u8], position: usize) -> String {
+    let prefix = match kind {
+        EntityKind::User => "AIDA",
+        EntityKind::Group => "AGPA",
+        EntityKind::Role => "AROA",
+        EntityKind::Policy => "ANPA",
+        EntityKind::Provider => "AOPA",
+    };
+    let digest = Sha256::new().chain_update(seed).chain_update((position as u64).to_be_bytes());
+    id_of_bytes(prefix, &digest.finalize()[..17])
+}
+
+/// The change of one entity.
+struct Editor<'t, 'a, 'b> {
+    txn: &'t mut Txn<'a, 'b>,
+    account: &'t UserId,
+    /// The account's twelve-digit id.
+    number: &'t str,
+    is_privileged: bool,
+}
+
+impl Editor<'_, '_, '_> {
+    /// Returns the entity afterwards, or None if it was deleted.
+    fn apply(mut self, change: EntityChange, id: String) -> Result<Option<EntityRow>, StateError> {
+        let EntityChange { kind, name, edits } = change;
+        let mut edits = edits.into_iter().peekable();
+        self.check_size()?;
+
+        // Find or create the entity.
+        let known = rows::by_name(self.txn, self.number, kind, &name)?;
+        let creation =
+            edits.next_if(|edit| matches!(edit, Edit::Create { .. } | Edit::CreateIfMissing));
+        let old_key = known.as_ref().map(|_| entity_key(self.number, kind, &name));
+        let mut row = match (known, creation) {
+            (Some(known), Some(Edit::Create { .. })) => return Err(exists(&known.entity)),
+            (Some(known), _) => known,
+            (None, Some(Edit::Create { path })) => self.create(kind, id, name, path)?,
+            (None, Some(_)) => self.create(kind, id, name, "/".to_owned())?,
+            (None, None) => return Err(no_such(kind.name(), &name)),
+        };
+        let had_admin_actions = has_admin_actions(self.txn, &row)?;
+        if had_admin_actions && !self.is_privileged {
+            return Err(only_for_root(&row.entity));
+        }
+        row.is_changed_by_member |= !self.is_privileged;
+
+        // Edit it.
+        let mut is_deleted = false;
+        for edit in edits {
+            if is_deleted {
+                return Err(invalid("No edit can follow the deletion of an entity."));
+            }
+            self.check_size()?;
+            is_deleted = matches!(edit, Edit::Delete | Edit::Purge);
+            self.edit(&mut row, edit)?;
+            rules::check_counts(&row)?;
+        }
+
+        // Write it, and make the caches that depend on it stale.
+        if let Some(old_key) = &old_key {
+            self.txn.delete(ACCESS, old_key)?;
+        }
+        let is_shared = old_key.is_some() && matches!(kind, EntityKind::Group | EntityKind::Policy);
+        if is_shared || !self.txn.contains(ACCESS, &id_key(self.number))? {
+            account::raise(self.txn, self.account)?;
+        }
+        if is_deleted {
+            self.txn.delete(ACCESS, &id_key(&row.entity.id))?;
+            self.count(kind, false)?;
+            return Ok(None);
+        }
+        if !had_admin_actions && has_admin_actions(self.txn, &row)? {
+            self.check_promotion(&row)?;
+        }
+        self.store(row).map(Some)
+    }
+
+    fn check_size(&self) -> Result<(), StateError> {
+        if self.txn.rows_written() + EDIT_ROWS_MAX <= COMMAND_ROWS_MAX {
+            return Ok(());
+        }
+        Err(refuse(IamErrorKind::LimitExceeded, "The call changes too much at once. Split it."))
+    }
+
+    fn create(
+        &mut self,
+        kind: EntityKind,
+        id: String,
+        name: String,
+        path: String,
+    ) -> Result<EntityRow, StateError> {
+        self.count(kind, true)?;
+        let entity = Entity {
+            kind,
+            id,
+            account: self.number.to_owned(),
+            name,
+            path,
+            created_ms: self.txn.now_ms,
+            max_session_s: if kind == EntityKind::Role { SESSION_DEFAULT_S } else { 0 },
+            ..Entity::default()
+        };
+        Ok(EntityRow {
+            owner: self.account.clone(),
+            entity,
+            group_ids: Vec::new(),
+            last_version: 0,
+            is_changed_by_member: false,
+        })
+    }
+
+    fn store(&mut self, row: EntityRow) -> Result<EntityRow, StateError> {
+        rules::check(&row)?;
+
+        let Entity { kind, name, id, .. } = &row.entity;
+        if let Some(other) = rows::by_name(self.txn, self.number, *kind, name)? {
+            return Err(exists(&other.entity));
+        }
+        let row_key = entity_key(self.number, *kind, name);
+        self.txn.put(ACCESS, &row_key, &row)?;
+
+        let access_version = self.txn.current.access_version;
+        self.txn.put(
+            ACCESS,
+            &id_key(id),
+            &IdRow { access_version, entity: Some(row_key.into()) },
+        )?;
+        Ok(row)
+    }
+
+    /// Counts a new or a deleted entity in the account's row.
+    fn count(&mut self, kind: EntityKind, is_new: bool) -> Result<(), StateError> {
+        let mut row = rows::account(self.txn, self.account)?;
+        let EntityCounts { users, groups, roles, policies, providers } = &mut row.entities;
+        let count = match kind {
+            EntityKind::User => users,
+            EntityKind::Group => groups,
+            EntityKind::Role => roles,
+            EntityKind::Policy => policies,
+            EntityKind::Provider => providers,
+        };
+        *count = if is_new { *count + 1 } else { count.saturating_sub(1) };
+
+        let what = format!("entities of the kind {} in an account", kind.name());
+        at_most(*count as usize, kind.count_max() as usize, &what)?;
+        Ok(self.txn.put(ACCESS, &rows::account_key(self.account), &row)?)
+    }
+
+    /// Refuses admin actions for an entity if somebody else may already be able to act as it, for
+    /// example by a key that was planted under a name that the operator was going to use.
+    fn check_promotion(&self, row: &EntityRow) -> Result<(), StateError> {
+        if !self.is_privileged {
+            return Err(only_for_root(&row.entity));
+        }
+
+        let (mut waiting, mut seen) = (vec![row.clone()], 0);
+        while let Some(holder) = waiting.pop() {
+            let Entity { kind, name, id, references, .. } = &holder.entity;
+            if holder.is_changed_by_member {
+                let message = format!(
+                    "The {} {name} cannot get admin actions, because an IAM user or role has created \
+                     or changed it and may be able to act as it. Delete it and create it again.",
+                    kind.name()
+                );
+                return Err(refuse(IamErrorKind::AccessDenied, message));
+            }
+            seen += *references as usize;
+            at_most(seen, PROMOTED_MAX, "entities that get admin actions at once")?;
+            waiting.extend(rows::referring_to(self.txn, id)?);
+        }
+        Ok(())
+    }
+
+    fn edit(&mut self, row: &mut EntityRow, edit: Edit) -> Result<(), StateError> {
+        use EntityKind::{Group, Policy, Provider, Role, User};
+
+        let entity = &mut row.entity;
+        match (edit, entity.kind) {
+            (Edit::Delete, _) => check_unused(row)?,
+            (Edit::Purge, _) => self.purge(row)?,
+            (Edit::Rename(name), User | Group) => entity.name = name,
+            (Edit::SetPath(path), User | Group) => entity.path = path,
+            (Edit::SetDescription(description), _) => entity.description = description,
+            (Edit::Tag(tags), _) => {
+                for (key, value) in tags {
+                    entity.tags.retain(|other, _| !other.eq_ignore_ascii_case(&key));
+                    entity.tags.insert(key, value);
+                    at_most(entity.tags.len(), rules::TAGS_MAX, "tags")?;
+                }
+            }
+            (Edit::Untag(keys), _) => {
+                entity.tags.retain(|tag, _| !keys.iter().any(|key| key.eq_ignore_ascii_case(tag)));
+            }
+
+            (Edit::PutInlinePolicy { name, document }, User | Group | Role) => {
+                entity.inline_policies.retain(|other, _| !other.eq_ignore_ascii_case(&name));
+                entity.inline_policies.insert(name, document);
+            }
+            (Edit::DeleteInlinePolicy(name), User | Group | Role) => {
+                let count = entity.inline_policies.len();
+                entity.inline_policies.retain(|other, _| !other.eq_ignore_ascii_case(&name));
+                if entity.inline_policies.len() == count {
+                    return Err(no_such("inline policy", &name));
+                }
+            }
+            (Edit::Attach(policy), User | Group | Role) => self.attach(entity, policy)?,
+            (Edit::Detach(policy), User | Group | Role) => self.detach(entity, &policy)?,
+
+            (Edit::JoinGroup(name), User) => {
+                let group = rows::existing(self.txn, self.number, Group, &name)?;
+                if !row.group_ids.contains(&group.entity.id) {
+                    row.group_ids.push(group.entity.id.clone());
+                    self.link(group, &entity.id, true)?;
+                }
+            }
+            (Edit::LeaveGroup(name), User) => {
+                let group = rows::existing(self.txn, self.number, Group, &name)?;
+                let position = row.group_ids.iter().position(|id| *id == group.entity.id);
+                row.group_ids.remove(position.ok_or_else(|| no_such("member", &entity.name))?);
+                self.link(group, &entity.id, false)?;
+            }
+            (Edit::Key(edit), User) => {
+                keys::edit(self.txn, self.account, Some(&entity.id), &mut entity.access_keys, edit)?
+            }
+
+            (Edit::SetTrustPolicy(document), Role) => entity.trust_policy = Some(document),
+            (Edit::SetMaxSession(seconds), Role) => entity.max_session_s = seconds,
+
+            (Edit::AddVersion { document, is_default }, Policy) => {
+                self.add_version(row, document, is_default)
+            }
+            (Edit::SetDocument(document), Policy) => {
+                if entity.versions.len() == POLICY_VERSIONS_MAX {
+                    entity.versions.remove(0);
+                }
+                self.add_version(row, document, true);
+            }
+            (Edit::SetDefaultVersion(number), Policy) => {
+                version_position(entity, number)?;
+                entity.default_version = number;
+            }
+            (Edit::DeleteVersion(number), Policy) => {
+                if number == entity.default_version {
+                    let message = "Cannot delete the default version of a policy.";
+                    return Err(refuse(IamErrorKind::DeleteConflict, message));
+                }
+                entity.versions.remove(version_position(entity, number)?);
+            }
+
+            (Edit::SetUrl(url), Provider) if entity.url.is_empty() => entity.url = url,
+            (Edit::AddClientId(id), Provider) => {
+                if !entity.client_ids.contains(&id) {
+                    entity.client_ids.push(id);
+                }
+            }
+            (Edit::RemoveClientId(id), Provider) => entity.client_ids.retain(|other| *other != id),
+            (Edit::SetThumbprints(thumbprints), Provider) => entity.thumbprints = thumbprints,
+
+            (edit, kind) => {
+                let (edit, kind) = (edit.summary(), kind.name());
+                return Err(invalid(format!(
+                    "The edit \"{edit}\" is not possible for this {kind}."
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    fn add_version(&self, row: &mut EntityRow, document: PolicyDocument, is_default: bool) {
+        row.last_version += 1;
+        let number = row.last_version;
+        row.entity.versions.push(PolicyVersion { number, created_ms: self.txn.now_ms, document });
+        if is_default {
+            row.entity.default_version = number;
+        }
+    }
+
+    fn attach(&mut self, entity: &mut Entity, mut policy: PolicyRef) -> Result<(), StateError> {
+        if attachment_position(entity, &policy).is_some() {
+            return Ok(());
+        }
+        if !policy.is_built_in {
+            let target = rows::existing(self.txn, self.number, EntityKind::Policy, &policy.name)?;
+            (policy.name, policy.path) = (target.entity.name.clone(), target.entity.path.clone());
+            self.link(target, &entity.id, true)?;
+        }
+        entity.attached_policies.push(policy);
+        Ok(())
+    }
+
+    fn detach(&mut self, entity: &mut Entity, policy: &PolicyRef) -> Result<(), StateError> {
+        let position = attachment_position(entity, policy)
+            .ok_or_else(|| no_such("attached policy", &policy.name))?;
+        entity.attached_policies.remove(position);
+        if !policy.is_built_in {
+            let target = rows::existing(self.txn, self.number, EntityKind::Policy, &policy.name)?;
+            self.link(target, &entity.id, false)?;
+        }
+        Ok(())
+    }
+
+    /// Adds or removes the reference of the entity `source` to a group or policy.
+    fn link(
+        &mut self,
+        mut target: EntityRow,
+        source: &str,
+        is_new: bool,
+    ) -> Result<(), StoreError> {
+        let Entity { kind, name, id, references, .. } = &mut target.entity;
+        if is_new {
+            *references += 1;
+            self.txn.put_bytes(ACCESS, &link_key(id, source), &[])?;
+        } else {
+            *references = references.saturating_sub(1);
+            self.txn.delete(ACCESS, &link_key(id, source))?;
+        }
+        let row_key = entity_key(self.number, *kind, name);
+        self.txn.put(ACCESS, &row_key, &target)
+    }
+
+    /// Removes all that an entity has. What refers to it must be gone already.
+    fn purge(&mut self, row: &mut EntityRow) -> Result<(), StateError> {
+        for group in rows::groups(self.txn, row)? {
+            self.link(group, &row.entity.id, false)?;
+        }
+        for policy in row.entity.attached_policies.clone() {
+            self.detach(&mut row.entity, &policy)?;
+        }
+        for access_key in std::mem::take(&mut row.entity.access_keys) {
+            keys::delete(self.txn, &access_key)?;
+        }
+
+        row.group_ids.clear();
+        row.entity.inline_policies.clear();
+        row.entity.versions.clear();
+        check_unused(row)
+    }
+}
+
+fn only_for_root(entity: &Entity) -> StateError {
+    let message = format!(
+        "The {} {} has, or would get, a policy with admin actions. Only the account's root and the \
+         admin API may change it.",
+        entity.kind.name(),
+        entity.name
+    );
+    refuse(IamErrorKind::AccessDenied, message)
+}
+
+fn exists(entity: &Entity) -> StateError {
+    let message = format!("The {} with name {} already exists.", entity.kind.name(), entity.name);
+    refuse(IamErrorKind::EntityAlreadyExists, message)
+}
+
+/// Refuses the deletion of an entity that has anything, or to which anything refers.
+fn check_unused(row: &EntityRow) -> Result<(), StateError> {
+    let entity = &row.entity;
+    let remains = [
+        (entity.references > 0 && entity.kind == EntityKind::Group, "members"),
+        (entity.references > 0, "attachments"),
+        (!entity.access_keys.is_empty(), "access keys"),
+        (!entity.inline_policies.is_empty(), "inline policies"),
+        (!entity.attached_policies.is_empty(), "attached policies"),
+        (!row.group_ids.is_empty(), "groups"),
+        (entity.versions.len() > 1, "older versions"),
+    ];
+    match remains.into_iter().find(|(has_any, _)| *has_any) {
+        None => Ok(()),
+        Some((_, what)) => {
+            let (kind, name) = (entity.kind.name(), &entity.name);
+            let message = format!("Cannot delete the {kind} {name}. Remove its {what} first.");
+            Err(refuse(IamErrorKind::DeleteConflict, message))
+        }
+    }
+}
+
+fn attachment_position(entity: &Entity, policy: &PolicyRef) -> Option<usize> {
+    entity.attached_policies.iter().position(|other| {
+        other.is_built_in == policy.is_built_in && other.name.eq_ignore_ascii_case(&policy.name)
+    })
+}
+
+fn version_position(policy: &Entity, number: u32) -> Result<usize, StateError> {
+    let position = policy.versions.iter().position(|version| version.number == number);
+    position.ok_or_else(|| no_such("policy version", &format!("v{number}")))
+}
+
+/// Returns whether a document of the entity, of its managed policies or of its groups names admin
+/// actions.
+fn has_admin_actions(rows: &impl Rows, row: &EntityRow) -> Result<bool, StateError> {
+    let entity = &row.entity;
+    let versions = entity.versions.iter().map(|version| &version.document);
+    if versions.chain(entity.inline_policies.values()).any(|own| own.names_admin_actions) {
+        return Ok(true);
+    }
+
+    let mut others = rows::groups(rows, row)?;
+    for policy in &entity.attached_policies {
+        if !policy.is_built_in {
+            others.push(rows::existing(rows, &entity.account, EntityKind::Policy, &policy.name)?);
+        } else if policy.name.starts_with(ADMIN_POLICY_PREFIX) {
+            return Ok(true);
+        }
+    }
+    for other in &others {
+        if has_admin_actions(rows, other)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}

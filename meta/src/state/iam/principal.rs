@@ -1,0 +1,248 @@
+//! Finds who has an access key or a session token, and which policies count for them.
+//!
+//! Invariants:
+//! * A session ends with everything that it came from: the access key or the provider, each role
+//!   that was assumed for it, and their accounts. All are named by ids that are never used again.
+//! * [`Credential::dependencies`] names a row for each of these, so that a gateway's cache of the
+//!   answer ends with them too.
+
+use consensus::Rows;
+use serde::{Deserialize, Serialize};
+use wire::clock::UnixMs;
+use wire::om::{
+    Credential, EffectivePolicy, Entity, EntityKind, PolicyRef, Principal, PrincipalKind,
+    Rejection, Secret, TokenSession, UserId, account_id, built_in_policy,
+};
+
+use super::{account, keys, rows};
+use crate::state::StateError;
+use crate::state::access::{self, Dependency};
+use crate::state::schema::{AccessKeyRow, EntityRow, UserRow};
+
+/// Maximum size in bytes of all policies of a user or role. Each gateway fetches and keeps them.
+const PRINCIPAL_POLICY_BYTES_MAX: usize = 192 << 10;
+
+/// What a session token holds. Tokens live for up to 36 hours, so this is a stored format.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct TokenClaims {
+    pub(crate) secret: Secret,
+    pub(crate) origin: TokenOrigin,
+    /// The ids of the roles that were assumed, one after the other. The last one is the principal.
+    pub(crate) role_ids: Vec<String>,
+    /// Whether the session was begun with another session token.
+    pub(crate) is_chained: bool,
+    pub(crate) session: TokenSession,
+    pub(crate) expires_ms: UnixMs,
+    /// The inline session policy.
+    pub(crate) policy: Option<String>,
+    /// The managed session policies.
+    pub(crate) managed_policies: Vec<SessionPolicy>,
+}
+
+/// What the first session of a chain was begun with.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum TokenOrigin {
+    /// An access key, and the nonce of its secret. A new key with the same id has another nonce.
+    Key(String, [u8; 12]),
+    /// The token of the provider with this id.
+    Provider(String),
+}
+
+/// A managed session policy.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum SessionPolicy {
+    /// A ready-made policy, by its name.
+    BuiltIn(String),
+    /// A policy of the role's account, by its id.
+    Own(String),
+}
+
+/// Who signs with an access key.
+pub(crate) struct Signer {
+    pub(crate) account: UserRow,
+    /// None for a key of the configuration.
+    pub(crate) credential: Option<Credential>,
+}
+
+fn gone() -> StateError {
+    Rejection::NoSuchAccessKey.into()
+}
+
+/// Refuses the keys and tokens of a suspended account.
+fn check_active(rows: &impl Rows, account: &UserId) -> Result<(), StateError> {
+    if rows::account(rows, account)?.is_suspended { Err(gone()) } else { Ok(()) }
+}
+
+/// Returns a long-term key and who has it. A disabled key counts as unknown, as on AWS.
+pub(crate) fn of_key(
+    rows: &impl Rows,
+    access_key: &str,
+) -> Result<(AccessKeyRow, Signer), StateError> {
+    let (key, account) = access::get(rows, access_key)?;
+    check_active(rows, &account.id)?;
+    let Some(details) = &key.details else {
+        return Ok((key, Signer { account, credential: None }));
+    };
+    if !details.is_active {
+        return Err(gone());
+    }
+
+    let mut credential = match &details.user_id {
+        Some(id) => of_entity(rows, &rows::by_id(rows, id)?.ok_or_else(gone)?)?,
+        None => of_root(&account.id, access_key),
+    };
+    credential.expires_ms = details.expires_ms;
+    credential.last_used_ms = keys::last_used(rows, access_key)?;
+    Ok((key, Signer { account, credential: Some(credential) }))
+}
+
+/// Returns who has a session token.
+pub(crate) fn of_token(rows: &impl Rows, claims: &TokenClaims) -> Result<Signer, StateError> {
+    // Check what the session came from.
+    let (mut current, mut dependencies) = match &claims.origin {
+        TokenOrigin::Key(access_key, nonce) => {
+            let (key, Signer { account, credential }) = of_key(rows, access_key)?;
+            if key.nonce != *nonce {
+                return Err(gone());
+            }
+            let credential = credential.unwrap_or_else(|| of_root(&account.id, access_key));
+            let dependencies = credential.dependencies.clone();
+            (Some((account, credential)), dependencies)
+        }
+        TokenOrigin::Provider(id) => {
+            rows::by_id(rows, id)?.ok_or_else(gone)?;
+            (None, Dependency::Id(id).encode())
+        }
+    };
+    let is_begun_by_member = current
+        .as_ref()
+        .is_some_and(|(_, credential)| credential.principal.kind != PrincipalKind::Root);
+
+    for id in &claims.role_ids {
+        let role = rows::by_id(rows, id)?.ok_or_else(gone)?;
+        check_active(rows, &role.owner)?;
+        let credential = of_entity(rows, &role)?;
+        dependencies.push_str(&credential.dependencies);
+        current = Some((account::existing(rows, &role.owner)?, credential));
+    }
+    let (account, mut credential) = current.ok_or_else(gone)?;
+
+    // A session policy may deny, so the session must not go on without it.
+    let inline = claims.policy.iter().map(|document| EffectivePolicy {
+        origin: "the inline session policy".to_owned(),
+        document: document.clone(),
+    });
+    credential.session_policies = inline.collect();
+    for policy in &claims.managed_policies {
+        let (name, document) = match policy {
+            SessionPolicy::BuiltIn(name) => (name.clone(), built_in_document(name)),
+            SessionPolicy::Own(id) => {
+                let policy = rows::by_id(rows, id)?.ok_or_else(gone)?.entity;
+                (policy.name.clone(), own_document(&policy))
+            }
+        };
+        let origin = format!("the session policy {name}");
+        credential.session_policies.push(EffectivePolicy { origin, document });
+    }
+
+    credential.principal.session = Some(claims.session.clone());
+    credential.principal.may_administer = !claims.is_chained && !is_begun_by_member;
+    credential.expires_ms = Some(claims.expires_ms);
+    credential.last_used_ms = None;
+    credential.dependencies = dependencies;
+    Ok(Signer { account, credential: Some(credential) })
+}
+
+fn of_root(account: &UserId, access_key: &str) -> Credential {
+    let id = account_id(&account.0);
+    let principal = Principal {
+        kind: PrincipalKind::Root,
+        arn: format!("arn:aws:iam::{id}:root"),
+        id,
+        name: String::new(),
+        tags: Default::default(),
+        session: None,
+        may_administer: true,
+    };
+    credential(principal, Vec::new(), Dependency::Key(access_key).encode())
+}
+
+/// Returns a user or role with its policies, and with those of a user's groups.
+pub(crate) fn of_entity(rows: &impl Rows, row: &EntityRow) -> Result<Credential, StateError> {
+    let entity = &row.entity;
+    let mut policies = policies_of(rows, entity)?;
+    for group in rows::groups(rows, row)? {
+        for policy in policies_of(rows, &group.entity)? {
+            if policies.iter().all(|known| known.document != policy.document) {
+                policies.push(policy);
+            }
+        }
+
+        // One of the others may be a denial, so none counts.
+        let bytes: usize = policies.iter().map(|policy| policy.document.len()).sum();
+        if bytes > PRINCIPAL_POLICY_BYTES_MAX {
+            policies = vec![EffectivePolicy { origin: String::new(), document: String::new() }];
+            break;
+        }
+    }
+
+    let principal = Principal {
+        kind: if entity.kind == EntityKind::Role {
+            PrincipalKind::Role
+        } else {
+            PrincipalKind::User
+        },
+        id: entity.id.clone(),
+        name: entity.name.clone(),
+        arn: entity.arn(),
+        tags: entity.tags.clone(),
+        session: None,
+        may_administer: true,
+    };
+    let dependencies = [&entity.id, &entity.account].map(|id| Dependency::Id(id).encode());
+    Ok(credential(principal, policies, dependencies.concat()))
+}
+
+fn credential(
+    principal: Principal,
+    policies: Vec<EffectivePolicy>,
+    dependencies: String,
+) -> Credential {
+    Credential {
+        principal,
+        policies,
+        session_policies: Vec::new(),
+        expires_ms: None,
+        last_used_ms: None,
+        dependencies,
+    }
+}
+
+fn policies_of(rows: &impl Rows, entity: &Entity) -> Result<Vec<EffectivePolicy>, StateError> {
+    let of = format!("{} {}", entity.kind.name(), entity.name);
+    let inline = entity.inline_policies.iter().map(|(name, document)| EffectivePolicy {
+        origin: format!("the inline policy {name} of {of}"),
+        document: document.text.clone(),
+    });
+
+    let mut policies: Vec<_> = inline.collect();
+    for PolicyRef { name, is_built_in, .. } in &entity.attached_policies {
+        let document = match is_built_in {
+            true => built_in_document(name),
+            false => own_document(
+                &rows::existing(rows, &entity.account, EntityKind::Policy, name)?.entity,
+            ),
+        };
+        policies.push(EffectivePolicy { origin: format!("the policy {name} of {of}"), document });
+    }
+    Ok(policies)
+}
+
+/// An empty document is understood by nobody, and so denies everything.
+fn built_in_document(name: &str) -> String {
+    built_in_policy(name).map(|policy| policy.document()).unwrap_or_default()
+}
+
+fn own_document(policy: &Entity) -> String {
+    policy.document().map(|document| document.text.clone()).unwrap_or_default()
+}

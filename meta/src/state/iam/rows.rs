@@ -1,0 +1,170 @@
+//! The row keys of accounts and entities, and reads of these rows.
+
+use std::ops::ControlFlow;
+
+use consensus::{Rows, StoreError};
+use wire::om::{
+    Entity, EntityKind, EntityPage, EntitySelection, IamErrorKind, ListEntities, Rejection, UserId,
+};
+
+use crate::state::schema::{
+    ACCESS, ACCESS_ACCOUNT, ACCESS_ENTITY, ACCESS_ID, ACCESS_LINK, AccountRow, EntityRow, IdRow,
+    access_row_key, corrupt, decode,
+};
+use crate::state::{RowsExt, StateError, after, end_of};
+
+/// Maximum size in bytes of the rows that are read for a page, whether they are on it or not.
+const PAGE_BYTES_MAX: usize = 1 << 20;
+
+/// Returns a rejection with one of IAM's codes.
+pub(crate) fn refuse(kind: IamErrorKind, message: impl Into<String>) -> StateError {
+    Rejection::Iam(kind, message.into()).into()
+}
+
+/// Returns the rejection for something that does not exist. `what` is a kind such as `user`.
+pub(crate) fn no_such(what: &str, name: &str) -> StateError {
+    refuse(IamErrorKind::NoSuchEntity, format!("The {what} with name {name} cannot be found."))
+}
+
+pub(crate) fn account_key(account: &UserId) -> Vec<u8> {
+    access_row_key(ACCESS_ACCOUNT, &account.0)
+}
+
+pub(crate) fn id_key(id: &str) -> Vec<u8> {
+    access_row_key(ACCESS_ID, id)
+}
+
+pub(super) fn entity_key(account: &str, kind: EntityKind, name: &str) -> Vec<u8> {
+    let name = name.to_ascii_lowercase();
+    access_row_key(ACCESS_ENTITY, &format!("{account}\0{}\0{name}", kind.name()))
+}
+
+pub(super) fn link_key(target: &str, source: &str) -> Vec<u8> {
+    access_row_key(ACCESS_LINK, &format!("{target}\0{source}"))
+}
+
+/// Returns the settings of an account. One that has no row has the default.
+pub(crate) fn account(rows: &impl Rows, account: &UserId) -> Result<AccountRow, StoreError> {
+    Ok(rows.row(ACCESS, &account_key(account))?.unwrap_or_default())
+}
+
+/// Finds an entity by the account's twelve-digit id and its name.
+pub(crate) fn by_name(
+    rows: &impl Rows,
+    account: &str,
+    kind: EntityKind,
+    name: &str,
+) -> Result<Option<EntityRow>, StoreError> {
+    rows.row(ACCESS, &entity_key(account, kind, name))
+}
+
+/// Like [`by_name`], but refuses the call if there is none.
+pub(crate) fn existing(
+    rows: &impl Rows,
+    account: &str,
+    kind: EntityKind,
+    name: &str,
+) -> Result<EntityRow, StateError> {
+    by_name(rows, account, kind, name)?.ok_or_else(|| no_such(kind.name(), name))
+}
+
+/// Finds the user or role that a principal in a policy names. A session stands for its role.
+pub(crate) fn by_arn(rows: &impl Rows, arn: &str) -> Result<Option<EntityRow>, StoreError> {
+    let session =
+        arn.strip_prefix("arn:aws:sts::").and_then(|rest| rest.split_once(":assumed-role/"));
+    if let Some((account, rest)) = session {
+        let role = rest.split_once('/').map_or("", |(role, _)| role);
+        return by_name(rows, account, EntityKind::Role, role);
+    }
+
+    for kind in [EntityKind::User, EntityKind::Role] {
+        if let Some((account, name)) = kind.split_arn(arn) {
+            let row = by_name(rows, account, kind, name)?;
+            return Ok(row.filter(|row| row.entity.arn().eq_ignore_ascii_case(arn)));
+        }
+    }
+    Ok(None)
+}
+
+/// Finds an entity by its unique id.
+pub(crate) fn by_id(rows: &impl Rows, id: &str) -> Result<Option<EntityRow>, StoreError> {
+    match rows.row::<IdRow>(ACCESS, &id_key(id))? {
+        Some(IdRow { entity: Some(row_key), .. }) => {
+            rows.row(ACCESS, &row_key)?.map(Some).ok_or_else(|| corrupt(ACCESS, &id_key(id)))
+        }
+        _ => Ok(None),
+    }
+}
+
+/// Returns the groups of a user.
+pub(super) fn groups(rows: &impl Rows, user: &EntityRow) -> Result<Vec<EntityRow>, StoreError> {
+    let group = |id: &String| by_id(rows, id)?.ok_or_else(|| corrupt(ACCESS, &id_key(id)));
+    user.group_ids.iter().map(group).collect()
+}
+
+/// Returns the members of a group, or the entities to which a policy is attached.
+pub(super) fn referring_to(rows: &impl Rows, id: &str) -> Result<Vec<EntityRow>, StoreError> {
+    let prefix = link_key(id, "");
+    let mut ids = Vec::new();
+    rows.scan(ACCESS, &prefix, Some(&end_of(&prefix)), &mut |row_key, _| {
+        ids.push(String::from_utf8_lossy(&row_key[prefix.len()..]).into_owned());
+        ControlFlow::Continue(())
+    })?;
+    ids.iter().map(|id| by_id(rows, id)?.ok_or_else(|| corrupt(ACCESS, &id_key(id)))).collect()
+}
+
+/// Returns an entity as callers see it, with the names of its groups.
+pub(crate) fn describe(rows: &impl Rows, row: EntityRow) -> Result<Entity, StoreError> {
+    let mut groups: Vec<String> =
+        groups(rows, &row)?.into_iter().map(|group| group.entity.name).collect();
+    groups.sort_by_key(|name| name.to_ascii_lowercase());
+    Ok(Entity { groups, ..row.entity })
+}
+
+/// Answers `ListEntities`.
+pub(crate) fn list(rows: &impl Rows, request: &ListEntities) -> Result<EntityPage, StoreError> {
+    let prefix = match &request.selection {
+        EntitySelection::All(kind) => entity_key(&request.account, *kind, ""),
+        EntitySelection::ReferringTo(id) => link_key(id, ""),
+    };
+    let from = after(&[prefix.as_slice(), request.after.as_bytes()].concat());
+
+    // Collect the rows. A page continues after the rest of the last row key that was read.
+    let (mut found, mut last) = (Vec::new(), None);
+    let (mut bytes, mut is_truncated, mut fault) = (0, false, None);
+    let mut visit = |row_key: &[u8], value: &[u8]| -> Result<bool, StoreError> {
+        let rest = String::from_utf8_lossy(&row_key[prefix.len()..]).into_owned();
+        let row: EntityRow = match request.selection {
+            EntitySelection::All(_) => decode(ACCESS, row_key, value)?,
+            EntitySelection::ReferringTo(_) => {
+                by_id(rows, &rest)?.ok_or_else(|| corrupt(ACCESS, row_key))?
+            }
+        };
+        let is_wanted = row.entity.account == request.account
+            && row.entity.path.starts_with(&request.path_prefix);
+
+        let is_full = found.len() >= request.max.max(1) as usize;
+        is_truncated = (is_wanted && is_full) || bytes >= PAGE_BYTES_MAX;
+        if !is_truncated {
+            bytes += wire::message_pack::encode(&row).len();
+            found.extend(is_wanted.then_some(row));
+            last = Some(rest);
+        }
+        Ok(!is_truncated)
+    };
+    rows.scan(ACCESS, &from, Some(&end_of(&prefix)), &mut |row_key, value| match visit(
+        row_key, value,
+    )
+    .map_err(|error| fault = Some(error))
+    {
+        Ok(true) => ControlFlow::Continue(()),
+        Ok(false) | Err(()) => ControlFlow::Break(()),
+    })?;
+    if let Some(error) = fault {
+        return Err(error);
+    }
+
+    let next = last.filter(|_| is_truncated);
+    let entities = found.into_iter().map(|row| describe(rows, row));
+    Ok(EntityPage { entities: entities.collect::<Result<_, _>>()?, next })
+}

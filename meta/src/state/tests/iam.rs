@@ -1,0 +1,197 @@
+//! Accounts and entities: whose caches a change makes stale, and the counters of an account.
+
+use serde_bytes::ByteBuf;
+use wire::om::{
+    AccountEdit, AccountQuota, Authority, BucketIntervention, ChangeAccount, ChangeEntities, Edit,
+    EntityChange, EntityKind, IamErrorKind, InterveneInBucket, KeyEdit, KeySecret, NoteKeyUse,
+    PolicyDocument, PolicyRef, Rejection, UserId,
+};
+
+use super::model::Workload;
+use super::{TestState, commit_key, user};
+use crate::state::command::{Command, EditEntities};
+use crate::state::iam::principal;
+use crate::state::usage::{self, account_usage_key};
+use crate::state::{Reply, RowsExt, access};
+
+fn edit_account(account: &str, edits: Vec<AccountEdit>) -> Command {
+    let (account, authority) = (UserId(account.to_owned()), Authority::default());
+    ChangeAccount { account, edits, actor: "root".into(), authority }.into()
+}
+
+fn change(kind: EntityKind, name: &str, edits: Vec<Edit>) -> EntityChange {
+    EntityChange { kind, name: name.to_owned(), edits }
+}
+
+fn edit_entities(seed: u8, changes: Vec<EntityChange>) -> EditEntities {
+    let request = ChangeEntities {
+        account: UserId("team".into()),
+        changes,
+        judged: None,
+        is_privileged: true,
+        actor: "root".into(),
+        authority: Authority::default(),
+    };
+    EditEntities { request, seed: [seed; 16] }
+}
+
+fn add_key(access_key: &str) -> KeyEdit {
+    let secret = KeySecret::Sealed { nonce: [1; 12], sealed: ByteBuf::from([2]) };
+    KeyEdit::Add { access_key: access_key.to_owned(), secret, expires_ms: Some(9) }
+}
+
+fn document() -> PolicyDocument {
+    "{}".to_owned().into()
+}
+
+/// Returns a command of each kind. They make the account `team`, whose users `a` and `b` have the
+/// keys `A` and `B`, and give it the bucket with this name.
+pub(super) fn commands(bucket: &str) -> Vec<Command> {
+    let create = || Edit::Create { path: "/".into() };
+    let policy = PolicyRef::named("p");
+    let changes = vec![
+        change(EntityKind::Policy, "p", vec![create(), Edit::SetDocument(document())]),
+        change(EntityKind::Group, "g", vec![create(), Edit::Attach(policy)]),
+        change(
+            EntityKind::User,
+            "a",
+            vec![create(), Edit::JoinGroup("g".into()), Edit::Key(add_key("A"))],
+        ),
+        change(EntityKind::User, "b", vec![Edit::CreateIfMissing, Edit::Key(add_key("B"))]),
+        change(EntityKind::Role, "r", vec![create(), Edit::SetTrustPolicy(document())]),
+    ];
+    let quota = AccountQuota { bytes: Some(1 << 30), buckets: Some(9) };
+    let account = vec![
+        AccountEdit::Create("the-team".into()),
+        AccountEdit::SetQuota(quota),
+        AccountEdit::Key(add_key("ROOT")),
+    ];
+    vec![
+        edit_account("team", account),
+        edit_entities(1, changes).into(),
+        NoteKeyUse { uses: vec![("A".into(), 7)] }.into(),
+        InterveneInBucket {
+            bucket: wire::names::BucketName::new(bucket).unwrap(),
+            intervention: BucketIntervention::TakeOver(user("team")),
+            actor: "root".into(),
+        }
+        .into(),
+    ]
+}
+
+fn team() -> TestState {
+    let mut core = TestState::new();
+    for command in commands("none").into_iter().take(2) {
+        assert!(!matches!(core.apply(command), Reply::Rejected(_)));
+    }
+    core
+}
+
+/// Returns the keys that the command makes stale in a gateway's cache.
+fn made_stale(command: impl Into<Command>) -> Vec<&'static str> {
+    let mut core = team();
+    let version = core.view().current().unwrap().access_version;
+    let cached = ["A", "B", "ROOT"].map(|key| {
+        (key, principal::of_key(&core.view(), key).unwrap().1.credential.unwrap().dependencies)
+    });
+
+    assert!(!matches!(core.apply(command), Reply::Rejected(_)));
+    let view = core.view();
+    let is_stale =
+        |rows: &str| access::check(&view, view.current().unwrap(), rows, version).is_err();
+    cached.into_iter().filter(|(_, rows)| is_stale(rows)).map(|(key, _)| key).collect()
+}
+
+#[test]
+fn a_change_makes_stale_only_the_keys_that_may_depend_on_it() {
+    let of = |kind, name, edit| made_stale(edit_entities(2, vec![change(kind, name, vec![edit])]));
+    let none: [&str; 0] = [];
+
+    assert_eq!(of(EntityKind::User, "b", Edit::JoinGroup("g".into())), ["B"]);
+    assert_eq!(of(EntityKind::User, "b", Edit::Attach(PolicyRef::named("p"))), ["B"]);
+    assert_eq!(of(EntityKind::User, "a", Edit::Purge), ["A"]);
+    assert_eq!(of(EntityKind::User, "c", Edit::CreateIfMissing), none);
+    assert_eq!(of(EntityKind::Role, "r", Edit::Delete), none);
+    assert_eq!(made_stale(NoteKeyUse { uses: vec![("A".into(), 7)] }), none);
+
+    assert_eq!(of(EntityKind::Policy, "p", Edit::SetDocument(document())), ["A", "B"]);
+    assert_eq!(of(EntityKind::Group, "g", Edit::Detach(PolicyRef::named("p"))), ["A", "B"]);
+    let suspend = edit_account("team", vec![AccountEdit::SetSuspended(true)]);
+    assert_eq!(made_stale(suspend), ["A", "B", "ROOT"]);
+}
+
+#[test]
+fn a_call_that_changes_too_much_changes_nothing() {
+    let mut core = team();
+    let create =
+        |number| change(EntityKind::User, &format!("u{number}"), vec![Edit::CreateIfMissing]);
+    let reply = core.apply(edit_entities(2, (0..500).map(create).collect()));
+    assert!(matches!(reply, Reply::Rejected(Rejection::Iam(IamErrorKind::LimitExceeded, _))));
+
+    let account = crate::state::iam::rows::account(&core.view(), &UserId("team".into())).unwrap();
+    assert_eq!(account.entities.users, 2);
+}
+
+#[test]
+fn the_counters_of_an_account_do_not_depend_on_batches() {
+    for is_one_batch in [false, true] {
+        let mut workload = Workload::new();
+        let session = workload.session(false);
+        let mut blocks = workload.borrow(4, 60);
+        let mut bucket = workload.bucket.clone();
+        let mut put = |workload: &mut Workload, bucket: &wire::om::BucketRef, key| -> Command {
+            commit_key(workload.context(session), bucket.clone(), key, vec![blocks.remove(0)])
+                .into()
+        };
+        let limit = AccountEdit::SetQuota(AccountQuota { bytes: Some(200), buckets: None });
+
+        // The account gets the bucket between two writes, and its quota between two others.
+        let mut all = vec![edit_account("team", vec![AccountEdit::Create("t".into())])];
+        all.push(put(&mut workload, &bucket, "1"));
+        all.extend(commands(bucket.name.as_str()).pop());
+        bucket.config_version += 1;
+        all.push(put(&mut workload, &bucket, "2"));
+        all.push(edit_account("team", vec![limit]));
+        all.extend(["3", "4"].map(|key| put(&mut workload, &bucket, key)));
+
+        let core = &mut workload.core;
+        let all: Vec<_> = all.into_iter().map(|command| (core.now_ms, command)).collect();
+        let size = if is_one_batch { all.len() } else { 1 };
+        let mut replies: Vec<_> =
+            all.chunks(size).flat_map(|batch| core.apply_batch(batch)).collect();
+
+        let last = replies.pop().unwrap();
+        assert!(
+            matches!(last, Reply::Rejected(Rejection::QuotaExceeded { wanted: 240, .. })),
+            "{last:?}"
+        );
+        assert!(!replies.iter().any(|reply| matches!(reply, Reply::Rejected(_))), "{replies:?}");
+        let counted =
+            usage::read(&core.view(), &account_usage_key(&UserId("team".into()))).unwrap();
+        assert_eq!(counted.bytes, 180);
+    }
+}
+
+#[test]
+fn what_a_user_has_changed_never_gets_admin_actions() {
+    let admin = || PolicyDocument { names_admin_actions: true, ..document() };
+    let inline = || Edit::PutInlinePolicy { name: "admin".into(), document: admin() };
+    let promotions = [
+        change(EntityKind::User, "a", vec![inline()]),
+        change(EntityKind::Group, "g", vec![inline()]),
+        change(EntityKind::Policy, "p", vec![Edit::SetDocument(admin())]),
+    ];
+
+    for promotion in promotions {
+        for is_planted_by_root in [true, false] {
+            let mut core = team();
+            let plant = change(EntityKind::User, "a", vec![Edit::Key(add_key("PLANTED"))]);
+            let mut plant = edit_entities(2, vec![plant]);
+            plant.request.is_privileged = is_planted_by_root;
+            assert!(!matches!(core.apply(plant), Reply::Rejected(_)));
+
+            let reply = core.apply(edit_entities(3, vec![promotion.clone()]));
+            assert_eq!(matches!(reply, Reply::Entity(_)), is_planted_by_root, "{reply:?}");
+        }
+    }
+}

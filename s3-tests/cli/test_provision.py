@@ -1,0 +1,358 @@
+"""`ferrozone provision` and `ferrozone server --provision`."""
+
+import json
+import pathlib
+import re
+import subprocess
+
+import pytest
+
+from harness import server as servers
+from harness.admin import admin
+from harness.authority import Authority
+from harness.cluster import START_DEADLINE_S, Cluster
+from harness.iam import DENIED, OK, UNKNOWN_KEY, Caller, allow, document, outcome
+from harness.waiting import wait_until
+
+MANUAL = (pathlib.Path(__file__).parents[2] / "docs/provisioning.md").read_text()
+EXAMPLE, EXAMPLE_PLAN = re.findall(r"^```\w+\n(.*?)^```", MANUAL, re.MULTILINE | re.DOTALL)
+SECRET, OTHER_SECRET = "the-secret-of-ci", "another-secret"
+NOTHING = "Nothing to do.\n"
+READ_ALL = document(allow("s3:GetObject"))
+
+# Together with the example, this has every field and every form of a document.
+REST = """
+[accounts.alt]
+quota = { bytes = 1234567, buckets = 3 }
+
+[policies.reader]
+description = "Reads"
+path = "/team/"
+document = { file = "reader.json" }
+
+[users."bert@example.com"]
+path = "/people/"
+tags = { Team = "a" }
+policies = ["READER"]
+inline_policies.own.Version = "2012-10-17"
+inline_policies.own.Statement = { Effect = "Deny", Action = "s3:PutObject", Resource = "*" }
+keys = [{ access_key = "bert-1", secret_file = "secret", expires = 2099-01-31 }]
+
+[roles.long]
+max_session = "2h"
+trust_policy.Statement = { Effect = "Allow", Action = "sts:AssumeRole", Principal.AWS = "*" }
+
+[buckets.vault]
+versioning = true
+quota = { objects = 5 }
+tags = { file = "007", "a b" = "" }
+encryption = { Rule.ApplyServerSideEncryptionByDefault.SSEAlgorithm = "AES256" }
+object_lock.ObjectLockEnabled = "Enabled"
+object_lock.Rule.DefaultRetention = { Mode = "GOVERNANCE", Days = 30 }
+lifecycle = '''
+<LifecycleConfiguration><Rule><Filter/><Status>Enabled</Status>
+  <NoncurrentVersionExpiration><NoncurrentDays>9</NoncurrentDays></NoncurrentVersionExpiration>
+</Rule></LifecycleConfiguration>'''
+policy = '''{"Version": "2012-10-17", "Statement": {"Effect": "Allow", "Action": "s3:ListBucket",
+  "Principal": {"AWS": "arn:aws:iam::${account}:user/ci"},
+  "Resource": "arn:aws:s3:::vault"}}'''
+
+[buckets."www.site"]
+versioning = false
+public_access_block = {}
+ownership_controls = { Rule.ObjectOwnership = "BucketOwnerPreferred" }
+website = { IndexDocument.Suffix = "index.html" }
+cors.CORSRule = [
+  { AllowedMethod = ["PUT", "GET"], AllowedOrigin = "https://z.example", ID = "<&>" },
+  { AllowedMethod = "GET", AllowedOrigin = "*" },
+]
+[buckets."www.site".policy.Statement]
+Effect = "Allow"
+Principal = "*"
+Action = "s3:GetObject"
+Resource = "arn:aws:s3:::www.site/*"
+"""
+
+
+class Store:
+    """A server of its own, and a provisioning file beside it."""
+
+    def __init__(self, directory, config=None):
+        self.server = servers.Server(directory, config, {"CI_SECRET": SECRET})
+        self.root = Caller(self.server)
+        self.file = directory / "store.toml"
+        (directory / "secret").write_text(OTHER_SECRET + "\n")
+        (directory / "reader.json").write_text(READ_ALL)
+
+    def run(self, *words, code=0):
+        """Returns the output, or the error if the command must end with another code."""
+        done = subprocess.run(
+            [servers.binary(), "provision", *self.server.operated_by(), *words],
+            env={"CI_SECRET": SECRET},
+            capture_output=True,
+            text=True,
+            timeout=90,
+        )
+        assert done.returncode == code, (done.stdout, done.stderr)
+        for secret in (SECRET, OTHER_SECRET):
+            assert secret not in done.stdout + done.stderr + self.server.log()
+        return done.stdout if code == 0 else done.stderr
+
+    def plan(self, text, *words, code=0):
+        self.file.write_text(text)
+        return self.run("plan", str(self.file), *words, code=code)
+
+    def apply(self, text, *words, code=0):
+        self.file.write_text(text)
+        return self.run("apply", str(self.file), *words, code=code)
+
+    def start_with(self, text):
+        self.file.write_text(text)
+        return self.server.try_start({"FERROZONE_PROVISION": str(self.file)})
+
+
+@pytest.fixture
+def make_store(tmp_path):
+    made = []
+
+    def make(config=None):
+        made.append(Store(tmp_path / f"store-{len(made)}", config))
+        return made[-1]
+
+    yield make
+    for store in made:
+        store.server.end()
+
+
+@pytest.fixture
+def store(make_store):
+    store = make_store()
+    store.server.start()
+    return store
+
+
+def test_the_example_of_the_manual(store):
+    empty = store.run("export")
+    plan = store.plan(EXAMPLE)
+    assert set(EXAMPLE_PLAN.splitlines()) <= set(plan.splitlines()), plan
+    assert len(json.loads(store.plan(EXAMPLE, "--json"))["changes"]) == 6
+    store.plan(EXAMPLE, "--check", code=10)
+    assert store.run("export") == empty
+
+    assert store.apply(EXAMPLE) == plan + "Done.\n"
+    assert store.plan(EXAMPLE, "--check", "--prune") == store.apply(EXAMPLE) == NOTHING
+
+    ci = Caller(store.server, "ci-1", SECRET)
+    assert (ci.writes("builds", "nightly/1"), ci.writes("builds", "release/1")) == (OK, DENIED)
+    trust = store.root.iam.get_role(RoleName="release")["Role"]["AssumeRolePolicyDocument"]
+    assert f"::{ci.account}:" in trust["Statement"]["Principal"]["Federated"]
+
+    changed = EXAMPLE.replace('"read", "write"', '"read"').replace("Days = 30", "Days = 7")
+    assert store.apply(changed).startswith(
+        "~ user ci\n"
+        "    - may list, read and write s3://builds/nightly/*\n"
+        "    + may list and read s3://builds/nightly/*\n"
+        "~ bucket builds\n"
+    )
+    assert ci.writes("builds", "nightly/2") == DENIED
+    [rule] = store.root.s3.get_bucket_lifecycle_configuration(Bucket="builds")["Rules"]
+    assert (rule["Filter"], rule["Expiration"]) == ({"Prefix": "nightly/"}, {"Days": 7})
+
+
+@pytest.mark.slow
+def test_every_field_arrives_and_is_exported(store, make_store):
+    store.apply(EXAMPLE + REST)
+    assert store.plan(EXAMPLE + REST, "--prune") == NOTHING
+
+    s3, iam = store.root.s3, store.root.iam
+    written = s3.put_object(Bucket="vault", Key="k", Body=b"x")
+    assert written["ServerSideEncryption"] == "AES256"
+    assert s3.head_object(Bucket="vault", Key="k")["ObjectLockMode"] == "GOVERNANCE"
+    tags = s3.get_bucket_tagging(Bucket="vault")["TagSet"]
+    assert {tag["Key"]: tag["Value"] for tag in tags} == {"file": "007", "a b": ""}
+    rules = s3.get_bucket_cors(Bucket="www.site")["CORSRules"]
+    assert [(rule.get("ID"), rule["AllowedMethods"]) for rule in rules] == [
+        ("<&>", ["PUT", "GET"]),
+        (None, ["GET"]),
+    ]
+    assert s3.get_bucket_policy_status(Bucket="www.site")["PolicyStatus"]["IsPublic"]
+    assert outcome(Caller(store.server, "ci-1", SECRET).s3.list_objects, Bucket="vault") == OK
+    bert = Caller(store.server, "bert-1", OTHER_SECRET)
+    assert bert.arn.endswith(":user/people/bert@example.com") and bert.reads("vault") == OK
+    assert iam.get_role(RoleName="long")["Role"]["MaxSessionDuration"] == 7200
+    quota = json.loads(admin(store.server, "account", "show", "alt", "--json"))["quota"]
+    assert quota == {"bytes": 1234567, "buckets": 3}
+
+    # The export also has what was made in other ways.
+    s3.delete_public_access_block(Bucket="builds")
+    s3.put_bucket_versioning(Bucket="builds", VersioningConfiguration={"Status": "Suspended"})
+    exported = store.run("export")
+    assert store.plan(exported, "--prune") == NOTHING
+    assert 'grants = [{ allow = ["read", "write"], bucket = "builds"' in exported
+
+    # With secrets for its keys, it makes the same store on another server.
+    other = make_store()
+    other.server.start()
+    assert "needs secret_file or secret_env" in other.apply(exported, code=3)
+    other.apply(exported.replace("{ access_key", '{ secret_env = "CI_SECRET", access_key'))
+    assert other.run("export") == exported.replace("versioning = false\n", "")
+
+
+def test_nothing_is_removed_without_prune_and_never_data(store):
+    store.apply(EXAMPLE + REST + "[buckets.versions]\nversioning = true\n[buckets.upload]\n")
+    s3, ci = store.root.s3, Caller(store.server, "ci-1", SECRET)
+    s3.put_object(Bucket="www.site", Key="k", Body=b"")
+    s3.put_object(Bucket="versions", Key="k", Body=b"x")
+    s3.delete_object(Bucket="versions", Key="k")
+    s3.create_multipart_upload(Bucket="upload", Key="k")
+    alt = Caller(store.server, servers.ALT_ACCESS_KEY, servers.ALT_SECRET_KEY)
+    alt.s3.create_bucket(Bucket="of-alt")
+
+    little = "[buckets.builds]\n[users.ci]\n"
+    assert store.apply(little) == NOTHING
+    assert ci.writes("builds", "nightly/1") == OK
+
+    said = store.apply(little, "--prune")
+    assert "- bucket vault\n" in said and "    - key ci-1\n" in said
+    assert re.findall(r"The bucket (\S+) is not in", said) == ["upload", "versions", "www.site"]
+    assert ci.writes("builds", "nightly/1") == UNKNOWN_KEY
+    assert outcome(alt.s3.head_bucket, Bucket="of-alt") == OK
+
+    exported = store.run("export")
+    assert re.findall(r"^\[(.*)\]$", exported, re.MULTILINE) == [
+        "accounts.alt",
+        *(f"buckets.{name}" for name in ["builds", "upload", "versions", '"www.site"']),
+        "users.ci",
+    ]
+    builds = exported.split("[buckets.builds]\n")[1].split("\n\n")[0]
+    fields = [line.split()[0] for line in builds.splitlines()]
+    assert fields == ["versioning", "ownership_controls", "public_access_block"]
+
+
+def bucket_policy(principal):
+    statement = allow("s3:GetObject", "arn:aws:s3:::bbb/*", Principal=principal)
+    return f"[buckets.bbb]\npolicy = '{document(statement)}'"
+
+
+def user_with_key(user, access_key, secret='secret_file = "secret"'):
+    return f'[users.{user}]\nkeys = [{{ access_key = "{access_key}", {secret} }}]\n'
+
+
+FAULTS = [
+    (f"[users.u]\nsecret = {SECRET}", "line 4"),
+    (user_with_key("u", "kkk", f'secret = "{SECRET}"'), "unknown field `secret`"),
+    (f'[users.u]\nkeys = "kkk:{SECRET}"', "users.u"),
+    (user_with_key("u", "kkk", 'secret_env = "UNSET"'), "UNSET is not set"),
+    (user_with_key("u", "k/k"), "An access key has"),
+    (user_with_key("u", "kkk") + user_with_key("v", "kkk"), "declared twice"),
+    ("[user.u]", "user is not known"),
+    ("[groups.g]\nkeys = []", "keys is not known"),
+    ("[users.u]\n[users.U]", "names have no case"),
+    ('[users."a b"]', "name is invalid"),
+    ("[users.u]\ngroups = ['nobody']", "group nobody"),
+    ("[users.u]\npolicies = ['nothing']", "policy nothing"),
+    ("[users.u]\ngrants = [{ allow = [], bucket = 'bbb' }]", "allows nothing"),
+    (f"[policies.ReadOnly]\ndocument = '{READ_ALL}'", "ready-made"),
+    (f"[policies.p]\ndocument = '{READ_ALL.replace('Allow', 'Permit')}'", "policies.p: document"),
+    (f"[policies.p]\ndocument = '{READ_ALL + ' ' * 17000}'", "limit"),
+    ("[roles.r]", "needs a trust policy"),
+    ("[buckets.B]", "buckets.B"),
+    ("[buckets.bbb]\ncors = { CORSRule.AllowedOrigin = '*' }", "AllowedMethod"),
+    ("[buckets.bbb]\nlifecycle = { file = 'missing.xml' }", "missing.xml"),
+    ("[buckets.bbb]\nobject_lock.ObjectLockEnabled = 'Enabled'", "needs versioning"),
+    ("[buckets.bbb]\nobject_lock = { ObjectLockEnabled = 'Enabled', Rules = {} }", "Rules"),
+]
+CONFLICTS = [
+    (user_with_key("ci", "ci-1"), "another secret"),
+    (user_with_key("u", "ci-1"), "belongs to ci"),
+    (user_with_key("u", "of-alt"), "belongs to the account"),
+    (user_with_key("u", servers.ROOT_ACCESS_KEY), "configuration"),
+    ("[users.CI]", "exists as ci"),
+    ("[accounts.nobody]\nquota = {}", "no account nobody"),
+    ("[accounts.root]\nquota = { buckets = 2 }", "quota allows 2"),
+    ("[buckets.of-alt]", "another account"),
+    ("[buckets.locked]\nversioning = false", "object lock"),
+    (bucket_policy("*"), "is public"),
+    (bucket_policy({"AWS": "arn:aws:iam::${account}:user/nobody"}), "user/nobody"),
+]
+
+
+def test_a_faulty_file_changes_nothing(store):
+    store.apply(EXAMPLE)
+    store.root.s3.create_bucket(Bucket="locked", ObjectLockEnabledForBucket=True)
+    alt = Caller(store.server, servers.ALT_ACCESS_KEY, servers.ALT_SECRET_KEY)
+    alt.s3.create_bucket(Bucket="of-alt")
+    secret = str(store.file.with_name("secret"))
+    admin(store.server, *"key import of-alt --account alt --user u --secret-file".split(), secret)
+    admin(store.server, "key", "disable", "of-alt", "--account", "alt")
+    before = store.run("export")
+
+    for code, cases in [(1, FAULTS), (3, CONFLICTS)]:
+        for text, reason in cases:
+            said = store.apply(f"[groups.a-good-one]\n[buckets.a-good-one]\n{text}", code=code)
+            assert reason in said, text
+    assert "use S3 at" in store.apply("[groups.g]", "--endpoint", store.server.admin, code=1)
+    assert store.run("export") == before
+    assert Caller(store.server, "ci-1", SECRET).writes("builds", "nightly/1") == OK
+
+
+def test_what_an_operator_has_stopped_stays_stopped(store):
+    store.apply(EXAMPLE)
+    admin(store.server, "key", "disable", "ci-1")
+    admin(store.server, "bucket", "block", "builds")
+    said = store.apply(EXAMPLE)
+    assert "stays disabled" in said and "is blocked" in said and said.endswith(NOTHING)
+    assert store.plan(store.run("export"), "--prune").endswith(NOTHING)
+
+
+def test_a_server_is_provisioned_before_it_is_ready(make_store):
+    store = make_store()
+    assert not store.start_with(EXAMPLE + "[users.u]\ngroups = ['nobody']")
+    assert store.server.process.returncode == 78 and "group nobody" in store.server.log()
+    assert not store.server.data.exists()
+
+    assert store.start_with(EXAMPLE)
+    assert Caller(store.server, "ci-1", SECRET).writes("builds", "nightly/1") == OK
+    store.server.stop()
+    assert store.start_with(EXAMPLE)
+    store.server.stop()
+    assert store.server.log().count(" provisioned") == 6
+
+    # A conflict changes nothing, and the store still serves.
+    assert store.start_with(user_with_key("ci", "ci-1"))
+    assert "was not applied" in store.server.log() and "another secret" in store.server.log()
+    assert Caller(store.server, "ci-1", SECRET).writes("builds", "nightly/2") == OK
+    store.server.check_log(["was not applied"])
+
+
+def test_a_server_provisions_itself_over_tls(make_store, tmp_path):
+    # The server is not told about the authority of its certificate.
+    authority = Authority(tmp_path)
+    tls = {"certificate": str(authority.certificate), "key": str(authority.key)}
+    store = make_store({"s3": tls, "admin": tls})
+    store.file.write_text(EXAMPLE)
+    server = store.server.launch({"FERROZONE_PROVISION": str(store.file)})
+    wait_until("the start", lambda: " serving" in server.log() or not server.is_alive())
+    assert store.plan(EXAMPLE, "--ca", str(authority.ca)) == NOTHING, server.log()
+
+
+@pytest.mark.slow
+def test_gateways_that_start_together_apply_the_same_file(tmp_path):
+    file = tmp_path / "store.toml"
+    file.write_text(EXAMPLE + "".join(user_with_key(f"u{n}", f"key{n}") for n in range(5)))
+    (tmp_path / "secret").write_text(OTHER_SECRET)
+    cluster = Cluster(tmp_path / "cluster", roles=["meta"] + ["datanode"] * 3 + ["gateway"] * 3)
+    try:
+        for node in cluster.nodes:
+            variables = {"FERROZONE_PROVISION": str(file), "CI_SECRET": SECRET}
+            cluster.launch_node(node, variables if node.role == "gateway" else {})
+        wait_until(
+            "the start",
+            lambda: all(it.is_ready() or not it.is_alive() for it in cluster.nodes),
+            START_DEADLINE_S,
+        )
+        assert cluster.is_alive(), cluster.log()[-3000:]
+        assert Caller(cluster, "key4", OTHER_SECRET).arn.endswith("/u4")
+        assert Caller(cluster, "ci-1", SECRET).writes("builds", "nightly/1") == OK
+    finally:
+        cluster.end()

@@ -1,0 +1,313 @@
+"""AssumeRoleWithWebIdentity: good and bad tokens, issuers that fail, and internal addresses."""
+
+import concurrent.futures
+import json
+import sys
+import threading
+import time
+import types
+
+import pytest
+
+from harness import server as servers
+from harness.authority import Authority
+from harness.clients import error_of
+from harness.iam import DENIED, OK, Caller, allow, outcome, s3_arn, trust
+from harness.issuer import DISCOVERY, SUBJECT, Issuer, Key, Site, assume, register, trust_web
+from harness.ports import free_ports
+from harness.running import run
+from harness.waiting import wait_until
+
+INVALID, UNAVAILABLE = "InvalidIdentityToken", "IDPCommunicationError"
+# The server caches what it learns of an issuer, so each test takes one that is still unused.
+ISSUERS = 24
+
+
+@pytest.fixture(scope="module")
+def listed(tmp_path_factory):
+    """The issuers in the server's configuration."""
+    directory = tmp_path_factory.mktemp("issuers")
+    authority = Authority(directory)
+    with Site() as site, Site(authority) as secure_site:
+        listed = types.SimpleNamespace(
+            unused=[site.new_issuer() for _ in range(ISSUERS)],
+            shared=site.new_issuer(),
+            in_file=site.new_issuer(),
+            with_ca=secure_site.new_issuer(),
+            without_ca=secure_site.new_issuer(),
+            of_first_account=secure_site.new_issuer(),
+            away=Issuer(f"http://127.0.0.1:{free_ports(1)[0]}"),
+            secure_site=secure_site,
+        )
+        (directory / "keys.json").write_text(json.dumps(listed.in_file.documents["keys"]))
+        listed.entries = [
+            *({"url": issuer.url} for issuer in [*listed.unused, listed.without_ca, listed.away]),
+            {"url": listed.shared.url, "all_accounts": True},
+            {"url": listed.in_file.url, "keys_file": str(directory / "keys.json")},
+            {"url": listed.with_ca.url, "ca": str(authority.ca)},
+            {"url": listed.of_first_account.url, "ca": str(authority.ca)},
+        ]
+        yield listed
+
+
+@pytest.fixture(scope="module")
+def root(listed, tmp_path_factory):
+    server = servers.make(tmp_path_factory.mktemp("server"), {"oidc_issuers": listed.entries})
+    try:
+        yield Caller(server.start())
+        assert "panicked" not in server.log()
+    finally:
+        server.end()
+
+
+@pytest.fixture
+def issuer(listed):
+    return listed.unused.pop()
+
+
+@pytest.fixture
+def bystander():
+    """An internal address that the server must not call."""
+    with Site() as site:
+        yield site
+        assert site.connections == 0
+
+
+def role_for(root, issuer, *statements):
+    return root.new_role(trust_web(register(root, issuer.url)), *statements)
+
+
+def refusal(root, role, token):
+    """Returns the code and the message with which a token is refused."""
+    error = error_of(assume, root, role, token)["Error"]
+    return f"{error['Code']}: {error['Message']}"
+
+
+def test_a_token_gets_what_its_role_allows(root, issuer):
+    bucket, provider = root.new_bucket(), register(root, issuer.url)
+    role = root.new_role(trust_web(provider), allow("s3:GetObject", s3_arn(f"{bucket}/*")))
+    job = assume(root, role, issuer.token())
+    assert (job.reads(bucket), job.writes(bucket)) == (OK, DENIED)
+
+    for other in issuer.token(sub="other"), issuer.token(sub="other", SUB=SUBJECT):
+        assert outcome(assume, root, role, other) == DENIED
+
+    of_group = root.new_role(trust_web(provider, "groups", "ops"))
+    assert outcome(assume, root, of_group, issuer.token(groups=["dev", "ops"])) == OK
+    assert outcome(assume, root, of_group, issuer.token(groups=["dev"])) == DENIED
+    assert issuer.requests == [DISCOVERY, "keys"]
+
+
+def test_a_trust_policy_can_name_a_host_without_a_dot(root):
+    for url in "http://dex:5556", "https://keycloak/realms/staff":
+        assert outcome(role_for, root, Issuer(url)) == OK
+
+
+def test_bad_tokens_are_refused_with_the_reason(root, issuer, listed, bystander):
+    role, token, now = role_for(root, issuer), issuer.token, int(time.time())
+    neighbour, forged = listed.unused.pop(), Key()
+    register(root, neighbour.url)
+    edited = token(sub="other").rsplit(".", 1)[1]
+    own_key = {"jku": f"{bystander.url}/keys", "x5u": bystander.url, "jwk": forged.public()}
+
+    for bad, code, reason in [
+        (token(exp=now - 600), "ExpiredTokenException", "expired"),
+        (token(exp=None), INVALID, "claim exp"),
+        (token(exp=str(now + 600)), INVALID, "claim exp"),
+        (token(nbf=now + 600), INVALID, "not valid yet"),
+        (token(nbf=str(now + 600)), INVALID, "claim nbf"),
+        (token().rsplit(".", 1)[0] + "." + edited, INVALID, "signature"),
+        (token(forged, {"kid": issuer.key.id}), INVALID, "signature"),
+        (token(forged, own_key), INVALID, "does not publish"),
+        (neighbour.token(iss=issuer.url), INVALID, "does not publish"),
+        (token(header={"alg": "none"}), INVALID, "RSA, ECDSA or Ed25519"),
+        (token(header={"alg": "HS256"}), INVALID, "RSA, ECDSA or Ed25519"),
+        (token(header={"crit": ["b64"]}), INVALID, "extension"),
+        (token(aud="other"), INVALID, "audience"),
+        (token(aud=None), INVALID, "claim aud"),
+        (token(azp="other"), INVALID, "azp"),
+        (token(sub=None), INVALID, "claim sub"),
+        (token(sub="s" * 256), INVALID, "1 to 255 bytes"),
+        (token(iss=bystander.url), INVALID, "No OpenIDConnect provider"),
+        (token(iss=[issuer.url]), INVALID, "not a JWT"),
+        (neighbour.token(), "AccessDenied", ""),
+        (token(padding="x" * 20_000), "ValidationError", "20000"),
+        ("no.token.at-all", INVALID, "not a JWT"),
+    ]:
+        answer = refusal(root, role, bad)
+        assert answer.startswith(code) and reason in answer, (reason, answer)
+    assert outcome(assume, root, role, token()) == OK
+
+
+@pytest.mark.parametrize(
+    "path, document, reason",
+    [
+        (DISCOVERY, {"issuer": "https://other.test", "jwks_uri": "/"}, "names another issuer"),
+        (DISCOVERY, "<html>", "not JSON with issuer and jwks_uri"),
+        (DISCOVERY, lambda _: (500, {}, ""), "status 500"),
+        ("keys", {"keys": "none"}, "does not lead to a JSON Web Key Set"),
+        ("keys", {"keys": [], "padding": "x" * 140_000}, "more than 131072 bytes"),
+    ],
+    ids=["other issuer", "no document", "status", "no keys", "too large"],
+)
+def test_an_issuer_that_lies(root, issuer, path, document, reason):
+    issuer.documents[path] = document
+    answer = refusal(root, role_for(root, issuer), issuer.token())
+    assert answer.startswith(UNAVAILABLE) and reason in answer, answer
+
+
+def test_an_issuer_that_is_away(root, listed):
+    answer = refusal(root, role_for(root, listed.away), listed.away.token())
+    assert answer.startswith(UNAVAILABLE) and "cannot be reached" in answer, answer
+    assert "127.0.0.1" not in answer
+
+
+def test_an_internal_issuer_needs_its_authority(root, listed):
+    trusted, unknown = listed.with_ca, listed.without_ca
+    assert outcome(assume, root, role_for(root, trusted), trusted.token()) == OK
+    assert "not trusted" in refusal(root, role_for(root, unknown), unknown.token())
+    assert unknown.requests == []
+
+
+def test_an_issuer_with_a_file_of_keys_is_not_called(root, listed):
+    issuer = listed.in_file
+    role = role_for(root, issuer)
+    assert outcome(assume, root, role, issuer.token()) == OK
+    assert "does not publish" in refusal(root, role, issuer.token(Key()))
+    assert issuer.requests == []
+
+
+@pytest.mark.parametrize("path", [DISCOVERY, "keys"])
+def test_no_redirect_is_followed(root, issuer, bystander, path):
+    issuer.documents[path] = lambda _: (302, {"Location": bystander.url}, "")
+    assert "redirect" in refusal(root, role_for(root, issuer), issuer.token())
+
+
+@pytest.mark.parametrize(
+    "scheme, reason", [("http", "does not use https"), ("https", "has no public address")]
+)
+def test_a_discovery_document_leads_to_no_other_internal_address(
+    root, issuer, bystander, scheme, reason
+):
+    issuer.documents[DISCOVERY]["jwks_uri"] = f"{scheme}://127.0.0.1:{bystander.server_port}/keys"
+    assert f"jwks_uri {reason}" in refusal(root, role_for(root, issuer), issuer.token())
+
+
+def test_an_internal_issuer_that_is_not_listed_is_not_called(root, bystander):
+    role = root.new_role(trust(root.arn))
+    for host in "127.0.0.1", "localhost", "2130706433", "0x7f.1", "0.0.0.0", "[::ffff:127.0.0.1]":
+        issuer = Issuer(f"https://{host}:{bystander.server_port}")
+        register(root, issuer.url)
+        assert "has no public address" in refusal(root, role, issuer.token())
+
+    issuer = bystander.new_issuer()
+    assert "does not use https" in refusal(root, role_for(root, issuer), issuer.token())
+
+
+def test_another_account_gets_only_the_issuers_that_are_listed_for_all(root, listed):
+    other, issuer = root.new_account(), listed.of_first_account
+    role, foreign_role = role_for(root, issuer), role_for(other, issuer)
+
+    # Neither account's result is cached for the other one.
+    before = listed.secure_site.connections
+    assert "has no public address" in refusal(other, foreign_role, issuer.token())
+    assert listed.secure_site.connections == before
+    assert outcome(assume, root, role, issuer.token()) == OK
+    assert "has no public address" in refusal(other, foreign_role, issuer.token())
+    assert listed.secure_site.connections == before + 2
+
+    assert outcome(assume, other, role_for(other, listed.shared), listed.shared.token()) == OK
+
+
+@pytest.mark.parametrize("removed", ["provider", "role"])
+def test_a_session_ends_with_its_provider_or_role(root, issuer, removed):
+    bucket, provider = root.new_bucket(), register(root, issuer.url)
+    statements = trust_web(provider), allow("s3:GetObject")
+    role = root.new_role(*statements)
+    job = assume(root, role, issuer.token())
+    assert job.reads(bucket) == OK
+
+    if removed == "provider":
+        root.iam.delete_open_id_connect_provider(OpenIDConnectProviderArn=provider)
+        ended = job.reads(bucket)
+        register(root, issuer.url)
+    else:
+        root.remove_role(role)
+        ended = job.reads(bucket)
+        root.new_role(*statements, name=role["RoleName"])
+
+    # The same name does not bring the session back.
+    assert ended != OK and job.reads(bucket) == ended
+    assert assume(root, role, issuer.token()).reads(bucket) == OK
+
+
+def test_a_useless_file_stops_the_start(tmp_path):
+    (tmp_path / "keys.json").write_text('{"keys": [{"kty": "oct", "k": "c2VjcmV0"}]}')
+    entry = {"url": "https://issuer.test", "keys_file": str(tmp_path / "keys.json")}
+    server = servers.Server(tmp_path, {"oidc_issuers": [entry]})
+    try:
+        assert not server.try_start()
+        assert "keys.json is not a JSON Web Key Set with a public key" in server.log()
+    finally:
+        server.end()
+
+
+@pytest.mark.slow
+def test_keys_rotate_and_unknown_ones_cause_no_flood(root, issuer):
+    role, new_key = role_for(root, issuer), Key()
+    tokens = [issuer.token(new_key, iss=issuer.url + "/" * (count % 8)) for count in range(40)]
+
+    began = time.monotonic()
+    with concurrent.futures.ThreadPoolExecutor(8) as pool:
+        answers = set(pool.map(lambda token: outcome(assume, root, role, token), tokens))
+    assert answers == {(400, INVALID)}
+    assert issuer.requests.count("keys") <= 1 + (time.monotonic() - began) / 5
+
+    issuer.documents["keys"] = {"keys": [new_key.public()]}
+    wait_until("the new key", lambda: outcome(assume, root, role, tokens[0]) == OK)
+    assert "does not publish" in refusal(root, role, issuer.token())
+
+
+@pytest.mark.slow
+def test_an_issuer_that_hangs_delays_no_token_with_a_known_key(root, issuer):
+    role, unknown = role_for(root, issuer), issuer.token(Key())
+    assume(root, role, issuer.token())
+    asked, released = threading.Event(), threading.Event()
+
+    def hang(_):
+        asked.set()
+        released.wait()
+        return 500, {}, ""
+
+    issuer.documents[DISCOVERY] = hang
+    with concurrent.futures.ThreadPoolExecutor(1) as pool:
+        waiting = pool.submit(
+            wait_until, "a timeout", lambda: "in time" in refusal(root, role, unknown)
+        )
+        assert asked.wait(30)
+        assert outcome(assume, root, role, issuer.token()) == OK
+        assert not waiting.done()
+        waiting.result()
+
+    released.set()
+    assert outcome(assume, root, role, issuer.token()) == OK
+
+
+@pytest.mark.clients
+def test_boto3_and_the_aws_command_with_a_web_identity_file(
+    root, issuer, client_environment, tmp_path
+):
+    bucket = root.new_bucket()
+    role = role_for(root, issuer, allow("s3:GetObject", s3_arn(f"{bucket}/*")))
+    (tmp_path / "token").write_text(issuer.token() + "\n")
+    environment = {
+        **{name: value for name, value in client_environment.items() if "ACCESS_KEY" not in name},
+        "AWS_ENDPOINT_URL": root.server.endpoint,
+        "AWS_ROLE_ARN": role["Arn"],
+        "AWS_WEB_IDENTITY_TOKEN_FILE": str(tmp_path / "token"),
+    }
+
+    read = f"boto3.client('s3').get_object(Bucket='{bucket}', Key='k')['Body'].read()"
+    assert run(environment, sys.executable, "-c", f"import boto3; print({read})") == "b'kept'\n"
+    assert run(environment, "aws", "s3", "cp", f"s3://{bucket}/k", "-") == "kept"
+    run(environment, "aws", "s3", "rm", f"s3://{bucket}/k", expect=1)

@@ -47,7 +47,7 @@ use futures_util::{FutureExt, stream};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until};
 use wire::block::Replication;
 use wire::chunk::{BlockDigest, ChunkRun};
 use wire::datanode::{BlockReceipt, Ping, PingReply, WriteBlock};
@@ -67,6 +67,9 @@ pub(crate) const REPLICA_SILENCE_TIMEOUT: Duration = Duration::from_millis(700);
 /// How long the answer to a ping may take. By design, a replica that gives no sign of life for a
 /// second has failed for this gateway.
 pub(crate) const PING_TIMEOUT: Duration = Duration::from_millis(300);
+/// Number of sleeps that make up `PING_TIMEOUT`. A ping on a new connection waits for the scheduler
+/// about ten times, and this must be well above that.
+const PING_TIMEOUT_STEPS: u32 = 30;
 /// How long to wait for a replica whose disk completes nothing, if the block can do without it. A
 /// busy disk completes a sync in a fraction of this. A sick one should not cost every client three
 /// seconds.
@@ -409,9 +412,9 @@ impl BlockWrite {
         tokio::task::yield_now().await;
         poll_fn(|context| Poll::Ready(self.poll_writes(context))).await;
 
-        let now = Instant::now();
+        // A replica that became late during the pings was not asked, so it is not judged yet.
         let has_timed_out = |replica: &ReplicaWrite, limit| {
-            replica.is_busy() && replica.progress.last() + limit <= now
+            replica.is_busy() && replica.progress.last() + limit <= asked
         };
         let is_stalled = |replica: &ReplicaWrite| {
             replica.is_silent(asked)
@@ -499,7 +502,12 @@ impl BlockWrite {
             let (datanode, progress) = (replica.datanode, replica.progress.clone());
             let service = replica.service.clone();
             async move {
-                let reply = timeout(PING_TIMEOUT, service?.ping(request)).await.ok()?.ok()?;
+                let service = service?;
+                let reply = tokio::select! {
+                    biased;
+                    reply = service.ping(request) => reply.ok()?,
+                    () = ping_timeout() => return None,
+                };
                 progress.note_ping(&reply);
                 Some((datanode, reply))
             }
@@ -549,6 +557,15 @@ impl BlockWrite {
             }
         }
         has_ended
+    }
+}
+
+/// Waits for `PING_TIMEOUT`, and longer while this process is short of CPU. Its tasks then wait for
+/// their turn, which delays a ping by a second although the datanode answers at once. Each of these
+/// short sleeps waits for a turn too.
+async fn ping_timeout() {
+    for _ in 0..PING_TIMEOUT_STEPS {
+        sleep(PING_TIMEOUT / PING_TIMEOUT_STEPS).await;
     }
 }
 

@@ -89,6 +89,24 @@ async fn a_busy_disk_is_waited_for() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_writer_that_is_short_of_cpu_blames_nobody() {
+    for (length, is_known) in bodies() {
+        let cluster = Cluster::of(3).await;
+        cluster.nodes[1].set(Mode::Busy(SECONDS(20)));
+
+        // This task takes 100 ms of each round of the scheduler, so a ping takes a second.
+        let hog = tokio::spawn(async {
+            loop {
+                tokio::time::advance(Duration::from_millis(100)).await;
+            }
+        });
+        cluster.put(Three, &pattern(length), is_known).await.0.unwrap();
+        hog.abort();
+        assert_eq!(cluster.degrades(), 0, "{length}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_block_that_a_working_disk_never_completes_is_given_up() {
     let cluster = Cluster::of(3).await;
     cluster.nodes[1].set(Mode::Busy(SECONDS(3600)));

@@ -191,6 +191,11 @@ impl DatanodeService for MemoryDatanode {
     }
 
     async fn ping(&self, _: Ping) -> Result<PingReply, Failure> {
+        // A real ping passes through several tasks.
+        for _ in 0..10 {
+            tokio::task::yield_now().await;
+        }
+
         let idle = PingReply { inactive_ms: None, rate: 100 << 20, peak_rate: 100 << 20 };
         match self.mode() {
             Mode::Hangs | Mode::HangsAfter(_) => std::future::pending().await,

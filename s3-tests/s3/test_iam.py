@@ -239,6 +239,10 @@ def test_tags(root, kind):
     assert listed() == {"team": "web"}
 
 
+def test_a_tag_without_a_value_is_refused(root):
+    assert refusal(root.iam.create_user, UserName=fresh_name(), Tags=[{"Key": "team"}]) == INVALID
+
+
 def test_a_role_is_changed(root):
     name = root.new_role(trust(root.arn), Description="old")["RoleName"]
     trusted = document(trust(root.new_user().arn))

@@ -83,11 +83,13 @@ impl Form {
     pub(super) fn list(&self, name: &str, suffix: &str) -> Result<Vec<String>, S3Error> {
         let prefix = format!("{name}.");
         let members = self.0.iter().filter(|parameter| parameter.name.starts_with(&prefix));
-        let count = members.count() / if name == "Tags" { 2 } else { 1 };
+        let count = members.count().div_ceil(if name == "Tags" { 2 } else { 1 });
         let member = |number| self.get(&format!("{prefix}member.{number}{suffix}"));
         let values: Option<Vec<_>> =
             (1..=count).map(|number| member(number).map(str::to_owned)).collect();
-        values.ok_or_else(|| invalid(format!("The members of {name} must be numbered from 1.")))
+        values.ok_or_else(|| {
+            invalid(format!("The members of {name} must be complete and numbered from 1."))
+        })
     }
 
     pub(super) fn tags(&self) -> Result<BTreeMap<String, String>, S3Error> {

@@ -103,6 +103,8 @@ pub(crate) enum FaultKind {
     LostCommitIndex,
     /// A replica that has just voted dies while it installs a snapshot.
     DieAtSnapshot,
+    /// A read reaches a leader that does not know yet that it has a successor.
+    ReadAtOldLeader,
     /// A meta node loses its disks, and a new member takes its place.
     ReplaceMeta,
     /// OM carries out requests, but many of its answers are lost.
@@ -153,8 +155,12 @@ const GENTLE: &[FaultKind] =
     &[FaultKind::DataDiskFull, FaultKind::Close, FaultKind::Transfer, FaultKind::Skew];
 
 /// Drawn separately from the others.
-const CONSENSUS_FAULTS: &[FaultKind] =
-    &[FaultKind::LostCommitIndex, FaultKind::DieAtSnapshot, FaultKind::ReplaceMeta];
+const CONSENSUS_FAULTS: &[FaultKind] = &[
+    FaultKind::LostCommitIndex,
+    FaultKind::DieAtSnapshot,
+    FaultKind::ReplaceMeta,
+    FaultKind::ReadAtOldLeader,
+];
 
 /// Faults that make SCM give a replica up.
 const REPLICA_LOSS_FAULTS: &[FaultKind] =
@@ -398,6 +404,7 @@ async fn inject_fault(run: &Rc<Run>, kind: FaultKind, rng: &mut ChaCha8Rng) {
         }
         FaultKind::LostCommitIndex => consensus::lose_commit_index(run, rng).await,
         FaultKind::DieAtSnapshot => consensus::die_at_snapshot(run, rng).await,
+        FaultKind::ReadAtOldLeader => consensus::read_at_old_leader(run, rng).await,
         FaultKind::ReplaceMeta => members::replace(run, rng),
         FaultKind::ResponsesLost => {
             cluster.network.lose_responses(rng.random_range(100..500));

@@ -9,6 +9,9 @@
 //!   die_at_snapshot    a replica falls behind what the logs hold, votes, gets a snapshot, and dies
 //!                      while it installs it
 //!                        -> does it still know its vote?
+//!   read_at_old_leader the leader freezes, its successor acknowledges a write, and a read of that
+//!                      key reaches the old leader as it wakes
+//!                        -> does it answer without asking a quorum?
 //! ```
 //!
 //! Not here: when they come (`faults`).
@@ -16,9 +19,9 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use platform::node::NodeIndex;
+use platform::node::{self, NodeIndex};
 use rand::Rng;
-use rand::seq::IndexedRandom;
+use rand::seq::{IndexedRandom, SliceRandom};
 use rand_chacha::ChaCha8Rng;
 
 use super::{cut_both, heal_after};
@@ -110,6 +113,30 @@ pub(super) async fn die_at_snapshot(run: &Rc<Run>, rng: &mut ChaCha8Rng) {
     tokio::time::sleep(Duration::from_millis(rng.random_range(4000..9000))).await;
     run.world.die_at(None);
     heal_after(run, Duration::ZERO).await;
+}
+
+/// Freezes the leader until its successor has acknowledged a write. A gateway that reaches only the
+/// old leader then reads that key, and the old leader wakes with the read waiting for it.
+pub(super) async fn read_at_old_leader(run: &Rc<Run>, rng: &mut ChaCha8Rng) {
+    let Some((leader, peers)) = leader_and_peers(run).await else { return };
+    let mut gateways = run.cluster.gateways();
+    gateways.shuffle(rng);
+    let (Some(reader), Some(writer)) = (gateways.pop(), gateways.pop()) else { return };
+
+    cut_both(run, &[leader, reader.0], &peers);
+    node::pause(leader);
+    let key = run.plan.flood_key();
+    let write = OpRequest::Put { key, condition: Condition::None, bytes: 0, by_upload: false };
+    perform(run, writer.0, writer.1, write, RequestOptions::default()).await;
+
+    let read = perform(run, reader.0, reader.1, OpRequest::Get { key }, RequestOptions::default());
+    let asleep = Duration::from_millis(rng.random_range(0..2000));
+    let wake = async {
+        tokio::time::sleep(asleep).await;
+        node::resume(leader);
+        heal_after(run, Duration::from_secs(2)).await;
+    };
+    tokio::join!(read, wake);
 }
 
 async fn leader_and_peers(run: &Run) -> Option<(NodeIndex, Vec<NodeIndex>)> {

@@ -30,7 +30,7 @@ pub(crate) fn run(workspace: &Workspace, arguments: &ComposeArguments) -> Result
 /// Runs a small test with the server that the other tests have already built. Returns true if it
 /// passed.
 pub(crate) fn run_small(workspace: &Workspace) -> Result<bool> {
-    let binary = workspace.build_server(Profile::Dev)?;
+    let binary = workspace.build_server(Profile::Sim)?;
     compose(workspace, &binary, [SMALL_FILES, SMALL_MEGABYTES, SMALL_DEADLINE_S])
 }
 

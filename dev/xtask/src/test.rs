@@ -16,8 +16,9 @@
 //! `test` is for each change. It needs neither root nor a browser, and none of its tests may depend
 //! on timing.
 //!
-//! Everything uses the dev build. Its debug assertions are worth more here than speed, and all
-//! parts share its crates. Only the simulator of a full run is optimised.
+//! `test` uses the dev build, because all parts share its crates. A full run uses the sim profile
+//! for the simulator and the server. It keeps the debug assertions. Without optimisation, a few
+//! idle clusters would take all of two cores.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -46,7 +47,7 @@ const SEEDS_TWICE: &[&str] = &["--seeds", "201..205", "--minutes", "2", "--twice
 /// seed.
 const PLANTED_BUGS: &[&str] = &["--planted"];
 
-/// Arguments of dev/bench for a few faults of a server with several disks. The dev build is too
+/// Arguments of dev/bench for a few faults of a server with several disks. Its own dev build is too
 /// slow for the usual time limit.
 const DISK_FAULTS: &[&str] = &["chaos", "--disks", "4", "--faults", "3", "--request-seconds", "30"];
 
@@ -70,13 +71,11 @@ pub(crate) fn run(workspace: &Workspace, arguments: &TestArguments, stages: &mut
     let with_rust = !arguments.python_only && arguments.over.is_none();
     let with_simulator = with_rust && stages.is_selected("simulator");
     let build = || {
-        let profile = if arguments.release { Profile::Release } else { Profile::Dev };
+        let profile = if arguments.full { Profile::Sim } else { Profile::Dev };
         let tests = if with_rust { rust_tests::build(workspace)? } else { Vec::new() };
-        let simulator = match (with_simulator, arguments.full) {
-            (false, _) => PathBuf::new(),
-            (true, false) => workspace.build_program("sim", Profile::Dev)?,
-            (true, true) => workspace.build_fast_simulator()?,
-        };
+        let simulator =
+            if with_simulator { workspace.build_program("sim", profile)? } else { PathBuf::new() };
+        let profile = if arguments.release { Profile::Release } else { profile };
         Ok(Programs { tests, server: workspace.build_server(profile)?, simulator })
     };
     let Some(programs) = stages.prepare("build", build) else { return };

@@ -13,6 +13,8 @@ use crate::process;
 pub enum Profile {
     /// Without optimisation, with debug assertions.
     Dev,
+    /// Optimised, with debug assertions. It has only the simulator and the server.
+    Sim,
     /// Optimised, and built within minutes.
     Release,
     /// As published, with link-time optimisation. Benchmarks use it.
@@ -24,6 +26,7 @@ impl Profile {
     const fn names(self) -> (&'static str, &'static str) {
         match self {
             Self::Dev => ("dev", "debug"),
+            Self::Sim => ("sim", "sim"),
             Self::Release => ("release", "release"),
             Self::Dist => ("dist", "dist"),
         }
@@ -107,21 +110,17 @@ impl Workspace {
     ///
     /// It asks for the whole workspace and its examples, because then cargo chooses the same
     /// features as for `cargo test --workspace`. With others it would build almost everything a
-    /// second time.
+    /// second time. For the same reason, the sim profile always builds both of its programs.
     pub fn build_program(&self, name: &str, profile: Profile) -> Result<PathBuf> {
+        let targets = match profile {
+            Profile::Sim => ["--package", "sim", "--package", "cli"],
+            _ => ["--workspace", "--examples", "--bin", name],
+        };
         let (profile, directory) = profile.names();
         let mut command = self.cargo();
-        command.args(["build", "--workspace", "--examples", "--bin", name, "--profile", profile]);
+        command.args(["build", "--profile", profile]).args(targets);
         process::run(&mut command).with_context(|| format!("build {name}"))?;
         Ok(self.target.join(directory).join(name))
-    }
-
-    /// Builds the optimised simulator and returns its path. It pays for its build after a few dozen
-    /// seeds.
-    pub fn build_fast_simulator(&self) -> Result<PathBuf> {
-        process::run(self.cargo().args(["build", "--package", "sim", "--profile", "sim"]))
-            .context("build the simulator")?;
-        Ok(self.target("sim/sim"))
     }
 
     /// Returns `given`, or the path of a fresh build.

@@ -833,9 +833,11 @@ async fn bare_replayed_and_altered_calls_are_unauthorized() {
     let mut altered = captured_call().await;
     *altered.last_mut().unwrap() ^= 1;
     assert_eq!(raw_status(&server.peer, &altered).await, 401, "another body");
-    let moved = captured_call().await;
-    let moved = String::from_utf8_lossy(&moved[..moved.len()]).replacen("/om/v1", "/scm/v1", 1);
-    assert_eq!(raw_status(&server.peer, moved.as_bytes()).await, 401, "another path");
+    for target in ["/scm/v1", "/om/v1?other"] {
+        let call = captured_call().await;
+        let moved = [b"POST ", target.as_bytes(), &call["POST /om/v1".len()..]].concat();
+        assert_eq!(raw_status(&server.peer, &moved).await, 401, "{target}");
+    }
     server.stop().await;
 }
 

@@ -5,7 +5,7 @@
 //!   call    x-ferrozone-cluster: cluster id             x-ferrozone-time:   Unix milliseconds
 //!           x-ferrozone-from:    the caller's node      x-ferrozone-nonce:  16 random bytes, hex
 //!           x-ferrozone-to:      host:port called       x-ferrozone-digest: body's SHA-256, hex
-//!           x-ferrozone-mac:     HMAC-SHA256 over all of these, the method and the path; hex
+//!           x-ferrozone-mac:     HMAC-SHA256 over all of these, the method, path and query; hex
 //!           x-ferrozone-protocol: the caller's protocol version, which is not signed
 //!   answer  x-ferrozone-time, x-ferrozone-digest
 //!           x-ferrozone-mac:     over the call's nonce, the status, the digest and the time
@@ -138,6 +138,7 @@ pub(crate) fn ahead_or_behind(off_ms: i64) -> &'static str {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct CallHead<'a> {
     pub(crate) method: &'a str,
+    /// The path with its query, which names one of the datanodes of a node.
     pub(crate) path: &'a str,
     /// The name of the caller's node.
     pub(crate) from: &'a str,

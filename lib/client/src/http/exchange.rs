@@ -80,7 +80,8 @@ impl RpcExchange {
     }
 
     fn begin(verifier: &Arc<Verifier>, head: &Parts) -> (Self, Result<[u8; 32], RpcAuthError>) {
-        let digest = verifier.verify(head.method.as_str(), head.uri.path(), &head.headers);
+        let target = head.uri.path_and_query().map_or("", |target| target.as_str());
+        let digest = verifier.verify(head.method.as_str(), target, &head.headers);
         if let (Ok(_), Some(pending_slot)) = (&digest, head.extensions.get::<PendingSlot>()) {
             pending_slot.mark_authenticated();
         }

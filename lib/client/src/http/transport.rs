@@ -152,7 +152,7 @@ impl Transport {
             &self.key,
             CallHead {
                 method: method.as_str(),
-                path,
+                path: target,
                 from: &self.node,
                 to: peer.as_str(),
                 digest,

@@ -91,6 +91,17 @@ def test_a_new_key_says_what_else_its_user_may_do(server, root):
     assert (key.reads(bucket), key.writes(bucket)) == (OK, OK)
 
 
+def test_a_second_key_does_not_change_the_rights_of_the_first(server, root):
+    bucket = root.new_bucket()
+    words = ["key", "create", "--user", fresh_name(), "--bucket", bucket, "--allow"]
+    first, _ = create(server, *words, "write")
+    refused(server, 3, *words, "read")
+    second, _ = create(server, *words, "write")
+    assert [(key.writes(bucket), key.reads(bucket)) for key in (first, second)] == [
+        (OK, DENIED)
+    ] * 2
+
+
 @pytest.mark.parametrize(
     "words, code",
     [

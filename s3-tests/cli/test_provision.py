@@ -229,6 +229,12 @@ def test_nothing_is_removed_without_prune_and_never_data(store):
     assert fields == ["versioning", "ownership_controls", "public_access_block"]
 
 
+def test_prune_keeps_a_bucket_that_a_grant_names(store):
+    store.root.s3.create_bucket(Bucket="granted")
+    store.apply("[users.ci]\ngrants = [{ allow = ['write'], bucket = 'granted' }]", "--prune")
+    assert outcome(store.root.s3.head_bucket, Bucket="granted") == OK
+
+
 def bucket_policy(principal):
     statement = allow("s3:GetObject", "arn:aws:s3:::bbb/*", Principal=principal)
     return f"[buckets.bbb]\npolicy = '{document(statement)}'"
@@ -322,7 +328,13 @@ def test_a_server_is_provisioned_before_it_is_ready(make_store):
     assert store.start_with(user_with_key("ci", "ci-1"))
     assert "was not applied" in store.server.log() and "another secret" in store.server.log()
     assert Caller(store.server, "ci-1", SECRET).writes("builds", "nightly/2") == OK
-    store.server.check_log(["was not applied"])
+
+    # What an IAM user has changed cannot get admin actions, and no plan foresees that.
+    store.root.new_user(allow("iam:*")).iam.create_user(UserName="monitor")
+    store.server.stop()
+    assert store.start_with("[users.monitor]\npolicies = ['admin-monitoring']")
+    assert "applied only in part" in store.server.log()
+    store.server.check_log(["was not applied", "applied only in part"])
 
 
 def test_a_server_provisions_itself_over_tls(make_store, tmp_path):

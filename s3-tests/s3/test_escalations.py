@@ -219,6 +219,13 @@ def test_the_iam_api_does_not_lead_to_admin_actions(root):
     assert administers(member) and not administers(user)
 
 
+def test_another_account_cannot_take_a_name_that_a_role_trusts(root, alt_root):
+    name = fresh_name()
+    role = root.new_role(trust("*", Condition={"StringEquals": {"aws:username": name}}))
+    own, other = (of.new_user(allow("sts:AssumeRole"), name=name) for of in (root, alt_root))
+    assert (outcome(own.assume, role), outcome(other.assume, role)) == (OK, DENIED)
+
+
 def test_a_role_does_not_lead_to_admin_actions(root):
     user, role = root.new_user(allow("*")), root.new_role(trust(root.account), ADMIN)
     trusting = {"RoleName": role["RoleName"], "PolicyDocument": document(trust("*"))}

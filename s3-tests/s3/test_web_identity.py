@@ -20,7 +20,7 @@ from harness.waiting import wait_until
 
 INVALID, UNAVAILABLE = "InvalidIdentityToken", "IDPCommunicationError"
 # The server caches what it learns of an issuer, so each test takes one that is still unused.
-ISSUERS = 24
+ISSUERS = 25
 
 
 @pytest.fixture(scope="module")
@@ -96,6 +96,13 @@ def test_a_token_gets_what_its_role_allows(root, issuer):
     assert outcome(assume, root, of_group, issuer.token(groups=["dev", "ops"])) == OK
     assert outcome(assume, root, of_group, issuer.token(groups=["dev"])) == DENIED
     assert issuer.requests == [DISCOVERY, "keys"]
+
+
+def test_an_issuer_in_another_case_is_not_trusted(root, issuer):
+    prefix, path = register(root, issuer.url).rsplit("/", 1)
+    assert path != path.upper()
+    role = root.new_role(trust_web(f"{prefix}/{path.upper()}"))
+    assert outcome(assume, root, role, issuer.token()) == DENIED
 
 
 def test_a_trust_policy_can_name_a_host_without_a_dot(root):

@@ -7,7 +7,7 @@
 //! Not here: the rules of entities (meta).
 
 use admin_api::{
-    BlockBucket, BuiltInPolicyInfo, ChangeEntities, CompareAccessKey, CreateAccessKey,
+    BlockBucket, BucketGrant, BuiltInPolicyInfo, ChangeEntities, CompareAccessKey, CreateAccessKey,
     CreateAccount, DeleteAccessKey, DeleteAccount, GetAccount, GetEntity, ImportAccessKey,
     KeyComparison, ListAccessKeys, ListAccounts, ListBuiltInPolicies, ListEntities, NewAccessKey,
     Page, SetAccessKey, SetAccount, TakeOverBucket,
@@ -307,6 +307,7 @@ async fn create_key(context: &AdminContext, request: CreateAccessKey) -> ApiResu
     let mut edits = vec![Edit::CreateIfMissing, Edit::Key(add)];
     edits.extend(policies.iter().map(|name| Edit::Attach(PolicyRef::named(name))));
     if let Some(grant) = &grant {
+        check_no_other_grant(context, &account, &user, grant).await?;
         let (name, document) = (grant.policy_name(), grant.policy().into());
         edits.push(Edit::PutInlinePolicy { name, document });
         key.is_bucket_new = create_bucket_if_missing(context, &account, &grant.bucket).await?;
@@ -321,6 +322,27 @@ async fn create_key(context: &AdminContext, request: CreateAccessKey) -> ApiResu
         let _ = context.om(request).await;
     }
     Ok(NewAccessKey { user: outcome?, ..key })
+}
+
+/// Refuses a grant that would replace another policy of the user, because the apps that use its
+/// other keys would lose or gain rights.
+async fn check_no_other_grant(
+    context: &AdminContext,
+    account: &UserId,
+    user: &str,
+    grant: &BucketGrant,
+) -> ApiResult<()> {
+    let found = context.om(om::GetEntity::of(account, EntityKind::User, user)).await?;
+    let (name, text) = (grant.policy_name(), grant.policy());
+    let mut policies = found.iter().flat_map(|entity| &entity.inline_policies);
+    if policies.any(|(other, policy)| other.eq_ignore_ascii_case(&name) && policy.text != text) {
+        return Err(ApiError::Conflict(format!(
+            "user {user} has other rights for {} already, and all its keys share them. Give this \
+             key its own user, or change the rights first with `ferrozone admin user grant`",
+            grant.place()
+        )));
+    }
+    Ok(())
 }
 
 fn s3_volume() -> BucketName {

@@ -47,6 +47,8 @@ pub(super) struct Declaration {
     /// The keys of all users, by their ids.
     pub(super) keys: BTreeMap<String, DeclaredKey>,
     pub(super) buckets: BTreeMap<BucketName, BucketSettings>,
+    /// The buckets that grants name.
+    pub(super) granted_buckets: BTreeSet<BucketName>,
     /// The quotas of accounts, by their names or ids.
     pub(super) quotas: BTreeMap<String, AccountQuota>,
 }
@@ -226,6 +228,7 @@ impl FileReader<'_> {
         for (name, grant) in grant_names.into_iter().zip(&table.grants) {
             ensure!(!grant.allow.is_empty(), "the grant for {} allows nothing", grant.place());
             entity.inline_policies.insert(name, grant.policy().into());
+            self.declaration.granted_buckets.insert(grant.bucket.clone());
         }
         for (name, given) in table.inline_policies {
             let text = self.policy(given, Policy::parse_identity);

@@ -170,6 +170,12 @@ pub(crate) async fn apply_at_start(file: &Path, node: &Node) -> anyhow::Result<(
                 tracing::info!(error = format!("{error:#}"), "provisioning failed and is retried");
                 steps_before = steps;
             }
+            // Some conflicts show only when OM judges a step.
+            Err(error) if error.downcast_ref().is_some_and(Refusal::is_conflict) => {
+                let conflict = format!("{error:#}");
+                tracing::warn!(conflict, "the provisioning file was applied only in part");
+                return Ok(());
+            }
             outcome => {
                 for note in plan.notes {
                     tracing::warn!(note, "the server differs from its provisioning file");

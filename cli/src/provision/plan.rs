@@ -276,7 +276,10 @@ impl Planner<'_> {
 
     fn prune_buckets(&mut self) {
         for (name, bucket) in &self.inventory.buckets {
-            if !self.store.manages(bucket) || self.declaration.buckets.contains_key(name) {
+            // Another account could take the name of a granted bucket, and receive an app's data.
+            let is_named = self.declaration.buckets.contains_key(name)
+                || self.declaration.granted_buckets.contains(name);
+            if is_named || !self.store.manages(bucket) {
                 continue;
             }
             if bucket.keys > 0 || bucket.hidden != HiddenUsage::default() || bucket.is_blocked {

@@ -4,7 +4,7 @@
 //! server cannot answer with a public address for the check and an internal one for the call.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
@@ -26,6 +26,10 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const ADDRESSES_MAX: usize = 8;
 /// Maximum size of a response in bytes. The key sets of large issuers have about 20 KiB.
 const RESPONSE_BYTES_MAX: usize = 128 << 10;
+
+/// Limits the lookups of names that users chose. A lookup blocks a thread that disks need too, and
+/// goes on after its call has timed out.
+static LOOKUPS: Semaphore = Semaphore::const_new(16);
 
 /// The authorities that the machine trusts. They are read when they are first needed.
 static SYSTEM_TRUST: LazyLock<Option<Arc<TrustStore>>> =
@@ -169,7 +173,14 @@ impl Fetcher {
     /// Returns the addresses of a URL's host that may be called.
     async fn addresses(&self, url: &Url) -> Result<Vec<SocketAddr>, FetchError> {
         let is_allowed = self.allowance(url).is_some();
-        match tokio::net::lookup_host((url.endpoint.host(), url.endpoint.port())).await {
+        let permit = if is_allowed { None } else { LOOKUPS.acquire().await.ok() };
+        let target = (url.endpoint.host().to_owned(), url.endpoint.port());
+        let lookup = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            target.to_socket_addrs()
+        });
+
+        match lookup.await.unwrap_or_else(|error| Err(error.into())) {
             Ok(found) => Ok(found
                 .filter(|address| is_allowed || is_public(address.ip()))
                 .take(ADDRESSES_MAX)

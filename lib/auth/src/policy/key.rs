@@ -530,11 +530,11 @@ impl ConditionKey {
             (RequestAttribute::UserId, Some(_)) => KeyValues::One(owned(user?.unique_id())),
             (RequestAttribute::UserName, None) => one(&user?.user_id),
             (RequestAttribute::UserName, Some(member)) if member.kind == PrincipalKind::User => {
-                // A bucket policy may trust this name as the canonical id of an account. Other
-                // accounts choose their users' names, so they must not be able to take it.
+                // A bucket policy or a trust policy may trust this name. Other accounts choose
+                // their users' names, so they must not be able to take it.
                 let user = user?;
-                let is_at_home = context.owner == Some(user.user_id.as_str());
-                if is_at_home || context.is_own_policy || context.call.is_some() {
+                let home = if context.call.is_some() { &user.account_id } else { &user.user_id };
+                if context.is_own_policy || context.owner == Some(home.as_str()) {
                     one(&member.name)
                 } else {
                     KeyValues::One(owned(format!("{}:{}", user.account_id, member.name)))

@@ -186,10 +186,10 @@ impl NamedPrincipal {
             }
             (Self::Member(arn), Some(user)) => is_member(arn, user),
             (Self::Account(_) | Self::Member(_), None) => false,
-            (Self::Provider(arn), _) => context
-                .call
-                .and_then(|call| call.provider)
-                .is_some_and(|provider| provider.eq_ignore_ascii_case(arn)),
+            // A path in another case is another issuer.
+            (Self::Provider(arn), _) => {
+                context.call.and_then(|call| call.provider) == Some(arn.as_str())
+            }
             (Self::Service(name), _) => requester.service() == Some(name),
         }
     }

@@ -539,6 +539,12 @@ impl Cluster {
                             run.violation(format!("node {index} does not start: {why}"));
                             return;
                         }
+
+                        // A real process ends here, which unlocks its disks.
+                        if is_current() && (DATANODE_FIRST..GATEWAY_FIRST).contains(&index) {
+                            let disks = cluster.disks.borrow();
+                            disks.get(&index).into_iter().flatten().for_each(|disk| disk.kill());
+                        }
                         tokio::time::sleep(Duration::from_secs(2)).await;
                     }
                     // The node was killed while it started.

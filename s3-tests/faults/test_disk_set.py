@@ -1,6 +1,7 @@
 """One server on several disks survives the loss of any one, repairs itself, and grows."""
 
 import collections
+import contextlib
 import itertools
 import json
 import random
@@ -629,6 +630,38 @@ def test_the_start_does_not_wait_for_a_disk_that_hangs_or_is_read_only(server_on
     signal_disk(disk, signal.SIGSTOP)
     check(server.start(), bodies)
     assert "has not answered" in server.status()["disk_set"]["unused"][0]["why"]
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+def test_disks_of_different_sizes_fill_up_and_lose_nothing(tmp_path):
+    # With so small a reserve, the voters on the small disks run out of space before the datanodes.
+    config = merged(QUICK_REPAIR, {"datanode": {"reserve": "32MiB"}})
+    with (
+        mounted_disks(tmp_path / "small", 2, 200, "320M") as small,
+        mounted_disks(tmp_path / "large", 2, 200, "4G") as large,
+        contextlib.ExitStack() as stack,
+    ):
+        server = DiskServer(tmp_path / "server", small + large, config)
+        stack.callback(server.end)
+        s3, body, keys = client_of(server.start()), pattern(4 << 20), []
+        s3.create_bucket(Bucket="box")
+        # Each object needs one of the small disks.
+        usable = sum(shutil.disk_usage(disk).free - (32 << 20) for disk in small)
+
+        with pytest.raises(botocore.exceptions.ClientError, match="ServiceUnavailable") as refusal:
+            for key in map(str, range(2 * usable // len(body))):
+                s3.put_object(Bucket="box", Key=key, Body=body)
+                keys.append(key)
+        print(f"{len(keys) * len(body) / usable:.2f} of the space, then {refusal.value}")
+        assert len(keys) * len(body) > 0.6 * usable
+        wait_until("a problem", lambda: any("is full" in p["what"] for p in problems(server)))
+
+        # Everything reads without a large disk, and deleting still works.
+        server.stop()
+        server.disks.remove(large[0])
+        check(server.start(), dict.fromkeys(keys, body))
+        client_of(server).delete_object(Bucket="box", Key=keys[0])
 
 
 @pytest.mark.slow

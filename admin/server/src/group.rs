@@ -134,6 +134,7 @@ mod tests {
             role: MemberRole::Voter,
             is_leader: raft_id == 1,
             match_index: None,
+            is_full: false,
             is_active: Some(!silent.contains(&raft_id)),
         });
         GroupInfo {

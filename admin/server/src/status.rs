@@ -491,6 +491,17 @@ fn check_group(group: &GroupInfo, is_disk_set: bool, problems: &mut Vec<Problem>
         ));
     }
 
+    let full = group.members.iter().filter(|info| info.role == MemberRole::Voter && info.is_full);
+    let full: Vec<&str> = full.map(|info| info.member.node.as_str()).collect();
+    if !full.is_empty() {
+        let what = format!("{name}: the disk of its metadata is full on {}", full.join(", "));
+        let action = "free space on that disk, or make it larger";
+        problems.push(match voters - full.len() > voters / 2 {
+            true => warning(what, action),
+            false => critical(format!("{what}: writes are refused"), action),
+        });
+    }
+
     let silent_learners = silent(MemberRole::Learner);
     if !silent_learners.is_empty() {
         problems.push(warning(
@@ -829,7 +840,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_silent_learner_is_no_silent_voter() {
+    fn silent_and_full_members_are_named() {
         let member = |raft_id: u64, role, is_active| MemberInfo {
             member: Member {
                 raft_id,
@@ -840,10 +851,11 @@ pub(crate) mod tests {
             role,
             is_leader: raft_id == 1,
             match_index: None,
+            is_full: false,
             is_active: Some(is_active),
         };
 
-        let group = GroupInfo {
+        let mut group = GroupInfo {
             group: "om".to_owned(),
             raft_id: 1,
             term: 1,
@@ -873,6 +885,13 @@ pub(crate) mod tests {
                 "om: a replica that is to become a voter does not answer its leader: m4",
             ]
         );
+
+        for (member, ending) in [(0, "is full on m1"), (1, "on m1, m2: writes are refused")] {
+            group.members[member].is_full = true;
+            let mut problems = Vec::new();
+            check_group(&group, false, &mut problems);
+            assert!(problems[1].what.ends_with(ending), "{}", problems[1].what);
+        }
     }
 
     #[test]

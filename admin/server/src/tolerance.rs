@@ -295,6 +295,7 @@ mod tests {
             role: MemberRole::Voter,
             is_leader: raft_id == 1,
             match_index: None,
+            is_full: false,
             is_active: Some(true),
         };
         let group = |name: &str| GroupInfo {

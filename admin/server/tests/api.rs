@@ -111,6 +111,7 @@ fn group(name: &str) -> GroupInfo {
         role: MemberRole::Voter,
         is_leader: raft_id == 1,
         match_index: Some(9),
+        is_full: false,
         is_active: Some(is_active),
     };
     GroupInfo {

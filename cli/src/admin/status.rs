@@ -215,6 +215,7 @@ pub(super) mod tests {
             role,
             is_leader: raft_id == 2,
             match_index: Some(100 - raft_id),
+            is_full: false,
             is_active: Some(raft_id != 3),
         };
 

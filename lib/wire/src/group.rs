@@ -66,6 +66,10 @@ pub struct MemberInfo {
     pub match_index: Option<u64>,
     /// Whether it has answered recently. None if the answering replica is not the leader.
     pub is_active: Option<bool>,
+    /// Whether its disk is too full for commands that take space. Only the leader knows this of
+    /// other members.
+    #[serde(default)]
+    pub is_full: bool,
 }
 
 /// The state of a group, according to one of its replicas.

@@ -238,6 +238,14 @@ impl<R: Send + 'static> Driver<R> {
         of_quorum.unwrap_or(own)
     }
 
+    /// Returns whether a replica is known to lack room for commands that take space.
+    pub(super) fn is_full(&self, raft_id: u64) -> bool {
+        match raft_id == self.node.raft.id {
+            true => self.admission.own != Admission::All,
+            false => self.is_leader() && self.admission.of_peer(raft_id) != Admission::All,
+        }
+    }
+
     fn is_quorum(&self, takes_part: impl Fn(u64) -> bool) -> bool {
         let prs = self.node.raft.prs();
         prs.has_quorum(

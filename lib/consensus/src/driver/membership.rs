@@ -359,6 +359,7 @@ impl<R: Send + 'static> Driver<R> {
                 is_leader: self.node.raft.leader_id == raft_id,
                 match_index: leads.then(|| match_index(&self.node, raft_id)),
                 is_active: leads.then(|| self.is_active(raft_id)),
+                is_full: self.is_full(raft_id),
             }
         };
         *self.shared.member_infos.lock() = self.membership.members.values().map(info).collect();

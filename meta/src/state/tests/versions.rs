@@ -605,7 +605,7 @@ impl ModelHarness {
         };
 
         assert_eq!(version.is_some(), is_enabled);
-        let owner = UserId("root".into());
+        let owner = self.workload.found_bucket().owner;
         Version::Marker(DeleteMarker { owner, modified_ms: self.model.now_ms, version })
     }
 

@@ -188,7 +188,13 @@ def test_a_container_that_was_retired_after_the_backup_is_retired_again(make_ser
     admin(server, "container", "close", str(container))
     admin(server, "backup", str(server.directory / "backup"))
     s3.delete_object(Bucket="box", Key="gone")
-    put(s3, ["next"])  # The gateway now gives back its ids of the closed container.
+
+    # The gateway gives back its ids of the container when the datanode refuses a block there.
+    def writes_elsewhere():
+        put(s3, ["next"])
+        return block_of(server, "next")["container"] != container
+
+    wait_until("a write to another container", writes_elsewhere)
     name = f"{container:016x}.container"
     wait_until("the retirement", lambda: not list(server.data.rglob(name)), DEADLINE_S)
 

@@ -104,8 +104,9 @@ terraform {
   }
 }
 provider "aws" {
-  s3_use_path_style          = true
-  skip_requesting_account_id = true
+  s3_use_path_style           = true
+  skip_credentials_validation = true
+  skip_requesting_account_id  = true
 }
 resource "aws_s3_bucket" "b" {
   bucket        = "BUCKET"
@@ -162,9 +163,8 @@ resource "aws_s3_object" "b" {
 IDENTITIES = """
 data "aws_caller_identity" "own" {}
 resource "aws_iam_user" "app" {
-  name          = "BUCKET"
-  force_destroy = true
-  tags          = { team = "web" }
+  name = "BUCKET"
+  tags = { team = "web" }
 }
 resource "aws_iam_access_key" "app" { user = aws_iam_user.app.name }
 resource "aws_iam_policy" "read" {
@@ -213,7 +213,9 @@ def test_terraform_provider(from_conda, program, root, s3, tmp_path):
     program("tofu", "init", "-input=false", cwd=tmp_path)
     program("tofu", "apply", "-auto-approve", cwd=tmp_path)
     assert s3.get_bucket_tagging(Bucket=bucket)["TagSet"] == [{"Key": "team", "Value": "web"}]
-    assert root.new_key(bucket).s3.list_objects_v2(Bucket=bucket)["KeyCount"] == 1
+    app = root.new_key(bucket)
+    assert app.s3.list_objects_v2(Bucket=bucket)["KeyCount"] == 1
+    root.iam.delete_access_key(UserName=bucket, AccessKeyId=app.access_key)
     program("tofu", "plan", "-detailed-exitcode", cwd=tmp_path)
     program("tofu", "destroy", "-auto-approve", cwd=tmp_path)
     assert refusal(s3.head_bucket, Bucket=bucket)[0] == 404

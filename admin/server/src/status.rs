@@ -221,12 +221,13 @@ pub(crate) fn diagnose(
     let mut problems = Vec::new();
     status.summary = tolerance::summary(&status);
     problems.extend(tolerance::disk_problems(&status));
+    let space_advice = free_space_advice(status.om.as_ref(), paused, now_ms);
     for group in status.om_group.iter().chain(&status.scm_group) {
         check_group(group, tolerance::is_lone_server(&status), &mut problems);
         problems.extend(tolerance::voter_problem(&status, group));
+        problems.extend(full_voters(group, &space_advice));
     }
 
-    let space_advice = free_space_advice(status.om.as_ref(), paused, now_ms);
     // An unused disk is one problem, and not another as a datanode.
     let unused = status.disk_set.iter().flat_map(|set| &set.unused);
     let is_unused = |datanode: &DatanodeInfo| {
@@ -491,17 +492,6 @@ fn check_group(group: &GroupInfo, is_disk_set: bool, problems: &mut Vec<Problem>
         ));
     }
 
-    let full = group.members.iter().filter(|info| info.role == MemberRole::Voter && info.is_full);
-    let full: Vec<&str> = full.map(|info| info.member.node.as_str()).collect();
-    if !full.is_empty() {
-        let what = format!("{name}: the disk of its metadata is full on {}", full.join(", "));
-        let action = "free space on that disk, or make it larger";
-        problems.push(match voters - full.len() > voters / 2 {
-            true => warning(what, action),
-            false => critical(format!("{what}: writes are refused"), action),
-        });
-    }
-
     let silent_learners = silent(MemberRole::Learner);
     if !silent_learners.is_empty() {
         problems.push(warning(
@@ -515,6 +505,27 @@ fn check_group(group: &GroupInfo, is_disk_set: bool, problems: &mut Vec<Problem>
             ),
         ));
     }
+}
+
+/// Returns a problem if the disk of a voter is too full for new metadata.
+fn full_voters(group: &GroupInfo, space_advice: &str) -> Option<Problem> {
+    let voters = group.members.iter().filter(|info| info.role == MemberRole::Voter);
+    let (full, others): (Vec<_>, Vec<_>) = voters.partition(|info| info.is_full);
+    if full.is_empty() {
+        return None;
+    }
+
+    let names: Vec<&str> = full.iter().map(|info| info.member.node.as_str()).collect();
+    let mut what = format!("{}: the disk of its metadata is full", group.group);
+    // The voter of a single server has no name.
+    if names != [""] {
+        what += &format!(" on {}", names.join(", "));
+    }
+    let action = format!("make room on that disk; if it holds objects too: {space_advice}");
+    Some(match others.len() > full.len() {
+        true => warning(what, action),
+        false => critical(format!("{what}: writes are refused"), action),
+    })
 }
 
 /// Says what to do about full disks, and how much space becomes free without any action.
@@ -888,9 +899,8 @@ pub(crate) mod tests {
 
         for (member, ending) in [(0, "is full on m1"), (1, "on m1, m2: writes are refused")] {
             group.members[member].is_full = true;
-            let mut problems = Vec::new();
-            check_group(&group, false, &mut problems);
-            assert!(problems[1].what.ends_with(ending), "{}", problems[1].what);
+            let what = full_voters(&group, "").unwrap().what;
+            assert!(what.ends_with(ending), "{what}");
         }
     }
 

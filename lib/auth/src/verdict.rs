@@ -24,7 +24,7 @@ pub enum VerdictReason {
     ObjectOwner,
     /// The requester began the multipart upload.
     Uploader,
-    /// The statement at this position of the bucket's policy. [`Policy::sid`] returns its name.
+    /// The statement at this position of the bucket's policy. `Policy::sid` returns its name.
     Statement(usize),
     /// The grant at this position of the bucket's ACL.
     BucketGrant(usize),

@@ -28,6 +28,7 @@ START_DEADLINE_S = 60
 
 # Tests that need a single server process: a part of their name, and the reason.
 ONE_PROCESS_ONLY = [
+    ("deploy/", "starts the servers and clusters that it needs"),
     ("test_console", "starts what it needs; the tests' clusters have no console.address"),
     ("test_clock.py", "gives the one server a wrong clock; several voters compare their clocks"),
     (

@@ -265,11 +265,11 @@ const ROUTES: &[Route] = routes! {
             [PutObject (GetObject if ComparesEtag) (PutObjectAcl if SetsAcl)
              (PutObjectTagging if SetsTags) (PutObjectRetention if SetsRetention)
              (PutObjectLegalHold if SetsLegalHold)]
-            {Condition Class Redirect Lock Tags Acl Encryption}
+            {Condition Class Redirect Lock Tags Acl Encryption Modified}
             put::put_object;
         DELETE => DeleteObject
             [DeleteObject (GetObject if ComparesEtag) (BypassGovernanceRetention if Bypasses)]
-            {Version Condition Bypass}
+            {Version Condition Bypass Modified}
             delete::delete_object;
         OPTIONS => PreflightRequest [] cors::preflight, before_authentication;
     }
@@ -511,7 +511,8 @@ const ROUTES: &[Route] = routes! {
             {Upload CopySource}
             parts::upload_part_copy, partial;
         PUT => UploadPart [PutObject] {Upload} parts::upload_part, partial;
-        POST => CompleteMultipartUpload [PutObject (GetObject if ComparesEtag)] {Upload Condition}
+        POST => CompleteMultipartUpload [PutObject (GetObject if ComparesEtag)]
+            {Upload Condition Modified}
             uploads::complete_multipart_upload;
         DELETE => AbortMultipartUpload [AbortMultipartUpload] {Upload}
             uploads::abort_multipart_upload;

@@ -85,6 +85,7 @@ async fn put_long(fixture: &mut OmFixture, bucket: &BucketRef, name: &str) {
         condition: WriteCondition::None,
         expected: None,
         expected_size: None,
+        modified_ms: None,
     };
     fixture.call(complete).await.unwrap();
 }
@@ -93,7 +94,13 @@ async fn delete(fixture: &mut OmFixture, bucket: &BucketRef, name: &str) {
     let context = fixture.context();
     let keys = vec![(key(name), WriteCondition::None)];
     fixture
-        .call(DeleteKeys { context, bucket: bucket.clone(), keys, versions: Vec::new() })
+        .call(DeleteKeys {
+            context,
+            bucket: bucket.clone(),
+            keys,
+            versions: Vec::new(),
+            modified_ms: None,
+        })
         .await
         .unwrap();
 }
@@ -306,7 +313,13 @@ async fn blocks_that_a_copy_needs_stay_when_a_damaged_key_goes() {
     // damaged.
     let (context, keys) = (fixture.context(), vec![(key("rotten block"), WriteCondition::None)]);
     let refused = fixture
-        .call(DeleteKeys { context, bucket: bucket.clone(), keys, versions: Vec::new() })
+        .call(DeleteKeys {
+            context,
+            bucket: bucket.clone(),
+            keys,
+            versions: Vec::new(),
+            modified_ms: None,
+        })
         .await;
     assert!(matches!(refused, Err(CallError::Rejected(Rejection::DamagedRow))), "{refused:?}");
     assert_eq!(delete_damaged(&fixture, &bucket, "rotten block").await.unwrap(), kept);

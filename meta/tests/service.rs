@@ -88,6 +88,7 @@ async fn a_key_lives_through_restart_and_goes_when_deleted() {
         bucket: bucket.clone(),
         keys: vec![(key("a/b"), WriteCondition::None)],
         versions: Vec::new(),
+        modified_ms: None,
     };
     let deleted = fixture.call(delete).await.unwrap();
     assert_eq!(deleted.outcomes, [Ok(())]);
@@ -451,6 +452,7 @@ async fn a_multipart_object_is_read_through_its_layout_until_grace_is_over() {
         condition: WriteCondition::None,
         expected: None,
         expected_size: Some(6 * PART),
+        modified_ms: None,
     };
     let completed = fixture.call(complete.clone()).await.unwrap();
     let again = CompleteUpload { context: fixture.context(), ..complete };
@@ -485,7 +487,13 @@ async fn a_multipart_object_is_read_through_its_layout_until_grace_is_over() {
         let context = fixture.context();
         let keys = vec![(key(name), WriteCondition::None)];
         fixture
-            .call(DeleteKeys { context, bucket: bucket.clone(), keys, versions: Vec::new() })
+            .call(DeleteKeys {
+                context,
+                bucket: bucket.clone(),
+                keys,
+                versions: Vec::new(),
+                modified_ms: None,
+            })
             .await
             .unwrap();
         until("the queue is empty", || fixture.om.status().unwrap().queued_work == 0).await;
@@ -544,6 +552,7 @@ async fn silence_age_and_time_end_sessions_loans_and_completed_uploads() {
         condition: WriteCondition::None,
         expected: None,
         expected_size: None,
+        modified_ms: None,
     };
     fixture.call(complete.clone()).await.unwrap();
 
@@ -690,7 +699,10 @@ async fn read_tokens_are_renewed_for_blocks_that_live() {
             matches!(refused, CallError::Failed(failure) if failure.status == Status::NotFound)
         );
     }
-    fixture.call(DeleteKeys { context, bucket, keys, versions: Vec::new() }).await.unwrap();
+    fixture
+        .call(DeleteKeys { context, bucket, keys, versions: Vec::new(), modified_ms: None })
+        .await
+        .unwrap();
     let refused = fixture.call(RenewTokens { blocks: vec![(block, 10)] }).await.unwrap_err();
     assert!(matches!(refused, CallError::Failed(failure) if failure.status == Status::NotFound));
     fixture.om.shutdown().await;
@@ -728,7 +740,10 @@ async fn an_empty_container_goes_once_nothing_names_it() {
     scm.state.lock().lost_replies = 2;
     let context = fixture.context();
     let keys = vec![(key("k"), WriteCondition::None)];
-    fixture.call(DeleteKeys { context, bucket, keys, versions: Vec::new() }).await.unwrap();
+    fixture
+        .call(DeleteKeys { context, bucket, keys, versions: Vec::new(), modified_ms: None })
+        .await
+        .unwrap();
     until("scm is told", || scm.state.lock().retired.contains(&loan.container)).await;
     fixture.om.shutdown().await;
 }

@@ -159,7 +159,13 @@ async fn keys_of_a_former_version_are_there_and_can_be_versioned() {
     let context = fixture.context();
     let keys = vec![(key("one"), WriteCondition::None)];
     fixture
-        .call(DeleteKeys { context, bucket: bucket.clone(), keys, versions: Vec::new() })
+        .call(DeleteKeys {
+            context,
+            bucket: bucket.clone(),
+            keys,
+            versions: Vec::new(),
+            modified_ms: None,
+        })
         .await
         .unwrap();
     fixture.om.shutdown().await;

@@ -327,6 +327,7 @@ impl SimulatedGateway {
                 checksums: Vec::new(),
                 blocks: blocks.entries().to_vec(),
                 settings: Default::default(),
+                modified_ms: None,
             };
 
             let committed = self.session.command(make).await?;
@@ -416,6 +417,7 @@ impl SimulatedGateway {
                 condition: self.condition(condition),
                 expected: None,
                 expected_size: None,
+                modified_ms: None,
             };
             let completed = self.session.command(complete).await?;
             let name = completed.version_name.unwrap_or(VersionName::Null);
@@ -434,6 +436,7 @@ impl SimulatedGateway {
                 bucket: reference(&bucket),
                 keys: keys.clone(),
                 versions: Vec::new(),
+                modified_ms: None,
             };
 
             let deleted = self.session.command(make).await?;
@@ -457,6 +460,7 @@ impl SimulatedGateway {
                 bucket: reference(&bucket),
                 keys: keys.clone(),
                 versions: vec![Some(version)],
+                modified_ms: None,
             };
 
             let deleted = self.session.command(make).await?;

@@ -29,7 +29,7 @@ use std::sync::Arc;
 
 use auth::{
     AccessQuery, AccessRules, AccessVerdict, Action, ListingArguments, ObjectAccessInfo, Ownership,
-    Permissions, Requester, VerdictReason, WriteArguments,
+    Permissions, Requester, ServiceCall, VerdictReason, WriteArguments,
 };
 use client::service::CallError;
 use quick_cache::sync::Cache;
@@ -51,7 +51,7 @@ use crate::access::operation::{RequiredAction, ResourceRole};
 use crate::access::request::RequestContext;
 use crate::access::rules::BucketRules;
 use crate::access::signer::Signer;
-use crate::protocol::arguments::Argument;
+use crate::protocol::arguments::{Argument, LAST_MODIFIED};
 use crate::protocol::error::{S3Error, clip};
 use crate::protocol::ids::version_name;
 
@@ -64,6 +64,9 @@ pub(super) const AUTHORIZATION_ATTEMPTS_MAX: usize = 4;
 
 /// Number of keys of a batch that the policies of a user judge before other requests may run.
 const KEYS_PER_PAUSE: usize = 8;
+
+/// The admin action that allows a request to set the modification time of a new version.
+const BACKDATE_ACTION: &str = "admin:SetModificationTime";
 
 /// The cache of bucket configurations.
 pub(crate) struct BucketCache {
@@ -546,7 +549,34 @@ impl RequestContext {
             }
             needs_object |= self.check_action(required, Some(subject), object, is_final, rules)?;
         }
+
+        if self.arguments.modified_ms.is_some() && !self.may_backdate() {
+            return Err(S3Error::access_denied_openly(&format!(
+                "Access Denied because only the root user, or a user with the permission \
+                 {BACKDATE_ACTION}, may send {LAST_MODIFIED}."
+            )));
+        }
         Ok(needs_object)
+    }
+
+    /// Returns whether the caller may choose the time of a version. That is an admin's right,
+    /// because lifecycle rules and auditors rely on these times.
+    fn may_backdate(&self) -> bool {
+        let Some(signer) = self.caller.signer() else { return false };
+        let call = ServiceCall {
+            requester: Requester::User(&signer.identity),
+            provider: None,
+            action: BACKDATE_ACTION,
+            resource: "*",
+            values: &[],
+            conditions: self.conditions(),
+        };
+
+        // As in the admin API, the root's session tokens have no admin's rights.
+        let (identity, first_account) = (&signer.identity, &self.gateway.config.first_account);
+        first_account.as_ref().is_some_and(|account| account.0 == identity.user_id)
+            && (identity.iam().is_some() || !identity.is_temporary())
+            && matches!(auth::authorize_call(&call, &signer.permissions), AccessVerdict::Allowed(_))
     }
 
     /// Checks one action. Returns whether the answer depends on the object, or refuses the request.

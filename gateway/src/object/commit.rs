@@ -96,6 +96,7 @@ pub(crate) async fn commit_object(
                 checksums: body_ref.checksums.clone(),
                 blocks: body_ref.blocks.entries().to_vec(),
                 settings: settings.clone(),
+                modified_ms: context_ref.arguments.modified_ms,
             };
 
             let started_at = Instant::now();

@@ -95,11 +95,13 @@ async fn delete(
     if versions.iter().all(Option::is_none) {
         versions.clear();
     }
+    let modified_ms = context.arguments.modified_ms;
     let make = |context| DeleteKeys {
         context,
         bucket: bucket.reference.clone(),
         keys: keys.clone(),
         versions: versions.clone(),
+        modified_ms,
     };
     context.gateway.session.command(make).await
 }

@@ -215,6 +215,7 @@ pub(crate) async fn complete_multipart_upload(
                     condition: task_context.arguments.condition.clone(),
                     expected: expected.clone(),
                     expected_size,
+                    modified_ms: task_context.arguments.modified_ms,
                 };
                 let completed = task_context.gateway.session.command(make).await?;
                 Ok((bucket, completed))

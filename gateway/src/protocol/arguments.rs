@@ -31,6 +31,10 @@ use crate::protocol::listing::{name_parameter, page_size};
 use crate::protocol::query::Query;
 use crate::protocol::{headers, lock, tags};
 
+/// Our own header, by which an admin gives a new version the time that it had in another store. It
+/// begins with `x-amz-`, so a signature must cover it and nobody can add it to a presigned URL.
+pub(crate) const LAST_MODIFIED: &str = "x-amz-ferrozone-last-modified";
+
 /// A value, or a group of values, that an operation can have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Argument {
@@ -61,6 +65,8 @@ pub(crate) enum Argument {
     /// `x-amz-metadata-directive` and `x-amz-tagging-directive`, with `x-amz-tagging` if the tags
     /// are replaced.
     Directives,
+    /// [`LAST_MODIFIED`].
+    Modified,
 }
 
 /// The arguments of a request. Those that it or its operation does not have are empty.
@@ -84,6 +90,7 @@ pub(crate) struct Arguments {
     pub(crate) copy_source: Option<CopySource>,
     pub(crate) replaces_metadata: Option<bool>,
     pub(crate) replaces_tags: bool,
+    pub(crate) modified_ms: Option<UnixMs>,
     /// Derived from `acl` for the authorizer.
     grants: Vec<(Permission, String)>,
     /// Derived from `encryption` for the authorizer.
@@ -165,6 +172,9 @@ impl Arguments {
                     self.read(Argument::Tags, headers, query, now_ms)?;
                 }
             }
+            Argument::Modified => {
+                self.modified_ms = text(headers, LAST_MODIFIED).map(modified_ms).transpose()?;
+            }
         }
         Ok(())
     }
@@ -201,6 +211,13 @@ impl Arguments {
 /// Returns a header's value, or an empty text if that is not ASCII.
 fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name).map(|value| value.to_str().unwrap_or(""))
+}
+
+fn modified_ms(given: &str) -> Result<UnixMs, S3Error> {
+    auth::parse_iso_time(given).and_then(|ms| u64::try_from(ms).ok()).ok_or_else(|| {
+        let message = "The modification time must be in ISO 8601 format, and not before 1970.";
+        S3Error::invalid_argument(message, LAST_MODIFIED, given)
+    })
 }
 
 /// Reads a directive of a copy, and returns whether it is `REPLACE`.

@@ -346,6 +346,7 @@ async fn what_one_object_permits_happens_to_no_other() {
             bucket: bucket.clone(),
             keys: keys.clone(),
             versions: Vec::new(),
+            modified_ms: None,
         };
         gateway.session.command(make).await.unwrap().outcomes.remove(0)
     };

@@ -42,7 +42,7 @@ pub(crate) fn own(
             references: 1,
             length: entry.block_length,
             committed_index: txn.index,
-            committed_ms: txn.now_ms,
+            committed_ms: txn.modified_ms,
             order_ms,
             key: Some(key.clone()),
         };

@@ -100,6 +100,7 @@ impl Apply for CommitKey {
             BlockTransfer::AlreadyCommitted(reply) => return Ok(reply),
         };
 
+        txn.backdate(self.modified_ms);
         let version = txn.key_version(&bucket);
         let condition = self.condition.clone();
         let settings = lock::settings_of_new(&bucket, self.settings, txn.retention_ms)?;
@@ -112,7 +113,7 @@ impl Apply for CommitKey {
                 head: KeyHead {
                     size: self.size,
                     etag: self.etag,
-                    modified_ms: txn.now_ms,
+                    modified_ms: txn.modified_ms,
                     owner: self.owner,
                     storage_class: self.storage_class,
                     checksum: self.checksum,
@@ -132,7 +133,7 @@ impl Apply for CommitKey {
             }))
         })?;
 
-        Ok(KeyCommitted { version, modified_ms: txn.now_ms })
+        Ok(KeyCommitted { version, modified_ms: txn.modified_ms })
     }
 }
 
@@ -158,6 +159,7 @@ impl Apply for DeleteKeys {
             );
         }
 
+        txn.backdate(self.modified_ms);
         let mut outcomes = Vec::with_capacity(self.keys.len());
         let mut markers = Vec::new();
         for (index, (key, condition)) in self.keys.iter().enumerate() {

@@ -43,6 +43,7 @@ impl StateMachine for OmState {
             batch,
             index: entry.index,
             now_ms,
+            modified_ms: now_ms,
             retention_ms: now_ms.max(stamp.floors.unwrap_or_default().retention_ms),
             order_ms: self.clock.times().order_ms,
             is_legacy: stamp.floors.is_none(),

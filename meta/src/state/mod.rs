@@ -280,6 +280,8 @@ pub(crate) struct Txn<'a, 'b> {
     pub(crate) index: u64,
     /// Its time.
     pub(crate) now_ms: UnixMs,
+    /// The modification time of the versions that it adds. See [`Self::backdate`].
+    pub(crate) modified_ms: UnixMs,
     /// The time from which a default retention counts. It is later than `now_ms` while the clock is
     /// behind.
     pub(crate) retention_ms: UnixMs,
@@ -344,9 +346,15 @@ impl Txn<'_, '_> {
         VersionId { index: self.index, ordinal: 0, order_ms: None }
     }
 
+    /// Gives the versions that this command adds the time that they had in another store. Their
+    /// places and their default retention still come from the command's time.
+    pub(crate) fn backdate(&mut self, modified_ms: Option<UnixMs>) {
+        self.modified_ms = modified_ms.map_or(self.now_ms, |given_ms| given_ms.min(self.now_ms));
+    }
+
     /// Returns the version that this command gives a key. It sorts above all earlier ones.
     pub(crate) fn key_version(&self, bucket: &Bucket) -> VersionId {
-        let needs_order = bucket.versioning.is_some() && self.order_ms > self.now_ms;
+        let needs_order = bucket.versioning.is_some() && self.order_ms > self.modified_ms;
         VersionId { order_ms: needs_order.then_some(self.order_ms), ..self.version() }
     }
 }

@@ -216,6 +216,7 @@ impl Apply for CompleteUpload {
         let size = parts.iter().map(|(_, row)| row.size).sum();
         check_expected(&self, size, &sums)?;
 
+        txn.backdate(self.modified_ms);
         let version = txn.key_version(&bucket);
         let checksums = object_checksums(upload.checksum, &sums);
         let wanted =
@@ -227,7 +228,7 @@ impl Apply for CompleteUpload {
             size,
             version_name: bucket
                 .is_versioning_enabled()
-                .then(|| VersionName::Id(version.at(txn.now_ms))),
+                .then(|| VersionName::Id(version.at(txn.modified_ms))),
         };
 
         let settings =
@@ -246,7 +247,7 @@ impl Apply for CompleteUpload {
                     head: KeyHead {
                         size,
                         etag: completed.etag,
-                        modified_ms: txn.now_ms,
+                        modified_ms: txn.modified_ms,
                         owner: upload.owner.id.clone(),
                         storage_class: upload.storage_class,
                         checksum: upload.checksum,

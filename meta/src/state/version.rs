@@ -330,7 +330,9 @@ fn add_version(
     if let Some(mut old) = old
         && (versioning.is_enabled || !wire::planted::suspended_drops_version())
     {
-        old.rest.state.noncurrent_ms = Some(txn.now_ms);
+        // A backdated version must not make the old one noncurrent before that was written.
+        let since_ms = txn.modified_ms.max(old.head.modified_ms).min(txn.now_ms);
+        old.rest.state.noncurrent_ms = Some(since_ms);
         delta.add(&noncurrent_usage(&old, 1));
         put_noncurrent(txn, bucket.id, key, old.order(), VersionRow::Object(old))?;
     }
@@ -350,7 +352,7 @@ fn add_version(
             let version = VersionId { ordinal: txn.next_ordinal(), ..txn.key_version(bucket) };
             let marker = DeleteMarker {
                 owner: by,
-                modified_ms: txn.now_ms,
+                modified_ms: txn.modified_ms,
                 version: versioning.is_enabled.then_some(version),
             };
             let name = marker.name();
@@ -359,7 +361,7 @@ fn add_version(
                 txn,
                 bucket.id,
                 key,
-                version.at(txn.now_ms),
+                version.at(txn.modified_ms),
                 VersionRow::Marker(marker),
             )?;
             name

@@ -491,7 +491,7 @@ async fn take_step<'f>(
         versions.clear();
     }
 
-    let deletion = DeleteKeys { context, bucket, keys, versions };
+    let deletion = DeleteKeys { context, bucket, keys, versions, modified_ms: None };
     let KeysDeleted { outcomes, .. } =
         check_session(memory, om.call_internal(memory, deletion).await)?;
     // A version that has changed or is locked is judged again by the next scan.

@@ -268,6 +268,7 @@ impl OmFixture {
             checksums: Vec::new(),
             blocks,
             settings: Default::default(),
+            modified_ms: None,
         }
     }
 

@@ -299,6 +299,7 @@ impl Namespace {
                 digest,
             }],
             settings: Default::default(),
+            modified_ms: None,
         }
     }
 }

@@ -234,6 +234,7 @@ impl TestOm {
             checksums: Vec::new(),
             blocks: blocks.clone(),
             settings: Default::default(),
+            modified_ms: None,
         };
         self.session.command(make).await.unwrap();
     }

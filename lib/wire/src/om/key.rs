@@ -214,8 +214,12 @@ pub struct CommitKey {
     /// Its blocks, at most `COMMIT_BLOCKS_MAX`.
     pub blocks: Vec<BlockEntry>,
     /// Tags, retention and legal hold.
-    #[serde(default, skip_serializing_if = "KeySettings::is_default")]
+    #[serde(default)]
     pub settings: KeySettings,
+    /// The modification time of a version that comes from another store. None, or a later time
+    /// than the command's, means the command's time. It does not affect the order of versions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub modified_ms: Option<UnixMs>,
 }
 
 /// The answer to a command that created a version of a key or a part.
@@ -278,8 +282,11 @@ pub struct DeleteKeys {
     pub keys: Vec<(KeyName, WriteCondition)>,
     /// The version of each key that is deleted for good. None deletes the key, which adds a delete
     /// marker in a versioned bucket. Empty if no version is named at all.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default)]
     pub versions: Vec<Option<DeletedVersion>>,
+    /// The time of new delete markers, as in [`CommitKey::modified_ms`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub modified_ms: Option<UnixMs>,
 }
 
 /// A version that is to be deleted.

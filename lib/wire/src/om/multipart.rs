@@ -156,6 +156,9 @@ pub struct CompleteUpload {
     pub expected: Option<Checksum>,
     /// The size of the object according to the client (x-amz-mp-object-size).
     pub expected_size: Option<u64>,
+    /// As in [`CommitKey::modified_ms`](super::CommitKey::modified_ms).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub modified_ms: Option<UnixMs>,
 }
 
 /// A part that the client names to complete an upload.

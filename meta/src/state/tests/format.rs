@@ -1,4 +1,4 @@
-//! Checks that this version writes the committed bytes: `tests/fixtures/{rows,commands}_5.txt`, one
+//! Checks that this version writes the committed bytes: `tests/fixtures/{rows,commands}_6.txt`, one
 //! sample per line.
 //!
 //! A change of the encoding fails here. If the change is intended (an appended field), keep the old
@@ -111,6 +111,7 @@ fn commands() -> Vec<Command> {
         condition: WriteCondition::IfMatch(Etag { md5: [0xaa; 16], parts: 3 }),
         expected: None,
         expected_size: Some(2 * PART_BYTES_MIN),
+        modified_ms: None,
     };
 
     let name = |name: &str| BucketName::new(name).unwrap();
@@ -146,8 +147,14 @@ fn commands() -> Vec<Command> {
         commit.into(),
         commit_key(context(4), bucket.clone(), "long", long).into(),
         copy.into(),
-        DeleteKeys { context: context(6), bucket: bucket.clone(), keys, versions: Vec::new() }
-            .into(),
+        DeleteKeys {
+            context: context(6),
+            bucket: bucket.clone(),
+            keys,
+            versions: Vec::new(),
+            modified_ms: None,
+        }
+        .into(),
         create(10, "multi").into(),
         commit_part(context(11), bucket.clone(), "multi", upload, 1, vec![big(9)]).into(),
         commit_part(context(12), bucket.clone(), "multi", upload, 2, vec![big(10)]).into(),
@@ -272,6 +279,7 @@ fn commands() -> Vec<Command> {
                     judged_ms: None,
                 }),
             ],
+            modified_ms: Some(5),
         }
         .into(),
         encrypted.into(),
@@ -503,7 +511,7 @@ fn the_log_of_an_earlier_version_gives_the_rows_of_that_version() {
 fn what_is_written_is_what_is_committed() {
     let dir = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
     let (rows, commands) = samples();
-    for (name, text) in [("rows_5.txt", rows), ("commands_5.txt", commands)] {
+    for (name, text) in [("rows_6.txt", rows), ("commands_6.txt", commands)] {
         if std::env::var_os("UPDATE_FORMATS").is_some() {
             std::fs::create_dir_all(&dir).unwrap();
             std::fs::write(dir.join(name), &text).unwrap();

@@ -79,6 +79,7 @@ impl TestBucket {
             bucket: bucket_ref("bucket", self.bucket),
             keys: vec![(KeyName::new(key).unwrap(), condition)],
             versions: vec![version],
+            modified_ms: None,
         };
 
         let Reply::Deleted(mut deleted) = self.core.apply(reply) else {

@@ -281,6 +281,7 @@ pub(crate) fn commit_key(
         checksums: Vec::new(),
         blocks,
         settings: Default::default(),
+        modified_ms: None,
     }
 }
 

@@ -304,6 +304,7 @@ impl Workload {
                     bucket: self.bucket.clone(),
                     keys,
                     versions: Vec::new(),
+                    modified_ms: None,
                 });
             }
             Op::Release { session, count, whole } => {
@@ -416,7 +417,7 @@ impl Workload {
                 ((key, WriteCondition::None), Some(version))
             })
             .unzip();
-        self.run(DeleteKeys { context, bucket, keys, versions })
+        self.run(DeleteKeys { context, bucket, keys, versions, modified_ms: None })
     }
 
     fn step_multipart(&mut self, op: Op) {
@@ -476,6 +477,7 @@ impl Workload {
                     condition: WriteCondition::None,
                     expected: None,
                     expected_size: None,
+                    modified_ms: None,
                 };
                 self.run(complete);
             }
@@ -650,8 +652,13 @@ fn large_objects_stay_within_the_rows_of_a_command() {
 fn delete_all(workload: &mut Workload, names: Vec<KeyName>) {
     let context = workload.context(workload.session(false));
     let keys = names.into_iter().map(|name| (name, WriteCondition::None)).collect();
-    let delete =
-        DeleteKeys { context, bucket: workload.bucket.clone(), keys, versions: Vec::new() };
+    let delete = DeleteKeys {
+        context,
+        bucket: workload.bucket.clone(),
+        keys,
+        versions: Vec::new(),
+        modified_ms: None,
+    };
     assert_all_deleted(&workload.run(delete));
 }
 
@@ -732,6 +739,7 @@ fn ten_thousand_parts_complete_in_one_bounded_command() {
         condition: WriteCondition::None,
         expected: None,
         expected_size: Some(10_000 * PART_BYTES_MIN),
+        modified_ms: None,
     };
     let bytes = Command::from(complete.clone()).encode(super::believed(0));
     assert!(bytes.len() <= wire::limits::COMMAND_BYTES_MAX, "{} bytes", bytes.len());

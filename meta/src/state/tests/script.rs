@@ -473,7 +473,13 @@ impl Script {
                 while let Some(key) = args.next_pos() {
                     keys.push((KeyName::new(key)?, condition.clone()));
                 }
-                self.core.apply(DeleteKeys { context, bucket, keys, versions: Vec::new() })
+                self.core.apply(DeleteKeys {
+                    context,
+                    bucket,
+                    keys,
+                    versions: Vec::new(),
+                    modified_ms: None,
+                })
             }
             _ => {
                 let from = KeyName::new(args.next_pos().ok_or("from?")?)?;
@@ -601,6 +607,7 @@ impl Script {
                 bucket,
                 keys,
                 versions,
+                modified_ms: None,
             })));
         }
 
@@ -751,6 +758,7 @@ impl Script {
                     }),
                     expected_size: args.take_key("size").map(str::parse).transpose()?,
                     parts: self.named_parts(upload, args)?,
+                    modified_ms: None,
                 };
                 self.core.apply(complete)
             }

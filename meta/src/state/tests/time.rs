@@ -1,14 +1,15 @@
 //! Commands whose clocks go forward and back: dates, the order of versions and queues.
 
 use proptest::prelude::*;
-use wire::om::{KeyCommitted, VersionName};
+use wire::om::{CommitKey, KeyCommitted, VersionName};
 use wire::operator::ConfirmTime;
 
 use super::model::{self, Workload};
 use super::{believed, commit_key, invariants, legacy};
 use crate::state::command::{BeginHandover, EndSession, FinishHandover, Stamp};
+use crate::state::schema::VersionRow;
 use crate::state::time::Cutoff;
-use crate::state::{Reply, work};
+use crate::state::{Reply, version, work};
 
 const NOW_MS: u64 = 1_800_000_000_000;
 const FUTURE_MS: u64 = 2_100_000_000_000;
@@ -80,6 +81,31 @@ fn a_repeat_after_its_session_names_the_same_version() {
     workload.run(EndSession { session: workload.session(false) });
     workload.core.work_off(false);
     assert_eq!(name_of(&committed(workload.run(commit))), name_of(&first));
+}
+
+#[test]
+fn backdated_versions_keep_the_order_of_their_commits() {
+    let mut workload = versioned();
+    let mut names = vec![name_of(&put(&mut workload, believed, NOW_MS, 0))];
+
+    // The given time, the date of the new version, and since when the one before is noncurrent.
+    for (given_ms, modified_ms, noncurrent_ms) in
+        [(2000, 2000, NOW_MS), (3000, 3000, 3000), (1000, 1000, 3000), (FUTURE_MS, NOW_MS, NOW_MS)]
+    {
+        let context = workload.context(workload.session(false));
+        let commit = commit_key(context, workload.bucket.clone(), "k", Vec::new());
+        let key = commit.key.clone();
+        let added = committed(workload.run(CommitKey { modified_ms: Some(given_ms), ..commit }));
+        assert_eq!(added.modified_ms, modified_ms);
+
+        let found = version::find(&workload.core.view(), workload.bucket.id, &key, names[0]);
+        let Some((_, VersionRow::Object(before))) = found.unwrap() else { panic!("{names:?}") };
+        assert_eq!(before.rest.state.noncurrent_ms, Some(noncurrent_ms));
+
+        names.insert(0, name_of(&added));
+        let listed: Vec<_> = workload.versions().into_iter().map(|(_, name)| name).collect();
+        assert_eq!(listed, names);
+    }
 }
 
 #[test]

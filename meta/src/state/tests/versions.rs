@@ -557,6 +557,7 @@ impl ModelHarness {
             bucket: self.workload.bucket.clone(),
             keys: named.iter().map(|(key, _)| (key.clone(), WriteCondition::None)).collect(),
             versions: named.iter().filter(|_| is_any_named).map(|(_, version)| *version).collect(),
+            modified_ms: None,
         };
         let Reply::Deleted(deleted) = self.run(delete) else { panic!("DeleteKeys is refused") };
 

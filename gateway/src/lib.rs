@@ -39,7 +39,7 @@ mod key_use;
 mod limits;
 mod log_delivery;
 mod logs;
-pub mod metrics;
+mod metrics;
 mod object;
 mod protocol;
 mod proxies;

@@ -4,16 +4,23 @@
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
-use admin::Readiness;
+use admin::{Metrics, MetricsSettings, Readiness};
+use anyhow::{Context, bail, ensure};
 use axum::Router;
 use axum::extract::{ConnectInfo, Request};
 use axum::response::{IntoResponse, Response};
 use client::http::ClientOrigin;
 use gateway::TrustedProxies;
 use http::StatusCode;
+use platform::worker::Workers;
 use tower::ServiceExt;
 
-use crate::config::Config;
+use crate::config::{Admin, Config, Role};
+use crate::error::SetupError;
+use crate::listeners::Certificates;
+
+/// Minimum number of characters in the token for metrics. Nothing limits the rate of guesses.
+const TOKEN_LENGTH_MIN: usize = 16;
 
 /// The admin API of this process, once it is there.
 #[derive(Clone, Default)]
@@ -34,17 +41,54 @@ impl AdminApi {
     }
 }
 
-/// Starts to record metrics, and returns the routes of the port.
+/// Starts to record metrics.
+pub(crate) fn start_metrics(
+    config: &Config,
+    certificates: Certificates,
+    workers: &Workers,
+) -> anyhow::Result<Arc<Metrics>> {
+    let token = metrics_token(&config.admin).context(SetupError)?;
+    let settings = MetricsSettings {
+        reports_cluster: config.has_role(Role::Om),
+        reports_buckets: token.is_some() || config.admin.public_bucket_metrics,
+        token,
+        certificate_expiries: Box::new(move || certificates.expiries()),
+    };
+    Ok(Metrics::install(settings, workers)?)
+}
+
+/// Returns the token that `/metrics` requires, if one is set.
+fn metrics_token(admin: &Admin) -> anyhow::Result<Option<String>> {
+    let (key, text) = match (&admin.metrics_token, &admin.metrics_token_file) {
+        (None, None) => return Ok(None),
+        (Some(_), Some(_)) => {
+            bail!("set admin.metrics_token or admin.metrics_token_file, not both")
+        }
+        (Some(token), None) => ("admin.metrics_token", token.0.clone()),
+        (None, Some(file)) => {
+            let text = std::fs::read_to_string(file)
+                .with_context(|| format!("read {} (admin.metrics_token_file)", file.display()))?;
+            ("admin.metrics_token_file", text)
+        }
+    };
+
+    let token = text.trim();
+    ensure!(
+        token.len() >= TOKEN_LENGTH_MIN && token.bytes().all(|byte| byte.is_ascii_graphic()),
+        "the token of {key} needs at least {TOKEN_LENGTH_MIN} ASCII characters and no spaces; make \
+         one with `openssl rand -hex 32`"
+    );
+    Ok(Some(token.to_owned()))
+}
+
+/// Returns the routes of the port.
 pub(crate) fn router(
     config: &Config,
     readiness: Readiness,
+    metrics: Arc<Metrics>,
     api: AdminApi,
     is_secure: bool,
 ) -> anyhow::Result<Router> {
-    let metrics = admin::record_metrics()?;
-    gateway::metrics::describe();
-    client::metrics::describe();
-
     let proxies = config.trusted_proxies()?;
     Ok(admin::router(readiness, metrics).fallback(move |mut request: Request| {
         describe_origin(&mut request, &proxies, is_secure, false);

@@ -9,6 +9,7 @@ use client::http::tls::{Tls, TlsFiles};
 use futures_util::future::join_all;
 use platform::worker::Workers;
 use tokio::net::TcpListener;
+use x509_parser::parse_x509_certificate;
 
 use crate::config::{Config, Role};
 use crate::endpoints::Endpoints;
@@ -52,6 +53,20 @@ impl Certificates {
                 tls.watch(workers, name);
             }
         }
+    }
+
+    /// Returns when the first certificate in use on each port expires, in seconds since 1970.
+    pub(crate) fn expiries(&self) -> Vec<(&'static str, i64)> {
+        let first_expiry = |tls: &Tls| {
+            let certificates = tls.certificates();
+            let parsed = certificates.iter().filter_map(|der| parse_x509_certificate(der).ok());
+            parsed.map(|(_, certificate)| certificate.validity().not_after.timestamp()).min()
+        };
+        let Self { s3, admin, console, internal } = self;
+        [("s3", s3), ("admin", admin), ("console", console), ("internal", internal)]
+            .into_iter()
+            .filter_map(|(port, tls)| Some((port, first_expiry(tls.as_ref()?)?)))
+            .collect()
     }
 
     /// Reads all certificates again now. If a new one is unusable, that is logged and the old one

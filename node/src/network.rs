@@ -78,7 +78,6 @@ impl Network {
         let verifier = Verifier::of_node(key, self.advertised.iter().cloned().collect());
         let mut router = axum::Router::new();
         if self.peers.is_some() && !served.peers.is_empty() {
-            peers::metrics::describe();
             router = router.merge(peer_router(served.peers, verifier.clone()));
         }
 

@@ -98,6 +98,7 @@ impl Node {
         let endpoints = listeners.endpoints(&config, &certificates)?;
 
         let workers = Workers::supervised();
+        let metrics = admin_port::start_metrics(&config, certificates.clone(), &workers)?;
         certificates.watch(&workers);
         memory::start_trimming(&workers);
 
@@ -114,6 +115,7 @@ impl Node {
             admin_port::router(
                 &config,
                 readiness.clone(),
+                metrics.clone(),
                 api.clone(),
                 certificates.admin.is_some(),
             )?,
@@ -168,8 +170,10 @@ impl Node {
             draining,
             stop_guard,
         };
+        let admin_context = node.admin_context()?;
+        metrics.set_context(admin_context.clone());
         if node.config.has_role(Role::Admin) {
-            api.set(admin::api_router(node.admin_context()?));
+            api.set(admin::api_router(admin_context));
         }
         Ok(node)
     }

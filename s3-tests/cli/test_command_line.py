@@ -144,7 +144,7 @@ def test_a_closed_output_ends_a_download(server, s3, bucket, client_environment)
     def bytes_read():
         with urllib.request.urlopen(server.admin + "/metrics") as answer:
             found = re.search(
-                r"^datanode_block_read_bytes_total (\d+)", answer.read().decode(), re.M
+                r"^ferrozone_datanode_block_read_bytes_total (\d+)", answer.read().decode(), re.M
             )
         return int(found[1]) if found else 0
 

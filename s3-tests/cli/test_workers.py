@@ -77,7 +77,7 @@ def test_every_role_has_workers_in_the_list_and_in_the_metrics(server):
 
     def has_metric():
         with urllib.request.urlopen(f"{server.admin}/metrics") as response:
-            return b'worker_turns_total{worker="worker-report"}' in response.read()
+            return b'ferrozone_worker_turns_total{worker="worker-report"}' in response.read()
 
     wait_until("the metric", has_metric)
 
@@ -110,7 +110,7 @@ def test_a_pause_stops_deletion_and_survives_a_crash(make_server):
 
     def has_backlog(url):
         with urllib.request.urlopen(f"{url}/metrics") as response:
-            return re.search(rb"meta_deletion_backlog_blocks [1-9]", response.read())
+            return re.search(rb"ferrozone_meta_deletion_backlog_blocks [1-9]", response.read())
 
     # In a cluster, only OM's leader has this metric.
     urls = [f"http://{node.admin}" for node in getattr(server, "nodes", [])] or [server.admin]

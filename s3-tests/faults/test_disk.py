@@ -12,6 +12,7 @@ import pytest
 from harness.admin import problems
 from harness.clients import body_of, client_of, keys_of, pattern, set_versioning
 from harness.damage import find_on_disk, flip, read_outcome
+from harness.disks import small_disk
 from harness.raw import Connection, Raw, head_bytes
 from harness.server import (
     ALT_ACCESS_KEY,
@@ -24,23 +25,6 @@ from harness.server import (
 from harness.waiting import wait_until
 
 MIB = 1 << 20
-
-
-@contextlib.contextmanager
-def small_disk(directory, size):
-    """Mounts a small file system. Skips the test without the right to do so."""
-    directory.mkdir()
-    mount = subprocess.run(
-        ["mount", "-t", "tmpfs", "-o", f"size={size}", "tmpfs", str(directory)],
-        capture_output=True,
-        text=True,
-    )
-    if mount.returncode != 0:
-        pytest.skip(f"no right to mount a small disk: {mount.stderr.strip()}")
-    try:
-        yield directory
-    finally:
-        subprocess.run(["umount", "--lazy", str(directory)], check=True)
 
 
 @pytest.mark.slow

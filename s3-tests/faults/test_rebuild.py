@@ -19,11 +19,12 @@ import urllib.request
 
 import pytest
 
-from faults.test_disk import MIB, small_disk
+from faults.test_disk import MIB
 from harness.admin import admin, is_healthy, problems
 from harness.clients import pattern
 from harness.cluster import Cluster
 from harness.damage import flip
+from harness.disks import small_disk
 from harness.metadata_files import PAGE, checkpoint_index, live_pages, records_before
 from harness.raw import Raw
 from harness.server import SMALL_SIZES, binary, merged
@@ -81,7 +82,7 @@ class Store:
         self.server._ready_or_dead()
         with contextlib.suppress(OSError):
             with urllib.request.urlopen(self.server.admin + "/metrics", timeout=10) as answer:
-                line = rf'consensus_state_{name}_total{{group="{group}"}} (\d+)'
+                line = rf'ferrozone_consensus_state_{name}_total{{group="{group}"}} (\d+)'
                 found = re.search(line, answer.read().decode())
             return int(found[1]) if found else 0
         return 0

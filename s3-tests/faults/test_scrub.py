@@ -58,7 +58,7 @@ def has_completed(server, request):
 
 def metric(server, name):
     with urllib.request.urlopen(f"{server.admin}/metrics", timeout=10) as response:
-        found = re.search(rf"^{name}\S* (\S+)$", response.read().decode(), re.MULTILINE)
+        found = re.search(rf"^ferrozone_{name}\S* (\S+)$", response.read().decode(), re.MULTILINE)
     return float(found[1]) if found else 0
 
 
@@ -95,7 +95,7 @@ def test_a_scrub_names_the_damaged_keys_of_a_single_server(make_server):
     assert "repair" not in advice(server) and "delete" not in advice(server)
     assert metric(server, "datanode_blocks_read_total") == 0
     verified_s = scrub_of(server)["completed"]["started_ms"] // 1000
-    assert metric(server, "datanode_scrub_verified_timestamp_seconds") == verified_s
+    wait_until("the metric", lambda: metric(server, "disk_scrub_timestamp_seconds") == verified_s)
 
 
 @pytest.mark.slow
@@ -156,7 +156,7 @@ def test_a_single_server_repairs_a_header_and_says_so(make_server):
     assert "No damage is left." in admin(server, "scrub", "start", "--wait")
     assert scrub_of(server)["repairs"]["blocks"] == 1
     assert "1 block repaired" in admin(server, "status")
-    assert metric(server, "datanode_disk_repaired_bytes") == len(BODIES["hurt"])
+    assert metric(server, "disk_repaired_bytes_total") == len(BODIES["hurt"])
     assert body_of(s3, "box", "hurt") == BODIES["hurt"]
 
 

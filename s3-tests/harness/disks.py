@@ -12,6 +12,23 @@ TOOL = pathlib.Path(__file__).resolve().parents[2] / "dev/bench/slow-disks/disks
 
 
 @contextlib.contextmanager
+def small_disk(directory, size):
+    """Mounts a small file system. Skips the test without the right to do so."""
+    directory.mkdir()
+    mount = subprocess.run(
+        ["mount", "-t", "tmpfs", "-o", f"size={size}", "tmpfs", str(directory)],
+        capture_output=True,
+        text=True,
+    )
+    if mount.returncode != 0:
+        pytest.skip(f"no right to mount a small disk: {mount.stderr.strip()}")
+    try:
+        yield directory
+    finally:
+        subprocess.run(["umount", "--lazy", str(directory)], check=True)
+
+
+@contextlib.contextmanager
 def mounted_disks(directory, count, mib_per_second, size="40G"):
     """Mounts XFS on `count` disks below a directory, and yields their mount points."""
     if os.geteuid() != 0 or not shutil.which("mkfs.xfs") or not os.path.exists("/dev/fuse"):

@@ -20,7 +20,6 @@ PACKAGES = {
     "mc": "minio-client=2025.08.13.08.35.41",
     "minio": "minio-server=2025.01.20.14.49.07",
     "prometheus": "prometheus=2.34.0",
-    "promtool": "prometheus=2.34.0",
 }
 
 

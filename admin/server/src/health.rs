@@ -2,7 +2,7 @@
 //!
 //! * `GET /healthz/live`: the process answers.
 //! * `GET /healthz/ready`: the process serves. If not, it answers 503 and says what it waits for.
-//! * `GET /metrics`: Prometheus text.
+//! * `GET /metrics`: Prometheus text. If a token is set, it answers 401 without it.
 //!
 //! MinIO's paths for the two checks work as well, because many compose files and charts use them.
 
@@ -10,28 +10,12 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::State;
-use axum::http::{StatusCode, header};
-use axum::response::IntoResponse;
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use parking_lot::RwLock;
 
-/// Bounds of duration histograms, in seconds: from a cached read to a stalled disk.
-const SECONDS_BUCKETS: [f64; 14] =
-    [0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0];
-
-/// Why the metrics could not be set up.
-#[derive(Debug, thiserror::Error)]
-#[error("metrics cannot be recorded: {0}")]
-pub struct MetricsError(String);
-
-/// Installs the metrics recorder. Call this once per process.
-pub fn record_metrics() -> Result<PrometheusHandle, MetricsError> {
-    PrometheusBuilder::new()
-        .set_buckets_for_metric(Matcher::Suffix("_seconds".to_owned()), &SECONDS_BUCKETS)
-        .and_then(PrometheusBuilder::install_recorder)
-        .map_err(|error| MetricsError(error.to_string()))
-}
+use crate::metrics::Metrics;
 
 /// Whether the process serves, and if not, what it waits for.
 #[derive(Debug, Clone)]
@@ -57,11 +41,11 @@ impl Readiness {
 #[derive(Clone)]
 struct HealthState {
     readiness: Readiness,
-    metrics: PrometheusHandle,
+    metrics: Arc<Metrics>,
 }
 
 /// Returns the routes for health and metrics.
-pub fn router(readiness: Readiness, metrics: PrometheusHandle) -> Router {
+pub fn router(readiness: Readiness, metrics: Arc<Metrics>) -> Router {
     Router::new()
         .route("/healthz/live", get(live))
         .route("/minio/health/live", get(live))
@@ -84,9 +68,16 @@ async fn ready(State(shared): State<HealthState>) -> impl IntoResponse {
     }
 }
 
-async fn metrics_text(State(shared): State<HealthState>) -> impl IntoResponse {
-    shared.metrics.run_upkeep();
-    ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], shared.metrics.render())
+async fn metrics_text(State(shared): State<HealthState>, headers: HeaderMap) -> Response {
+    if !shared.metrics.is_authorized(&headers) {
+        let text = "send the token of admin.metrics_token as `Authorization: Bearer TOKEN`\n";
+        return (StatusCode::UNAUTHORIZED, [(header::WWW_AUTHENTICATE, "Bearer")], text)
+            .into_response();
+    }
+
+    let is_ready = shared.readiness.0.read().is_none();
+    let text = shared.metrics.scrape(is_ready).await;
+    ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response()
 }
 
 #[cfg(test)]
@@ -109,18 +100,14 @@ mod tests {
     #[tokio::test]
     async fn ready_says_what_it_waits_for() {
         let readiness = Readiness::waiting("om");
-        let recorder = PrometheusBuilder::new().build_recorder();
-        let router = router(readiness.clone(), recorder.handle());
+        let router = router(readiness.clone(), crate::metrics::tests::metrics());
+        assert!(get_text(&router, "/metrics").await.1.contains("\nferrozone_ready 0\n"));
         assert_eq!(get_text(&router, "/healthz/live").await.0, StatusCode::OK);
         let (status, text) = get_text(&router, "/healthz/ready").await;
         assert_eq!((status, text.as_str()), (StatusCode::SERVICE_UNAVAILABLE, "waiting for om\n"));
 
         readiness.set_ready();
         assert_eq!(get_text(&router, "/minio/health/ready").await.0, StatusCode::OK);
-
-        metrics::with_local_recorder(&recorder, || {
-            metrics::counter!("test_requests_total").increment(3)
-        });
-        assert!(get_text(&router, "/metrics").await.1.contains("test_requests_total 3"));
+        assert!(get_text(&router, "/metrics").await.1.contains("\nferrozone_ready 1\n"));
     }
 }

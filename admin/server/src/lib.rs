@@ -1,7 +1,7 @@
 //! The operators' port: health, metrics, and the admin API that the command line uses.
 //!
 //! * `health`: `GET /healthz/live`, `/healthz/ready`, `/metrics`. They need no signature, because
-//!   they show no data.
+//!   they show no data. `metrics`: what a scrape returns, and its optional token.
 //! * `routes`: connects the endpoints that `admin_api` declares with their handlers. `operation`:
 //!   decodes requests. `dispatch`: the steps of every call. `api`: what all routes use.
 //! * `signature`: checks who may call the API, even for reading: holders of the cluster key, of
@@ -26,8 +26,8 @@
 //!   exception is the route for the challenge that a signature needs.
 //! * This crate has no state and no database. It knows only what the services answer.
 //!
-//! Not here: the listener (the caller serves the routers), the meaning of the metrics (each crate's
-//! `metrics`).
+//! Not here: the listener (the caller serves the routers), the meaning of the metrics
+//! (`docs/metrics.md`).
 
 mod access;
 mod activity;
@@ -43,6 +43,7 @@ mod health;
 mod iam;
 mod lifecycle;
 mod locate;
+mod metrics;
 mod namespace;
 mod om;
 mod openapi;
@@ -64,7 +65,8 @@ pub use api::AdminContext;
 pub use backup::{BackupStream, Backups};
 pub use dispatch::{SecureTransport, api_router};
 pub use error::ApiError;
-pub use health::{MetricsError, Readiness, record_metrics, router};
+pub use health::{Readiness, router};
+pub use metrics::{Metrics, MetricsError, MetricsSettings};
 pub use signature::RootCredentials;
 
 /// Returns the routes of all topics.

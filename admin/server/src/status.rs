@@ -38,7 +38,7 @@ use crate::wording::{size, warning};
 
 /// A service that has not answered after this long is reported as silent. Elections take one to two
 /// seconds.
-const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Freed blocks are reported if they wait this much longer than their grace.
 const DELETION_LATE_MS: u64 = 2 * 3600 * 1000;
 /// The grace assumed if OM does not report one. This is the default of `om.delete_grace`.
@@ -548,11 +548,11 @@ fn free_space_advice(om: Option<&OmOverview>, paused: &BTreeSet<String>, now_ms:
     format!("{}; or {advice}", unless_paused(paused, "deletion", &promise))
 }
 
-fn name_of(datanode: &DatanodeInfo) -> String {
+pub(crate) fn name_of(datanode: &DatanodeInfo) -> String {
     if datanode.node.is_empty() { datanode.datanode.id.to_string() } else { datanode.node.clone() }
 }
 
-fn is_fuller(disk: &DiskReport, percent: u64) -> bool {
+pub(crate) fn is_fuller(disk: &DiskReport, percent: u64) -> bool {
     let used = disk.capacity_bytes.saturating_sub(disk.available_bytes);
     disk.capacity_bytes > 0 && used / (disk.capacity_bytes / 100).max(1) >= percent
 }
@@ -567,6 +567,11 @@ fn full_datanode(datanode: &DatanodeInfo) -> Option<String> {
     Some(format!("{}: {} left", name_of(datanode), size(left)))
 }
 
+/// Whether an operator has said that the datanode may be switched off.
+pub(crate) fn is_expected_away(datanode: &DatanodeInfo) -> bool {
+    matches!(datanode.operational, OperationalInfo::Maintenance | OperationalInfo::Decommissioned)
+}
+
 fn check_datanode(
     datanode: &DatanodeInfo,
     paused: &BTreeSet<String>,
@@ -574,15 +579,11 @@ fn check_datanode(
     problems: &mut Vec<Problem>,
 ) {
     let name = name_of(datanode);
-    let is_expected_away = matches!(
-        datanode.operational,
-        OperationalInfo::Maintenance | OperationalInfo::Decommissioned
-    );
     let since = datanode.silent_ms.map_or_else(String::new, |ms| format!(" for {} s", ms / 1000));
 
     match datanode.liveness {
         LivenessInfo::Live => {}
-        _ if is_expected_away => {}
+        _ if is_expected_away(datanode) => {}
         LivenessInfo::Silent => {
             problems.push(warning(
                 format!("datanode {name} is silent{since}: no new writes go there"),

@@ -16,12 +16,34 @@ use wire::scm::DiskReport;
 
 use crate::wording::{size, warning};
 
+/// What may fail, and how much space is usable.
+pub(crate) struct Tolerance {
+    /// What may fail, for people.
+    sentence: String,
+    /// Whether replicas or voters are missing from a store that has several.
+    pub(crate) is_reduced: bool,
+    /// The widest kind of domain of which any one may fail while the store keeps serving.
+    pub(crate) survives: Option<FailureDomain>,
+    /// The size of the objects that still fit.
+    pub(crate) free_bytes: u64,
+    /// The size of the objects that fit on the empty disks.
+    pub(crate) capacity_bytes: u64,
+}
+
 /// Returns the sentence, or nothing if a service has not answered.
 pub(crate) fn summary(status: &ClusterStatus) -> String {
+    let Some(Tolerance { sentence, free_bytes, capacity_bytes, .. }) = assess(status) else {
+        return String::new();
+    };
+    format!("{sentence}; {} of {} usable space is free.", size(free_bytes), size(capacity_bytes))
+}
+
+/// Returns `None` if a service has not answered.
+pub(crate) fn assess(status: &ClusterStatus) -> Option<Tolerance> {
     let (Some(om), Some(repair), Some(om_group), Some(scm_group)) =
         (&status.om, &status.repair, &status.om_group, &status.scm_group)
     else {
-        return String::new();
+        return None;
     };
     let replicas = if om.default_replication == Replication::Three { 3 } else { 1 };
     let sizes = |bytes| domain_sizes(status, failure_domain(status), bytes);
@@ -45,13 +67,16 @@ pub(crate) fn summary(status: &ClusterStatus) -> String {
         0 => "",
         _ => ", except for the objects that have only one replica",
     };
-    let tolerance = if replicas == 1 {
+    let (mut is_reduced, mut survives) = (false, None);
+    let sentence = if replicas == 1 {
         "No disk may fail, because objects have one replica".to_owned()
     } else if groups.iter().any(|group| voters(group).count() == 1) {
         "The metadata's disk must not fail, because it has the only copy".to_owned()
     } else if !has_all_replicas || !has_all_voters {
+        is_reduced = true;
         format!("Redundancy is reduced, so no further {} should fail", failing_unit(status))
     } else if widest > FailureDomain::Disk {
+        survives = Some(widest);
         format!("Any one {widest} may fail{except}")
     } else if shares_device {
         "Some directories share a device, and that device must not fail".to_owned()
@@ -61,13 +86,16 @@ pub(crate) fn summary(status: &ClusterStatus) -> String {
              operator"
         )
     } else if is_lone_server(status) {
+        survives = Some(widest);
         format!("Any one disk may fail{except}")
     } else {
+        survives = Some(widest);
         format!("Any one disk may fail{except}, but a whole node must not")
     };
 
-    let (free, all) = (usable_bytes(available, replicas), usable_bytes(capacities, replicas));
-    format!("{tolerance}; {} of {} usable space is free.", size(free), size(all))
+    let [free_bytes, capacity_bytes] =
+        [available, capacities].map(|sizes| usable_bytes(sizes, replicas));
+    Some(Tolerance { sentence, is_reduced, survives, free_bytes, capacity_bytes })
 }
 
 fn failure_domain(status: &ClusterStatus) -> FailureDomain {

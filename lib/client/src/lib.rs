@@ -25,7 +25,7 @@ pub mod key_reader;
 pub mod key_writer;
 mod load;
 mod loans;
-pub mod metrics;
+mod metrics;
 pub mod relay;
 pub mod service;
 pub mod session;

@@ -19,7 +19,7 @@
 //! `client::http`).
 
 mod batch;
-pub mod metrics;
+mod metrics;
 mod router;
 mod sender;
 

@@ -123,6 +123,18 @@ pub(super) const KEYS: &[(&str, &str)] = &[
     ("admin.key", "PEM file with its private key"),
     ("admin.disk_full_percent", "the status warns of a disk that is fuller than this"),
     (
+        "admin.metrics_token",
+        "bearer token that /metrics then requires; it also turns on the metrics by bucket",
+    ),
+    (
+        "admin.metrics_token_file",
+        "file with that token, in place of admin.metrics_token; it is read at the start",
+    ),
+    (
+        "admin.public_bucket_metrics",
+        "serve the metrics by bucket without a token, which shows the names of buckets",
+    ),
+    (
         "console.address",
         "where the web console is served, in a cluster only if this is set; port 0 takes a free \
          one",

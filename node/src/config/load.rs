@@ -80,6 +80,7 @@ impl Config {
             &mut self.vault.ca,
             &mut self.admin.certificate,
             &mut self.admin.key,
+            &mut self.admin.metrics_token_file,
             &mut self.console.certificate,
             &mut self.console.key,
             &mut self.console.oidc_client_secret_file,

@@ -20,7 +20,7 @@ mod validate;
 
 pub use sections::{
     Admin, Backup, ClusterFiles, Config, Console, Datanode, Internal, Node, OidcIssuer, Om,
-    Replicas, S3, Scm, Transport, User, Vault,
+    Replicas, S3, Scm, Secret, Transport, User, Vault,
 };
 pub use topology::{Group, GroupMembership, MetaNode, Role};
 pub use units::{Size, Span};
@@ -63,6 +63,7 @@ mod tests {
             &mut config.vault.ca,
             &mut config.admin.certificate,
             &mut config.admin.key,
+            &mut config.admin.metrics_token_file,
             &mut config.console.certificate,
             &mut config.console.key,
             &mut config.console.oidc_client_secret_file,
@@ -76,6 +77,7 @@ mod tests {
 
         config.cluster.id = Some(ClusterId::default());
         config.internal.advertise = Some(HostPort::new("a:1").unwrap());
+        config.admin.metrics_token = Some(Secret("t".into()));
         config.console.address = Some(config.s3.address);
         config.console.s3_url = Some("u".into());
         config.console.oidc_issuer = Some("u".into());

@@ -193,6 +193,22 @@ pub struct Admin {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<PathBuf>,
     pub disk_full_percent: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub metrics_token: Option<Secret>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub metrics_token_file: Option<PathBuf>,
+    pub public_bucket_metrics: bool,
+}
+
+/// A value that debug output does not show.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Secret(pub String);
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("***")
+    }
 }
 
 impl Default for Admin {
@@ -202,6 +218,9 @@ impl Default for Admin {
             certificate: None,
             key: None,
             disk_full_percent: 90,
+            metrics_token: None,
+            metrics_token_file: None,
+            public_bucket_metrics: false,
         }
     }
 }

@@ -1,7 +1,6 @@
 //! All metrics of the datanode, with their meaning. No label comes from a user.
 
-use metrics::{counter, gauge, histogram};
-use wire::scm::DiskReport;
+use metrics::{counter, histogram};
 
 /// Records how many writers shared one sync.
 pub(crate) fn commit_batch(writers: usize) {
@@ -39,23 +38,6 @@ pub(crate) fn damage_found() {
     counter!("datanode_damage_found_total").increment(1);
 }
 
-/// Sets the number of disks out of service.
-pub(crate) fn disks_failed(count: usize) {
-    gauge!("datanode_disks_failed_count").set(count as f64);
-}
-
-/// Sets when a disk was last verified, what was repaired on it, and what deleted blocks still take.
-pub(crate) fn disk(report: &DiskReport) {
-    let set = |name, value: u64| gauge!(name, "disk" => report.path.clone()).set(value as f64);
-    let scrub = &report.scrub;
-    let verified_ms = scrub.completed.map_or(0, |pass| pass.started_ms);
-    set("datanode_scrub_verified_timestamp_seconds", verified_ms / 1000);
-    set("datanode_scrub_overdue", scrub.is_overdue.into());
-    set("datanode_disk_repaired_blocks", scrub.repairs.blocks);
-    set("datanode_disk_repaired_bytes", scrub.repairs.bytes);
-    set("datanode_disk_unreclaimed_bytes", report.unreclaimed_bytes.unwrap_or(0));
-}
-
 /// Counts bytes of extents that the scrub has read.
 pub(crate) fn scrub_read(bytes: u64) {
     counter!("datanode_scrub_read_bytes_total").increment(bytes);
@@ -65,12 +47,6 @@ pub(crate) fn scrub_read(bytes: u64) {
 pub(crate) fn rewrite_done(freed_bytes: u64) {
     counter!("datanode_rewrites_total").increment(1);
     counter!("datanode_rewrite_freed_bytes_total").increment(freed_bytes);
-}
-
-/// Sets the number of container replicas here and of the live bytes in them.
-pub(crate) fn replicas(count: usize, used_bytes: u64) {
-    gauge!("datanode_replicas_count").set(count as f64);
-    gauge!("datanode_used_bytes").set(used_bytes as f64);
 }
 
 /// Counts pages found after a crash that are neither zero nor part of a block.

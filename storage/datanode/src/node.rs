@@ -23,7 +23,6 @@ use crate::error::{BlockError, OpenError};
 use crate::extent::{ContainerHeader, Salt};
 use crate::fetch::FETCHES_MAX;
 use crate::layout::LAYOUT_CURRENT;
-use crate::metrics;
 use crate::open::{ExcludedDisks, create_container, open_disks};
 use crate::repair::RepairQueue;
 use crate::verify::ReadBackQueue;
@@ -530,8 +529,7 @@ impl DatanodeInner {
     }
 
     pub(crate) fn disk_reports(&self) -> Vec<DiskReport> {
-        let reports: Vec<DiskReport> = self
-            .disks
+        self.disks
             .iter()
             .map(|disk| {
                 let space = disk.space().ok();
@@ -547,11 +545,7 @@ impl DatanodeInner {
                 }
             })
             .chain(self.failed_disks.iter().cloned())
-            .collect();
-
-        metrics::disks_failed(reports.iter().filter(|report| report.is_failed).count());
-        reports.iter().for_each(metrics::disk);
-        reports
+            .collect()
     }
 
     /// Returns about how many bytes deleted blocks take on a disk, or None if it punches holes.
@@ -567,7 +561,6 @@ impl DatanodeInner {
         drop(containers);
         reports.extend(self.copies.reports());
         reports.extend(self.lost.lock().values().cloned());
-        metrics::replicas(reports.len(), reports.iter().map(|report| report.used_bytes).sum());
         reports
     }
 }

@@ -34,7 +34,6 @@ use crate::command::{self, Command};
 use crate::config::TOKEN_KEY_PUBLISH_MS;
 use crate::error::store_failure;
 use crate::fleet::Fleet;
-use crate::metrics;
 use crate::orders::{CommandSigner, note_orders};
 use crate::orphans::UnlistedQueue;
 use crate::prepare::{ClusterView, datanodes};
@@ -241,12 +240,6 @@ impl Scm {
         self.propose_all(self.decide(leader, &view, |cluster| cluster.invalidate_moved())?).await?;
         self.reconcile(leader, None).await?;
         self.advance_pass(leader).await?;
-
-        let view = self.view()?;
-        let active = active_containers(&view).map_err(|error| store_failure(&error))?;
-        metrics::active_containers(active.len());
-        let live = self.decide(leader, &view, |cluster| Ok(cluster.candidates().len()))?;
-        metrics::live_datanodes(live);
         Ok(())
     }
 
@@ -314,7 +307,6 @@ impl Scm {
         // obsolete.
         let _no_change_meanwhile = leader.changing_datanode.lock().await;
         let Some(findings) = leader.findings() else { return Ok(()) };
-        metrics::repair(&findings);
 
         let view = self.view()?;
         let seed = wire::random::u64();

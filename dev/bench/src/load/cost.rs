@@ -35,9 +35,9 @@ impl ResourceUsage {
         Ok(Self {
             cpu_ms: cpu_ms(&pid.to_string())?,
             written_bytes: written_bytes(pid)?,
-            log_bytes: of_om("consensus_log_bytes_total")?,
-            log_entries: of_om("consensus_log_entries_total")?,
-            log_syncs: of_om("consensus_log_sync_seconds_count")?,
+            log_bytes: of_om("ferrozone_consensus_log_bytes_total")?,
+            log_entries: of_om("ferrozone_consensus_log_entries_total")?,
+            log_syncs: of_om("ferrozone_consensus_log_sync_seconds_count")?,
         })
     }
 

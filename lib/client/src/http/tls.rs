@@ -110,6 +110,8 @@ pub struct Tls {
 struct TlsConfigs {
     server: Arc<ServerConfig>,
     client: Option<Arc<ClientConfig>>,
+    /// The chain, followed by the authorities.
+    certificates: Vec<CertificateDer<'static>>,
 }
 
 /// Inode number, time and size of each file that exists. A new file may have the same time and size
@@ -152,6 +154,12 @@ impl Tls {
     /// Starts a worker with this name, which checks the files until this `Tls` is dropped.
     pub fn watch(self: &Arc<Self>, workers: &Workers, name: &'static str) {
         workers.start(self, CertificateReload { name });
+    }
+
+    /// Returns the certificates that are in use, including those of the authority. They differ from
+    /// the files while these are unusable.
+    pub fn certificates(&self) -> Vec<CertificateDer<'static>> {
+        self.current.read().certificates.clone()
     }
 
     /// Makes the TLS handshake with a client.
@@ -238,15 +246,16 @@ fn load(files: &TlsFiles) -> Result<TlsConfigs, TlsError> {
         let builder =
             ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let builder = builder.map_err(unusable)?.with_no_client_auth();
-        let mut server = builder.with_single_cert(certificates, key).map_err(unusable)?;
+        let mut server = builder.with_single_cert(certificates.clone(), key).map_err(unusable)?;
         server.alpn_protocols = vec![ALPN.to_vec()];
-        return Ok(TlsConfigs { server: Arc::new(server), client: None });
+        return Ok(TlsConfigs { server: Arc::new(server), client: None, certificates });
     };
 
     let no_authority = |reason: String| TlsError::NoAuthority { path: authority.clone(), reason };
     let mut roots = RootCertStore::empty();
-    for certificate in self::certificates(authority)? {
-        roots.add(certificate).map_err(|error| no_authority(error.to_string()))?;
+    let authorities = self::certificates(authority)?;
+    for certificate in &authorities {
+        roots.add(certificate.clone()).map_err(|error| no_authority(error.to_string()))?;
     }
     let roots = Arc::new(roots);
 
@@ -261,8 +270,9 @@ fn load(files: &TlsFiles) -> Result<TlsConfigs, TlsError> {
 
     let builder = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]);
     let builder = builder.map_err(unusable)?.with_root_certificates(roots);
-    let client = builder.with_client_auth_cert(certificates, key).map_err(unusable)?;
-    Ok(TlsConfigs { server: Arc::new(server), client: Some(Arc::new(client)) })
+    let client = builder.with_client_auth_cert(certificates.clone(), key).map_err(unusable)?;
+    let certificates = [certificates, authorities].concat();
+    Ok(TlsConfigs { server: Arc::new(server), client: Some(Arc::new(client)), certificates })
 }
 
 fn certificates(path: &PathBuf) -> Result<Vec<CertificateDer<'static>>, TlsError> {

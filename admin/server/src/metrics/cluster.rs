@@ -1,0 +1,142 @@
+//! Turns the answer of `admin status` into metrics, so that the two cannot disagree.
+//!
+//! The texts of problems stay out, because they may name buckets and keys.
+
+use admin_api::{ClusterStatus, GetStatus, Severity};
+use wire::domain::FailureDomain;
+use wire::group::{GroupInfo, MemberRole};
+use wire::operator::{DatanodeInfo, LivenessInfo};
+
+use super::text::Samples;
+use crate::api::AdminContext;
+use crate::status::{self, is_expected_away, is_fuller, name_of};
+use crate::tolerance;
+
+pub(super) async fn collect(context: &AdminContext) -> Samples {
+    let mut samples = Samples::default();
+    let Ok(status) = status::get(context, GetStatus {}).await else { return samples };
+
+    add_health(&mut samples, &status);
+    add_contents(&mut samples, &status);
+    for group in status.om_group.iter().chain(&status.scm_group) {
+        add_voters(&mut samples, group);
+    }
+    for datanode in &status.datanodes {
+        add_datanode(&mut samples, datanode, context.disk_full_percent);
+    }
+    samples
+}
+
+fn add_health(samples: &mut Samples, status: &ClusterStatus) {
+    let level: u64 = match status.problems.iter().map(|problem| problem.severity).min() {
+        None => 0,
+        Some(Severity::Warning) => 1,
+        Some(Severity::Critical) => 2,
+    };
+    samples.set("status", &[], level);
+    for (severity, name) in [(Severity::Warning, "warning"), (Severity::Critical, "critical")] {
+        let problems = status.problems.iter().filter(|problem| problem.severity == severity);
+        samples.set("problems", &[("severity", name)], problems.count() as u64);
+    }
+
+    // Only leaders give overviews.
+    samples.set("leader_up", &[("group", "om")], status.om.is_some());
+    samples.set("leader_up", &[("group", "scm")], status.scm.is_some());
+    if let (Some(om), Some(scm)) = (&status.om, &status.scm) {
+        samples.set("out_of_space", &[], scm.without_room.contains(&om.default_replication));
+    }
+
+    if let Some(tolerance) = tolerance::assess(status) {
+        samples.set("usable_capacity_bytes", &[], tolerance.capacity_bytes);
+        samples.set("usable_free_bytes", &[], tolerance.free_bytes);
+        samples.set("redundancy_reduced", &[], tolerance.is_reduced);
+        for domain in [FailureDomain::Disk, FailureDomain::Node, FailureDomain::Rack] {
+            let is_tolerated = tolerance.survives >= Some(domain);
+            samples.set("failure_tolerated", &[("domain", &domain.to_string())], is_tolerated);
+        }
+    }
+}
+
+fn add_contents(samples: &mut Samples, status: &ClusterStatus) {
+    if let Some(om) = &status.om {
+        samples.set("buckets", &[], om.buckets);
+        samples.set("objects", &[], om.keys);
+        samples.set("used_bytes", &[], om.bytes);
+        samples.set("multipart_uploads", &[], om.uploads);
+    }
+
+    if let Some(scm) = &status.scm {
+        for (state, count) in [
+            ("open", scm.open),
+            ("closing", scm.closing),
+            ("closed", scm.closed),
+            ("deleting", scm.deleting),
+        ] {
+            samples.set("containers", &[("state", state)], count);
+        }
+    }
+
+    if let Some(repair) = &status.repair {
+        samples.set("replica_copies_running", &[], repair.copies.len() as u64);
+        for (health, count) in [
+            ("missing", repair.missing),
+            ("under_replicated", repair.under_replicated),
+            ("over_replicated", repair.over_replicated),
+            ("misplaced", repair.misplaced),
+            ("unhealthy", repair.unhealthy),
+            ("unconfirmed", repair.redundancy.unconfirmed),
+        ] {
+            samples.set("problem_containers", &[("health", health)], count);
+        }
+    }
+
+    if let Some(damage) = &status.damage {
+        let names_keys = !damage.unreadable_keys.is_empty() || !damage.unreachable.keys.is_empty();
+        samples.set("data_unreadable", &[], names_keys || damage.rows.count > 0);
+    }
+}
+
+fn add_voters(samples: &mut Samples, group: &GroupInfo) {
+    for voter in group.members.iter().filter(|info| info.role == MemberRole::Voter) {
+        // Only a leader knows how the others are.
+        let Some(is_active) = voter.is_active else { continue };
+        let raft_id = voter.member.raft_id.to_string();
+        let labels = [("group", &*group.group), ("voter", &voter.member.node), ("id", &raft_id)];
+        samples.set("voter_up", &labels, is_active);
+        samples.set("voter_leader", &labels, voter.is_leader);
+        samples.set("voter_disk_full", &labels, voter.is_full);
+    }
+}
+
+fn add_datanode(samples: &mut Samples, datanode: &DatanodeInfo, disk_full_percent: u64) {
+    // A replacement may have the name of the datanode that it replaces, but never its id.
+    let (name, id) = (name_of(datanode), datanode.datanode.id.to_string());
+    let labels = [("datanode", name.as_str()), ("id", &id)];
+    let is_live = datanode.liveness == LivenessInfo::Live;
+    samples.set("datanode_up", &labels, is_live);
+    samples.set("datanode_expected_away", &labels, is_expected_away(datanode));
+    samples.set("datanode_containers", &labels, datanode.containers);
+
+    // The last report of a datanode that is away says nothing about its disks now.
+    if !is_live && datanode.liveness != LivenessInfo::Silent {
+        return;
+    }
+    for disk in &datanode.disks {
+        let labels = [labels[0], labels[1], ("disk", &disk.path)];
+        samples.set("disk_failed", &labels, disk.is_failed);
+        if disk.is_failed {
+            continue;
+        }
+
+        samples.set("disk_capacity_bytes", &labels, disk.capacity_bytes);
+        samples.set("disk_free_bytes", &labels, disk.available_bytes);
+        samples.set("disk_full", &labels, is_fuller(disk, disk_full_percent));
+        samples.set("disk_unreclaimed_bytes", &labels, disk.unreclaimed_bytes.unwrap_or(0));
+        samples.set("disk_repaired_blocks_total", &labels, disk.scrub.repairs.blocks);
+        samples.set("disk_repaired_bytes_total", &labels, disk.scrub.repairs.bytes);
+        samples.set("disk_scrub_overdue", &labels, disk.scrub.is_overdue);
+        if let Some(pass) = disk.scrub.completed {
+            samples.set("disk_scrub_timestamp_seconds", &labels, pass.started_ms / 1000);
+        }
+    }
+}

@@ -7,7 +7,7 @@ import time
 PAUSE_S = 0.02
 
 
-def wait_until(what, ask, deadline_s=30.0):
+def wait_until(what, ask, deadline_s=30.0, pause_s=PAUSE_S):
     """Asks until the answer is true and returns it; fails naming `what` after the deadline."""
     end = time.monotonic() + deadline_s
     pause = threading.Event()
@@ -17,4 +17,4 @@ def wait_until(what, ask, deadline_s=30.0):
             return answer
         if time.monotonic() > end:
             raise AssertionError(f"{what}: not within {deadline_s} s")
-        pause.wait(PAUSE_S)
+        pause.wait(pause_s)

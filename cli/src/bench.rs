@@ -14,9 +14,6 @@
 //! Invariants:
 //! * All keys have a prefix that only this run uses, so no other objects are touched.
 //! * The same seed gives the same bodies, and the same sequence of choices on each connection.
-//!
-//! Exit codes: 0 success; 1 an operation or the cleaning failed; 2 the arguments make no sense or
-//! the endpoint cannot be used; 130 interrupted, with the results so far.
 
 mod content;
 mod cpu;
@@ -36,12 +33,16 @@ use bytesize::ByteSize;
 use clap::{Args, ValueEnum};
 use indicatif::{ProgressBar, ProgressStyle};
 use platform::watch;
+use wire::names::BucketName;
 
 use self::cpu::ServerPid;
 use self::load::{CellProgress, CellRun};
 use self::plan::{BenchCell, BenchOperation};
 use self::report::BenchReport;
 use self::target::BenchTarget;
+use crate::address::parse_bucket;
+use crate::connection::ConnectionArgs;
+use crate::output::{Exit, usage};
 
 /// Time between two updates of the progress bar.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
@@ -49,9 +50,6 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 /// Number of connections that make objects before a cell. This is enough for a server that batches
 /// syncs.
 const FILL_CONNECTIONS: usize = 64;
-
-/// Exit code of an interrupted program, as in shells.
-const EXIT_INTERRUPTED: u8 = 130;
 
 /// Whether the signature covers the body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -62,14 +60,14 @@ pub(crate) enum PayloadArg {
     Unsigned,
 }
 
-/// The end of the `--help` text. The module comment says the same.
-const EXIT_CODES: &str = "Exit codes: 0 all well; 1 an operation or the cleaning failed; 2 the \
-                          arguments make no sense or the endpoint cannot be used; 130 \
-                          interrupted, what was measured is shown.";
+const NOTES: &str = "\
+--endpoint takes several URLs of one cluster, with commas between them. They share the \
+connections. The exit code is 1
+if an operation or the cleaning failed. After Ctrl-C it shows what was measured.";
 
 /// Arguments of `ferrozone bench`.
 #[derive(Debug, Clone, Args)]
-#[command(after_help = EXIT_CODES)]
+#[command(after_help = NOTES)]
 pub(crate) struct BenchArgs {
     /// Operations to measure; `mixed` is 45% get, 30% head, 15% put, 10% delete.
     #[arg(value_enum, default_value = "all")]
@@ -100,38 +98,10 @@ pub(crate) struct BenchArgs {
     #[arg(long, default_value = "1GiB")]
     space: ByteSize,
 
-    /// URL of the server. Several URLs of one cluster share the connections.
-    #[arg(
-        long,
-        env = "AWS_ENDPOINT_URL",
-        value_delimiter = ',',
-        default_value = "http://127.0.0.1:9000"
-    )]
-    endpoint: Vec<String>,
-
-    /// Authorities that signed the certificates of https endpoints [default: the machine's].
-    #[arg(long, value_name = "PEM", env = "AWS_CA_BUNDLE")]
-    ca: Option<PathBuf>,
-
-    /// Access key.
-    #[arg(long, env = "AWS_ACCESS_KEY_ID")]
-    access_key: Option<String>,
-
-    /// Secret key. Prefer the environment, because other users can see arguments.
-    #[arg(long, env = "AWS_SECRET_ACCESS_KEY", hide_env_values = true)]
-    secret_key: Option<String>,
-
-    /// Session token of temporary credentials.
-    #[arg(long, env = "AWS_SESSION_TOKEN", hide_env_values = true)]
-    session_token: Option<String>,
-
-    /// Region [default: AWS_DEFAULT_REGION, else us-east-1].
-    #[arg(long, env = "AWS_REGION")]
-    region: Option<String>,
-
     /// Bucket to work in. If it does not exist, it is made and removed at the end.
-    #[arg(long, default_value = "ferrozone-bench")]
-    bucket: String,
+    #[arg(long, value_name = "s3://BUCKET", default_value = "ferrozone-bench")]
+    #[arg(value_parser = parse_bucket)]
+    bucket: BucketName,
 
     /// Whether the signature covers the body.
     #[arg(long, value_enum, default_value = "signed")]
@@ -149,10 +119,6 @@ pub(crate) struct BenchArgs {
     #[arg(long)]
     keep: bool,
 
-    /// Print one JSON document instead of a table.
-    #[arg(long)]
-    json: bool,
-
     /// Process ids of the server, to report its processor time per operation. The JSON output sums
     /// them by name.
     #[arg(long, value_delimiter = ',', value_name = "[NAME=]PID")]
@@ -169,28 +135,19 @@ pub(crate) struct BenchArgs {
     /// Time after which a silent server counts as failed.
     #[arg(long, default_value = "5m")]
     timeout: jiff::SignedDuration,
+
+    #[command(flatten)]
+    server: ConnectionArgs,
 }
 
 /// Runs the benchmark and prints its results to standard output.
 pub(crate) async fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
-    let (cells, settings) =
-        match plan::plan(&args).and_then(|cells| Ok((cells, target::settings(&args)?))) {
-            Ok(planned) => planned,
-            Err(error) => {
-                eprintln!("ferrozone bench: {error:#}");
-                return Ok(ExitCode::from(2));
-            }
-        };
+    let cells = plan::plan(&args).map_err(|error| usage(format!("{error:#}")))?;
+    let settings = target::settings(&args)?;
 
     let mut report = BenchReport::new(&args, &settings);
     let target = BenchTarget::connect(settings, FILL_CONNECTIONS);
-    let created = match target.prepare().await {
-        Ok(created) => created,
-        Err(error) => {
-            eprintln!("ferrozone bench: {error:#}");
-            return Ok(ExitCode::from(2));
-        }
-    };
+    let created = target.prepare().await?;
 
     let (stop, stopped) = watch::channel(false);
     let interrupt = tokio::spawn(async move {
@@ -219,9 +176,9 @@ pub(crate) async fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
     }
 
     outcome?;
-    report.print(args.json)?;
+    report.print(args.server.json)?;
     Ok(if report.interrupted {
-        ExitCode::from(EXIT_INTERRUPTED)
+        Exit::Interrupted.into()
     } else if report.failed() {
         ExitCode::FAILURE
     } else {
@@ -260,7 +217,7 @@ async fn measure(
                 ..cell.clone()
             };
             let run = CellRun::new(fill, target, &content, threads, stopped.clone());
-            let results = supervise(run, "prepare", args.json).await?;
+            let results = supervise(run, "prepare", args.server.json).await?;
             if *stopped.borrow() {
                 return Ok(());
             }
@@ -279,7 +236,7 @@ async fn measure(
 
         let before = cpu::CpuSample::read(&args.server_pid);
         let run = CellRun::new(cell.clone(), target, &content, threads, stopped.clone());
-        let results = supervise(run, &cell.describe(), args.json).await?;
+        let results = supervise(run, &cell.describe(), args.server.json).await?;
         let spent = before.until_now(&args.server_pid);
         report.add(cell, &results, Some(&spent), false);
 

@@ -1,313 +1,518 @@
-//! How commands reach the admin API: at which address, with which signature, and trusting which
-//! certificate authority.
+//! How every command finds its server, and the keys with which it signs (docs/cli.md).
 //!
-//! What the command line does not say is taken from a node's configuration (`--config`), or else
-//! from the data directory of a server on this machine. With `--admin` and without a cluster file,
-//! calls are signed with the access key in the environment.
+//! A server is named by its files (`--config`, `--data-dir`) or by its URLs (`--endpoint`,
+//! `--admin`). Flags come first, then the variables of the same meaning, then `./ferrozone-data`.
 //!
 //! Invariants:
-//! * The cluster's key is never sent. The signature is made from it but reveals nothing of it, and
-//!   an `https` address is called only if an authority confirms its certificate.
-//! * A refusal keeps its code, so that scripts can tell refusals apart by exit code
-//!   ([`exit_code`]).
+//! * A command talks only to the server that was named. If URLs name it, files that no flag names
+//!   are used only if their server listens at these URLs.
+//! * The cluster key is never sent. The signature is made from it but reveals nothing of it.
 //!
-//! Not here: the calls and their client (`admin_api`), how answers are shown (`show`).
+//! Not here: which certificate is accepted (`tls`), exit codes and JSON (`output`).
 
+pub(crate) mod tls;
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use admin_api::{AccessKey, Client, ClientKey, Refusal};
-use anyhow::{Context, bail};
+use admin_api::{AccessKey, Client, ClientKey};
+use anyhow::Context;
 use clap::Args;
-use http_client::{ClientTls, TrustStore, system_authorities};
+use http_client::{ClientTls, Endpoint, TrustStore, system_authorities};
 use node::Endpoints;
 use node::config::{Config, Role};
 use node::files::read_json;
 use node::identity::{ClusterIdentity, Credentials};
-use s3_client::{Config as S3Config, Endpoint, PayloadMode, S3Client};
+use s3_client::S3Client;
 use wire::cluster_key::ClusterKey;
 use wire::om::Secret;
 
 use crate::data_dir::DATA_DIR_DEFAULT;
+use crate::output::usage;
 
-/// Arguments of every command that asks the admin API.
-#[derive(Debug, Clone, Args)]
+/// Connections to S3 of one command. Twice the number of concurrent copies, because a large file
+/// sends several parts at once.
+const S3_CONNECTIONS: usize = 16;
+
+/// The heading of the common options in the help.
+const HEADING: &str = "Options of all commands";
+
+/// How the server is found, for the end of the help.
+pub(crate) const SERVER_ORDER: &str = "\
+The server is the first of these that is named:
+  1. --config, --data-dir, --endpoint, --admin
+  2. FERROZONE_CONFIG, FERROZONE_DATA_DIR, AWS_ENDPOINT_URL, FERROZONE_ADMIN_URL
+  3. the one in ./ferrozone-data";
+
+/// Arguments of every command that talks to a server.
+#[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ConnectionArgs {
-    /// A node's configuration, which names its operators' port, cluster key and authority.
-    #[arg(long, global = true, value_name = "NODE_TOML", env = "FERROZONE_CONFIG")]
-    pub(crate) config: Option<PathBuf>,
-    /// Data directory of a server on this machine.
-    #[arg(long, global = true, value_name = "DIR", default_value = DATA_DIR_DEFAULT)]
-    pub(crate) data_dir: PathBuf,
-    /// URL of a node's operators' port. If there is no cluster file, calls are signed with
-    /// AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY [default: from the configuration or the data
-    /// directory].
-    #[arg(long, global = true, value_name = "URL")]
-    pub(crate) admin: Option<String>,
-    /// File with the cluster's id and key [default: from the configuration, else
-    /// DATA_DIR/cluster.json].
-    #[arg(long, global = true, value_name = "FILE")]
-    pub(crate) cluster_file: Option<PathBuf>,
-    /// Authority that signed the certificate of the operators' port or S3 [default: the cluster's,
-    /// else the machine's].
-    #[arg(long, global = true, value_name = "PEM")]
-    pub(crate) ca: Option<PathBuf>,
-    /// Print the answer as JSON.
-    #[arg(long, global = true)]
+    /// Data directory of a server on this machine, which has its addresses and keys [default:
+    /// ./ferrozone-data].
+    #[arg(long, global = true, help_heading = HEADING, value_name = "DIR")]
+    pub(crate) data_dir: Option<PathBuf>,
+    /// Configuration of a node, which has its addresses and keys.
+    #[arg(long, global = true, help_heading = HEADING, value_name = "NODE_TOML")]
+    config: Option<PathBuf>,
+    /// URL of S3. Without a server's files, the keys are AWS_ACCESS_KEY_ID and
+    /// AWS_SECRET_ACCESS_KEY.
+    #[arg(long, global = true, help_heading = HEADING, value_name = "URL")]
+    pub(crate) endpoint: Option<String>,
+    /// URL of a node's admin port. Without a server's files or --cluster-file, the keys are the
+    /// same as for --endpoint.
+    #[arg(long, global = true, help_heading = HEADING, value_name = "URL")]
+    admin: Option<String>,
+    /// File with the cluster's id and key, which signs calls to the admin port.
+    #[arg(long, global = true, help_heading = HEADING, value_name = "FILE")]
+    cluster_file: Option<PathBuf>,
+    /// Authorities that signed the server's certificate [default: the cluster's, else
+    /// AWS_CA_BUNDLE, else the machine's].
+    #[arg(long, global = true, help_heading = HEADING, value_name = "PEM")]
+    ca: Option<PathBuf>,
+    /// Print results and errors as JSON, one value in each line.
+    #[arg(long, global = true, help_heading = HEADING)]
     pub(crate) json: bool,
 }
 
 impl ConnectionArgs {
-    /// Finds the address, the key and the authority, and returns a client that uses them.
-    pub(crate) fn client(&self) -> anyhow::Result<Client> {
-        let config = self.load_config()?;
-        let url = match (&self.admin, &config) {
-            (Some(url), _) => url.trim_end_matches('/').to_owned(),
-            (None, Some(config)) => of_config(config)?,
-            (None, None) => url_from_data_dir(&self.data_dir)?,
-        };
-        let address: http::Uri = url.parse().with_context(|| format!("{url} is no URL"))?;
-
-        let key = match self.access_key() {
-            Some(key) => ClientKey::Access(key),
-            None if self.needs_access_key() => bail!(
-                "there is no key to sign with: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or \
-                 name a node's files by --config, --data-dir or --cluster-file"
-            ),
-            None => {
-                let cluster = ClusterIdentity::load(&self.key_file(config.as_ref()))?;
-                ClientKey::Cluster(ClusterKey::new(cluster.id, cluster.key()?))
-            }
-        };
-
-        let tls: Option<Arc<dyn ClientTls>> = match address.scheme_str() {
-            Some("http") => None,
-            Some("https") => Some(self.tls(&address, config.as_ref())?),
-            _ => bail!(
-                "{address} is no URL of an operators' port: write http://HOST:PORT or \
-                 https://HOST:PORT"
-            ),
-        };
-        Ok(Client::new(url.parse()?, tls, key))
+    /// Finds the server.
+    pub(crate) fn server(&self) -> anyhow::Result<Server> {
+        self.find(&Names::of_environment(), Path::new(DATA_DIR_DEFAULT))
     }
 
-    /// Returns the URL and the region of S3. The URL is `given`, or else that of the node. It is
-    /// empty if the node has no gateway.
-    pub(crate) fn endpoints(&self, given: Option<String>) -> anyhow::Result<Endpoints> {
-        let config = self.load_config()?;
-        let data_dir = config.as_ref().map_or(&self.data_dir, |config| &config.data_dir);
-        let stored: Option<Endpoints> = read_json(&Endpoints::file(data_dir))?;
-        // The default directory may be that of another server than the one that `--admin` names.
-        let is_guessed = config.is_none() && *data_dir == Path::new(DATA_DIR_DEFAULT);
-        let is_other = |stored: &Endpoints| {
-            self.admin.as_ref().is_some_and(|url| url.trim_end_matches('/') != stored.admin)
-        };
-        let stored = stored.filter(|stored| !(is_guessed && is_other(stored)));
-        let admin = stored.as_ref().map(|stored| stored.admin.clone()).unwrap_or_default();
-
-        let (s3, region) = match (stored, config) {
-            (Some(stored), _) => (stored.s3, stored.region),
-            (None, Some(config)) if config.has_role(Role::Gateway) => {
-                let scheme = if config.s3.certificate.is_some() { "https" } else { "http" };
-                (format!("{scheme}://{}", config.s3.address), config.s3.region)
-            }
-            (None, Some(config)) => (String::new(), config.s3.region),
-            (None, None) => (variable("AWS_ENDPOINT_URL").unwrap_or_default(), region()),
-        };
-        let s3 = given.unwrap_or(s3);
-        Ok(Endpoints { s3, admin, console: None, region, credentials_file: None })
-    }
-
-    /// Returns a client of S3 at [`Self::endpoints`]. It acts as the root user, unless the calls of
-    /// the admin API are signed with an access key.
-    pub(crate) fn s3_client(&self, given: Option<String>) -> anyhow::Result<S3Client> {
-        let config = self.load_config()?;
-        let data_dir = config.as_ref().map_or(&self.data_dir, |config| &config.data_dir);
-        let Endpoints { s3, region, .. } = self.endpoints(given)?;
-        if s3.is_empty() {
-            bail!(
-                "{} is no data directory of a node with a gateway: name one by --config or \
-                 --data-dir",
-                data_dir.display()
-            );
+    /// Finds a server by its files, for the commands that are about these files. URLs in the
+    /// environment do not count, because `env` is what sets them.
+    pub(crate) fn local_server(&self) -> anyhow::Result<Server> {
+        let mut args = self.clone();
+        if args.config.is_none() && args.data_dir.is_none() {
+            let Names { config, data_dir, .. } = Names::of_environment();
+            let default = config.is_none().then(|| DATA_DIR_DEFAULT.into());
+            (args.config, args.data_dir) = (config, data_dir.or(default));
         }
+        args.server()
+    }
 
-        let of_root =
-            |root: Credentials| s3_client::Credentials::new(root.access_key, root.secret_key);
-        let credentials = match (self.access_key(), &config) {
-            (Some(AccessKey { id, secret, token, .. }), _) => {
-                let credentials = s3_client::Credentials::new(id, secret.0);
-                match token {
-                    Some(token) => credentials.with_session_token(token.0),
-                    None => credentials,
-                }
+    /// Returns a client of the server's admin API.
+    pub(crate) fn admin_client(&self) -> anyhow::Result<Client> {
+        self.server()?.admin_client()
+    }
+
+    /// Returns a client of the server's S3.
+    pub(crate) fn s3_client(&self) -> anyhow::Result<S3Client> {
+        self.server()?.s3_client()
+    }
+
+    fn find(&self, environment: &Names, default_dir: &Path) -> anyhow::Result<Server> {
+        let flags = Names {
+            config: self.config.clone(),
+            data_dir: self.data_dir.clone(),
+            s3: self.endpoint.clone(),
+            admin: self.admin.clone(),
+        };
+        let is_by_flags = flags.has_files() || flags.has_urls();
+        let named = if is_by_flags { &flags } else { environment };
+
+        let files = if flags.has_files() || !named.has_urls() {
+            Some(ServerFiles::open(named, default_dir)?)
+        } else if !is_by_flags && environment.has_files() {
+            let files = ServerFiles::open(environment, default_dir)?;
+            if !files.endpoints.admin.is_empty() && !files.listens_at(named) {
+                return Err(usage(format!(
+                    "the environment names two servers, {} and the one of {}: unset a variable, \
+                     or choose by --endpoint, --admin, --config or --data-dir",
+                    named.s3.as_ref().or(named.admin.as_ref()).map_or("", String::as_str),
+                    files.source.display()
+                )));
             }
-            (None, Some(config)) => {
-                let file = config.credentials_file();
-                let missing = || format!("{} does not exist", file.display());
-                of_root(read_json(&file)?.with_context(missing)?)
-            }
-            (None, None) => of_root(Endpoints::credentials(data_dir)?),
+            Some(files).filter(|files| files.listens_at(named))
+        } else {
+            // Nobody asked for these files, so it is no fault if they cannot be read.
+            ServerFiles::open(environment, default_dir).ok().filter(|files| files.listens_at(named))
         };
 
-        let endpoint: Endpoint = s3.parse().with_context(|| format!("S3 at {s3}"))?;
-        let tls = match endpoint.is_https() {
-            true => Some(self.tls(&s3.parse()?, config.as_ref())?),
-            false => None,
-        };
-        Ok(S3Client::new(S3Config {
-            tls,
-            credentials: Some(credentials),
-            region,
-            payload: PayloadMode::Unsigned,
-            ..S3Config::new(endpoint)
-        }))
+        Ok(Server {
+            is_root: flags.has_files() || (named.s3.is_none() && files.is_some()),
+            s3: named.s3.clone(),
+            admin: named.admin.clone(),
+            files,
+            cluster_file: self.cluster_file.clone(),
+            ca: self.ca.clone(),
+        })
     }
+}
 
-    fn load_config(&self) -> anyhow::Result<Option<Config>> {
-        self.config.as_deref().map(|file| Config::load(Some(file), std::env::vars())).transpose()
-    }
+/// What the flags, or the variables, say about the server.
+#[derive(Debug, Default)]
+struct Names {
+    config: Option<PathBuf>,
+    data_dir: Option<PathBuf>,
+    s3: Option<String>,
+    admin: Option<String>,
+}
 
-    /// Returns whether calls are signed with the access key in the environment. The cluster key
-    /// comes first, because a shell often has the key of some app.
-    fn needs_access_key(&self) -> bool {
-        let has_cluster_file =
-            self.config.is_some() || self.cluster_file.is_some() || self.key_file(None).exists();
-        self.admin.is_some() && !has_cluster_file
-    }
-
-    fn access_key(&self) -> Option<AccessKey> {
-        if !self.needs_access_key() {
-            return None;
+impl Names {
+    fn of_environment() -> Self {
+        Self {
+            config: path_variable("FERROZONE_CONFIG"),
+            data_dir: path_variable("FERROZONE_DATA_DIR"),
+            s3: variable("AWS_ENDPOINT_URL"),
+            admin: variable("FERROZONE_ADMIN_URL"),
         }
-        Some(AccessKey {
-            id: variable("AWS_ACCESS_KEY_ID")?,
-            secret: Secret(variable("AWS_SECRET_ACCESS_KEY")?),
-            token: variable("AWS_SESSION_TOKEN").map(Secret),
-            region: region(),
+    }
+
+    fn has_files(&self) -> bool {
+        self.config.is_some() || self.data_dir.is_some()
+    }
+
+    fn has_urls(&self) -> bool {
+        self.s3.is_some() || self.admin.is_some()
+    }
+}
+
+/// The configuration or the data directory of a server.
+struct ServerFiles {
+    /// The one that was named.
+    source: PathBuf,
+    config: Option<Config>,
+    data_dir: PathBuf,
+    /// Where the server listens. An address that is not known is empty.
+    endpoints: Endpoints,
+}
+
+impl ServerFiles {
+    fn open(names: &Names, default_dir: &Path) -> anyhow::Result<Self> {
+        let Some(file) = &names.config else {
+            let data_dir = names.data_dir.as_deref().unwrap_or(default_dir).to_owned();
+            let endpoints = read_json(&Endpoints::file(&data_dir))?.unwrap_or_default();
+            return Ok(Self { source: data_dir.clone(), config: None, data_dir, endpoints });
+        };
+
+        let directories = names.data_dir.as_slice();
+        let config = Config::load_with_directories(Some(file), std::env::vars(), directories)?;
+        // The disk of the data directory may be the one that has failed.
+        let stored = read_json(&Endpoints::file(&config.data_dir)).ok().flatten();
+        Ok(Self {
+            source: file.clone(),
+            endpoints: endpoints_of_config(&config, stored),
+            data_dir: config.data_dir.clone(),
+            config: Some(config),
         })
     }
 
-    fn tls(
-        &self,
-        address: &http::Uri,
-        config: Option<&Config>,
-    ) -> anyhow::Result<Arc<dyn ClientTls>> {
-        let authority = authority(self.ca.clone(), config, Some(&self.key_file(config)))?;
-        Ok(TrustStore::open(&authority, Some(certified_name(address, config)?))?)
+    /// Returns whether each of the URLs is one of this server.
+    fn listens_at(&self, names: &Names) -> bool {
+        let Endpoints { s3, admin, .. } = &self.endpoints;
+        [(s3, &names.s3), (admin, &names.admin)]
+            .into_iter()
+            .all(|(own, url)| url.as_ref().is_none_or(|url| is_same_port(own, url)))
+    }
+
+    fn cluster_file(&self) -> PathBuf {
+        self.config
+            .as_ref()
+            .map_or_else(|| self.data_dir.join("cluster.json"), Config::cluster_file)
+    }
+
+    fn root_credentials(&self) -> anyhow::Result<Credentials> {
+        let Some(file) = self.config.as_ref().map(Config::credentials_file) else {
+            return Endpoints::credentials(&self.data_dir);
+        };
+        read_json(&file)?.with_context(|| format!("{} does not exist", file.display()))
+    }
+}
+
+/// The server of a command.
+pub(crate) struct Server {
+    /// The URLs that were given. They come before those in the files.
+    s3: Option<String>,
+    admin: Option<String>,
+    files: Option<ServerFiles>,
+    /// Whether requests to S3 are signed with the root user's key in the files.
+    is_root: bool,
+    cluster_file: Option<PathBuf>,
+    ca: Option<PathBuf>,
+}
+
+impl Server {
+    /// Returns the URL of S3, if it is known.
+    pub(crate) fn known_s3_url(&self) -> Option<&str> {
+        let own = self.files.as_ref().map(|files| files.endpoints.s3.as_str());
+        self.s3.as_deref().or(own).filter(|url| !url.is_empty())
+    }
+
+    /// Returns the URL of the admin port, if it is known.
+    pub(crate) fn known_admin_url(&self) -> Option<&str> {
+        let own = self.files.as_ref().map(|files| files.endpoints.admin.as_str());
+        self.admin.as_deref().or(own).filter(|url| !url.is_empty())
+    }
+
+    /// Returns the URL of S3.
+    pub(crate) fn s3_url(&self) -> anyhow::Result<&str> {
+        self.known_s3_url().ok_or_else(|| self.unknown_port("S3", "--endpoint URL"))
+    }
+
+    fn unknown_port(&self, port: &str, flag: &str) -> anyhow::Error {
+        let problem = match (&self.files, self.s3.as_ref().or(self.admin.as_ref())) {
+            (None, Some(url)) => format!(
+                "this command needs {port} of the server at {url}, whose files are not known"
+            ),
+            (Some(files), _) if !files.endpoints.admin.is_empty() => {
+                format!("the node of {} has no gateway", files.source.display())
+            }
+            (files, _) => {
+                let directory = files.as_ref().map_or(Path::new(""), |files| &files.data_dir);
+                format!("no server has run in {}", directory.display())
+            }
+        };
+        usage(format!("{problem}: name it by --data-dir DIR, --config node.toml or {flag}"))
+    }
+
+    /// Returns the region that requests are signed for.
+    pub(crate) fn region(&self) -> String {
+        let own = self.files.as_ref().map(|files| files.endpoints.region.clone());
+        let own = own.filter(|region| !region.is_empty());
+        own.or_else(|| variable("AWS_REGION"))
+            .or_else(|| variable("AWS_DEFAULT_REGION"))
+            .unwrap_or_else(|| Config::default().s3.region)
+    }
+
+    /// Returns the addresses and the region, for the settings of other clients.
+    pub(crate) fn endpoints(&self) -> Endpoints {
+        Endpoints {
+            s3: self.known_s3_url().unwrap_or_default().to_owned(),
+            admin: self.known_admin_url().unwrap_or_default().to_owned(),
+            region: self.region(),
+            ..Endpoints::default()
+        }
+    }
+
+    /// Returns the root user's key.
+    pub(crate) fn root_credentials(&self) -> anyhow::Result<Credentials> {
+        self.files.as_ref().context("the server's files are not known")?.root_credentials()
+    }
+
+    /// Returns the server's configuration, or the defaults if it was not named.
+    pub(crate) fn config(&self) -> anyhow::Result<Config> {
+        let files = self.files.as_ref().context("the server's files are not known")?;
+        match &files.config {
+            Some(config) => Ok(config.clone()),
+            None => {
+                let data_dir = files.data_dir.clone();
+                Ok(Config { data_dir, ..Config::load(None, std::env::vars())? })
+            }
+        }
+    }
+
+    /// Returns a client of the admin API.
+    pub(crate) fn admin_client(&self) -> anyhow::Result<Client> {
+        let url = self.known_admin_url();
+        let url = url.ok_or_else(|| self.unknown_port("the admin port", "--admin URL"))?;
+        let address = parse_url(url)?;
+
+        // The cluster key comes first, because a shell often has the key of some app.
+        let key = match self.key_file() {
+            Some(file) => {
+                let cluster = ClusterIdentity::load(&file)?;
+                ClientKey::Cluster(ClusterKey::new(cluster.id, cluster.key()?))
+            }
+            None => ClientKey::Access(self.access_key(url)?),
+        };
+        Ok(Client::new(address, self.tls(url)?, key))
+    }
+
+    /// Returns a client of S3.
+    pub(crate) fn s3_client(&self) -> anyhow::Result<S3Client> {
+        self.s3_client_at(self.s3_url()?)
+    }
+
+    /// Returns a client of S3 at another URL of the same server.
+    pub(crate) fn s3_client_at(&self, url: &str) -> anyhow::Result<S3Client> {
+        let config = self.unsigned_s3_config(url)?;
+        Ok(S3Client::new(s3_client::Config { credentials: Some(self.credentials(url)?), ..config }))
+    }
+
+    /// Returns the settings for S3 at `url`, without credentials.
+    pub(crate) fn unsigned_s3_config(&self, url: &str) -> anyhow::Result<s3_client::Config> {
+        Ok(s3_client::Config {
+            tls: self.tls(url)?,
+            region: self.region(),
+            connections: S3_CONNECTIONS,
+            ..s3_client::Config::new(parse_url(url)?)
+        })
+    }
+
+    /// Returns the credentials for S3 at `url`.
+    pub(crate) fn credentials(&self, url: &str) -> anyhow::Result<s3_client::Credentials> {
+        if self.is_root {
+            let root = self.root_credentials()?;
+            return Ok(s3_client::Credentials::new(root.access_key, root.secret_key));
+        }
+
+        let AccessKey { id, secret, token, .. } = self.access_key(url)?;
+        let credentials = s3_client::Credentials::new(id, secret.0);
+        Ok(match token {
+            Some(token) => credentials.with_session_token(token.0),
+            None => credentials,
+        })
+    }
+
+    /// Returns the access key in the environment.
+    fn access_key(&self, url: &str) -> anyhow::Result<AccessKey> {
+        let (Some(id), Some(secret)) =
+            (variable("AWS_ACCESS_KEY_ID"), variable("AWS_SECRET_ACCESS_KEY"))
+        else {
+            return Err(usage(format!(
+                "there is no key for {url}: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or \
+                 name the server's files by --data-dir or --config"
+            )));
+        };
+        let token = variable("AWS_SESSION_TOKEN").map(Secret);
+        Ok(AccessKey { id, secret: Secret(secret), token, region: self.region() })
     }
 
     /// Returns the file with the cluster's id and key.
-    fn key_file(&self, config: Option<&Config>) -> PathBuf {
-        match (&self.cluster_file, config) {
-            (Some(file), _) => file.clone(),
-            (None, Some(config)) => config.cluster_file(),
-            (None, None) => self.data_dir.join("cluster.json"),
-        }
+    fn key_file(&self) -> Option<PathBuf> {
+        self.cluster_file.clone().or_else(|| self.files.as_ref().map(ServerFiles::cluster_file))
     }
+
+    /// Returns how the certificate at `url` is checked, or `None` for plain HTTP.
+    fn tls(&self, url: &str) -> anyhow::Result<Option<Arc<dyn ClientTls>>> {
+        let address = parse_url(url)?;
+        if !address.is_https() {
+            return Ok(None);
+        }
+
+        let config = self.files.as_ref().and_then(|files| files.config.as_ref());
+        let beside = self.key_file().map(|file| file.with_file_name("ca.pem"));
+        let authority = (self.ca.clone())
+            .or_else(|| config.and_then(|config| config.internal.ca.clone()))
+            .or(beside.filter(|file| file.is_file()))
+            .or_else(|| path_variable("AWS_CA_BUNDLE"))
+            .or_else(system_authorities);
+
+        // The files say at which address the server listens, but its certificate is for a name.
+        let own = self.own_certificate(url).and_then(|file| tls::OwnCertificate::read(file).ok());
+        let name = match &own {
+            Some(own) => own.name(address.host()),
+            None => certified_name(address.host(), config)?,
+        };
+
+        if let Some(own) = own.filter(|_| self.ca.is_none()) {
+            return own.pinned(Some(name), authority.as_deref()).map(Some);
+        }
+        let authority = authority.context("name the authority of the certificate: --ca PEM")?;
+        Ok(Some(TrustStore::open(&authority, Some(name))?))
+    }
+
+    /// Returns the file with the certificate that the server shows at `url`.
+    fn own_certificate(&self, url: &str) -> Option<&Path> {
+        let own = &self.files.as_ref()?.endpoints;
+        [(&own.s3, &own.s3_certificate), (&own.admin, &own.admin_certificate)]
+            .into_iter()
+            .find(|(own, _)| is_same_port(own, url))
+            .and_then(|(_, file)| file.as_deref())
+    }
+}
+
+/// Returns a client of another server than the command's own. Its certificate is checked by `ca`,
+/// or else by the authorities that the machine trusts.
+pub(crate) fn foreign_s3_client(
+    url: &str,
+    credentials: s3_client::Credentials,
+    region: Option<String>,
+    ca: Option<PathBuf>,
+) -> anyhow::Result<S3Client> {
+    let ca = ca.or_else(system_authorities);
+    let server =
+        Server { s3: None, admin: None, files: None, is_root: false, cluster_file: None, ca };
+    Ok(S3Client::new(s3_client::Config {
+        credentials: Some(credentials),
+        region: region.unwrap_or_else(|| Config::default().s3.region),
+        ..server.unsigned_s3_config(url)?
+    }))
+}
+
+fn parse_url(url: &str) -> anyhow::Result<Endpoint> {
+    url.parse().map_err(|error| usage(format!("{error}")))
+}
+
+fn path_variable(name: &str) -> Option<PathBuf> {
+    std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from)
 }
 
 fn variable(name: &str) -> Option<String> {
-    std::env::var(name).ok().filter(|value| !value.is_empty())
+    path_variable(name).map(|value| value.to_string_lossy().into_owned())
 }
 
-/// Returns the region in the environment, or else the default of servers.
-fn region() -> String {
-    let given = variable("AWS_REGION").or_else(|| variable("AWS_DEFAULT_REGION"));
-    given.unwrap_or_else(|| Config::default().s3.region)
+/// Returns whether `url` leads to the port that listens at `own`.
+fn is_same_port(own: &str, url: &str) -> bool {
+    let (Ok(own), Ok(url)) = (own.parse::<Endpoint>(), url.parse::<Endpoint>()) else {
+        return false;
+    };
+    let is_same_host = match own.host().parse::<IpAddr>() {
+        Ok(ip) if ip.is_unspecified() => is_this_machine(url.host()),
+        Ok(ip) if url.host() == "localhost" => {
+            ip == Ipv4Addr::LOCALHOST || ip == Ipv6Addr::LOCALHOST
+        }
+        _ => own.host() == url.host(),
+    };
+    is_same_host && (own.port(), own.is_https()) == (url.port(), url.is_https())
 }
 
-/// Returns the exit code of a refusal, for scripts. 1 is a failure of another kind.
-pub(crate) fn exit_code(refusal: &Refusal) -> u8 {
-    match refusal.code.as_str() {
-        "conflict" => 3,
-        "not_found" | "no_route" => 4,
-        "unauthenticated" | "forbidden" => 5,
-        "unavailable" | "unreachable" => 6,
-        "outcome_unknown" => 7,
-        _ => 1,
+/// Returns whether a host is loopback, or an address like 0.0.0.0 that stands for all of this
+/// machine's.
+pub(crate) fn is_this_machine(host: &str) -> bool {
+    host == "localhost"
+        || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback() || ip.is_unspecified())
+}
+
+/// Returns where a configured node listens, as reached from its own machine. `stored` is what it
+/// wrote at its last start.
+fn endpoints_of_config(config: &Config, stored: Option<Endpoints>) -> Endpoints {
+    let url = |mut address: SocketAddr, certificate: &Option<PathBuf>| {
+        if address.ip().is_unspecified() {
+            address.set_ip(match address.ip() {
+                IpAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
+                IpAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
+            });
+        }
+        let scheme = if certificate.is_some() { "https" } else { "http" };
+        if address.port() == 0 { String::new() } else { format!("{scheme}://{address}") }
+    };
+
+    let Config { s3, admin, .. } = config;
+    let mut endpoints = stored.unwrap_or_else(|| Endpoints {
+        s3: match config.has_role(Role::Gateway) {
+            true => url(s3.address, &s3.certificate),
+            false => String::new(),
+        },
+        s3_certificate: s3.certificate.clone(),
+        region: s3.region.clone(),
+        ..Endpoints::default()
+    });
+    // The configurations of all nodes may name the same directory, so this address is what tells
+    // them apart.
+    if admin.address.port() != 0 {
+        endpoints.admin = url(admin.address, &admin.certificate);
+        endpoints.admin_certificate = admin.certificate.clone();
     }
+    endpoints
 }
 
-/// What the exit codes mean, for the commands' help.
-pub(crate) const EXIT_CODES: &str = "Exit codes: 0 done; 1 failed; 2 wrong arguments; 3 refused, \
-                                     since the state does not allow it or data would be lost \
-                                     (the message says what, and whether --force overrides it); \
-                                     4 no such thing; 5 access denied; 6 no answer, try again; 7 \
-                                     the outcome is not known, look before trying again; 78 a \
-                                     configuration that cannot be used.";
-
-/// Returns the URL of the operators' port of the configured node, as reached from its own machine.
-fn of_config(config: &Config) -> anyhow::Result<String> {
-    let mut address = config.admin.address;
-    if address.port() == 0 {
-        return url_from_data_dir(&config.data_dir);
-    }
-
-    if address.ip().is_unspecified() {
-        address.set_ip(match address.ip() {
-            std::net::IpAddr::V4(_) => std::net::Ipv4Addr::LOCALHOST.into(),
-            std::net::IpAddr::V6(_) => std::net::Ipv6Addr::LOCALHOST.into(),
-        });
-    }
-
-    let scheme = if config.admin.certificate.is_some() { "https" } else { "http" };
-    Ok(format!("{scheme}://{address}"))
-}
-
-fn url_from_data_dir(data_dir: &Path) -> anyhow::Result<String> {
-    let file = Endpoints::file(data_dir);
-    let endpoints: Option<Endpoints> = read_json(&file)?;
-    Ok(endpoints
-        .with_context(|| {
-            format!(
-                "{} does not exist: name a node by --config node.toml, a server's directory by \
-                 --data-dir DIR, or an address by --admin URL",
-                file.display()
-            )
-        })?
-        .admin)
-}
-
-/// Returns the file of the authority that checks a node's certificate.
-pub(crate) fn authority(
-    given: Option<PathBuf>,
-    config: Option<&Config>,
-    key_file: Option<&Path>,
-) -> anyhow::Result<PathBuf> {
-    let of_config = config.and_then(|config| config.internal.ca.clone());
-    let beside =
-        key_file.and_then(Path::parent).map(|dir| dir.join("ca.pem")).filter(|file| file.is_file());
-    given
-        .or(of_config)
-        .or(beside)
-        .or_else(system_authorities)
-        .context("name the authority of the certificate: --ca PEM")
-}
-
-/// Returns the name that the certificate must be for. A cluster's certificate names the node as
-/// other nodes know it.
-pub(crate) fn certified_name(
-    address: &http::Uri,
-    config: Option<&Config>,
-) -> anyhow::Result<String> {
-    let host = host_of(address);
-    // An address like 0.0.0.0 stands for all addresses of this machine, so it is its own too.
-    let is_own = |ip: std::net::IpAddr| ip.is_loopback() || ip.is_unspecified();
-    let is_loopback = host == "localhost" || host.parse().is_ok_and(is_own);
+/// Returns the name that a certificate must be for. A cluster's certificate names the node as other
+/// nodes know it.
+fn certified_name(host: &str, config: Option<&Config>) -> anyhow::Result<String> {
     match config.map(Config::advertised).transpose()?.flatten() {
-        Some(advertised) if is_loopback => Ok(advertised.host().to_owned()),
-        _ => Ok(host),
+        Some(advertised) if is_this_machine(host) => Ok(advertised.host().to_owned()),
+        _ => Ok(host.to_owned()),
     }
-}
-
-/// Returns the host without the brackets of an IPv6 address.
-fn host_of(address: &http::Uri) -> String {
-    address.host().unwrap_or_default().trim_matches(['[', ']']).to_owned()
 }
 
 #[cfg(test)]
 mod tests {
+    use clap::Parser;
+
     use super::*;
 
     fn config(dir: &Path, text: &str) -> Config {
@@ -316,27 +521,85 @@ mod tests {
         Config::load(Some(&file), std::iter::empty()).unwrap()
     }
 
+    /// Returns the ports of S3 and of the admin API that a command would use, and whose key signs
+    /// for S3. `DIR/a` and `DIR/default` hold servers at the ports 11, 12 and 1, 2.
+    fn found(flags: &str, variables: &str) -> String {
+        #[derive(Parser)]
+        struct Command {
+            #[command(flatten)]
+            args: ConnectionArgs,
+        }
+
+        let dir = tempfile::tempdir().unwrap();
+        for (name, port) in [("default", 1), ("a", 11)] {
+            let url = |port| format!("http://127.0.0.1:{port}");
+            let endpoints = Endpoints { s3: url(port), admin: url(port + 1), ..Default::default() };
+            std::fs::create_dir(dir.path().join(name)).unwrap();
+            node::files::write_json(&Endpoints::file(&dir.path().join(name)), &endpoints).unwrap();
+        }
+        let parse = |line: &str| {
+            let line = format!("x {line}").replace("DIR", &dir.path().display().to_string());
+            Command::parse_from(line.replace("PORT", "http://localhost").split_whitespace()).args
+        };
+
+        let ConnectionArgs { config, data_dir, endpoint: s3, admin, .. } = parse(variables);
+        let environment = Names { config, data_dir, s3, admin };
+        let Ok(server) = parse(flags).find(&environment, &dir.path().join("default")) else {
+            return "refused".to_owned();
+        };
+        let port =
+            |url: Option<&str>| url.map_or("-", |url| url.rsplit(':').next().unwrap()).into();
+        let key = if server.is_root { "root" } else { "environment" };
+        [port(server.known_s3_url()), port(server.known_admin_url()), key.to_owned()].join(" ")
+    }
+
+    #[test]
+    fn flags_come_before_variables_and_these_before_the_default() {
+        for (flags, variables, expected) in [
+            ("", "", "1 2 root"),
+            ("", "--data-dir DIR/a", "11 12 root"),
+            ("--data-dir DIR/a", "--endpoint PORT:7 --admin PORT:8", "11 12 root"),
+            ("--data-dir DIR/a --endpoint PORT:7", "", "7 12 root"),
+            ("--data-dir DIR/empty", "--endpoint PORT:7", "- - root"),
+            ("", "--endpoint PORT:7 --admin PORT:8", "7 8 environment"),
+            ("", "--endpoint PORT:7 --data-dir DIR/empty", "7 - environment"),
+        ] {
+            assert_eq!(found(flags, variables), expected, "{flags} with {variables}");
+        }
+    }
+
+    #[test]
+    fn two_servers_are_never_mixed() {
+        for (flags, variables, expected) in [
+            // The files at hand are used only if they belong to the server at the URL.
+            ("", "--endpoint PORT:1", "1 2 environment"),
+            ("--admin PORT:12", "--data-dir DIR/a", "11 12 root"),
+            ("", "--endpoint PORT:7", "7 - environment"),
+            ("--endpoint PORT:7", "--data-dir DIR/a --admin PORT:8", "7 - environment"),
+            ("--admin PORT:8", "--endpoint PORT:7", "- 8 environment"),
+            ("--endpoint PORT:1 --admin PORT:8", "", "1 8 environment"),
+            ("", "--data-dir DIR/a --endpoint PORT:11", "11 12 environment"),
+            ("", "--data-dir DIR/a --endpoint PORT:1", "refused"),
+        ] {
+            assert_eq!(found(flags, variables), expected, "{flags} with {variables}");
+        }
+
+        assert!(is_same_port("http://0.0.0.0:9", "http://127.0.0.2:9/"));
+        for other in ["http://127.0.0.2:9", "https://127.0.0.1:9", "http://example.com:9", ""] {
+            assert!(!is_same_port("http://127.0.0.1:9", other), "{other}");
+        }
+    }
+
     #[test]
     fn address_is_found_in_the_configuration() {
         let dir = tempfile::tempdir().unwrap();
-        let of = |text: &str| of_config(&config(dir.path(), text)).unwrap();
+        let stored = Endpoints { admin: "http://127.0.0.1:2".to_owned(), ..Endpoints::default() };
+        let of = |text| endpoints_of_config(&config(dir.path(), text), Some(stored.clone())).admin;
         assert_eq!(of(""), "http://127.0.0.1:9001");
         assert_eq!(of("[admin]\naddress = \"0.0.0.0:9101\""), "http://127.0.0.1:9101");
         let with_certificate = "[admin]\naddress = \"[::]:9101\"\ncertificate = \"c\"\nkey = \"k\"";
         assert_eq!(of(with_certificate), "https://[::1]:9101");
-    }
-
-    #[test]
-    fn address_of_a_free_port_stands_in_the_data_directory() {
-        let dir = tempfile::tempdir().unwrap();
-        let config = config(dir.path(), "data_dir = \"data\"\n[admin]\naddress = \"127.0.0.1:0\"");
-        let error = of_config(&config).unwrap_err().to_string();
-        assert!(error.contains("name a node by --config"), "{error}");
-
-        std::fs::create_dir(dir.path().join("data")).unwrap();
-        let endpoints = r#"{"s3":"http://127.0.0.1:1","admin":"http://127.0.0.1:2","region":"r"}"#;
-        std::fs::write(dir.path().join("data/endpoints.json"), endpoints).unwrap();
-        assert_eq!(of_config(&config).unwrap(), "http://127.0.0.1:2");
+        assert_eq!(of("[admin]\naddress = \"127.0.0.1:0\""), stored.admin, "a free port");
     }
 
     #[test]
@@ -349,25 +612,10 @@ mod tests {
              incarnation = \"00000000-0000-0000-0000-000000000001\"",
         );
 
-        let name =
-            |address: &str, config| certified_name(&address.parse().unwrap(), config).unwrap();
-        assert_eq!(name("https://127.0.0.1:9001", Some(&config)), "g1");
-        assert_eq!(name("https://other:9001", Some(&config)), "other");
-        assert_eq!(name("https://0.0.0.0:9000", Some(&config)), "g1");
-        assert_eq!(name("https://[::1]:9001", None), "::1");
-    }
-
-    #[test]
-    fn refusals_have_exit_codes_of_their_own() {
-        let code = |code: &str| exit_code(&Refusal::new(code, ""));
-        let codes = [
-            "conflict",
-            "not_found",
-            "unauthenticated",
-            "unavailable",
-            "outcome_unknown",
-            "internal",
-        ];
-        assert_eq!(codes.map(code), [3, 4, 5, 6, 7, 1]);
+        let name = |host, config| certified_name(host, config).unwrap();
+        assert_eq!(name("127.0.0.1", Some(&config)), "g1");
+        assert_eq!(name("other", Some(&config)), "other");
+        assert_eq!(name("0.0.0.0", Some(&config)), "g1");
+        assert_eq!(name("::1", None), "::1");
     }
 }

@@ -1,23 +1,25 @@
 //! `ferrozone env`: prints settings for clients of the server in a data directory.
 
-use std::path::Path;
+use std::path::PathBuf;
 
-use anyhow::{Context, bail};
 use clap::{Args, ValueEnum};
 use node::Endpoints;
-use node::files::read_json;
 use node::identity::Credentials;
 
-use crate::data_dir::{DATA_DIR_DEFAULT, DataDirArgs};
+use crate::connection::ConnectionArgs;
+use crate::output::print;
 
 /// Arguments of `ferrozone env`.
 #[derive(Debug, Args)]
 pub(crate) struct EnvArgs {
-    #[command(flatten)]
-    data_dir: DataDirArgs,
+    /// The former spelling of --data-dir.
+    #[arg(hide = true, conflicts_with = "data_dir")]
+    directory: Option<PathBuf>,
     /// Program to print the settings for.
     #[arg(long, value_enum, default_value = "sh")]
     format: Format,
+    #[command(flatten)]
+    connection: ConnectionArgs,
 }
 
 /// The program that the settings are for.
@@ -35,27 +37,18 @@ pub(crate) enum Format {
 
 /// Prints the settings.
 pub(crate) fn run(args: &EnvArgs) -> anyhow::Result<()> {
-    let data_dir = args.data_dir.given().unwrap_or(Path::new(DATA_DIR_DEFAULT));
-    let credentials = Endpoints::credentials(data_dir)?;
-    let endpoints: Endpoints = read_json(&Endpoints::file(data_dir))?
-        .with_context(|| format!("no server has run in {}", data_dir.display()))?;
-    if endpoints.s3.is_empty() {
-        bail!(
-            "the server in {} has no gateway: name the directory of one that has",
-            data_dir.display()
-        );
-    }
+    let mut connection = args.connection.clone();
+    connection.data_dir = connection.data_dir.or_else(|| args.directory.clone());
+    let server = connection.local_server()?;
+    let credentials = server.root_credentials()?;
+    server.s3_url()?;
 
-    print!("{}", settings(args.format, &credentials, &endpoints)?);
-    Ok(())
+    let format = if connection.json { Format::Json } else { args.format };
+    print(&settings(format, &credentials, &server.endpoints()))
 }
 
 /// Returns the settings. Those whose value is not known are left out.
-pub(crate) fn settings(
-    format: Format,
-    credentials: &Credentials,
-    endpoints: &Endpoints,
-) -> anyhow::Result<String> {
+pub(crate) fn settings(format: Format, credentials: &Credentials, endpoints: &Endpoints) -> String {
     let Credentials { access_key, secret_key } = credentials;
     let Endpoints { s3, region, .. } = endpoints;
 
@@ -77,7 +70,7 @@ pub(crate) fn settings(
                 "endpoint": s3, "admin": endpoints.admin, "region": region,
                 "access_key": access_key, "secret_key": secret_key,
             });
-            format!("{}\n", serde_json::to_string_pretty(&object)?)
+            format!("{object}\n")
         }
         Format::Aws => format!(
             "[profile ferrozone]\nregion = {region}\nendpoint_url = {s3}\naws_access_key_id = \
@@ -91,7 +84,7 @@ pub(crate) fn settings(
         ),
     };
     let is_unknown = |line: &str| line.ends_with("_URL=\n") || line.ends_with(" = \n");
-    Ok(text.split_inclusive('\n').filter(|line| !is_unknown(line)).collect())
+    text.split_inclusive('\n').filter(|line| !is_unknown(line)).collect()
 }
 
 /// Quotes a word for a POSIX shell.

@@ -1,18 +1,14 @@
-//! The `ferrozone` program: `server` runs the roles, `disk` replaces a disk, `cluster` makes the
-//! files of nodes, `env` prints client settings,
-//! `mb`, `ls`, `du`, `cp`, `mv`, `sync`, `mirror`, `cat`, `rm`, `rb` and
-//! `share` use S3, `admin` and `sh` manage a cluster, `provision` makes it match a file, `top`
-//! shows it live, `doctor` looks for faults, `bench` measures, `completions` and `man` print what
-//! shells and `man` need.
+//! The `ferrozone` program: [`Command`] lists what it does.
 //!
-//! Exit codes: 0 success; 1 failure, explained on standard error; 2 wrong arguments; 78 (EX_CONFIG)
-//! a configuration or data directory that cannot be used. `admin`, `sh` and `bench` have more,
-//! which their help lists.
+//! All commands share three things (docs/cli.md): `address` parses `s3://`, `connection` finds the
+//! server, and `output` has `--json` and the exit codes.
 
+mod address;
 mod admin;
 mod atomic_file;
 mod backup;
 mod bench;
+mod bucket;
 mod certificates;
 mod cluster_init;
 mod connection;
@@ -21,6 +17,7 @@ mod disk;
 mod doctor;
 mod env;
 mod manual;
+mod output;
 mod provision;
 mod restart;
 mod s3;
@@ -34,11 +31,9 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
 
-/// Exit code of sysexits.h for something in an unconfigured or misconfigured state.
-const EXIT_CONFIG: u8 = 78;
-
 #[derive(Debug, Parser)]
 #[command(name = "ferrozone", version, about = "An S3-compatible object service in one program")]
+#[command(after_help = format!("{}\n\n{}", connection::SERVER_ORDER, output::EXIT_CODES))]
 struct Arguments {
     #[command(subcommand)]
     command: Command,
@@ -48,12 +43,14 @@ struct Arguments {
 enum Command {
     /// Run the service: all roles in one process, or a node of a cluster.
     Server(server::ServerArgs),
-    /// Print client settings for a server's data directory.
+    /// Print client settings for a server on this machine.
     Env(env::EnvArgs),
     /// Make a bucket.
     Mb(s3::MbArgs),
     /// List buckets, or the objects and folders in one.
     Ls(s3::LsArgs),
+    /// Show all about an object or a bucket.
+    Stat(s3::StatArgs),
     /// Say how much the objects in buckets and folders take.
     Du(s3::DuArgs),
     /// Copy files to S3, from S3, or within S3.
@@ -68,10 +65,16 @@ enum Command {
     Cat(s3::CatArgs),
     /// Delete an object, or a folder with all objects in it.
     Rm(s3::RmArgs),
+    /// Restore a deleted object, or all deleted objects in a folder.
+    Undelete(s3::UndeleteArgs),
+    /// Make an object or a folder what it was at a time.
+    Restore(s3::RestoreArgs),
     /// Make a link with which anyone can fetch or store an object for some time.
     Share(s3::ShareArgs),
     /// Remove an empty bucket.
     Rb(s3::RbArgs),
+    /// Show and change the settings of a bucket: versioning, lifecycle, public access, quota.
+    Bucket(bucket::BucketArgs),
     /// Replace a disk of a server that has several.
     Disk(disk::DiskArgs),
     /// Make the files of a cluster's nodes.
@@ -84,7 +87,7 @@ enum Command {
     Doctor(doctor::DoctorArgs),
     /// Show the cluster live in a terminal.
     Top(top::TopArgs),
-    /// Manage Ozone's namespace: volumes, buckets, links, quotas, keys.
+    /// Manage Ozone's namespace: volumes, their buckets, and links.
     Sh(sh::ShArgs),
     /// Measure an S3 endpoint.
     Bench(Box<bench::BenchArgs>),
@@ -95,11 +98,17 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    let outcome = match Arguments::parse().command {
+    let arguments = match Arguments::try_parse() {
+        Ok(arguments) => arguments,
+        Err(error) => return output::refuse_arguments(&error),
+    };
+
+    let outcome = match arguments.command {
         Command::Server(args) => server::run(args),
         Command::Env(args) => env::run(&args).map(|()| ExitCode::SUCCESS),
         Command::Mb(args) => run_async(s3::mb(args)),
         Command::Ls(args) => run_async(s3::ls(args)),
+        Command::Stat(args) => run_async(s3::stat(args)),
         Command::Du(args) => run_async(s3::du(args)),
         Command::Cp(args) => run_async(s3::cp(args)),
         Command::Mv(args) => run_async(s3::mv(args)),
@@ -107,8 +116,11 @@ fn main() -> ExitCode {
         Command::Mirror(args) => run_async(s3::mirror(args)),
         Command::Cat(args) => run_async(s3::cat(args)),
         Command::Rm(args) => run_async(s3::rm(args)),
+        Command::Undelete(args) => run_async(s3::undelete(args)),
+        Command::Restore(args) => run_async(s3::restore(args)),
         Command::Share(args) => run_async(s3::share(args)),
         Command::Rb(args) => run_async(s3::rb(args)),
+        Command::Bucket(args) => run_async(bucket::run(args)),
         Command::Disk(args) => disk::run(&args).map(|()| ExitCode::SUCCESS),
         Command::Cluster(args) => cluster_init::run(&args).map(|()| ExitCode::SUCCESS),
         Command::Admin(args) => run_async(admin::run(args)),
@@ -121,15 +133,7 @@ fn main() -> ExitCode {
         Command::Man(args) => manual::man(&args, Arguments::command()),
     };
 
-    outcome.unwrap_or_else(|error| {
-        eprintln!("ferrozone: {error:#}");
-        match (error.downcast_ref::<node::SetupError>(), error.downcast_ref::<admin_api::Refusal>())
-        {
-            (Some(_), _) => ExitCode::from(EXIT_CONFIG),
-            (_, Some(refusal)) => ExitCode::from(connection::exit_code(refusal)),
-            _ => ExitCode::FAILURE,
-        }
-    })
+    outcome.unwrap_or_else(|error| output::report(&error))
 }
 
 fn run_async(work: impl Future<Output = anyhow::Result<ExitCode>>) -> anyhow::Result<ExitCode> {

@@ -9,7 +9,7 @@ use clap_complete::Shell;
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, roman};
 
-use crate::s3::write_out;
+use crate::output::write_out;
 
 const COMPLETIONS_EXAMPLES: &str = "\
 Examples:

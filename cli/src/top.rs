@@ -12,8 +12,8 @@ use clap::Args;
 use wire::clock;
 
 use crate::admin::overview_text;
-use crate::connection::{ConnectionArgs, EXIT_CODES};
-use crate::s3::write_out;
+use crate::connection::ConnectionArgs;
+use crate::output::{print_result, write_out};
 use crate::show::{fields, printable, size, time};
 
 /// Switches to the terminal's second screen and hides the cursor; and back.
@@ -30,7 +30,7 @@ Ctrl-C ends it.";
 
 /// Arguments of `ferrozone top`.
 #[derive(Debug, Args)]
-#[command(after_help = format!("{EXAMPLES}\n\n{EXIT_CODES}"))]
+#[command(after_help = EXAMPLES)]
 pub(crate) struct TopArgs {
     /// Seconds between two looks.
     #[arg(
@@ -46,10 +46,9 @@ pub(crate) struct TopArgs {
 
 /// Shows the cluster until a signal ends it, or once if nobody is watching.
 pub(crate) async fn run(args: TopArgs) -> anyhow::Result<ExitCode> {
-    let api = args.connection.client()?;
+    let api = args.connection.admin_client()?;
     if args.connection.json {
-        let status = serde_json::to_value(api.call(GetStatus {}).await?)?;
-        write_out(format!("{status:#}\n").as_bytes())?;
+        print_result(true, &api.call(GetStatus {}).await?, "")?;
         return Ok(ExitCode::SUCCESS);
     }
     if !std::io::stdout().is_terminal() {

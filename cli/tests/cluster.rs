@@ -56,8 +56,8 @@ fn lost_meta_node_is_replaced_by_two_commands() {
     });
 
     std::fs::write(cluster.directory().join("file"), vec![1; 1 << 20]).unwrap();
-    cluster.run(&first, "sh bucket create /s3v/photos").good();
-    cluster.run(&first, "sh key put /s3v/photos/a file").good();
+    cluster.run(&first, "mb s3://photos").good();
+    cluster.run(&first, "cp file s3://photos/a").good();
     let located = cluster.run(&first, "admin where s3://photos/a").good();
     // There are only two if the container was opened before the third datanode had registered.
     assert!(hosts.iter().filter(|host| located.contains(*host)).count() >= 2, "{located}");
@@ -122,7 +122,7 @@ fn lost_meta_node_is_replaced_by_two_commands() {
         cluster.run(&first, "admin datanode list").good().contains("DEAD").then_some(())
     });
     cluster.run(&first, &format!("admin datanode forget {lost}")).good();
-    assert_eq!(cluster.run(&first, "sh key cat /s3v/photos/a").good().len(), 1 << 20);
+    assert_eq!(cluster.run(&first, "cat s3://photos/a").good().len(), 1 << 20);
 
     // Nodes remember members that were added, so the new node and a follower go on without the
     // first.
@@ -209,13 +209,13 @@ fn operators_port_speaks_https_by_the_clusters_certificates() {
     // S3 speaks HTTPS as well.
     assert!(endpoints.contains(&format!("https://{node}:9000")), "{endpoints}");
     std::fs::write(cluster.directory().join("file"), vec![1; 1 << 20]).unwrap();
-    cluster.run(&node, "sh bucket create /s3v/photos").good();
-    cluster.run(&node, "sh key put /s3v/photos/a file").good();
-    cluster.run(&node, "sh key get /s3v/photos/a copy").good();
+    cluster.run(&node, "mb s3://photos").good();
+    cluster.run(&node, "cp file s3://photos/a").good();
+    cluster.run(&node, "cp s3://photos/a copy").good();
     assert_eq!(std::fs::read(cluster.directory().join("copy")).unwrap(), vec![1; 1 << 20]);
 
-    let line = format!("sh key info /s3v/photos/a --ca {}", stranger.display());
-    let error = cluster.run(&node, &line).refused(1);
+    let line = format!("stat s3://photos/a --ca {}", stranger.display());
+    let error = cluster.run(&node, &line).refused(6);
     assert!(error.contains("is checked by") && error.contains("--ca PEM"), "{error}");
 
     // `env` finds the credentials, which lie beside the configuration.
@@ -338,7 +338,7 @@ fn meta_node_from_a_copied_directory_is_refused_beside_the_first() {
     let (mut cluster, hosts) = init_cluster(3, &[]);
     start_all(&mut cluster, &hosts);
     let [first, original] = [0, 1].map(|index| hosts[index].clone());
-    cluster.run(&first, "sh bucket create /s3v/photos").good();
+    cluster.run(&first, "mb s3://photos").good();
 
     // The copy has another name and address, like a machine restored from a backup.
     let twin = free_hosts(1).remove(0);
@@ -362,5 +362,5 @@ fn meta_node_from_a_copied_directory_is_refused_beside_the_first() {
     std::fs::remove_file(cluster.file(&original, "data/endpoints.json")).unwrap();
     cluster.start(&original).unwrap();
     cluster.wait_started(&original).unwrap();
-    cluster.run(&original, "sh bucket create /s3v/more").good();
+    cluster.run(&original, "mb s3://more").good();
 }

@@ -32,8 +32,8 @@ fn stable(text: &str) -> String {
 fn every_noun_answers_with_a_table_and_with_json() {
     let server = start_server();
     std::fs::write(server.directory().join("file"), vec![7; 3 << 20]).unwrap();
-    server.run("sh bucket create /s3v/photos").good();
-    server.run("sh key put /s3v/photos/a/b file").good();
+    server.run("mb s3://photos").good();
+    server.run("cp file s3://photos/a/b").good();
 
     let status = stable(&server.run("admin status").good());
     // The disk belongs to the test machine, so it may be full without any fault of this program.
@@ -68,8 +68,8 @@ fn every_noun_answers_with_a_table_and_with_json() {
         ("admin where s3://photos/a/b", "key s3://photos/a/b\nsize # MiB\netag"),
         ("sh volume list", "VOLUME OWNER BUCKETS QUOTA USED QUOTA CREATED\ns3v"),
         ("sh bucket list /s3v", "BUCKET OWNER KEYS QUOTA USED QUOTA CREATED LINK TO\nphotos"),
-        ("sh key list /s3v/photos", "KEY SIZE MODIFIED\na/b # MiB"),
-        ("sh key info /s3v/photos/a/b", "key /s3v/photos/a/b\nsize # MiB\n"),
+        ("ls -r s3://photos", "# # # MiB a/b\n"),
+        ("stat s3://photos/a/b", "object s3://photos/a/b\nsize # MiB\n"),
     ] {
         let text = server.run(line).good();
         assert!(stable(&text).starts_with(head), "{line}:\n{text}");
@@ -85,7 +85,7 @@ fn every_noun_answers_with_a_table_and_with_json() {
 
     let unrelated = server.directory().join("copy.part");
     std::fs::write(&unrelated, "the user's").unwrap();
-    server.run("sh key get /s3v/photos/a/b copy").good();
+    server.run("cp s3://photos/a/b copy").good();
     assert_eq!(std::fs::read(&unrelated).unwrap(), b"the user's");
     assert_eq!(std::fs::read(server.directory().join("copy")).unwrap(), vec![7; 3 << 20]);
 
@@ -96,12 +96,12 @@ fn every_noun_answers_with_a_table_and_with_json() {
     });
 
     server.run("admin om set-replication three --bucket photos").refused(3);
-    server.run("admin om set-replication one --bucket photos").good();
+    server.run("admin om set-replication one --bucket s3://photos").good();
     assert!(server.run("sh bucket info /s3v/photos").good().contains("1 datanode"));
     server.run("admin om set-replication default --bucket photos").good();
     server.run("admin om transfer-leader --to 1").good();
 
-    server.run("sh key delete /s3v/photos/a/b").good();
+    server.run("rm s3://photos/a/b").good();
     server.run("sh bucket delete /s3v/photos").good();
 }
 
@@ -126,36 +126,30 @@ fn namespace_has_owners_bounds_and_links() {
     server.run("sh bucket create /sales/q1-2026 --space-quota 1MiB --namespace-quota 1").good();
     let error = server.run("sh bucket create /sales/q2-2026").refused(3);
     assert!(error.contains("volume sales"), "{error}");
-    let error = server.run("sh key put /sales/q1-2026/a small").refused(1);
-    assert!(error.contains("ferrozone sh bucket link /sales/q1-2026 /s3v/NAME"), "{error}");
+    let error = server.run("sh key put /sales/q1-2026/a small").refused(2);
+    assert!(error.contains("is now \"ferrozone cp FILE s3://BUCKET/KEY\""), "{error}");
 
-    let link = server.run("sh bucket link /sales/q1-2026 /s3v/first-quarter").good();
+    let link = server.run("sh bucket link /sales/q1-2026 s3://first-quarter").good();
     assert!(link.contains("link to") && link.contains("/sales/q1-2026"), "{link}");
-    server.run("sh key put /s3v/first-quarter/a small").good();
-    assert!(
-        server.run("sh key put /s3v/first-quarter/b small").code != 0,
-        "the bucket takes one key"
-    );
+    server.run("cp small s3://first-quarter/a").good();
+    assert!(server.run("cp small s3://first-quarter/b").code != 0, "the bucket takes one key");
 
-    server.run("sh bucket setquota /sales/q1-2026 --namespace-quota 5").good();
-    server.run("sh key put /s3v/first-quarter/b small").good();
-    assert!(
-        server.run("sh key put /s3v/first-quarter/c large").code != 0,
-        "the bucket takes 1 MiB"
-    );
+    server.run("bucket quota s3://first-quarter --objects 5").good();
+    server.run("cp small s3://first-quarter/b").good();
+    assert!(server.run("cp large s3://first-quarter/c").code != 0, "the bucket takes 1 MiB");
 
     server.run("sh bucket clrquota /sales/q1-2026 --space-quota").good();
-    server.run("sh key put /s3v/first-quarter/c large").good();
+    server.run("cp large s3://first-quarter/c").good();
     let bucket = server.run("sh bucket info /sales/q1-2026").good();
     assert!(bucket.contains("3 of 5\n") && bucket.contains("2.0 MiB, no quota\n"), "{bucket}");
-    assert_eq!(server.run("sh key cat /s3v/first-quarter/a").good(), "x");
+    assert_eq!(server.run("cat s3://first-quarter/a").good(), "x");
 
     server.run("sh volume delete /sales").refused(3);
     server.run("sh bucket delete /sales/q1-2026").refused(3);
     server.run("sh volume info /none").refused(4);
     server.run("sh bucket info /s3v/none").refused(4);
     server.run("sh bucket list /none").refused(4);
-    server.run("sh key info /s3v/first-quarter/none").refused(4);
+    server.run("stat s3://first-quarter/none").refused(4);
     server.run("sh volume delete /s3v").refused(1);
     server.run("sh bucket delete /s3v/first-quarter").good();
     assert!(
@@ -168,8 +162,8 @@ fn namespace_has_owners_bounds_and_links() {
 fn what_would_lose_data_is_refused_and_says_what() {
     let server = start_server();
     std::fs::write(server.directory().join("file"), "x").unwrap();
-    server.run("sh bucket create /s3v/photos").good();
-    server.run("sh key put /s3v/photos/only-here file").good();
+    server.run("mb s3://photos").good();
+    server.run("cp file s3://photos/only-here").good();
 
     let error = server.run("admin datanode decommission node1").refused(3);
     assert!(error.contains("1 container (1)") && error.contains("0 other datanodes"), "{error}");
@@ -193,12 +187,12 @@ fn what_would_lose_data_is_refused_and_says_what() {
     server.run("admin container show 99").refused(4);
     server.run("admin container keys 99").refused(4);
     server.run("admin where s3://photos/none").refused(4);
-    server.run("admin where photos/none").refused(1);
+    server.run("admin where photos/none").refused(2);
     server.run("admin container list --health sick").refused(1);
     server.run("admin container list --state odd").refused(1);
     server.run("admin sing").refused(2);
 
-    assert_eq!(server.run("sh key cat /s3v/photos/only-here").good(), "x");
+    assert_eq!(server.run("cat s3://photos/only-here").good(), "x");
 }
 
 #[test]
@@ -211,8 +205,8 @@ fn a_missing_cluster_file_is_written_anew_for_the_data_that_is_there() {
     );
 
     std::fs::write(server.directory().join("file"), "kept").unwrap();
-    server.run("sh bucket create /s3v/photos").good();
-    server.run("sh key put /s3v/photos/a file").good();
+    server.run("mb s3://photos").good();
+    server.run("cp file s3://photos/a").good();
     let id = |data: &std::path::Path| {
         let text = std::fs::read_to_string(data.join("cluster.json")).unwrap();
         serde_json::from_str::<serde_json::Value>(&text).unwrap()["id"].clone()
@@ -223,7 +217,7 @@ fn a_missing_cluster_file_is_written_anew_for_the_data_that_is_there() {
         server.restart(|data| std::fs::remove_file(data.join("cluster.json")).unwrap()).unwrap();
     let data = server.directory().join("data");
     assert_eq!(id(&data), before);
-    assert_eq!(server.run("sh key cat /s3v/photos/a").good(), "kept");
+    assert_eq!(server.run("cat s3://photos/a").good(), "kept");
 
     // If the file belongs to another directory, the message names it as the cause.
     let other = tempfile::tempdir().unwrap();
@@ -273,8 +267,8 @@ fn who_is_not_let_in_or_finds_nobody_can_tell_by_the_exit_code() {
 
     let error =
         Output::of(program().command().current_dir(server.directory()).args(["admin", "status"]))
-            .refused(1);
+            .refused(2);
     assert!(error.contains("--config node.toml"), "{error}");
-    let error = server.run("admin status --admin ftp://x").refused(1);
-    assert!(error.contains("http://HOST:PORT"), "{error}");
+    let error = server.run("admin status --admin ftp://x").refused(2);
+    assert!(error.contains("must begin with http://"), "{error}");
 }

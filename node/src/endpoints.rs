@@ -9,7 +9,7 @@ use crate::files::read_json;
 use crate::identity::Credentials;
 
 /// Where a running server listens: `endpoints.json` in its data directory.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Endpoints {
     /// URL of S3.
     pub s3: String,
@@ -23,6 +23,12 @@ pub struct Endpoints {
     /// File with the root credentials. A node of a cluster has it beside its configuration.
     #[serde(default)]
     pub credentials_file: Option<PathBuf>,
+    /// File with the certificate of S3. Commands recognise the server by it, whatever name it has.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub s3_certificate: Option<PathBuf>,
+    /// File with the certificate of the admin port.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub admin_certificate: Option<PathBuf>,
 }
 
 impl Endpoints {
@@ -59,10 +65,9 @@ mod tests {
         write_json(&file, &generated).unwrap();
         let mut endpoints = Endpoints {
             s3: "http://g1:9000".to_owned(),
-            admin: String::new(),
-            console: None,
             region: "r".to_owned(),
             credentials_file: Some(file.clone()),
+            ..Endpoints::default()
         };
         write_json(&Endpoints::file(&data_dir), &endpoints).unwrap();
         assert!(Endpoints::credentials(&data_dir).unwrap() == generated, "beside node.toml");

@@ -123,6 +123,13 @@ impl Listeners {
             console: console.transpose()?,
             region: config.s3.region.clone(),
             credentials_file: Some(std::path::absolute(config.credentials_file())?),
+            s3_certificate: config.s3.certificate.as_ref().map(std::path::absolute).transpose()?,
+            admin_certificate: config
+                .admin
+                .certificate
+                .as_ref()
+                .map(std::path::absolute)
+                .transpose()?,
         })
     }
 }

@@ -1,6 +1,4 @@
-"""The commands `ferrozone mb | ls | du | cp | mv | cat | rm | rb | share` and `sh key`, run against
-the test server.
-"""
+"""The commands for buckets and objects, from `ferrozone mb` to `rb`."""
 
 import contextlib
 import datetime
@@ -32,12 +30,12 @@ def data_dir(server):
 
 
 @pytest.fixture
-def sh_key(run, data_dir):
-    def sh_key(*words, code=0):
-        out = run("sh", "--data-dir", data_dir, "key", *words, code=code)
+def text(run):
+    def text(*words, code=0):
+        out = run(*words, code=code)
         return out.decode() if code == 0 else out
 
-    return sh_key
+    return text
 
 
 @pytest.fixture
@@ -74,11 +72,11 @@ def test_a_bucket_from_its_making_to_its_end(run, s3, tmp_path):
     run("cp", f"s3://{name}/folder/a b+ü", f"s3://{name}/copy")
     assert body_of(s3, name, "copy") == b"hello"
 
-    assert "BucketNotEmpty" in run("rb", f"s3://{name}", code=1)
+    assert "BucketNotEmpty" in run("rb", f"s3://{name}", code=3)
     run("rm", f"s3://{name}/copy")
     assert keys_of(s3, name) == ["folder/a b+ü"]
     run("rb", "--force", f"s3://{name}")
-    assert "NoSuchBucket" in run("ls", f"s3://{name}", code=1)
+    assert "NoSuchBucket" in run("ls", f"s3://{name}", code=4)
 
 
 def test_long_files_and_streams_go_in_parts(run, s3, bucket, tmp_path):
@@ -105,7 +103,7 @@ def test_folders_are_copied_both_ways(run, s3, bucket, tmp_path):
     for name, data in files.items():
         (source / name).parent.mkdir(parents=True, exist_ok=True)
         (source / name).write_bytes(data)
-    assert "--recursive" in run("cp", str(source), f"s3://{bucket}/tree", code=1)
+    assert "--recursive" in run("cp", str(source), f"s3://{bucket}/tree", code=2)
     run("cp", "-r", str(source), f"s3://{bucket}/tree")
     assert keys_of(s3, bucket) == sorted(f"tree/{name}" for name in files)
     run("cp", "-r", f"s3://{bucket}/tree", str(target))
@@ -114,6 +112,76 @@ def test_folders_are_copied_both_ways(run, s3, bucket, tmp_path):
         for path in target.rglob("*")
         if path.is_file()
     } == files
+
+
+def test_several_sources_keep_their_names(run, s3, bucket, tmp_path):
+    for name in ("a", "b", "tree/a", "back/old"):
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text(name)
+    a, b, tree, back = (str(tmp_path / name) for name in ("a", "b", "tree", "back"))
+
+    report = json.loads(run("cp", a, "-r", b, tree, f"s3://{bucket}/p/", "--json"))
+    assert report == {"copied": 3, "failed": 0}
+    assert keys_of(s3, bucket) == ["p/a", "p/b", "p/tree/a"]
+
+    run("cp", f"s3://{bucket}/p/a", f"s3://{bucket}/p/b", back)
+    run("cp", "-r", f"s3://{bucket}/p/tree", f"s3://{bucket}", back)
+    assert sorted(os.listdir(back)) == sorted(["a", "b", "old", "tree", bucket])
+    assert (tmp_path / "back/tree/a").read_text() == "tree/a"
+
+    error = run("mv", f"s3://{bucket}/p/a", f"s3://{bucket}/p/absent", f"s3://{bucket}/q/", code=1)
+    assert "absent" in error and keys_of(s3, bucket) == ["p/b", "p/tree/a", "q/a"]
+
+
+@pytest.mark.parametrize("command", ["cp", "mv"])
+def test_several_sources_are_checked_before_the_first_copy(run, s3, bucket, tmp_path, command):
+    for name in ("a", "b", "tree/a"):
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text(name)
+    for key in ("x/1", "t/x/y/2"):
+        s3.put_object(Bucket=bucket, Key=key, Body=b"")
+    a, b, tree, top = (
+        str(tmp_path / "a"),
+        str(tmp_path / "b"),
+        str(tmp_path / "tree"),
+        f"s3://{bucket}",
+    )
+
+    for words, code, message in [
+        ((a, b, f"{tree}/a", top), 2, "two sources have the name a"),
+        ((a, b, f"{top}/object"), 2, "must be a folder"),
+        ((f"{top}/x/1", f"{top}/t/x/y/2", a), 2, "must be a folder"),
+        ((a, tree, top), 2, "--recursive"),
+        ((a, "-", top), 2, "needs a name"),
+        ((a, f"{b}-absent", top), 1, "No such file"),
+        (("-r", f"{top}/x", f"{top}/t/x/y", f"{top}/t/"), 2, "lies where the copies go"),
+        ((a,), 2, "a source and a target"),
+    ]:
+        assert message in run(command, *words, code=code)
+        assert keys_of(s3, bucket) == ["t/x/y/2", "x/1"] and (tmp_path / "a").read_text() == "a"
+
+
+def test_an_object_is_described(run, s3, versioned):
+    old = s3.put_object(
+        Bucket=versioned,
+        Key="k",
+        Body=b"hello",
+        ContentType="text/x-old",
+        Metadata={"a": "1"},
+        Tagging="b=2",
+        ServerSideEncryption="AES256",
+    )
+    s3.put_object(Bucket=versioned, Key="k", Body=b"new")
+    address = f"s3://{versioned}/k"
+
+    found = json.loads(run("stat", address, "--json", f"--version-id={old['VersionId']}"))
+    expected = {"size_bytes": 5, "content_type": "text/x-old", "encryption": "AES256"}
+    expected |= {"metadata": {"a": "1"}, "tags": {"b": "2"}, "version_id": old["VersionId"]}
+    assert found | expected == found
+
+    current, listed = (json.loads(run(verb, address, "--json")) for verb in ("stat", "ls"))
+    assert current | listed == current and current["size_bytes"] == 3
+    assert "does not exist" in run("stat", address + "2", code=4)
 
 
 def test_a_closed_output_interrupts_no_work(s3, bucket, tmp_path, client_environment):
@@ -152,20 +220,16 @@ def test_a_closed_output_ends_a_download(server, s3, bucket, client_environment)
     reader, closed = os.pipe()
     os.close(reader)
 
-    for words in [
-        ("cat", f"s3://{bucket}/long"),
-        ("sh", "--data-dir", str(server.data), "key", "cat", f"/s3v/{bucket}/long"),
-    ]:
-        before = bytes_read()
-        done = subprocess.run(
-            [servers.binary(), *words],
-            env=client_environment,
-            stdout=closed,
-            stderr=subprocess.PIPE,
-            timeout=120,
-        )
-        assert (done.returncode, done.stderr) == (0, b"")
-        assert 0 < bytes_read() - before < 48 << 20, words
+    before = bytes_read()
+    done = subprocess.run(
+        [servers.binary(), "cat", f"s3://{bucket}/long"],
+        env=client_environment,
+        stdout=closed,
+        stderr=subprocess.PIPE,
+        timeout=120,
+    )
+    assert (done.returncode, done.stderr) == (0, b"")
+    assert 0 < bytes_read() - before < 48 << 20
     os.close(closed)
 
 
@@ -213,7 +277,7 @@ def test_cp_copies_only_the_folder(run, s3, bucket, tmp_path):
     assert os.listdir(tmp_path / "back") == ["a"]
     run("cp", "-r", f"s3://{bucket}/photos", f"s3://{bucket}/photos-copy")
     assert keys_of(s3, bucket) == sorted([*BESIDE_PHOTOS, "photos/a", "photos-copy/a"])
-    assert "no folder" in run("cp", "-r", f"s3://{bucket}/phot", str(tmp_path), code=1)
+    assert "no folder" in run("cp", "-r", f"s3://{bucket}/phot", str(tmp_path), code=4)
 
 
 @pytest.mark.parametrize("command", ["cp", "mv"])
@@ -276,14 +340,14 @@ def test_a_move_loses_nothing(run, s3, bucket, tmp_path, data_dir):
     for key in ("p/k", "p/../k"):
         s3.put_object(Bucket=bucket, Key=key, Body=b"x")
     assert "both the source and the target" in run(
-        "mv", f"s3://{bucket}/p/k", f"s3://{bucket}/p/", code=1
+        "mv", f"s3://{bucket}/p/k", f"s3://{bucket}/p/", code=2
     )
-    assert "lies within" in run("mv", "-r", f"s3://{bucket}/p", f"s3://{bucket}/p/q", code=1)
+    assert "lies within" in run("mv", "-r", f"s3://{bucket}/p", f"s3://{bucket}/p/q", code=2)
     (tmp_path / "k").mkdir()
     assert "there is a folder" in run("mv", "-r", f"s3://{bucket}/p", str(tmp_path), code=1)
     # Two names can lead to the same bucket.
     link = fresh_name()
-    run("sh", "--data-dir", data_dir, "bucket", "link", f"/s3v/{bucket}", f"/s3v/{link}")
+    run("sh", "--data-dir", data_dir, "bucket", "link", f"s3://{bucket}", f"s3://{link}")
     assert "may be the same object" in run("mv", f"s3://{link}/p/k", f"s3://{bucket}/p/k", code=1)
     assert body_of(s3, bucket, "p/k") == b"x" and keys_of(s3, bucket) == ["p/../k", "p/k"]
 
@@ -307,7 +371,7 @@ def test_a_file_that_keeps_changing_is_not_taken_for_stored(
     assert length < PART or keys_of(s3, bucket) == []
 
 
-def test_a_prefix_becomes_what_it_was(sh_key, s3, versioned):
+def test_a_prefix_becomes_what_it_was(text, s3, versioned):
     bucket = versioned
     for key in ("p/changed", "p/deleted", "p/described", "p/same", "p2"):
         s3.put_object(Bucket=bucket, Key=key, Body=b"old", Metadata={"a": "1"}, Tagging="b=2")
@@ -324,18 +388,18 @@ def test_a_prefix_becomes_what_it_was(sh_key, s3, versioned):
     s3.put_object(Bucket=bucket, Key="p/same", Body=b"old", Metadata={"a": "1"}, Tagging="b=2")
 
     before = versions_of(s3, bucket)
-    restore = ("restore", f"/s3v/{bucket}/p/", "--at", then.isoformat())
-    planned = sh_key(*restore, "--dry-run")
+    restore = ("restore", f"s3://{bucket}/p/", "--at", then.isoformat())
+    planned = text(*restore, "--dry-run")
     assert (
-        f"would restore /s3v/{bucket}/p/deleted as of " in planned
-        and f"would delete /s3v/{bucket}/p/added\n" in planned
+        f"would restore s3://{bucket}/p/deleted as of " in planned
+        and f"would delete s3://{bucket}/p/added\n" in planned
     )
     assert planned.endswith(
         "Nothing was changed: 3 to restore, 1 to delete, 1 unchanged, 0 failed\n"
     )
     assert versions_of(s3, bucket) == before
 
-    assert sh_key(*restore).endswith("3 restored, 1 deleted, 1 unchanged, 0 failed\n")
+    assert text(*restore).endswith("3 restored, 1 deleted, 1 unchanged, 0 failed\n")
     assert keys_of(s3, bucket) == ["p/changed", "p/deleted", "p/described", "p/same", "p2"]
     for key in ("p/changed", "p/deleted", "p/described"):
         found = s3.get_object(Bucket=bucket, Key=key)
@@ -347,10 +411,10 @@ def test_a_prefix_becomes_what_it_was(sh_key, s3, versioned):
     assert body_of(s3, bucket, "p2") == b"new", "it is not below p/"
     after = versions_of(s3, bucket)
     assert after > before and len(after) == len(before) + 4
-    assert sh_key(*restore) == "0 restored, 0 deleted, 5 unchanged, 0 failed\n"
+    assert text(*restore) == "0 restored, 0 deleted, 5 unchanged, 0 failed\n"
 
 
-def test_deleted_keys_come_back(run, sh_key, s3, versioned):
+def test_deleted_keys_come_back(run, text, s3, versioned):
     bucket = versioned
     for key in ("p/a", "p/b", "p/b", "pc"):
         s3.put_object(Bucket=bucket, Key=key, Body=key.encode())
@@ -359,24 +423,23 @@ def test_deleted_keys_come_back(run, sh_key, s3, versioned):
     # The versions of a key can fill several pages.
     s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": "p/b"}] * 1000})
 
-    first = sh_key("versions", f"/s3v/{bucket}/p/a").splitlines()
-    assert len(first) == 3 and first[1].endswith("deleted  latest") and first[2].endswith("3 B")
-    assert "There are more" in sh_key("versions", f"/s3v/{bucket}/")
-    assert sh_key("undelete", f"/s3v/{bucket}/p/").endswith(
+    first = text("ls", "--versions", f"s3://{bucket}/p/a").splitlines()
+    assert len(first) == 2 and first[0].endswith("latest  p/a") and "deleted" in first[0]
+    assert " 3 B " in first[1] and "latest" not in first[1]
+    assert len(text("ls", "--versions", "--json", f"s3://{bucket}").splitlines()) == 1007
+    assert text("undelete", f"s3://{bucket}/p/").endswith(
         "2 restored, 0 deleted, 0 unchanged, 0 failed\n"
     )
     assert keys_of(s3, bucket) == ["p/a", "p/b"] and body_of(s3, bucket, "p/b") == b"p/b"
 
-    assert "1 restored, 0 deleted, 2 unchanged" in sh_key(
-        "undelete", "--prefix", f"/s3v/{bucket}/p"
-    )
+    assert "1 restored, 0 deleted, 2 unchanged" in text("undelete", "--prefix", f"s3://{bucket}/p")
     assert keys_of(s3, bucket) == ["p/a", "p/b", "pc"]
 
     s3.delete_object(Bucket=bucket, Key="never")
-    assert "cannot come back" in sh_key("undelete", f"/s3v/{bucket}/never", code=1)
-    assert "has no versions" in sh_key("undelete", f"/s3v/{bucket}/neve", code=4)
+    assert "cannot come back" in text("undelete", f"s3://{bucket}/never", code=1)
+    assert "has no versions" in text("undelete", f"s3://{bucket}/neve", code=4)
     s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Suspended"})
-    assert "is not enabled" in sh_key("undelete", f"/s3v/{bucket}/", code=3)
+    assert "is not enabled" in text("undelete", f"s3://{bucket}/", code=3)
 
 
 def test_versions_are_deleted_for_good(run, s3, versioned):
@@ -387,7 +450,7 @@ def test_versions_are_deleted_for_good(run, s3, versioned):
     run("rm", "--version-id", marker, f"s3://{bucket}/k")
     assert body_of(s3, bucket, "k") == b"2"
     s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": "k"}] * 1000})
-    assert "BucketNotEmpty" in run("rb", f"s3://{bucket}", code=1)
+    assert "BucketNotEmpty" in run("rb", f"s3://{bucket}", code=3)
     run("rb", "--force", f"s3://{bucket}")
     assert refusal(s3.head_bucket, Bucket=bucket)[0] == 404
 
@@ -436,7 +499,7 @@ def test_folders_have_sizes(run, s3, versioned):
     }
     assert (with_versions[""]["older_size"], with_versions[""]["objects"]) == (320, 3)
     assert f"1.0 KiB          3  s3://{bucket}\n" in run("du", f"s3://{bucket}").decode()
-    assert "no key" in run("du", f"s3://{bucket}/x", code=1)
+    assert "no key" in run("du", f"s3://{bucket}/x", code=4)
 
 
 def test_a_link_fetches_and_stores(run, s3, bucket):
@@ -457,9 +520,9 @@ def test_a_link_fetches_and_stores(run, s3, bucket):
 
 
 def test_no_link_for_what_is_not_there(run, bucket):
-    assert "does not exist" in run("share", f"s3://{bucket}/absent", code=1)
-    assert "does not exist" in run("share", "--upload", f"s3://{fresh_name()}/new", code=1)
-    assert "names a bucket" in run("share", f"s3://{bucket}", code=1)
+    assert "does not exist" in run("share", f"s3://{bucket}/absent", code=4)
+    assert "does not exist" in run("share", "--upload", f"s3://{fresh_name()}/new", code=4)
+    assert "names a bucket" in run("share", f"s3://{bucket}", code=2)
     assert "1 second to 7 days" in run("share", "--expires", "8d", f"s3://{bucket}/k", code=2)
 
 
@@ -487,7 +550,7 @@ def test_the_cluster_is_watched(run, server, client_environment):
 
 
 def test_what_is_wrong_is_said(run, bucket, tmp_path):
-    assert "NoSuchKey" in run("cat", f"s3://{bucket}/absent", code=1)
-    assert "names a bucket" in run("rm", f"s3://{bucket}", code=1)
-    assert "neither side" in run("cp", "a", "b", code=1)
+    assert "NoSuchKey" in run("cat", f"s3://{bucket}/absent", code=4)
+    assert "names a bucket" in run("rm", f"s3://{bucket}", code=2)
+    assert "neither side" in run("cp", "a", "b", code=2)
     assert "No such file" in run("cp", str(tmp_path / "absent"), f"s3://{bucket}", code=1)

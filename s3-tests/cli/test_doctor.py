@@ -41,9 +41,8 @@ def doctor(client_environment, tmp_path):
 
         assert done.stdout, done.stderr
         findings = json.loads(done.stdout)
-        assert done.returncode == any(finding["verdict"] == "problem" for finding in findings), (
-            done.stderr
-        )
+        has_problem = any(finding["verdict"] == "problem" for finding in findings)
+        assert done.returncode == (11 if has_problem else 0), done.stderr
         assert all((finding["verdict"] == "ok") == (not finding["remedy"]) for finding in findings)
 
         faults = {}

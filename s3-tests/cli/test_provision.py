@@ -297,7 +297,7 @@ def test_a_faulty_file_changes_nothing(store):
         for text, reason in cases:
             said = store.apply(f"[groups.a-good-one]\n[buckets.a-good-one]\n{text}", code=code)
             assert reason in said, text
-    assert "use S3 at" in store.apply("[groups.g]", "--endpoint", store.server.admin, code=1)
+    assert "use S3 at" in store.apply("[groups.g]", "--endpoint", store.server.admin, code=4)
     assert store.run("export") == before
     assert Caller(store.server, "ci-1", SECRET).writes("builds", "nightly/1") == OK
 

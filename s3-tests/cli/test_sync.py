@@ -107,7 +107,7 @@ def test_only_what_the_source_lacks_is_deleted(run, sync, s3, bucket, tree, tmp_
 def test_nothing_is_deleted_in_doubt(sync, s3, bucket, tree, tmp_path):
     sync(tree, f"s3://{bucket}/t")
     (tmp_path / "empty").mkdir()
-    assert "the source is empty" in sync(tmp_path / "empty", f"s3://{bucket}/t", "--delete", code=1)
+    assert "the source is empty" in sync(tmp_path / "empty", f"s3://{bucket}/t", "--delete", code=3)
     # What is behind a link to a folder is neither sent nor missing.
     (tree / "b").rename(tmp_path / "elsewhere")
     (tree / "b").symlink_to(tmp_path / "elsewhere")
@@ -131,8 +131,8 @@ def test_a_key_can_be_a_file_or_a_folder(sync, s3, bucket, tmp_path):
 
 def test_overlapping_places_are_refused(sync, bucket, tmp_path):
     for source, target in [("", "/a"), ("/a/b", "/a"), ("/a", "/a/")]:
-        assert "overlap" in sync(f"s3://{bucket}{source}", f"s3://{bucket}{target}", code=1)
-    assert "neither side" in sync(tmp_path, tmp_path, code=1)
+        assert "overlap" in sync(f"s3://{bucket}{source}", f"s3://{bucket}{target}", code=2)
+    assert "neither side" in sync(tmp_path, tmp_path, code=2)
     assert "No such file" in sync(tmp_path / "absent", f"s3://{bucket}", code=1)
 
 

@@ -11,6 +11,7 @@ use wire::gateway::{AccessDecision, CheckAccess, ExplainRefusal, RefusedRequest}
 use wire::names::{BucketName, KeyName};
 
 use super::CliContext;
+use crate::address::S3Address;
 use crate::show::{ago, fields, printable};
 
 /// The name that stands for requests without a signature.
@@ -55,10 +56,7 @@ pub(crate) enum AccessCommand {
 type Resource = (BucketName, Option<KeyName>);
 
 fn parse_resource(text: &str) -> anyhow::Result<Resource> {
-    let rest = text.strip_prefix("s3://").context("write s3://BUCKET or s3://BUCKET/KEY")?;
-    let (bucket, key) = rest.split_once('/').unwrap_or((rest, ""));
-    let key = if key.is_empty() { None } else { Some(KeyName::new(key)?) };
-    Ok((BucketName::new(bucket)?, key))
+    text.parse::<S3Address>().map_err(anyhow::Error::msg)?.names()
 }
 
 fn parse_header(text: &str) -> anyhow::Result<(String, String)> {

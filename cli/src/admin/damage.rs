@@ -4,15 +4,21 @@
 use admin_api::{Damage, GetDamage, KeyRef};
 use wire::operator::DeleteDamagedKey;
 
-use super::{CliContext, locate};
+use wire::names::{BucketName, KeyName};
+
+use super::CliContext;
+use crate::address::S3Address;
 use crate::show::{count, table};
 
 pub(super) async fn run(context: &CliContext) -> anyhow::Result<()> {
     context.show(GetDamage {}, text).await
 }
 
-pub(super) async fn delete(context: &CliContext, key: &str) -> anyhow::Result<()> {
-    let (bucket, name) = locate::split(key)?;
+pub(super) async fn delete(
+    context: &CliContext,
+    (bucket, name): (BucketName, KeyName),
+) -> anyhow::Result<()> {
+    let key = S3Address::new(bucket.as_str(), name.as_str());
     let deleted = context.api.call(DeleteDamagedKey { bucket, key: name }).await?;
     let kept = match deleted.kept_blocks {
         0 => String::new(),

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use admin_api::{GetGroup, Service};
-use anyhow::{Context, bail};
+use anyhow::Context;
 use clap::{Subcommand, ValueEnum};
 use serde_json::json;
 use wire::block::Replication;
@@ -16,6 +16,8 @@ use wire::operator::{
 
 use super::membership::{self, CatchUpArgs, NewPeerArgs};
 use super::{CliContext, word};
+use crate::address::parse_bucket;
+use crate::output::usage;
 use crate::show::{ago, count, fields, replicas, size, table, time};
 
 #[derive(Debug, Subcommand)]
@@ -66,8 +68,8 @@ pub(super) enum OmCommand {
         #[arg(value_enum)]
         replication: ReplicationArg,
         /// Only for this bucket, which then no longer follows the cluster's default.
-        #[arg(long)]
-        bucket: Option<String>,
+        #[arg(long, value_name = "s3://BUCKET", value_parser = parse_bucket)]
+        bucket: Option<BucketName>,
     },
 }
 
@@ -95,11 +97,13 @@ pub(super) async fn run_om(context: &CliContext, command: OmCommand) -> anyhow::
         ReplicationArg::Default => None,
     };
     if requested.is_none() && bucket.is_none() {
-        bail!("`default` is for a bucket: name it by --bucket");
+        return Err(usage("`default` is for a bucket: name it by --bucket"));
     }
 
-    let name = bucket.as_deref().map(BucketName::new).transpose()?;
-    context.api.call(SetDefaultReplication { bucket: name, replication: requested }).await?;
+    context
+        .api
+        .call(SetDefaultReplication { bucket: bucket.clone(), replication: requested })
+        .await?;
 
     let of = bucket.map_or_else(String::new, |bucket| format!(" of bucket {bucket}"));
     let on = match requested {

@@ -14,6 +14,7 @@ use wire::operator::{
 };
 
 use super::CliContext;
+use crate::address::parse_bucket;
 use crate::show::{count, counter, fields, printable, size, span, table, until};
 
 /// Maximum number of examples shown for each rule.
@@ -32,8 +33,9 @@ pub(crate) enum LifecycleCommand {
     /// Show how much each rule of a bucket would remove or move today and within 30 days. Nothing
     /// is changed.
     Preview {
-        /// The bucket.
-        bucket: String,
+        /// s3://BUCKET
+        #[arg(value_parser = parse_bucket)]
+        bucket: BucketName,
         /// Rules to try instead of the bucket's own: XML, or the JSON of
         /// `aws s3api put-bucket-lifecycle-configuration`.
         #[arg(long, value_name = "FILE")]
@@ -66,8 +68,11 @@ async fn pause(context: &CliContext, is_paused: bool, text: &str) -> anyhow::Res
     context.done(&(), text)
 }
 
-async fn preview(context: &CliContext, bucket: &str, rules: Option<&Path>) -> anyhow::Result<()> {
-    let bucket = bucket.strip_prefix("s3://").unwrap_or(bucket).trim_end_matches('/');
+async fn preview(
+    context: &CliContext,
+    bucket: &BucketName,
+    rules: Option<&Path>,
+) -> anyhow::Result<()> {
     let rules = match rules {
         None => None,
         Some(file) => {
@@ -78,7 +83,6 @@ async fn preview(context: &CliContext, bucket: &str, rules: Option<&Path>) -> an
         }
     };
 
-    let bucket = BucketName::new(bucket)?;
     let page = |from| {
         context.api.call(PreviewLifecycle { bucket: bucket.clone(), rules: rules.clone(), from })
     };

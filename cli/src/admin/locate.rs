@@ -2,7 +2,6 @@
 //! datanodes and disks.
 
 use admin_api::{BlockLocation, KeyLocation, LocateKey};
-use anyhow::bail;
 use wire::clock::{self, UnixMs};
 use wire::names::{BucketName, KeyName};
 
@@ -12,10 +11,9 @@ use crate::show::{ago, fields, replicas, short, size, table};
 
 pub(super) async fn run(
     context: &CliContext,
-    key: &str,
+    (bucket, key): (BucketName, KeyName),
     version_id: Option<String>,
 ) -> anyhow::Result<()> {
-    let (bucket, key) = split(key)?;
     let request = LocateKey { bucket, key, from: 0, version_id };
     let mut whole = context.api.call(request.clone()).await?;
 
@@ -26,15 +24,6 @@ pub(super) async fn run(
         whole.blocks.extend(page.blocks);
     }
     context.print(&whole, &text(&whole, clock::now_ms()))
-}
-
-/// Splits `s3://bucket/key` into bucket and key.
-pub(super) fn split(key: &str) -> anyhow::Result<(BucketName, KeyName)> {
-    let split = key.strip_prefix("s3://").and_then(|rest| rest.split_once('/'));
-    match split.filter(|(bucket, key)| !bucket.is_empty() && !key.is_empty()) {
-        Some((bucket, key)) => Ok((BucketName::new(bucket)?, KeyName::new(key)?)),
-        None => bail!("{key:?} names no key: write s3://BUCKET/KEY"),
-    }
 }
 
 fn text(key: &KeyLocation, now_ms: UnixMs) -> String {

@@ -18,7 +18,7 @@
 //! * A request that would remove redundancy or data is first made without force. The refusal says
 //!   what would be lost.
 //!
-//! Not here: reaching the API and exit codes (`connection`), the namespace (`sh`).
+//! Not here: reaching the API (`connection`), exit codes (`output`), the namespace (`sh`).
 
 mod access;
 mod backup;
@@ -42,16 +42,17 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use admin_api::{Client, ClusterStatus, Endpoint, Service};
-use anyhow::Context;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::Value;
+use wire::names::{BucketName, KeyName};
 
-use crate::connection::{ConnectionArgs, EXIT_CODES};
+use crate::address::parse_object;
+use crate::connection::ConnectionArgs;
+use crate::output::print_result;
 
 /// Arguments of `ferrozone admin`.
 #[derive(Debug, Args)]
-#[command(after_help = EXIT_CODES)]
 pub(crate) struct AdminArgs {
     #[command(flatten)]
     connection: ConnectionArgs,
@@ -135,8 +136,9 @@ enum AdminCommand {
     Scrub(scrub::ScrubCommand),
     /// Show where a key's bytes are: blocks, containers, datanodes and disks, with health.
     Where {
-        /// s3://bucket/key
-        key: String,
+        /// s3://BUCKET/KEY
+        #[arg(value_parser = parse_object)]
+        object: (BucketName, KeyName),
         /// A version of the key. By default the current one.
         #[arg(long, value_name = "ID")]
         version_id: Option<String>,
@@ -169,8 +171,9 @@ enum AdminCommand {
     /// Delete a key whose metadata is damaged, or its damaged versions. Refused if it can be
     /// deleted as usual.
     DeleteDamaged {
-        /// s3://bucket/key
-        key: String,
+        /// s3://BUCKET/KEY
+        #[arg(value_parser = parse_object)]
+        object: (BucketName, KeyName),
     },
     /// Print the answer of any path of the API as JSON: /api/v1/status ...
     Get {
@@ -181,16 +184,17 @@ enum AdminCommand {
 
 /// Runs a command.
 pub(crate) async fn run(args: AdminArgs) -> anyhow::Result<ExitCode> {
-    let context = CliContext { api: args.connection.client()?, is_json: args.connection.json };
+    let server = args.connection.server()?;
+    let context = CliContext { api: server.admin_client()?, is_json: args.connection.json };
 
     match args.command {
         AdminCommand::Status { check } => return status::run(&context, check).await,
-        AdminCommand::Key(command) => iam::key::run(&context, &args.connection, command).await?,
+        AdminCommand::Key(command) => iam::key::run(&context, &server, command).await?,
         AdminCommand::User(command) => iam::user::run_user(&context, command).await?,
         AdminCommand::Group(command) => iam::user::run_group(&context, command).await?,
         AdminCommand::Policy(command) => iam::policy::run(&context, command).await?,
         AdminCommand::Account(command) => {
-            iam::account::run(&context, &args.connection, command).await?;
+            iam::account::run(&context, &server, command).await?;
         }
         AdminCommand::Bucket(command) => iam::bucket::run(&context, command).await?,
         AdminCommand::Om(command) => group::run_om(&context, command).await?,
@@ -210,8 +214,8 @@ pub(crate) async fn run(args: AdminArgs) -> anyhow::Result<ExitCode> {
         AdminCommand::Repair => repair::run(&context).await?,
         AdminCommand::FailureDomain { domain } => failure_domain::run(&context, domain).await?,
         AdminCommand::Scrub(command) => return scrub::run(&context, command).await,
-        AdminCommand::Where { key, version_id } => {
-            locate::run(&context, &key, version_id).await?;
+        AdminCommand::Where { object, version_id } => {
+            locate::run(&context, object, version_id).await?;
         }
         AdminCommand::Lifecycle(command) => lifecycle::run(&context, command).await?,
         AdminCommand::Workers(command) => workers::run(&context, command).await?,
@@ -221,8 +225,11 @@ pub(crate) async fn run(args: AdminArgs) -> anyhow::Result<ExitCode> {
         AdminCommand::Backup { file } => backup::save_both(&context, &file).await?,
         AdminCommand::ConfirmRestore => reconcile::confirm_restore(&context).await?,
         AdminCommand::Reconcile(command) => reconcile::run(&context, command).await?,
-        AdminCommand::DeleteDamaged { key } => damage::delete(&context, &key).await?,
-        AdminCommand::Get { path } => print_json(&context.api.get_json(path).await?)?,
+        AdminCommand::DeleteDamaged { object } => damage::delete(&context, object).await?,
+        AdminCommand::Get { path } => {
+            let response = context.api.get_json(path).await?;
+            context.done(&response, &format!("{response:#}"))?;
+        }
     }
 
     Ok(ExitCode::SUCCESS)
@@ -252,28 +259,12 @@ impl CliContext {
 
     /// Prints `text`, or with `--json` the response.
     pub(crate) fn print(&self, response: &impl Serialize, text: &str) -> anyhow::Result<()> {
-        // Going through a `Value` sorts the keys of objects, as the API does.
-        if self.is_json { print_json(&serde_json::to_value(response)?) } else { print_text(text) }
+        print_result(self.is_json, response, text)
     }
 
     /// Reports in one line that something was done. With `--json` it prints the response instead.
     pub(crate) fn done(&self, response: &impl Serialize, text: &str) -> anyhow::Result<()> {
         self.print(response, &format!("{text}\n"))
-    }
-}
-
-fn print_json(value: &Value) -> anyhow::Result<()> {
-    print_text(&format!("{value:#}\n"))
-}
-
-/// Prints to standard output. It is no failure if the reader has closed it (`| head`).
-fn print_text(text: &str) -> anyhow::Result<()> {
-    use std::io::Write;
-    match std::io::stdout().lock().write_all(text.as_bytes()) {
-        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
-            Err(error).context("print the answer")
-        }
-        _ => Ok(()),
     }
 }
 

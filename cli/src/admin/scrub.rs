@@ -19,8 +19,8 @@ use wire::scm::DiskReport;
 use wire::scrub::{ScrubPass, StartScrub};
 
 use super::datanode::{is_transient, name};
-use super::status::{EXIT_CRITICAL, EXIT_WARNING};
 use super::{CliContext, damage};
+use crate::output::Exit;
 use crate::show::{ago, count, or_dash, printable, size, table, time};
 
 /// How often `--wait` asks for the progress.
@@ -233,13 +233,16 @@ fn verdict(outcome: &ScrubOutcome, request: u64) -> (u8, String) {
         || !damage.unreachable.keys.is_empty();
     let doubtful = repair.unhealthy + repair.under_replicated + repair.redundancy.unconfirmed;
     let (code, data) = if is_unreadable {
-        (EXIT_CRITICAL, "Some data cannot be read: see ferrozone admin status.")
+        (Exit::Critical as u8, "Some data cannot be read: see ferrozone admin status.")
     } else if doubtful > 0 || damage.names_keys() {
-        (EXIT_WARNING, "Not all replicas are known to be intact: see ferrozone admin status.")
+        (
+            Exit::Warning as u8,
+            "Not all replicas are known to be intact: see ferrozone admin status.",
+        )
     } else if unverified.is_empty() {
         (0, "No damage is left.")
     } else {
-        (EXIT_WARNING, "No damage is known.")
+        (Exit::Warning as u8, "No damage is known.")
     };
     (code, format!("{disks} {data}"))
 }

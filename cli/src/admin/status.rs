@@ -8,18 +8,14 @@ use wire::group::{GroupInfo, MemberRole, ProtectionInfo, ProtectionState};
 use wire::operator::LivenessInfo;
 
 use super::CliContext;
+use crate::output::Exit;
 use crate::show::{count, fields, printable, replicas, size, time};
-
-/// Exit code of `--check` if there are only warnings.
-pub(super) const EXIT_WARNING: u8 = 10;
-/// Exit code of `--check` if something is critical, such as data that cannot be read or written.
-pub(super) const EXIT_CRITICAL: u8 = 11;
 
 pub(super) async fn run(context: &CliContext, check: bool) -> anyhow::Result<ExitCode> {
     let status = context.api.call(GetStatus {}).await?;
     let code = match status.problems.first().map(|problem| problem.severity) {
-        Some(Severity::Critical) if check => ExitCode::from(EXIT_CRITICAL),
-        Some(Severity::Warning) if check => ExitCode::from(EXIT_WARNING),
+        Some(Severity::Critical) if check => Exit::Critical.into(),
+        Some(Severity::Warning) if check => Exit::Warning.into(),
         _ => ExitCode::SUCCESS,
     };
     context.print(&status, &text(&status))?;

@@ -208,7 +208,6 @@ fn check(args: &BenchArgs) -> anyhow::Result<()> {
         );
     }
 
-    ensure!(!args.bucket.is_empty(), "--bucket must not be empty");
     super::check_pids(&args.server_pid)
 }
 

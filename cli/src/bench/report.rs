@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::Context;
 use comfy_table::{CellAlignment, Table};
 use serde::Serialize;
 
@@ -70,7 +69,12 @@ struct Latency {
 impl BenchReport {
     pub(super) fn new(args: &BenchArgs, settings: &BenchSettings) -> Self {
         Self {
-            endpoint: args.endpoint.join(","),
+            endpoint: settings
+                .endpoints
+                .iter()
+                .map(|(url, _)| url.to_string())
+                .collect::<Vec<_>>()
+                .join(","),
             protocol: if settings.webdav { "webdav" } else { "s3" },
             payload: match args.payload {
                 _ if settings.webdav => "plain",
@@ -128,11 +132,7 @@ impl BenchReport {
     }
 
     pub(super) fn print(&self, json: bool) -> anyhow::Result<()> {
-        if json {
-            println!("{}", serde_json::to_string_pretty(self).context("write JSON")?);
-        } else {
-            println!("{}", self.table());
-        }
+        crate::output::print_result(json, self, &format!("{}\n", self.table()))?;
 
         // Failures of a mixed cell are already included in its sum.
         for row in self.cells.iter().filter(|row| row.part_of.is_none() && row.failures > 0) {

@@ -8,13 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use http_client::TrustStore;
-use s3_client::{Config, Credentials, Endpoint, Error, ListRequest, PayloadMode, S3Client};
+use http_client::ClientTls;
+use s3_client::{Config, Endpoint, Error, ListRequest, PayloadMode, S3Client};
 
 use super::content::{BodyGenerator, BodyVerifier};
 use super::stats::{OperationFailure, OperationOutput};
 use super::{BenchArgs, PayloadArg};
-use crate::connection::authority;
 
 /// Number of keys per page of a listing.
 const LIST_KEYS: u32 = 1000;
@@ -24,8 +23,8 @@ const LIST_KEYS: u32 = 1000;
 pub(super) struct BenchSettings {
     /// The client's configuration, with the first endpoint.
     pub(super) config: Config,
-    /// All endpoints. Connections use them in turn.
-    pub(super) endpoints: Vec<Endpoint>,
+    /// All endpoints, each with how its certificate is checked. Connections use them in turn.
+    pub(super) endpoints: Vec<(Endpoint, Option<Arc<dyn ClientTls>>)>,
     pub(super) bucket: String,
     /// The prefix of every key. Each run has a new one.
     pub(super) prefix: String,
@@ -43,12 +42,13 @@ pub(super) struct BenchTarget {
 
 /// Returns the settings that the arguments ask for.
 pub(super) fn settings(args: &BenchArgs) -> anyhow::Result<BenchSettings> {
-    let endpoints: Vec<Endpoint> =
-        args.endpoint.iter().map(|endpoint| endpoint.parse()).collect::<Result<_, _>>()?;
-    let mut config = Config::new(endpoints.first().context("--endpoint is empty")?.clone());
-    if endpoints.iter().any(Endpoint::is_https) {
-        config.tls = Some(TrustStore::open(&authority(args.ca.clone(), None, None)?, None)?);
-    }
+    let server = args.server.server()?;
+    let urls = server.s3_url()?;
+    let configs = urls.split(',').map(|url| server.unsigned_s3_config(url));
+    let configs: Vec<Config> = configs.collect::<Result<_, _>>()?;
+    let endpoints =
+        configs.iter().map(|config| (config.endpoint.clone(), config.tls.clone())).collect();
+    let mut config = configs.into_iter().next().context("--endpoint is empty")?;
 
     // A retry would hide a failure and lengthen a latency.
     config.attempts = 1;
@@ -59,28 +59,13 @@ pub(super) fn settings(args: &BenchArgs) -> anyhow::Result<BenchSettings> {
     };
 
     if !args.webdav {
-        let (Some(access_key), Some(secret_key)) = (&args.access_key, &args.secret_key) else {
-            bail!(
-                "needs --access-key and --secret-key, or AWS_ACCESS_KEY_ID and \
-                 AWS_SECRET_ACCESS_KEY (--webdav measures a server without signatures)"
-            );
-        };
-        let credentials = Credentials::new(access_key, secret_key);
-        config.credentials = Some(match &args.session_token {
-            Some(token) => credentials.with_session_token(token),
-            None => credentials,
-        });
-        if let Some(region) =
-            args.region.clone().or_else(|| std::env::var("AWS_DEFAULT_REGION").ok())
-        {
-            config.region = region;
-        }
+        config.credentials = Some(server.credentials(urls)?);
     }
 
     Ok(BenchSettings {
         config,
         endpoints,
-        bucket: args.bucket.clone(),
+        bucket: args.bucket.to_string(),
         prefix: format!("bench-{:016x}/", wire::random::u64()),
         webdav: args.webdav,
         verify: args.verify,
@@ -103,9 +88,13 @@ impl BenchTarget {
         for (at, endpoint) in endpoints.iter().enumerate() {
             let connections =
                 numbers.iter().filter(|number| *number % endpoints.len() == at).count();
-            let endpoint = endpoint.clone();
-            let client =
-                S3Client::new(Config { endpoint, connections, ..self.settings.config.clone() });
+            let (endpoint, tls) = endpoint.clone();
+            let client = S3Client::new(Config {
+                endpoint,
+                tls,
+                connections,
+                ..self.settings.config.clone()
+            });
             let pool = Self { settings: Arc::clone(&self.settings), client };
             pool.open(connections).await?;
             pools.push(pool);

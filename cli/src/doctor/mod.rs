@@ -16,10 +16,10 @@ use std::process::ExitCode;
 
 use admin_api::GetStatus;
 use clap::Args;
-use node::config::Config;
 use serde::Serialize;
 
 use crate::connection::ConnectionArgs;
+use crate::output::{Exit, print_result};
 use crate::show::printable;
 
 const EXAMPLES: &str = "\
@@ -29,7 +29,7 @@ Examples:
   ferrozone doctor --public-url https://s3.example.com      \
     # also what is between clients and the server
 
-Exit codes: 0 no problem, perhaps warnings; 1 a problem was found, or the command failed.";
+The exit code is 11 if it finds a problem, and 0 if it finds only warnings.";
 
 /// Arguments of `ferrozone doctor`.
 #[derive(Debug, Args)]
@@ -95,11 +95,9 @@ impl Finding {
 
 /// Makes all checks and prints what they found.
 pub(crate) async fn run(args: DoctorArgs) -> anyhow::Result<ExitCode> {
-    let mut config = Config::load(args.connection.config.as_deref(), std::env::vars())?;
-    if args.connection.config.is_none() {
-        config.data_dir = args.connection.data_dir.clone();
-    }
-    let is_running = match args.connection.client() {
+    let server = args.connection.local_server()?;
+    let config = server.config()?;
+    let is_running = match server.admin_client() {
         Ok(api) => api.call(GetStatus {}).await.is_ok(),
         Err(_) => false,
     };
@@ -112,15 +110,11 @@ pub(crate) async fn run(args: DoctorArgs) -> anyhow::Result<ExitCode> {
         false => findings.extend(machine::ports(&config)),
     }
     findings.extend(network::peers(&config).await);
-    findings
-        .extend(network::s3(&config, args.public_url.as_deref(), args.connection.ca.clone()).await);
+    findings.extend(network::s3(&server, &config, args.public_url.as_deref()).await);
 
-    let text = match args.connection.json {
-        true => serde_json::to_string_pretty(&findings)? + "\n",
-        false => findings.iter().map(Finding::text).collect(),
-    };
-    crate::s3::write_out(text.as_bytes())?;
+    let text: String = findings.iter().map(Finding::text).collect();
+    print_result(args.connection.json, &findings, &text)?;
 
     let is_problem = findings.iter().any(|finding| finding.verdict == FindingLevel::Problem);
-    Ok(if is_problem { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+    Ok(if is_problem { Exit::Critical.into() } else { ExitCode::SUCCESS })
 }

@@ -3,7 +3,6 @@
 
 use std::error::Error;
 use std::io;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use client::http::tls::{Tls, TlsFiles};
@@ -11,12 +10,11 @@ use futures_util::future::join_all;
 use http::header::DATE;
 use node::Endpoints;
 use node::config::{Config, MetaNode};
-use node::files::read_json;
-use s3_client::{Credentials, S3Client};
+use s3_client::S3Client;
 use tokio::time::timeout;
 
 use super::Finding;
-use crate::s3::client_of;
+use crate::connection::Server;
 
 /// How long another node may take to answer.
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -103,24 +101,14 @@ async fn time_of(config: &Config, node: &MetaNode) -> io::Result<Option<i64>> {
 }
 
 /// Sends signed requests to S3 in the way of clients.
-pub(super) async fn s3(
-    config: &Config,
-    public_url: Option<&str>,
-    ca: Option<PathBuf>,
-) -> Vec<Finding> {
+pub(super) async fn s3(server: &Server, config: &Config, public_url: Option<&str>) -> Vec<Finding> {
     const ABOUT: &str = "S3";
-    let endpoints: Option<Endpoints> = read_json(&Endpoints::file(&config.data_dir)).ok().flatten();
-    let url = public_url
-        .or(endpoints.as_ref().map(|endpoints| endpoints.s3.as_str()))
-        .filter(|url| !url.is_empty());
-    let Some(url) = url else { return Vec::new() };
+    let has_run = Endpoints::file(&config.data_dir).exists();
+    let Some(url) = public_url.or(server.known_s3_url().filter(|_| has_run)) else {
+        return Vec::new();
+    };
 
-    let client = Endpoints::credentials(&config.data_dir).and_then(|root| {
-        let credentials = Credentials::new(root.access_key.clone(), root.secret_key.clone());
-        let region = Some(config.s3.region.clone());
-        Ok(client_of(url, credentials, region, ca, Some(&config.cluster_file()))?.0)
-    });
-    match client {
+    match server.s3_client_at(url) {
         Ok(client) => vec![signed_requests(ABOUT, url, &client).await],
         Err(error) => {
             vec![Finding::problem(

@@ -7,8 +7,7 @@
 //!   store (read) --------+--> export
 //! ```
 //!
-//! `entity` and `setting` compare one entity and one setting of a bucket. `pinned` lets a server
-//! call its own ports.
+//! `entity` and `setting` compare one entity and one setting of a bucket.
 //!
 //! Invariant: nothing changes before the whole file is checked. The steps are not one transaction,
 //! but each plan starts from what the server has, so a second run completes an interrupted one.
@@ -16,9 +15,8 @@
 mod entity;
 mod export;
 mod file;
-mod pinned;
 mod plan;
-mod setting;
+pub(crate) mod setting;
 mod store;
 
 use std::path::{Path, PathBuf};
@@ -36,22 +34,18 @@ use wire::cluster_key::ClusterKey;
 use self::plan::Change;
 use self::store::Store;
 use crate::admin::CliContext;
-use crate::connection::{ConnectionArgs, EXIT_CODES};
+use crate::connection::ConnectionArgs;
+use crate::connection::tls::OwnCertificate;
+use crate::output::Exit;
 
-/// Exit code of `plan --check` if there is something to do.
-const EXIT_DIFFERENT: u8 = 10;
 /// Stands for the account's id while a file is checked without a server.
 const ANY_ACCOUNT: &str = "000000000000";
 
 /// Arguments of `ferrozone provision`.
 #[derive(Debug, Args)]
-#[command(after_help = EXIT_CODES)]
 pub(crate) struct ProvisionArgs {
     #[command(flatten)]
     connection: ConnectionArgs,
-    /// URL of S3 [default: from the configuration or the data directory, else AWS_ENDPOINT_URL].
-    #[arg(long, global = true, value_name = "URL")]
-    endpoint: Option<String>,
     #[command(subcommand)]
     command: ProvisionCommand,
 }
@@ -84,8 +78,9 @@ struct FileArgs {
 
 /// Runs a command.
 pub(crate) async fn run(args: ProvisionArgs) -> anyhow::Result<ExitCode> {
-    let context = CliContext { api: args.connection.client()?, is_json: args.connection.json };
-    let store = Store::open(&context.api, args.connection.s3_client(args.endpoint)?).await?;
+    let server = args.connection.server()?;
+    let context = CliContext { api: server.admin_client()?, is_json: args.connection.json };
+    let store = Store::open(&context.api, server.s3_client()?).await?;
     let show_plan = async |FileArgs { file, prune }| {
         let declaration = file::load(&file, &store.account.id)?;
         let plan = plan::make(&store, &declaration, prune).await?;
@@ -96,7 +91,7 @@ pub(crate) async fn run(args: ProvisionArgs) -> anyhow::Result<ExitCode> {
     match args.command {
         ProvisionCommand::Plan { file, check } => {
             if !show_plan(file).await?.is_empty() && check {
-                return Ok(ExitCode::from(EXIT_DIFFERENT));
+                return Ok(Exit::Warning.into());
             }
         }
         ProvisionCommand::Apply(file) => {
@@ -189,7 +184,9 @@ pub(crate) async fn apply_at_start(file: &Path, node: &Node) -> anyhow::Result<(
 /// Returns clients of a node's own ports. They sign with the cluster key and as the root user.
 fn own_clients(node: &Node) -> anyhow::Result<(Client, S3Client)> {
     let (config, endpoints) = (node.config(), node.endpoints());
-    let tls = |certificate: &Option<PathBuf>| certificate.as_deref().map(pinned::pinned_to);
+    let tls = |certificate: &Option<PathBuf>| {
+        certificate.as_deref().map(|file| OwnCertificate::read(file)?.pinned(None, None))
+    };
 
     let cluster = ClusterIdentity::load(&config.cluster_file())?;
     let key = ClientKey::Cluster(ClusterKey::new(cluster.id, cluster.key()?));

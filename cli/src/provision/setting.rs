@@ -18,9 +18,9 @@ const DEPTH_MAX: usize = 32;
 
 /// A kind of setting.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Setting {
+pub(crate) struct Setting {
     /// Its name in the file.
-    pub(super) field: &'static str,
+    pub(crate) field: &'static str,
     /// Its name in a request.
     query: &'static str,
     /// The root element of its document.
@@ -37,16 +37,16 @@ const fn pruned(field: &'static str, query: &'static str, root: &'static str) ->
     Setting { field, query, root, is_pruned: true }
 }
 
-pub(super) const VERSIONING: &str = "versioning";
-pub(super) const OBJECT_LOCK: &str = "object_lock";
-pub(super) const PUBLIC_ACCESS_BLOCK: &str = "public_access_block";
-pub(super) const POLICY: &str = "policy";
-const OWNERSHIP: &str = "ownership_controls";
-const TAGS: &str = "tags";
+pub(crate) const VERSIONING: &str = "versioning";
+pub(crate) const OBJECT_LOCK: &str = "object_lock";
+pub(crate) const PUBLIC_ACCESS_BLOCK: &str = "public_access_block";
+pub(crate) const POLICY: &str = "policy";
+pub(crate) const OWNERSHIP: &str = "ownership_controls";
+pub(crate) const TAGS: &str = "tags";
 
 /// All settings, in the order in which they are written. A lock needs versioning, and a policy can
 /// forbid the other writes.
-pub(super) static SETTINGS: [Setting; 10] = [
+pub(crate) static SETTINGS: [Setting; 10] = [
     kept(VERSIONING, "versioning", "VersioningConfiguration"),
     kept(OBJECT_LOCK, "object-lock", "ObjectLockConfiguration"),
     kept("encryption", "encryption", "ServerSideEncryptionConfiguration"),
@@ -61,7 +61,7 @@ pub(super) static SETTINGS: [Setting; 10] = [
 
 impl Setting {
     /// Checks a declared value, and returns it as [`Self::read`] would after it was written.
-    pub(super) fn normalize(&self, bucket: &BucketName, given: Value) -> anyhow::Result<Value> {
+    pub(crate) fn normalize(&self, bucket: &BucketName, given: Value) -> anyhow::Result<Value> {
         let normalized = |text: &str| {
             gateway::normalize_bucket_document(self.root, text).map_err(|error| anyhow!(error))
         };
@@ -84,14 +84,14 @@ impl Setting {
     }
 
     /// Returns the value of a bucket, or None if it is not set.
-    pub(super) async fn read(
+    pub(crate) async fn read(
         &self,
         s3: &S3Client,
         bucket: &BucketName,
     ) -> anyhow::Result<Option<Value>> {
         let text = match s3.get_document(bucket.as_str(), None, self.query).await {
             // A bucket without these two settings behaves as if it had the following values.
-            Err(error) if error.is_not_found() => {
+            Err(error) if error.is_not_found() && error.kind() != "NoSuchBucket" => {
                 let open = match self.field {
                     PUBLIC_ACCESS_BLOCK => Table::new(),
                     OWNERSHIP => toml::toml! { Rule = { ObjectOwnership = "ObjectWriter" } },
@@ -125,7 +125,7 @@ impl Setting {
     }
 
     /// Writes a value, or deletes the setting.
-    pub(super) async fn write(
+    pub(crate) async fn write(
         &self,
         s3: &S3Client,
         bucket: &BucketName,

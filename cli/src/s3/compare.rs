@@ -12,10 +12,10 @@ use futures_util::stream::{self, BoxStream, Fuse, StreamExt};
 use jiff::Timestamp;
 use s3_client::{ObjectEntry, S3Client};
 
-use super::address::S3Address;
 use super::copy::objects;
 use super::files::{FileKind, FileWalker};
 use super::transfer::time_of;
+use crate::address::S3Address;
 
 /// A file or object, and its name below the location that is compared.
 #[derive(Debug)]

@@ -2,31 +2,35 @@
 //! files, and which objects become which others.
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::os::fd::AsFd;
 use std::path::Path;
 use std::process::ExitCode;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use clap::Args;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use s3_client::{ListPages, ListRequest, ObjectEntry, S3Client};
 use serde_json::json;
 
-use super::address::{Address, S3Address, path_below};
 use super::files::{FileKind, FileWalker};
 use super::steps::{self, CopyStep, run_concurrently};
-use super::transfer::fetch;
-use super::{EndpointArgs, parse_address, print, write_out};
-use crate::show::count;
+use super::transfer::{Transfers, fetch};
+use super::{ConnectionArgs, write_out};
+use crate::address::{Address, S3Address, path_below};
+use crate::output::{not_found, print, print_result, usage};
+use crate::show::{count, printable};
 
 const CP_EXAMPLES: &str = "\
 Examples:
   ferrozone cp report.pdf s3://archive/2026/
   ferrozone cp -r photos s3://backup/photos             \
     # and back: ferrozone cp -r s3://backup/photos photos
+  ferrozone cp *.jpg s3://photos/2026/
   ferrozone cp s3://archive/a.txt s3://archive/b.txt
   tar c folder | ferrozone cp - s3://backup/folder.tar
 
+Several sources need a folder as their target. Each keeps its name there, also if it is a folder.
 \"ferrozone sync\" copies only what has changed.";
 
 const MV_EXAMPLES: &str = "\
@@ -41,117 +45,197 @@ interrupted continues when it is given again.";
 
 /// Arguments of `ferrozone cp`.
 #[derive(Debug, Args)]
-#[command(after_help = CP_EXAMPLES)]
+#[command(after_help = CP_EXAMPLES, override_usage = "ferrozone cp [OPTIONS] <SOURCE>... <TARGET>")]
 pub(crate) struct CpArgs {
-    /// File, folder, s3://BUCKET/KEY, or - for standard input.
-    #[arg(value_parser = parse_address)]
-    source: Address,
-    /// File, folder, s3://BUCKET/KEY, or - for standard output. Files and objects that exist are
-    /// replaced.
-    #[arg(value_parser = parse_address)]
-    target: Address,
+    /// The sources, and then the target: files, folders, s3://BUCKET/KEY, or - for standard input
+    /// or output. Files and objects that exist are replaced.
+    #[arg(required = true)]
+    places: Vec<Address>,
     /// Copy everything below a folder.
     #[arg(short, long)]
     recursive: bool,
     #[command(flatten)]
-    server: EndpointArgs,
+    server: ConnectionArgs,
 }
 
 /// Arguments of `ferrozone mv`.
 #[derive(Debug, Args)]
-#[command(after_help = MV_EXAMPLES)]
+#[command(after_help = MV_EXAMPLES, override_usage = "ferrozone mv [OPTIONS] <SOURCE>... <TARGET>")]
 pub(crate) struct MvArgs {
-    /// File, folder or s3://BUCKET/KEY
-    #[arg(value_parser = parse_address)]
-    source: Address,
-    /// File, folder or s3://BUCKET/KEY. Files and objects that exist are replaced.
-    #[arg(value_parser = parse_address)]
-    target: Address,
+    /// The sources, and then the target: files, folders or s3://BUCKET/KEY. Files and objects that
+    /// exist are replaced.
+    #[arg(required = true)]
+    places: Vec<Address>,
     /// Move everything below a folder.
     #[arg(short, long)]
     recursive: bool,
     /// Only say what would be moved.
     #[arg(long)]
     dry_run: bool,
-    /// Print only a report, as JSON.
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
-    server: EndpointArgs,
+    server: ConnectionArgs,
 }
 
 /// A step to take, or the reason why it cannot be taken.
 type PlannedStep = anyhow::Result<CopyStep>;
 
-pub(super) async fn cp(mut args: CpArgs) -> anyhow::Result<ExitCode> {
-    if args.recursive && args.target != Address::Standard {
-        make_folder(&mut args.source);
-    }
+pub(super) async fn cp(args: CpArgs) -> anyhow::Result<ExitCode> {
+    let pairs = pairs(&args.places, args.recursive)?;
+    let is_json = args.server.json;
 
     steps::run(&args.server, false, async |transfers| {
-        match (&args.source, &args.target) {
-            (Address::Standard, Address::S3(to)) => {
+        match pairs.as_slice() {
+            [(Address::Standard, Address::S3(to))] => {
                 to.require_key()?;
                 let input =
                     std::io::stdin().as_fd().try_clone_to_owned().context("open standard input")?;
                 transfers.upload_stream(tokio::fs::File::from_std(input.into()), to).await?;
+                print_result(is_json, &json!({"copied": 1, "failed": 0}), "")?;
                 return Ok(ExitCode::SUCCESS);
             }
-            (Address::S3(from), Address::Standard) => {
+            [(Address::S3(from), Address::Standard)] => {
                 from.require_key()?;
                 fetch(&transfers.client, from, write_out).await?;
                 return Ok(ExitCode::SUCCESS);
             }
-            (Address::S3(from), _)
-                if args.recursive && is_missing(&transfers.client, from).await? =>
-            {
-                bail!("there is no folder {from}; a single object is copied without --recursive");
-            }
             _ => {}
         }
+        for (source, _) in &pairs {
+            if let Address::S3(from) = source
+                && args.recursive
+                && is_missing(&transfers.client, from).await?
+            {
+                return Err(not_found(format!(
+                    "there is no folder {from}; a single object is copied without --recursive"
+                )));
+            }
+        }
 
-        let steps = plan(&transfers.client, &args.source, &args.target, args.recursive)?;
-        let failed = run_concurrently(steps, &transfers.bar, async |step: CopyStep| {
-            step.copy(transfers).await
-        })
-        .await?;
-        Ok(outcome(failed, "copied"))
+        let copy = async |step: CopyStep| step.copy(transfers).await;
+        let (copied, failed) = run_all(transfers, &pairs, args.recursive, is_json, copy).await?;
+        print_result(is_json, &json!({"copied": copied, "failed": failed}), "")?;
+        outcome(failed, "copied")
     })
     .await
 }
 
-pub(super) async fn mv(mut args: MvArgs) -> anyhow::Result<ExitCode> {
-    if args.recursive {
-        make_folder(&mut args.source);
-    }
+pub(super) async fn mv(args: MvArgs) -> anyhow::Result<ExitCode> {
+    let pairs = pairs(&args.places, args.recursive)?;
+    let is_json = args.server.json;
 
     steps::run(&args.server, true, async |transfers| {
-        let moved = Cell::new(0_u64);
-        let steps = plan(&transfers.client, &args.source, &args.target, args.recursive)?;
-        let move_to_target = async |step: CopyStep| {
-            let line = match args.dry_run {
-                true => format!("would move {}\n", step.shown(" to ")),
-                false => step.move_to_target(transfers).await?,
-            };
-            moved.set(moved.get() + 1);
-            Ok(if args.json { String::new() } else { line })
+        let act = async |step: CopyStep| match args.dry_run {
+            true => Ok(format!("would move {}\n", step.shown(" to "))),
+            false => step.move_to_target(transfers).await,
         };
-        let failed = run_concurrently(steps, &transfers.bar, move_to_target).await?;
+        let (moved, failed) = run_all(transfers, &pairs, args.recursive, is_json, act).await?;
 
-        if args.json {
-            let report = json!({"dry_run": args.dry_run, "moved": moved.get(), "failed": failed});
-            print(&format!("{report}\n"))?;
-        }
-        Ok(outcome(failed, "moved"))
+        let report = json!({"dry_run": args.dry_run, "moved": moved, "failed": failed});
+        print_result(is_json, &report, "")?;
+        outcome(failed, "moved")
     })
     .await
+}
+
+/// Takes the steps of all sources. Returns how many succeeded and how many failed. If there is only
+/// one file or object, its error is that of the command.
+async fn run_all(
+    transfers: &Transfers,
+    pairs: &[(Address, Address)],
+    is_recursive: bool,
+    is_json: bool,
+    act: impl AsyncFn(CopyStep) -> anyhow::Result<String>,
+) -> anyhow::Result<(u64, u64)> {
+    // All sources are planned before the first step, so a wrong one leaves nothing half done.
+    let plans = pairs.iter().map(|(from, to)| plan(&transfers.client, from, to, is_recursive));
+    let steps = stream::iter(plans.collect::<Result<Vec<_>, _>>()?).flatten();
+    let mut steps = steps::begin_listing(steps).await?;
+
+    let done = Cell::new(0_u64);
+    let act = async |step: CopyStep| {
+        let line = act(step).await?;
+        done.set(done.get() + 1);
+        Ok(if is_json { String::new() } else { line })
+    };
+    if pairs.len() == 1
+        && !is_recursive
+        && let Some(step) = steps.next().await
+    {
+        let line = act(step?).await?;
+        transfers.bar.suspend(|| print(&line))?;
+    }
+    let failed = run_concurrently(steps, &transfers.bar, act).await?;
+    Ok((done.get(), failed))
+}
+
+/// Returns each source with its own target. Several sources keep their names in the target folder,
+/// and are refused if one could overwrite another.
+fn pairs(places: &[Address], is_recursive: bool) -> anyhow::Result<Vec<(Address, Address)>> {
+    let Some((target, sources @ [_, ..])) = places.split_last() else {
+        return Err(usage("name a source and a target"));
+    };
+    let mut sources = sources.to_vec();
+    if is_recursive && *target != Address::Standard {
+        sources.iter_mut().for_each(make_folder);
+    }
+    if let [source] = sources.as_slice() {
+        return Ok(vec![(source.clone(), target.clone())]);
+    }
+
+    let mut names = BTreeSet::new();
+    let mut pairs = Vec::new();
+    for source in &sources {
+        let name = name_of(source)?;
+        if !names.insert(name.clone()) {
+            let name = printable(&name);
+            return Err(usage(format!("two sources have the name {name}, so one would be lost")));
+        }
+        pairs.push((source.clone(), within(target, &name)?));
+    }
+
+    // A source that lies in the target could be replaced by the copy of another one.
+    if let Address::S3(folder) = target {
+        for source in &sources {
+            let Address::S3(from) = source else { continue };
+            let rest = from.key.strip_prefix(&folder.key).filter(|_| from.bucket == folder.bucket);
+            let top = rest.and_then(|rest| rest.split('/').next());
+            if top.is_some_and(|top| names.contains(top) && (is_recursive || Some(top) == rest)) {
+                return Err(usage(format!("{from} lies where the copies go: name another place")));
+            }
+        }
+    }
+    Ok(pairs)
+}
+
+/// Returns the last name of one of several sources.
+fn name_of(source: &Address) -> anyhow::Result<String> {
+    let name = match source {
+        Address::S3(from) if from.key.is_empty() => Some(from.bucket.as_str()),
+        Address::S3(from) => Some(last_name(from.key.strip_suffix('/').unwrap_or(&from.key))),
+        Address::Path(path) => path.file_name().and_then(|name| name.to_str()),
+        Address::Standard => None,
+    };
+    let nameless = || usage("each of several sources needs a name in UTF-8, unlike -, . and ..");
+    name.filter(|name| !name.is_empty()).map(str::to_owned).ok_or_else(nameless)
+}
+
+/// Returns the place of this name in a folder.
+fn within(target: &Address, name: &str) -> anyhow::Result<Address> {
+    match target {
+        Address::S3(folder) if folder.is_folder() => Ok(Address::S3(named(folder, name))),
+        Address::Path(folder) if folder.is_dir() => path_below(folder, name).map(Address::Path),
+        _ => Err(usage(
+            "the target of several sources must be a folder that exists, a bucket, or an s3:// \
+             address that ends with a slash",
+        )),
+    }
 }
 
 /// Makes an address name only a folder. Otherwise `photos` would also name `photos-2025/`, and two
 /// objects could become one.
 fn make_folder(address: &mut Address) {
     if let Address::S3(location) = address {
-        location.key = folder_of(location);
+        location.key = location.folder();
     }
 }
 
@@ -160,12 +244,9 @@ pub(super) async fn is_missing(client: &S3Client, folder: &S3Address) -> anyhow:
     Ok(!folder.key.is_empty() && objects(client, folder).next().await.transpose()?.is_none())
 }
 
-fn outcome(failed: u64, done: &str) -> ExitCode {
-    if failed == 0 {
-        return ExitCode::SUCCESS;
-    }
-    eprintln!("ferrozone: {} could not be {done}", count(failed, "file"));
-    ExitCode::FAILURE
+fn outcome(failed: u64, done: &str) -> anyhow::Result<ExitCode> {
+    ensure!(failed == 0, "{} could not be {done}", count(failed, "file"));
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Returns a step for each file or object of the source.
@@ -195,12 +276,12 @@ fn plan<'a>(
             stream::iter([Ok(CopyStep::Download { from: from.clone(), file })]).boxed()
         }
         (Address::S3(from), Address::S3(to)) if is_recursive => {
-            let folder = folder_of(to);
+            let folder = to.folder();
             if from.bucket == to.bucket && folder.starts_with(&from.key) {
-                bail!(
+                return Err(usage(format!(
                     "{to} lies within {from}, so the copies would be copied again: name another \
                      place"
-                );
+                )));
             }
             below(client, from, move |from_key| {
                 let key = format!("{folder}{}", relative(&from_key.key, &from.key));
@@ -218,15 +299,15 @@ fn plan<'a>(
             from.require_key()?;
             let to = named(to, last_name(&from.key));
             if *from == to {
-                bail!("{from} is both the source and the target");
+                return Err(usage(format!("{from} is both the source and the target")));
             }
             stream::iter([Ok(CopyStep::Within { from: from.clone(), to })]).boxed()
         }
         (Address::Standard, Address::S3(_)) | (Address::S3(_), Address::Standard) => {
-            bail!("- can only be copied: use \"ferrozone cp\"")
+            return Err(usage("- can only be copied: use \"ferrozone cp\""));
         }
         (Address::Path(_) | Address::Standard, Address::Path(_) | Address::Standard) => {
-            bail!("neither side is an address of S3 (s3://BUCKET/KEY)")
+            return Err(usage("neither side is an address of S3 (s3://BUCKET/KEY)"));
         }
     })
 }
@@ -249,10 +330,11 @@ fn uploads(
         .boxed());
     }
     if !recursive {
-        bail!("{} is a folder: copy what is in it by --recursive", source.display());
+        let folder = source.display();
+        return Err(usage(format!("{folder} is a folder: copy what is in it by --recursive")));
     }
 
-    let folder = folder_of(to);
+    let folder = to.folder();
     let bucket = to.bucket.clone();
     let steps = FileWalker::below(source)?.filter_map(move |entry| match entry.kind {
         FileKind::File(_) => {
@@ -309,11 +391,6 @@ fn named(to: &S3Address, name: &str) -> S3Address {
     }
 }
 
-/// Returns the prefix of all keys below an address.
-pub(super) fn folder_of(to: &S3Address) -> String {
-    if to.is_folder() { to.key.clone() } else { format!("{}/", to.key) }
-}
-
 /// Returns whether an object only stands for a folder. One with content must not be skipped
 /// silently.
 fn is_folder_marker(object: &ObjectEntry) -> bool {
@@ -348,7 +425,7 @@ mod tests {
         assert_eq!(location("s3://b"), "s3://b/f");
         assert_eq!(location("s3://b/a/"), "s3://b/a/f");
         assert_eq!(location("s3://b/a"), "s3://b/a");
-        assert_eq!(folder_of(&"s3://b/a".parse().unwrap()), "a/");
+        assert_eq!("s3://b/a".parse::<S3Address>().unwrap().folder(), "a/");
     }
 
     #[tokio::test]

@@ -6,15 +6,15 @@
 
 use std::process::ExitCode;
 
-use anyhow::bail;
 use clap::Args;
 use futures_util::stream::{self, StreamExt};
 use indicatif::ProgressBar;
 use s3_client::{ListRequest, S3Client, VersionEntry};
 use serde::Serialize;
 
-use super::address::S3Address;
-use super::{EndpointArgs, write_out};
+use super::{ConnectionArgs, write_out};
+use crate::address::S3Address;
+use crate::output::report;
 use crate::show::{counter, size};
 
 /// Maximum number of buckets that are listed at once.
@@ -39,11 +39,8 @@ pub(crate) struct DuArgs {
     /// Also count older versions and delete markers.
     #[arg(long)]
     versions: bool,
-    /// Print one JSON object per line.
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
-    server: EndpointArgs,
+    server: ConnectionArgs,
 }
 
 /// What some objects take. Sizes are in bytes.
@@ -130,21 +127,21 @@ impl FolderTotals {
 }
 
 pub(super) async fn run(args: DuArgs) -> anyhow::Result<ExitCode> {
-    let client = args.server.client()?;
+    let client = args.server.s3_client()?;
     let bar = counter("objects");
     let show = |place: &S3Address, usage: &PrefixUsage| {
-        let line = line(place, usage, args.json)?;
+        let line = line(place, usage, args.server.json)?;
         bar.suspend(|| write_out(line.as_bytes()))
     };
 
-    if !args.json {
+    if !args.server.json {
         bar.suspend(|| write_out(header(args.versions).as_bytes()))?;
     }
 
     if let Some(place) = &args.place {
         let whole = measure(&client, place, args.depth, args.versions, &bar, show).await?;
         if whole == PrefixUsage::default() && !place.key.is_empty() {
-            bail!("no key in {} begins with {:?}", place.bucket, place.key);
+            return Err(super::no_such_prefix(place));
         }
         show(place, &whole)?;
         return Ok(ExitCode::SUCCESS);
@@ -168,7 +165,7 @@ pub(super) async fn run(args: DuArgs) -> anyhow::Result<ExitCode> {
             // It was removed meanwhile.
             Err(error) if error.downcast_ref().is_some_and(s3_client::Error::is_not_found) => {}
             Err(error) => {
-                bar.suspend(|| eprintln!("ferrozone: {bucket} was not measured: {error:#}"));
+                bar.suspend(|| report(&error.context(format!("{bucket} was not measured"))));
                 code = ExitCode::FAILURE;
             }
         }

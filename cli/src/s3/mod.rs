@@ -1,62 +1,47 @@
-//! `ferrozone mb | ls | du | cp | mv | sync | mirror | cat | rm | rb | share`: S3 commands for any
-//! endpoint.
-//!
-//! Objects are addressed as `s3://bucket/key`. Without an endpoint the commands use the server
-//! whose data directory is in the working directory, so that a newcomer can store an object without
-//! any settings.
-//!
-//! Exit codes: 0 success; 1 failure, explained on standard error; 130 interrupted.
+//! The everyday commands for buckets and objects, from `mb` to `rb`. They work with any S3 server.
 //!
 //! Code map:
-//! * `address`: `s3://` and paths; `files`: what is in a folder;
+//! * `files`: what is in a folder;
 //! * `copy`: which files become which objects; `sync` and `compare`: what differs between two
 //!   places;
 //! * `steps`: copies and moves several files or objects at once; `transfer`: one of them;
-//! * `mirror`: copies from another server, with versions;
-//! * `share`: presigned URLs; `du`: sums of a listing.
+//! * `mirror`: copies from another server, with versions; `restore`: makes older versions current;
+//! * `share`: presigned URLs; `du`: sums of a listing; `stat`: the properties of an object.
 //!
-//! Not here: volumes, the root user's view and older versions (`sh`).
+//! Not here: the settings of buckets (`bucket`), volumes and links (`sh`).
 
-mod address;
 mod compare;
 mod copy;
 mod du;
 mod files;
 mod mirror;
+mod restore;
 mod share;
+mod stat;
 mod steps;
 mod sync;
 mod transfer;
 
-use std::io::Write;
-use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::Arc;
 
-use anyhow::{Context, bail};
+use anyhow::{anyhow, ensure};
 use clap::Args;
-use futures_util::TryStreamExt;
-use http_client::{ClientTls, TrustStore};
-use node::Endpoints;
-use node::files::read_json;
-use s3_client::{Config, Credentials, Endpoint, ListRequest, S3Client, Versioning};
+use s3_client::{ListRequest, S3Client, Versioning};
+use serde::Serialize;
+use serde_json::json;
 
-use self::address::{Address, S3Address};
-use crate::connection::{authority, certified_name};
-use crate::data_dir::DATA_DIR_DEFAULT;
-use crate::show::{printable, size};
+use crate::address::S3Address;
+use crate::connection::ConnectionArgs;
+use crate::output::{self, not_found, print, print_result, write_out};
+use crate::show::{count, printable, size};
 
 pub(crate) use self::copy::{CpArgs, MvArgs};
 pub(crate) use self::du::DuArgs;
 pub(crate) use self::mirror::MirrorArgs;
+pub(crate) use self::restore::{RestoreArgs, UndeleteArgs, restore, undelete};
 pub(crate) use self::share::ShareArgs;
+pub(crate) use self::stat::{StatArgs, stat};
 pub(crate) use self::sync::SyncArgs;
-
-/// Connections of one command. Twice the number of concurrent copies, because a large file sends
-/// several parts at once.
-const CONNECTIONS: usize = 16;
-/// Exit code of an interrupted program, as in shells.
-const EXIT_INTERRUPTED: u8 = 130;
 
 const MB_EXAMPLES: &str = "\
 Examples:
@@ -70,7 +55,8 @@ const LS_EXAMPLES: &str = "\
 Examples:
   ferrozone ls                              # buckets
   ferrozone ls s3://photos/2026/            # folders and objects in a folder
-  ferrozone ls -r s3://photos | grep jpg    # everything below";
+  ferrozone ls -r s3://photos | grep jpg    # everything below
+  ferrozone ls --versions s3://photos/cat.jpg";
 const CAT_EXAMPLES: &str = "\
 Examples:
   ferrozone cat s3://logs/today.txt | grep error";
@@ -81,106 +67,7 @@ Examples:
   ferrozone rm -r s3://photos --dry-run     # only say what would be deleted
   ferrozone rm s3://photos/cat.jpg --version-id ID
 
-In a bucket with versioning, deleted objects can come back: see \"ferrozone sh key undelete \
---help\".";
-
-/// The server to use, and the credentials for it.
-#[derive(Debug, Args)]
-pub(crate) struct EndpointArgs {
-    /// Data directory of a server on this machine. Its address and root credentials are used
-    /// [default: ./ferrozone-data, if no endpoint is given].
-    #[arg(long, value_name = "DIR")]
-    data_dir: Option<PathBuf>,
-    /// URL of the server. Needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in the environment.
-    #[arg(long, value_name = "URL", env = "AWS_ENDPOINT_URL", conflicts_with = "data_dir")]
-    endpoint: Option<String>,
-    /// Authorities that signed the server's certificate [default: the machine's].
-    #[arg(long, value_name = "PEM", env = "AWS_CA_BUNDLE")]
-    ca: Option<PathBuf>,
-}
-
-impl EndpointArgs {
-    fn client(&self) -> anyhow::Result<S3Client> {
-        Ok(self.connect()?.0)
-    }
-
-    /// Returns a client, and the region that it signs for.
-    fn connect(&self) -> anyhow::Result<(S3Client, String)> {
-        let (url, credentials, region, key_file) = match (&self.endpoint, &self.data_dir) {
-            (Some(url), _) => {
-                (url.clone(), credentials_of_environment()?, region_of_environment(), None)
-            }
-            (None, given) => {
-                let dir = given.as_deref().unwrap_or(Path::new(DATA_DIR_DEFAULT));
-                let endpoints: Option<Endpoints> = read_json(&Endpoints::file(dir))?;
-                let endpoints =
-                    endpoints.filter(|endpoints| !endpoints.s3.is_empty()).with_context(|| {
-                        format!(
-                            "no S3 server has run in {}: name its directory by --data-dir, or \
-                             set AWS_ENDPOINT_URL, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
-                            dir.display()
-                        )
-                    })?;
-                let root = Endpoints::credentials(dir)?;
-                let credentials =
-                    Credentials::new(root.access_key.clone(), root.secret_key.clone());
-                (endpoints.s3, credentials, Some(endpoints.region), Some(dir.join("cluster.json")))
-            }
-        };
-
-        client_of(&url, credentials, region, self.ca.clone(), key_file.as_deref())
-    }
-}
-
-/// Returns a client of the server at `url`, and the region that it signs for. The server's
-/// certificate is checked by `ca`, else by the authority beside the cluster's key file, else by
-/// those that the machine trusts.
-pub(crate) fn client_of(
-    url: &str,
-    credentials: Credentials,
-    region: Option<String>,
-    ca: Option<PathBuf>,
-    key_file: Option<&Path>,
-) -> anyhow::Result<(S3Client, String)> {
-    let endpoint: Endpoint = url.parse()?;
-    let tls: Option<Arc<dyn ClientTls>> = match endpoint.is_https() {
-        true => {
-            let authority = authority(ca, None, key_file)?;
-            let address = url.parse().with_context(|| format!("read the address {url}"))?;
-            Some(TrustStore::open(&authority, Some(certified_name(&address, None)?))?)
-        }
-        false => None,
-    };
-
-    let defaults = Config::new(endpoint);
-    let region = region.unwrap_or(defaults.region.clone());
-    let config = Config {
-        credentials: Some(credentials),
-        region: region.clone(),
-        tls,
-        connections: CONNECTIONS,
-        ..defaults
-    };
-    Ok((S3Client::new(config), region))
-}
-
-fn credentials_of_environment() -> anyhow::Result<Credentials> {
-    let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
-    let (Some(access_key), Some(secret_key)) =
-        (variable("AWS_ACCESS_KEY_ID"), variable("AWS_SECRET_ACCESS_KEY"))
-    else {
-        bail!("an endpoint needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in the environment");
-    };
-    let credentials = Credentials::new(access_key, secret_key);
-    Ok(match variable("AWS_SESSION_TOKEN") {
-        Some(token) => credentials.with_session_token(token),
-        None => credentials,
-    })
-}
-
-fn region_of_environment() -> Option<String> {
-    ["AWS_REGION", "AWS_DEFAULT_REGION"].iter().find_map(|name| std::env::var(name).ok())
-}
+In a bucket with versioning, deleted objects can come back: see \"ferrozone undelete --help\".";
 
 /// Arguments of `ferrozone mb`.
 #[derive(Debug, Args)]
@@ -189,7 +76,7 @@ pub(crate) struct MbArgs {
     /// s3://BUCKET
     bucket: S3Address,
     #[command(flatten)]
-    server: EndpointArgs,
+    server: ConnectionArgs,
 }
 
 /// Arguments of `ferrozone rb`.
@@ -202,7 +89,7 @@ pub(crate) struct RbArgs {
     #[arg(long)]
     force: bool,
     #[command(flatten)]
-    server: EndpointArgs,
+    server: ConnectionArgs,
 }
 
 /// Arguments of `ferrozone ls`.
@@ -214,8 +101,11 @@ pub(crate) struct LsArgs {
     /// Also show what is below folders.
     #[arg(short, long)]
     recursive: bool,
+    /// Show all versions and delete markers, the newest first, also below folders.
+    #[arg(long, requires = "place")]
+    versions: bool,
     #[command(flatten)]
-    server: EndpointArgs,
+    server: ConnectionArgs,
 }
 
 /// Arguments of `ferrozone cat`.
@@ -225,7 +115,7 @@ pub(crate) struct CatArgs {
     /// s3://BUCKET/KEY
     object: S3Address,
     #[command(flatten)]
-    server: EndpointArgs,
+    server: ConnectionArgs,
 }
 
 /// Arguments of `ferrozone rm`.
@@ -242,126 +132,170 @@ pub(crate) struct RmArgs {
     dry_run: bool,
     /// Delete only this version of the object, for good.
     #[arg(long, value_name = "ID", conflicts_with = "recursive")]
+    #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
     version_id: Option<String>,
     #[command(flatten)]
-    server: EndpointArgs,
+    server: ConnectionArgs,
 }
 
 /// Makes a bucket.
 pub(crate) async fn mb(args: MbArgs) -> anyhow::Result<ExitCode> {
     let bucket = args.bucket.require_bucket()?;
-    let (client, region) = args.server.connect()?;
-    client.create_bucket(bucket, Some(&region)).await?;
-    print(&format!("made bucket {}\n", args.bucket))?;
+    let server = args.server.server()?;
+    server.s3_client()?.create_bucket(bucket, Some(&server.region())).await?;
+
+    let text = format!("made bucket {}\n", args.bucket);
+    print_result(args.server.json, &json!({ "bucket": bucket }), &text)?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Removes a bucket.
 pub(crate) async fn rb(args: RbArgs) -> anyhow::Result<ExitCode> {
     let bucket = args.bucket.require_bucket()?;
-    let client = args.server.client()?;
+    let client = args.server.s3_client()?;
+    let mut deletion = Deletion::new(&client, bucket, false, args.server.json);
 
     if args.force {
-        let is_empty = match client.bucket_versioning(bucket).await? {
-            Versioning::Unversioned => delete_all(&client, &args.bucket).await?,
-            Versioning::Enabled | Versioning::Suspended => {
-                delete_all_versions(&client, bucket).await?
-            }
-        };
-        if !is_empty {
-            eprintln!("ferrozone: {} was not removed, because it is not empty", args.bucket);
-            return Ok(ExitCode::FAILURE);
+        match client.bucket_versioning(bucket).await? {
+            Versioning::Unversioned => deletion.delete_folder("").await?,
+            Versioning::Enabled | Versioning::Suspended => deletion.delete_all_versions().await?,
         }
+        ensure!(
+            deletion.report.failed == 0,
+            "{} was not removed, because it is not empty",
+            args.bucket
+        );
     }
 
     client.delete_bucket(bucket).await?;
-    print(&format!("removed bucket {}\n", args.bucket))?;
+    let result = json!({"bucket": bucket, "deleted": deletion.report.deleted});
+    print_result(args.server.json, &result, &format!("removed bucket {}\n", args.bucket))?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// Lists buckets, or objects and folders.
+/// Lists buckets, or objects and folders, or versions.
 pub(crate) async fn ls(args: LsArgs) -> anyhow::Result<ExitCode> {
-    let client = args.server.client()?;
+    let (client, is_json) = (args.server.s3_client()?, args.server.json);
     let Some(place) = args.place else {
         for bucket in client.list_buckets().await? {
+            let entry = json!({"bucket": bucket.name, "created": bucket.creation_date});
             let line =
-                format!("{}  s3://{}\n", when(&bucket.creation_date), printable(&bucket.name));
-            write_out(line.as_bytes())?;
+                || format!("{}  s3://{}\n", when(&bucket.creation_date), printable(&bucket.name));
+            write_out(output::format(is_json, &entry, line)?.as_bytes())?;
         }
         return Ok(ExitCode::SUCCESS);
     };
 
-    let delimiter = (!args.recursive).then(|| "/".to_owned());
+    let is_empty = match args.versions {
+        true => list_versions(&client, &place, is_json).await?,
+        false => list_objects(&client, &place, args.recursive, is_json).await?,
+    };
+    if is_empty && !place.key.is_empty() {
+        return Err(no_such_prefix(&place));
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Prints the objects and folders below a prefix. Returns whether there are none.
+async fn list_objects(
+    client: &S3Client,
+    place: &S3Address,
+    is_recursive: bool,
+    is_json: bool,
+) -> anyhow::Result<bool> {
+    let delimiter = (!is_recursive).then(|| "/".to_owned());
     let request = ListRequest { prefix: place.key.clone(), delimiter, ..ListRequest::default() };
     let mut pages = client.list_pages(&place.bucket, request);
+
     let mut is_empty = true;
     while let Some(page) = pages.next().await? {
         let mut text = String::new();
         for folder in &page.common_prefixes {
-            text += &format!("{:19}  {:>10}  {}\n", "", "folder", printable(folder));
+            let line = || format!("{:19}  {:>10}  {}\n", "", "folder", printable(folder));
+            text += &output::format(is_json, &json!({ "prefix": folder }), line)?;
         }
         for object in &page.objects {
-            let (modified, bytes) = (when(&object.last_modified), size(object.size_bytes));
-            text += &format!("{modified:19}  {bytes:>10}  {}\n", printable(&object.key));
+            let entry = json!({
+                "key": object.key, "size_bytes": object.size_bytes, "etag": object.etag,
+                "last_modified": object.last_modified,
+            });
+            text += &output::format(is_json, &entry, || {
+                let (modified, bytes) = (when(&object.last_modified), size(object.size_bytes));
+                format!("{modified:19}  {bytes:>10}  {}\n", printable(&object.key))
+            })?;
         }
         is_empty &= text.is_empty();
         write_out(text.as_bytes())?;
     }
+    Ok(is_empty)
+}
 
-    if is_empty && !place.key.is_empty() {
-        bail!("no key in {} begins with {:?}", place.bucket, place.key);
+/// Prints the versions and delete markers below a prefix. Returns whether there are none.
+async fn list_versions(
+    client: &S3Client,
+    place: &S3Address,
+    is_json: bool,
+) -> anyhow::Result<bool> {
+    let mut pages = client.version_pages(&place.bucket, &place.key);
+    let mut is_empty = true;
+    while let Some(page) = pages.next().await? {
+        let mut text = String::new();
+        for version in &page {
+            let entry = json!({
+                "key": version.key, "size_bytes": version.size_bytes, "etag": version.etag,
+                "last_modified": version.last_modified, "version_id": version.version_id,
+                "is_latest": version.is_latest, "is_delete_marker": version.is_delete_marker,
+            });
+            text += &output::format(is_json, &entry, || {
+                let bytes = match version.is_delete_marker {
+                    true => "deleted".to_owned(),
+                    false => size(version.size_bytes),
+                };
+                let latest = if version.is_latest { "latest" } else { "" };
+                let (id, key) = (printable(&version.version_id), printable(&version.key));
+                let modified = when(&version.last_modified);
+                format!("{modified:19}  {bytes:>10}  {id:32}  {latest:6}  {key}\n")
+            })?;
+        }
+        is_empty &= text.is_empty();
+        write_out(text.as_bytes())?;
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(is_empty)
+}
+
+fn no_such_prefix(place: &S3Address) -> anyhow::Error {
+    not_found(format!("no key in {} begins with {:?}", place.bucket, place.key))
 }
 
 /// Prints the content of an object.
 pub(crate) async fn cat(args: CatArgs) -> anyhow::Result<ExitCode> {
     args.object.require_key()?;
-    let client = args.server.client()?;
+    let client = args.server.s3_client()?;
     transfer::fetch(&client, &args.object, write_out).await?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Deletes one object, or all below a folder.
 pub(crate) async fn rm(args: RmArgs) -> anyhow::Result<ExitCode> {
-    let client = args.server.client()?;
+    let (client, is_json) = (args.server.s3_client()?, args.server.json);
+    let S3Address { bucket, key } = &args.object;
+    let mut deletion = Deletion::new(&client, bucket, args.dry_run, is_json);
+
     if args.recursive {
-        let folder = S3Address::new(&args.object.bucket, &copy::folder_of(&args.object));
-        if copy::is_missing(&client, &folder).await? {
+        let folder = S3Address::new(bucket, &args.object.folder());
+        deletion.delete_folder(&folder.key).await?;
+        let DeletionReport { deleted, failed, .. } = deletion.report;
+        if deleted + failed == 0 && !folder.key.is_empty() && !is_json {
             eprintln!("ferrozone: nothing was deleted, because there is no folder {folder}");
-            return Ok(ExitCode::SUCCESS);
         }
-
-        if args.dry_run {
-            let mut objects = copy::objects(&client, &folder);
-            while let Some(object) = objects.try_next().await? {
-                write_out(
-                    format!("would delete {}\n", shown(&folder.bucket, &object.key, None))
-                        .as_bytes(),
-                )?;
-            }
-            return Ok(ExitCode::SUCCESS);
-        }
-
-        let is_whole = delete_all(&client, &folder).await?;
-        return Ok(if is_whole { ExitCode::SUCCESS } else { ExitCode::FAILURE });
+    } else {
+        args.object.require_key()?;
+        deletion.delete_one(key, args.version_id.as_deref()).await?;
     }
 
-    args.object.require_key()?;
-    if args.dry_run {
-        let object = shown(&args.object.bucket, &args.object.key, args.version_id.as_deref());
-        print(&format!("would delete {object}\n"))?;
-        return Ok(ExitCode::SUCCESS);
-    }
-
-    if args.version_id.is_some() {
-        let version = (args.object.key.as_str(), args.version_id.as_deref());
-        let is_deleted = delete(&client, &args.object.bucket, &[version]).await?;
-        return Ok(if is_deleted { ExitCode::SUCCESS } else { ExitCode::FAILURE });
-    }
-
-    client.delete_object(&args.object.bucket, &args.object.key).await?;
-    print(&format!("deleted {}\n", args.object))?;
+    print_result(is_json, &deletion.report, "")?;
+    let failed = deletion.report.failed;
+    ensure!(failed == 0, "{} could not be deleted", count(failed, "object"));
     Ok(ExitCode::SUCCESS)
 }
 
@@ -395,63 +329,84 @@ pub(crate) async fn share(args: ShareArgs) -> anyhow::Result<ExitCode> {
     share::run(args).await
 }
 
-/// Deletes every object below an address. Returns false if some remain, after reporting each of
-/// them.
-async fn delete_all(client: &S3Client, place: &S3Address) -> anyhow::Result<bool> {
-    let mut is_whole = true;
-    let mut pages = client.list_pages(
-        &place.bucket,
-        ListRequest { prefix: place.key.clone(), ..ListRequest::default() },
-    );
-    while let Some(page) = pages.next().await? {
-        let objects: Vec<_> =
-            page.objects.iter().map(|object| (object.key.as_str(), None)).collect();
-        is_whole &= delete(client, &place.bucket, &objects).await?;
-    }
-    Ok(is_whole)
+/// Deletes objects or versions in a bucket, and reports each.
+struct Deletion<'a> {
+    client: &'a S3Client,
+    bucket: &'a str,
+    is_json: bool,
+    report: DeletionReport,
 }
 
-/// Deletes all versions and delete markers in a bucket. Returns false if some remain, after
-/// reporting each.
-async fn delete_all_versions(client: &S3Client, bucket: &str) -> anyhow::Result<bool> {
-    let mut is_whole = true;
-    let mut pages = client.version_pages(bucket, "");
-    while let Some(page) = pages.next().await? {
-        let versions: Vec<_> = page
-            .iter()
-            .map(|version| (version.key.as_str(), Some(version.version_id.as_str())))
-            .collect();
-        is_whole &= delete(client, bucket, &versions).await?;
-    }
-    Ok(is_whole)
+/// What a command deleted, or would delete.
+#[derive(Debug, Serialize)]
+struct DeletionReport {
+    dry_run: bool,
+    deleted: u64,
+    failed: u64,
 }
 
-/// Deletes objects, or the versions that are named, and reports each. Returns false if some remain.
-async fn delete(
-    client: &S3Client,
-    bucket: &str,
-    objects: &[(&str, Option<&str>)],
-) -> anyhow::Result<bool> {
-    let failures = client.delete_objects(bucket, objects).await?;
-
-    let is_deleted = |(key, version_id): &&(&str, Option<&str>)| {
-        !failures.iter().any(|failure| {
-            failure.key == *key
-                && (version_id.is_none() || failure.version_id.as_deref() == *version_id)
-        })
-    };
-    let text: String = objects
-        .iter()
-        .filter(is_deleted)
-        .map(|(key, version_id)| format!("deleted {}\n", shown(bucket, key, *version_id)))
-        .collect();
-    print(&text)?;
-
-    for failure in &failures {
-        let object = shown(bucket, &failure.key, failure.version_id.as_deref());
-        eprintln!("ferrozone: {object} remains: {} ({})", failure.message, failure.code);
+impl<'a> Deletion<'a> {
+    fn new(client: &'a S3Client, bucket: &'a str, dry_run: bool, is_json: bool) -> Self {
+        Self { client, bucket, is_json, report: DeletionReport { dry_run, deleted: 0, failed: 0 } }
     }
-    Ok(failures.is_empty())
+
+    /// Deletes one object or version. The server's error becomes that of the command.
+    async fn delete_one(&mut self, key: &str, version_id: Option<&str>) -> anyhow::Result<()> {
+        if !self.report.dry_run {
+            match version_id {
+                Some(id) => self.client.delete_version(self.bucket, key, id).await?,
+                None => self.client.delete_object(self.bucket, key).await?,
+            };
+        }
+        self.record(&[(key, version_id)])
+    }
+
+    /// Deletes every object below a prefix.
+    async fn delete_folder(&mut self, prefix: &str) -> anyhow::Result<()> {
+        let request = ListRequest { prefix: prefix.to_owned(), ..ListRequest::default() };
+        let mut pages = self.client.list_pages(self.bucket, request);
+        while let Some(page) = pages.next().await? {
+            self.delete(page.objects.iter().map(|object| (&*object.key, None)).collect()).await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes all versions and delete markers.
+    async fn delete_all_versions(&mut self) -> anyhow::Result<()> {
+        let mut pages = self.client.version_pages(self.bucket, "");
+        while let Some(page) = pages.next().await? {
+            let versions = page.iter().map(|version| (&*version.key, Some(&*version.version_id)));
+            self.delete(versions.collect()).await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes objects, or the versions that are named. Those that remain are reported and counted.
+    async fn delete(&mut self, mut objects: Vec<(&str, Option<&str>)>) -> anyhow::Result<()> {
+        if !self.report.dry_run {
+            for failure in self.client.delete_objects(self.bucket, &objects).await? {
+                let id = failure.version_id.as_deref();
+                objects.retain(|(key, own)| failure.key != *key || (own.is_some() && id != *own));
+
+                let (object, code) = (shown(self.bucket, &failure.key, id), &failure.code);
+                output::report(&anyhow!("{object} remains: {} ({code})", failure.message));
+                self.report.failed += 1;
+            }
+        }
+        self.record(&objects)
+    }
+
+    fn record(&mut self, objects: &[(&str, Option<&str>)]) -> anyhow::Result<()> {
+        self.report.deleted += objects.len() as u64;
+        if self.is_json {
+            return Ok(());
+        }
+
+        let done = if self.report.dry_run { "would delete" } else { "deleted" };
+        let lines =
+            objects.iter().map(|(key, id)| format!("{done} {}\n", shown(self.bucket, key, *id)));
+        print(&lines.collect::<String>())
+    }
 }
 
 /// Returns the printable address of an object or of one of its versions.
@@ -463,28 +418,4 @@ fn shown(bucket: &str, key: &str, version_id: Option<&str>) -> String {
 /// Turns the server's `2026-12-17T20:31:05.000Z` into `2026-12-17 20:31:05`.
 fn when(timestamp: &str) -> String {
     timestamp.get(..19).unwrap_or(timestamp).replace('T', " ")
-}
-
-/// Reports on standard output what was done. If the reader has closed it (`| head`), the work goes
-/// on unreported.
-fn print(text: &str) -> anyhow::Result<()> {
-    match std::io::stdout().lock().write_all(text.as_bytes()) {
-        Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(()),
-        outcome => outcome.context("write to standard output"),
-    }
-}
-
-/// Writes what was asked for to standard output. If the reader has closed it (`| head`), the
-/// program ends quietly, as other programs do. So a command that changes anything uses [`print()`]
-/// instead.
-pub(crate) fn write_out(bytes: &[u8]) -> anyhow::Result<()> {
-    match std::io::stdout().lock().write_all(bytes) {
-        Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => std::process::exit(0),
-        outcome => outcome.context("write to standard output"),
-    }
-}
-
-/// Parses the source or the target of a copy.
-fn parse_address(text: &str) -> Result<Address, String> {
-    text.parse()
 }

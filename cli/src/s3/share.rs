@@ -4,19 +4,20 @@
 //! The server is asked first whether the object or bucket exists. Otherwise the recipient would
 //! notice a wrong name.
 
-use std::net::IpAddr;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use clap::Args;
 use http::Method;
 use jiff::{Span, SpanRelativeTo};
 use s3_client::Endpoint;
 use serde_json::json;
 
-use super::address::S3Address;
-use super::{EndpointArgs, print};
+use super::ConnectionArgs;
+use crate::address::S3Address;
+use crate::connection::is_this_machine;
+use crate::output::{not_found, print_result};
 use crate::show::time;
 
 /// Maximum lifetime of a presigned URL in S3, in seconds: 7 days.
@@ -46,16 +47,13 @@ pub(crate) struct ShareArgs {
     /// The server's URL for those who get the link, if it is not the one that this command uses.
     #[arg(long, value_name = "URL")]
     public_url: Option<Endpoint>,
-    /// Print the link, its method and the time when it expires as JSON.
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
-    server: EndpointArgs,
+    server: ConnectionArgs,
 }
 
 pub(super) async fn run(args: ShareArgs) -> anyhow::Result<ExitCode> {
     args.object.require_key()?;
-    let client = args.server.client()?;
+    let client = args.server.s3_client()?;
     let S3Address { bucket, key } = &args.object;
 
     let (method, found) = match args.upload {
@@ -64,9 +62,11 @@ pub(super) async fn run(args: ShareArgs) -> anyhow::Result<ExitCode> {
     };
     match found {
         Err(error) if error.is_not_found() && args.upload => {
-            bail!("bucket {bucket} does not exist")
+            return Err(not_found(format!("bucket {bucket} does not exist")));
         }
-        Err(error) if error.is_not_found() => bail!("{} does not exist", args.object),
+        Err(error) if error.is_not_found() => {
+            return Err(not_found(format!("{} does not exist", args.object)));
+        }
         // A user who may store objects is not always permitted to look at the bucket.
         Err(error) if args.upload && error.s3().is_some() => {}
         found => found.with_context(|| format!("look at {}", args.object))?,
@@ -75,27 +75,17 @@ pub(super) async fn run(args: ShareArgs) -> anyhow::Result<ExitCode> {
     let endpoint = args.public_url.as_ref().unwrap_or(client.endpoint());
     let now_ms = wire::clock::now_ms();
     let url = client.presign(endpoint, &method, bucket, key, args.expires)?;
-    if args.json {
-        let expires_at = time(now_ms + args.expires.as_secs() * 1000);
-        print(&format!(
-            "{}\n",
-            json!({"url": url, "method": method.as_str(), "expires_at": expires_at})
-        ))?;
-    } else {
-        print(&format!("{url}\n"))?;
-    }
+    let expires_at = time(now_ms + args.expires.as_secs() * 1000);
+    let link = json!({"url": url, "method": method.as_str(), "expires_at": expires_at});
+    print_result(args.server.json, &link, &format!("{url}\n"))?;
 
-    if args.public_url.is_none() && is_loopback(endpoint.host()) {
+    if !args.server.json && args.public_url.is_none() && is_this_machine(endpoint.host()) {
         eprintln!(
             "ferrozone: this link works only on this machine; name the server's public address \
              by --public-url"
         );
     }
     Ok(ExitCode::SUCCESS)
-}
-
-fn is_loopback(host: &str) -> bool {
-    host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback())
 }
 
 fn parse_lifetime(text: &str) -> Result<Duration, String> {

@@ -13,9 +13,10 @@ use anyhow::{Context, bail};
 use futures_util::stream::{Stream, StreamExt};
 use indicatif::{ProgressBar, ProgressStyle};
 
-use super::address::S3Address;
 use super::transfer::{FileStamp, Transfers};
-use super::{EXIT_INTERRUPTED, EndpointArgs, print};
+use super::{ConnectionArgs, print};
+use crate::address::S3Address;
+use crate::output::{Exit, report};
 use crate::show::printable;
 
 /// Maximum number of files and objects handled at once.
@@ -82,14 +83,14 @@ impl CopyStep {
 /// Runs a command that copies. If it is interrupted or fails, long files that were partly
 /// transferred are left for the next run if `is_resumable` says so, and removed otherwise.
 pub(super) async fn run(
-    server: &EndpointArgs,
+    server: &ConnectionArgs,
     is_resumable: bool,
     command: impl AsyncFnOnce(&Transfers) -> anyhow::Result<ExitCode>,
 ) -> anyhow::Result<ExitCode> {
-    let transfers = Transfers::new(server.client()?, bar(), is_resumable);
+    let transfers = Transfers::new(server.s3_client()?, bar(), is_resumable);
     let outcome = tokio::select! {
         outcome = command(&transfers) => outcome,
-        _ = tokio::signal::ctrl_c() => Ok(ExitCode::from(EXIT_INTERRUPTED)),
+        _ = tokio::signal::ctrl_c() => Ok(Exit::Interrupted.into()),
     };
 
     let synced = transfers.sync().await;
@@ -119,12 +120,24 @@ pub(super) async fn run_concurrently<T>(
             Ok(line) => bar.suspend(|| print(&line))?,
             Err(error) if is_fatal(&error) => return Err(error.context("stopped")),
             Err(error) => {
-                bar.suspend(|| eprintln!("ferrozone: {error:#}"));
+                bar.suspend(|| report(&error));
                 failed += 1;
             }
         }
     }
     Ok(failed)
+}
+
+/// Waits for the first item. If the server refuses to list them at all, that is the error of the
+/// command, and not that of one item.
+pub(super) async fn begin_listing<T>(
+    items: impl Stream<Item = anyhow::Result<T>>,
+) -> anyhow::Result<impl Stream<Item = anyhow::Result<T>> + Unpin> {
+    let mut items = Box::pin(items.peekable());
+    let is_refusal =
+        |item: &anyhow::Result<T>| item.as_ref().is_err_and(|error| error.is::<s3_client::Error>());
+    items.as_mut().next_if(is_refusal).await.transpose()?;
+    Ok(items)
 }
 
 /// Returns whether everything after this error would fail too.

@@ -17,6 +17,7 @@ use std::fs::File;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use admin_api::Refusal;
 use anyhow::{Context, bail};
 use clap::Args;
 use futures_util::stream::{self, Stream, StreamExt};
@@ -25,15 +26,15 @@ use s3_client::ObjectEntry;
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 
-use super::address::{Address, S3Address, path_below};
 use super::compare::{
     FileOrObject, ItemPair, ItemPairs, Listing, ListingEntry, SyncItem, files, keys, stored_s,
     times_agree,
 };
-use super::copy::folder_of;
 use super::steps::{self, CopyStep, run_concurrently, shown};
 use super::transfer::{Transfers, fetch, has_content, time_of};
-use super::{EndpointArgs, parse_address, print};
+use super::{ConnectionArgs, print};
+use crate::address::{Address, S3Address, path_below};
+use crate::output::usage;
 use crate::show::size;
 
 const EXAMPLES: &str = "\
@@ -56,10 +57,8 @@ const NO_S3: &str = "neither side is an address of S3 (s3://BUCKET/FOLDER)";
 #[command(after_help = EXAMPLES)]
 pub(crate) struct SyncArgs {
     /// Folder, s3://BUCKET or s3://BUCKET/FOLDER
-    #[arg(value_parser = parse_address)]
     source: Address,
     /// Folder, s3://BUCKET or s3://BUCKET/FOLDER
-    #[arg(value_parser = parse_address)]
     target: Address,
     /// Also delete from the target what the source does not have. Nothing is deleted if something
     /// could not be copied.
@@ -75,11 +74,8 @@ pub(crate) struct SyncArgs {
     /// Compare all files of equal size by a checksum, not only where the times leave doubt.
     #[arg(long)]
     checksum: bool,
-    /// Print only a report, as JSON.
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
-    server: EndpointArgs,
+    server: ConnectionArgs,
 }
 
 /// One of the two locations.
@@ -114,12 +110,13 @@ struct Synchronizer<'a> {
 pub(super) async fn run(args: SyncArgs) -> anyhow::Result<ExitCode> {
     let (source, target) = (SyncLocation::of(&args.source)?, SyncLocation::of(&args.target)?);
     match (&source, &target) {
-        (SyncLocation::Folder(_), SyncLocation::Folder(_)) => bail!(NO_S3),
+        (SyncLocation::Folder(_), SyncLocation::Folder(_)) => return Err(usage(NO_S3)),
         (SyncLocation::Keys(from), SyncLocation::Keys(to))
             if from.bucket == to.bucket
                 && (from.key.starts_with(&to.key) || to.key.starts_with(&from.key)) =>
         {
-            bail!("{from} and {to} overlap: name two places of which neither is in the other");
+            let advice = "name two places of which neither is in the other";
+            return Err(usage(format!("{from} and {to} overlap: {advice}")));
         }
         _ => {}
     }
@@ -136,9 +133,9 @@ impl SyncLocation {
         Ok(match address {
             Address::Path(folder) => Self::Folder(folder.clone()),
             Address::S3(location) => {
-                Self::Keys(S3Address::new(&location.bucket, &folder_of(location)))
+                Self::Keys(S3Address::new(&location.bucket, &location.folder()))
             }
-            Address::Standard => bail!("- cannot be synchronised: name a folder"),
+            Address::Standard => return Err(usage("- cannot be synchronised: name a folder")),
         })
     }
 }
@@ -146,8 +143,8 @@ impl SyncLocation {
 impl Synchronizer<'_> {
     async fn run(&self) -> anyhow::Result<ExitCode> {
         let bar = &self.transfers.bar;
-        let copied =
-            run_concurrently(self.pairs()?, bar, async |pair| self.reconcile(pair).await).await;
+        let pairs = steps::begin_listing(self.pairs()?).await?;
+        let copied = run_concurrently(pairs, bar, async |pair| self.reconcile(pair).await).await;
 
         // Delete only if everything was copied.
         let mut refusal = None;
@@ -164,13 +161,19 @@ impl Synchronizer<'_> {
         }
 
         let report = self.report.borrow();
-        let text =
-            if self.args.json { serde_json::to_string(&*report)? + "\n" } else { report.text() };
+        let text = if self.args.server.json {
+            serde_json::to_string(&*report)? + "\n"
+        } else {
+            report.text()
+        };
         bar.suspend(|| print(&text))?;
 
         copied?;
         match refusal.filter(|_| self.args.delete && report.only_in_target > 0) {
-            Some(refusal) => bail!("nothing was deleted, because {refusal}"),
+            Some(refusal) if report.failed > 0 => bail!("nothing was deleted, because {refusal}"),
+            Some(refusal) => {
+                Err(Refusal::conflict(format!("nothing was deleted, because {refusal}")).into())
+            }
             None if report.failed > 0 => Ok(ExitCode::FAILURE),
             None => Ok(ExitCode::SUCCESS),
         }
@@ -266,7 +269,7 @@ impl Synchronizer<'_> {
         self.transfers
             .bar
             .set_message(format!("; {} copied, {} unchanged", report.copied, report.unchanged));
-        Ok(if self.args.json { String::new() } else { line })
+        Ok(if self.args.server.json { String::new() } else { line })
     }
 
     fn step(&self, source: &SyncItem) -> anyhow::Result<CopyStep> {
@@ -379,7 +382,7 @@ impl Synchronizer<'_> {
         report.deleted += 1;
         report.only_in_target -= 1;
         let done = if self.args.dry_run { "would delete" } else { "deleted" };
-        Ok(if self.args.json { String::new() } else { format!("{done} {name}\n") })
+        Ok(if self.args.server.json { String::new() } else { format!("{done} {name}\n") })
     }
 }
 

@@ -29,7 +29,7 @@ use s3_client::{ContentCheck, GetObject, ObjectHead, Payload, S3Client, StoredPa
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::Semaphore;
 
-use super::address::S3Address;
+use crate::address::S3Address;
 use crate::atomic_file::{AtomicFile, read_all};
 
 const MIB: u64 = 1 << 20;

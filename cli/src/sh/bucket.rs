@@ -1,7 +1,6 @@
 //! `ferrozone sh bucket`: creates, lists, changes and deletes buckets of any volume.
 
 use admin_api::{CreateBucket, DeleteBucket, GetBucket, ListBuckets, SetBucketQuota};
-use anyhow::bail;
 use clap::Subcommand;
 use wire::clock::{self, UnixMs};
 use wire::om::UserId;
@@ -11,13 +10,14 @@ use super::volume::short_owner;
 use super::{ClearQuotaArgs, QuotaArgs, parse_bucket, parse_volume, used};
 use crate::admin::CliContext;
 use crate::admin::container::{PageArgs, more};
+use crate::output::usage;
 use crate::show::{ago, fields, or_dash, replicas, size, table, time};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum BucketCommand {
     /// Create a bucket.
     Create {
-        /// /VOLUME/BUCKET. S3 sees the buckets of volume s3v.
+        /// /VOLUME/BUCKET, or s3://BUCKET for the volume s3v, whose buckets S3 sees.
         bucket: String,
         /// Id of its owner [default: the root user].
         #[arg(long)]
@@ -35,33 +35,33 @@ pub(super) enum BucketCommand {
     },
     /// Show a bucket.
     Info {
-        /// /VOLUME/BUCKET
+        /// /VOLUME/BUCKET or s3://BUCKET
         bucket: String,
     },
     /// Make a bucket of another volume visible in S3 under a name.
     Link {
-        /// /VOLUME/BUCKET to make visible.
+        /// /VOLUME/BUCKET or s3://BUCKET to make visible.
         source: String,
-        /// /s3v/NAME that it gets in S3.
+        /// s3://BUCKET, the name that it gets in S3.
         link: String,
     },
     /// Set its quota. If it is below the current use, only writes that need more are refused.
     Setquota {
-        /// /VOLUME/BUCKET
+        /// /VOLUME/BUCKET or s3://BUCKET
         bucket: String,
         #[command(flatten)]
         quota: QuotaArgs,
     },
     /// Remove its quota: the named parts, or all.
     Clrquota {
-        /// /VOLUME/BUCKET
+        /// /VOLUME/BUCKET or s3://BUCKET
         bucket: String,
         #[command(flatten)]
         which: ClearQuotaArgs,
     },
     /// Delete an empty bucket, or a link (never the bucket that it stands for).
     Delete {
-        /// /VOLUME/BUCKET
+        /// /VOLUME/BUCKET or s3://BUCKET
         bucket: String,
     },
 }
@@ -89,7 +89,7 @@ pub(super) async fn run(context: &CliContext, command: BucketCommand) -> anyhow:
         }
         BucketCommand::Setquota { bucket, quota } => {
             if quota.is_empty() {
-                bail!("name a quota: --space-quota 10GiB, --namespace-quota 1000");
+                return Err(usage("name a quota: --space-quota 10GiB, --namespace-quota 1000"));
             }
             change_quota(context, &bucket, |current| quota.apply_to(current)).await
         }

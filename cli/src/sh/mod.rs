@@ -1,31 +1,28 @@
-//! `ferrozone sh`: works with Ozone's namespace of volumes, buckets and keys, using the verbs of
-//! Ozone's shell.
+//! `ferrozone sh`: works with what only Ozone's namespace has: volumes, their buckets, and links.
 //!
-//! Addresses are those of Ozone's shell: `/volume`, `/volume/bucket`, `/volume/bucket/key`. Volumes
-//! and buckets go through the admin API. Keys go through S3 as the root user. S3 sees only the
-//! buckets of volume `s3v`, so others must be linked there first, and the command says so.
+//! Verbs and addresses are those of Ozone's shell: `/volume` and `/volume/bucket`. S3 sees only the
+//! volume `s3v`, so `s3://bucket` means `/s3v/bucket`.
 //!
-//! Not here: rename (S3 and OM have none), access control lists, snapshots.
+//! Not here: objects (`s3`), the settings of buckets (`bucket`).
 
 mod bucket;
-mod key;
 mod volume;
 
 use std::process::ExitCode;
 
-use anyhow::bail;
 use clap::{Args, Subcommand};
 use node::config::Size;
 use wire::names::BucketName;
 use wire::operator::Quota;
 
 use crate::admin::CliContext;
-use crate::connection::{ConnectionArgs, EXIT_CODES};
+use crate::admin::iam::bucket::s3_volume;
+use crate::connection::ConnectionArgs;
+use crate::output::usage;
 use crate::show::used;
 
 /// Arguments of `ferrozone sh`.
 #[derive(Debug, Args)]
-#[command(after_help = EXIT_CODES)]
 pub(crate) struct ShArgs {
     #[command(flatten)]
     connection: ConnectionArgs,
@@ -41,48 +38,70 @@ enum ShCommand {
     /// Manage buckets of any volume, and links to them.
     #[command(subcommand)]
     Bucket(bucket::BucketCommand),
-    /// Manage keys of buckets that S3 sees.
-    #[command(subcommand)]
-    Key(key::KeyCommand),
+    /// Says where its former commands went.
+    #[command(hide = true, disable_help_flag = true)]
+    Key {
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        words: Vec<String>,
+    },
 }
+
+/// The former commands of `sh key`, each with what replaces it.
+const MOVED: [(&str, &str); 10] = [
+    ("list", "ls -r s3://BUCKET/PREFIX"),
+    ("ls", "ls -r s3://BUCKET/PREFIX"),
+    ("info", "stat s3://BUCKET/KEY"),
+    ("put", "cp FILE s3://BUCKET/KEY"),
+    ("get", "cp s3://BUCKET/KEY FILE"),
+    ("cat", "cat s3://BUCKET/KEY"),
+    ("delete", "rm s3://BUCKET/KEY"),
+    ("versions", "ls --versions s3://BUCKET/KEY"),
+    ("undelete", "undelete s3://BUCKET/KEY"),
+    ("restore", "restore s3://BUCKET/KEY --at TIME"),
+];
 
 /// Runs a command.
 pub(crate) async fn run(args: ShArgs) -> anyhow::Result<ExitCode> {
-    if let ShCommand::Key(command) = args.command {
-        key::run(&args.connection, command).await?;
-        return Ok(ExitCode::SUCCESS);
-    }
-    let context = CliContext { api: args.connection.client()?, is_json: args.connection.json };
-    match args.command {
-        ShCommand::Volume(command) => volume::run(&context, command).await?,
-        ShCommand::Bucket(command) => bucket::run(&context, command).await?,
-        ShCommand::Key(_) => {}
+    let ShArgs { connection, command } = args;
+    let context =
+        || anyhow::Ok(CliContext { api: connection.admin_client()?, is_json: connection.json });
+    match command {
+        ShCommand::Volume(command) => volume::run(&context()?, command).await?,
+        ShCommand::Bucket(command) => bucket::run(&context()?, command).await?,
+        ShCommand::Key { words } => {
+            let moved = words.iter().find_map(|word| MOVED.iter().find(|(old, _)| old == word));
+            return Err(usage(match moved {
+                Some((old, new)) => format!("\"sh key {old}\" is now \"ferrozone {new}\""),
+                None => "\"sh key\" is now ls, stat, cp, cat, rm, undelete and restore".to_owned(),
+            }));
+        }
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// Splits an address into its parts. The last part takes the rest, including slashes.
-fn parts<const N: usize>(address: &str) -> anyhow::Result<[String; N]> {
-    const FORMS: [&str; 3] = ["/VOLUME", "/VOLUME/BUCKET", "/VOLUME/BUCKET/KEY"];
-    let mut rest = address.strip_prefix('/').unwrap_or(address).splitn(N, '/');
-    let parts = std::array::from_fn(|_| rest.next().unwrap_or_default().to_owned());
-    let is_key = N == FORMS.len();
-    if parts.iter().any(String::is_empty) || (!is_key && parts[N - 1].contains('/')) {
-        bail!("{address:?} is no address here: write {}", FORMS[N - 1]);
-    }
-    Ok(parts)
+/// Splits an address into its names.
+fn parts<const N: usize>(address: &str) -> anyhow::Result<[BucketName; N]> {
+    const FORMS: [&str; 2] = ["/VOLUME", "/VOLUME/BUCKET or s3://BUCKET"];
+    let parts = address.strip_prefix('/').unwrap_or(address).split('/').map(BucketName::new);
+    let names: Vec<_> =
+        parts.collect::<Result<_, _>>().map_err(|error| usage(error.to_string()))?;
+    let wrong = |_| usage(format!("{address:?} is no address here: write {}", FORMS[N - 1]));
+    names.try_into().map_err(wrong)
 }
 
 /// Parses `/VOLUME`.
 fn parse_volume(address: &str) -> anyhow::Result<BucketName> {
     let [volume] = parts(address)?;
-    Ok(BucketName::new(&volume)?)
+    Ok(volume)
 }
 
-/// Parses `/VOLUME/BUCKET`.
+/// Parses `/VOLUME/BUCKET` or `s3://BUCKET`.
 fn parse_bucket(address: &str) -> anyhow::Result<(BucketName, BucketName)> {
-    let [volume, bucket] = parts(address)?;
-    Ok((BucketName::new(&volume)?, BucketName::new(&bucket)?))
+    if address.starts_with("s3://") {
+        let bucket = crate::address::parse_bucket(address);
+        return Ok((s3_volume(), bucket.map_err(|error| usage(error.to_string()))?));
+    }
+    Ok(parts(address)?.into())
 }
 
 /// Quotas on the command line, with Ozone's names.
@@ -140,16 +159,14 @@ mod tests {
 
     #[test]
     fn addresses_have_as_many_parts_as_their_noun() {
-        assert_eq!(parts::<1>("/sales").unwrap(), ["sales"]);
-        assert_eq!(parts::<2>("sales/q1").unwrap(), ["sales", "q1"]);
-        assert_eq!(parts::<3>("/s3v/b/a/b/").unwrap(), ["s3v", "b", "a/b/"]);
-        for error in [
-            parts::<1>("/").err(),
-            parts::<1>("/a/b").err(),
-            parts::<2>("/a").err(),
-            parts::<2>("/a/b/c").err(),
-        ] {
-            assert!(error.unwrap().to_string().contains("write /VOLUME"));
+        let name = |text| BucketName::new(text).unwrap();
+        assert_eq!(parse_volume("/sales").unwrap(), name("sales"));
+        assert_eq!(parse_bucket("sales/first").unwrap(), (name("sales"), name("first")));
+        assert_eq!(parse_bucket("s3://first/").unwrap(), (name("s3v"), name("first")));
+
+        assert!(parse_volume("/").is_err() && parse_volume("/sales/first").is_err());
+        for address in ["/sales", "/sales/first/key", "s3://first/key", "s3://"] {
+            assert!(parse_bucket(address).is_err(), "{address}");
         }
     }
 

@@ -1,7 +1,6 @@
 //! `ferrozone sh volume`: creates, lists, changes and deletes volumes.
 
 use admin_api::{CreateVolume, DeleteVolume, GetVolume, ListVolumes, SetVolume};
-use anyhow::bail;
 use clap::Subcommand;
 use wire::clock::{self, UnixMs};
 use wire::om::UserId;
@@ -10,6 +9,7 @@ use wire::operator::{Quota, VolumeInfo};
 use super::{ClearQuotaArgs, QuotaArgs, parse_volume, used};
 use crate::admin::CliContext;
 use crate::admin::container::{PageArgs, more};
+use crate::output::usage;
 use crate::show::{ago, fields, or_dash, size, table, time};
 
 #[derive(Debug, Subcommand)]
@@ -88,7 +88,7 @@ pub(super) async fn run(context: &CliContext, command: VolumeCommand) -> anyhow:
         }
         VolumeCommand::Setquota { volume, quota } => {
             if quota.is_empty() {
-                bail!("name a quota: --space-quota 10GiB, --namespace-quota 1000");
+                return Err(usage("name a quota: --space-quota 10GiB, --namespace-quota 1000"));
             }
             change_quota(context, &volume, |current| quota.apply_to(current)).await
         }

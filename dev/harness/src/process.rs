@@ -14,8 +14,15 @@ use crate::stopwatch::wait_until;
 pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Variables of the caller's environment that would change what a test sees.
-const REMOVED_VARIABLES: [&str; 4] =
-    ["FERROZONE_CONFIG", "FERROZONE_ROOT_USER", "FERROZONE_ROOT_PASSWORD", "RUST_LOG"];
+const REMOVED_VARIABLES: [&str; 7] = [
+    "FERROZONE_CONFIG",
+    "FERROZONE_DATA_DIR",
+    "FERROZONE_ADMIN_URL",
+    "AWS_ENDPOINT_URL",
+    "FERROZONE_ROOT_USER",
+    "FERROZONE_ROOT_PASSWORD",
+    "RUST_LOG",
+];
 
 /// A path, or a temporary directory that is deleted when its owner is dropped.
 pub(crate) type Directory = Box<dyn AsRef<Path> + Send + Sync>;

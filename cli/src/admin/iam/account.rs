@@ -1,7 +1,6 @@
 //! `ferrozone admin account`: creates, limits, suspends and deletes accounts.
 
 use admin_api::{Client, CreateAccount, DeleteAccount, GetAccount, ListAccounts, SetAccount};
-use anyhow::ensure;
 use clap::{Args, Subcommand};
 use node::config::Size;
 use wire::om::{Account, AccountQuota, Edit, EntityCounts};
@@ -10,7 +9,8 @@ use super::key::SettingsArgs;
 use super::{AccountEntities, DELETION_ORDER};
 use crate::admin::CliContext;
 use crate::admin::container::{PageArgs, more};
-use crate::connection::ConnectionArgs;
+use crate::connection::Server;
+use crate::output::usage;
 use crate::show::{fields, or_dash, size, table, used};
 
 /// The words by which OM says that only an account's entities prevent its deletion.
@@ -86,7 +86,7 @@ impl QuotaArgs {
 
 pub(crate) async fn run(
     context: &CliContext,
-    connection: &ConnectionArgs,
+    server: &Server,
     command: AccountCommand,
 ) -> anyhow::Result<()> {
     let api = &context.api;
@@ -99,7 +99,7 @@ pub(crate) async fn run(
             return context.show(GetAccount { account }, show_text).await;
         }
         AccountCommand::Create { name, quota, settings } => {
-            let print = settings.printer(context, connection)?;
+            let print = settings.printer(context, server);
             let quota = quota.apply_to(AccountQuota::default());
             let key = api.call(CreateAccount { name: name.clone(), quota }).await?;
             print(&key)?;
@@ -114,7 +114,9 @@ pub(crate) async fn run(
         }
         AccountCommand::Quota { account, quota, clear } => {
             let is_given = clear || quota.bytes.is_some() || quota.buckets.is_some();
-            ensure!(is_given, "name a quota: --bytes 10GiB, --buckets 5, or --clear");
+            if !is_given {
+                return Err(usage("name a quota: --bytes 10GiB, --buckets 5, or --clear"));
+            }
             let current = api.call(GetAccount { account: Some(account.clone()) }).await?.quota;
             let quota = quota.apply_to(if clear { AccountQuota::default() } else { current });
             (account, None, Some(quota))

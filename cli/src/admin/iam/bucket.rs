@@ -1,6 +1,6 @@
 //! `ferrozone admin bucket`: lists, blocks and takes over the buckets of all accounts.
 //!
-//! Not here: other volumes, links and quotas (`sh`).
+//! Not here: settings and quotas (`bucket`), other volumes and links (`sh`).
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use wire::names::{BucketName, S3_VOLUME};
 use wire::om::account_id;
 use wire::operator::NamespaceBucket;
 
-use super::entity::parse_bucket;
+use crate::address::parse_bucket;
 use crate::admin::CliContext;
 use crate::show::{size, table};
 
@@ -24,17 +24,20 @@ pub(crate) enum BucketCommand {
     },
     /// Refuse all requests for a bucket, also those of its owner. Its lifecycle rules go on.
     Block {
+        /// s3://BUCKET
         #[arg(value_parser = parse_bucket)]
         bucket: BucketName,
     },
     /// Accept requests for a blocked bucket again.
     Unblock {
+        /// s3://BUCKET
         #[arg(value_parser = parse_bucket)]
         bucket: BucketName,
     },
     /// Give a bucket and its objects to another account, and make it private. Object locks still
     /// hold.
     TakeOver {
+        /// s3://BUCKET
         #[arg(value_parser = parse_bucket)]
         bucket: BucketName,
         /// Name or id of the new owner [default: the first account].

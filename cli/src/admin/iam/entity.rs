@@ -6,6 +6,7 @@ use wire::names::BucketName;
 use wire::om::{Entity, EntityKind, built_in_policy};
 
 use super::AccountEntities;
+use crate::address::parse_bucket;
 use crate::show::printable;
 
 /// What an app may do in a bucket.
@@ -16,7 +17,7 @@ pub(crate) struct GrantArgs {
     #[arg(requires = "bucket")]
     allow: Vec<BucketRight>,
     /// The bucket in which it is allowed.
-    #[arg(long, value_parser = parse_bucket, requires = "allow")]
+    #[arg(long, value_name = "s3://BUCKET", value_parser = parse_bucket, requires = "allow")]
     bucket: Option<BucketName>,
     /// Only for keys that begin with this, such as nightly/.
     #[arg(long, requires = "bucket")]
@@ -32,10 +33,6 @@ impl GrantArgs {
 
 fn parse_right(text: &str) -> Result<BucketRight, &'static str> {
     serde_json::from_value(text.into()).map_err(|_| "write list, read, write or delete")
-}
-
-pub(super) fn parse_bucket(text: &str) -> anyhow::Result<BucketName> {
-    Ok(BucketName::new(text)?)
 }
 
 /// Returns a line for each policy of an entity itself.

@@ -20,7 +20,7 @@ use super::entity::{GrantArgs, group_permissions, own_permissions, policy_line, 
 use super::{AccountEntities, InAccount};
 use crate::admin::CliContext;
 use crate::admin::container::{PageArgs, more};
-use crate::connection::ConnectionArgs;
+use crate::connection::Server;
 use crate::env::{Format, settings};
 use crate::show::{ago, printable, table, time, until};
 
@@ -108,23 +108,23 @@ pub(crate) struct SettingsArgs {
     /// Program to print the settings for.
     #[arg(long, value_enum, default_value = "sh")]
     format: Format,
-    /// URL at which the app reaches S3 [default: from the configuration or the data directory].
+    /// URL at which the app reaches S3, if it is not the one that the server listens at.
     #[arg(long, value_name = "URL")]
-    endpoint: Option<String>,
+    public_url: Option<String>,
 }
 
 impl SettingsArgs {
-    /// Returns a function that prints a new key. The files are read before the key exists, so that
-    /// an error in them cannot lose its secret.
+    /// Returns a function that prints a new key.
     pub(super) fn printer(
         self,
         context: &CliContext,
-        connection: &ConnectionArgs,
-    ) -> anyhow::Result<impl FnOnce(&NewAccessKey) -> anyhow::Result<()>> {
-        let endpoints = connection.endpoints(self.endpoint)?;
-        Ok(move |key: &NewAccessKey| {
+        server: &Server,
+    ) -> impl FnOnce(&NewAccessKey) -> anyhow::Result<()> {
+        let mut endpoints = server.endpoints();
+        endpoints.s3 = self.public_url.unwrap_or(endpoints.s3);
+        move |key: &NewAccessKey| {
             let (access_key, secret_key) = (key.access_key.clone(), key.secret_key.0.clone());
-            let text = settings(self.format, &Credentials { access_key, secret_key }, &endpoints)?;
+            let text = settings(self.format, &Credentials { access_key, secret_key }, &endpoints);
             context.print(key, &text)?;
 
             if !context.is_json {
@@ -134,18 +134,18 @@ impl SettingsArgs {
                 }
             }
             Ok(())
-        })
+        }
     }
 }
 
 pub(crate) async fn run(
     context: &CliContext,
-    connection: &ConnectionArgs,
+    server: &Server,
     InAccount { account, command }: InAccount<KeyCommand>,
 ) -> anyhow::Result<()> {
     let api = &context.api;
     let (access_key, done) = match command {
-        KeyCommand::Create(args) => return create(context, connection, account, args).await,
+        KeyCommand::Create(args) => return create(context, server, account, args).await,
         KeyCommand::List { user, page: PageArgs { after, max } } => {
             let request = ListAccessKeys { account, user, after, max };
             let now_ms = clock::now_ms();
@@ -184,11 +184,11 @@ pub(crate) async fn run(
 
 async fn create(
     context: &CliContext,
-    connection: &ConnectionArgs,
+    server: &Server,
     account: Option<String>,
     args: CreateArgs,
 ) -> anyhow::Result<()> {
-    let print = args.settings.printer(context, connection)?;
+    let print = args.settings.printer(context, server);
     let grant = args.grant.grant();
     let request = CreateAccessKey {
         account: account.clone(),

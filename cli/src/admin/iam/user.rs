@@ -8,10 +8,9 @@ use wire::clock;
 use wire::names::BucketName;
 use wire::om::{Edit, Entity, EntityChange, EntityKind, PolicyRef};
 
-use super::entity::{
-    GrantArgs, group_permissions, own_permissions, parse_bucket, policy_names, section,
-};
+use super::entity::{GrantArgs, group_permissions, own_permissions, policy_names, section};
 use super::{AccountEntities, InAccount, key};
+use crate::address::parse_bucket;
 use crate::admin::CliContext;
 use crate::admin::container::{PageArgs, more};
 use crate::show::{fields, printable, table, time};
@@ -41,7 +40,7 @@ pub(crate) enum UserCommand {
     Revoke {
         name: String,
         /// The bucket of the grant.
-        #[arg(long, value_parser = parse_bucket)]
+        #[arg(long, value_name = "s3://BUCKET", value_parser = parse_bucket)]
         bucket: BucketName,
         /// The prefix of the grant, if it has one.
         #[arg(long)]

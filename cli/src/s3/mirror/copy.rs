@@ -22,7 +22,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use s3_client::{GetObject, Payload, S3Client, UploadedPart, VersionEntry, etag_of_parts};
 
 use super::history::{SOURCE_ETAG, SOURCE_ID, SOURCE_TIME, id_of};
-use crate::s3::address::S3Address;
+use crate::address::S3Address;
 
 /// Objects up to this length in bytes are held in memory, so that a request can be sent again.
 const SHORT_BYTES: u64 = 1 << 20;

@@ -8,7 +8,7 @@ use anyhow::bail;
 use http::HeaderMap;
 use s3_client::{ListPages, ListRequest, S3Client, VersionEntry, VersionPages};
 
-use crate::s3::address::S3Address;
+use crate::address::S3Address;
 
 /// Metadata of a copy: the id, time and entity tag of the version that it was made from. S3 can set
 /// none of them.

@@ -34,11 +34,10 @@ use self::history::{
 };
 use self::properties::{Property, PropertyComparison, RemoteBucket};
 use self::source::SourceArgs;
-use super::address::S3Address;
-use super::copy::folder_of;
 use super::steps::{self, is_fatal, run_concurrently};
 use super::transfer::Transfers;
-use super::{EndpointArgs, print};
+use super::{ConnectionArgs, print};
+use crate::address::S3Address;
 use crate::show::{count, printable, size};
 
 /// Maximum number of times that a key is looked at again because a copy failed.
@@ -93,13 +92,10 @@ pub(crate) struct MirrorArgs {
     /// Do not compare these, and do not count them as differences. "settings" are those of buckets.
     #[arg(long, value_name = "WHAT", value_delimiter = ',')]
     ignore: Vec<Property>,
-    /// Print only a report, as JSON.
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
     from: SourceArgs,
     #[command(flatten)]
-    server: EndpointArgs,
+    server: ConnectionArgs,
 }
 
 /// What to mirror.
@@ -118,7 +114,7 @@ impl FromStr for MirrorScope {
         }
         let mut location: S3Address = text.parse()?;
         if !location.key.is_empty() {
-            location.key = folder_of(&location);
+            location.key = location.folder();
         }
         Ok(Self::Keys(location))
     }
@@ -164,7 +160,7 @@ struct Mirror<'a> {
 
 pub(super) async fn run(args: MirrorArgs) -> anyhow::Result<ExitCode> {
     let source = args.from.client()?;
-    let region = args.server.connect()?.1;
+    let region = args.server.server()?.region();
 
     steps::run(&args.server, true, async |transfers| {
         let report =
@@ -195,14 +191,15 @@ pub(super) async fn run(args: MirrorArgs) -> anyhow::Result<ExitCode> {
                     from,
                     to,
                     &[format!("{error:#}")],
-                    args.json,
+                    args.server.json,
                 );
                 transfers.bar.suspend(|| print(&line))?;
             }
         }
 
         let report = report.borrow();
-        let text = if args.json { serde_json::to_string(&*report)? + "\n" } else { report.text() };
+        let text =
+            if args.server.json { serde_json::to_string(&*report)? + "\n" } else { report.text() };
         transfers.bar.suspend(|| print(&text))?;
         Ok(if report.different > 0 { ExitCode::FAILURE } else { ExitCode::SUCCESS })
     })
@@ -256,7 +253,7 @@ async fn mirror(
         is_versioned,
         needs_versioning || present.is_some_and(|state| state != Versioning::Unversioned),
     );
-    let (is_absent, is_json) = (present.is_none() && args.dry_run, args.json);
+    let (is_absent, is_json) = (present.is_none() && args.dry_run, args.server.json);
     let comparison = PropertyComparison::new(source_bucket, target_bucket, &args.ignore).await;
     let mirror = Mirror {
         transfers,

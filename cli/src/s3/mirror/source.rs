@@ -8,7 +8,7 @@ use anyhow::{Context, bail};
 use clap::Args;
 use s3_client::{Credentials, S3Client};
 
-use crate::s3::client_of;
+use crate::connection::foreign_s3_client;
 
 /// The server to copy from.
 #[derive(Debug, Args)]
@@ -55,7 +55,7 @@ impl SourceArgs {
         if let Some(token) = setting("aws_session_token") {
             credentials = credentials.with_session_token(token);
         }
-        Ok(client_of(&url, credentials, region, self.source_ca.clone(), None)?.0)
+        foreign_s3_client(&url, credentials, region, self.source_ca.clone())
     }
 }
 

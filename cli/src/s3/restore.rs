@@ -1,5 +1,4 @@
-//! `ferrozone sh key versions|undelete|restore`: shows versions of keys, and makes older ones
-//! current again.
+//! `ferrozone undelete` and `ferrozone restore`: make older versions of keys current again.
 //!
 //! The server lists versions by key, then the newest first. So a restore remembers only two
 //! versions of a key: the latest, and the one to make current. That one is copied onto its own key,
@@ -13,9 +12,10 @@
 //! Not here: deleting versions (`ferrozone rm --version-id`, `ferrozone rb --force`).
 
 use std::collections::BTreeMap;
+use std::process::ExitCode;
 
 use admin_api::Refusal;
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail};
 use clap::Args;
 use futures_util::stream::{self, StreamExt};
 use http::header::{IF_MATCH, IF_NONE_MATCH};
@@ -23,12 +23,30 @@ use http::{HeaderMap, HeaderValue};
 use jiff::Timestamp;
 use s3_client::{Error, S3Client, VersionEntry, VersionPages, Versioning};
 use serde::Serialize;
-use serde_json::json;
-use wire::names::S3_VOLUME;
 
-use super::{parse_s3_bucket, parse_s3_key, print, print_json, to_refusal};
-use crate::sh::parts;
-use crate::show::{count, counter, printable, size, table};
+use crate::address::S3Address;
+use crate::connection::ConnectionArgs;
+use crate::output::{self, not_found, print, print_result, usage};
+use crate::show::{count, counter, printable};
+
+const UNDELETE_EXAMPLES: &str = "\
+Examples:
+  ferrozone undelete s3://photos/cat.jpg
+  ferrozone undelete s3://photos/2026/          # all that was deleted in the folder
+
+Each object gets its newest version again. This needs versioning, copies no data and deletes \
+nothing. An object whose
+versions were all deleted for good cannot come back.";
+
+const RESTORE_EXAMPLES: &str = "\
+Examples:
+  ferrozone restore s3://photos/2026/ --at 2026-12-01T10:00Z --dry-run
+
+Objects that were changed or deleted since then get the version of that time again, and those that \
+did not exist are
+deleted. This needs versioning and copies no data. All versions are kept, so another restore can \
+undo it. If a version
+was deleted for good, the object gets the next older one, or is deleted if there is none.";
 
 /// Maximum number of keys that are changed at once.
 const KEYS_AT_ONCE: usize = 16;
@@ -46,14 +64,34 @@ const HEADERS_OF_ONE_VERSION: [&str; 8] = [
     "x-amz-version-id",
 ];
 
-/// The keys that a command is for.
+/// Arguments of `ferrozone undelete`.
 #[derive(Debug, Args)]
-pub(in crate::sh) struct KeySelectorArgs {
-    /// /s3v/BUCKET/KEY. If it ends with a slash, it means every key below it.
-    address: String,
+#[command(after_help = UNDELETE_EXAMPLES)]
+pub(crate) struct UndeleteArgs {
+    /// s3://BUCKET/KEY. If it ends with a slash, it means every key below it.
+    place: String,
+    /// Everything below a folder, also without a slash at its end.
+    #[arg(short, long)]
+    recursive: bool,
     /// Every key that begins with the address.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "recursive")]
     prefix: bool,
+    /// Only say what would be done.
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    server: ConnectionArgs,
+}
+
+/// Arguments of `ferrozone restore`.
+#[derive(Debug, Args)]
+#[command(after_help = RESTORE_EXAMPLES)]
+pub(crate) struct RestoreArgs {
+    /// The time with its offset, as 2026-12-01T10:00Z or 2026-12-01T11:00:30+01:00.
+    #[arg(long, value_name = "TIME")]
+    at: Timestamp,
+    #[command(flatten)]
+    keys: UndeleteArgs,
 }
 
 /// One key, or all keys with a prefix.
@@ -64,22 +102,19 @@ struct KeySelector {
     is_prefix: bool,
 }
 
-impl KeySelectorArgs {
-    fn selector(&self) -> anyhow::Result<KeySelector> {
-        let whole_bucket = self.address.strip_suffix('/').and_then(|bucket| parts(bucket).ok());
-        let (bucket, key) = match whole_bucket {
-            Some(bucket) => (parse_s3_bucket(bucket)?, String::new()),
-            None if parts::<2>(&self.address).is_ok() => {
-                bail!("{0} is a bucket: write {0}/ to mean every key in it", self.address)
-            }
-            None => parse_s3_key(&self.address)?,
-        };
-        let is_prefix = self.prefix || key.is_empty() || key.ends_with('/');
-        Ok(KeySelector { bucket, key, is_prefix })
-    }
-}
-
 impl KeySelector {
+    fn new(text: &str, is_recursive: bool, is_prefix: bool) -> anyhow::Result<Self> {
+        let place: S3Address =
+            text.parse().map_err(|why| usage(format!("{text:?} is no address: {why}")))?;
+        let is_folder = is_recursive || text.ends_with('/');
+        if place.key.is_empty() && !is_folder {
+            return Err(usage(format!("{place} is a bucket: write {place}/ to mean all its keys")));
+        }
+
+        let key = if is_folder { place.folder() } else { place.key };
+        Ok(Self { bucket: place.bucket, key, is_prefix: is_prefix || is_folder })
+    }
+
     fn includes(&self, key: &str) -> bool {
         if self.is_prefix { key.starts_with(&self.key) } else { key == self.key }
     }
@@ -87,7 +122,7 @@ impl KeySelector {
 
 /// Returns the address of a key.
 fn address(bucket: &str, key: &str) -> String {
-    format!("/{S3_VOLUME}/{bucket}/{}", printable(key))
+    S3Address::new(bucket, key).to_string()
 }
 
 /// Reads the versions of the selected keys: by key, then the newest first.
@@ -110,7 +145,7 @@ impl<'a> VersionReader<'a> {
                 // the end.
                 return Ok(Some(version).filter(|version| self.selector.includes(&version.key)));
             }
-            match self.pages.next().await.map_err(to_refusal)? {
+            match self.pages.next().await? {
                 Some(page) => self.page = page.into_iter(),
                 None => return Ok(None),
             }
@@ -118,55 +153,9 @@ impl<'a> VersionReader<'a> {
     }
 }
 
-/// Shows versions.
-pub(super) async fn list(
-    client: &S3Client,
-    is_json: bool,
-    selector: &KeySelectorArgs,
-    max: usize,
-) -> anyhow::Result<()> {
-    let selector = selector.selector()?;
-    let mut versions = VersionReader::new(client, &selector);
-    let mut found = Vec::new();
-    while found.len() <= max
-        && let Some(version) = versions.next().await?
-    {
-        found.push(version);
-    }
-    let is_truncated = found.len() > max;
-    found.truncate(max);
-
-    if is_json {
-        let items: Vec<_> = found
-            .iter()
-            .map(|version| {
-                json!({
-                    "key": version.key, "version_id": version.version_id,
-                    "is_latest": version.is_latest, "is_delete_marker": version.is_delete_marker,
-                    "last_modified": version.last_modified,
-                    "size_bytes": version.size_bytes, "etag": version.etag,
-                })
-            })
-            .collect();
-        return print_json(&json!({ "items": items, "is_truncated": is_truncated }));
-    }
-
-    let rows = found.into_iter().map(|version| {
-        let size =
-            if version.is_delete_marker { "deleted".to_owned() } else { size(version.size_bytes) };
-        let latest = if version.is_latest { "latest" } else { "" };
-        vec![version.key, version.version_id, version.last_modified, size, latest.to_owned()]
-    });
-    let mut text = table(&["key", "version", "modified", ">size", ""], rows);
-    if is_truncated {
-        text.push_str("There are more: show them with a larger --max\n");
-    }
-    print(text.as_bytes())
-}
-
 /// Which version of a key to make current.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum RestorePoint {
+enum RestorePoint {
     /// The newest object, if the key is deleted.
     Undelete,
     /// The version that was current at this time.
@@ -367,6 +356,7 @@ async fn attributes(
 /// What a restore did, in numbers of keys.
 #[derive(Debug, Default, Serialize)]
 struct RestoreReport {
+    #[serde(rename = "dry_run")]
     is_dry_run: bool,
     restored: u64,
     deleted: u64,
@@ -419,18 +409,24 @@ impl RestoreReport {
     }
 }
 
+/// Gives deleted keys their newest version again.
+pub(crate) async fn undelete(args: UndeleteArgs) -> anyhow::Result<ExitCode> {
+    run(args, RestorePoint::Undelete).await
+}
+
+/// Makes keys what they were at a time.
+pub(crate) async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
+    run(args.keys, RestorePoint::At(args.at)).await
+}
+
 /// Makes the chosen version of each selected key the current one. Deletes the keys that did not
 /// exist then.
-pub(super) async fn restore(
-    client: &S3Client,
-    is_json: bool,
-    selector: &KeySelectorArgs,
-    point: RestorePoint,
-    is_dry_run: bool,
-) -> anyhow::Result<()> {
-    let selector = selector.selector()?;
+async fn run(args: UndeleteArgs, point: RestorePoint) -> anyhow::Result<ExitCode> {
+    let selector = KeySelector::new(&args.place, args.recursive, args.prefix)?;
+    let (is_json, is_dry_run) = (args.server.json, args.dry_run);
+    let client = &args.server.s3_client()?;
     let bucket = selector.bucket.as_str();
-    if client.bucket_versioning(bucket).await.map_err(to_refusal)? != Versioning::Enabled {
+    if client.bucket_versioning(bucket).await? != Versioning::Enabled {
         return Err(Refusal::conflict(format!(
             "versioning of bucket {bucket} is not enabled, so restoring a key could overwrite \
              its data for good; enable versioning first"
@@ -461,12 +457,11 @@ pub(super) async fn restore(
         match outcome {
             Ok((address, Ok(action))) => {
                 let line = report.add(&address, &action).filter(|_| !is_json);
-                line.map_or(Ok(()), |line| bar.suspend(|| print(line.as_bytes())))?;
+                line.map_or(Ok(()), |line| bar.suspend(|| print(&line)))?;
             }
             Ok((address, Err(failure))) => {
-                bar.suspend(|| {
-                    eprintln!("ferrozone: {address} was not restored: {}", failure.message)
-                });
+                let error = anyhow!("{address} was not restored: {}", failure.message);
+                bar.suspend(|| output::report(&error));
                 report.add_failure(failure.reason);
             }
             // No more keys follow, but those found before are still being restored.
@@ -478,13 +473,9 @@ pub(super) async fn restore(
     bar.finish_and_clear();
 
     if is_empty {
-        let message = format!("{} has no versions", address(bucket, &selector.key));
-        return Err(Refusal::new("not_found", message).into());
+        return Err(not_found(format!("{} has no versions", address(bucket, &selector.key))));
     }
-    match is_json {
-        true => print_json(&serde_json::to_value(&report)?)?,
-        false => print(report.text().as_bytes())?,
-    }
+    print_result(is_json, &report, &report.text())?;
 
     if let Some(error) = listing_error {
         return Err(error.context("list the keys; those that were not listed are not restored"));
@@ -492,7 +483,7 @@ pub(super) async fn restore(
     if report.failed > 0 {
         bail!("{} could not be restored", count(report.failed, "key"));
     }
-    Ok(())
+    Ok(ExitCode::SUCCESS)
 }
 
 #[cfg(test)]
@@ -567,24 +558,22 @@ mod tests {
 
     #[test]
     fn a_slash_at_the_end_means_all_keys_below() {
-        let selector = |address: &str, prefix| {
-            KeySelectorArgs { address: address.to_owned(), prefix }.selector()
-        };
+        let selector = |address: &str, prefix| KeySelector::new(address, false, prefix);
         for (address, prefix, key, is_prefix) in [
-            ("/s3v/b/a/c", false, "a/c", false),
-            ("/s3v/b/a/c", true, "a/c", true),
-            ("/s3v/b/a/", false, "a/", true),
-            ("/s3v/b/", false, "", true),
+            ("s3://b/a/c", false, "a/c", false),
+            ("s3://b/a/c", true, "a/c", true),
+            ("s3://b/a/", false, "a/", true),
+            ("s3://b/", false, "", true),
         ] {
             let expected = KeySelector { bucket: "b".to_owned(), key: key.to_owned(), is_prefix };
             assert_eq!(selector(address, prefix).unwrap(), expected, "{address}");
         }
 
-        for address in ["/s3v/b", "/s3v/", "/sales/q1/"] {
+        for address in ["s3://b", "s3://", "/s3v/b/"] {
             assert!(selector(address, false).is_err(), "{address}");
         }
 
-        let key = selector("/s3v/b/a", false).unwrap();
+        let key = selector("s3://b/a", false).unwrap();
         assert!(key.includes("a") && !key.includes("ab"));
     }
 }

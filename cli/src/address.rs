@@ -7,43 +7,57 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-use anyhow::bail;
+use anyhow::{anyhow, bail};
+use wire::names::{BucketName, KeyName};
 
+use crate::output::usage;
 use crate::show::printable;
 
 const SCHEME: &str = "s3://";
 
 /// A bucket with a key or a prefix of keys, which may be empty.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct S3Address {
-    pub(super) bucket: String,
-    pub(super) key: String,
+pub(crate) struct S3Address {
+    pub(crate) bucket: String,
+    pub(crate) key: String,
 }
 
 impl S3Address {
-    pub(super) fn new(bucket: &str, key: &str) -> Self {
+    pub(crate) fn new(bucket: &str, key: &str) -> Self {
         Self { bucket: bucket.to_owned(), key: key.to_owned() }
     }
 
     /// Returns the bucket, or an error if a key is named.
-    pub(super) fn require_bucket(&self) -> anyhow::Result<&str> {
+    pub(crate) fn require_bucket(&self) -> anyhow::Result<&str> {
         if !self.key.is_empty() {
-            bail!("{self} names an object: name a bucket, as s3://{}", self.bucket);
+            let bucket = &self.bucket;
+            return Err(usage(format!("{self} names a key: name a bucket, as {SCHEME}{bucket}")));
         }
         Ok(&self.bucket)
     }
 
     /// Refuses an address without a key.
-    pub(super) fn require_key(&self) -> anyhow::Result<()> {
+    pub(crate) fn require_key(&self) -> anyhow::Result<()> {
         if self.key.is_empty() {
-            bail!("{self} names a bucket: name an object, as {SCHEME}{}/KEY", self.bucket);
+            return Err(usage(format!("{self} names a bucket: name an object, as {self}/KEY")));
         }
         Ok(())
     }
 
     /// Returns whether a name can be appended, because it is a bucket or ends with a slash.
-    pub(super) fn is_folder(&self) -> bool {
+    pub(crate) fn is_folder(&self) -> bool {
         self.key.is_empty() || self.key.ends_with('/')
+    }
+
+    /// Returns the prefix of all keys below it.
+    pub(crate) fn folder(&self) -> String {
+        if self.is_folder() { self.key.clone() } else { format!("{}/", self.key) }
+    }
+
+    /// Returns the bucket and the key, if there is one, as the admin API takes them.
+    pub(crate) fn names(&self) -> anyhow::Result<(BucketName, Option<KeyName>)> {
+        let key = (!self.key.is_empty()).then(|| KeyName::new(&self.key)).transpose()?;
+        Ok((BucketName::new(&self.bucket)?, key))
     }
 }
 
@@ -67,9 +81,24 @@ impl FromStr for S3Address {
     }
 }
 
+/// Parses `s3://BUCKET`. The name alone is enough where only a bucket can be meant.
+pub(crate) fn parse_bucket(text: &str) -> anyhow::Result<BucketName> {
+    if !text.starts_with(SCHEME) {
+        return Ok(BucketName::new(text)?);
+    }
+    let address: S3Address = text.parse().map_err(anyhow::Error::msg)?;
+    Ok(BucketName::new(address.require_bucket()?)?)
+}
+
+/// Parses `s3://BUCKET/KEY`.
+pub(crate) fn parse_object(text: &str) -> anyhow::Result<(BucketName, KeyName)> {
+    let (bucket, key) = text.parse::<S3Address>().map_err(anyhow::Error::msg)?.names()?;
+    Ok((bucket, key.ok_or_else(|| anyhow!("it names no key: write s3://BUCKET/KEY"))?))
+}
+
 /// The source or the target of a copy.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Address {
+pub(crate) enum Address {
     /// An object, or objects.
     S3(S3Address),
     /// A file or folder.
@@ -92,7 +121,7 @@ impl FromStr for Address {
 }
 
 /// Returns the path below `folder` for an object with this relative name.
-pub(super) fn path_below(folder: &Path, name: &str) -> anyhow::Result<PathBuf> {
+pub(crate) fn path_below(folder: &Path, name: &str) -> anyhow::Result<PathBuf> {
     let is_plain = |part: &str| !matches!(part, "" | "." | "..");
     if !name.split('/').all(is_plain) {
         bail!("the key cannot become a file: a part of its name is empty, \".\" or \"..\"");

@@ -1,0 +1,173 @@
+//! `ferrozone bucket public`: lets anyone read a bucket or a folder, or blocks that again.
+//!
+//! In S3 this takes two settings: a statement in the bucket's policy, and a public access block
+//! that permits it.
+//!
+//! Invariants:
+//! * The other statements of the policy stay.
+//! * `on` opens only what it names. It is refused if the block holds back other public statements.
+
+use admin_api::Refusal;
+use anyhow::Context;
+use auth::Policy;
+use s3_client::S3Client;
+use serde_json::{Value, json};
+use wire::names::BucketName;
+
+use super::{BucketSetting, Switch, items};
+use crate::address::S3Address;
+use crate::output::{print_result, usage};
+use crate::provision::setting::{POLICY, PUBLIC_ACCESS_BLOCK};
+use crate::show::printable;
+
+/// The id of the statement that this command manages.
+const SID: &str = "PublicRead";
+
+/// A bucket's policy, split into what this command manages and the rest.
+struct SplitPolicy {
+    /// The policy without our statement.
+    rest: Value,
+    /// The resources of our statement.
+    resources: Vec<Value>,
+}
+
+impl SplitPolicy {
+    fn new(mut policy: Value) -> Self {
+        if policy.is_null() {
+            policy = json!({"Version": "2012-10-17"});
+        }
+        let is_ours = |statement: &Value| *statement == public_read(&statement["Resource"]);
+        let (ours, others): (Vec<_>, Vec<_>) =
+            items(policy["Statement"].take()).into_iter().partition(is_ours);
+
+        policy["Statement"] = others.into();
+        let resources = ours.into_iter().flat_map(|mut it| items(it["Resource"].take())).collect();
+        Self { rest: policy, resources }
+    }
+
+    /// Returns the whole policy, or `null` if it has no statement.
+    fn joined(&self) -> Value {
+        let mut policy = self.rest.clone();
+        let mut statements = items(policy["Statement"].take());
+        if !self.resources.is_empty() {
+            statements.push(public_read(&self.resources.clone().into()));
+        }
+        if statements.is_empty() {
+            return Value::Null;
+        }
+        policy["Statement"] = statements.into();
+        policy
+    }
+
+    /// Returns whether other statements than ours are public. If they cannot be read, they may be.
+    fn is_rest_public(&self, bucket: &BucketName) -> bool {
+        let is_empty = self.rest["Statement"].as_array().is_some_and(Vec::is_empty);
+        let policy = Policy::parse(self.rest.to_string().as_bytes(), bucket.as_str());
+        !is_empty && policy.ok().is_none_or(|policy| policy.is_public())
+    }
+}
+
+fn public_read(resources: &Value) -> Value {
+    json!({
+        "Sid": SID, "Effect": "Allow", "Principal": "*", "Action": "s3:GetObject",
+        "Resource": resources,
+    })
+}
+
+/// Changes who may read if `state` is given, and shows it.
+pub(super) async fn run(
+    s3: &S3Client,
+    place: &S3Address,
+    state: Option<Switch>,
+    is_json: bool,
+) -> anyhow::Result<()> {
+    let bucket = BucketName::new(&place.bucket).map_err(|error| usage(error.to_string()))?;
+    if place.key.contains(['*', '?', '$']) {
+        return Err(usage(
+            "*, ? and $ have a meaning in a policy: use \"ferrozone bucket policy\"",
+        ));
+    }
+    if state == Some(Switch::Off) {
+        place.require_bucket()?;
+    }
+
+    let policy_setting = BucketSetting::new(s3, &bucket, POLICY);
+    let block_setting = BucketSetting::new(s3, &bucket, PUBLIC_ACCESS_BLOCK);
+    let mut policy = SplitPolicy::new(policy_setting.read().await?);
+    let mut block = block_setting.read().await?;
+
+    match state {
+        Some(Switch::On) => {
+            if block["RestrictPublicBuckets"] == true && policy.is_rest_public(&bucket) {
+                return Err(Refusal::conflict(format!(
+                    "nothing was changed, because the policy of {bucket} has other public \
+                     statements, which would take effect too: see \"ferrozone bucket policy\""
+                ))
+                .into());
+            }
+            if block["RestrictPublicBuckets"] == true {
+                policy.resources.clear();
+            }
+            let resource = Value::from(format!("arn:aws:s3:::{bucket}/{}*", place.folder()));
+            policy.resources.retain(|other| *other != resource);
+            policy.resources.push(resource);
+
+            let before = block.clone();
+            block["BlockPublicPolicy"] = false.into();
+            block["RestrictPublicBuckets"] = false.into();
+            block_setting.write(&block).await?;
+            if let Err(error) = policy_setting.write(&policy.joined()).await {
+                let restored = block_setting.write(&before).await;
+                restored.with_context(|| format!("{error:#}; public policies stay permitted"))?;
+                return Err(error);
+            }
+        }
+        Some(Switch::Off) => {
+            // The block may refuse the rest of the policy, so the policy is written first.
+            if !std::mem::take(&mut policy.resources).is_empty() {
+                policy_setting.write(&policy.joined()).await?;
+            }
+            block = json!({
+                "BlockPublicAcls": true, "IgnorePublicAcls": true,
+                "BlockPublicPolicy": true, "RestrictPublicBuckets": true,
+            });
+            block_setting.write(&block).await?;
+        }
+        None => {}
+    }
+
+    show(&bucket, &policy, &block, is_json)
+}
+
+fn show(
+    bucket: &BucketName,
+    policy: &SplitPolicy,
+    block: &Value,
+    is_json: bool,
+) -> anyhow::Result<()> {
+    let is_open = block["RestrictPublicBuckets"] != true;
+    let readable: Vec<String> = (policy.resources.iter().filter(|_| is_open))
+        .filter_map(|resource| resource.as_str()?.strip_prefix("arn:aws:s3:::"))
+        .map(|path| format!("s3://{path}"))
+        .collect();
+    let has_other_statements = is_open && policy.is_rest_public(bucket);
+    let permits_acls = block["IgnorePublicAcls"] != true;
+
+    let mut text: String =
+        readable.iter().map(|place| format!("Anyone may read {}\n", printable(place))).collect();
+    if has_other_statements {
+        text += "The policy has public statements of its own: see \"ferrozone bucket policy\".\n";
+    }
+    if permits_acls {
+        text += "Public ACLs are not blocked.\n";
+    }
+    if text.is_empty() {
+        text = format!("s3://{bucket} is private.\n");
+    }
+
+    let result = json!({
+        "bucket": bucket, "readable": readable,
+        "has_other_public_statements": has_other_statements, "permits_public_acls": permits_acls,
+    });
+    print_result(is_json, &result, &text)
+}

@@ -6,6 +6,8 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
+use rustix::fs::Access;
+use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
 /// Returns the path of the root credentials.
@@ -31,6 +33,12 @@ pub(crate) fn check_private(file: &Path) -> anyhow::Result<()> {
         bail!("{0} can be read by every user of this machine: chmod 600 {0}", file.display());
     }
     Ok(())
+}
+
+/// Returns whether a file's directory exists, and this process may not create files in it.
+pub(crate) fn is_in_read_only_directory(file: &Path) -> bool {
+    let dir = file.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new("."));
+    matches!(rustix::fs::access(dir, Access::WRITE_OK), Err(Errno::ROFS | Errno::ACCESS))
 }
 
 /// Writes a JSON file completely or not at all, durably, and readable only by this user.

@@ -17,7 +17,8 @@ use wire::ids::ClusterId;
 
 use crate::config::Config;
 use crate::files::{
-    check_private, credentials_file, read_json, write_json, write_unless_disk_full,
+    check_private, credentials_file, is_in_read_only_directory, read_json, write_json,
+    write_unless_disk_full,
 };
 
 /// Letters of generated access keys: upper case and digits, as in AWS's.
@@ -175,7 +176,14 @@ impl Credentials {
                     bail!("the root user needs at least 3 characters and its password 8");
                 }
                 let given = Self { access_key, secret_key };
-                if kept.as_ref() != Some(&given) {
+                let is_outdated = kept.as_ref() != Some(&given);
+                if is_outdated && is_in_read_only_directory(file) {
+                    tracing::warn!(
+                        file = %file.display(),
+                        "the environment gave other root credentials than this read-only file: \
+                         commands that take them from the file will be denied access"
+                    );
+                } else if is_outdated {
                     write_unless_disk_full(file, &given)?;
                 }
                 Ok((given, CredentialsOrigin::Given))

@@ -121,7 +121,7 @@ fn names(config: &Config) -> BTreeSet<String> {
 
 /// Returns whether a directory is missing or holds only what an empty file system, a refused start
 /// or an interrupted restore leaves.
-fn is_empty(dir: &Path) -> bool {
+pub(crate) fn is_empty(dir: &Path) -> bool {
     let is_nothing = |name: &OsStr| name.to_str().is_some_and(is_beside_metadata);
     match std::fs::read_dir(dir) {
         Ok(entries) => entries.flatten().all(|entry| is_nothing(&entry.file_name())),

@@ -3,6 +3,7 @@
 //! Not here: starting them (`roles`, `disk_set`).
 
 use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Context;
@@ -18,6 +19,7 @@ use wire::limits::BLOCK_BYTES_MAX;
 
 use crate::config::{Config, Group};
 use crate::error::SetupError;
+use crate::files::is_in_read_only_directory;
 use crate::identity::ClusterIdentity;
 
 /// Maximum size of a segment of SCM's log.
@@ -44,11 +46,44 @@ pub(crate) fn sole_voter(config: &Config) -> ReplicaConfig {
 
 /// Opens the notes of the replicas that this node of a cluster has had.
 pub(crate) fn markers(config: &Config) -> anyhow::Result<ReplicaMarkers> {
-    let dir = config.marker_dir();
+    let mut dir = config.marker_dir();
+    if has_no_place_for_markers(config) {
+        copy_markers(&dir, &config.data_dir).context(SetupError)?;
+        dir.clone_from(&config.data_dir);
+    }
+
     // Not `open_own`, because the directory also holds configuration that other users may have to
     // read.
-    let opened = Directory::open(&dir).with_context(|| format!("open {}", dir.display()));
+    let opened = Directory::open(&dir).with_context(|| {
+        format!(
+            "open {} for writing. This node records there that it has run. Make the directory \
+             writable, or set cluster.marker_dir to one that is not lost with the data",
+            dir.display()
+        )
+    });
     Ok(ReplicaMarkers::new(Arc::new(opened.context(SetupError)?)))
+}
+
+/// Returns whether the markers must lie in the data directory, because the node's own directory is
+/// read-only. A node with several disks has no such fallback, since any of them may be missing.
+pub(crate) fn has_no_place_for_markers(config: &Config) -> bool {
+    config.cluster.marker_dir.is_none()
+        && config.disks.is_empty()
+        && is_in_read_only_directory(&config.cluster_file())
+}
+
+/// Copies the markers that were written before their directory became read-only.
+fn copy_markers(from: &Path, to: &Path) -> anyhow::Result<()> {
+    let copy = || -> std::io::Result<()> {
+        for entry in std::fs::read_dir(Path::new(".").join(from))? {
+            let name = PathBuf::from(entry?.file_name());
+            if name.extension() == Some("lived".as_ref()) && !to.join(&name).exists() {
+                std::fs::copy(from.join(&name), to.join(&name))?;
+            }
+        }
+        Ok(())
+    };
+    copy().with_context(|| format!("copy *.lived from {} to {}", from.display(), to.display()))
 }
 
 /// Returns the settings of the replica that the configuration names, without its network.

@@ -46,8 +46,9 @@ use crate::disk_set::{DiskSet, DiskSetLinks, Survey, Voters};
 use crate::error::SetupError;
 use crate::identity::ClusterIdentity;
 use crate::listeners::bind;
+use crate::mount_check;
 use crate::network::{Network, ServedRoles};
-use crate::role_config::{datanode_config, om_config, scm_config};
+use crate::role_config::{datanode_config, has_no_place_for_markers, om_config, scm_config};
 use crate::worker_report::WorkerReport;
 
 /// How long to wait for an answer from a second replica with this node's raft id. The same network
@@ -139,6 +140,14 @@ impl Roles {
     ) -> anyhow::Result<(Self, ServedRoles)> {
         let RoleContext { config, cluster, workers, readiness, .. } = context;
         let mut served = ServedRoles::default();
+        if config.is_cluster() && config.groups().count() > 0 && has_no_place_for_markers(config) {
+            tracing::warn!(
+                "{} is read-only, so the record that this node has voted is kept with its data. \
+                 If that disk is emptied, the node may start as if it were new, which can lose \
+                 writes. Set cluster.marker_dir to a directory on another disk",
+                config.marker_dir().display()
+            );
+        }
 
         readiness.wait_for("the storage container manager");
         let mut scm_role = None;
@@ -282,6 +291,8 @@ impl Roles {
 /// address before it listens there, and no other node under its raft id. It asks the configured and
 /// remembered nodes, then those that they list under that id.
 ///
+/// The same answers show a replica that has lost its directory ([`refuse_wiped_replica`]).
+///
 /// Nodes that do not answer in time are ignored. Peers then listen to only one of the two
 /// (`consensus`).
 async fn refuse_duplicate_replica(
@@ -320,12 +331,34 @@ async fn refuse_duplicate_replica(
                         duplicate_replica_error(config, group, address, &own).context(SetupError)
                     );
                 }
+                refuse_wiped_replica(config, group, mine).context(SetupError)?;
+
                 let of_mine = group.members.iter().filter(|info| info.member.raft_id == mine);
                 named.extend(of_mine.map(|info| info.member.address.clone()));
             }
         }
 
         round = named.into_iter().filter(|address| known.insert(address.clone())).collect();
+    }
+    Ok(())
+}
+
+/// Refuses an empty directory if the leader knows that this replica has stored log entries. This
+/// helps when the markers were lost with the data. It does not replace them, because a leader knows
+/// only what happened since its election.
+fn refuse_wiped_replica(config: &Config, group: &GroupInfo, raft_id: u64) -> anyhow::Result<()> {
+    let dir = if group.group == Group::Om.name() { config.om_dir() } else { config.scm_dir() };
+    let own = group.members.iter().find(|info| info.member.raft_id == raft_id);
+    let stored = own.and_then(|info| info.match_index).unwrap_or(0);
+    if stored > 0 && config.disks.is_empty() && mount_check::is_empty(&dir) {
+        anyhow::bail!(
+            "{} is empty, but replica {raft_id} has lived on this node: the leader of {} knows \
+             that it stored {stored} log entries. It must not begin anew, because it has \
+             forgotten its votes. Mount its disk. If that is lost, make a new node (`ferrozone \
+             cluster add-node`) and run `ferrozone admin replace-node`",
+            dir.display(),
+            group.group
+        );
     }
     Ok(())
 }

@@ -16,10 +16,14 @@ PACKAGES = {
     "etcd": "etcd=3.4.16",
     "helm": "kubernetes-helm=4.2.0",
     "kube-apiserver": "kubernetes-server=1.34.3",
+    "kube-controller-manager": "kubernetes-server=1.34.3",
+    "kube-scheduler": "kubernetes-server=1.34.3",
     "kubectl": "kubernetes-client=1.34.3",
     "mc": "minio-client=2025.08.13.08.35.41",
     "minio": "minio-server=2025.01.20.14.49.07",
     "prometheus": "prometheus=2.34.0",
+    "promtool": "prometheus=2.34.0",
+    "traefik": "traefik=3.7.1",
 }
 
 

@@ -1,0 +1,64 @@
+{{/* The prefix of all names. A StatefulSet's name may have 52 characters, with "-datanode". */}}
+{{- define "ferrozone.name" -}}
+{{- $default := ternary .Release.Name (print .Release.Name "-ferrozone") (contains "ferrozone" .Release.Name) -}}
+{{- .Values.fullnameOverride | default $default | trunc 43 | trimSuffix "-" -}}
+{{- end }}
+
+{{- define "ferrozone.image" -}}
+{{ .Values.image.repository }}:{{ .Values.image.tag }}
+{{- end }}
+
+{{/* The labels that select all pods of the release. */}}
+{{- define "ferrozone.selector" -}}
+app.kubernetes.io/name: ferrozone
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{- define "ferrozone.labels" -}}
+{{ include "ferrozone.selector" . }}
+app.kubernetes.io/managed-by: {{ .Release.Service }}
+helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
+{{- end }}
+
+{{/* The domain in which each pod has its name. */}}
+{{- define "ferrozone.podDomain" -}}
+{{ include "ferrozone.name" . }}-pods.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end }}
+
+{{/* The component whose pods serve S3 and the console. */}}
+{{- define "ferrozone.s3Component" -}}
+{{ ternary "gateway" "server" (eq .Values.mode "cluster") }}
+{{- end }}
+
+{{/* The name of a Secret. Takes the root context and a key of existingSecrets. */}}
+{{- define "ferrozone.secretName" -}}
+{{- $root := first . }}{{ $key := last . -}}
+{{ get $root.Values.existingSecrets $key | default (print (include "ferrozone.name" $root) "-" (kebabcase $key)) }}
+{{- end }}
+
+{{/* The names of a number of volumes, as a list in JSON: "data", "data2", "data3" ... */}}
+{{- define "ferrozone.volumeNames" -}}
+{{- $names := list "data" }}
+{{- range untilStep 2 (add1 . | int) 1 }}{{ $names = append $names (print "data" .) }}{{ end }}
+{{- toJson $names }}
+{{- end }}
+
+{{/* Writes TOML. Helm's toToml would write the numbers of a values file as floats. */}}
+{{- define "ferrozone.toml" -}}
+{{- $tables := list }}
+{{- range $key, $value := . }}
+{{- if kindIs "map" $value }}
+{{- $tables = append $tables (printf "[%s]%s" $key (include "ferrozone.toml" $value)) }}
+{{- else if and $value (kindIs "slice" $value) (kindIs "map" (first $value)) }}
+{{- range $value }}
+{{- $tables = append $tables (printf "[[%s]]%s" $key (include "ferrozone.toml" .)) }}
+{{- end }}
+{{- else if not (kindIs "invalid" $value) }}
+{{ $key }} = {{ toJson $value }}
+{{- end }}
+{{- end }}
+{{- range $tables }}
+
+{{ . }}
+{{- end }}
+{{- end }}

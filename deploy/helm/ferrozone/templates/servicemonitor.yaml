@@ -1,0 +1,28 @@
+{{- if .Values.serviceMonitor.enabled -}}
+apiVersion: monitoring.coreos.com/v1
+kind: ServiceMonitor
+metadata:
+  name: {{ include "ferrozone.name" . }}
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- merge (include "ferrozone.labels" . | fromYaml) .Values.serviceMonitor.labels | toYaml | nindent 4 }}
+spec:
+  # The headless Service has all pods, also those that are not ready.
+  selector:
+    matchLabels:
+      {{- include "ferrozone.selector" . | nindent 6 }}
+      app.kubernetes.io/component: pods
+  endpoints:
+    - port: admin
+      path: /metrics
+      interval: {{ .Values.serviceMonitor.interval }}
+      authorization:
+        credentials:
+          name: {{ include "ferrozone.secretName" (list . "metricsToken") | quote }}
+          key: token
+      relabelings:
+        # The alert rules expect "ferrozone" in the job's name.
+        - { action: replace, targetLabel: job, replacement: ferrozone/{{ .Release.Name }} }
+        # A pod's address changes at each restart, but its name stays.
+        - { action: replace, targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name] }
+{{- end }}

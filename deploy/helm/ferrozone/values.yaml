@@ -1,0 +1,139 @@
+# docs/kubernetes.md explains how to use these values.
+
+# "server" runs one pod. "cluster" runs pods for metadata, for data and for S3.
+mode: server
+
+# No image is published. Build it, and push it to a registry that your cluster can reach.
+image:
+  repository: ferrozone
+  tag: latest
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+# The settings of docs/configuration.md, for all pods. They are stored in a ConfigMap, so they must
+# not contain secrets. For example:
+#   buckets: [photos]
+#   s3: { region: eu-1, trusted_proxies: [10.244.7.0/24] }
+config: {}
+
+# Names of Secrets that you made. For each empty name, the first install generates a Secret and
+# later upgrades keep it. With `helm template`, Argo CD or the like, name your own.
+existingSecrets:
+  # The root user: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+  root: ""
+  # In a cluster, its id and key: cluster.json.
+  clusterKey: ""
+  # In a cluster, the certificate for calls between pods: tls.crt, tls.key and ca.crt.
+  nodeCertificate: ""
+  # With serviceMonitor.enabled, the bearer token for /metrics: token.
+  metricsToken: ""
+
+# The name of a Secret with tls.crt and tls.key. If it is set, S3 and the console speak HTTPS.
+tlsSecret: ""
+
+# The pod of the mode "server".
+server:
+  storage:
+    # With three or more volumes, any one of them may fail, and a third of the space is usable.
+    volumes: 1
+    size: 20Gi
+    # Empty for the default StorageClass.
+    className: ""
+  resources:
+    requests: { cpu: 100m, memory: 512Mi }
+    limits: { memory: 2Gi }
+  nodeSelector: {}
+  tolerations: []
+
+# The pods of the mode "cluster".
+cluster:
+  # Stops all pods and keeps their volumes. A change of the image needs this.
+  stopped: false
+  # The node label whose values fail independently. Two meta pods never share a value, nor do two
+  # datanodes. Empty for trials on one machine.
+  topologyKey: kubernetes.io/hostname
+  # OM and SCM.
+  meta:
+    # 3 or 5. This cannot be changed after the install.
+    replicas: 3
+    # The numbers of the pods whose volumes were lost, in the order in which that happened. Only
+    # append to this list. See "Replace a meta pod's volumes" in docs/kubernetes.md.
+    replaced: []
+    storage:
+      size: 10Gi
+      className: ""
+      # A second volume records that the pod has voted, so that an emptied first one is noticed.
+      markerSize: 1Gi
+    resources:
+      requests: { cpu: 100m, memory: 512Mi }
+      limits: { memory: 2Gi }
+    nodeSelector: {}
+    tolerations: []
+  datanode:
+    # At least 3. Decommission a datanode before you lower this.
+    replicas: 3
+    storage:
+      volumes: 1
+      size: 100Gi
+      className: ""
+    resources:
+      requests: { cpu: 100m, memory: 256Mi }
+      limits: { memory: 2Gi }
+    nodeSelector: {}
+    tolerations: []
+  # S3 and the console. Gateways have no volumes.
+  gateway:
+    replicas: 2
+    resources:
+      requests: { cpu: 100m, memory: 256Mi }
+      limits: { memory: 1Gi }
+    nodeSelector: {}
+    tolerations: []
+
+# The Service of S3, on port 9000.
+service:
+  type: ClusterIP
+  annotations: {}
+
+ingress:
+  enabled: false
+  className: ""
+  # The controller must accept bodies of any size, and should not buffer them.
+  annotations: {}
+  # The host name of S3.
+  host: ""
+  # Also route BUCKET.HOST. This needs a wildcard in DNS and in the certificate.
+  virtualHosts: false
+  # The host name of the console. Without it, the console has no route.
+  consoleHost: ""
+  # The name of a Secret with the certificate for these names.
+  tlsSecret: ""
+
+# For the Prometheus Operator.
+serviceMonitor:
+  enabled: false
+  interval: 30s
+  labels: {}
+
+# These apply to all pods.
+podAnnotations: {}
+podLabels: {}
+priorityClassName: ""
+# On OpenShift, set runAsUser, runAsGroup and fsGroup to null.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+  # Otherwise every start would wait until the kubelet has changed the owner of every file.
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: { type: RuntimeDefault }
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []
+
+# The address on which the pods listen. Write "[::]" if they have IPv6 addresses.
+bindAddress: 0.0.0.0
+clusterDomain: cluster.local
+# The prefix of all names. By default it is the release's name, with "-ferrozone" if that lacks it.
+fullnameOverride: ""

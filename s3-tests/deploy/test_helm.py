@@ -1,0 +1,423 @@
+"""The Helm chart and the commands of docs/kubernetes.md.
+
+A real control plane accepts and schedules the pods, in namespaces that enforce the `restricted` Pod
+Security Standard. No kubelet runs them, but the stand-in of `harness.kubelet`. Needs root.
+"""
+
+import base64
+import contextlib
+import os
+import pathlib
+import re
+import secrets
+import shlex
+import shutil
+import ssl
+import subprocess
+import types
+
+import pytest
+import urllib3
+import yaml
+
+from harness import console, kubelet
+from harness.clients import client_of
+from harness.kubernetes import ControlPlane
+from harness.manual import Manual
+from harness.private_network import private_network
+from harness.programs import program
+from harness.waiting import wait_until
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]
+
+DEPLOY = pathlib.Path(__file__).resolve().parents[2] / "deploy"
+CHART = DEPLOY / "helm" / "ferrozone"
+UPGRADE = "helm upgrade ferrozone deploy/helm/ferrozone --reuse-values"
+DEADLINE_S = 300
+# Small files and short deadlines. The large number must not reach the TOML file as a float.
+SMALL = {
+    "admin": {"disk_full_percent": 100},
+    "s3": {"connections_max": 1_000_000},
+    "om": {"log_segment": "4MiB"},
+    "scm": {"stale_after": "8s", "dead_after": "15s", "repair_delay": "1s"},
+    "datanode": {"growth_step": "4MiB", "reserve": "16MiB"},
+}
+SERVICE_MONITOR = {
+    "metadata": {"name": "servicemonitors.monitoring.coreos.com"},
+    "spec": {
+        "group": "monitoring.coreos.com",
+        "scope": "Namespaced",
+        "names": {"kind": "ServiceMonitor", "plural": "servicemonitors"},
+        "versions": [
+            {
+                "name": "v1",
+                "served": True,
+                "storage": True,
+                "schema": {
+                    "openAPIV3Schema": {
+                        "type": "object",
+                        "x-kubernetes-preserve-unknown-fields": True,
+                    }
+                },
+            }
+        ],
+    },
+}
+
+
+def helm(*words):
+    return subprocess.run([program("helm"), *words], capture_output=True, text=True)
+
+
+@pytest.mark.parametrize("mode", ["server", "cluster"])
+def test_lint(mode):
+    everything = "ingress.enabled=true,ingress.host=a.test,serviceMonitor.enabled=true,tlsSecret=a"
+    for values in (f"mode={mode}", f"mode={mode},{everything}"):
+        done = helm("lint", "--strict", CHART, "--set", values)
+        assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.mark.parametrize(
+    "values, message",
+    [
+        ("mode=distributed", "/mode"),
+        ("cluster.meta.replicas=2", "/cluster/meta/replicas"),
+        ("cluster.datanode.replicas=2", "/cluster/datanode/replicas"),
+        ("cluster.meta.replaced={3}", "no meta pod with this number"),
+        ("server.storage.size=20", "/server/storage/size"),
+        ("server.storge.size=20Gi", "storge"),
+        ("config.data_dir=/tmp", "/config/data_dir"),
+        ("config.users[0].secret_key=secret", "/config/users"),
+        ("ingress.enabled=true", "/ingress/host"),
+        ("ingress.enabled=true,ingress.host=a.test,ingress.consoleHost=a.test", "must differ"),
+    ],
+)
+def test_bad_values_are_refused(values, message):
+    done = helm("template", CHART, "--set", values)
+    assert done.returncode != 0 and message in done.stderr, done.stderr
+
+
+def test_the_longest_release_name_leaves_room_for_the_names_of_pods():
+    rendered = helm("template", "x" * 53, CHART, "--set", "mode=cluster").stdout
+    sets = [found for found in yaml.safe_load_all(rendered) if found["kind"] == "StatefulSet"]
+    assert max(len(found["metadata"]["name"]) for found in sets) == 52
+
+
+@pytest.fixture(scope="module")
+def api(tmp_path_factory):
+    with private_network():
+        api = ControlPlane(tmp_path_factory.mktemp("control-plane"))
+        try:
+            api.start()
+            kubelet.prepare(api)
+            definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
+            api.call("POST", definitions, SERVICE_MONITOR)
+            yield api
+        finally:
+            api.stop()
+            shutil.rmtree(api.directory / "etcd", ignore_errors=True)
+
+
+class Namespace:
+    """A namespace with its pods, and the shell of its operator."""
+
+    def __init__(self, api, directory):
+        self.api, self.name = api, f"test-{secrets.token_hex(4)}"
+        labels = {"pod-security.kubernetes.io/enforce": "restricted"}
+        api.call("POST", "/api/v1/namespaces", {"metadata": {"name": self.name, "labels": labels}})
+        self.kubelet = kubelet.Kubelet(api, self.name, directory / "kubelet")
+
+        # `kubectl exec POD -- COMMAND` would call the kubelet.
+        (directory / "bin").mkdir()
+        (directory / "bin" / "kubectl").write_text(
+            f'#!/bin/sh\n[ "$1" = exec ] || exec {program("kubectl")} "$@"\npod=$2; shift 3\n'
+            f'exec {shlex.join(self.kubelet.runc)} exec "$pod" "$@" < /dev/null\n'
+        )
+        (directory / "bin" / "kubectl").chmod(0o755)
+        (directory / "bin" / "helm").symlink_to(program("helm"))
+
+        self.chart = shutil.copytree(CHART, directory / "deploy" / "helm" / "ferrozone")
+        with self.default_values() as values:
+            values["config"] = SMALL
+        environment = {"KUBECONFIG": str(api.kubeconfig(self.name))}
+        self.manual = Manual("kubernetes.md", directory, environment)
+        self.run, self.follow = self.manual.run, self.manual.follow
+
+    @contextlib.contextmanager
+    def default_values(self):
+        """Lets a test change values that the page's commands do not set."""
+        values = yaml.safe_load((self.chart / "values.yaml").read_text())
+        yield values
+        (self.chart / "values.yaml").write_text(yaml.safe_dump(values))
+
+    def get(self, path, group="/api/v1"):
+        return self.api.call("GET", f"{group}/namespaces/{self.name}/{path}")
+
+    def secret(self, name):
+        data = self.get(f"secrets/{name}")["data"]
+        return {key: base64.b64decode(value).decode() for key, value in data.items()}
+
+    def addresses(self, service):
+        """Returns the addresses of the pods to which a Service sends connections."""
+        found = wait_until(service, lambda: self.kubelet.endpoints(service), DEADLINE_S)
+        return [endpoint["addresses"][0] for _, endpoint in found]
+
+    def s3(self, address=None, root="ferrozone-root"):
+        """Returns a client that does not retry."""
+        pod = types.SimpleNamespace(
+            endpoint=f"http://{address or self.addresses('ferrozone')[0]}:9000"
+        )
+        return client_of(pod, *self.secret(root).values(), proxies={})
+
+    def put(self, objects, key):
+        """Stores an encrypted object, which can be read only with the same cluster key."""
+        objects[key] = os.urandom(300_000)
+        self.s3().put_object(
+            Bucket="photos", Key=key, Body=objects[key], ServerSideEncryption="AES256"
+        )
+
+    def check(self, objects, **options):
+        """Reads all objects through each pod of the Service."""
+        for address in self.addresses("ferrozone"):
+            s3 = self.s3(address, **options)
+            for key, body in objects.items():
+                assert s3.get_object(Bucket="photos", Key=key)["Body"].read() == body
+
+    def evict(self, pod):
+        """Asks as `kubectl drain` does. Returns whether the disruption budget allows it."""
+        body = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}}
+        answer = self.api.send("POST", f"{self.kubelet.path}/pods/{pod}/eviction", body)
+        assert answer.status in (201, 429), answer.data
+        return answer.status == 201
+
+
+@pytest.fixture
+def namespace(api, tmp_path):
+    namespace = Namespace(api, tmp_path)
+    try:
+        yield namespace
+        assert namespace.kubelet.thread.is_alive(), "the stand-in for the kubelet has failed"
+    finally:
+        namespace.manual.close()
+        namespace.kubelet.end()
+        shutil.rmtree(tmp_path / "kubelet" / "volumes", ignore_errors=True)
+
+    assert all(code == 0 for _, code in namespace.kubelet.stopped), namespace.kubelet.stopped
+    for log in (tmp_path / "kubelet").glob("*.log"):
+        assert "panicked" not in log.read_text(), log
+
+
+def test_one_server(namespace):
+    objects = {}
+    namespace.follow("One server")
+    namespace.put(objects, "first")
+    assert namespace.run("kubectl exec ferrozone-server-0 -- id -u") == "10001\n"
+    assert "first" in namespace.run(
+        "kubectl exec ferrozone-server-0 -- ferrozone ls s3://photos/ --data-dir /data"
+    )
+
+    # The command of NOTES.txt shows keys with which one can sign in to the console.
+    notes = namespace.run("helm get notes ferrozone")
+    shown = namespace.run(re.search(r"kubectl .* get secret .*\n.*", notes)[0])
+    keys = [line.split("=")[1] for line in shown.split()]
+    (address,) = namespace.addresses("ferrozone-console")
+    assert console.sign_in((address, 9003), *keys).status == 204
+
+    # An uninstall loses nothing.
+    namespace.run("helm uninstall ferrozone")
+    namespace.run("kubectl wait --for=delete pod/ferrozone-server-0 --timeout 5m")
+    namespace.follow("One server")
+    assert namespace.addresses("ferrozone") != [address]
+    namespace.check(objects)
+
+    assert "delete it" in namespace.run(f"{UPGRADE} --set server.storage.volumes=3", fails=True)
+    assert "mode cannot be changed" in namespace.run(f"{UPGRADE} --set mode=cluster", fails=True)
+    namespace.follow("Several volumes")
+    namespace.put(objects, "second")
+
+    # One of the volumes is lost after the object has been copied to the others.
+    status = "kubectl exec ferrozone-server-0 -- ferrozone admin status"
+    namespace.run(f"until {status} | grep -E '^(Any one|Some dir)'; do sleep 1; done")
+    namespace.run("kubectl delete pvc data2-ferrozone-server-0 --wait=false")
+    namespace.run("kubectl delete pod ferrozone-server-0")
+    namespace.run(f"until {status} | grep '/data2 is not in use'; do sleep 1; done")
+    namespace.check(objects)
+    namespace.run("kubectl exec ferrozone-server-0 -- ferrozone disk replace /data2")
+    namespace.run(f"until {status} | grep -E '^(Any one|Some dir)'; do sleep 1; done")
+
+    # The root user gets other keys.
+    namespace.run(
+        "kubectl create secret generic own --from-literal AWS_ACCESS_KEY_ID=admin "
+        f"--from-literal AWS_SECRET_ACCESS_KEY={secrets.token_hex(16)}\n"
+        f"{UPGRADE} --set existingSecrets.root=own\n"
+        "kubectl rollout status statefulset/ferrozone-server"
+    )
+    namespace.check(objects, root="own")
+
+
+def test_https_follows_its_secret(namespace, tmp_path):
+    def issue():
+        namespace.run(
+            "openssl req -x509 -newkey rsa:2048 -noenc -subj /CN=s3.test -keyout key -out crt\n"
+            "kubectl create secret tls https --cert crt --key key --dry-run=client --output yaml "
+            "| kubectl apply --filename -"
+        )
+        return (tmp_path / "crt").read_text()
+
+    def served():
+        return {ssl.get_server_certificate((address, port)) for port in (9000, 9003)}
+
+    first = issue()
+    namespace.run("helm install ferrozone deploy/helm/ferrozone --set tlsSecret=https")
+    (address,) = namespace.addresses("ferrozone")
+    assert served() == {first}
+
+    second = issue()
+    wait_until("the new certificate", lambda: served() == {second}, DEADLINE_S)
+
+
+def test_a_cluster(namespace):
+    objects = {}
+    namespace.follow("A cluster")
+    assert len(namespace.addresses("ferrozone")) == 2
+    assert len(namespace.addresses("ferrozone-console")) == 1
+    namespace.put(objects, "first")
+    namespace.check(objects)
+    assert "replication  3 datanodes" in namespace.run("ferrozone admin where s3://photos/first")
+
+    nodes = {
+        pod["metadata"]["name"]: pod["spec"]["nodeName"] for pod in namespace.get("pods")["items"]
+    }
+    for kind in ("meta", "datanode"):
+        assert len({nodes[f"ferrozone-{kind}-{number}"] for number in range(3)}) == 3
+
+    # One pod of each kind may be away, but no second one. They return with new addresses.
+    before = set(namespace.addresses("ferrozone-pods"))
+    namespace.run(f"kubectl cordon {' '.join(kubelet.NODES)}")
+    for kind in ("meta", "datanode", "gateway"):
+        wait_until("the eviction", lambda pod=f"ferrozone-{kind}-0": namespace.evict(pod))
+        assert not namespace.evict(f"ferrozone-{kind}-1")
+    wait_until("the pods' end", lambda: len(namespace.kubelet.stopped) == 3, DEADLINE_S)
+    namespace.put(objects, "while three pods were away")
+    namespace.check(objects)
+
+    namespace.run(f"kubectl uncordon {' '.join(kubelet.NODES)}\nready")
+    namespace.run("until ferrozone admin status --check; do sleep 1; done")
+    assert len(set(namespace.addresses("ferrozone-pods")) - before) == 3
+    namespace.check(objects)
+
+    namespace.follow("Add or remove a datanode")
+    namespace.follow("Replace a datanode's volume")
+
+    # A meta pod refuses an empty volume. Its replacement restarts no other pod.
+    namespace.kubelet.stopped.clear()
+    namespace.run("kubectl delete pvc data-ferrozone-meta-1 --wait=false")
+    namespace.run("kubectl delete pod ferrozone-meta-1")
+    log = namespace.kubelet.log
+    wait_until("the refusal", lambda: "must not begin anew" in log("ferrozone-meta-1"), DEADLINE_S)
+    namespace.follow("Replace a meta pod's volumes")
+    assert {pod for pod, _ in namespace.kubelet.stopped} == {"ferrozone-meta-1"}
+    namespace.put(objects, "after the replacement")
+
+    # Writes go on while a change of settings restarts every pod.
+    def is_rolled_out():
+        namespace.put(objects, "during the restarts")
+        return len({pod for pod, _ in namespace.kubelet.stopped}) == 8
+
+    namespace.kubelet.stopped.clear()
+    namespace.run(f"{UPGRADE} --set config.om.cache=32MiB")
+    wait_until("the restarts", is_rolled_out, DEADLINE_S)
+    namespace.run("ready")
+    namespace.check(objects)
+
+    assert "cannot run together" in namespace.run(f"{UPGRADE} --set image.tag=v2", fails=True)
+    assert "must stay 3" in namespace.run(f"{UPGRADE} --set cluster.meta.replicas=5", fails=True)
+    namespace.follow("Upgrade the program")
+    namespace.check(objects)
+
+    # The certificate is renewed while the cluster is stopped.
+    certificate = namespace.secret("ferrozone-node-certificate")
+    namespace.run(
+        f"{UPGRADE} --set cluster.stopped=true\n"
+        "kubectl wait --for=delete pod --all --timeout 5m\n"
+        "kubectl delete secret ferrozone-node-certificate\n"
+        f"{UPGRADE} --set cluster.stopped=false\nready"
+    )
+    assert namespace.secret("ferrozone-node-certificate") != certificate
+    namespace.check(objects)
+
+    # Without its key, the cluster gets no new one.
+    namespace.run("kubectl delete secret ferrozone-cluster-key")
+    assert "Restore the Secret" in namespace.run(UPGRADE, fails=True)
+
+
+def test_a_cluster_from_helm_template(namespace):
+    with namespace.default_values() as values:
+        values["bindAddress"] = "[::]"
+        values["cluster"]["topologyKey"] = ""
+        values["cluster"]["datanode"]["storage"]["volumes"] = 2
+    namespace.follow("Secrets, and Argo CD or `helm template`")
+    namespace.run("kubectl rollout status statefulset/ferrozone-datanode")
+    namespace.s3().create_bucket(Bucket="photos")
+    objects = {}
+    namespace.put(objects, "first")
+    namespace.check(objects)
+
+    listed = namespace.run("kubectl exec ferrozone-datanode-0 -- ferrozone admin datanode list")
+    assert listed.count(" live ") == 6, listed
+
+    # The API server refuses newly generated keys, and another number of first voters.
+    key = namespace.secret("ferrozone-cluster-key")
+    printed = namespace.run(
+        "helm template ferrozone deploy/helm/ferrozone --set mode=cluster,cluster.meta.replicas=5 "
+        "| kubectl apply --server-side --force-conflicts --filename -",
+        fails=True,
+    )
+    assert 'StatefulSet "ferrozone-meta" is invalid' in printed.replace(".apps", ""), printed
+    assert namespace.secret("ferrozone-cluster-key") == key
+
+
+def test_ingress_and_service_monitor(namespace):
+    namespace.follow("One server")
+    namespace.follow("Ingress, TLS and monitoring")
+    namespace.run("kubectl rollout status statefulset/ferrozone-server")
+    objects = {}
+    namespace.put(objects, "first")
+
+    def target(service, port_name):
+        (port,) = (p for p in namespace.get(f"services/{service}")["spec"]["ports"])
+        assert port["name"] == port_name
+        return namespace.addresses(service)[0], port["port"]
+
+    # Each host leads to a port that knows it.
+    ingress = namespace.get("ingresses/ferrozone", "/apis/networking.k8s.io/v1")["spec"]
+    routes = {}
+    for rule in ingress["rules"]:
+        service = rule["http"]["paths"][0]["backend"]["service"]
+        routes[rule["host"]] = target(service["name"], service["port"]["name"])
+    assert sorted(routes) == ingress["tls"][0]["hosts"]
+
+    keys = namespace.secret("ferrozone-root").values()
+    session = console.session_of(console.sign_in(routes["console.example.com"], *keys))
+    answer = console.send(routes["console.example.com"], "GET", "/api/session", session)
+    assert b'"https://s3.example.com"' in answer.body
+    for host, path in [("s3.example.com", "/absent"), ("*.s3.example.com", "/")]:
+        answer = console.send(routes[host], "GET", path, {"Host": host.replace("*", "absent")})
+        assert b"NoSuchBucket" in answer.body
+
+    # A scrape as the ServiceMonitor describes it sees the buckets.
+    monitor = namespace.get("servicemonitors/ferrozone", "/apis/monitoring.coreos.com/v1")["spec"]
+    selector = ",".join(f"{k}={v}" for k, v in monitor["selector"]["matchLabels"].items())
+    (service,) = namespace.get(f"services?labelSelector={selector}")["items"]
+    (endpoint,) = monitor["endpoints"]
+    address, port = target(service["metadata"]["name"], endpoint["port"])
+    credentials = endpoint["authorization"]["credentials"]
+    headers = {
+        "Authorization": f"Bearer {namespace.secret(credentials['name'])[credentials['key']]}"
+    }
+    url = f"http://{address}:{port}{endpoint['path']}"
+    wait_until(
+        "the bucket's metrics",
+        lambda: b'bucket="photos"' in urllib3.request("GET", url, headers=headers).data,
+        DEADLINE_S,
+    )

@@ -9,6 +9,7 @@ import urllib.request
 
 import pytest
 
+from faults.test_disk_set import DiskServer
 from harness.admin import admin
 from harness.authority import Authority
 from harness.clients import client_of
@@ -35,7 +36,7 @@ def wait_for_scrape(server, what, is_expected, token=None):
         text = scrape(server.admin, token)
         return is_expected(text) and text
 
-    return wait_until(what, expected, 60)
+    return wait_until(what, expected, 90, pause_s=0.25)
 
 
 def test_the_manual_lists_exactly_the_metrics_of_the_code():
@@ -137,6 +138,28 @@ def test_the_metrics_follow_the_status_and_forget_a_deleted_bucket(make_server):
     )
     assert values(text, "ferrozone_problems", severity="warning") == [1]
     assert 'bucket="kept"' in text and 'bucket="gone"' not in text
+
+
+@pytest.mark.slow
+def test_a_lost_disk_of_a_server_is_reported_and_has_no_space(tmp_path):
+    disks = [tmp_path / f"d{number}" for number in range(3)]
+    for disk in disks:
+        disk.mkdir()
+    server = DiskServer(tmp_path / "server", disks)
+
+    def has_disks(working):
+        return lambda text: (
+            len(values(text, "ferrozone_disk_free_bytes")) == working
+            and values(text, "ferrozone_unused_disks") == [3 - working]
+            and values(text, "ferrozone_redundancy_reduced") == [3 - working]
+        )
+
+    try:
+        wait_for_scrape(server.start(), "three disks", has_disks(3))
+        disks[2].rename(tmp_path / "away")
+        wait_for_scrape(server, "two disks", has_disks(2))
+    finally:
+        server.end()
 
 
 @pytest.mark.slow

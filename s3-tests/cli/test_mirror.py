@@ -1,12 +1,19 @@
 """`ferrozone mirror` brings buckets over from another server, whatever interrupts it."""
 
+import contextlib
 import datetime
+import http.client
+import http.server
 import json
 import os
+import re
 import subprocess
+import threading
+import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from botocore.exceptions import ClientError
 
 from harness import server as servers
 from harness.clients import body_of, client_of, fresh_name, keys_of, pattern, set_versioning
@@ -203,7 +210,7 @@ def test_what_others_wrote_is_not_covered(mirror, source, s3):
     s3.put_object(Bucket=bucket, Key="k", Body=b"new")
     s3.put_object(Bucket=bucket, Key="own", Body=b"")
     report = mirror(f"s3://{bucket}", code=1)
-    assert (report["different"], report["copied"], report["only_in_target"]) == (1, 0, 1)
+    assert (report["different"], report["copied"], report["only_in_target"]) == (1, 0, 2)
     assert "not from the source" in report["differences"][0]["reason"]
     assert body_of(s3, bucket, "k") == b"new"
 
@@ -308,98 +315,272 @@ def test_nothing_is_copied_without_its_key(mirror, run, old, server, source, s3)
     assert s3.head_object(Bucket=bucket, Key="kms")["SSEKMSKeyId"] == key
 
 
-def test_locks_that_were_left_are_named(mirror, source, s3):
+def lock_of(s3, bucket, key):
+    found = s3.head_object(Bucket=bucket, Key=key)
+    hold = found.get("ObjectLockLegalHoldStatus") == "ON"
+    return found.get("ObjectLockMode"), found.get("ObjectLockRetainUntilDate"), hold
+
+
+def test_locks_come_over_and_get_weaker_only_with_delete(mirror, source, s3):
     bucket = fresh_name()
     source.create_bucket(Bucket=bucket, ObjectLockEnabledForBucket=True)
-    until = datetime.datetime.now(datetime.timezone.utc) + datetime.timedelta(days=2)
-    source.put_object(
-        Bucket=bucket,
-        Key="kept",
-        Body=b"x",
-        ObjectLockMode="GOVERNANCE",
-        ObjectLockRetainUntilDate=until,
-    )
-    source.put_object(Bucket=bucket, Key="held", Body=b"x", ObjectLockLegalHoldStatus="ON")
-    source.put_object(Bucket=bucket, Key="free", Body=b"x")
+    day = datetime.timedelta(days=1)
+    until = datetime.datetime.now(datetime.timezone.utc).replace(microsecond=0) + 2 * day
+    keys = ["free", "held", "kept", "gone", "strict"]
+    ids = {key: source.put_object(Bucket=bucket, Key=key)["VersionId"] for key in keys}
 
-    for words in (["--dry-run"], [], []):
-        left = reasons(mirror(*words, f"s3://{bucket}", code=1))
-        assert sorted(left) == ["", "held", "kept"]
-        assert (
-            "object lock" in left[""]
-            and "legal hold" in left["held"]
-            and "GOVERNANCE retention" in left["kept"]
+    def retain(key, mode, until):
+        retention = {"Mode": mode, "RetainUntilDate": until}
+        source.put_object_retention(
+            Bucket=bucket, Key=key, Retention=retention, BypassGovernanceRetention=True
         )
-    mirror("--ignore", "locks", f"s3://{bucket}")
 
-    s3.put_object_lock_configuration(
-        Bucket=bucket, ObjectLockConfiguration={"ObjectLockEnabled": "Enabled"}
+    def locks(client):
+        return [lock_of(client, bucket, key) for key in keys]
+
+    for key in ("kept", "gone", "strict"):
+        retain(key, "GOVERNANCE", until)
+    source.put_object_legal_hold(Bucket=bucket, Key="held", LegalHold={"Status": "ON"})
+    rule = {"DefaultRetention": {"Mode": "COMPLIANCE", "Days": 1}}
+    configuration = {"ObjectLockEnabled": "Enabled", "Rule": rule}
+    source.put_object_lock_configuration(Bucket=bucket, ObjectLockConfiguration=configuration)
+    mirror(f"s3://{bucket}")
+    assert locks(s3) == locks(source) and lock_of(s3, bucket, "free") == (None, None, False)
+    found = s3.get_object_lock_configuration(Bucket=bucket)["ObjectLockConfiguration"]
+    assert found == configuration
+
+    retain("strict", "COMPLIANCE", until + day)
+    retain("kept", "GOVERNANCE", until - day)
+    source.put_object_legal_hold(Bucket=bucket, Key="held", LegalHold={"Status": "OFF"})
+    source.delete_object(
+        Bucket=bucket, Key="gone", VersionId=ids["gone"], BypassGovernanceRetention=True
     )
-    s3.put_object_legal_hold(Bucket=bucket, Key="held", LegalHold={"Status": "ON"})
-    for end, code in [(until - datetime.timedelta(days=1), 1), (until, 0)]:
-        s3.put_object_retention(
-            Bucket=bucket, Key="kept", Retention={"Mode": "GOVERNANCE", "RetainUntilDate": end}
-        )
-        mirror(f"s3://{bucket}", code=code)
+    before = locks(s3)
+    assert mirror("--dry-run", "--delete", f"s3://{bucket}", code=1)["updated"] == 3
+    assert locks(s3) == before
+    assert sorted(reasons(mirror(f"s3://{bucket}", code=1))) == ["held", "kept"]
+    assert locks(s3) == before[:-1] + [("COMPLIANCE", until + day, False)]
+
+    left = reasons(mirror("--delete", f"s3://{bucket}", code=1))
+    assert list(left) == ["gone"] and "object lock" in left["gone"]
+    assert lock_of(s3, bucket, "gone") == ("GOVERNANCE", until, False)
+    keys.remove("gone")
+    assert locks(s3) == locks(source)
 
 
-def test_changed_tags_are_named(mirror, command, source):
-    bucket = fresh_name()
-    source.create_bucket(Bucket=bucket)
+def test_later_changes_arrive(mirror, source, s3):
+    bucket, plain = fresh_name(), fresh_name()
+    for name in (bucket, plain):
+        source.create_bucket(Bucket=name)
     set_versioning(source, bucket, "Enabled")
     ids = [
         source.put_object(Bucket=bucket, Key=key, Body=b"x", Tagging="a=1")["VersionId"]
         for key in ("k", "k", "bare")
     ]
-    mirror(f"s3://{bucket}")
+    put_at(source, "2020-01-01", Bucket=plain, Key="k", Body=b"x", Metadata={"a": "1"})
+    mirror("s3://")
 
     source.put_object_tagging(
         Bucket=bucket, Key="k", VersionId=ids[0], Tagging={"TagSet": [{"Key": "a", "Value": "2"}]}
     )
     source.delete_object_tagging(Bucket=bucket, Key="bare")
-    assert reasons(mirror(f"s3://{bucket}", code=1)) == {
-        "k": f"version {ids[0]}: the tags differ",
-        "bare": "the tags differ",
-    }
-    text = subprocess.run(**command(f"s3://{bucket}"), capture_output=True, text=True).stdout
-    assert text.count("DIFFERENT") == 2 and text.endswith("2 different\n")
+    source.put_object(Bucket=plain, Key="k", Body=b"x", Metadata={"a": "2"})
+    report = mirror("s3://")
+    assert (report["updated"], report["copied"]) == (2, 1)
+    for name in (bucket, plain):
+        assert described(s3, name) == described(source, name)
 
 
-def test_all_else_that_was_left_is_named(mirror, source, s3):
+def put_at(client, day, **arguments):
+    """Writes an object that is dated at an earlier day."""
+
+    def add_time(request, **_):
+        request.headers["x-amz-ferrozone-last-modified"] = f"{day}T00:00:00Z"
+
+    client.meta.events.register("before-sign.s3", add_time)
+    client.put_object(**arguments)
+    client.meta.events.unregister("before-sign.s3", add_time)
+
+
+def test_times_are_kept_for_an_admin_and_else_named(mirror, command, source, s3, alt):
+    bucket, other = fresh_name(), fresh_name()
+    source.create_bucket(Bucket=bucket)
+    put_at(source, "2020-01-01", Bucket=bucket, Key="k", Body=b"x")
+    mirror(f"s3://{bucket}")
+    assert s3.head_object(Bucket=bucket, Key="k")["LastModified"].year == 2020
+
+    def as_tenant(*words):
+        given = command(*words, f"s3://{bucket}", f"s3://{other}")
+        given["env"] = given["env"] | {
+            "AWS_ACCESS_KEY_ID": servers.ALT_ACCESS_KEY,
+            "AWS_SECRET_ACCESS_KEY": servers.ALT_SECRET_KEY,
+        }
+        return subprocess.run(**given, capture_output=True, text=True)
+
+    done = as_tenant()
+    assert done.returncode == 1 and "modification times: 1 version" in done.stdout
+    assert f"s3://{bucket}: 1 different\n" in done.stdout
+    assert alt.head_object(Bucket=other, Key="k")["LastModified"].year > 2020
+    assert as_tenant("--ignore", "times").returncode == 0
+
+
+def policy_of(bucket, effect, action, path="/*"):
+    statement = {"Effect": effect, "Principal": "*", "Action": action}
+    statement["Resource"] = f"arn:aws:s3:::{bucket}{path}"
+    return json.dumps({"Version": "2012-10-17", "Statement": [statement]})
+
+
+def settings_of(s3, bucket):
+    found = {}
+    for name in ("policy", "cors", "tagging", "lifecycle_configuration"):
+        with contextlib.suppress(ClientError):
+            found[name] = getattr(s3, f"get_bucket_{name}")(Bucket=bucket)
+            del found[name]["ResponseMetadata"]
+    return found
+
+
+def test_settings_come_after_the_objects(mirror, source, s3, bucket):
+    name = fresh_name()
+    source.create_bucket(Bucket=name)
+    source.put_object(Bucket=name, Key="k", Body=b"x")
+    source.delete_public_access_block(Bucket=name)
+    cors = {"CORSRules": [{"AllowedMethods": ["GET"], "AllowedOrigins": ["*"]}]}
+    source.put_bucket_cors(Bucket=name, CORSConfiguration=cors)
+    source.put_bucket_tagging(Bucket=name, Tagging={"TagSet": [{"Key": "a", "Value": "b c"}]})
+    rule = {"ID": "old", "Status": "Enabled", "Filter": {}, "Expiration": {"Days": 900}}
+    source.put_bucket_lifecycle_configuration(Bucket=name, LifecycleConfiguration={"Rules": [rule]})
+    source.put_bucket_policy(Bucket=name, Policy=policy_of(name, "Deny", "s3:PutObject"))
+    assert mirror(f"s3://{name}")["updated"] == 4
+    assert settings_of(s3, name) == settings_of(source, name) and keys_of(s3, name) == ["k"]
+
+    source.put_bucket_policy(Bucket=name, Policy=policy_of(name, "Allow", "s3:GetObject"))
+    assert "public policy" in mirror(f"s3://{name}")["notes"][0]
+    with urllib.request.urlopen(f"{s3.meta.endpoint_url}/{name}/k") as response:
+        assert response.read() == b"x"
+
+    source.delete_bucket_policy(Bucket=name)
+    assert "only --delete" in reasons(mirror(f"s3://{name}", code=1))[""]
+    mirror("--delete", f"s3://{name}")
+    assert settings_of(s3, name) == settings_of(source, name)
+
+    # The rule would delete what somebody else has stored.
+    s3.put_object(Bucket=bucket, Key="theirs")
+    assert "objects from others" in reasons(mirror(f"s3://{name}", f"s3://{bucket}", code=1))[""]
+    assert settings_of(s3, bucket) == {}
+
+
+def test_all_else_that_was_left_is_named(mirror, source):
     bucket = fresh_name()
     source.create_bucket(Bucket=bucket, ObjectOwnership="ObjectWriter")
     source.delete_public_access_block(Bucket=bucket)
-    source.put_object(Bucket=bucket, Key="described", Body=b"x", Metadata={"a": "1"})
+    source.put_bucket_acl(Bucket=bucket, ACL="public-read")
     source.put_object(Bucket=bucket, Key="public", Body=b"x", ACL="public-read")
     source.put_object(Bucket=bucket, Key="cold", Body=b"x", StorageClass="STANDARD_IA")
 
-    deny = {
-        "Effect": "Deny",
-        "Principal": "*",
-        "Action": "s3:DeleteObject",
-        "Resource": f"arn:aws:s3:::{bucket}/*",
-    }
-    policy = {"Version": "2012-10-17", "Statement": [deny]}
-    source.put_bucket_policy(Bucket=bucket, Policy=json.dumps(policy))
-    source.put_bucket_cors(
-        Bucket=bucket,
-        CORSConfiguration={"CORSRules": [{"AllowedMethods": ["GET"], "AllowedOrigins": ["*"]}]},
-    )
+    for words in (["--dry-run"], []):
+        report = mirror(*words, f"s3://{bucket}", code=1)
+        left = reasons(report)
+        assert sorted(left) == ["", "cold", "public"]
+        assert "ACL" in left[""] and "ACL" in left["public"] and "STANDARD_IA" in left["cold"]
+        assert report["different_by_bucket"] == {bucket: 3}
+    mirror("--ignore", "acls,storage-class", f"s3://{bucket}")
 
-    left = reasons(mirror(f"s3://{bucket}", code=1))
-    assert sorted(left) == ["", "cold", "public"]
-    assert (
-        "policy" in left[""]
-        and "CORS" in left[""]
-        and "ACL" in left["public"]
-        and "STANDARD_IA" in left["cold"]
-    )
 
-    s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps(policy, indent=2))
-    source.put_object(Bucket=bucket, Key="described", Body=b"x", Metadata={"a": "2"})
-    left = reasons(mirror(f"s3://{bucket}", code=1))
-    assert "policy" not in left[""] and left["described"] == "the metadata differs"
-    mirror("--ignore", "settings,acls,metadata,storage-class", f"s3://{bucket}")
+def test_delete_removes_only_its_own_copies(mirror, source, s3):
+    bucket = fresh_name()
+    source.create_bucket(Bucket=bucket)
+    set_versioning(source, bucket, "Enabled")
+    keys = ["in/gone", "in/middle", "in/middle", "in/middle", "in/back", "in/used", "out"]
+    ids = [
+        source.put_object(Bucket=bucket, Key=key, Body=pattern(9, seed))["VersionId"]
+        for seed, key in enumerate(keys)
+    ]
+    marker = source.delete_object(Bucket=bucket, Key="in/back")["VersionId"]
+    mirror(f"s3://{bucket}")
+
+    for key, version in [(keys[at], ids[at]) for at in (0, 2, 5, 6)] + [("in/back", marker)]:
+        source.delete_object(Bucket=bucket, Key=key, VersionId=version)
+    source.put_object(Bucket=bucket, Key="in/back", Body=b"again")
+    s3.put_object(Bucket=bucket, Key="in/used", Body=b"theirs")
+    before = described(s3, bucket)
+    assert mirror(f"s3://{bucket}/in", code=1)["only_in_target"] == 4
+    planned = mirror("--delete", "--dry-run", f"s3://{bucket}/in", code=1)
+    assert described(s3, bucket) == before
+
+    report = mirror("--delete", f"s3://{bucket}/in", code=1)
+    assert report["deleted"] == planned["deleted"] == 3
+    assert list(reasons(report)) == list(reasons(planned)) == ["in/used"]
+    untouched = {key: before[key] for key in ("in/used", "out")}
+    assert described(s3, bucket) == described(source, bucket) | untouched
+
+
+@contextlib.contextmanager
+def proxy(server, tamper):
+    """Passes reads on to a server. `tamper` gets the path and the body, and returns another body,
+    or None for an error.
+    """
+
+    class Handler(http.server.BaseHTTPRequestHandler):
+        def do_GET(self):
+            with contextlib.closing(http.client.HTTPConnection(*server.address)) as connection:
+                connection.request(self.command, self.path, headers=dict(self.headers))
+                response = connection.getresponse()
+                body = tamper(self.path, response.read())
+            self.send_response_only(403 if body is None else response.status)
+            for name, value in response.getheaders():
+                if name.lower() not in ("content-length", "transfer-encoding"):
+                    self.send_header(name, value)
+            self.send_header("Content-Length", len(body or b""))
+            self.end_headers()
+            self.wfile.write(body or b"")
+
+        do_HEAD = do_GET
+
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler) as listener:
+        threading.Thread(target=listener.serve_forever, args=(0.01,)).start()
+        try:
+            yield f"http://127.0.0.1:{listener.server_port}"
+        finally:
+            listener.shutdown()
+
+
+def test_delete_removes_nothing_when_in_doubt(mirror, old, source, s3):
+    bucket = fresh_name()
+    source.create_bucket(Bucket=bucket)
+    for key in "abc":
+        source.put_object(Bucket=bucket, Key=key, Body=b"x")
+    mirror(f"s3://{bucket}")
+    source.delete_object(Bucket=bucket, Key="a")
+
+    def refused(*words, keys="abc"):
+        left = reasons(mirror("--delete", *words, f"s3://{bucket}", code=1))
+        assert keys_of(s3, bucket) == list(keys)
+        return left
+
+    def break_off(path, body):
+        more = b"<IsTruncated>true</IsTruncated><NextContinuationToken>x</NextContinuationToken>"
+        if "continuation-token" not in path:
+            return body.replace(b"<IsTruncated>false</IsTruncated>", more)
+
+    with proxy(old, break_off) as endpoint:
+        assert "listing is incomplete" in refused("--source-endpoint", endpoint)[""]
+
+    secret = dict(SSECustomerAlgorithm="AES256", SSECustomerKey="k" * 32)
+    source.put_object(Bucket=bucket, Key="d", **secret)
+    assert "could not be copied" in refused()[""]
+    source.delete_object(Bucket=bucket, Key="d")
+
+    def omit_b(_, body):
+        return re.sub(rb"<Contents><Key>b</Key>.*?</Contents>", b"", body)
+
+    with proxy(old, omit_b) as endpoint:
+        assert "did not list" in refused("--source-endpoint", endpoint, keys="bc")["b"]
+
+    source.delete_object(Bucket=bucket, Key="b")
+    set_versioning(s3, bucket, "Enabled")
+    assert "lose its history" in refused(keys="bc")[""]
+    source.delete_object(Bucket=bucket, Key="c")
+    assert "source is empty" in refused(keys="bc")[""]
 
 
 def test_what_cannot_be_read_is_not_called_equal(mirror, source):

@@ -64,7 +64,7 @@ fn keep_items<T>(target: &mut Vec<T>, existing: Vec<T>, name: impl Fn(&T) -> &St
 }
 
 /// Returns the lines and the edits that turn `existing` into `target`, apart from new keys.
-pub(super) fn difference(target: &Entity, existing: Option<&Entity>) -> (Vec<String>, Vec<Edit>) {
+pub(crate) fn difference(target: &Entity, existing: Option<&Entity>) -> (Vec<String>, Vec<Edit>) {
     let (mut lines, mut edits) = (Vec::new(), Vec::new());
     if existing.is_none() {
         edits.push(Edit::Create { path: target.path.clone() });

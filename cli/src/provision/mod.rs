@@ -12,7 +12,7 @@
 //! Invariant: nothing changes before the whole file is checked. The steps are not one transaction,
 //! but each plan starts from what the server has, so a second run completes an interrupted one.
 
-mod entity;
+pub(crate) mod entity;
 mod export;
 mod file;
 mod plan;

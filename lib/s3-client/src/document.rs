@@ -4,7 +4,7 @@
 //! Servers write the same settings in different orders, and with or without empty elements.
 //! [`Element`] has neither difference.
 
-use http::Method;
+use http::{HeaderMap, Method};
 use quick_xml::events::Event;
 
 use crate::client::{S3Call, S3Client};
@@ -87,6 +87,28 @@ impl S3Client {
         let key = version.map_or("", |version| &version.key);
         let call = S3Call { key, ..S3Call::bucket(Method::GET, bucket)? };
         Ok(String::from_utf8_lossy(&self.call(call.query(&query)).await?).into_owned())
+    }
+
+    /// Writes a document about a version. `name` says which one, such as `retention`.
+    pub async fn put_version_document(
+        &self,
+        bucket: &str,
+        version: &VersionEntry,
+        name: &str,
+        document: String,
+        headers: HeaderMap,
+    ) -> Result<(), Error> {
+        let mut query = version.query();
+        query.push((name, ""));
+        let call = S3Call { headers, ..S3Call::object(Method::PUT, bucket, &version.key)? };
+        self.call(call.query(&query).payload(document.into_bytes().into())).await.map(drop)
+    }
+
+    /// Returns MinIO's JSON document about the quota of a bucket. S3 has no quotas.
+    pub async fn get_minio_quota(&self, bucket: &str) -> Result<String, Error> {
+        let call = S3Call::object(Method::GET, "minio", "admin/v3/get-bucket-quota")?;
+        let document = self.call(call.query(&[("bucket", bucket)])).await?;
+        Ok(String::from_utf8_lossy(&document).into_owned())
     }
 
     /// Deletes a document about a bucket. `name` says which one, such as `cors`.

@@ -1,15 +1,19 @@
-//! Copies one version from server to server, with its metadata, tags and encryption.
+//! Copies one version from server to server, with its metadata, tags, encryption, lock and time.
 //!
 //! The bytes pass through this machine in a stream, so memory does not grow with the size of
 //! objects. An object that was sent in parts is sent in the same parts. So the copy gets the same
 //! entity tag, which proves that the content is the same.
 //!
-//! Invariant: a write succeeds only if the key is still as it was seen. So a request that is
-//! repeated, or that an earlier run left on its way, adds no second copy.
+//! Invariants:
+//! * A write succeeds only if the key is still as it was seen. So a request that is repeated, or
+//!   that an earlier run left on its way, adds no second copy.
+//! * The request that creates a copy also names its encryption and its lock. A target that cannot
+//!   give it these refuses the copy, so nothing is ever stored plain or unlocked.
 
+use std::cell::Cell;
 use std::io;
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
@@ -19,9 +23,10 @@ use http::header::{
 };
 use http::{HeaderMap, HeaderName, HeaderValue};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use s3_client::{GetObject, Payload, S3Client, UploadedPart, VersionEntry, etag_of_parts};
+use s3_client::{Error, GetObject, Payload, S3Client, UploadedPart, VersionEntry, etag_of_parts};
 
-use super::history::{SOURCE_ETAG, SOURCE_ID, SOURCE_TIME, id_of};
+use super::history::{SOURCE_ETAG, SOURCE_ID, SOURCE_TIME, id_of, time_of};
+use super::lock::VersionLock;
 use crate::address::S3Address;
 
 /// Objects up to this length in bytes are held in memory, so that a request can be sent again.
@@ -34,6 +39,8 @@ const METADATA: &str = "x-amz-meta-";
 /// The headers that name the method of encryption and its key.
 pub(super) const ENCRYPTION: &str = "x-amz-server-side-encryption";
 pub(super) const KMS_KEY: &str = "x-amz-server-side-encryption-aws-kms-key-id";
+/// The header by which Ferrozone lets an admin set the time of a version. Other servers ignore it.
+const LAST_MODIFIED: &str = "x-amz-ferrozone-last-modified";
 
 /// Headers of an object that its copy gets too, besides the metadata.
 const COPIED_HEADERS: [HeaderName; 7] = [
@@ -59,6 +66,9 @@ pub(super) struct VersionCopier<'a> {
     pub(super) source: &'a S3Client,
     pub(super) bucket: &'a str,
     pub(super) target: &'a S3Client,
+    pub(super) copies_locks: bool,
+    /// Whether copies get the times of their sources. It ends when the target refuses that.
+    pub(super) copies_times: Cell<bool>,
 }
 
 impl VersionCopier<'_> {
@@ -70,7 +80,33 @@ impl VersionCopier<'_> {
         to: &S3Address,
         current: Option<&str>,
     ) -> anyhow::Result<Option<String>> {
+        let refuses_time = |error: &Error| {
+            error.s3().is_some_and(|error| {
+                error.code == "AccessDenied" && error.message.contains(LAST_MODIFIED)
+            })
+        };
+        match self.add_once(version, to, current).await {
+            Err(error) if error.downcast_ref().is_some_and(refuses_time) => {
+                self.copies_times.set(false);
+                self.add_once(version, to, current).await
+            }
+            added => added,
+        }
+    }
+
+    async fn add_once(
+        &self,
+        version: &VersionEntry,
+        to: &S3Address,
+        current: Option<&str>,
+    ) -> anyhow::Result<Option<String>> {
+        // These headers go with the request that makes the version visible.
         let mut condition = HeaderMap::new();
+        if let Some(time) = time_of(version).filter(|time| time.as_second() >= 0)
+            && self.copies_times.get()
+        {
+            condition.insert(LAST_MODIFIED, HeaderValue::from_str(&time.to_string())?);
+        }
         match current {
             Some(etag) => condition.insert(IF_MATCH, HeaderValue::from_str(etag)?),
             None if version.is_delete_marker => None,
@@ -88,25 +124,45 @@ impl VersionCopier<'_> {
             .trim_matches('"')
             .split_once('-')
             .and_then(|(_, parts)| parts.parse().ok());
-        let first = self
-            .source
-            .get_listed(self.bucket, version, parts.map(|_: u16| 1))
-            .await
-            .map_err(unreadable)?;
-        let headers = self.headers(version, &first).await?;
-
-        // Some servers cannot return single parts, and send the whole object.
-        let has_parts = |parts: &u16| {
-            first
-                .head
-                .headers
-                .get("x-amz-mp-parts-count")
-                .is_some_and(|count| *count == *parts.to_string())
+        let whole = async |object: GetObject| {
+            let headers = self.headers(version, &object).await?;
+            self.add_whole(version, object, to, headers, condition.clone()).await
         };
-        Ok(Some(match parts.filter(has_parts) {
-            Some(parts) => self.add_parts(version, parts, first, to, headers, condition).await?,
-            None => self.add_whole(version, first, to, headers, condition).await?,
-        }))
+        let Some(parts): Option<u16> = parts else {
+            return whole(self.read(version, None).await?).await.map(Some);
+        };
+
+        let in_parts = async {
+            let first = self.read(version, Some(1)).await?;
+            // Some servers cannot return single parts, and send the whole object.
+            let count = first.head.headers.get("x-amz-mp-parts-count");
+            if count.is_none_or(|count| *count != *parts.to_string()) {
+                return whole(first).await;
+            }
+            let headers = self.headers(version, &first).await?;
+            self.add_parts(version, parts, first, to, headers, condition.clone()).await
+        };
+
+        // MinIO cannot return the parts of an object whose part numbers have gaps.
+        let lacks_part = |error: &Error| error.s3().is_some_and(|e| e.code == "InvalidPartNumber");
+        match in_parts.await {
+            Err(error) if error.downcast_ref().is_some_and(lacks_part) => {
+                whole(self.read(version, None).await?).await.map(Some)
+            }
+            added => added.map(Some),
+        }
+    }
+
+    /// Starts to read a version, or a part of it. Fails if a client has replaced it.
+    async fn read(&self, version: &VersionEntry, part: Option<u16>) -> anyhow::Result<GetObject> {
+        let object =
+            self.source.get_listed(self.bucket, version, part).await.map_err(unreadable)?;
+        let is_listed = |etag: &str| etag.trim_matches('"') == version.etag.trim_matches('"');
+        ensure!(
+            id_of(version) != "null" || object.head.etag().is_none_or(is_listed),
+            "it has changed since it was listed, and the next run will copy it"
+        );
+        Ok(object)
     }
 
     async fn add_whole(
@@ -117,6 +173,12 @@ impl VersionCopier<'_> {
         mut headers: HeaderMap,
         condition: HeaderMap,
     ) -> anyhow::Result<String> {
+        let length = object.head.length();
+        ensure!(
+            length == Some(version.size_bytes),
+            "the source sent another length than it listed"
+        );
+
         // Send a checksum of the whole object if there is one, so that the target verifies it.
         let found = &object.head.headers;
         let is_composite = found.get("x-amz-checksum-type").is_some_and(|kind| kind == "COMPOSITE");
@@ -154,12 +216,12 @@ impl VersionCopier<'_> {
         // An upload that is there already may be another client's, with other metadata.
         let id = self.target.create_multipart_upload(bucket, key, headers).await?;
 
-        let first = std::cell::Cell::new(Some(first));
+        let first = Cell::new(Some(first));
         let sent = stream::iter(1..=parts).map(async |number| {
             let first = first.take();
             let part = match first.filter(|_| number == 1) {
                 Some(first) => first,
-                None => self.source.get_listed(self.bucket, version, Some(number)).await?,
+                None => self.read(version, Some(number)).await?,
             };
             anyhow::Ok(
                 self.target.upload_part(bucket, key, &id, number, payload(part).await?).await?,
@@ -194,8 +256,8 @@ impl VersionCopier<'_> {
         Ok(completed?)
     }
 
-    /// Returns the headers that describe the copy: those of the object, its encryption and tags,
-    /// and where it is from.
+    /// Returns the headers that describe the copy: those of the object, its encryption, lock and
+    /// tags, and where it is from.
     async fn headers(
         &self,
         version: &VersionEntry,
@@ -224,8 +286,9 @@ impl VersionCopier<'_> {
             }
         }
 
-        // A target that lacks the method or the key refuses the copy, so nothing is stored as plain
-        // text.
+        if self.copies_locks {
+            VersionLock::of_headers(found).add_headers(&mut headers)?;
+        }
         if let Some(method) = found.get(ENCRYPTION) {
             headers.insert(ENCRYPTION, method.clone());
         }
@@ -259,7 +322,7 @@ pub(super) fn key_name(id: &str) -> &str {
 }
 
 /// Explains why the source did not return a version.
-pub(super) fn unreadable(error: s3_client::Error) -> anyhow::Error {
+pub(super) fn unreadable(error: Error) -> anyhow::Error {
     let context =
         match error.s3().is_some_and(|error| error.status == http::StatusCode::BAD_REQUEST) {
             true => {

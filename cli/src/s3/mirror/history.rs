@@ -4,14 +4,17 @@
 //! after the newest one that both have. What was written to the target by others is never covered
 //! by an older version of the source.
 
+use std::collections::HashSet;
+
 use anyhow::bail;
 use http::HeaderMap;
+use jiff::Timestamp;
 use s3_client::{ListPages, ListRequest, S3Client, VersionEntry, VersionPages};
 
 use crate::address::S3Address;
 
-/// Metadata of a copy: the id, time and entity tag of the version that it was made from. S3 can set
-/// none of them.
+/// Metadata of a copy: the id, time and entity tag of the version that it was made from. They tell
+/// a later run which versions are copies, and of what.
 pub(super) const SOURCE_ID: &str = "x-amz-meta-source-version-id";
 pub(super) const SOURCE_ETAG: &str = "x-amz-meta-source-etag";
 pub(super) const SOURCE_TIME: &str = "x-amz-meta-source-last-modified";
@@ -24,9 +27,8 @@ pub(super) struct KeyHistory {
     pub(super) versions: Vec<VersionEntry>,
 }
 
-/// A version in the target, and the headers of the object if they are needed to see where it is
-/// from.
-#[derive(Debug)]
+/// A version in the target, and the headers that say where it is from. A delete marker has none.
+#[derive(Debug, Clone)]
 pub(super) struct TargetVersion {
     pub(super) entry: VersionEntry,
     pub(super) headers: HeaderMap,
@@ -43,7 +45,8 @@ pub(super) struct MirrorPlan {
 
 const NEWER_IN_TARGET: &str =
     "the target has newer versions that are not from the source, so nothing was added";
-const DELETED_IN_SOURCE: &str = "the newest version in the target was deleted from the source";
+const DELETED_IN_SOURCE: &str =
+    "the newest version in the target was deleted from the source, and only --delete removes it";
 const OLDER_MISSING: &str = "the target lacks older versions, which S3 cannot insert";
 
 impl TargetVersion {
@@ -53,15 +56,48 @@ impl TargetVersion {
         let own = &self.entry;
         let is_alike = (own.is_delete_marker, own.size_bytes)
             == (version.is_delete_marker, version.size_bytes);
-        let is_named =
-            |name, value: &str| self.headers.get(name).is_some_and(|header| header == value);
-        let is_from = is_named(SOURCE_ID, id_of(version)) && is_named(SOURCE_ETAG, &version.etag);
-        is_alike && (own.is_delete_marker || own.etag == version.etag || is_from)
+        let Some(origin) = self.header(SOURCE_ID) else {
+            return is_alike && (own.is_delete_marker || own.etag == version.etag);
+        };
+
+        // Equal content is not enough, because a later write can have other metadata. Many writes
+        // have the id `null`, so their times tell them apart.
+        let time = time_of(version);
+        let is_same_write = match id_of(version) {
+            "null" => {
+                origin == "null" && self.header(SOURCE_TIME).and_then(|t| t.parse().ok()) == time
+            }
+            // The copy may have come by way of a third server, which had other ids.
+            id => origin == id || (time.is_some() && self.has_time_of(version)),
+        };
+        let etags = [Some(own.etag.as_str()), self.header(SOURCE_ETAG)];
+        is_alike && is_same_write && etags.contains(&Some(version.etag.as_str()))
     }
 
-    fn is_from_mirror(&self) -> bool {
+    fn has_time_of(&self, version: &VersionEntry) -> bool {
+        let [own, other] =
+            [&self.entry, version].map(|entry| time_of(entry).map(|t| t.as_second()));
+        own == other
+    }
+
+    /// Returns whether this command has written it.
+    pub(super) fn is_from_mirror(&self) -> bool {
         self.headers.contains_key(SOURCE_ID)
     }
+
+    /// Returns whether it is an object that somebody else has written.
+    pub(super) fn is_foreign(&self) -> bool {
+        !self.entry.is_delete_marker && !self.is_from_mirror()
+    }
+
+    pub(super) fn header(&self, name: &str) -> Option<&str> {
+        self.headers.get(name)?.to_str().ok()
+    }
+}
+
+/// Returns when a version was written, if its server says so in ISO 8601.
+pub(super) fn time_of(version: &VersionEntry) -> Option<Timestamp> {
+    version.last_modified.parse().ok()
 }
 
 /// Returns the id of a version. Without versions, an object has the id `null`.
@@ -69,11 +105,27 @@ pub(super) fn id_of(version: &VersionEntry) -> &str {
     if version.version_id.is_empty() { "null" } else { &version.version_id }
 }
 
+/// Returns the number of the target's versions up to the newest one that the source has too.
+fn common_length(source: &[VersionEntry], target: &[TargetVersion]) -> usize {
+    let is_known = |stored: &TargetVersion| {
+        !stored.entry.is_delete_marker && source.iter().any(|version| stored.is_copy_of(version))
+    };
+    let object = target.iter().rposition(is_known);
+
+    // Delete markers look alike. One above that object is common only if the source has one there.
+    let has_marker_above = match object {
+        Some(at) => source
+            .windows(2)
+            .any(|pair| target[at].is_copy_of(&pair[0]) && pair[1].is_delete_marker),
+        None => source.first().is_some_and(|version| version.is_delete_marker),
+    };
+    let marker = target.iter().rposition(|stored| stored.entry.is_delete_marker);
+    object.max(marker.filter(|_| has_marker_above)).map_or(0, |last| last + 1)
+}
+
 /// Returns what to do about a key with these versions.
 pub(super) fn plan(source: &[VersionEntry], target: &[TargetVersion]) -> MirrorPlan {
-    let is_known = |stored: &TargetVersion| source.iter().any(|version| stored.is_copy_of(version));
-    let common = target.iter().rposition(is_known).map_or(0, |last| last + 1);
-    let (common, newer) = target.split_at(common);
+    let (common, newer) = target.split_at(common_length(source, target));
     if newer.iter().any(|stored| !stored.is_from_mirror()) {
         return MirrorPlan { done: source.len(), difference: Some(NEWER_IN_TARGET) };
     }
@@ -112,6 +164,18 @@ pub(super) fn copies<'a>(
         target = &target[..index.unwrap_or(target.len())];
     }
     pairs
+}
+
+/// Returns the versions of the target that are no copy of one in the source, the oldest first.
+pub(super) fn surplus<'a>(
+    source: &'a [VersionEntry],
+    target: &'a [TargetVersion],
+) -> Vec<&'a TargetVersion> {
+    let common = &target[..common_length(source, target)];
+    let pairs = copies(&source[..plan(source, common).done], common);
+    let kept: HashSet<_> =
+        pairs.iter().filter_map(|(_, copy)| Some(id_of(&(*copy)?.entry))).collect();
+    target.iter().filter(|stored| !kept.contains(id_of(&stored.entry))).collect()
 }
 
 /// The keys below a location with their versions, in the order of keys.
@@ -264,8 +328,8 @@ mod tests {
         text.chars().enumerate().map(version).collect()
     }
 
-    /// Makes the target. A capital letter is a copy that an earlier run made.
-    fn plan_of(source: &str, target: &str) -> (usize, Option<&'static str>) {
+    /// Makes the target. A capital letter is a copy of a version that the source no longer has.
+    fn stored(target: &str) -> Vec<TargetVersion> {
         let stored = versions(target).into_iter().map(|mut entry| {
             let mut headers = HeaderMap::new();
             if entry.etag.chars().all(char::is_uppercase) {
@@ -274,7 +338,11 @@ mod tests {
             }
             TargetVersion { entry, headers }
         });
-        let MirrorPlan { done, difference } = plan(&versions(source), &stored.collect::<Vec<_>>());
+        stored.collect()
+    }
+
+    fn plan_of(source: &str, target: &str) -> (usize, Option<&'static str>) {
+        let MirrorPlan { done, difference } = plan(&versions(source), &stored(target));
         (done, difference)
     }
 
@@ -295,6 +363,8 @@ mod tests {
             // The object was replaced in a bucket without versions.
             ("b", "A", 0),
             ("abd", "abC", 2),
+            // The same content was written again.
+            ("a", "A", 0),
         ] {
             assert_eq!(plan_of(source, target), (done, None), "{source} {target}");
         }
@@ -306,10 +376,34 @@ mod tests {
             ("ab", "x", 2, NEWER_IN_TARGET),
             ("ab", "ax", 2, NEWER_IN_TARGET),
             ("a", "a-", 1, NEWER_IN_TARGET),
+            ("a-b", "a-b-", 3, NEWER_IN_TARGET),
             ("abc", "b", 2, OLDER_MISSING),
             ("a", "aB", 1, DELETED_IN_SOURCE),
         ] {
             assert_eq!(plan_of(source, target), (done, Some(difference)), "{source} {target}");
+        }
+    }
+
+    #[test]
+    fn what_the_source_has_deleted_is_surplus() {
+        for (source, target, expected) in [
+            ("ab", "ab", ""),
+            ("abc", "a", ""),
+            ("", "A-", "a0 -1"),
+            ("-", "A-", "a0"),
+            ("ac", "aBc", "b1"),
+            ("a-b-", "a-", ""),
+            // The delete marker was removed, and then the key was written again.
+            ("ab", "a-", "-1"),
+            ("ab-", "a-", "-1"),
+            ("a-b", "a-b-", "-3"),
+            ("a-bc-", "a-b-", "-3"),
+        ] {
+            let (versions, stored) = (versions(source), stored(target));
+            let found = surplus(&versions, &stored);
+            let ids: Vec<_> =
+                found.iter().map(|stored| id_of(&stored.entry).to_lowercase()).collect();
+            assert_eq!(ids.join(" "), expected, "{source} {target}");
         }
     }
 

@@ -26,7 +26,12 @@ pub(super) struct SourceArgs {
 }
 
 impl SourceArgs {
-    pub(super) fn client(&self) -> anyhow::Result<S3Client> {
+    pub(super) fn is_given(&self) -> bool {
+        self.source_endpoint.is_some() || self.source_profile.is_some()
+    }
+
+    /// Returns a client of the source, and the access key with which it signs.
+    pub(super) fn client(&self) -> anyhow::Result<(S3Client, String)> {
         let settings = match &self.source_profile {
             Some(name) => profile(name)?,
             None => environment(),
@@ -51,11 +56,11 @@ impl SourceArgs {
             None => bail!("name the server to copy from by --source-endpoint URL"),
         };
 
-        let mut credentials = Credentials::new(access_key, secret_key);
+        let mut credentials = Credentials::new(&access_key, secret_key);
         if let Some(token) = setting("aws_session_token") {
             credentials = credentials.with_session_token(token);
         }
-        foreign_s3_client(&url, credentials, region, self.source_ca.clone())
+        Ok((foreign_s3_client(&url, credentials, region, self.source_ca.clone())?, access_key))
     }
 }
 

@@ -1,0 +1,460 @@
+//! Mirrors one bucket, or a folder in it.
+//!
+//! ```text
+//!   prepare   create the bucket, enable versioning and the object lock
+//!   copy      list both sides, and copy the versions that the target lacks
+//!   delete    with --delete: list again, and remove what the source no longer has
+//!   verify    list again, update tags and locks, and name all that differs
+//!   settings  copy the policy, the lifecycle rules and the rest
+//! ```
+//!
+//! Several keys are handled at once, but the versions of one key in their order. The settings come
+//! last, because a rule could delete from a history that is still incomplete, a policy could refuse
+//! the copies, and defaults would encrypt and lock what is plain and free in the source.
+
+use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
+
+use anyhow::{Context, bail};
+use futures_util::stream::{self, Stream, StreamExt};
+use http::{HeaderMap, StatusCode};
+use s3_client::{Error, ListRequest, S3Client, VersionEntry, Versioning};
+
+use super::MirrorArgs;
+use super::copy::VersionCopier;
+use super::delete::remaining;
+use super::history::{
+    HistoryPairs, HistoryReader, KeyHistory, MirrorPlan, TargetVersion, copies, id_of, plan,
+    surplus, time_of,
+};
+use super::lock::VersionLock;
+use super::properties::Property;
+use super::remote::RemoteBucket;
+use super::report::MirrorReport;
+use crate::address::S3Address;
+use crate::s3::steps::{is_fatal, run_concurrently};
+use crate::show::count;
+
+/// Maximum number of times that a key is looked at again because a copy failed.
+const RETRIES_MAX: u32 = 3;
+/// Maximum number of errors that are kept for the report. Others are printed at once.
+const ERRORS_MAX: usize = 1000;
+
+/// What all buckets of a run share.
+pub(super) struct MirrorRun<'a> {
+    pub(super) args: &'a MirrorArgs,
+    pub(super) source: &'a S3Client,
+    pub(super) target: &'a S3Client,
+    /// The region of new buckets.
+    pub(super) region: &'a str,
+    pub(super) report: &'a MirrorReport,
+}
+
+/// A run over one bucket, or over a folder in it.
+pub(super) struct BucketMirror<'a> {
+    pub(super) args: &'a MirrorArgs,
+    pub(super) report: &'a MirrorReport,
+    pub(super) from: &'a S3Address,
+    pub(super) to: &'a S3Address,
+    pub(super) source: RemoteBucket<'a>,
+    pub(super) target: RemoteBucket<'a>,
+    copier: VersionCopier<'a>,
+    /// Whether the source and the target keep versions.
+    pub(super) lists_versions: (bool, bool),
+    /// Whether the target's bucket does not exist, which happens only in a dry run.
+    pub(super) is_absent: bool,
+    pub(super) is_from_minio: bool,
+    /// Whether locks are compared, which needs more requests.
+    pub(super) may_have_locks: bool,
+
+    // What the passes find out.
+    pub(super) has_source_keys: Cell<bool>,
+    pub(super) has_target_keys: Cell<bool>,
+    /// Whether `--delete` was given and is safe.
+    pub(super) may_delete: Cell<bool>,
+    /// Whether the target has objects that are not from the source.
+    pub(super) has_foreign_objects: Cell<bool>,
+    /// The number of copies that are dated later than their sources.
+    late_copies: Cell<u64>,
+    /// Why keys could not be copied or deleted, by their names.
+    errors: RefCell<HashMap<String, String>>,
+}
+
+impl MirrorRun<'_> {
+    pub(super) async fn mirror(&self, from: &S3Address, to: &S3Address) -> anyhow::Result<()> {
+        let Self { args, report, .. } = *self;
+        let source = RemoteBucket { client: self.source, name: &from.bucket };
+        let target = RemoteBucket { client: self.target, name: &to.bucket };
+
+        let state = versioning(source).await.with_context(|| format!("look at {from}"))?;
+        let is_minio = is_minio(source, from).await.with_context(|| format!("list {from}"))?;
+        let present = match versioning(target).await {
+            Err(error) if error.is_not_found() => None,
+            found => Some(found.with_context(|| format!("look at {to}"))?),
+        };
+        // If the lock cannot be read, the comparison says so.
+        let has_lock = match args.wants(Property::Locks) {
+            true => source.has_object_lock().await.ok(),
+            false => Some(false),
+        };
+
+        let is_versioned = state != Versioning::Unversioned;
+        if !args.dry_run {
+            if present.is_none() {
+                let created = target.client.create_bucket(target.name, Some(self.region)).await;
+                created.with_context(|| format!("make {to}"))?;
+            }
+            if is_versioned && present != Some(Versioning::Enabled) {
+                target
+                    .client
+                    .set_versioning(target.name, true)
+                    .await
+                    .context("enable versioning")?;
+            }
+            if has_lock == Some(true) {
+                let advice = "enable the object lock (--ignore locks copies without it)";
+                target.enable_object_lock().await.context(advice)?;
+            }
+        }
+
+        let mirror = BucketMirror {
+            args,
+            report,
+            from,
+            to,
+            source,
+            target,
+            copier: VersionCopier {
+                source: source.client,
+                bucket: source.name,
+                target: target.client,
+                copies_locks: args.wants(Property::Locks),
+                copies_times: Cell::new(args.wants(Property::Times)),
+            },
+            lists_versions: (
+                is_versioned,
+                is_versioned || present.is_some_and(|state| state != Versioning::Unversioned),
+            ),
+            is_absent: present.is_none() && args.dry_run,
+            is_from_minio: is_minio || args.iam.is_some(),
+            may_have_locks: has_lock != Some(false),
+            has_source_keys: Cell::default(),
+            has_target_keys: Cell::default(),
+            may_delete: Cell::default(),
+            has_foreign_objects: Cell::default(),
+            late_copies: Cell::default(),
+            errors: RefCell::default(),
+        };
+        let mut differences = mirror.mirror_objects().await?;
+
+        if state == Versioning::Suspended && !args.dry_run {
+            target.client.set_versioning(target.name, false).await.context("suspend versioning")?;
+        }
+        // The settings of a bucket are no part of a folder in it.
+        if from.key.is_empty() && to.key.is_empty() {
+            differences.extend(mirror.update_settings().await);
+        } else if args.wants(Property::Settings) {
+            report.note_once("the settings of a bucket are not copied with a folder".to_owned())?;
+        }
+        report.totals.borrow_mut().buckets += 1;
+        report.differs(from, to, &differences)
+    }
+}
+
+/// Returns whether a bucket keeps versions. A server that does not know the question keeps none.
+async fn versioning(bucket: RemoteBucket<'_>) -> Result<Versioning, Error> {
+    match bucket.client.bucket_versioning(bucket.name).await {
+        Err(Error::Response(_)) => Ok(Versioning::Unversioned),
+        Err(Error::S3(error)) if error.status == StatusCode::NOT_IMPLEMENTED => {
+            Ok(Versioning::Unversioned)
+        }
+        found => found,
+    }
+}
+
+/// Returns whether the server of a bucket calls itself MinIO.
+async fn is_minio(bucket: RemoteBucket<'_>, location: &S3Address) -> Result<bool, Error> {
+    let request =
+        ListRequest { prefix: location.key.clone(), max_keys: Some(1), ..ListRequest::default() };
+    let headers = bucket.client.list_objects_v2(bucket.name, &request).await?.headers;
+    Ok(headers.get("server").is_some_and(|name| name.as_bytes().starts_with(b"MinIO")))
+}
+
+impl BucketMirror<'_> {
+    /// Copies, deletes and verifies the objects. Returns what differs of the bucket as a whole.
+    async fn mirror_objects(&self) -> anyhow::Result<Vec<String>> {
+        let mut differences = Vec::new();
+        let failed = self.for_each_key(async |pair| self.copy_key(pair).await).await?;
+
+        if self.args.delete {
+            match self.check_deletion(failed) {
+                Ok(()) => {
+                    self.may_delete.set(true);
+                    self.for_each_key(async |pair| self.delete_surplus(pair).await).await?;
+                }
+                Err(error) => differences.push(format!("nothing was deleted, because {error}")),
+            }
+        }
+
+        if self.for_each_key(async |pair| self.verify(pair).await).await? > 0 {
+            bail!("the comparison was not completed");
+        }
+        if self.late_copies.get() > 0 && self.args.wants(Property::Times) {
+            differences.push(format!(
+                "modification times: {} dated by the time of copying. Only Ferrozone can keep \
+                 times, and only for the root user or with admin:SetModificationTime",
+                count(self.late_copies.get(), "version")
+            ));
+        }
+        Ok(differences)
+    }
+
+    /// Does something with each key of either side, and returns for how many that failed. Fails if
+    /// a listing does not reach its end.
+    async fn for_each_key(
+        &self,
+        act: impl AsyncFn((KeyHistory, KeyHistory)) -> anyhow::Result<()>,
+    ) -> anyhow::Result<u64> {
+        let (failed, listing_error) = (Cell::new(0), RefCell::new(None));
+        let pairs = self.pairs().filter_map(async |pair| {
+            pair.map_err(|error| listing_error.replace(Some(error))).ok().map(Ok)
+        });
+
+        let act = async |pair: (KeyHistory, KeyHistory)| {
+            let name = pair.0.name.clone();
+            let error = match act(pair).await {
+                Ok(()) => return Ok(String::new()),
+                Err(error) if is_fatal(&error) => return Err(error),
+                Err(error) => error,
+            };
+            failed.set(failed.get() + 1);
+            let mut errors = self.errors.borrow_mut();
+            if errors.len() == ERRORS_MAX {
+                return Err(error.context(self.locations(&name).0));
+            }
+            errors.insert(name, format!("{error:#}"));
+            Ok(String::new())
+        };
+        run_concurrently(pairs, &self.report.bar, act).await?;
+        listing_error.take().map_or(Ok(failed.get()), Err)
+    }
+
+    /// Lists both locations and matches their keys. Ends after an error.
+    fn pairs(&self) -> impl Stream<Item = anyhow::Result<(KeyHistory, KeyHistory)>> {
+        let source = HistoryReader::of(self.source.client, self.from, self.lists_versions.0);
+        let target = match self.is_absent {
+            true => HistoryReader::empty(self.to),
+            false => HistoryReader::of(self.target.client, self.to, self.lists_versions.1),
+        };
+        stream::unfold(Some(HistoryPairs::new(source, target)), async |pairs| {
+            let mut pairs = pairs?;
+            match pairs.next().await {
+                Ok(pair) => pair.map(|pair| (Ok(pair), Some(pairs))),
+                Err(error) => Some((Err(error.context("the listing is incomplete")), None)),
+            }
+        })
+    }
+
+    /// Returns the addresses of a key in the source and in the target.
+    pub(super) fn locations(&self, name: &str) -> (S3Address, S3Address) {
+        let below = |location: &S3Address| {
+            S3Address::new(&location.bucket, &format!("{}{name}", location.key))
+        };
+        (below(self.from), below(self.to))
+    }
+
+    /// Names a version of the target.
+    pub(super) fn shown(&self, version: &VersionEntry) -> String {
+        let address = S3Address::new(&self.to.bucket, &version.key);
+        match self.lists_versions.1 {
+            true => format!("{address} (version {})", id_of(version)),
+            false => address.to_string(),
+        }
+    }
+
+    async fn copy_key(&self, (source, target): (KeyHistory, KeyHistory)) -> anyhow::Result<()> {
+        if !target.versions.is_empty() {
+            self.has_target_keys.set(true);
+        }
+        if !source.versions.is_empty() {
+            self.has_source_keys.set(true);
+            let copied = self.copy_missing(&source, target.versions).await?;
+            self.report.totals.borrow_mut().unchanged += u64::from(copied == 0);
+        }
+        Ok(())
+    }
+
+    /// Copies the versions of a key that the target lacks, and returns their number.
+    pub(super) async fn copy_missing(
+        &self,
+        source: &KeyHistory,
+        mut present: Vec<VersionEntry>,
+    ) -> anyhow::Result<u64> {
+        let (from, to) = self.locations(&source.name);
+        let mut copied = 0;
+        for attempt in 0.. {
+            let current = present.last().filter(|version| !version.is_delete_marker);
+            let current = current.map(|version| version.etag.clone());
+            let MirrorPlan { done, .. } =
+                plan(&source.versions, &self.with_headers(present).await?);
+
+            match self.add(&source.versions[done..], &to, current, &mut copied).await {
+                Ok(()) => break,
+                Err(error) if attempt < RETRIES_MAX && may_have_changed(&error) => {
+                    present = self.versions_of(&to).await?
+                }
+                Err(error) => return Err(error),
+            }
+        }
+
+        if copied > 0 {
+            let what = format!("{from} -> {to} ({})", count(copied, "version"));
+            self.report.change(["", "would copy "], &what)?;
+        }
+        Ok(copied)
+    }
+
+    async fn add(
+        &self,
+        missing: &[VersionEntry],
+        to: &S3Address,
+        mut current: Option<String>,
+        copied: &mut u64,
+    ) -> anyhow::Result<()> {
+        for version in missing {
+            if !self.args.dry_run {
+                self.report.bar.inc_length(version.size_bytes);
+                current = self.copier.add(version, to, current.as_deref()).await?;
+                self.report.bar.inc(version.size_bytes);
+            }
+
+            let mut totals = self.report.totals.borrow_mut();
+            totals.copied += 1;
+            totals.copied_bytes += version.size_bytes;
+            *copied += 1;
+        }
+        Ok(())
+    }
+
+    /// Updates the copies of a key, and reports it if it still differs.
+    async fn verify(&self, (source, target): (KeyHistory, KeyHistory)) -> anyhow::Result<()> {
+        let mut reasons = Vec::new();
+        match self.compare(&source.versions, target.versions, &mut reasons).await {
+            Ok(()) => {}
+            Err(error) if is_fatal(&error) => return Err(error),
+            Err(error) => reasons.push(format!("could not be compared: {error:#}")),
+        }
+
+        let error = self.errors.borrow_mut().remove(&source.name);
+        if !reasons.is_empty() {
+            let is_said = |error: &String| reasons.iter().any(|reason| reason.contains(error));
+            reasons.extend(error.filter(|error| !is_said(error)));
+        }
+        let (from, to) = self.locations(&source.name);
+        self.report.differs(&from, &to, &reasons)
+    }
+
+    /// Adds every way in which a key differs to `reasons`. In a dry run, adds what a real run would
+    /// leave.
+    async fn compare(
+        &self,
+        source: &[VersionEntry],
+        target: Vec<VersionEntry>,
+        reasons: &mut Vec<String>,
+    ) -> anyhow::Result<()> {
+        // An object that cannot be read, such as one with SSE-C, may be from others.
+        let mut target =
+            self.with_headers(target).await.inspect_err(|_| self.has_foreign_objects.set(true))?;
+        if self.args.dry_run && self.may_delete.get() {
+            target = remaining(source, &target);
+        }
+
+        let MirrorPlan { done, difference } = plan(source, &target);
+        let (present, missing) = source.split_at(done);
+        let mut pairs = copies(present, &target);
+        reasons.extend(difference.filter(|_| !source.is_empty()).map(str::to_owned));
+        let is_replaced = !self.lists_versions.1 && !missing.is_empty();
+        if !is_replaced {
+            reasons.extend(self.note_surplus(&surplus(source, &target)));
+        }
+
+        let to_come = if self.args.dry_run { 0 } else { missing.len() };
+        let absent = pairs.iter().filter(|(_, copy)| copy.is_none()).count() + to_come;
+        if absent > 0 {
+            reasons.push(format!("{} missing in the target", count(absent as u64, "version")));
+        }
+
+        // A copy is dated earlier if the source's clock is ahead. That cannot be helped.
+        let second = |version| time_of(version).map(|time| time.as_second());
+        let late = pairs.iter().filter(|(version, copy)| {
+            copy.is_some_and(|copy| !copy.is_foreign() && second(&copy.entry) > second(version))
+        });
+        self.late_copies.set(self.late_copies.get() + late.count() as u64);
+
+        pairs.extend(missing.iter().map(|version| (version, None)));
+        for (version, copy) in pairs.into_iter().filter(|(version, _)| !version.is_delete_marker) {
+            let found = self.update_version(version, copy).await?;
+            reasons.extend(found.into_iter().map(|reason| match source.len() {
+                1 => reason,
+                _ => format!("version {}: {reason}", id_of(version)),
+            }));
+        }
+        Ok(())
+    }
+
+    /// Counts a key with versions that only the target has. Returns why `--delete` has left them.
+    fn note_surplus(&self, surplus: &[&TargetVersion]) -> Option<String> {
+        if surplus.is_empty() {
+            return None;
+        }
+        self.report.totals.borrow_mut().only_in_target += 1;
+
+        let is_foreign = surplus.iter().any(|stored| stored.is_foreign());
+        if is_foreign {
+            self.has_foreign_objects.set(true);
+        }
+        let is_locked =
+            |stored: &&TargetVersion| VersionLock::of_headers(&stored.headers).is_locked();
+        let why = match () {
+            () if is_foreign => ", because somebody else has written to the key",
+            () if surplus.iter().any(is_locked) => ", because of an object lock",
+            () => "",
+        };
+        let versions = count(surplus.len() as u64, "version");
+        self.may_delete.get().then(|| format!("{versions} only in the target and not deleted{why}"))
+    }
+
+    /// Reads the headers of the target's versions, which say where these are from.
+    pub(super) async fn with_headers(
+        &self,
+        versions: Vec<VersionEntry>,
+    ) -> anyhow::Result<Vec<TargetVersion>> {
+        let mut stored = Vec::with_capacity(versions.len());
+        for entry in versions {
+            let mut headers = HeaderMap::new();
+            if !entry.is_delete_marker {
+                let head = self.target.client.head_version(self.target.name, &entry).await;
+                headers = head.context("read the target")?.headers;
+            }
+            stored.push(TargetVersion { entry, headers });
+        }
+        Ok(stored)
+    }
+
+    /// Returns the versions that the target has of one key now.
+    pub(super) async fn versions_of(&self, to: &S3Address) -> anyhow::Result<Vec<VersionEntry>> {
+        let mut histories = HistoryReader::of(self.target.client, to, self.lists_versions.1);
+        // Longer keys come after the key itself.
+        let first = histories.next().await?.filter(|history| history.name.is_empty());
+        Ok(first.map(|history| history.versions).unwrap_or_default())
+    }
+}
+
+/// Returns whether a failed copy may have changed the target, or failed because the target changed.
+fn may_have_changed(error: &anyhow::Error) -> bool {
+    error.chain().any(|cause| match cause.downcast_ref() {
+        Some(Error::Transport(_) | Error::Timeout(_)) => true,
+        Some(Error::S3(error)) => matches!(error.status.as_u16(), 409 | 412 | 500 | 503),
+        _ => false,
+    })
+}

@@ -1,0 +1,170 @@
+//! `--iam`: imports the users, groups, policies and keys of a MinIO into the first account
+//! (docs/design/0037-moving-from-minio.md).
+//!
+//! ```text
+//!   export (the zip) --> users (what shall exist) --> this file (make it so)
+//!                          |
+//!                          +--> policy, actions (translate), limit (service accounts)
+//! ```
+//!
+//! Invariants:
+//! * No key may do more than it could in MinIO.
+//! * Only entities with the path `/minio/` change. Each run makes them equal to the export.
+
+mod actions;
+mod export;
+mod limit;
+mod policy;
+mod users;
+
+use std::collections::BTreeMap;
+
+use admin_api::{
+    Client, CompareAccessKey, DeleteAccessKey, ImportAccessKey, KeyComparison, ListAccessKeys,
+    SetAccessKey,
+};
+use anyhow::{Context, ensure};
+use wire::om::{AccessKeyInfo, Edit, Entity, EntityKind};
+
+pub(super) use self::export::IamExport;
+pub(super) use self::policy::bucket_policy;
+use self::users::{ImportedKey, PATH, identity};
+use super::MirrorArgs;
+use super::report::MirrorReport;
+use crate::admin::iam::AccountEntities;
+use crate::provision::entity::difference;
+
+/// An import, and what the target had before it.
+pub(super) struct IamImport<'a> {
+    args: &'a MirrorArgs,
+    api: &'a Client,
+    report: &'a MirrorReport,
+    entities: BTreeMap<(&'static str, String), Entity>,
+    keys: BTreeMap<String, AccessKeyInfo>,
+}
+
+impl<'a> IamImport<'a> {
+    pub(super) async fn new(
+        args: &'a MirrorArgs,
+        api: &'a Client,
+        report: &'a MirrorReport,
+    ) -> anyhow::Result<Self> {
+        let mut entities = BTreeMap::new();
+        for kind in [EntityKind::Policy, EntityKind::Group, EntityKind::User] {
+            let all = AccountEntities { api, account: None }.all(kind).await?;
+            entities.extend(all.into_iter().map(|entity| (identity(&entity), entity)));
+        }
+
+        let page = |after, max| ListAccessKeys { account: None, user: None, after, max };
+        let keys = api.call_all(page).await?.into_iter().map(|key| (key.access_key.clone(), key));
+        Ok(Self { args, api, report, entities, keys: keys.collect() })
+    }
+
+    /// Imports everything. `root` is the access key of MinIO's root user, if it is known.
+    pub(super) async fn run(&self, export: &IamExport, root: Option<&str>) -> anyhow::Result<()> {
+        let of_others = self.entities.values().filter(|entity| entity.path != PATH);
+        let plan = users::plan(export, root, of_others, wire::clock::now_ms());
+        plan.differences.iter().try_for_each(|(what, reason)| self.report.left(what, reason))?;
+        plan.notes.into_iter().try_for_each(|note| self.report.note_once(note))?;
+
+        // Keys that must stop working do so before any policy changes.
+        let planned = plan.entities.iter().flat_map(|(_, keys)| keys);
+        let planned: BTreeMap<_, _> = planned.map(|key| (&key.id, key.is_active)).collect();
+        for (id, _) in self.keys.iter().filter(|(_, key)| key.is_active && self.is_imported(key)) {
+            let is_exported =
+                export.users.contains_key(id) || export.service_accounts.contains_key(id);
+            match planned.get(id) {
+                Some(true) => {}
+                None if !is_exported && !self.args.delete => {
+                    let reason = "it works here but is not in the export, and only --delete \
+                                  disables it";
+                    self.report.left(&format!("key {id}"), reason)?;
+                }
+                _ => {
+                    self.disable(id).await?;
+                    self.report.updated(format!("the key {id} to disabled"))?;
+                }
+            }
+        }
+
+        // An error ends the import, because what follows may rely on a denial that is missing.
+        for (entity, keys) in &plan.entities {
+            let what = format!("{} {}", entity.kind.name(), entity.name);
+            self.write(entity, &what).await.context(what)?;
+            for key in keys {
+                if let Err(error) = self.write_key(entity, key).await {
+                    self.report.left(&format!("key {}", key.id), error)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether a key belongs to an imported user.
+    fn is_imported(&self, key: &AccessKeyInfo) -> bool {
+        let name = key.user.as_ref().map(|name| name.to_ascii_lowercase());
+        let user = name.and_then(|name| self.entities.get(&(EntityKind::User.name(), name)));
+        user.is_some_and(|user| user.path == PATH)
+    }
+
+    /// Creates or changes an entity with one call, apart from its keys.
+    async fn write(&self, wanted: &Entity, what: &str) -> anyhow::Result<()> {
+        let existing = self.entities.get(&identity(wanted));
+        let access_keys = existing.map(|user| user.access_keys.clone()).unwrap_or_default();
+        let (_, mut edits) = difference(&Entity { access_keys, ..wanted.clone() }, existing);
+        // `${aws:username}` has the case of the name.
+        if existing.is_some_and(|it| it.kind == EntityKind::User && it.name != wanted.name) {
+            edits.push(Edit::Rename(wanted.name.clone()));
+        }
+        if edits.is_empty() {
+            return Ok(());
+        }
+
+        if !self.args.dry_run {
+            let entities = AccountEntities { api: self.api, account: None };
+            entities.edit(wanted.kind, &wanted.name, edits).await?;
+        }
+        self.report.updated(format!("the {what}"))
+    }
+
+    async fn write_key(&self, user: &Entity, key: &ImportedKey) -> anyhow::Result<()> {
+        let (access_key, secret_key) = (key.id.clone(), key.secret.clone());
+        let existing = self.keys.get(&key.id);
+        if let Some(existing) = existing {
+            ensure!(self.is_imported(existing), "it was not imported, because another user has it");
+            // The secret of a disabled key cannot be compared.
+            let compare =
+                CompareAccessKey { access_key: access_key.clone(), secret_key: secret_key.clone() };
+            let is_same = existing.user.as_ref() == Some(&user.name)
+                && existing.expires_ms == key.expires_ms
+                && (!key.is_active || self.api.call(compare).await? == KeyComparison::SameSecret);
+            if is_same {
+                return Ok(());
+            }
+        }
+
+        if !self.args.dry_run {
+            if existing.is_some() {
+                self.api
+                    .call(DeleteAccessKey { account: None, access_key: key.id.clone() })
+                    .await?;
+            }
+            let (user, expires_ms) = (user.name.clone(), key.expires_ms);
+            let import =
+                ImportAccessKey { account: None, user, access_key, secret_key, expires_ms };
+            self.api.call(import).await.context("it was not imported")?;
+            if !key.is_active {
+                self.disable(&key.id).await.context("disable it: it works until you do so")?;
+            }
+        }
+        self.report.updated(format!("the key {}", key.id))
+    }
+
+    async fn disable(&self, id: &str) -> anyhow::Result<()> {
+        if !self.args.dry_run {
+            let access_key = id.to_owned();
+            self.api.call(SetAccessKey { account: None, access_key, is_active: false }).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,389 @@
+//! Decides which users, groups, policies and keys stand for those of a MinIO. It does no I/O.
+//!
+//! | in MinIO | here |
+//! | --- | --- |
+//! | policy, group | the same |
+//! | user | a user, and a key with the user's name |
+//! | service account without a policy | a further key of its parent |
+//! | other service account | a user with the parent's policies, and denials from its own |
+//!
+//! Invariant: a user is imported with all its policies and groups, or not at all. Any of them could
+//! hold a denial.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Context, anyhow, bail, ensure};
+use auth::Action;
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use wire::clock::UnixMs;
+use wire::om::{
+    Entity, EntityKind, KEYS_PER_USER_MAX, PolicyRef, PolicyVersion, Secret, built_in_policy,
+};
+
+use super::export::{IamExport, PolicyMapping, ServiceAccount};
+use super::limit::denials;
+use super::policy::{Statement, Translation, identity_policy, translate};
+
+/// The path of all imported entities. An import changes no others.
+pub(super) const PATH: &str = "/minio/";
+/// The policies that every MinIO has. They are imported only if somebody uses them.
+const CANNED: [&str; 5] = ["consoleAdmin", "diagnostics", "readonly", "readwrite", "writeonly"];
+/// Maximum number of users that a note names.
+const NAMES_MAX: usize = 20;
+
+/// A key of an imported user.
+pub(super) struct ImportedKey {
+    pub(super) id: String,
+    pub(super) secret: Secret,
+    pub(super) is_active: bool,
+    pub(super) expires_ms: Option<UnixMs>,
+}
+
+/// What the target shall have.
+#[derive(Default)]
+pub(super) struct ImportPlan {
+    /// Policies, then groups, then users with their keys.
+    pub(super) entities: Vec<(Entity, Vec<ImportedKey>)>,
+    /// What is left out or allows less, and why.
+    pub(super) differences: Vec<(String, String)>,
+    pub(super) notes: Vec<String>,
+}
+
+/// A policy of the export.
+struct ImportedPolicy {
+    statements: Vec<Statement>,
+    /// `None` if no statement is left.
+    reference: Option<PolicyRef>,
+}
+
+/// What MinIO lets a user do.
+struct UserRights<'a> {
+    /// The position of the user in the plan.
+    position: usize,
+    /// The names of its own policies and those of its groups.
+    policies: BTreeSet<&'a str>,
+    is_active: bool,
+}
+
+struct ImportPlanner<'a> {
+    export: &'a IamExport,
+    plan: ImportPlan,
+    /// The kinds and lower-case names that are in use.
+    taken: BTreeSet<(&'static str, String)>,
+    policies: BTreeMap<&'a str, ImportedPolicy>,
+    groups: BTreeSet<&'a str>,
+    users: BTreeMap<&'a str, UserRights<'a>>,
+}
+
+/// Returns the plan. `root` is the access key of MinIO's root user, which the export does not name.
+/// `taken` has the entities of the target that no import has made.
+pub(super) fn plan<'a>(
+    export: &'a IamExport,
+    root: Option<&str>,
+    taken: impl Iterator<Item = &'a Entity>,
+    now_ms: UnixMs,
+) -> ImportPlan {
+    let mut planner = ImportPlanner {
+        export,
+        plan: ImportPlan::default(),
+        taken: taken.map(identity).collect(),
+        policies: BTreeMap::new(),
+        groups: BTreeSet::new(),
+        users: BTreeMap::new(),
+    };
+
+    let mappings = export.user_policies.values().chain(export.group_policies.values());
+    let used: BTreeSet<_> = mappings.flat_map(PolicyMapping::names).collect();
+    for (name, document) in &export.policies {
+        if used.contains(name.as_str()) || !CANNED.contains(&name.as_str()) {
+            planner.attempt(format!("policy {name}"), |planner| planner.add_policy(name, document));
+        }
+    }
+
+    let mut memberships: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for (name, group) in &export.groups {
+        planner.attempt(format!("group {name}"), |planner| planner.add_group(name));
+        for member in group.members.iter().flatten() {
+            memberships.entry(member).or_default().insert(name);
+        }
+    }
+    for name in export.users.keys() {
+        let groups = memberships.remove(name.as_str()).unwrap_or_default();
+        planner.attempt(format!("user {name}"), |planner| planner.add_user(name, groups));
+    }
+    for (id, account) in &export.service_accounts {
+        planner.attempt(format!("service account {id}"), |planner| {
+            planner.add_service_account(id, account, root, now_ms)
+        });
+    }
+
+    planner.name_external_users();
+    planner.note_stricter_rules();
+    planner.plan
+}
+
+pub(super) fn identity(entity: &Entity) -> (&'static str, String) {
+    (entity.kind.name(), entity.name.to_ascii_lowercase())
+}
+
+fn entity(kind: EntityKind, name: &str) -> Entity {
+    Entity { kind, name: name.to_owned(), path: PATH.to_owned(), ..Entity::default() }
+}
+
+fn key(id: &str, secret: &Secret, is_active: bool) -> anyhow::Result<ImportedKey> {
+    meta::check_access_key(id, Some(secret)).map_err(|error| anyhow!(error))?;
+    Ok(ImportedKey { id: id.to_owned(), secret: secret.clone(), is_active, expires_ms: None })
+}
+
+impl<'a> ImportPlanner<'a> {
+    /// Adds something to the plan. `add` returns the ways in which it allows less than in MinIO.
+    fn attempt(
+        &mut self,
+        what: String,
+        add: impl FnOnce(&mut Self) -> anyhow::Result<BTreeSet<String>>,
+    ) {
+        let reason = match add(self) {
+            Ok(losses) if losses.is_empty() => return,
+            Ok(losses) => format!("it allows less: {}", Vec::from_iter(losses).join("; ")),
+            Err(error) => format!("it was not imported: {error:#}"),
+        };
+        self.plan.differences.push((what, reason));
+    }
+
+    fn add(&mut self, entity: Entity, keys: Vec<ImportedKey>) -> anyhow::Result<usize> {
+        meta::check_entity(&entity).map_err(|error| anyhow!(error))?;
+        let Entity { kind, name, .. } = &entity;
+        ensure!(self.taken.insert(identity(&entity)), "another {} is called {name}", kind.name());
+        self.plan.entities.push((entity, keys));
+        Ok(self.plan.entities.len() - 1)
+    }
+
+    fn add_policy(&mut self, name: &'a str, document: &Value) -> anyhow::Result<BTreeSet<String>> {
+        let Translation { statements, losses } = translate(document)?;
+        let mut reference = None;
+        if !statements.is_empty() {
+            // Our ready-made policies with these names allow other things.
+            let prefix = if built_in_policy(name).is_some() { "minio-" } else { "" };
+            let mut policy = entity(EntityKind::Policy, &format!("{prefix}{name}"));
+            let document = identity_policy(&statements, [])?.into();
+            policy.versions = vec![PolicyVersion { number: 0, created_ms: 0, document }];
+
+            reference = Some(PolicyRef::named(&policy.name));
+            self.add(policy, Vec::new())?;
+        }
+        self.policies.insert(name, ImportedPolicy { statements, reference });
+        Ok(losses)
+    }
+
+    /// Returns the policies of a mapping. MinIO ignores those that do not exist.
+    fn mapped(&self, mapping: Option<&'a PolicyMapping>) -> BTreeSet<&'a str> {
+        let names = mapping.into_iter().flat_map(PolicyMapping::names);
+        names.filter(|name| self.export.policies.contains_key(*name)).collect()
+    }
+
+    fn imported(&self, names: &BTreeSet<&str>) -> anyhow::Result<Vec<&ImportedPolicy>> {
+        let find = |name: &&str| {
+            self.policies.get(*name).with_context(|| format!("it needs the policy {name}"))
+        };
+        names.iter().map(find).collect()
+    }
+
+    fn references(&self, mapping: Option<&'a PolicyMapping>) -> anyhow::Result<Vec<PolicyRef>> {
+        let policies = self.imported(&self.mapped(mapping))?;
+        Ok(policies.into_iter().filter_map(|policy| policy.reference.clone()).collect())
+    }
+
+    fn add_group(&mut self, name: &'a str) -> anyhow::Result<BTreeSet<String>> {
+        let mut group = entity(EntityKind::Group, name);
+        group.attached_policies = self.references(self.export.group_policies.get(name))?;
+        self.add(group, Vec::new())?;
+        self.groups.insert(name);
+        Ok(BTreeSet::new())
+    }
+
+    fn add_user(
+        &mut self,
+        name: &'a str,
+        groups: BTreeSet<&'a str>,
+    ) -> anyhow::Result<BTreeSet<String>> {
+        let export = self.export;
+        let mut user = entity(EntityKind::User, name);
+        user.attached_policies = self.references(export.user_policies.get(name))?;
+        let mut policies = self.mapped(export.user_policies.get(name));
+        let mut is_active = export.users[name].status.is_enabled();
+
+        for group in groups {
+            // MinIO refuses all requests of a disabled group's members.
+            if !export.groups[group].status.is_enabled() {
+                is_active = false;
+                let note = format!("the keys of {name} are disabled, because its group {group} is");
+                self.plan.notes.push(note);
+                continue;
+            }
+            ensure!(self.groups.contains(group), "it needs the group {group}");
+            user.groups.push(group.to_owned());
+            policies.extend(self.mapped(export.group_policies.get(group)));
+        }
+
+        let position =
+            self.add(user, vec![key(name, &export.users[name].secret_key, is_active)?])?;
+        self.users.insert(name, UserRights { position, policies, is_active });
+        Ok(BTreeSet::new())
+    }
+
+    fn add_service_account(
+        &mut self,
+        id: &str,
+        account: &ServiceAccount,
+        root: Option<&str>,
+        now_ms: UnixMs,
+    ) -> anyhow::Result<BTreeSet<String>> {
+        let expires_ms = expiry(account)?;
+        if expires_ms.is_some_and(|expires_ms| expires_ms <= now_ms) {
+            self.plan.notes.push(format!("the service account {id} has expired"));
+            return Ok(BTreeSet::new());
+        }
+        ensure!(!self.export.users.contains_key(id), "a user has the same access key");
+        let mut own = own_policy(account)?;
+        let parent = self.parent_of(account, root)?;
+        let is_active = account.status.is_enabled() && parent.is_none_or(|user| user.is_active);
+        let key = ImportedKey { expires_ms, ..key(id, &account.secret_key, is_active)? };
+
+        if let (Some(&UserRights { position, .. }), None) = (parent, &own)
+            && self.plan.entities[position].1.len() < KEYS_PER_USER_MAX
+        {
+            self.plan.entities[position].1.push(key);
+            return Ok(BTreeSet::new());
+        }
+
+        let mut user = entity(EntityKind::User, id);
+        user.tags.insert("minio-parent".to_owned(), account.parent.clone());
+        let for_parent = |statements: &[Statement]| -> Vec<Statement> {
+            statements.iter().map(|statement| statement.for_user(&account.parent)).collect()
+        };
+        let (mut inline, mut rest) = (Vec::new(), None);
+        match parent {
+            // The root user may do everything, so the account's own policy alone counts.
+            None => {
+                let all =
+                    json!({"Statement": {"Effect": "Allow", "Action": "s3:*", "Resource": "*"}});
+                inline = for_parent(&own.get_or_insert(translate(&all)?).statements);
+            }
+            Some(parent) => {
+                // A policy with the parent's name in it cannot be shared.
+                for ImportedPolicy { statements, reference } in self.imported(&parent.policies)? {
+                    match for_parent(statements) {
+                        filled if filled != *statements => inline.extend(filled),
+                        _ => user.attached_policies.extend(reference.clone()),
+                    }
+                }
+                if let Some(own) = &mut own {
+                    let (denials, last) = denials(own)?;
+                    inline.extend(for_parent(&denials));
+                    rest = Some(last);
+                }
+            }
+        }
+
+        if !inline.is_empty() || rest.is_some() {
+            let document = identity_policy(&inline, rest)?.into();
+            user.inline_policies.insert("service-account".to_owned(), document);
+        }
+        self.add(user, vec![key])?;
+        Ok(own.unwrap_or_default().losses)
+    }
+
+    /// Returns the parent of a service account, or `None` if that is the root user.
+    fn parent_of(
+        &self,
+        account: &ServiceAccount,
+        root: Option<&str>,
+    ) -> anyhow::Result<Option<&UserRights<'a>>> {
+        let name = account.parent.as_str();
+        let mut claims = account.claims.iter().flat_map(BTreeMap::keys);
+        let is_external = account.groups.as_ref().is_some_and(|groups| !groups.is_empty())
+            || claims.any(|claim| matches!(claim.as_str(), "ldapUser" | "roleArn" | "sub"));
+        ensure!(!is_external, "its parent {name} is from LDAP or OpenID Connect");
+
+        if self.export.users.contains_key(name) {
+            let user = self.users.get(name).with_context(|| format!("it needs the user {name}"))?;
+            return Ok(Some(user));
+        }
+        if root != Some(name) || self.export.service_accounts.contains_key(name) {
+            bail!(
+                "its parent {name} is no user of the export. If that is MinIO's root user, give \
+                 its keys for the source"
+            );
+        }
+        Ok(None)
+    }
+
+    fn name_external_users(&mut self) {
+        let export = self.export;
+        let users = export.user_policies.keys().filter(|name| !export.users.contains_key(*name));
+        let users = users.chain(export.external_policies.keys()).map(|name| format!("user {name}"));
+        let groups = export.group_policies.keys().filter(|name| !export.groups.contains_key(*name));
+        for what in users.chain(groups.map(|name| format!("group {name}"))) {
+            self.attempt(what, |_| bail!("it is from LDAP or OpenID Connect"));
+        }
+        for name in &export.unknown_entries {
+            self.attempt(format!("entry {name}"), |_| bail!("its meaning is not known"));
+        }
+    }
+
+    /// Names the users for whom S3's rules are stricter than MinIO's. No policy could make up for
+    /// that without allowing more.
+    fn note_stricter_rules(&mut self) {
+        for (has, lacks, consequence) in [
+            (
+                Action::ListBucket,
+                Action::ListAllMyBuckets,
+                "cannot list the names of buckets, where MinIO showed them their own",
+            ),
+            (Action::PutObject, Action::PutObjectTagging, "cannot upload objects with tags"),
+        ] {
+            let names_action = |user: &UserRights<'_>, action| {
+                let policies = user.policies.iter().filter_map(|name| self.policies.get(name));
+                let mut statements = policies.flat_map(|policy| &policy.statements);
+                statements.any(|it| !it.is_denial && it.actions.contains(&action))
+            };
+            let users = self.users.iter();
+            let users =
+                users.filter(|(_, user)| names_action(user, has) && !names_action(user, lacks));
+            let mut names: Vec<_> = users.map(|(name, _)| *name).take(NAMES_MAX + 1).collect();
+            if let Some(last) = names.get_mut(NAMES_MAX) {
+                *last = "and others";
+            }
+            if !names.is_empty() {
+                let (action, names) = (lacks.name(), names.join(", "));
+                self.plan.notes.push(format!("users without {action} {consequence}: {names}"));
+            }
+        }
+    }
+}
+
+/// Returns when a service account expires. MinIO writes the year 1 or 1970 for "never".
+fn expiry(account: &ServiceAccount) -> anyhow::Result<Option<UnixMs>> {
+    let Some(text) = &account.expiration else { return Ok(None) };
+    let time: Timestamp = text.parse().context("its expiration is not understood")?;
+    Ok(u64::try_from(time.as_millisecond()).ok().filter(|ms| *ms > 0))
+}
+
+/// Returns the policy that limits a service account, if it has one.
+fn own_policy(account: &ServiceAccount) -> anyhow::Result<Option<Translation>> {
+    let policy = &account.session_policy;
+    let claim = |name: &str| account.claims.as_ref().and_then(|claims| claims.get(name));
+    if policy.is_null() {
+        let is_inherited = claim("sa-policy").is_some_and(|kind| kind == "inherited-policy");
+        ensure!(is_inherited, "the export lacks its policy");
+        return Ok(None);
+    }
+
+    // MinIO takes a policy without a version and statements for none.
+    let is_blank = |field: &Value| field.is_null() || field == "";
+    match policy.as_object().is_some_and(|fields| fields.values().all(is_blank)) {
+        true => Ok(None),
+        false => translate(policy).map(Some),
+    }
+}

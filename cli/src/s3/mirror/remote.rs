@@ -1,0 +1,110 @@
+//! Reads the documents of a bucket and its versions on either server.
+//!
+//! Invariant: what could not be read is an error, and never taken for "not set".
+
+use std::collections::BTreeMap;
+
+use anyhow::Context;
+use s3_client::{Element, Error, S3Client, VersionEntry};
+
+use super::copy::key_name;
+
+/// A bucket on one of the two servers.
+#[derive(Clone, Copy)]
+pub(super) struct RemoteBucket<'a> {
+    pub(super) client: &'a S3Client,
+    pub(super) name: &'a str,
+}
+
+impl RemoteBucket<'_> {
+    /// Returns a document about a version or the bucket, or `None` if none is set.
+    pub(super) async fn document(
+        &self,
+        version: Option<&VersionEntry>,
+        name: &str,
+    ) -> anyhow::Result<Option<String>> {
+        let document = if_set(self.client.get_document(self.name, version, name).await);
+        // Some servers answer with a listing if they do not know the setting.
+        let is_set = |text: &String| !text.trim().is_empty() && !text.contains("<ListBucketResult");
+        let document = document.map(|text| text.filter(is_set));
+        document.with_context(|| format!("read ?{name} at {}", self.client.endpoint()))
+    }
+
+    /// Returns the root of an XML document. It is empty if none is set.
+    pub(super) async fn xml(
+        &self,
+        version: Option<&VersionEntry>,
+        name: &str,
+    ) -> anyhow::Result<Element> {
+        let Some(text) = self.document(version, name).await? else { return Ok(Element::default()) };
+        Element::parse(&text)
+            .with_context(|| format!("?{name} at {} is not XML", self.client.endpoint()))
+    }
+
+    /// Returns a document with the method and the key's name of the default encryption. Other
+    /// elements are left out, because not every server accepts them.
+    pub(super) async fn default_encryption(&self) -> anyhow::Result<Option<String>> {
+        const DEFAULT: &str = "ApplyServerSideEncryptionByDefault";
+        let root = self.xml(None, "encryption").await?;
+        let Some(default) = root.find(&["Rule", DEFAULT]) else { return Ok(None) };
+
+        let field = |Element { name, text, .. }: &Element| {
+            format!(
+                "<{name}>{}</{name}>",
+                key_name(text).replace('&', "&amp;").replace('<', "&lt;")
+            )
+        };
+        let fields: String = default.children.iter().map(field).collect();
+        let rule = format!("<Rule><{DEFAULT}>{fields}</{DEFAULT}></Rule>");
+        Ok(Some(format!(
+            "<ServerSideEncryptionConfiguration>{rule}</ServerSideEncryptionConfiguration>"
+        )))
+    }
+
+    /// Returns the grants of an ACL, without those for the owner, who is another user on each
+    /// server.
+    pub(super) async fn grants(
+        &self,
+        version: Option<&VersionEntry>,
+    ) -> anyhow::Result<Vec<Element>> {
+        let acl = self.xml(version, "acl").await?;
+        let owner = acl.find(&["Owner", "ID"]);
+        let grants = acl.find(&["AccessControlList"]).into_iter().flat_map(|list| &list.children);
+        let for_others = grants.filter_map(|grant| {
+            let grantee = ["ID", "URI", "EmailAddress"]
+                .iter()
+                .find_map(|name| grant.find(&["Grantee", name]))?;
+            let children = vec![grantee.clone(), grant.find(&["Permission"])?.clone()];
+            (Some(grantee) != owner).then(|| Element { children, ..Element::default() })
+        });
+
+        let mut grants: Vec<_> = for_others.collect();
+        grants.sort();
+        Ok(grants)
+    }
+
+    pub(super) async fn tags(
+        &self,
+        version: &VersionEntry,
+    ) -> anyhow::Result<BTreeMap<String, String>> {
+        let tags = if_set(self.client.version_tags(self.name, version).await);
+        let tags = tags.with_context(|| format!("read the tags at {}", self.client.endpoint()))?;
+        Ok(tags.into_iter().flatten().collect())
+    }
+}
+
+/// Turns the errors by which servers say "not set" or "not supported" into `None`.
+fn if_set<T>(response: Result<T, Error>) -> Result<Option<T>, Error> {
+    // These have the status 400 in a bucket without object lock, or in MinIO for a version without
+    // a lock.
+    const NO_LOCK: [&str; 2] = ["InvalidRequest", "NoSuchObjectLockConfiguration"];
+    match response {
+        Err(Error::S3(error))
+            if matches!(error.status.as_u16(), 404 | 405 | 501)
+                || NO_LOCK.contains(&error.code.as_str()) =>
+        {
+            Ok(None)
+        }
+        response => response.map(Some),
+    }
+}

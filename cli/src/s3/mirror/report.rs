@@ -1,0 +1,171 @@
+//! Counts what a run does, and names each difference as soon as it is found. So any number of
+//! differences is named without being held in memory.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+
+use indicatif::ProgressBar;
+use serde::Serialize;
+
+use crate::address::S3Address;
+use crate::output::print;
+use crate::show::{count, printable, size};
+
+/// Maximum number of differences, and of notes, in a JSON report. Further differences are named on
+/// standard error.
+const ENTRIES_MAX: usize = 1000;
+
+/// What a run did, or would do.
+#[derive(Debug, Default, Serialize)]
+pub(super) struct Totals {
+    dry_run: bool,
+    pub(super) buckets: u64,
+    /// Versions and delete markers.
+    pub(super) copied: u64,
+    pub(super) copied_bytes: u64,
+    /// Keys that needed no copy.
+    pub(super) unchanged: u64,
+    /// Changes of tags, locks, settings, users, groups and policies.
+    updated: u64,
+    /// Versions and delete markers that were removed from the target.
+    pub(super) deleted: u64,
+    /// Keys of which the target has a version that the source lacks.
+    pub(super) only_in_target: u64,
+    /// Keys, buckets, users and so on that differ at the end, or could not be compared.
+    different: u64,
+    different_by_bucket: BTreeMap<String, u64>,
+    differences: Vec<Difference>,
+    /// What the user should know, but no further run can change.
+    notes: BTreeSet<String>,
+}
+
+#[derive(Debug, Serialize)]
+struct Difference {
+    /// The bucket in the source. `None` for users, groups and policies, which have no target either.
+    bucket: Option<String>,
+    source: String,
+    target: Option<String>,
+    reason: String,
+}
+
+pub(super) struct MirrorReport {
+    pub(super) totals: RefCell<Totals>,
+    pub(super) bar: ProgressBar,
+    is_json: bool,
+}
+
+impl MirrorReport {
+    pub(super) fn new(dry_run: bool, is_json: bool, bar: ProgressBar) -> Self {
+        Self { totals: RefCell::new(Totals { dry_run, ..Totals::default() }), bar, is_json }
+    }
+
+    /// Prints a line about a change. In a dry run it begins with `planned`, and else with `done`.
+    pub(super) fn change(&self, [done, planned]: [&str; 2], what: &str) -> anyhow::Result<()> {
+        let verb = if self.totals.borrow().dry_run { planned } else { done };
+        self.line(&format!("{verb}{what}"))
+    }
+
+    pub(super) fn updated(&self, what: String) -> anyhow::Result<()> {
+        self.totals.borrow_mut().updated += 1;
+        self.change(["set ", "would set "], &what)
+    }
+
+    /// Adds a note, unless the report has it already.
+    pub(super) fn note_once(&self, note: String) -> anyhow::Result<()> {
+        let notes = &mut self.totals.borrow_mut().notes;
+        let is_new = !notes.contains(&note);
+        if is_new && notes.len() < ENTRIES_MAX {
+            notes.insert(note.clone());
+        }
+        if is_new { self.line(&format!("NOTE {note}")) } else { Ok(()) }
+    }
+
+    /// Counts a key or bucket as different if there are reasons.
+    pub(super) fn differs(
+        &self,
+        from: &S3Address,
+        to: &S3Address,
+        reasons: &[String],
+    ) -> anyhow::Result<()> {
+        if reasons.is_empty() {
+            return Ok(());
+        }
+        *self.totals.borrow_mut().different_by_bucket.entry(from.bucket.clone()).or_default() += 1;
+        self.add(Difference {
+            bucket: Some(from.bucket.clone()),
+            source: from.to_string(),
+            target: Some(to.to_string()),
+            reason: reasons.join("; "),
+        })
+    }
+
+    /// Counts a user, group, policy or key as different.
+    pub(super) fn left(&self, what: &str, reason: impl Display) -> anyhow::Result<()> {
+        let (source, reason) = (what.to_owned(), format!("{reason:#}"));
+        self.add(Difference { bucket: None, source, target: None, reason })
+    }
+
+    fn add(&self, difference: Difference) -> anyhow::Result<()> {
+        let Difference { source, target, reason, .. } = &difference;
+        let target = target.as_ref().filter(|target| *target != source);
+        let target = target.map(|target| format!(", {target}")).unwrap_or_default();
+        let line = format!("DIFFERENT {source}{target}: {reason}");
+
+        let mut totals = self.totals.borrow_mut();
+        totals.different += 1;
+        if self.is_json && totals.differences.len() < ENTRIES_MAX {
+            totals.differences.push(difference);
+        } else if self.is_json {
+            self.bar.suspend(|| eprintln!("{}", printable(&line)));
+        }
+        self.line(&line)
+    }
+
+    fn line(&self, line: &str) -> anyhow::Result<()> {
+        if self.is_json { Ok(()) } else { self.bar.suspend(|| print(&(printable(line) + "\n"))) }
+    }
+
+    /// Prints the totals. Returns whether nothing differs.
+    pub(super) fn finish(&self) -> anyhow::Result<bool> {
+        let totals = self.totals.borrow();
+        let text = if self.is_json { serde_json::to_string(&*totals)? } else { totals.text() };
+        self.bar.suspend(|| print(&(text + "\n")))?;
+        Ok(totals.different == 0)
+    }
+}
+
+impl Totals {
+    fn text(&self) -> String {
+        let [copied, updated, deleted, different] = match self.dry_run {
+            true => ["to copy", "to set", "to delete", "would stay different"],
+            false => ["copied", "set", "deleted", "different"],
+        };
+
+        let mut text = String::new();
+        for (bucket, number) in &self.different_by_bucket {
+            text += &format!("s3://{}: {number} {different}\n", printable(bucket));
+        }
+        if self.dry_run {
+            text += "Nothing was changed: ";
+        }
+        text += &format!(
+            "{}, {} {copied} ({}), {} unchanged",
+            count(self.buckets, "bucket"),
+            count(self.copied, "version"),
+            size(self.copied_bytes),
+            count(self.unchanged, "key"),
+        );
+
+        for (number, noun, what) in [
+            (self.updated, "setting", updated),
+            (self.deleted, "version", deleted),
+            (self.only_in_target, "key", "with versions only in the target"),
+        ] {
+            if number > 0 {
+                text += &format!(", {} {what}", count(number, noun));
+            }
+        }
+        format!("{text}, {} {different}", self.different)
+    }
+}

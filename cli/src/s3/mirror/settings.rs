@@ -1,0 +1,272 @@
+//! Copies the settings of a bucket, such as its policy and its lifecycle rules.
+//!
+//! Invariants:
+//! * A setting is copied whole or not at all.
+//! * No setting of a bucket changes if that has objects from others. A policy could publish them,
+//!   and a lifecycle rule could delete them.
+//! * A setting is removed only with `--delete`.
+
+use anyhow::{Context, anyhow, bail, ensure};
+use auth::Policy;
+use s3_client::Element;
+
+use super::bucket::BucketMirror;
+use super::minio;
+use super::properties::Property;
+use super::remote::RemoteBucket;
+use crate::show::size;
+
+/// A kind of setting.
+struct BucketSetting {
+    /// Its name in a request.
+    name: &'static str,
+    /// Its name for people.
+    shown: &'static str,
+    handling: Handling,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Handling {
+    /// It is copied, and the target may have one that the source lacks.
+    Copied,
+    /// It is copied, and the target must not have one that the source lacks.
+    Mirrored,
+    /// It is only compared, because it refers to something outside the bucket.
+    Compared,
+}
+
+const fn setting(name: &'static str, shown: &'static str, handling: Handling) -> BucketSetting {
+    BucketSetting { name, shown, handling }
+}
+
+const OBJECT_LOCK: &str = "object-lock";
+const BLOCK: &str = "publicAccessBlock";
+const POLICY: &str = "policy";
+
+/// All settings, in the order in which they are written. The policy comes last, because it can
+/// forbid the other writes.
+const SETTINGS: [BucketSetting; 12] = [
+    setting(OBJECT_LOCK, "object lock configuration", Handling::Copied),
+    setting("encryption", "default encryption", Handling::Copied),
+    setting("ownershipControls", "ownership controls", Handling::Copied),
+    setting(BLOCK, "public access block", Handling::Copied),
+    setting("tagging", "tags", Handling::Mirrored),
+    setting("cors", "CORS rules", Handling::Mirrored),
+    setting("website", "website configuration", Handling::Mirrored),
+    setting("lifecycle", "lifecycle rules", Handling::Mirrored),
+    setting("logging", "logging configuration", Handling::Compared),
+    setting("notification", "notification configuration", Handling::Compared),
+    setting("replication", "replication configuration", Handling::Compared),
+    setting(POLICY, "policy", Handling::Mirrored),
+];
+
+/// The object lock without a default retention, which would lock versions that are free in the
+/// source.
+const LOCK_ENABLED: &str = "<ObjectLockConfiguration>\
+    <ObjectLockEnabled>Enabled</ObjectLockEnabled></ObjectLockConfiguration>";
+/// A public access block that allows public policies, but still no public ACLs.
+const ONLY_ACLS_BLOCKED: &str = "<PublicAccessBlockConfiguration>\
+    <BlockPublicAcls>true</BlockPublicAcls><IgnorePublicAcls>true</IgnorePublicAcls>\
+    <BlockPublicPolicy>false</BlockPublicPolicy>\
+    <RestrictPublicBuckets>false</RestrictPublicBuckets></PublicAccessBlockConfiguration>";
+
+/// A setting in a form that does not depend on how the server writes it.
+#[derive(PartialEq)]
+enum SettingDocument {
+    Json(serde_json::Value),
+    Xml(Element),
+}
+
+impl SettingDocument {
+    fn parse(text: &str) -> Option<Self> {
+        match serde_json::from_str(text) {
+            Ok(policy) => Some(Self::Json(sorted(policy))),
+            Err(_) => Element::parse(text).map(Self::Xml),
+        }
+    }
+}
+
+/// Sorts the lists of a policy. MinIO writes them in another order each time.
+fn sorted(json: serde_json::Value) -> serde_json::Value {
+    use serde_json::Value::{Array, Object};
+    match json {
+        Array(items) => {
+            let mut items: Vec<_> = items.into_iter().map(sorted).collect();
+            items.sort_by_cached_key(ToString::to_string);
+            Array(items)
+        }
+        Object(fields) => Object(fields.into_iter().map(|(k, v)| (k, sorted(v))).collect()),
+        other => other,
+    }
+}
+
+/// Returns an XML document as Ferrozone would store it, or why it would refuse it.
+fn normalized(text: &str) -> anyhow::Result<String> {
+    let root = Element::parse(text).context("it is not XML")?.name;
+    gateway::normalize_bucket_document(&root, text).map_err(|error| anyhow!(error))
+}
+
+impl RemoteBucket<'_> {
+    /// Returns a setting, or `None` if it sets nothing.
+    async fn setting(&self, name: &str) -> anyhow::Result<Option<String>> {
+        let text = match name {
+            "encryption" => self.default_encryption().await?,
+            _ => self.document(None, name).await?,
+        };
+        let Some(text) = text else { return Ok(None) };
+
+        match SettingDocument::parse(&text).context("it is neither XML nor JSON")? {
+            SettingDocument::Xml(root) if root.children.is_empty() => Ok(None),
+            SettingDocument::Xml(_) => Ok(Some(normalized(&text).unwrap_or(text))),
+            SettingDocument::Json(_) => Ok(Some(text)),
+        }
+    }
+
+    pub(super) async fn has_object_lock(&self) -> anyhow::Result<bool> {
+        Ok(self.setting(OBJECT_LOCK).await?.is_some())
+    }
+
+    pub(super) async fn enable_object_lock(&self) -> anyhow::Result<()> {
+        match self.has_object_lock().await? {
+            true => Ok(()),
+            false => self.write(OBJECT_LOCK, LOCK_ENABLED.to_owned()).await,
+        }
+    }
+
+    async fn write(&self, name: &str, document: String) -> anyhow::Result<()> {
+        Ok(self.client.put_document(self.name, "", &[(name, "")], document).await?)
+    }
+}
+
+impl BucketMirror<'_> {
+    /// Copies the settings, and returns how the buckets still differ.
+    pub(super) async fn update_settings(&self) -> Vec<String> {
+        let mut differences = Vec::new();
+        let mut check = |shown: &str, outcome: anyhow::Result<()>| {
+            differences.extend(outcome.err().map(|error| format!("{shown}: {error:#}")));
+        };
+
+        for setting in &SETTINGS {
+            let is_lock = setting.name == OBJECT_LOCK;
+            if self.args.wants(if is_lock { Property::Locks } else { Property::Settings }) {
+                check(setting.shown, self.update_setting(setting).await);
+            }
+        }
+        if self.args.wants(Property::Acls) {
+            check("ACL", self.compare_acl().await);
+        }
+        if self.is_from_minio && self.args.wants(Property::Settings) {
+            check("versioning", self.check_minio_versioning().await);
+        }
+        if self.is_from_minio && self.args.wants(Property::Quotas) {
+            check("quota", self.check_minio_quota().await);
+        }
+        differences
+    }
+
+    async fn update_setting(&self, setting: &BucketSetting) -> anyhow::Result<()> {
+        let BucketSetting { name, shown, handling } = *setting;
+        if name == "cors" && self.is_from_minio {
+            let note = "MinIO's CORS setting is for the whole server, and is not copied. Buckets \
+                        that browsers use need `ferrozone bucket cors`";
+            self.report.note_once(note.to_owned())?;
+        }
+        let mut wanted = self.source.setting(name).await?;
+        let mut narrowed = Vec::new();
+        if let Some(policy) = wanted.as_deref().filter(|_| name == POLICY && self.is_from_minio) {
+            (wanted, narrowed) = minio::bucket_policy(policy, self.source.name)?;
+        }
+
+        // MinIO's buckets cannot have these two, so the user has to set them in the target.
+        let is_own = self.is_from_minio && matches!(name, "cors" | "website");
+        if wanted.is_none() && (handling != Handling::Mirrored || is_own) {
+            return Ok(());
+        }
+        let found = if self.is_absent { None } else { self.target.setting(name).await? };
+
+        let [new, old] = [&wanted, &found].map(|it| it.as_deref().and_then(SettingDocument::parse));
+        if new != old {
+            ensure!(handling != Handling::Compared, "the target lacks it, and it cannot be copied");
+            ensure!(
+                !self.has_foreign_objects.get(),
+                "it differs, and stays as it is because the target has objects from others"
+            );
+            let has_rule =
+                |it: &Option<String>| it.as_ref().is_some_and(|it| it.contains("<Rule>"));
+            let is_removal =
+                wanted.is_none() || (name == OBJECT_LOCK && has_rule(&found) && !has_rule(&wanted));
+            ensure!(
+                !is_removal || self.may_delete.get(),
+                "the source lacks what the target has, and only --delete removes that"
+            );
+
+            self.write_setting(name, wanted).await.context("it was not copied")?;
+            self.report.updated(format!("the {shown} of {}", self.to))?;
+        }
+
+        ensure!(narrowed.is_empty(), "it allows less than in MinIO: {}", narrowed.join(", "));
+        Ok(())
+    }
+
+    async fn write_setting(&self, name: &str, document: Option<String>) -> anyhow::Result<()> {
+        let RemoteBucket { client, name: bucket } = self.target;
+        let Some(document) = document else {
+            if !self.args.dry_run {
+                client.delete_document(bucket, name).await?;
+            }
+            return Ok(());
+        };
+
+        // A dry run asks our own parsers what the target would say.
+        let parsed = match name {
+            POLICY => Policy::parse(document.trim().as_bytes(), bucket)
+                .map(|policy| policy.is_public())
+                .map_err(|error| anyhow!(error.with_details())),
+            _ => normalized(&document).map(|_| false),
+        };
+        if matches!(parsed, Ok(true)) {
+            self.allow_public_policy().await?;
+        }
+        if self.args.dry_run { parsed.map(drop) } else { self.target.write(name, document).await }
+    }
+
+    /// Lifts the block that a new bucket has, unless the source has one too.
+    async fn allow_public_policy(&self) -> anyhow::Result<()> {
+        if self.source.setting(BLOCK).await?.is_some() {
+            return Ok(());
+        }
+        if !self.args.dry_run && self.target.setting(BLOCK).await?.is_some() {
+            self.target.write(BLOCK, ONLY_ACLS_BLOCKED.to_owned()).await?;
+        }
+        self.report.note_once(format!("{} gets a public policy, as in the source", self.to))
+    }
+
+    async fn compare_acl(&self) -> anyhow::Result<()> {
+        let grants = self.source.grants(None).await?;
+        let is_equal =
+            grants.is_empty() || (!self.is_absent && self.target.grants(None).await? == grants);
+        ensure!(is_equal, "the target lacks it, and it cannot be copied");
+        Ok(())
+    }
+
+    async fn check_minio_versioning(&self) -> anyhow::Result<()> {
+        let root = self.source.xml(None, "versioning").await?;
+        if root.children.iter().any(|child| child.name.starts_with("Exclude")) {
+            bail!("the source excludes some keys from it, and the target keeps versions of all");
+        }
+        Ok(())
+    }
+
+    async fn check_minio_quota(&self) -> anyhow::Result<()> {
+        let text = self.source.client.get_minio_quota(self.source.name).await;
+        let quota: serde_json::Value = serde_json::from_str(&text.context("read it")?)?;
+        let bytes = ["quota", "size"].iter().filter_map(|name| quota[name].as_u64()).max();
+        match bytes.filter(|bytes| *bytes > 0) {
+            Some(bytes) => bail!(
+                "{} in the source. Set it by `ferrozone bucket quota`, and give --ignore quotas",
+                size(bytes)
+            ),
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,196 @@
+"""`ferrozone mirror --iam` never gives a key more than it had in MinIO, whatever the file holds.
+
+deploy/test_moving.py compares the rights with those in a real MinIO.
+"""
+
+import json
+import subprocess
+import zipfile
+
+import pytest
+from botocore.exceptions import ClientError
+
+from harness import server as servers
+from harness.clients import client_of, fresh_name
+
+ENTRIES = ["policies", "users", "groups", "svcaccts", "user_mappings", "group_mappings"]
+SECRET = "a-secret-of-minio"
+USER = {"secretKey": SECRET, "status": "enabled"}
+
+
+def statement(effect, action, path="*", **more):
+    return {"Effect": effect, "Action": [action], "Resource": [f"arn:aws:s3:::{path}"], **more}
+
+
+def policy(*statements):
+    return {"Version": "2012-10-17", "Statement": statements}
+
+
+ALL = policy(statement("Allow", "s3:*"))
+
+
+def account(parent, own=None, **more):
+    claims = {"sa-policy": "embedded-policy" if own else "inherited-policy"}
+    fields = {"parent": parent, "secretKey": SECRET, "status": "on", "claims": claims}
+    return fields | {"sessionPolicy": own, "expiration": "1970-01-01T00:00:00Z"} | more
+
+
+def mappings(**names):
+    return {name: {"policy": policies} for name, policies in names.items()}
+
+
+@pytest.fixture
+def target(make_server):
+    server = make_server().start()
+    client_of(server).create_bucket(Bucket="data")
+    for key in ("a/k", "b/k"):
+        client_of(server).put_object(Bucket="data", Key=key)
+    return server
+
+
+@pytest.fixture
+def write_export(tmp_path):
+    def write_export(**entries):
+        path = tmp_path / f"{fresh_name()}.zip"
+        with zipfile.ZipFile(path, "w", zipfile.ZIP_DEFLATED, compresslevel=1) as file:
+            for name, content in ({name: {} for name in ENTRIES} | entries).items():
+                if content is not None:
+                    text = content if isinstance(content, bytes) else json.dumps(content)
+                    file.writestr(f"iam-assets/{name}.json", text)
+        return str(path)
+
+    return write_export
+
+
+@pytest.fixture
+def imported(target, write_export):
+    def imported(*words, **entries):
+        """Returns the report, and the reason of each difference by its subject."""
+        words = ["mirror", "--json", "--iam", write_export(**entries), *words]
+        done = subprocess.run(
+            [servers.binary(), *words, *target.operated_by()], env={}, capture_output=True
+        )
+        assert done.stdout and SECRET.encode() not in done.stdout + done.stderr, done.stderr
+        report = json.loads(done.stdout)
+        assert done.returncode == bool(report["differences"])
+        return report, {found["source"]: found["reason"] for found in report["differences"]}
+
+    return imported
+
+
+def readable(server, key, secret=SECRET):
+    """Returns the folders in which a key may read."""
+    s3, folders = client_of(server, key, secret), ""
+    for folder in "ab":
+        try:
+            s3.get_object(Bucket="data", Key=f"{folder}/k")
+            folders += folder
+        except ClientError as error:
+            assert error.response["ResponseMetadata"]["HTTPStatusCode"] == 403
+    return folders
+
+
+def test_what_has_no_translation_allows_less(imported, target):
+    by_group = {"Condition": {"StringEquals": {"jwt:groups": ["staff"]}}}
+    by_size = {"Condition": {"NumericLessThan": {"aws:EpochTime": [1 << 40]}}}
+    policies = {
+        "all": ALL,
+        "allows": policy(
+            statement("Allow", "s3:GetObject", "data/a/*"), statement("Allow", "s3:*", **by_group)
+        ),
+        "denies": policy(statement("Deny", "s3:Get*", "data/b/*", **by_group)),
+        "variable": policy(statement("Deny", "s3:*", "data/${ldap:user}/*")),
+        "bad name": policy(statement("Deny", "s3:*")),
+        "strange": policy(statement("Allow", "s3:*", NotPrincipal="x")),
+        "admin": policy({"Effect": "Allow", "Action": ["admin:*"]}),
+    }
+    users = mappings(
+        ann="allows,gone", ben="all,denies", cem="all,variable", dan="all,bad name", eva="all"
+    ) | mappings(fay="strange", gil="admin", hal="all")
+    accounts = {
+        "narrowed": account("hal", policy(statement("Allow", "s3:*", **by_size))),
+        "empty": account("hal", policy()),
+        "lost": account("hal", claims={"sa-policy": "embedded-policy"}),
+        "expired": account("hal", expiration="2001-01-01T00:00:00Z"),
+        "of-dan": account("dan"),
+        "of-root": account("minioadmin"),
+        "of-ldap": account("hal", groups=["cn=staff"]),
+    }
+    plenty = {f"hal-{number}": account("hal") for number in range(11)}
+    _, left = imported(
+        policies=policies,
+        users={name: USER for name in users},
+        user_mappings=users,
+        groups={"team": {"status": "enabled", "members": ["eva"]}},
+        group_mappings=mappings(team="bad name"),
+        svcaccts=accounts | plenty,
+        stsuser_mappings={"uid=x": {"policy": "all"}},
+        future={},
+    )
+
+    found = {key: readable(target, key) for key in [*users, *accounts, *plenty]}
+    expected = {"ann": "a", "ben": "a", "hal": "ab"} | dict.fromkeys(plenty, "ab")
+    assert {key: folders for key, folders in found.items() if folders} == expected
+    assert set(left) == {
+        *[f"policy {name}" for name in policies if name != "all"],
+        *[f"user {name}" for name in ("dan", "eva", "fay", "uid=x")],
+        *[f"service account {key}" for key in accounts if key not in ("empty", "expired")],
+        "group team",
+        "entry iam-assets/future.json",
+    }
+
+
+def test_what_the_target_has_is_never_used(imported, target, run):
+    admin = ["admin", *target.operated_by()]
+    run(*admin, "key", "create", "--user", "Ann", "--policy", "AdministratorAccess")
+    run(*admin, "group", "create", "team", "--policy", "readwrite")
+    _, left = imported(
+        users={name: USER for name in ("ann", "ben", servers.ROOT_ACCESS_KEY)},
+        groups={"team": {"status": "enabled", "members": ["ben"]}},
+    )
+
+    assert set(left) == {"user ann", "group team", "user ben", f"key {servers.ROOT_ACCESS_KEY}"}
+    assert [readable(target, key) for key in ("ann", "ben", servers.ROOT_ACCESS_KEY)] == [""] * 3
+    assert readable(target, servers.ROOT_ACCESS_KEY, servers.ROOT_SECRET_KEY) == "ab"
+
+
+def test_later_changes_arrive(imported, target):
+    names = ["ann", "ben", "cem", "dan"]
+    export = dict(
+        policies={"all": ALL},
+        users=dict.fromkeys(names, USER),
+        user_mappings=mappings(**dict.fromkeys(names, "all")),
+        svcaccts={"app": account("ann"), "old": account("ann")},
+    )
+    planned, _ = imported("--dry-run", **export)
+    assert readable(target, "ann") == ""
+    assert imported(**export)[0]["updated"] == planned["updated"]
+    assert [readable(target, key) for key in [*names, "app", "old"]] == ["ab"] * 6
+
+    export["users"] |= {"ben": USER | {"status": "disabled"}}
+    export["users"] |= {"cem": USER | {"secretKey": "another-secret"}}
+    del export["user_mappings"]["dan"]
+    export["svcaccts"] = {"app": account("ann", policy(statement("Allow", "s3:*", "data/b/*")))}
+    assert list(imported(**export)[1]) == ["key old"]
+    assert [readable(target, key) for key in [*names, "app"]] == ["ab", "", "", "", "b"]
+    assert readable(target, "cem", "another-secret") == readable(target, "old") == "ab"
+
+    assert imported("--delete", **export)[1] == {} and readable(target, "old") == ""
+    assert imported(**export)[0]["updated"] == 0
+
+
+def test_a_bad_file_is_refused(run, write_export, tmp_path):
+    (tmp_path / "text").write_text("no zip")
+    whole = open(write_export(users={"ann": USER}), "rb").read()
+    (tmp_path / "damaged").write_bytes(whole.replace(b"PK\3\4", b"PK\0\0"))
+    for path, message in [
+        (tmp_path / "none", "No such file"),
+        (tmp_path / "text", "invalid Zip archive"),
+        (tmp_path / "damaged", "invalid Zip archive"),
+        (write_export(group_mappings=None), "has no iam-assets/group_mappings.json"),
+        (write_export(users={"ann": SECRET}), "users.json is not understood"),
+        (write_export(policies=b'{"p":' + b"[" * 100_000), "policies.json is not understood"),
+        (write_export(policies=b" " * (33 << 20)), "policies.json is larger than"),
+    ]:
+        error = run("mirror", "--iam", str(path), code=1)
+        assert message in error and SECRET not in error

@@ -156,7 +156,8 @@ impl Names {
         Self {
             config: path_variable("FERROZONE_CONFIG"),
             data_dir: path_variable("FERROZONE_DATA_DIR"),
-            s3: variable("AWS_ENDPOINT_URL"),
+            // The aws cli prefers the first one too, so both talk to the same server.
+            s3: variable("AWS_ENDPOINT_URL_S3").or_else(|| variable("AWS_ENDPOINT_URL")),
             admin: variable("FERROZONE_ADMIN_URL"),
         }
     }

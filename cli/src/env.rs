@@ -40,8 +40,8 @@ pub(crate) fn run(args: &EnvArgs) -> anyhow::Result<()> {
     let mut connection = args.connection.clone();
     connection.data_dir = connection.data_dir.or_else(|| args.directory.clone());
     let server = connection.local_server()?;
-    let credentials = server.root_credentials()?;
     server.s3_url()?;
+    let credentials = server.root_credentials()?;
 
     let format = if connection.json { Format::Json } else { args.format };
     print(&settings(format, &credentials, &server.endpoints()))

@@ -189,6 +189,7 @@ def test_a_server_at_hand_does_not_stand_in_for_the_named_one(refusing, tmp_path
     elsewhere = {"AWS_ENDPOINT_URL": "https://s3.example.com"}
     assert error("admin", "status", AWS_ENDPOINT_URL=refusing)[:2] == (5, "denied")
     assert "needs the admin port" in error("sh", "bucket", "delete", "s3://photos", **elsewhere)[2]
+    assert error("admin", "status", AWS_ENDPOINT_URL_S3=refusing, **elsewhere)[0] == 5
     assert "two servers" in error("ls", FERROZONE_DATA_DIR="ferrozone-data", **elsewhere)[2]
     assert "no server has run" in error("ls", "--data-dir", "absent", **elsewhere)[2]
     assert error("ls", "photos")[:2] == (2, "usage")

@@ -86,7 +86,8 @@ enum BucketCommand {
         #[arg(long)]
         clear: bool,
     },
-    /// Let old objects and versions expire. The flags make one rule for each prefix.
+    /// Let old objects and versions expire. The flags replace the rule that they made for the
+    /// same prefix, and leave all others.
     #[command(group = ArgGroup::new("rule").multiple(true).conflicts_with("change"))]
     Lifecycle {
         #[command(flatten)]

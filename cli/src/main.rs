@@ -17,8 +17,10 @@ mod disk;
 mod doctor;
 mod env;
 mod manual;
+mod minio;
 mod output;
 mod provision;
+mod ready;
 mod restart;
 mod s3;
 mod salvage;
@@ -29,6 +31,7 @@ mod top;
 
 use std::process::ExitCode;
 
+use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser, Subcommand};
 
 #[derive(Debug, Parser)]
@@ -42,7 +45,9 @@ struct Arguments {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Run the service: all roles in one process, or a node of a cluster.
-    Server(server::ServerArgs),
+    Server(Box<server::ServerArgs>),
+    /// Check that the server of this container is ready.
+    Ready(ready::ReadyArgs),
     /// Print client settings for a server on this machine.
     Env(env::EnvArgs),
     /// Make a bucket.
@@ -98,13 +103,16 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    let arguments = match Arguments::try_parse() {
+    let words = minio::translate(std::env::args_os().collect())
+        .map_err(|error| Arguments::command().error(ErrorKind::InvalidSubcommand, error));
+    let arguments = match words.and_then(Arguments::try_parse_from) {
         Ok(arguments) => arguments,
         Err(error) => return output::refuse_arguments(&error),
     };
 
     let outcome = match arguments.command {
-        Command::Server(args) => server::run(args),
+        Command::Server(args) => server::run(*args),
+        Command::Ready(args) => ready::run(&args),
         Command::Env(args) => env::run(&args).map(|()| ExitCode::SUCCESS),
         Command::Mb(args) => run_async(s3::mb(args)),
         Command::Ls(args) => run_async(s3::ls(args)),

@@ -9,7 +9,7 @@
 
 use std::io::{IsTerminal, Write};
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -22,7 +22,8 @@ use platform::open_files;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use wire::names::BucketName;
 
-use crate::{provision, restart};
+use crate::minio::MinioFlags;
+use crate::{provision, ready, restart};
 
 /// Maximum number of threads for blocking work, such as disk access. Each thread costs its stack.
 const BLOCKING_THREADS_MAX: usize = 128;
@@ -57,12 +58,25 @@ pub(crate) struct ServerArgs {
     /// deleted (docs/provisioning.md).
     #[arg(long, value_name = "FILE", env = "FERROZONE_PROVISION")]
     provision: Option<PathBuf>,
+    /// Stand in for another server: take its flags, variables and defaults (docs/docker.md).
+    #[arg(long, value_name = "SERVER", value_parser = ["minio"], overrides_with = "compat")]
+    compat: Option<String>,
+    /// Unix socket on which the server answers `ferrozone ready`.
+    #[arg(long, value_name = "FILE", env = ready::SOCKET_VARIABLE)]
+    ready_socket: Option<PathBuf>,
+    #[command(flatten)]
+    minio: MinioFlags,
 }
 
 /// Runs the server until a signal stops it.
 pub(crate) fn run(args: ServerArgs) -> anyhow::Result<ExitCode> {
     let config = configure(&args).context(SetupError)?;
     start_logging(&config)?;
+    for name in args.minio.ignored().map(str::to_owned).chain(config.ignored_variables.clone()) {
+        tracing::warn!(
+            "ignored {name}, a setting of MinIO that has no effect here (docs/docker.md)"
+        );
+    }
     raise_open_files();
     restart::allow();
 
@@ -73,7 +87,7 @@ pub(crate) fn run(args: ServerArgs) -> anyhow::Result<ExitCode> {
         .build()
         .context("start the runtime")?;
 
-    let outcome = runtime.block_on(serve(config, args.provision.as_deref()));
+    let outcome = runtime.block_on(serve(config, &args));
     // Background work that is still running has nothing durable to finish.
     runtime.shutdown_timeout(Duration::from_secs(1));
     outcome.map(|()| ExitCode::SUCCESS)
@@ -82,8 +96,14 @@ pub(crate) fn run(args: ServerArgs) -> anyhow::Result<ExitCode> {
 fn configure(args: &ServerArgs) -> anyhow::Result<Config> {
     let directories: Vec<PathBuf> =
         args.data_dir.iter().chain(&args.directories).cloned().collect();
+    let compat = args.compat.clone().map(|name| ("FERROZONE_NODE__COMPAT".to_owned(), name));
+    let environment = std::env::vars().chain(compat).chain(args.minio.variables());
     let mut config =
-        Config::load_with_directories(args.config.as_deref(), std::env::vars(), &directories)?;
+        Config::load_with_directories(args.config.as_deref(), environment, &directories)?;
+    if args.minio.is_any_given() && !config.is_minio() {
+        bail!("flags of MinIO, such as --address and --console-address, need --compat minio");
+    }
+
     if let Some(address) = args.s3_addr {
         config.s3.address = address;
     }
@@ -129,7 +149,7 @@ fn raise_open_files() {
     tracing::info!(before, now, "set the limit of open files");
 }
 
-async fn serve(config: Config, provisioning_file: Option<&Path>) -> anyhow::Result<()> {
+async fn serve(config: Config, args: &ServerArgs) -> anyhow::Result<()> {
     // A signal that arrives during the start is kept for later, and does not end the process.
     let mut stop = StopSignals::listen()?;
     let hangup = signal(SignalKind::hangup()).context("listen for signals")?;
@@ -137,7 +157,7 @@ async fn serve(config: Config, provisioning_file: Option<&Path>) -> anyhow::Resu
     let mut node = Node::start(config).await?;
     tokio::spawn(reload_on(hangup, node.certificates()));
 
-    let provision = async |node: &Node| match provisioning_file {
+    let provision = async |node: &Node| match &args.provision {
         Some(file) => provision::apply_at_start(file, node).await,
         None => Ok(()),
     };
@@ -151,7 +171,10 @@ async fn serve(config: Config, provisioning_file: Option<&Path>) -> anyhow::Resu
             let Endpoints { s3, admin, .. } = node.endpoints();
             let data_dir = node.config().data_dir.display();
             tracing::info!(%s3, %admin, %data_dir, "serving");
-            stop.wait().await;
+            tokio::select! {
+                () = stop.wait() => {}
+                never = ready::answer(args.ready_socket.as_deref()) => match never {},
+            }
         }
         () = stop.wait() => {}
     }
@@ -228,6 +251,13 @@ async fn announce(node: &Node) -> anyhow::Result<()> {
              s3://demo/{here}\n  Other S3 clients: eval \"$(ferrozone env{here})\"\n"
         );
     }
+
+    if config.is_minio() && origin != CredentialsOrigin::Given {
+        text += "  There is no default password such as minioadmin. To choose the keys, set \
+                 MINIO_ROOT_USER and MINIO_ROOT_PASSWORD\n";
+    }
+    // Browsers refuse the address that stands for all interfaces.
+    let text = text.replace("://0.0.0.0:", "://localhost:");
 
     // The server goes on even if standard output is closed.
     let mut out = std::io::stdout().lock();

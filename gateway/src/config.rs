@@ -1,5 +1,6 @@
 //! The gateway's settings and the reasons for their defaults.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,7 +8,7 @@ use client::http::Throttle;
 use platform::worker::Workers;
 use wire::block::Replication;
 use wire::host::HostPort;
-use wire::om::{BucketInfo, StorageClass, UserId};
+use wire::om::{BucketInfo, Secret, StorageClass, UserId};
 
 use crate::key_service::KeyService;
 use crate::logs::access_log::AccessLog;
@@ -34,6 +35,13 @@ pub struct GatewayConfig {
     /// before April 2023. Nothing is public until somebody shares it, but ACLs count. Older
     /// programs expect this.
     pub new_buckets_open: bool,
+    /// The origins whose pages may send any request to a bucket without CORS rules of its own. Each
+    /// may have one `*`.
+    pub cors_origins: Vec<String>,
+    /// Set if the server stands in for MinIO.
+    pub minio: Option<MinioMode>,
+    /// Where a browser that opens the address of S3 is led. None if there is no console.
+    pub console: Option<ConsoleLocation>,
     /// The storage classes whose objects have one replica. Those of others have as many as the
     /// bucket says.
     pub single_replica_classes: Vec<StorageClass>,
@@ -91,6 +99,30 @@ pub struct GatewayConfig {
     pub connection_buffer_bytes: usize,
 }
 
+/// The drop-in mode for MinIO. Some calls of `mc admin` are answered, and new buckets accept public
+/// policies.
+#[derive(Debug, Clone)]
+pub struct MinioMode {
+    /// The access key of the root user, who alone may use `mc admin`.
+    pub root_access_key: String,
+    /// Its secret key, with which `mc admin` encrypts requests.
+    pub root_secret_key: Secret,
+}
+
+/// Where the web console is.
+#[derive(Debug, Clone)]
+pub enum ConsoleLocation {
+    /// At this URL.
+    Url(String),
+    /// On another port of the host that the request names.
+    Port {
+        /// `http` or `https`.
+        scheme: &'static str,
+        /// The address on which it listens.
+        address: SocketAddr,
+    },
+}
+
 impl Default for GatewayConfig {
     fn default() -> Self {
         Self {
@@ -100,6 +132,9 @@ impl Default for GatewayConfig {
             sigv2_presign: true,
             sigv2_header: true,
             new_buckets_open: false,
+            cors_origins: Vec::new(),
+            minio: None,
+            console: None,
             single_replica_classes: vec![StorageClass::ReducedRedundancy],
             customer_keys_without_tls: false,
             key_service: None,

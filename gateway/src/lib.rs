@@ -51,8 +51,9 @@ mod tests;
 mod web_token;
 
 pub use access::gateway::Gateway;
+pub use bucket::basics::minio_bucket_documents;
 pub use bucket::config::offline::normalize_bucket_document;
-pub use config::GatewayConfig;
+pub use config::{ConsoleLocation, GatewayConfig, MinioMode};
 pub use key_service::KeyService;
 pub use logs::access_log::AccessLog;
 #[doc(hidden)]

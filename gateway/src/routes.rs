@@ -34,6 +34,7 @@ use crate::bucket::config::{
     versioning,
 };
 use crate::bucket::{acl, basics, list_buckets, list_objects, list_uploads, list_versions};
+use crate::config::GatewayConfig;
 use crate::identity;
 use crate::object::{copy, delete, get, list_parts, parts, post, put, settings, uploads};
 use crate::protocol::arguments::Argument;
@@ -564,6 +565,30 @@ const PARAMETERS: &[&str] = &[
     "version-id-marker",
     "versionId",
 ];
+
+/// Operations that S3 does not have. Each exists only with a setting.
+const OPTIONAL_ROUTES: &[Route; 2] = routes! {
+    Service "" {
+        OPTIONS => PreflightRequest [] cors::preflight, before_authentication;
+    }
+    Object "" {
+        ANY => MinioAdmin [] identity::minio::handle;
+    }
+};
+
+/// Finds the row for a request that a setting of the server takes away from S3.
+pub(crate) fn find_optional(
+    config: &GatewayConfig,
+    method: &Method,
+    target: &RequestTarget,
+) -> Option<&'static Route> {
+    let [preflight, minio_admin] = OPTIONAL_ROUTES;
+    if config.minio.is_some() && identity::minio::call_name(target).is_some() {
+        return Some(minio_admin);
+    }
+    let has_origins = !config.cors_origins.is_empty();
+    (has_origins && method == Method::OPTIONS && target.bucket.is_none()).then_some(preflight)
+}
 
 /// Finds the row for a request. Fails if S3 has no such operation.
 pub(crate) fn find(

@@ -1,22 +1,23 @@
 //! The ports of a node and their certificates.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::Context;
 use client::http::tls::{Tls, TlsFiles};
 use futures_util::future::join_all;
+use gateway::ConsoleLocation;
 use platform::worker::Workers;
 use tokio::net::TcpListener;
 use x509_parser::parse_x509_certificate;
 
-use crate::config::{Config, Role};
+use crate::config::{Config, MINIO_ADMIN_PORT, Role};
 use crate::endpoints::Endpoints;
 use crate::error::SetupError;
 
-/// Where the console of a single server is, if the port is free.
-const CONSOLE_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9003);
+/// The port of a single server's console, if it is free.
+const CONSOLE_PORT: u16 = 9003;
 
 /// The certificates of the ports that use TLS.
 #[derive(Debug, Clone)]
@@ -102,8 +103,27 @@ impl Listeners {
             true => Some(bind("s3.address", config.s3.address).await?),
             false => None,
         };
-        let admin = bind("admin.address", config.admin.address).await?;
-        Ok(Self { s3, admin, console: bind_console(config).await? })
+        let console = bind_console(config).await?;
+
+        // MinIO has no such port, so its setups have not kept one free.
+        let address = config.admin.address;
+        let admin = match config.is_minio() && address.port() == MINIO_ADMIN_PORT {
+            true => bind_or_any("admin.address", address).await?,
+            false => bind("admin.address", address).await?,
+        };
+        Ok(Self { s3, admin, console })
+    }
+
+    /// Returns where browsers find the console, if there is one.
+    pub(crate) fn console_location(
+        &self,
+        config: &Config,
+        certificates: &Certificates,
+    ) -> anyhow::Result<Option<ConsoleLocation>> {
+        let scheme = scheme(&certificates.console);
+        let address = self.console.as_ref().map(TcpListener::local_addr).transpose()?;
+        let port = address.map(|address| ConsoleLocation::Port { scheme, address });
+        Ok(config.console.url.clone().map(ConsoleLocation::Url).or(port))
     }
 
     pub(crate) fn endpoints(
@@ -155,11 +175,20 @@ async fn bind_console(config: &Config) -> anyhow::Result<Option<TcpListener>> {
     match config.console.address {
         Some(address) => bind(KEY, address).await.map(Some),
         None if config.is_cluster() => Ok(None),
-        // Nobody asked for this port. If another program has it, the server must start all the
-        // same.
-        None => match TcpListener::bind(CONSOLE_ADDRESS).await {
-            Ok(listener) => Ok(Some(listener)),
-            Err(_) => bind(KEY, SocketAddr::new(CONSOLE_ADDRESS.ip(), 0)).await.map(Some),
-        },
+        None => {
+            let like_s3 = config.is_minio().then(|| config.s3.address.ip());
+            let ip = like_s3.or(config.node.listen).unwrap_or(Ipv4Addr::LOCALHOST.into());
+            let is_taken = config.admin.address.port() == CONSOLE_PORT;
+            let address = SocketAddr::new(ip, if is_taken { 0 } else { CONSOLE_PORT });
+            bind_or_any(KEY, address).await.map(Some)
+        }
+    }
+}
+
+/// Binds a port that nobody has asked for. If it is taken, the server starts on a free one.
+async fn bind_or_any(key: &str, address: SocketAddr) -> anyhow::Result<TcpListener> {
+    match TcpListener::bind(address).await {
+        Ok(listener) => Ok(listener),
+        Err(_) => bind(key, SocketAddr::new(address.ip(), 0)).await,
     }
 }

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use admin::Readiness;
 use anyhow::Context;
 use client::http::{Throttle, serve_operators};
+use gateway::{ConsoleLocation, GatewayConfig};
 use platform::memory;
 use platform::worker::{self, Workers};
 use tokio::net::TcpListener;
@@ -59,6 +60,7 @@ pub struct Node {
     s3_listener: Option<TcpListener>,
     s3_task: Option<ServerTask>,
     console_task: Option<ServerTask>,
+    console_location: Option<ConsoleLocation>,
     admin_task: ServerTask,
     space_history: Option<JoinHandle<()>>,
     backups: Arc<LocalBackups>,
@@ -86,16 +88,20 @@ impl Node {
             Some(disk_set::survey(&mut config).await.context(SetupError)?)
         };
 
+        config.buckets.extend(config.directory_buckets());
+
         let cluster = ClusterIdentity::establish(&config).context(SetupError)?;
-        let (root, root_origin) =
-            Credentials::establish(&config.credentials_file(), |name| std::env::var(name).ok())
-                .context(SetupError)?;
+        let (root, root_origin) = Credentials::establish(&config.credentials_file(), |name| {
+            config.credential_variable(name)
+        })
+        .context(SetupError)?;
 
         let web_identity = WebIdentity::open(&config).context(SetupError)?;
         let single_sign_on = web_identity.single_sign_on(&config.console).context(SetupError)?;
         let certificates = Certificates::open(&config)?;
         let listeners = Listeners::bind(&config).await?;
         let endpoints = listeners.endpoints(&config, &certificates)?;
+        let console_location = listeners.console_location(&config, &certificates)?;
 
         let workers = Workers::supervised();
         let metrics = admin_port::start_metrics(&config, certificates.clone(), &workers)?;
@@ -165,6 +171,7 @@ impl Node {
             s3_listener: listeners.s3,
             s3_task: None,
             console_task,
+            console_location,
             admin_task,
             space_history: None,
             draining,
@@ -209,10 +216,13 @@ impl Node {
         roles.wait_ready(readiness).await?;
 
         if self.s3_listener.is_some() {
-            let (throttle, issuers) = (self.throttle.clone(), self.web_identity.clone());
-            let gateway =
-                s3::open_gateway(config, cluster, root, roles, readiness, throttle, issuers)
-                    .await?;
+            let shared = GatewayConfig {
+                throttle: self.throttle.clone(),
+                web_tokens: Some(self.web_identity.clone()),
+                console: self.console_location.clone(),
+                ..GatewayConfig::default()
+            };
+            let gateway = s3::open_gateway(config, cluster, root, roles, readiness, shared).await?;
             self.gateway.set(&gateway);
             let history = SpaceHistory(roles.scm.clone());
             self.space_history = Some(roles.workers.start(&self.gateway, history));

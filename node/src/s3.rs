@@ -5,15 +5,14 @@ use std::time::Duration;
 
 use admin::Readiness;
 use anyhow::{Context, bail};
-use client::http::Throttle;
 use client::service::CallError;
 use client::session::Session;
-use gateway::{AccessLog, Gateway, GatewayConfig, KeyService};
+use gateway::{AccessLog, Gateway, GatewayConfig, KeyService, MinioMode};
 use platform::open_files;
 use wire::names::BucketName;
 use wire::om::{
-    Authority, CreateBucket, KeyOrigin, PutUser, Rejection, RetainAccessKeys, Secret, UserId,
-    UserInfo,
+    Authority, CreateBucket, KeyOrigin, NewBucketOptions, PutUser, Rejection, RetainAccessKeys,
+    Secret, UserId, UserInfo,
 };
 use wire::status::Status;
 
@@ -21,20 +20,19 @@ use crate::config::Config;
 use crate::identity::{ClusterIdentity, Credentials};
 use crate::roles::Roles;
 use crate::vault::Vault;
-use crate::web_identity::WebIdentity;
 
 /// Time between two attempts to reach an OM that has no leader yet.
 const OM_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Waits until OM has a leader, then opens the gateway.
+/// Waits until OM has a leader, then opens the gateway. `shared` has the settings that come from
+/// other parts of the node, and not from its configuration.
 pub(crate) async fn open_gateway(
     config: &Config,
     cluster: &ClusterIdentity,
     root: &Credentials,
     roles: &Roles,
     readiness: &Readiness,
-    throttle: Arc<Throttle>,
-    web_identity: Arc<WebIdentity>,
+    shared: GatewayConfig,
 ) -> anyhow::Result<Arc<Gateway>> {
     readiness.wait_for("a leader of the ozone manager");
     let session = open_session(roles).await?;
@@ -56,11 +54,13 @@ pub(crate) async fn open_gateway(
 
     readiness.wait_for("the gateway");
     let settings = GatewayConfig {
-        throttle,
-        web_tokens: Some(web_identity),
+        minio: config.is_minio().then(|| MinioMode {
+            root_access_key: root.access_key.clone(),
+            root_secret_key: Secret(root.secret_key.clone()),
+        }),
         first_account: Some(root_user(cluster).id),
         workers: roles.workers.clone(),
-        ..gateway_config(config, roles)?
+        ..gateway_config(config, roles, shared)?
     };
     let gateway = Gateway::new(settings, roles.om.clone(), roles.datanodes.clone());
     gateway.await.context("start the gateway")
@@ -130,6 +130,7 @@ async fn create_buckets(
     session: &Session,
 ) -> anyhow::Result<()> {
     let owner = root_user(cluster);
+    let documents = if config.is_minio() { gateway::minio_bucket_documents() } else { Vec::new() };
     for name in &config.buckets {
         let name = BucketName::new(name)?;
         let make = |context| CreateBucket {
@@ -138,7 +139,7 @@ async fn create_buckets(
             owner: owner.clone(),
             location: String::new(),
             authority: Authority::default(),
-            options: Default::default(),
+            options: NewBucketOptions { lock: None, documents: documents.clone() },
         };
 
         match session.command(make).await {
@@ -159,7 +160,11 @@ async fn create_buckets(
     Ok(())
 }
 
-fn gateway_config(config: &Config, roles: &Roles) -> anyhow::Result<GatewayConfig> {
+fn gateway_config(
+    config: &Config,
+    roles: &Roles,
+    shared: GatewayConfig,
+) -> anyhow::Result<GatewayConfig> {
     let s3 = &config.s3;
     // The other half of the open files is for disks, logs and other nodes.
     let connections_max = open_files::share(s3.connections_max, 2);
@@ -190,6 +195,7 @@ fn gateway_config(config: &Config, roles: &Roles) -> anyhow::Result<GatewayConfi
         sigv2_presign: s3.sigv2_presign,
         sigv2_header: s3.sigv2_header,
         new_buckets_open: s3.new_buckets_open,
+        cors_origins: s3.cors_origins.clone(),
         single_replica_classes: config.single_replica_classes()?,
         customer_keys_without_tls: s3.customer_keys_without_tls,
         domains: s3.domains.clone(),
@@ -201,6 +207,6 @@ fn gateway_config(config: &Config, roles: &Roles) -> anyhow::Result<GatewayConfi
         access_log,
         bucket_log_interval: s3.bucket_log_interval.0,
         witness: s3.witness,
-        ..GatewayConfig::default()
+        ..shared
     })
 }

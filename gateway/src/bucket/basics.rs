@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use auth::{Action, Ownership};
+use auth::{Action, Ownership, PublicAccessBlock};
 use client::service::CallError;
 use http::StatusCode;
 use http::header::LOCATION;
@@ -21,6 +21,7 @@ use crate::body::request_body::{BodySource, read_whole};
 use crate::bucket::acl;
 use crate::bucket::config::tagging::TAGGING;
 use crate::bucket::config::{ownership_controls, public_access_block};
+use crate::config::GatewayConfig;
 use crate::protocol::acl::{acl_conflicts_with_ownership, parse_ownership};
 use crate::protocol::error::{S3Error, clip};
 use crate::protocol::response::{self, HandlerResult};
@@ -48,12 +49,10 @@ pub(crate) async fn create_bucket(
     documents.extend(new_bucket_rules(context, &owner.id).await?);
     let is_plain = lock.is_none() && documents.is_empty();
     let actions = actions_of_new_bucket(lock.is_some(), &documents);
-    if context.gateway.config.new_buckets_open {
-        let is_missing = |kind: &ConfigKind| documents.iter().all(|(given, _)| given != kind);
-        if is_missing(&OWNERSHIP) {
-            documents.push((OWNERSHIP.clone(), ownership_controls::document(None)));
+    for (kind, document) in default_documents(&context.gateway.config) {
+        if documents.iter().all(|(given, _)| *given != kind) {
+            documents.push((kind, document));
         }
-        documents.push((PUBLIC_ACCESS_BLOCK.clone(), public_access_block::document(None)));
     }
     let options = NewBucketOptions { lock, documents };
 
@@ -175,6 +174,33 @@ fn new_bucket_tags(configuration: &XmlElement) -> Result<Option<(ConfigKind, Byt
     Ok(document.map(|document| (TAGGING.name.clone(), document)))
 }
 
+/// Returns the documents by which the server's new buckets differ from those of AWS.
+fn default_documents(config: &GatewayConfig) -> Vec<(ConfigKind, ByteBuf)> {
+    match (config.new_buckets_open, &config.minio) {
+        (true, _) => open_bucket_documents(None),
+        (false, Some(_)) => minio_bucket_documents(),
+        (false, None) => Vec::new(),
+    }
+}
+
+/// Returns the documents of a new bucket that behaves like one of MinIO. A policy can make it
+/// public. A public ACL is accepted but has no effect, so what was private on MinIO stays private.
+pub fn minio_bucket_documents() -> Vec<(ConfigKind, ByteBuf)> {
+    open_bucket_documents(Some(PublicAccessBlock {
+        block_public_acls: false,
+        ignore_public_acls: true,
+        block_public_policy: false,
+        restrict_public_buckets: false,
+    }))
+}
+
+fn open_bucket_documents(block: Option<PublicAccessBlock>) -> Vec<(ConfigKind, ByteBuf)> {
+    vec![
+        (OWNERSHIP.clone(), ownership_controls::document(None)),
+        (PUBLIC_ACCESS_BLOCK.clone(), public_access_block::document(block)),
+    ]
+}
+
 /// Returns the documents with the ownership controls and the ACL that the request's headers ask
 /// for.
 async fn new_bucket_rules(
@@ -182,7 +208,8 @@ async fn new_bucket_rules(
     owner: &UserId,
 ) -> Result<Vec<(ConfigKind, ByteBuf)>, S3Error> {
     const HEADER: &str = "x-amz-object-ownership";
-    let is_open = context.gateway.config.new_buckets_open;
+    let config = &context.gateway.config;
+    let is_open = config.new_buckets_open || config.minio.is_some();
     let mut ownership =
         if is_open { Ownership::ObjectWriter } else { Ownership::BucketOwnerEnforced };
     let mut documents = Vec::new();

@@ -25,6 +25,15 @@ pub(super) fn no_such(what: &str, name: &str) -> S3Error {
     Rejection::Iam(IamErrorKind::NoSuchEntity, message).into()
 }
 
+/// Refuses a name or ARN that is not safe to repeat in messages and logs.
+pub(super) fn checked_name<'a>(parameter: &str, name: &'a str) -> Result<&'a str, S3Error> {
+    let is_printable = name.bytes().all(|byte| byte.is_ascii_graphic());
+    if name.is_empty() || name.len() > NAME_BYTES_MAX || !is_printable {
+        return Err(invalid(format!("{parameter} must consist of printable characters.")));
+    }
+    Ok(name)
+}
+
 /// Returns the managed policy with this ARN, for a caller in the account with this id.
 pub(super) fn policy_of_arn(arn: &str, account: &str) -> Result<PolicyRef, S3Error> {
     let (owner, name) = EntityKind::Policy
@@ -52,11 +61,7 @@ impl Form {
 
     /// Returns a required name or ARN. It is safe to repeat in messages and logs.
     pub(super) fn name(&self, parameter: &str) -> Result<&str, S3Error> {
-        let name = self.required(parameter)?;
-        if name.len() > NAME_BYTES_MAX || !name.bytes().all(|byte| byte.is_ascii_graphic()) {
-            return Err(invalid(format!("{parameter} must consist of printable characters.")));
-        }
-        Ok(name)
+        checked_name(parameter, self.required(parameter)?)
     }
 
     pub(super) fn number(

@@ -7,6 +7,7 @@
 //! * `form`: the parameters. `call`: the caller, and its permission.
 //! * `operations`: the table of IAM's operations. `iam` performs them, and `xml` writes entities.
 //! * `sts`: temporary credentials.
+//! * `minio`: three calls of MinIO's admin API, which change the same entities.
 //!
 //! Invariants:
 //! * The signature covers the body. Nothing in a signed body counts before it was verified.
@@ -17,6 +18,7 @@
 mod call;
 mod form;
 mod iam;
+pub(crate) mod minio;
 mod operations;
 mod sts;
 mod xml;

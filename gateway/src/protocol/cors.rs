@@ -18,6 +18,10 @@ const RULES_MAX: usize = 100;
 /// each pattern.
 const REQUESTED_HEADERS_MAX: usize = 100;
 const METHODS: [&str; 5] = ["GET", "PUT", "POST", "DELETE", "HEAD"];
+/// The headers that the server's own rule shows to pages. The `*` does not count for requests with
+/// cookies, so the usual ones are named too.
+const EXPOSED: &str = "ETag, Accept-Ranges, Content-Range, Content-Encoding, Content-Disposition, \
+                       Date, Location, x-amz-request-id, x-amz-version-id, *";
 
 /// One rule.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -28,6 +32,23 @@ pub(crate) struct CorsRule {
     origins: Vec<String>,
     expose: Vec<String>,
     max_age_s: Option<u32>,
+    /// Whether the origin `*` also allows requests with cookies. S3 ignores cookies, but some pages
+    /// send them with every request.
+    allows_credentials: bool,
+}
+
+impl CorsRule {
+    /// Returns the rule that allows every request from these origins.
+    pub(crate) fn allowing(origins: &[String]) -> Self {
+        Self {
+            headers: vec!["*".to_owned()],
+            methods: METHODS.map(str::to_owned).to_vec(),
+            origins: origins.to_vec(),
+            expose: vec![EXPOSED.to_owned()],
+            allows_credentials: true,
+            ..Self::default()
+        }
+    }
 }
 
 /// What a browser asks: may a page of `origin` send `method` with these `headers`?
@@ -119,7 +140,7 @@ impl CorsRequest {
             return false;
         };
 
-        let is_for_everybody = origin == "*";
+        let is_for_everybody = origin == "*" && !rule.allows_credentials;
         let shown = if is_for_everybody { "*" } else { self.origin.as_str() };
         set(headers, ACCESS_CONTROL_ALLOW_ORIGIN, shown);
         if !is_for_everybody {

@@ -164,7 +164,12 @@ impl S3Error {
     /// know, as on AWS.
     pub(crate) fn blocked(what: &str, setting: &str) -> Self {
         let why = format!("{what} are blocked by the {setting} block public access setting");
-        Self { message: format!("Access Denied because {why}."), ..Self::access_denied(why) }
+        let message = format!(
+            "Access Denied because {why}. The bucket's owner can change that with \
+             PutPublicAccessBlock. New buckets do not have the setting if the server runs with \
+             s3.new_buckets_open or --compat minio."
+        );
+        Self { message, ..Self::access_denied(why) }
     }
 
     /// Adds the user to what operators can learn about a refusal. Leaves other errors as they are.

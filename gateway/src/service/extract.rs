@@ -82,10 +82,11 @@ impl FromRequestParts<Arc<Gateway>> for AuthenticatedRequest {
         // Find the operation, but keep an error back until the signature has been verified.
         let found = head::with_query_headers(&parts.headers, &query).and_then(|merged_headers| {
             let headers = merged_headers.as_ref().unwrap_or(&parts.headers);
-            Ok((
-                routes::find(&parts.method, RouteScope::of(&target), &query, headers)?,
-                merged_headers,
-            ))
+            let route = match routes::find_optional(&gateway.config, &parts.method, &target) {
+                Some(route) => route,
+                None => routes::find(&parts.method, RouteScope::of(&target), &query, headers)?,
+            };
+            Ok((route, merged_headers))
         });
         let caller = if found.as_ref().is_ok_and(|(route, _)| route.is_before_authentication) {
             Caller::Anonymous(PayloadMode::Unsigned)

@@ -5,6 +5,7 @@
 //! Not here: connections (`server`), the table of operations (`routes`).
 
 mod bucket_records;
+mod console_redirect;
 mod exchange;
 mod extract;
 pub(crate) mod layers;

@@ -18,15 +18,17 @@ use crate::protocol::error::{S3Error, clip};
 use crate::protocol::headers;
 use crate::protocol::response::{self, HandlerResult, X_AMZ_BUCKET_REGION};
 use crate::routes::{Route, RouteScope};
-use crate::service::bucket_records;
 use crate::service::extract::AuthenticatedRequest;
 use crate::service::reply::OperationResponse;
+use crate::service::{bucket_records, console_redirect};
 
 pub(super) fn router() -> Router<Arc<Gateway>> {
     Router::new()
+        .route("/", any(root))
         .route("/minio/health/live", any(health_check))
         .route("/minio/health/ready", any(health_check))
         .route("/minio/health/cluster", any(health_check))
+        .route("/minio/health/cluster/read", any(health_check))
         .fallback(operation)
 }
 
@@ -53,6 +55,17 @@ async fn operation(
     state.records = Some(bucket_records::collect(context, || route.log_name(), &outcome));
 
     outcome.map(OperationResponse).map_err(|error| error.refusing(context.caller.identity()))
+}
+
+/// Leads a browser to the console. All other requests for `/` are operations.
+async fn root(
+    request: AuthenticatedRequest,
+    body: BodySource,
+) -> Result<OperationResponse, S3Error> {
+    match console_redirect::of(&request.context) {
+        Some(redirect) => Ok(OperationResponse(redirect)),
+        None => operation(request, body).await,
+    }
 }
 
 /// Answers MinIO's health checks, which its clients and many compose files make without signing

@@ -16,6 +16,11 @@ pub(super) const KEYS: &[(&str, &str)] = &[
         "node.rack",
         "where the node stands: replicas of a container go to distinct racks where racks are named",
     ),
+    ("node.listen", "IP address of the ports whose own address is not set; the image sets 0.0.0.0"),
+    (
+        "node.compat",
+        "minio: take MinIO's variables and defaults, and answer some calls of mc admin",
+    ),
     (
         "cluster.id",
         "the cluster's id, held against the key file, so that a file of another cluster is noticed",
@@ -46,6 +51,10 @@ pub(super) const KEYS: &[(&str, &str)] = &[
         "s3.new_buckets_open",
         "buckets created over S3 have ACLs and no block of public access, as on AWS before April \
          2023; older programs expect this",
+    ),
+    (
+        "s3.cors_origins",
+        "origins whose pages may use buckets that have no CORS rules; each may have one *",
     ),
     (
         "s3.single_replica_classes",
@@ -144,6 +153,11 @@ pub(super) const KEYS: &[(&str, &str)] = &[
         "PEM file with the certificate chain of the console's port: then it speaks HTTPS",
     ),
     ("console.key", "PEM file with its private key"),
+    (
+        "console.url",
+        "URL to which a browser that opens the S3 port is led [default: the console's port under \
+         the name by which the browser found S3]",
+    ),
     (
         "console.s3_url",
         "URL of S3 in links that the console makes to share objects [default: the S3 port under \

@@ -1,10 +1,12 @@
 //! Reads the configuration from a file and from the environment.
 
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 
 use super::keys::{KEYS, check_keys, nearest};
+use super::minio;
 use super::sections::Config;
 
 /// Prefix of environment variables that set a key.
@@ -40,22 +42,34 @@ impl Config {
         };
 
         let data_dir_is_given = table.contains_key("data_dir");
-        for (name, value) in environment {
+        let environment: Vec<_> = environment.collect();
+        for (name, value) in &environment {
             let Some(path) =
                 name.strip_prefix(ENVIRONMENT_PREFIX).filter(|path| path.contains("__"))
             else {
                 continue;
             };
-            set(&mut table, &path.to_lowercase(), &value)
+            set(&mut table, &path.to_lowercase(), value)
                 .with_context(|| format!("environment variable {name}"))?;
         }
 
+        // Fill in the keys that are not set, where their defaults depend on others.
+        let (mut directories, mut ignored_variables) = (directories.to_vec(), Vec::new());
+        if get(&table, "node.compat").and_then(toml::Value::as_str) == Some("minio") {
+            let mut variables = minio::Variables::of(&environment);
+            variables.apply(&mut table)?;
+            directories = variables.directories(&directories)?;
+            ignored_variables = variables.into_ignored();
+        }
+        apply_listen(&mut table)?;
+
         let mut config: Self = toml::Value::Table(table).try_into().context("configuration")?;
+        config.ignored_variables = ignored_variables;
         if let Some(dir) = file.and_then(Path::parent) {
             config.resolve_paths(dir, data_dir_is_given);
         }
         if !directories.is_empty() {
-            config.disks = directories.to_vec();
+            config.disks = directories;
         }
         config.expand_disks()?;
         config.check()?;
@@ -99,6 +113,32 @@ impl Config {
             *path = dir.join(&*path);
         }
     }
+}
+
+/// Moves the default addresses of S3 and the admin API to `node.listen`.
+fn apply_listen(table: &mut toml::Table) -> anyhow::Result<()> {
+    let Some(ip) = get(table, "node.listen") else { return Ok(()) };
+    let ip: IpAddr = ip.clone().try_into().context("node.listen")?;
+
+    let Config { s3, admin, .. } = Config::default();
+    for (key, default) in [("s3.address", s3.address), ("admin.address", admin.address)] {
+        set_default(table, key, SocketAddr::new(ip, default.port()).to_string().into());
+    }
+    Ok(())
+}
+
+/// Returns the value of a key in a section.
+pub(super) fn get<'a>(table: &'a toml::Table, dotted: &str) -> Option<&'a toml::Value> {
+    let (section, name) = dotted.split_once('.')?;
+    table.get(section)?.get(name)
+}
+
+/// Sets a key in a section unless it is set. Returns whether it did.
+pub(super) fn set_default(table: &mut toml::Table, dotted: &str, value: toml::Value) -> bool {
+    let (section, name) = dotted.split_once('.').expect("callers name a section");
+    let section = table.entry(section).or_insert_with(|| toml::Table::new().into());
+    let section = section.as_table_mut().filter(|section| !section.contains_key(name));
+    section.map(|section| section.insert(name.to_owned(), value)).is_some()
 }
 
 fn set(table: &mut toml::Table, path: &str, value: &str) -> anyhow::Result<()> {

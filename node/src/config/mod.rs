@@ -13,13 +13,15 @@
 mod disks;
 mod keys;
 mod load;
+mod minio;
 mod sections;
 mod topology;
 mod units;
 mod validate;
 
+pub(crate) use minio::ADMIN_PORT as MINIO_ADMIN_PORT;
 pub use sections::{
-    Admin, Backup, ClusterFiles, Config, Console, Datanode, Internal, Node, OidcIssuer, Om,
+    Admin, Backup, ClusterFiles, Compat, Config, Console, Datanode, Internal, Node, OidcIssuer, Om,
     Replicas, S3, Scm, Secret, Transport, User, Vault,
 };
 pub use topology::{Group, GroupMembership, MetaNode, Role};
@@ -79,6 +81,8 @@ mod tests {
         config.internal.advertise = Some(HostPort::new("a:1").unwrap());
         config.admin.metrics_token = Some(Secret("t".into()));
         config.console.address = Some(config.s3.address);
+        config.node.listen = Some(config.s3.address.ip());
+        config.console.url = Some("u".into());
         config.console.s3_url = Some("u".into());
         config.console.oidc_issuer = Some("u".into());
         config.console.oidc_client_id = Some("c".into());
@@ -224,6 +228,8 @@ mod tests {
             ("[s3]\nsingle_replica_classes = [\"GLACIER\"]", "there is no class GLACIER"),
             ("[console]\ns3_url = \"s3.example.com\"", "write https://s3.example.com"),
             ("[console]\ns3_url = \"https://a.test/s3\"", "without a path"),
+            ("[console]\nurl = \"console.test\"", "write https://console.example.com"),
+            ("[s3]\ncors_origins = [\"*.*\"]", "at most one *"),
             ("[console]\noidc_client_id = \"c\"", "set all of console.oidc_issuer"),
             ("[console]\noidc_session_duration = \"13h\"", "must be 15m to 12h"),
             (

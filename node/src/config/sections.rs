@@ -3,7 +3,7 @@
 #![expect(missing_docs, reason = "each field is a key, which `keys` and the manual explain")]
 
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -44,6 +44,9 @@ pub struct Config {
     pub users: Vec<User>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub oidc_issuers: Vec<OidcIssuer>,
+    /// Not a key: the variables of MinIO that are set and have no effect.
+    #[serde(skip)]
+    pub ignored_variables: Vec<String>,
 }
 
 impl Default for Config {
@@ -68,6 +71,7 @@ impl Default for Config {
             meta: Vec::new(),
             users: Vec::new(),
             oidc_issuers: Vec::new(),
+            ignored_variables: Vec::new(),
         }
     }
 }
@@ -79,12 +83,31 @@ pub struct Node {
     pub name: String,
     pub roles: Vec<Role>,
     pub rack: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub listen: Option<IpAddr>,
+    pub compat: Compat,
 }
 
 impl Default for Node {
     fn default() -> Self {
-        Self { name: "node1".to_owned(), roles: Role::ALL.to_vec(), rack: String::new() }
+        Self {
+            name: "node1".to_owned(),
+            roles: Role::ALL.to_vec(),
+            rack: String::new(),
+            listen: None,
+            compat: Compat::None,
+        }
     }
+}
+
+/// The other server that this one stands in for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Compat {
+    /// No other server: the defaults are those of AWS.
+    None,
+    /// MinIO.
+    Minio,
 }
 
 /// The cluster this node belongs to.
@@ -130,6 +153,7 @@ pub struct S3 {
     pub sigv2_presign: bool,
     pub sigv2_header: bool,
     pub new_buckets_open: bool,
+    pub cors_origins: Vec<String>,
     pub single_replica_classes: Vec<String>,
     pub customer_keys_without_tls: bool,
     pub domains: Vec<String>,
@@ -160,6 +184,7 @@ impl Default for S3 {
             sigv2_presign: true,
             sigv2_header: true,
             new_buckets_open: false,
+            cors_origins: Vec::new(),
             single_replica_classes: vec!["REDUCED_REDUNDANCY".to_owned()],
             customer_keys_without_tls: false,
             domains: vec!["localhost".to_owned()],
@@ -236,6 +261,8 @@ pub struct Console {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<PathBuf>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    pub url: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub s3_url: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub oidc_issuer: Option<String>,
@@ -256,6 +283,7 @@ impl Default for Console {
             address: None,
             certificate: None,
             key: None,
+            url: None,
             s3_url: None,
             oidc_issuer: None,
             oidc_client_id: None,

@@ -55,6 +55,9 @@ impl Config {
         self.trusted_proxies()?;
         self.single_replica_classes()?;
         self.check_domains()?;
+        if let Some(origin) = self.s3.cors_origins.iter().find(|one| one.matches('*').count() > 1) {
+            bail!("s3.cors_origins has {origin}; an origin may have at most one *");
+        }
         self.check_console()?;
         self.check_single_sign_on()?;
         self.check_backup()?;
@@ -162,13 +165,20 @@ impl Config {
         Ok(())
     }
 
-    /// Refuses a URL to which no path can be added.
+    /// Refuses a URL that a browser cannot open, or to which no path can be added.
     fn check_console(&self) -> anyhow::Result<()> {
+        let is_absolute = |url: &str| {
+            let parsed = url.parse::<axum::http::Uri>();
+            parsed.is_ok_and(|url| matches!(url.scheme_str(), Some("http" | "https")))
+        };
+        if let Some(url) = self.console.url.as_ref().filter(|url| !is_absolute(url)) {
+            bail!("console.url is {url}; write https://console.example.com");
+        }
+
         let Some(url) = &self.console.s3_url else { return Ok(()) };
         let parsed: axum::http::Uri =
             url.parse().with_context(|| format!("console.s3_url: {url}"))?;
-        let is_http = matches!(parsed.scheme_str(), Some("http" | "https"));
-        if !is_http || parsed.path() != "/" || parsed.query().is_some() {
+        if !is_absolute(url) || parsed.path() != "/" || parsed.query().is_some() {
             bail!("console.s3_url is {url}; write https://s3.example.com, without a path");
         }
         Ok(())

@@ -38,10 +38,23 @@ fn write(root: &XmlElement, out: &mut XmlWriter) -> Result<bool, S3Error> {
     Ok(true)
 }
 
-/// Returns the bucket's rules as they are now. A bucket without any has an empty list.
-async fn rules(gateway: &Gateway, bucket: &BucketName) -> Result<Vec<CorsRule>, CallError> {
-    let document = CORS.fetch_current(gateway, bucket).await?;
-    Ok(document.and_then(|document| cors::read(&document).ok()).unwrap_or_default())
+/// Returns the bucket's rules as they are now. If it has none, or if there is no bucket, the
+/// server's origins count. Without those the list is empty.
+async fn rules(gateway: &Gateway, bucket: Option<&BucketName>) -> Result<Vec<CorsRule>, CallError> {
+    let origins = &gateway.config.cors_origins;
+    let document = match bucket {
+        Some(bucket) => match CORS.fetch_current(gateway, bucket).await {
+            Err(CallError::Rejected(Rejection::NoSuchBucket)) if !origins.is_empty() => None,
+            outcome => outcome?,
+        },
+        None => None,
+    };
+
+    Ok(match document {
+        Some(document) => cors::read(&document).unwrap_or_default(),
+        None if origins.is_empty() => Vec::new(),
+        None => vec![CorsRule::allowing(origins)],
+    })
 }
 
 fn cors_request(headers: &HeaderMap, method: &Method) -> Option<CorsRequest> {
@@ -75,12 +88,16 @@ pub(crate) async fn preflight(context: &Arc<RequestContext>, _: BodySource) -> H
             .with("ResourceType", resource))
     };
 
-    let rules = match rules(&context.gateway, context.bucket_name()?).await {
+    let bucket = context.target.bucket.as_ref().map(|_| context.bucket_name()).transpose()?;
+    let rules = match rules(&context.gateway, bucket).await {
         Err(CallError::Rejected(Rejection::NoSuchBucket)) => return refuse("Bucket not found"),
         rules => rules?,
     };
     if rules.is_empty() {
-        return refuse("CORS is not enabled for this bucket.");
+        return refuse(
+            "CORS is not enabled for this bucket. Give it rules with PutBucketCors, or allow \
+             origins for the whole server with the setting s3.cors_origins.",
+        );
     }
     if !context.headers().contains_key(ACCESS_CONTROL_REQUEST_METHOD) {
         return Err(S3Error::bad_request(
@@ -103,7 +120,7 @@ pub(crate) async fn preflight(context: &Arc<RequestContext>, _: BodySource) -> H
 /// A request from a page of another origin, whose response may get CORS headers.
 pub(crate) struct CrossOrigin {
     gateway: Arc<Gateway>,
-    bucket: BucketName,
+    bucket: Option<BucketName>,
     cors_request: CorsRequest,
 }
 
@@ -116,17 +133,14 @@ impl CrossOrigin {
         let cors_request = cors_request(&parts.headers, &parts.method)?;
         let of_website = bucket_of_host(&parts.headers, &gateway.config.website_domains);
         let bucket = of_website
-            .or_else(|| RequestTarget::of(parts, &gateway.config.domains).ok()?.bucket)?;
-        Some(Self {
-            gateway: gateway.clone(),
-            bucket: BucketName::new(&bucket).ok()?,
-            cors_request,
-        })
+            .or_else(|| RequestTarget::of(parts, &gateway.config.domains).ok()?.bucket)
+            .and_then(|bucket| BucketName::new(&bucket).ok());
+        Some(Self { gateway: gateway.clone(), bucket, cors_request })
     }
 
     /// Adds the headers if a rule allows the page to see the response.
     pub(crate) async fn allow(&self, headers: &mut HeaderMap) {
-        match rules(&self.gateway, &self.bucket).await {
+        match rules(&self.gateway, self.bucket.as_ref()).await {
             Ok(rules) => {
                 self.cors_request.apply_rules(&rules, headers);
             }

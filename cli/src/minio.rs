@@ -1,0 +1,112 @@
+//! The command lines of MinIO: its flags for `ferrozone server --compat minio`, and this program
+//! under the names `minio` and `mc`.
+//!
+//! Not here: what the flags and MinIO's variables mean (`node::config`).
+
+use std::ffi::OsString;
+use std::path::Path;
+
+use anyhow::bail;
+use clap::Args;
+
+/// The flags of `minio server`.
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Flags of MinIO, with --compat minio")]
+pub(crate) struct MinioFlags {
+    /// Address where S3 is served [default: :9000].
+    #[arg(long, value_name = "[HOST]:PORT")]
+    address: Option<String>,
+    /// Address where the web console is served [default: port 9003].
+    #[arg(long, value_name = "[HOST]:PORT")]
+    console_address: Option<String>,
+    /// Directory with public.crt and private.key for TLS [default: ~/.minio/certs].
+    #[arg(long, short = 'S', value_name = "DIR")]
+    certs_dir: Option<String>,
+
+    // These are accepted and ignored.
+    #[arg(long, hide = true)]
+    quiet: bool,
+    #[arg(long, hide = true)]
+    json: bool,
+    #[arg(long, hide = true)]
+    anonymous: bool,
+    #[arg(long, hide = true)]
+    no_compat: bool,
+    #[arg(long, short = 'C', hide = true)]
+    config_dir: Option<String>,
+    #[arg(long, hide = true)]
+    ftp: Vec<String>,
+    #[arg(long, hide = true)]
+    sftp: Vec<String>,
+}
+
+impl MinioFlags {
+    /// Returns the flags that have an effect, as the variables with the same meaning.
+    pub(crate) fn variables(&self) -> impl Iterator<Item = (String, String)> {
+        [
+            ("MINIO_ADDRESS", self.address.clone()),
+            ("MINIO_CONSOLE_ADDRESS", self.console_address.clone()),
+            ("MINIO_CERTS_DIR", self.certs_dir.clone()),
+        ]
+        .into_iter()
+        .filter_map(|(name, value)| Some((name.to_owned(), value?)))
+    }
+
+    /// Returns the names of the given flags that have no effect.
+    pub(crate) fn ignored(&self) -> impl Iterator<Item = &'static str> {
+        [
+            ("--quiet", self.quiet),
+            ("--json", self.json),
+            ("--anonymous", self.anonymous),
+            ("--no-compat", self.no_compat),
+            ("--config-dir", self.config_dir.is_some()),
+            ("--ftp", !self.ftp.is_empty()),
+            ("--sftp", !self.sftp.is_empty()),
+        ]
+        .into_iter()
+        .filter_map(|(name, is_given)| is_given.then_some(name))
+    }
+
+    /// Returns whether any flag is given.
+    pub(crate) fn is_any_given(&self) -> bool {
+        self.variables().next().is_some() || self.ignored().next().is_some()
+    }
+}
+
+/// Translates the arguments of this program if it was started as `minio` or `mc`.
+pub(crate) fn translate(arguments: Vec<OsString>) -> anyhow::Result<Vec<OsString>> {
+    let Some((program, words)) = arguments.split_first() else { return Ok(arguments) };
+    let words = match Path::new(program).file_name().and_then(|name| name.to_str()) {
+        Some("minio") => of_minio(words)?,
+        Some("mc") => of_mc(words)?,
+        _ => return Ok(arguments),
+    };
+    Ok([vec!["ferrozone".into()], words].concat())
+}
+
+fn of_minio(words: &[OsString]) -> anyhow::Result<Vec<OsString>> {
+    // MinIO takes flags before the command too.
+    let Some(at) = words.iter().position(|word| word == "server") else {
+        if words.first().is_some_and(|word| word == "gateway") {
+            bail!("this is Ferrozone, which stores objects itself and has no `minio gateway`");
+        }
+        return Ok(words.to_vec());
+    };
+    let command = ["server", "--compat", "minio"].map(OsString::from);
+    Ok([&command, &words[..at], &words[at + 1..]].concat())
+}
+
+fn of_mc(words: &[OsString]) -> anyhow::Result<Vec<OsString>> {
+    // These flags change the output, or how the server is reached.
+    const IGNORED: [&str; 6] =
+        ["--insecure", "--quiet", "-q", "--json", "--no-color", "--cluster-read"];
+    let words: Vec<_> =
+        words.iter().filter(|word| !IGNORED.iter().any(|flag| word == flag)).collect();
+    if words != ["ready", "local"] {
+        bail!(
+            "this `mc` is Ferrozone, and it knows only `mc ready local`. Run other commands with \
+             the real `mc` in a container of its own, or use `ferrozone` (docs/docker.md)"
+        );
+    }
+    Ok(vec!["ready".into(), "--wait".into()])
+}

@@ -1,0 +1,200 @@
+//! The drop-in mode for MinIO (`node.compat = "minio"`): its variables as keys of ours, its
+//! defaults, and its directories that stand for buckets.
+//!
+//! Invariants:
+//! * A key of ours that is set takes precedence over a variable of MinIO.
+//! * Every variable `MINIO_*` is either used or named in `Config::ignored_variables`.
+//!
+//! Not here: MinIO's flags, which `ferrozone server` turns into variables; `mc admin` (gateway).
+
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, bail};
+use toml::{Table, Value};
+use wire::names::BucketName;
+
+use super::load::{get, set_default};
+use super::sections::{Compat, Config};
+
+/// The default admin port in this mode. Most setups give port 9001 to MinIO's console.
+pub(crate) const ADMIN_PORT: u16 = 9004;
+/// Where Docker puts secrets. MinIO looks there for the files that `*_FILE` variables name.
+const SECRETS_DIR: &str = "/run/secrets";
+/// The variables of the root credentials, and their older names.
+const CREDENTIALS: [(&str, &str); 2] =
+    [("MINIO_ROOT_USER", "MINIO_ACCESS_KEY"), ("MINIO_ROOT_PASSWORD", "MINIO_SECRET_KEY")];
+
+type Conversion = fn(&str) -> anyhow::Result<Value>;
+
+/// Each variable with its key. If two have the same key, the first one counts.
+const VARIABLES: &[(&str, &str, Conversion)] = &[
+    ("MINIO_ADDRESS", "s3.address", address),
+    ("MINIO_CONSOLE_ADDRESS", "console.address", address),
+    ("MINIO_SITE_REGION", "s3.region", text),
+    ("MINIO_REGION", "s3.region", text),
+    ("MINIO_REGION_NAME", "s3.region", text),
+    ("MINIO_DOMAIN", "s3.domains", list),
+    ("MINIO_API_CORS_ALLOW_ORIGIN", "s3.cors_origins", list),
+    ("MINIO_SERVER_URL", "console.s3_url", text),
+    ("MINIO_BROWSER_REDIRECT_URL", "console.url", text),
+];
+
+/// The variables of MinIO that have not been used yet.
+pub(super) struct Variables {
+    unused: BTreeMap<String, String>,
+    home: Option<PathBuf>,
+}
+
+impl Variables {
+    pub(super) fn of(environment: &[(String, String)]) -> Self {
+        let home = environment.iter().find(|(name, _)| name == "HOME").map(|(_, dir)| dir.into());
+        // A later value replaces an earlier one, so flags override the environment.
+        let mut unused: BTreeMap<_, _> = environment.iter().cloned().collect();
+        unused.retain(|name, value| name.starts_with("MINIO_") && !value.is_empty());
+        Self { unused, home }
+    }
+
+    /// Sets the keys that `table` lacks, by the variables and then by MinIO's defaults.
+    pub(super) fn apply(&mut self, table: &mut Table) -> anyhow::Result<()> {
+        // The console cannot be switched off, but it can be kept from the network.
+        if self.unused.get("MINIO_BROWSER").is_some_and(|value| value == "off")
+            && set_default(table, "console.address", "127.0.0.1:0".into())
+        {
+            self.unused.remove("MINIO_BROWSER");
+        }
+        for (name, key, convert) in VARIABLES {
+            let Some(value) = self.unused.get(*name) else { continue };
+            if set_default(table, key, convert(value).with_context(|| format!("{name}={value}"))?) {
+                self.unused.remove(*name);
+            }
+        }
+        self.apply_certificates(table);
+
+        // MinIO listens on all interfaces. It has no admin port, so ours is not opened unasked.
+        let listen = get(table, "node.listen").and_then(Value::as_str).map(str::parse);
+        let listen = listen.transpose().context("node.listen")?;
+        let address = |default: Ipv4Addr, port| {
+            Value::from(SocketAddr::new(listen.unwrap_or(default.into()), port).to_string())
+        };
+        set_default(table, "s3.address", address(Ipv4Addr::UNSPECIFIED, 9000));
+        set_default(table, "admin.address", address(Ipv4Addr::LOCALHOST, ADMIN_PORT));
+        set_default(table, "s3.cors_origins", vec!["*"].into());
+        Ok(())
+    }
+
+    /// Serves S3 and the console with TLS if MinIO would.
+    fn apply_certificates(&mut self, table: &mut Table) {
+        let given = self.unused.get("MINIO_CERTS_DIR").map(PathBuf::from);
+        let default = self.home.as_ref().map(|home| home.join(".minio/certs"));
+        let Some(dir) = given.or(default).and_then(|dir| std::path::absolute(dir).ok()) else {
+            return;
+        };
+        let files = [("certificate", dir.join("public.crt")), ("key", dir.join("private.key"))];
+        if !files.iter().any(|(_, file)| file.exists()) {
+            return;
+        }
+
+        for port in ["s3", "console"] {
+            for (key, file) in &files {
+                let file = file.to_string_lossy().into_owned();
+                set_default(table, &format!("{port}.{key}"), file.into());
+            }
+        }
+        self.unused.remove("MINIO_CERTS_DIR");
+    }
+
+    /// Returns the data directories: those of the command line, or else `MINIO_VOLUMES`.
+    pub(super) fn directories(&mut self, given: &[PathBuf]) -> anyhow::Result<Vec<PathBuf>> {
+        let mut dirs = given.to_vec();
+        if dirs.is_empty() {
+            let volumes = self.unused.remove("MINIO_VOLUMES").unwrap_or_default();
+            dirs.extend(volumes.split_whitespace().map(PathBuf::from));
+        }
+        if let Some(url) = dirs.iter().find(|dir| dir.to_string_lossy().contains("://")) {
+            bail!(
+                "{} names drives of several MinIO servers. A cluster of Ferrozone is set up \
+                 differently: see `ferrozone cluster init` and docs/docker.md. Nothing was changed",
+                url.display()
+            );
+        }
+        Ok(dirs)
+    }
+
+    /// Returns the names of the variables that have no effect.
+    pub(super) fn into_ignored(self) -> Vec<String> {
+        let is_credential = |name: &str| {
+            let name = name.strip_suffix("_FILE").unwrap_or(name);
+            CREDENTIALS.iter().any(|(new, old)| name == *new || name == *old)
+        };
+        self.unused.into_keys().filter(|name| !is_credential(name)).collect()
+    }
+}
+
+fn text(value: &str) -> anyhow::Result<Value> {
+    Ok(value.into())
+}
+
+fn list(value: &str) -> anyhow::Result<Value> {
+    Ok(value.split(',').map(str::trim).filter(|item| !item.is_empty()).collect::<Vec<_>>().into())
+}
+
+/// Converts `HOST:PORT`. The host may be a name, or empty for all interfaces.
+fn address(value: &str) -> anyhow::Result<Value> {
+    let host = if value.starts_with(':') { "0.0.0.0" } else { "" };
+    let found = format!("{host}{value}").to_socket_addrs().context("write :9000 or HOST:9000")?;
+    let address = found.min_by_key(SocketAddr::is_ipv6).context("the host has no address")?;
+    Ok(address.to_string().into())
+}
+
+impl Config {
+    /// Returns whether the server stands in for MinIO.
+    pub fn is_minio(&self) -> bool {
+        self.node.compat == Compat::Minio
+    }
+
+    /// Reads a variable of the root credentials. In this mode their older names count too, and a
+    /// file may be a secret of Docker.
+    pub(crate) fn credential_variable(&self, name: &str) -> Option<String> {
+        let read = |name: &str| std::env::var(name).ok();
+        let older = CREDENTIALS
+            .iter()
+            .find_map(|(new, old)| name.strip_prefix(new).map(|suffix| format!("{old}{suffix}")));
+        let Some(older) = older.filter(|_| self.is_minio()) else { return read(name) };
+
+        let value = [name, &older].into_iter().filter_map(read).find(|value| !value.is_empty())?;
+        let secret = Path::new(SECRETS_DIR).join(&value);
+        let is_secret = name.ends_with("_FILE") && secret.exists();
+        Some(if is_secret { secret.to_string_lossy().into_owned() } else { value })
+    }
+
+    /// Returns the buckets that directories stand for, as after `mkdir -p /data/bucket`.
+    pub(crate) fn directory_buckets(&self) -> Vec<String> {
+        if !self.is_minio() || !self.disks.is_empty() {
+            return Vec::new();
+        }
+        let mut own = self.disk_dirs();
+        own.extend([self.om_dir(), self.scm_dir()]);
+        own.extend([&self.backup.dir, &self.s3.access_log].into_iter().flatten().cloned());
+        own.extend([&self.s3.certificate, &self.cluster.marker_dir].into_iter().flatten().cloned());
+
+        let mut names = Vec::new();
+        for entry in std::fs::read_dir(&self.data_dir).into_iter().flatten().flatten() {
+            let (dir, name) = (entry.path(), entry.file_name().to_string_lossy().into_owned());
+            let is_own = own.iter().any(|path| path.starts_with(&dir));
+            if is_own || !dir.is_dir() || BucketName::new(&name).is_err() {
+                continue;
+            }
+            if std::fs::read_dir(&dir).is_ok_and(|mut entries| entries.next().is_some()) {
+                tracing::warn!(
+                    "the files in {0} are not objects of the bucket {name}. To upload them, run: \
+                     ferrozone sync {0} s3://{name}",
+                    dir.display()
+                );
+            }
+            names.push(name);
+        }
+        names
+    }
+}

@@ -1,0 +1,343 @@
+"""The drop-in mode for MinIO without Docker, and what stays as on AWS without it."""
+
+import hashlib
+import json
+import os
+import socket
+import ssl
+import subprocess
+import urllib.request
+
+import pytest
+
+from harness import server as servers
+from harness.authority import Authority
+from harness.clients import error_of, fresh_name
+from harness.iam import OK, Caller, allow, document, outcome, s3_arn
+from harness.programs import program
+from harness.raw import Raw
+from harness.server import ROOT_ACCESS_KEY, ROOT_SECRET_KEY
+from harness.waiting import wait_until
+
+DENIED = (403, "AccessDenied")
+ORIGIN = ("Origin", "http://app.test")
+PREFLIGHT = [ORIGIN, ("Access-Control-Request-Method", "PUT")]
+HTML = [("Accept", "text/html,application/xhtml+xml,*/*;q=0.8")]
+ADD_USER = "/minio/admin/v3/add-user?accessKey="
+OLD_CREDENTIALS = {"MINIO_ACCESS_KEY": ROOT_ACCESS_KEY, "MINIO_SECRET_KEY": ROOT_SECRET_KEY}
+
+
+class Minio(servers.Server):
+    """The program under the name `minio`, with MinIO's flags and no settings of ours."""
+
+    def __init__(self, directory, *flags, **environment):
+        super().__init__(directory)
+        self.flags = flags
+        self.environment = {"HOME": str(directory), **OLD_CREDENTIALS, **environment}
+        for name in ("minio", "mc"):
+            (self.directory / name).symlink_to(servers.binary())
+
+    def launch(self, environment=None):
+        words = [self.directory / "minio", "--quiet", "server", self.data]
+        words += ["--address", "127.0.0.1:0", *self.flags]
+        with open(self.log_path, "ab") as log, open(self.out_path, "ab") as out:
+            self.process = subprocess.Popen(words, stdout=out, stderr=log, env=self.environment)
+        return self
+
+    def endpoints(self):
+        return json.loads((self.data / "endpoints.json").read_text())
+
+
+@pytest.fixture(scope="module")
+def minio(tmp_path_factory):
+    server = Minio(
+        tmp_path_factory.mktemp("minio"),
+        *("--ftp", "address=:8021"),
+        MINIO_REGION_NAME="eu-west-2",
+        MINIO_UPDATE="a-value",
+    )
+    for directory in ("made", "filled/folder", "Not_A_Bucket"):
+        (server.data / directory).mkdir(parents=True)
+    try:
+        yield server.start()
+    finally:
+        server.end()
+
+
+@pytest.fixture
+def make_minio(tmp_path):
+    made = []
+
+    def make(*flags, **environment):
+        made.append(Minio(tmp_path / f"minio-{len(made)}", *flags, **environment))
+        return made[-1]
+
+    yield make
+    for server in made:
+        server.end()
+
+
+def unsigned(server, method, target, headers=(), host=None):
+    raw = Raw(server.address)
+    return raw.send(method, target, [("Host", host or raw.host), *headers])
+
+
+def public_policy(bucket):
+    return document(allow("s3:GetObject", s3_arn(f"{bucket}/*"), Principal="*"))
+
+
+def test_settings_are_used_or_named(minio):
+    assert minio.endpoints()["region"] == "eu-west-2"
+    assert minio.endpoints()["console"].startswith("http://127.0.0.1:")
+    named = [line.split("ignored ")[1] for line in minio.log().splitlines() if "ignored " in line]
+    assert [text.split(",")[0] for text in named] == ["--quiet", "--ftp", "MINIO_UPDATE"]
+    assert "a-value" not in minio.log()
+
+
+def test_directories_are_buckets(minio):
+    s3 = Caller(minio).s3
+    names = {bucket["Name"] for bucket in s3.list_buckets()["Buckets"]}
+    assert {"made", "filled"} <= names and not {"om", "scm", "disk1", "Not_A_Bucket"} & names
+    assert "are not objects of the bucket filled" in minio.log()
+    s3.put_bucket_policy(Bucket="made", Policy=public_policy("made"))
+
+
+def test_a_policy_makes_a_bucket_public_and_an_acl_does_not(minio):
+    root = Caller(minio)
+    bucket = root.new_bucket(ACL="public-read")
+    assert root.writes(bucket, ACL="public-read") == OK
+    assert unsigned(minio, "GET", f"/{bucket}/k").status == 403
+    assert unsigned(minio, "GET", f"/{bucket}").status == 403
+
+    root.s3.put_bucket_policy(Bucket=bucket, Policy=public_policy(bucket))
+    assert unsigned(minio, "GET", f"/{bucket}/k").body == b"x"
+
+
+def test_cors_is_allowed_unless_a_bucket_has_rules(minio):
+    root = Caller(minio)
+    bucket = root.new_bucket()
+    for target in ("/", "/not-yet-made", f"/{bucket}/k"):
+        for response in (
+            unsigned(minio, "OPTIONS", target, PREFLIGHT),
+            Raw(minio.address).request("GET", target, [ORIGIN]),
+        ):
+            assert response.header("access-control-allow-origin") == ORIGIN[1], target
+            assert "ETag" in response.header("access-control-expose-headers")
+
+    rule = {"AllowedMethods": ["PUT"], "AllowedOrigins": ["http://other.test"]}
+    root.s3.put_bucket_cors(Bucket=bucket, CORSConfiguration={"CORSRules": [rule]})
+    assert unsigned(minio, "OPTIONS", f"/{bucket}/k", PREFLIGHT).status == 403
+
+
+def test_a_browser_is_led_to_the_console(minio):
+    response = unsigned(minio, "GET", "/", HTML)
+    assert (response.status, response.header("location")) == (
+        307,
+        minio.endpoints()["console"] + "/",
+    )
+
+    # Programs, signed requests and requests for a bucket get S3's answers.
+    assert unsigned(minio, "GET", "/").code == "AccessDenied"
+    assert b"ListAllMyBucketsResult" in Raw(minio.address).request("GET", "/", HTML).body
+    assert unsigned(minio, "GET", "/", HTML, host="filled.localhost").code == "AccessDenied"
+    # The console does not listen where this visitor would look for it.
+    assert unsigned(minio, "GET", "/", HTML, host="s3.example.com").code == "AccessDenied"
+
+
+def test_only_the_root_user_may_call_the_admin_api(minio):
+    root, raw = Caller(minio), Raw(minio.address)
+    other_key = root.iam.create_access_key()["AccessKey"]
+    others = [
+        root.new_user(allow("*")),
+        root.new_account(),
+        root.session(),
+        Caller(minio, other_key["AccessKeyId"], other_key["SecretAccessKey"]),
+    ]
+    for method, target in [
+        ("PUT", ADD_USER + "planted"),
+        ("PUT", "/minio/admin/v3/add-canned-policy?name=planted"),
+        ("POST", "/minio/admin/v3/idp/builtin/policy/attach"),
+    ]:
+        assert unsigned(minio, method, target, [("Content-Length", "0")]).status == 403
+        for caller in others:
+            token = [("x-amz-security-token", caller.token)] if caller.token else []
+            body = document(allow("*")).encode()
+            response = raw.request(method, target, token, body, signer=caller.signer())
+            assert response.status == 403 and "Only the root user" in response.message
+
+
+def test_bad_calls_of_the_admin_api_are_refused(minio):
+    raw = Raw(minio.address)
+    create = "/minio/admin/v3/add-canned-policy?name="
+    valid = document(allow("s3:GetObject")).encode()
+    for target, body, code in [
+        (ADD_USER + "app", b"", "InvalidRequest"),
+        (ADD_USER + "app", b"\2" * 100, "InvalidRequest"),
+        (ADD_USER + "app", b"\7" * 100, "InvalidRequest"),
+        (ADD_USER + "app", bytes(17_000), "MaxMessageLengthExceeded"),
+        (ADD_USER, bytes(100), "ValidationError"),
+        (create + "p", b"{", "MalformedPolicyDocument"),
+        (create + "p", document(allow("s3:NoSuchAction")).encode(), "MalformedPolicyDocument"),
+        (create + "a%0Ab", valid, "ValidationError"),
+        (create + "consoleAdmin", valid, "EntityAlreadyExists"),
+    ]:
+        assert raw.request("PUT", target, body=body).code == code, (target, body[:50])
+
+
+def test_without_the_mode_refusals_name_the_setting(server, s3, raw, bucket):
+    error = error_of(s3.put_bucket_policy, Bucket=bucket, Policy=public_policy(bucket))["Error"]
+    assert "BlockPublicPolicy" in error["Message"] and "s3.new_buckets_open" in error["Message"]
+    assert "s3.cors_origins" in unsigned(server, "OPTIONS", f"/{bucket}/k", PREFLIGHT).message
+    assert raw.request("PUT", ADD_USER + "app", body=bytes(100)).code == "NoSuchBucket"
+
+
+def test_the_flags_need_the_mode(run, tmp_path):
+    assert "need --compat minio" in run("server", tmp_path, "--console-address", ":0", code=78)
+    words = ["server", "--compat", "minio", tmp_path, "--address", "9000"]
+    assert "write :9000 or HOST:9000" in run(*words, code=78)
+
+
+@pytest.mark.slow
+def test_certificates_origins_and_mc_ready(make_minio, tmp_path):
+    authority = Authority(tmp_path)
+    (tmp_path / "certs").mkdir()
+    (tmp_path / "certs/public.crt").symlink_to(authority.certificate)
+    (tmp_path / "certs/private.key").symlink_to(authority.key)
+    server = make_minio(
+        *("--certs-dir", tmp_path / "certs"),
+        MINIO_API_CORS_ALLOW_ORIGIN="http://a.test, http://*.b.test",
+        FERROZONE_READY_SOCKET=str(tmp_path / "ready"),
+    )
+
+    # A killed server has left its socket, and `mc ready` waits for the next one.
+    with socket.socket(socket.AF_UNIX) as stale:
+        stale.bind(str(tmp_path / "ready"))
+    with subprocess.Popen(
+        [server.directory / "mc", "ready", "local"], env=server.environment
+    ) as mc:
+        try:
+            server.start()
+            wait_until("the end of mc ready", lambda: mc.poll() == 0)
+        finally:
+            mc.kill()
+
+    context = ssl.create_default_context(cafile=authority.ca)
+    assert server.endpoints()["console"].startswith("https://")
+    for origin, is_allowed in [("http://x.b.test", True), ("http://c.test", False)]:
+        url = f"{server.endpoint}/minio/health/live"
+        request = urllib.request.Request(url, headers={"Origin": origin})
+        with urllib.request.urlopen(request, context=context) as response:
+            assert ("access-control-allow-origin" in response.headers) == is_allowed
+
+
+@pytest.fixture
+def mc(minio, tmp_path):
+    """Runs the real `mc`, for which the server is `local`. Returns what it prints."""
+    host = minio.endpoint.replace("//", f"//{ROOT_ACCESS_KEY}:{ROOT_SECRET_KEY}@")
+
+    def mc(words, code=0, **environment):
+        environment |= {"HOME": str(tmp_path), "PATH": os.environ["PATH"], "MC_HOST_local": host}
+        words = [program("mc"), *words.split()]
+        done = subprocess.run(words, env=environment, capture_output=True, text=True, timeout=120)
+        assert done.returncode == code, done
+        return done.stdout + done.stderr
+
+    return mc
+
+
+@pytest.mark.slow
+def test_mc_makes_a_bucket_public(minio, mc):
+    bucket = Caller(minio).new_bucket()
+    mc("ready local")
+    mc(f"anonymous set download local/{bucket}")
+    assert unsigned(minio, "GET", f"/{bucket}/k").body == b"kept"
+    assert unsigned(minio, "DELETE", f"/{bucket}/k").status == 403
+    mc(f"anonymous set none local/{bucket}")
+    assert unsigned(minio, "GET", f"/{bucket}/k").status == 403
+
+
+@pytest.mark.slow
+def test_mc_makes_a_user_with_a_policy(minio, mc, tmp_path):
+    root, name = Caller(minio), fresh_name()
+    bucket, user = root.new_bucket(), Caller(minio, name, "first-password")
+    mc(f"admin user add local {name} first-password")
+    assert user.reads(bucket) == DENIED
+
+    # Scripts run again at each start.
+    for action, reads in [("s3:PutObject", DENIED), ("s3:GetObject", OK)]:
+        (tmp_path / "policy.json").write_text(document(allow(action, s3_arn(f"{bucket}/*"))))
+        mc(f"admin policy create local {name} {tmp_path}/policy.json")
+        mc(f"admin policy attach local {name} --user {name}")
+        assert user.reads(bucket) == reads
+
+    # Without instructions for AES, mc encrypts with ChaCha20.
+    mc(f"admin user add local {name} second-password", GODEBUG="cpu.aes=off")
+    assert user.reads(bucket) == (403, "SignatureDoesNotMatch")
+    assert Caller(minio, name, "second-password").reads(bucket) == OK
+    assert "-password" not in minio.log()
+
+    for words, message in [
+        (f"user add local {name.upper()} other-password", "more than case"),
+        (f"policy create local {name.upper()} {tmp_path}/policy.json", "more than case"),
+        (f"user add local {ROOT_ACCESS_KEY} other-password", "already exists"),
+        ("user add local short-secret short", "8 to 256 bytes"),
+        (f"policy attach local missing --user {name}", "cannot be found"),
+        ("policy attach local readwrite --user missing", "cannot be found"),
+        ("user list local", "`ferrozone admin user`"),
+        (f"user svcacct add local {name}", "`ferrozone admin key`"),
+        (f"policy detach local {name} --user {name}", "`ferrozone admin policy`"),
+    ]:
+        assert message in mc(f"admin {words}", code=1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "policy, allowed",
+    [
+        ("readonly", {"read"}),
+        ("writeonly", {"write"}),
+        ("readwrite", {"read", "write", "list", "create"}),
+        ("diagnostics", {"status"}),
+        ("consoleAdmin", {"read", "write", "list", "create", "status"}),
+    ],
+)
+def test_ready_made_policies_mean_what_they_do_on_minio(minio, mc, policy, allowed):
+    bucket, name = Caller(minio).new_bucket(), fresh_name()
+    mc(f"admin user add local {name} a-password")
+    mc(f"admin policy attach local {policy} --user {name}")
+
+    user = Caller(minio, name, "a-password")
+    outcomes = {
+        "read": user.reads(bucket),
+        "write": user.writes(bucket),
+        "list": outcome(user.s3.list_objects_v2, Bucket=bucket),
+        "create": outcome(user.s3.create_bucket, Bucket=fresh_name()),
+        "status": OK if user.admin("GET", "status").status == 200 else DENIED,
+    }
+    assert {what for what, result in outcomes.items() if result == OK} == allowed
+
+
+@pytest.mark.slow
+def test_a_planted_user_gets_no_admin_actions(minio, mc):
+    planted = Caller(minio).new_user(allow("iam:*")).new_user()
+    mc(f"admin user add local {planted.name} a-password")
+    words = f"admin policy attach local consoleAdmin --user {planted.name}"
+    assert "cannot get admin actions" in mc(words, code=1)
+
+
+@pytest.mark.clients
+def test_a_body_of_a_client_for_fips(minio):
+    from Crypto.Cipher import AES
+
+    salt, nonce = os.urandom(32), os.urandom(8)
+    key = hashlib.pbkdf2_hmac("sha256", ROOT_SECRET_KEY.encode(), salt, 8192)
+    first, cipher = (
+        AES.new(key, AES.MODE_GCM, nonce=nonce + number.to_bytes(4, "little")) for number in (0, 1)
+    )
+    cipher.update(b"\x80" + first.digest())
+    text, tag = cipher.encrypt_and_digest(b'{"secretKey": "a-password", "status": "disabled"}')
+
+    name, body = fresh_name(), salt + b"\2" + nonce + text + tag
+    assert Raw(minio.address).request("PUT", ADD_USER + name, body=body).status == 200
+    keys = Caller(minio).iam.list_access_keys(UserName=name)["AccessKeyMetadata"]
+    assert [(key["AccessKeyId"], key["Status"]) for key in keys] == [(name, "Inactive")]

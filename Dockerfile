@@ -1,28 +1,61 @@
-# An image of the one binary: `docker build .` compiles it.
+# Two images of the one binary (docs/docker.md):
 #
-# Every stage before the last is built by the engine's older builder, wanted or not, so that each
-# must do with what a checkout holds. Where a binary was built outside, it goes onto the first
-# stage: `docker build --target base -t ferrozone-base .`, then an image `FROM ferrozone-base` with
-# `COPY ferrozone /usr/local/bin/ferrozone`.
+#   docker build -t ferrozone .
+#   docker build -t ferrozone:minio --target minio .
+#
+# To use a binary that was built outside, put it into an empty directory as `ferrozone`:
+#
+#   docker build -t ferrozone -f Dockerfile --build-arg BUILDER=debian:bookworm-slim DIRECTORY
+
+ARG BUILDER=rust:1-bookworm
+
+FROM ${BUILDER} AS build
+WORKDIR /source
+COPY . .
+RUN if [ -f Cargo.toml ]; then \
+        cargo build --profile dist --locked -p cli \
+        && strip -g -o ferrozone target/dist/ferrozone; \
+    fi
 
 FROM debian:bookworm-slim AS base
+# The authorities are for Vault, OpenID Connect and `mirror`.
+RUN apt-get update \
+    && apt-get install --yes --no-install-recommends ca-certificates \
+    && rm -rf /var/lib/apt/lists/*
 # A user without rights. With `--user` any other will do, because anybody may write both
 # directories.
 RUN useradd --system --uid 10001 --create-home --home-dir /data ferrozone \
     && install -d -o ferrozone -g ferrozone /cluster \
     && chmod 1777 /data /cluster
-USER ferrozone
-WORKDIR /data
 VOLUME /data
+# Published ports reach only what listens on all interfaces. /dev/shm can be written even if the
+# container's file system is read-only.
+ENV FERROZONE_NODE__LISTEN=0.0.0.0 FERROZONE_READY_SOCKET=/dev/shm/ferrozone-ready
+HEALTHCHECK --interval=5s --timeout=15s --start-period=5m CMD ["ferrozone", "ready"]
+
+# Stands in for the image minio/minio. Like that, it runs as root, because Docker gives the
+# directories that it creates for bind mounts to root. `minio` and `mc` are names of our binary.
+FROM base AS minio
+RUN apt-get update \
+    && apt-get install --yes --no-install-recommends curl \
+    && rm -rf /var/lib/apt/lists/* \
+    && ln -s /usr/local/bin/ferrozone /usr/bin/minio \
+    && ln -s /usr/local/bin/ferrozone /usr/bin/mc \
+    && printf '%s\n' '#!/bin/sh' '[ "$1" = minio ] && shift' 'exec minio "$@"' \
+        > /usr/bin/docker-entrypoint.sh \
+    && chmod 755 /usr/bin/docker-entrypoint.sh
+ENV FERROZONE_NODE__COMPAT=minio
+EXPOSE 9000
+ENTRYPOINT ["/usr/bin/docker-entrypoint.sh"]
+CMD ["server", "/data"]
+COPY --from=build /source/ferrozone /usr/local/bin/ferrozone
+
+FROM base
+# A number, so that Kubernetes can tell that it is not root.
+USER 10001
+WORKDIR /data
 # S3, operators, internal, console.
 EXPOSE 9000 9001 9002 9003
 ENTRYPOINT ["ferrozone"]
 CMD ["server", "/data"]
-
-FROM rust:1-bookworm AS build
-WORKDIR /source
-COPY . .
-RUN cargo build --profile dist --locked -p cli && strip -g target/dist/ferrozone
-
-FROM base
-COPY --from=build /source/target/dist/ferrozone /usr/local/bin/ferrozone
+COPY --from=build /source/ferrozone /usr/local/bin/ferrozone

@@ -4,6 +4,8 @@
 #   docker compose exec gateway1 cat /cluster/nodes/gateway1/credentials.json
 #   aws --endpoint-url http://localhost:9000 s3 mb s3://demo
 #
+# The web console is at http://localhost:9003, and that of the second gateway at port 9013.
+#
 # The ports are published on this machine alone. For others, set FERROZONE_BIND to 0.0.0.0 or to one
 # of the machine's addresses. S3 is then plain HTTP on that network until the gateways'
 # s3.certificate and s3.key are set.
@@ -14,7 +16,7 @@
 x-node: &node
   image: ferrozone
   restart: unless-stopped
-  environment:
+  environment: &environment
     # Inside a container the operators' port is reached from outside it.
     FERROZONE_ADMIN__ADDRESS: 0.0.0.0:9001
   depends_on:
@@ -67,12 +69,25 @@ services:
   gateway1:
     <<: *node
     command: ["server", "--config", "/cluster/nodes/gateway1/node.toml"]
-    ports: [ "${FERROZONE_BIND:-127.0.0.1}:9000:9000", "${FERROZONE_BIND:-127.0.0.1}:9001:9001" ]
+    environment:
+      <<: *environment
+      FERROZONE_CONSOLE__ADDRESS: 0.0.0.0:9003
+    ports:
+      - "${FERROZONE_BIND:-127.0.0.1}:9000:9000"
+      - "${FERROZONE_BIND:-127.0.0.1}:9001:9001"
+      - "${FERROZONE_BIND:-127.0.0.1}:9003:9003"
     volumes: [ "cluster:/cluster", "gateway1:/data" ]
   gateway2:
     <<: *node
     command: ["server", "--config", "/cluster/nodes/gateway2/node.toml"]
-    ports: [ "${FERROZONE_BIND:-127.0.0.1}:9010:9000", "${FERROZONE_BIND:-127.0.0.1}:9011:9001" ]
+    environment:
+      <<: *environment
+      # The same port inside and outside, so that S3 leads browsers to the right one.
+      FERROZONE_CONSOLE__ADDRESS: 0.0.0.0:9013
+    ports:
+      - "${FERROZONE_BIND:-127.0.0.1}:9010:9000"
+      - "${FERROZONE_BIND:-127.0.0.1}:9011:9001"
+      - "${FERROZONE_BIND:-127.0.0.1}:9013:9013"
     volumes: [ "cluster:/cluster", "gateway2:/data" ]
 
 volumes:

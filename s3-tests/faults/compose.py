@@ -8,11 +8,9 @@ First it checks the Dockerfile and the compose file: all copied files must be in
 ports must be published on loopback by default. The test's image contains a binary that was built
 outside, because compiling takes too long.
 
-If no docker engine runs, it starts one, which needs root, and stops it at the end. It uses the
-public base image if the engine has it or can pull it. Otherwise it makes an image of the same name
-with debootstrap. Then:
+`harness.docker` provides the engine and the image. Then:
 
-1. `docker-compose up`, until both gateways are ready.
+1. `docker-compose up`, until all containers are healthy and both gateways lead to their console.
 2. `aws s3 sync TREE s3://compose/N` through the first gateway, repeatedly under new prefixes.
    Meanwhile each container except that gateway is killed and started again. The next one is killed
    once the cluster reports that it is whole. The same is done through the second gateway while the
@@ -29,9 +27,9 @@ import json
 import os
 import pathlib
 import random
+import re
 import shutil
 import signal
-import subprocess
 import sys
 import tempfile
 import threading
@@ -40,8 +38,11 @@ import urllib.error
 import urllib.request
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent.parent
-BASE_IMAGE = "debian:bookworm-slim"
-IMAGE = "ferrozone"
+sys.path.insert(0, str(ROOT / "s3-tests"))
+
+from harness import docker  # noqa: E402
+from harness.docker import run  # noqa: E402
+
 BUCKET = "compose"
 GATEWAYS = {
     "gateway1": ("http://127.0.0.1:9000", "http://127.0.0.1:9001"),
@@ -62,12 +63,7 @@ KILLED = {
     "gateway2": ["gateway1"],
 }
 OTHER = {"gateway1": "gateway2", "gateway2": "gateway1"}
-BASE_STAGE_IMAGE = "ferrozone-base"
 UP_DEADLINE_S = 120
-ENGINE_DEADLINE_S = 60
-ENGINE_END_S = 60
-# Maximum time to pull the base image. If the registry cannot be reached, the image is made here.
-PULL_DEADLINE_S = 60
 HEALTHY_DEADLINE_S = 60
 # How long a killed container stays down: longer than a request may take, but too short for a
 # datanode to count as dead.
@@ -81,26 +77,6 @@ def say(text):
     print(text, flush=True)
 
 
-def run(*words, check=True, **options):
-    """Runs a program. Without `check`, the caller must handle failures, including that the program
-    does not exist.
-    """
-    try:
-        outcome = subprocess.run(
-            [str(word) for word in words], capture_output=True, text=True, **options
-        )
-    except (FileNotFoundError, subprocess.TimeoutExpired) as error:
-        if check:
-            raise SystemExit(f"{' '.join(map(str, words))}: {error}")
-        return subprocess.CompletedProcess(words, 127, "", str(error))
-    if check and outcome.returncode != 0:
-        raise SystemExit(
-            f"{' '.join(map(str, words))}: exit {outcome.returncode}\n{outcome.stdout[-2000:]}\n"
-            f"{outcome.stderr[-4000:]}"
-        )
-    return outcome
-
-
 def wait_until(what, deadline_s, lacks, pause_s=0.25):
     """Waits until `lacks` returns nothing that is missing."""
     end = time.monotonic() + deadline_s
@@ -110,108 +86,13 @@ def wait_until(what, deadline_s, lacks, pause_s=0.25):
         time.sleep(pause_s)
 
 
-def need_programs():
-    """Fails if a program is missing. Skipping the test instead would let it pass without having
-    run.
-    """
-    for program in ("docker", "aws", "tar"):
-        if shutil.which(program) is None:
-            raise SystemExit(
-                f"{program} is needed: apt-get install docker.io docker-compose debootstrap, "
-                "or another way"
-            )
-    if run("docker", "info", check=False).returncode != 0:
-        if shutil.which("dockerd") is None:
-            raise SystemExit(
-                "no docker engine answers, and there is no dockerd to start: "
-                "apt-get install docker.io"
-            )
-        if os.geteuid() != 0:
-            raise SystemExit(
-                "no docker engine answers, and only root can start one: start dockerd, "
-                "or run this as root"
-            )
-
-
-class Engine:
-    """A docker engine: the running one, or one started for this test."""
-
-    def __init__(self, directory):
-        self.directory = directory
-        self.process = None
-
-    def __enter__(self):
-        if self.lacks():
-            log = self.directory / "dockerd.log"
-            with open(log, "w") as out:
-                self.process = subprocess.Popen(
-                    [
-                        "dockerd",
-                        "--data-root",
-                        self.directory / "docker",
-                        "--exec-root",
-                        self.directory / "docker-exec",
-                        "--pidfile",
-                        self.directory / "dockerd.pid",
-                    ],
-                    stdout=out,
-                    stderr=out,
-                )
-
-            try:
-                wait_until("a docker engine", ENGINE_DEADLINE_S, self.lacks)
-            except BaseException:
-                say(log.read_text()[-3000:])
-                self.__exit__()
-                raise
-            say("started a docker engine")
-        return self
-
-    def lacks(self):
-        if self.process is not None and self.process.poll() is not None:
-            raise SystemExit(
-                f"dockerd ended with {self.process.returncode}; "
-                "is this machine allowed to run containers?"
-            )
-        info = run("docker", "info", check=False)
-        return info.returncode != 0 and info.stderr
-
-    def __exit__(self, *_):
-        """Stops the engine if it was started here."""
-        if self.process is None or self.process.poll() is not None:
-            return
-        self.process.terminate()
-        try:
-            self.process.wait(timeout=ENGINE_END_S)
-        except subprocess.TimeoutExpired:
-            self.process.kill()
-            self.process.wait()
-        say("ended the docker engine")
-
-    def base_image(self):
-        if run("docker", "image", "inspect", BASE_IMAGE, check=False).returncode == 0:
-            return "had already"
-        if run("docker", "pull", BASE_IMAGE, check=False, timeout=PULL_DEADLINE_S).returncode == 0:
-            return "pulled"
-        with tempfile.TemporaryDirectory(dir=self.directory) as root:
-            run("debootstrap", "--variant=minbase", "bookworm", root)
-            tar = subprocess.Popen(["tar", "-C", root, "-c", "."], stdout=subprocess.PIPE)
-            run("docker", "import", "-", BASE_IMAGE, stdin=tar.stdout)
-            if tar.wait() != 0:
-                raise SystemExit("the base image could not be packed")
-        return "made with debootstrap"
-
-
 class Cluster:
     """The compose file's services."""
 
     def __init__(self, directory):
         self.directory = directory
         self.project = f"ferrozone-test-{os.getpid()}"
-        v2 = run("docker", "compose", "version", check=False).returncode == 0
-        self.command = ["docker", "compose"] if v2 else ["docker-compose"]
-        if not v2 and shutil.which("docker-compose") is None:
-            raise SystemExit("docker compose is needed: apt-get install docker-compose")
+        self.command = docker.compose_command()
 
     def compose(self, *words, check=True):
         return run(*self.command, "-p", self.project, *words, check=check, cwd=ROOT)
@@ -248,6 +129,20 @@ class Cluster:
             return unhealthy_reason(json.loads(told.stdout))
 
         wait_until("a whole cluster", HEALTHY_DEADLINE_S, lacks)
+
+    def check_consoles_and_health_checks(self):
+        for s3, _ in GATEWAYS.values():
+            visit = urllib.request.Request(s3, headers={"Accept": "text/html"})
+            with urllib.request.urlopen(visit, timeout=30) as page:
+                assert page.url == f"{s3[:-1]}3/" and b"<html" in page.read(), page.url
+
+        containers = [self.container(name) for names in KILLED.values() for name in names]
+        words = ["docker", "inspect", "--format", "{{.State.Health.Status}}", *containers]
+        wait_until(
+            "the health checks of all containers",
+            HEALTHY_DEADLINE_S,
+            lambda: set(run(*words).stdout.split()) - {"healthy"},
+        )
 
     def credentials(self):
         text = self.compose(
@@ -414,57 +309,28 @@ def check_files():
                 )
 
     for number, line in enumerate((ROOT / "docker-compose.yml").read_text().splitlines(), 1):
-        if not line.strip().startswith("ports:"):
-            continue
-        for port in line.split('"')[1::2]:
+        for port in re.findall(r'"([^"]*\d+:\d+)"', line):
             if not port.startswith("${FERROZONE_BIND:-127.0.0.1}:"):
                 raise SystemExit(
                     f"docker-compose.yml:{number}: {port} is open to the network without being told"
                 )
 
 
-def build_image(arguments, directory):
-    context = directory / "context"
-    context.mkdir(exist_ok=True)
-    # Remove the debug information. It is most of the binary and is not needed here.
-    if (
-        run("strip", "-g", "-o", context / "ferrozone", arguments.binary, check=False).returncode
-        != 0
-    ):
-        shutil.copy(arguments.binary, context / "ferrozone")
-    (context / "Dockerfile").write_text(
-        f"FROM {BASE_STAGE_IMAGE}\nCOPY ferrozone /usr/local/bin/ferrozone\n"
-    )
-    run(
-        "docker",
-        "build",
-        "--target",
-        "base",
-        "-t",
-        BASE_STAGE_IMAGE,
-        "-f",
-        ROOT / "Dockerfile",
-        context,
-    )
-    run("docker", "build", "-t", IMAGE, context)
-    run("docker", "run", "--rm", IMAGE, "--version")
-
-
 def test(arguments, directory):
     check_files()
-    need_programs()
+    assert shutil.which("aws"), "the aws command is needed"
     tree = directory / "tree"
     say(f"gather a tree: {gather(tree, arguments.files, arguments.megabytes << 20)}")
 
-    with Engine(directory) as engine:
-        say(f"base image: {engine.base_image()}")
-        build_image(arguments, directory)
+    with docker.engine():
+        docker.build_images(arguments.binary)
         cluster = Cluster(directory)
         try:
             cluster.compose("up", "-d", "--no-build")
             for service in GATEWAYS:
                 cluster.wait_ready(service)
             cluster.wait_healthy()
+            cluster.check_consoles_and_health_checks()
             say("up")
 
             credentials = cluster.credentials()

@@ -56,7 +56,7 @@ def minio(tmp_path_factory):
         MINIO_REGION_NAME="eu-west-2",
         MINIO_UPDATE="a-value",
     )
-    for directory in ("made", "filled/folder", "Not_A_Bucket"):
+    for directory in ("made", "filled/folder", "Not_A_Bucket", "minio"):
         (server.data / directory).mkdir(parents=True)
     try:
         yield server.start()
@@ -97,7 +97,7 @@ def test_settings_are_used_or_named(minio):
 def test_directories_are_buckets(minio):
     s3 = Caller(minio).s3
     names = {bucket["Name"] for bucket in s3.list_buckets()["Buckets"]}
-    assert {"made", "filled"} <= names and not {"om", "scm", "disk1", "Not_A_Bucket"} & names
+    assert {"made", "filled"} <= names and not {"om", "scm", "disk1", "minio"} & names
     assert "are not objects of the bucket filled" in minio.log()
     s3.put_bucket_policy(Bucket="made", Policy=public_policy("made"))
 

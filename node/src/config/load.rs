@@ -58,7 +58,7 @@ impl Config {
         if get(&table, "node.compat").and_then(toml::Value::as_str) == Some("minio") {
             let mut variables = minio::Variables::of(&environment);
             variables.apply(&mut table)?;
-            directories = variables.directories(&directories)?;
+            directories = variables.directories(&directories, &table)?;
             ignored_variables = variables.into_ignored();
         }
         apply_listen(&mut table)?;

@@ -105,10 +105,15 @@ impl Variables {
         self.unused.remove("MINIO_CERTS_DIR");
     }
 
-    /// Returns the data directories: those of the command line, or else `MINIO_VOLUMES`.
-    pub(super) fn directories(&mut self, given: &[PathBuf]) -> anyhow::Result<Vec<PathBuf>> {
+    /// Returns the data directories of the command line. If neither it nor `table` has any, returns
+    /// those of `MINIO_VOLUMES`.
+    pub(super) fn directories(
+        &mut self,
+        given: &[PathBuf],
+        table: &Table,
+    ) -> anyhow::Result<Vec<PathBuf>> {
         let mut dirs = given.to_vec();
-        if dirs.is_empty() {
+        if dirs.is_empty() && !table.contains_key("data_dir") && !table.contains_key("disks") {
             let volumes = self.unused.remove("MINIO_VOLUMES").unwrap_or_default();
             dirs.extend(volumes.split_whitespace().map(PathBuf::from));
         }
@@ -183,7 +188,8 @@ impl Config {
         for entry in std::fs::read_dir(&self.data_dir).into_iter().flatten().flatten() {
             let (dir, name) = (entry.path(), entry.file_name().to_string_lossy().into_owned());
             let is_own = own.iter().any(|path| path.starts_with(&dir));
-            if is_own || !dir.is_dir() || BucketName::new(&name).is_err() {
+            // MinIO reserves its own name. Such a bucket would hide the paths of health checks.
+            if is_own || name == "minio" || !dir.is_dir() || BucketName::new(&name).is_err() {
                 continue;
             }
             if std::fs::read_dir(&dir).is_ok_and(|mut entries| entries.next().is_some()) {
@@ -196,5 +202,45 @@ impl Config {
             names.push(name);
         }
         names
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn load(variables: &str) -> Config {
+        let pairs = variables.split_whitespace().filter_map(|pair| pair.split_once('='));
+        Config::load(None, pairs.map(|(name, value)| (name.to_owned(), value.to_owned()))).unwrap()
+    }
+
+    fn addresses(config: &Config) -> String {
+        format!("{} {}", config.s3.address, config.admin.address)
+    }
+
+    #[test]
+    fn only_the_mode_and_node_listen_open_ports() {
+        let plain = load("MINIO_ADDRESS=:1 MINIO_API_CORS_ALLOW_ORIGIN=*");
+        assert_eq!(plain, Config::default());
+
+        let minio = load("FERROZONE_NODE__COMPAT=minio");
+        assert_eq!(addresses(&minio), "0.0.0.0:9000 127.0.0.1:9004");
+        let image = load("FERROZONE_NODE__LISTEN=0.0.0.0");
+        assert_eq!(addresses(&image), "0.0.0.0:9000 0.0.0.0:9001");
+        let node = load("FERROZONE_NODE__LISTEN=:: FERROZONE_ADMIN__ADDRESS=127.0.0.1:7");
+        assert_eq!(addresses(&node), "[::]:9000 127.0.0.1:7");
+    }
+
+    #[test]
+    fn our_keys_take_precedence() {
+        let config = load(
+            "FERROZONE_NODE__COMPAT=minio FERROZONE_S3__REGION=ours MINIO_REGION=theirs \
+             MINIO_DOMAIN=a.test,b.test MINIO_VOLUMES=/export MINIO_BROWSER=off \
+             MINIO_ROOT_PASSWORD_FILE=f",
+        );
+        assert_eq!((config.s3.region.as_str(), &*config.data_dir), ("ours", Path::new("/export")));
+        assert_eq!(config.s3.domains, ["a.test", "b.test"]);
+        assert!(config.console.address.unwrap().ip().is_loopback());
+        assert_eq!(config.ignored_variables, ["MINIO_REGION"]);
     }
 }

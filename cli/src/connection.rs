@@ -190,8 +190,10 @@ impl ServerFiles {
         };
 
         let directories = names.data_dir.as_slice();
-        let config = Config::load_with_directories(Some(file), std::env::vars(), directories)?;
-        // The disk of the data directory may be the one that has failed.
+        let mut config = Config::load_with_directories(Some(file), std::env::vars(), directories)?;
+        // The first of several disks may have failed. Those that have this file have the keys too.
+        let intact = config.all_disks().find(|disk| Endpoints::file(disk).exists()).cloned();
+        config.data_dir = intact.unwrap_or(config.data_dir);
         let stored = read_json(&Endpoints::file(&config.data_dir)).ok().flatten();
         Ok(Self {
             source: file.clone(),

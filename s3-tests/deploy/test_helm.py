@@ -212,9 +212,7 @@ def test_one_server(namespace):
     namespace.follow("One server")
     namespace.put(objects, "first")
     assert namespace.run("kubectl exec ferrozone-server-0 -- id -u") == "10001\n"
-    assert "first" in namespace.run(
-        "kubectl exec ferrozone-server-0 -- ferrozone ls s3://photos/ --data-dir /data"
-    )
+    assert "first" in namespace.run("kubectl exec ferrozone-server-0 -- ferrozone ls s3://photos/")
 
     # The command of NOTES.txt shows keys with which one can sign in to the console.
     notes = namespace.run("helm get notes ferrozone")
@@ -238,11 +236,11 @@ def test_one_server(namespace):
     # One of the volumes is lost after the object has been copied to the others.
     status = "kubectl exec ferrozone-server-0 -- ferrozone admin status"
     namespace.run(f"until {status} | grep -E '^(Any one|Some dir)'; do sleep 1; done")
-    namespace.run("kubectl delete pvc data2-ferrozone-server-0 --wait=false")
+    namespace.run("kubectl delete pvc data-ferrozone-server-0 --wait=false")
     namespace.run("kubectl delete pod ferrozone-server-0")
-    namespace.run(f"until {status} | grep '/data2 is not in use'; do sleep 1; done")
+    namespace.run(f"until {status} | grep '/data is not in use'; do sleep 1; done")
     namespace.check(objects)
-    namespace.run("kubectl exec ferrozone-server-0 -- ferrozone disk replace /data2")
+    namespace.run("kubectl exec ferrozone-server-0 -- ferrozone disk replace /data")
     namespace.run(f"until {status} | grep -E '^(Any one|Some dir)'; do sleep 1; done")
 
     # The root user gets other keys.

@@ -784,6 +784,8 @@ async fn open_meta(
         join,
         transport,
         log_keep_entries,
+        // In runs with larger segments, they grow.
+        log_first_segment_bytes: Some(64 << 10),
         ..ReplicaConfig::default()
     };
 

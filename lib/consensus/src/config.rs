@@ -19,9 +19,6 @@ use crate::peer::PeerTransport;
 /// The maximum size of a command in bytes. Raft panics on a Ready that is much longer than this.
 pub const COMMAND_BYTES_MAX: usize = 1 << 20;
 
-/// The maximum bytes of commands in one append. It bounds how long the first one waits.
-const BATCH_BYTES_MAX: u64 = 4 << 20;
-
 /// Allowed bytes of a segment. It holds its header and some commands, and its offsets are 32-bit.
 const SEGMENT_BYTES: std::ops::RangeInclusive<u64> = 16 << 10..=1 << 30;
 
@@ -41,16 +38,19 @@ pub struct GroupConfig {
     pub cluster_id: Uuid,
     /// This replica's raft id, 1 for the sole voter. Never 0.
     pub raft_id: u64,
-    /// Size of new log segments, 16 KiB to 1 GiB. At least two exist, filled with zeros. Default 64
-    /// MiB.
+    /// Size up to which log segments grow, 16 KiB to 1 GiB. At least two exist, filled with zeros.
+    /// Default 64 MiB.
     pub log_segment_bytes: u64,
+    /// Size of the first two segments, unless `log_segment_bytes` is less. Default 4 MiB, the
+    /// smallest size that takes the longest command.
+    pub log_first_segment_bytes: u64,
     /// Memory that redb may use for reads and unwritten pages. Default 32 MiB.
     pub cache_bytes: usize,
     /// The limit for commands under way. More are [`Overloaded`](crate::ProposeError::Overloaded).
     /// Default 4,096.
     pub proposals_max: usize,
-    /// The maximum size of a command: up to a quarter of a segment and [`COMMAND_BYTES_MAX`], which
-    /// is the default.
+    /// The maximum size of a command: up to a quarter of the first segment and
+    /// [`COMMAND_BYTES_MAX`], which is the default.
     pub command_bytes_max: usize,
     /// The maximum time between checkpoints while commands come. It bounds the replay at a start.
     /// Default 5 s.
@@ -123,6 +123,7 @@ impl GroupConfig {
             cluster_id,
             raft_id: 1,
             log_segment_bytes: 64 << 20,
+            log_first_segment_bytes: 4 * COMMAND_BYTES_MAX as u64,
             cache_bytes: 32 << 20,
             proposals_max: 4096,
             command_bytes_max: COMMAND_BYTES_MAX,
@@ -153,9 +154,8 @@ impl GroupConfig {
         if self.raft_id == 0 {
             return refuse("a raft id is never 0");
         }
-        if !SEGMENT_BYTES.contains(&self.log_segment_bytes)
-            || !self.log_segment_bytes.is_multiple_of(4096)
-        {
+        let is_allowed = |bytes: u64| SEGMENT_BYTES.contains(&bytes) && bytes.is_multiple_of(4096);
+        if !is_allowed(self.log_segment_bytes) || !is_allowed(self.log_first_segment_bytes) {
             return refuse("a log segment has 16 KiB to 1 GiB, in whole pages of 4 KiB");
         }
         if self.proposals_max == 0 || self.command_bytes_max == 0 {
@@ -213,14 +213,14 @@ impl GroupConfig {
         ReplicaIdentity { cluster_id: self.cluster_id, raft_id: self.raft_id }
     }
 
-    pub(crate) fn batch_bytes_max(&self) -> usize {
-        BATCH_BYTES_MAX.min(self.log_segment_bytes / 4) as usize
+    pub(crate) fn first_segment_bytes(&self) -> u64 {
+        self.log_first_segment_bytes.min(self.log_segment_bytes)
     }
 
     /// Returns the maximum size of a command, which must fit into a segment beside what is kept
     /// there.
     pub(crate) fn command_bytes_max(&self) -> usize {
-        self.command_bytes_max.min(COMMAND_BYTES_MAX).min(self.batch_bytes_max())
+        self.command_bytes_max.min(COMMAND_BYTES_MAX).min(self.first_segment_bytes() as usize / 4)
     }
 }
 

@@ -588,7 +588,7 @@ impl<R: Send + 'static> Driver<R> {
         while entries.len() < BATCH_ENTRIES_MAX {
             let full = |proposal: &Proposal<R>| {
                 !entries.is_empty()
-                    && bytes + proposal.command.len() > self.admission.batch_bytes_max
+                    && bytes + proposal.command.len() > self.admission.batch_bytes_max()
             };
             if self.waiting.front().is_none_or(full) {
                 break;
@@ -598,10 +598,10 @@ impl<R: Send + 'static> Driver<R> {
             let record_size = entry_record_size(proposal.command.len());
             let (passes, keep) = match proposal.priority {
                 Priority::Ordinary => {
-                    (admission == Admission::All, self.admission.log_reserve_bytes)
+                    (admission == Admission::All, self.admission.log_reserve_bytes())
                 }
                 Priority::Freeing => {
-                    (admission != Admission::Nothing, self.admission.election_reserve_bytes)
+                    (admission != Admission::Nothing, self.admission.election_reserve_bytes())
                 }
             };
             if !passes || !self.node.mut_store().log_mut().admit(log_bytes + record_size, keep) {
@@ -796,6 +796,7 @@ impl<R: Send + 'static> Driver<R> {
             self.node.mut_store().compact(index);
         }
         self.node.mut_store().log_mut().maintain();
+        self.admission.segment_bytes = self.node.store().log().segment_bytes();
     }
 
     /// Returns the index up to which the log may be recycled. Peers that are behind need some of
@@ -808,7 +809,7 @@ impl<R: Send + 'static> Driver<R> {
         let snapshot_limit = || {
             if self.is_leader() { self.recyclable_during_snapshots(checkpoint) } else { checkpoint }
         };
-        let is_log_short = self.node.store().log().is_short_of(self.admission.log_reserve_bytes);
+        let is_log_short = self.node.store().log().is_short_of(self.admission.log_reserve_bytes());
         if is_log_short || (!self.is_leader() && self.admission.is_used_up()) {
             // The recycled segments may be the room that is missing. Peers that are behind then get
             // a snapshot.

@@ -30,6 +30,10 @@ pub struct ReplicaConfig {
     pub marker: Option<ReplicaMarkers>,
     /// As [`GroupConfig::log_keep_entries`], if not the default.
     pub log_keep_entries: Option<u64>,
+    /// As [`GroupConfig::log_first_segment_bytes`], if not the default.
+    pub log_first_segment_bytes: Option<u64>,
+    /// As [`GroupConfig::reserve_bytes`], if not the default.
+    pub reserve_bytes: Option<u64>,
     /// As [`GroupConfig::state_hash_entries`], if not the default.
     pub state_hash_entries: Option<u64>,
     /// As [`GroupConfig::program`], if not the default.
@@ -53,6 +57,9 @@ impl ReplicaConfig {
         config.transport.clone_from(&self.transport);
         config.marker.clone_from(&self.marker);
         config.log_keep_entries = self.log_keep_entries.unwrap_or(config.log_keep_entries);
+        config.log_first_segment_bytes =
+            self.log_first_segment_bytes.unwrap_or(config.log_first_segment_bytes);
+        config.reserve_bytes = self.reserve_bytes.unwrap_or(config.reserve_bytes);
         config.state_hash_entries = self.state_hash_entries.unwrap_or(config.state_hash_entries);
         config.scrub_interval = self.scrub_interval.unwrap_or(config.scrub_interval);
         if let Some(program) = &self.program {

@@ -359,7 +359,7 @@ async fn an_older_state_catches_up_from_the_log_to_the_same_hash() {
 async fn a_replay_longer_than_every_queue_ends() {
     let dir = tempfile::tempdir().unwrap();
     let mut rare = config(dir.path());
-    rare.log_segment_bytes = 32 << 20;
+    (rare.log_first_segment_bytes, rare.log_segment_bytes) = (32 << 20, 32 << 20);
     rare.checkpoint_rows = u64::MAX;
     rare.checkpoint_interval = std::time::Duration::from_secs(3600);
     let empty = tempfile::tempdir().unwrap();

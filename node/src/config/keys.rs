@@ -232,7 +232,7 @@ pub(super) const KEYS: &[(&str, &str)] = &[
         "om.lifecycle_day_in_cluster",
         "allow a shorter om.lifecycle_day in a cluster of several hosts too",
     ),
-    ("om.log_segment", "size of a segment of the Raft logs of OM and SCM"),
+    ("om.log_segment", "size up to which segments of the Raft logs of OM and SCM grow"),
     (
         "om.state_scrub_interval",
         "how often each replica of OM and SCM checks its state file on the disk; the same on all \

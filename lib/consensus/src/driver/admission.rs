@@ -49,6 +49,9 @@ const TRANSFER_LAG_MAX: u64 = 4096;
 /// no room. This is the longest command, so that a replica that reports room can take any command.
 const APPEND_HEADROOM_BYTES: u64 = COMMAND_BYTES_MAX as u64;
 
+/// The maximum bytes of commands in one append. It bounds how long the first one waits.
+const BATCH_BYTES_MAX: u64 = 4 << 20;
+
 /// Bytes that an entry may have beside the data that is counted: a change of membership without its
 /// members.
 const SHORT_ENTRY_BYTES: usize = 256;
@@ -57,12 +60,8 @@ const SHORT_ENTRY_BYTES: usize = 256;
 pub(crate) struct AdmissionControl {
     reserve: Arc<SpaceReserve>,
     free_min: u64,
-    /// Bytes of log that only commands that free space may use.
-    pub(super) log_reserve_bytes: u64,
-    /// Bytes of log that only terms, votes and changes of membership may use.
-    pub(super) election_reserve_bytes: u64,
-    pub(super) batch_bytes_max: usize,
-    append_headroom_bytes: u64,
+    /// Size of the log's current segment. The limits of the log are shares of it.
+    pub(super) segment_bytes: u64,
     /// What the disk's free space allowed at the last check.
     disk: Admission,
     is_unknown: bool,
@@ -80,20 +79,11 @@ pub(crate) struct AdmissionControl {
 }
 
 impl AdmissionControl {
-    pub(crate) fn new(
-        reserve: Arc<SpaceReserve>,
-        free_min: u64,
-        segment_bytes: u64,
-        batch_bytes_max: usize,
-    ) -> Self {
+    pub(crate) fn new(reserve: Arc<SpaceReserve>, free_min: u64, segment_bytes: u64) -> Self {
         AdmissionControl {
             reserve,
             free_min,
-            log_reserve_bytes: segment_bytes / 4,
-            // Enough for thousands of elections in a segment of the usual size.
-            election_reserve_bytes: segment_bytes / 16,
-            batch_bytes_max,
-            append_headroom_bytes: APPEND_HEADROOM_BYTES.min(segment_bytes / 16),
+            segment_bytes,
             disk: Admission::All,
             is_unknown: false,
             own: Admission::All,
@@ -102,6 +92,25 @@ impl AdmissionControl {
             late_bytes_left: 0,
             next_transfer_tick: 0,
         }
+    }
+
+    /// Returns the bytes of log that only commands that free space may use.
+    pub(super) fn log_reserve_bytes(&self) -> u64 {
+        self.segment_bytes / 4
+    }
+
+    /// Returns the bytes of log that only terms, votes and changes of membership may use. That is
+    /// enough for thousands of elections in a segment of the usual size.
+    pub(super) fn election_reserve_bytes(&self) -> u64 {
+        self.segment_bytes / 16
+    }
+
+    pub(super) fn batch_bytes_max(&self) -> usize {
+        BATCH_BYTES_MAX.min(self.segment_bytes / 4) as usize
+    }
+
+    fn append_headroom_bytes(&self) -> u64 {
+        APPEND_HEADROOM_BYTES.min(self.segment_bytes / 16)
     }
 
     /// Returns which commands this replica has room for.
@@ -147,10 +156,10 @@ impl<R: Send + 'static> Driver<R> {
         self.admission.check_disk(group);
         let log = self.node.store().log();
         let of_log = if log.is_short_of(
-            self.admission.election_reserve_bytes + self.admission.append_headroom_bytes,
+            self.admission.election_reserve_bytes() + self.admission.append_headroom_bytes(),
         ) {
             Admission::Nothing
-        } else if log.is_short_of(self.admission.log_reserve_bytes) {
+        } else if log.is_short_of(self.admission.log_reserve_bytes()) {
             Admission::FreeingOnly
         } else {
             Admission::All
@@ -158,7 +167,7 @@ impl<R: Send + 'static> Driver<R> {
         let found = self.admission.disk.max(of_log);
 
         if found != Admission::Nothing {
-            self.admission.late_bytes_left = self.admission.batch_bytes_max as u64;
+            self.admission.late_bytes_left = self.admission.batch_bytes_max() as u64;
         }
         if of_log != Admission::All || found == Admission::Nothing {
             // The log may have kept entries for peers, which it can give back now.
@@ -191,7 +200,7 @@ impl<R: Send + 'static> Driver<R> {
         }
 
         // A quota can refuse a new segment although the disk reports free space.
-        let is_log_short = self.node.store().log().is_short_of(self.admission.log_reserve_bytes);
+        let is_log_short = self.node.store().log().is_short_of(self.admission.log_reserve_bytes());
         let is_disk_short = self.shared.disk.space().is_ok_and(|space| {
             !protection.has_room_to_keep(space.available, self.shared.state_bytes())
         });
@@ -368,7 +377,7 @@ impl<R: Send + 'static> Driver<R> {
                 entry.get_entry_type() == EntryType::EntryNormal && !entry.data.is_empty();
             // An election after it must find room too.
             let keep = if is_command {
-                self.admission.election_reserve_bytes
+                self.admission.election_reserve_bytes()
             } else {
                 entry_record_size(SHORT_ENTRY_BYTES)
             };

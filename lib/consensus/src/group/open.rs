@@ -164,6 +164,7 @@ pub(crate) fn log_config(config: &GroupConfig, progress: &AppliedProgress) -> Lo
     LogConfig {
         disk: Arc::clone(&config.disk),
         identity: config.identity(),
+        first_segment_bytes: config.first_segment_bytes(),
         segment_bytes: config.log_segment_bytes,
         name: config.name.clone(),
         // Rows that came from a snapshot are ahead of the log until it is reset.
@@ -242,6 +243,7 @@ pub(super) fn start<M: StateMachine>(
         Arc::new(GroupShared::new(&config, M::TABLES, database, protection, status, membership));
     shared.alone.store(alone, Ordering::Release);
 
+    let segment_bytes = log.segment_bytes();
     let node = make_node(&config, log, &progress)?;
     let (raft_sender, raft_inbox) = mpsc::channel(config.proposals_max + INBOX_EXTRA);
     let (apply_sender, apply_inbox) = mpsc::channel(APPLY_INBOX);
@@ -266,12 +268,7 @@ pub(super) fn start<M: StateMachine>(
         // While rows arrive, a follower's log must still find room for whatever it needs.
         config.disk_free_min_bytes + config.log_segment_bytes,
     );
-    let admission = AdmissionControl::new(
-        reserve,
-        config.disk_free_min_bytes,
-        config.log_segment_bytes,
-        config.batch_bytes_max(),
-    );
+    let admission = AdmissionControl::new(reserve, config.disk_free_min_bytes, segment_bytes);
     let driver_config = DriverConfig {
         me,
         cluster_id: config.cluster_id,

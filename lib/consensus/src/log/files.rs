@@ -176,6 +176,7 @@ pub(crate) struct LogFiles {
 pub(crate) struct SpareSegment {
     pub(crate) name: String,
     pub(crate) file: Arc<dyn BlockFile>,
+    pub(crate) bytes: u64,
 }
 
 /// Lists the log's files and removes a spare that was never finished.
@@ -251,7 +252,7 @@ pub(crate) fn prepare_spare(
         let name = unused_spare_name(disk)?;
         disk.rename(PREPARING, &name)?;
         disk.sync_names()?;
-        Ok(SpareSegment { name, file })
+        Ok(SpareSegment { name, file, bytes: segment_bytes })
     });
 
     outcome.map_err(|source| {
@@ -273,11 +274,12 @@ pub(crate) fn retire_segment(
     name: &str,
     epoch: u64,
     file: Arc<dyn BlockFile>,
+    bytes: u64,
 ) -> Result<SpareSegment, LogError> {
     let spare = spare_name(epoch);
     disk.rename(name, &spare).map_err(io_error("rename", disk, name))?;
     disk.sync_names().map_err(io_error("sync", disk, ""))?;
-    Ok(SpareSegment { name: spare, file })
+    Ok(SpareSegment { name: spare, file, bytes })
 }
 
 pub(crate) fn remove_segment(disk: &dyn DiskIo, name: &str) -> Result<(), LogError> {

@@ -86,6 +86,9 @@ pub(crate) trait Log: Send {
     /// Returns about how many bytes the old segments have that are still needed.
     fn old_bytes(&self) -> u64;
 
+    /// Returns the size of the segment that is being written, within the configured sizes.
+    fn segment_bytes(&self) -> u64;
+
     /// Starts to prepare the next segment if it is time.
     fn maintain(&mut self);
 

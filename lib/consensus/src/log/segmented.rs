@@ -25,7 +25,12 @@
 //! **A full disk** must not stop an append halfway. So a spare is always made in advance, and
 //! [`Log::admit`] says before anything is proposed whether the records will fit.
 //!
+//! **Segments grow with use**, so that an empty store is small and starts soon. After each roll the
+//! next spare is twice as large, up to the configured size, if the disk has plenty of room. A
+//! smaller spare is kept until a larger one exists, so a full disk only stops the growth.
+//!
 //! Invariants:
+//! * All spares have the same size, and are only ever replaced by a larger one.
 //! * Only the last segment is written; the others are durable.
 //! * Entries at or below the commit index are never cut.
 //!
@@ -64,6 +69,10 @@ pub(super) const CONTROL_RESERVE_BYTES: u64 = 4 * CONTROL_RECORD_SIZE;
 /// removed.
 const SPARES_MAX: usize = 2;
 
+/// Segments grow only if the disk has this many times the new size available. So growth never takes
+/// the space that a nearly full disk needs for deleting.
+const GROWTH_FREE_FACTOR: u64 = 16;
+
 /// Bytes that are read at once when entries are read back.
 const READ_WINDOW: u64 = 256 << 10;
 
@@ -76,7 +85,9 @@ const PREPARE_RETRY_NS: u64 = 500_000_000;
 pub(crate) struct LogConfig {
     pub(crate) disk: Arc<dyn DiskIo>,
     pub(crate) identity: ReplicaIdentity,
-    /// Size of new segments. Existing ones keep theirs.
+    /// Size of the first segments, at most `segment_bytes`.
+    pub(crate) first_segment_bytes: u64,
+    /// Size up to which new segments grow. Existing ones keep theirs.
     pub(crate) segment_bytes: u64,
     /// Names the thread that prepares segments.
     pub(crate) name: String,
@@ -90,6 +101,8 @@ pub(crate) struct SegmentedLog {
     /// Oldest first. The last one is being written. Never empty.
     segments: VecDeque<LogSegment>,
     spares: Vec<SpareSegment>,
+    /// Size of the next spare that is made.
+    next_spare_bytes: u64,
     /// Oldest first.
     old: VecDeque<OldSegment>,
     /// Segments with entries after this one are kept as old segments.
@@ -128,7 +141,8 @@ struct LogSegment {
 
 /// Makes spares on a thread of its own, because zero-filling one takes longer than a commit may.
 struct SparePreparer {
-    requests: tokio::sync::mpsc::Sender<()>,
+    /// Takes the size of the spare.
+    requests: tokio::sync::mpsc::Sender<u64>,
     outcomes: Receiver<Result<SpareSegment, LogError>>,
 }
 
@@ -144,7 +158,7 @@ struct TermIndex {
 impl SegmentedLog {
     /// Makes the first segment in an empty directory.
     pub(crate) fn create(config: LogConfig) -> Result<SegmentedLog, LogError> {
-        let spare = prepare_spare(&*config.disk, config.segment_bytes)?;
+        let spare = prepare_spare(&*config.disk, config.first_segment_bytes)?;
         let mut log = SegmentedLog::empty(config);
         let header = log.write_header(&spare, 1)?;
         let name = promote_spare(&*log.config.disk, &spare.name, header.stamp.epoch)?;
@@ -190,12 +204,14 @@ impl SegmentedLog {
         log.hard_state.commit = log.hard_state.commit.max(log.terms.base_index);
         log.take_old(listing.old, &spares)?;
         log.take_spares(spares)?;
+        log.next_spare_bytes = log.largest_file_bytes();
         log.write_opened()?;
         Ok(log)
     }
 
     fn empty(config: LogConfig) -> SegmentedLog {
         SegmentedLog {
+            next_spare_bytes: config.first_segment_bytes,
             config,
             segments: VecDeque::new(),
             spares: Vec::new(),
@@ -453,15 +469,14 @@ impl SegmentedLog {
         Ok(())
     }
 
-    /// Takes over existing spares. Removes those of another size, because [`Log::admit`] counts on
-    /// the configured one.
+    /// Takes over existing spares. Removes those that are not needed.
     fn take_spares(&mut self, names: Vec<String>) -> Result<(), LogError> {
         for name in names {
             let disk = &*self.config.disk;
             let file = open_file(disk, &name)?;
-            let size = file.length().map_err(io_error("look at", disk, &name))?;
-            if size == self.config.segment_bytes && self.spares.len() < SPARES_MAX {
-                self.spares.push(SpareSegment { name, file });
+            let bytes = file.length().map_err(io_error("look at", disk, &name))?;
+            if self.wants_spare(bytes, SPARES_MAX) {
+                self.add_spare(SpareSegment { name, file, bytes });
             } else {
                 remove_segment(disk, &name)?;
             }
@@ -538,7 +553,19 @@ impl SegmentedLog {
         let name = promote_spare(&*self.config.disk, &spare.name, header.stamp.epoch)?;
         self.push_segment(&header, name, spare.file);
         self.rolls += 1;
+        self.plan_growth();
         Ok(())
+    }
+
+    /// Makes the next spare twice as large as the last segment, if the disk has plenty of room.
+    fn plan_growth(&mut self) {
+        let doubled = (2 * self.last_segment().capacity).min(self.config.segment_bytes);
+        if doubled > self.next_spare_bytes
+            && let Ok(space) = self.config.disk.space()
+            && space.available >= GROWTH_FREE_FACTOR * doubled
+        {
+            self.next_spare_bytes = doubled;
+        }
     }
 
     /// Makes the header of the next segment durable in a spare.
@@ -555,11 +582,11 @@ impl SegmentedLog {
             base_index: self.last_index,
             base_term: self.terms.last(),
             hard_state: self.hard_state.clone(),
-            segment_bytes: self.config.segment_bytes,
+            segment_bytes: spare.bytes,
         };
 
         let disk = &*self.config.disk;
-        let SpareSegment { name, file } = spare;
+        let SpareSegment { name, file, .. } = spare;
         file.write_at(0, &[&header.encode()]).map_err(io_error("write", disk, name))?;
         file.sync_all().map_err(io_error("sync", disk, name))?;
         Ok(header)
@@ -567,13 +594,47 @@ impl SegmentedLog {
 
     // Spares.
 
+    /// Returns the size of the spares, or 0 if there is none.
+    fn spare_bytes(&self) -> u64 {
+        self.spares.last().map_or(0, |spare| spare.bytes)
+    }
+
+    /// Returns the size to which the segments have grown, within the configured sizes.
+    fn largest_file_bytes(&self) -> u64 {
+        let capacities = self.segments.iter().map(|segment| segment.capacity);
+        let largest = capacities.fold(self.spare_bytes(), u64::max);
+        largest.clamp(self.config.first_segment_bytes, self.config.segment_bytes)
+    }
+
+    /// Returns whether there is no spare, or only a smaller one than the log should have.
+    fn lacks_spare(&self) -> bool {
+        self.spare_bytes() < self.next_spare_bytes
+    }
+
+    /// Returns whether a file of this size is worth keeping as a spare.
+    fn wants_spare(&self, bytes: u64, spares_max: usize) -> bool {
+        let is_usable =
+            (self.config.first_segment_bytes..=self.config.segment_bytes).contains(&bytes);
+        let is_one_more = bytes == self.spare_bytes() && self.spares.len() < spares_max;
+        is_usable && (bytes > self.spare_bytes() || is_one_more)
+    }
+
+    /// Adds a spare, and removes those that are smaller.
+    fn add_spare(&mut self, spare: SpareSegment) {
+        for smaller in self.spares.extract_if(.., |other| other.bytes < spare.bytes) {
+            // If this fails, the next opening removes the file.
+            let _ = self.config.disk.remove(&smaller.name);
+        }
+        self.spares.push(spare);
+    }
+
     fn take_spare(&mut self) -> Result<SpareSegment, LogError> {
         if self.spares.is_empty() && self.preparing {
             self.poll_preparing(true);
         }
         match self.spares.pop() {
             Some(spare) => Ok(spare),
-            None => prepare_spare(&*self.config.disk, self.config.segment_bytes),
+            None => prepare_spare(&*self.config.disk, self.next_spare_bytes),
         }
     }
 
@@ -585,7 +646,7 @@ impl SegmentedLog {
 
         if node::current().is_some() {
             // A simulated node has one thread, and a write takes no time there.
-            self.prepared(prepare_spare(&*self.config.disk, self.config.segment_bytes));
+            self.prepared(prepare_spare(&*self.config.disk, self.next_spare_bytes));
             return;
         }
 
@@ -604,8 +665,8 @@ impl SegmentedLog {
             }
         }
 
-        self.preparing =
-            self.preparer.as_ref().is_some_and(|preparer| preparer.requests.try_send(()).is_ok());
+        let request = |preparer: &SparePreparer| preparer.requests.try_send(self.next_spare_bytes);
+        self.preparing = self.preparer.as_ref().is_some_and(|preparer| request(preparer).is_ok());
     }
 
     /// Takes over a spare if the preparer has finished one. Waits for it if `wait` is set.
@@ -635,13 +696,14 @@ impl SegmentedLog {
         match outcome {
             Ok(spare) => {
                 self.prepare_failed_ns = None;
-                self.spares.push(spare);
+                self.add_spare(spare);
             }
             Err(error) => {
                 if self.prepare_failed_ns.is_none() {
                     tracing::warn!(group = %self.config.name, %error, "no spare log segment");
                 }
                 self.prepare_failed_ns = Some(wire::clock::steady_ns());
+                self.next_spare_bytes = self.largest_file_bytes();
             }
         }
     }
@@ -649,11 +711,12 @@ impl SegmentedLog {
     /// Turns an old segment into a spare if fewer than `spares_max` exist, or removes it.
     fn release_old(&mut self, old: OldSegment, spares_max: usize) -> Result<(), LogError> {
         let (disk, name) = (&*self.config.disk, old.name());
-        if self.spares.len() < spares_max
-            && let Ok(file) = open_file(disk, &name)
-            && file.length().is_ok_and(|size| size == self.config.segment_bytes)
+        if let Ok(file) = open_file(disk, &name)
+            && let Ok(bytes) = file.length()
+            && self.wants_spare(bytes, spares_max)
         {
-            self.spares.push(retire_segment(disk, &name, old.epoch, file)?);
+            let spare = retire_segment(disk, &name, old.epoch, file, bytes)?;
+            self.add_spare(spare);
             return Ok(());
         }
         remove_if_present(disk, &name).map_err(io_error("remove", disk, &name))
@@ -663,10 +726,7 @@ impl SegmentedLog {
     fn free_bytes(&self) -> u64 {
         let here =
             self.last_segment().capacity.saturating_sub(self.position + CONTROL_RESERVE_BYTES);
-        if self.spares.is_empty() {
-            return here;
-        }
-        here.max(self.config.segment_bytes - SEGMENT_HEADER_SIZE - CONTROL_RESERVE_BYTES)
+        here.max(self.spare_bytes().saturating_sub(SEGMENT_HEADER_SIZE + CONTROL_RESERVE_BYTES))
     }
 
     // The entries' index in memory.
@@ -846,7 +906,7 @@ impl Log for SegmentedLog {
             return true;
         }
         self.poll_preparing(false);
-        if self.spares.is_empty() {
+        if self.lacks_spare() {
             self.start_preparing();
             self.poll_preparing(true);
         }
@@ -871,19 +931,17 @@ impl Log for SegmentedLog {
             }
             debug_assert!(next.offsets.is_empty() || next.first_index == base + 1);
 
-            let name = oldest.name.clone();
+            let (name, file, bytes) = (oldest.name.clone(), oldest.file.clone(), oldest.capacity);
+            let epoch = oldest.stamp.epoch;
             if !oldest.offsets.is_empty() && self.keep_after.is_some_and(|kept| base > kept) {
-                let old =
-                    OldSegment { epoch: oldest.stamp.epoch, first: oldest.first_index, last: base };
+                let old = OldSegment { epoch, first: oldest.first_index, last: base };
                 let disk = &*self.config.disk;
                 let renamed = disk.rename(&name, &old.name()).and_then(|()| disk.sync_names());
                 renamed.map_err(io_error("rename", disk, &name))?;
                 self.old.push_back(old);
-            } else if self.spares.len() < SPARES_MAX && oldest.capacity == self.config.segment_bytes
-            {
-                let (epoch, file) = (oldest.stamp.epoch, oldest.file.clone());
-                let spare = retire_segment(&*self.config.disk, &name, epoch, file)?;
-                self.spares.push(spare);
+            } else if self.wants_spare(bytes, SPARES_MAX) {
+                let spare = retire_segment(&*self.config.disk, &name, epoch, file, bytes)?;
+                self.add_spare(spare);
             } else {
                 remove_segment(&*self.config.disk, &name)?;
             }
@@ -918,12 +976,19 @@ impl Log for SegmentedLog {
         needed as u64 * self.config.segment_bytes
     }
 
+    fn segment_bytes(&self) -> u64 {
+        let LogConfig { first_segment_bytes, segment_bytes, .. } = self.config;
+        self.last_segment().capacity.clamp(first_segment_bytes, segment_bytes)
+    }
+
     fn maintain(&mut self) {
         self.poll_preparing(false);
         // After a roll the old segment is soon recycled. Make a new one only if that takes longer
-        // than half a segment.
-        let waiting = self.rolls > 0 && self.position < self.last_segment().capacity / 2;
-        if self.spares.is_empty() && !waiting {
+        // than half a segment, or if the log is growing.
+        let capacity = self.last_segment().capacity;
+        let is_growing = self.next_spare_bytes > capacity;
+        let waiting = self.rolls > 0 && self.position < capacity / 2 && !is_growing;
+        if self.lacks_spare() && !waiting {
             self.start_preparing();
         }
     }
@@ -947,15 +1012,19 @@ impl SparePreparer {
     fn start(config: &LogConfig) -> io::Result<SparePreparer> {
         let (requests, inbox) = tokio::sync::mpsc::channel(1);
         let (sender, outcomes): (SyncSender<_>, _) = sync_channel(1);
-        let (disk, segment_bytes) = (Arc::clone(&config.disk), config.segment_bytes);
-        actor::start(&format!("{}-prepare", config.name), inbox, move |requests: &mut Vec<()>| {
-            for () in requests.drain(..) {
-                if sender.send(prepare_spare(&*disk, segment_bytes)).is_err() {
-                    return ControlFlow::Break(());
+        let disk = Arc::clone(&config.disk);
+        actor::start(
+            &format!("{}-prepare", config.name),
+            inbox,
+            move |requests: &mut Vec<u64>| {
+                for segment_bytes in requests.drain(..) {
+                    if sender.send(prepare_spare(&*disk, segment_bytes)).is_err() {
+                        return ControlFlow::Break(());
+                    }
                 }
-            }
-            ControlFlow::Continue(())
-        })?;
+                ControlFlow::Continue(())
+            },
+        )?;
         Ok(SparePreparer { requests, outcomes })
     }
 }

@@ -206,7 +206,7 @@ impl LogSurvey {
         let size = SEGMENT_HEADER_SIZE
             + records.iter().map(LogRecord::size).sum::<u64>()
             + CONTROL_RESERVE_BYTES;
-        let size = size.next_multiple_of(SEGMENT_HEADER_SIZE).max(config.segment_bytes);
+        let size = size.next_multiple_of(SEGMENT_HEADER_SIZE).max(config.first_segment_bytes);
         let first_number = (self.next_number | u64::from(u32::MAX)) + 1;
         let stamp = SegmentStamp { epoch: self.epoch + 1, salt: wire::random::u64() as u32 };
 

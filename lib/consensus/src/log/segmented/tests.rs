@@ -15,6 +15,7 @@ fn config(dir: &Path) -> LogConfig {
     LogConfig {
         disk: Arc::new(Directory::open(dir).unwrap()),
         identity: ReplicaIdentity { cluster_id: uuid::Uuid::from_u128(7), raft_id: 1 },
+        first_segment_bytes: SEGMENT_BYTES,
         segment_bytes: SEGMENT_BYTES,
         name: "test".to_owned(),
         checkpoint: 0,
@@ -117,6 +118,76 @@ fn a_log_is_written_and_recycled_without_opening_a_file() {
     simulated.set_faults(DiskFaults::default());
     let log = SegmentedLog::open(config).unwrap();
     assert_eq!((log.first_index(), all(&log)), (first, before));
+}
+
+/// Returns the settings of a log whose segments double three times.
+fn growing(disk: &SimulatedDisk) -> LogConfig {
+    let unused = tempfile::tempdir().unwrap();
+    let disk = Arc::new(disk.clone());
+    LogConfig { disk, segment_bytes: 8 * SEGMENT_BYTES, ..config(unused.path()) }
+}
+
+/// Writes and recycles as the driver does, until the next segment begins. Returns its size.
+fn write_until_roll(log: &mut SegmentedLog) -> u64 {
+    let rolls = log.rolls();
+    while log.rolls() == rolls {
+        log.maintain();
+        log.poll_preparing(true);
+        assert!(log.admit(1000, log.segment_bytes() / 4));
+        fill(log, 1, 900);
+        log.compact(log.last_index() - 1).unwrap();
+    }
+    log.segment_bytes()
+}
+
+#[test]
+fn segments_grow_to_the_configured_size_and_keep_it() {
+    let disk = SimulatedDisk::new(16 << 20);
+    let mut log = SegmentedLog::create(growing(&disk)).unwrap();
+    let sizes = [(); 6].map(|()| write_until_roll(&mut log) / SEGMENT_BYTES);
+    assert_eq!(sizes, [1, 2, 4, 8, 8, 8]);
+
+    let before = all(&log);
+    drop(log);
+    let mut log = SegmentedLog::open(growing(&disk)).unwrap();
+    assert_eq!(all(&log), before);
+    assert_eq!(write_until_roll(&mut log), 8 * SEGMENT_BYTES);
+    for name in disk.list().unwrap() {
+        assert_eq!(disk.contents(&name).unwrap().len() as u64, 8 * SEGMENT_BYTES, "{name}");
+    }
+}
+
+#[test]
+fn segments_do_not_grow_on_a_disk_with_little_room() {
+    let disk = SimulatedDisk::new(GROWTH_FREE_FACTOR * 2 * SEGMENT_BYTES);
+    let mut log = SegmentedLog::create(growing(&disk)).unwrap();
+    assert_eq!([(); 4].map(|()| write_until_roll(&mut log)), [SEGMENT_BYTES; 4]);
+}
+
+#[test]
+fn a_log_goes_on_if_the_disk_fills_up_while_it_grows() {
+    for rolls in 1..=4 {
+        let disk = SimulatedDisk::new(16 << 20);
+        let mut log = SegmentedLog::create(growing(&disk)).unwrap();
+        for _ in 0..rolls {
+            write_until_roll(&mut log);
+        }
+
+        for round in 0..6 {
+            let space = disk.space().unwrap();
+            disk.set_capacity(space.capacity - space.available);
+            write_until_roll(&mut log);
+            if round == 2 {
+                drop(log);
+                log = SegmentedLog::open(growing(&disk)).unwrap();
+            }
+        }
+
+        disk.set_capacity(16 << 20);
+        // Skips the pause between two attempts.
+        log.prepare_failed_ns = None;
+        assert_eq!([(); 6].map(|()| write_until_roll(&mut log))[5], 8 * SEGMENT_BYTES);
+    }
 }
 
 #[test]

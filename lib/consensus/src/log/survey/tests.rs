@@ -22,6 +22,7 @@ fn killed() -> (SimulatedDisk, LogConfig, Vec<u64>) {
     let config = LogConfig {
         disk: Arc::new(disk.clone()),
         identity: ReplicaIdentity { cluster_id: Uuid::from_u128(7), raft_id: 2 },
+        first_segment_bytes: 64 << 10,
         segment_bytes: 64 << 10,
         name: "test".to_owned(),
         checkpoint: CHECKPOINT,

@@ -27,6 +27,7 @@ mod salvage;
 mod server;
 mod sh;
 mod show;
+mod temporary;
 mod top;
 
 use std::process::ExitCode;

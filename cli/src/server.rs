@@ -23,6 +23,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use wire::names::BucketName;
 
 use crate::minio::MinioFlags;
+use crate::temporary::{self, TemporaryStore};
 use crate::{provision, ready, restart};
 
 /// Maximum number of threads for blocking work, such as disk access. Each thread costs its stack.
@@ -66,11 +67,20 @@ pub(crate) struct ServerArgs {
     ready_socket: Option<PathBuf>,
     #[command(flatten)]
     minio: MinioFlags,
+    /// Run a store for tests: on free ports, in a fresh directory that is removed at the end. Prints
+    /// one line of JSON with the endpoint and the keys when it is ready (docs/testing.md).
+    #[arg(long, conflicts_with_all = ["directories", "data_dir", "config"])]
+    temporary: bool,
+    /// Stop when standard input is closed, so that the server never outlives the test that holds
+    /// the pipe.
+    #[arg(long)]
+    stop_with_stdin: bool,
 }
 
 /// Runs the server until a signal stops it.
 pub(crate) fn run(args: ServerArgs) -> anyhow::Result<ExitCode> {
-    let config = configure(&args).context(SetupError)?;
+    let store = args.temporary.then(TemporaryStore::create).transpose().context(SetupError)?;
+    let config = configure(&args, store.as_ref()).context(SetupError)?;
     start_logging(&config)?;
     for name in args.minio.ignored().map(str::to_owned).chain(config.ignored_variables.clone()) {
         tracing::warn!(
@@ -78,7 +88,10 @@ pub(crate) fn run(args: ServerArgs) -> anyhow::Result<ExitCode> {
         );
     }
     raise_open_files();
-    restart::allow();
+    // A temporary server would come back with other ports and without its data.
+    if !args.temporary {
+        restart::allow();
+    }
 
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
@@ -93,13 +106,15 @@ pub(crate) fn run(args: ServerArgs) -> anyhow::Result<ExitCode> {
     outcome.map(|()| ExitCode::SUCCESS)
 }
 
-fn configure(args: &ServerArgs) -> anyhow::Result<Config> {
+fn configure(args: &ServerArgs, store: Option<&TemporaryStore>) -> anyhow::Result<Config> {
     let directories: Vec<PathBuf> =
         args.data_dir.iter().chain(&args.directories).cloned().collect();
     let compat = args.compat.clone().map(|name| ("FERROZONE_NODE__COMPAT".to_owned(), name));
     let environment = std::env::vars().chain(compat).chain(args.minio.variables());
-    let mut config =
-        Config::load_with_directories(args.config.as_deref(), environment, &directories)?;
+    let mut config = match store {
+        Some(store) => store.config(environment)?,
+        None => Config::load_with_directories(args.config.as_deref(), environment, &directories)?,
+    };
     if args.minio.is_any_given() && !config.is_minio() {
         bail!("flags of MinIO, such as --address and --console-address, need --compat minio");
     }
@@ -166,7 +181,10 @@ async fn serve(config: Config, args: &ServerArgs) -> anyhow::Result<()> {
     tokio::select! {
         outcome = node.ready_after(provision) => {
             outcome?;
-            announce(&node).await?;
+            match args.temporary {
+                true => temporary::announce(&node)?,
+                false => announce(&node).await?,
+            }
             systemd::notify(systemd::READY);
             let Endpoints { s3, admin, .. } = node.endpoints();
             let data_dir = node.config().data_dir.display();
@@ -174,6 +192,7 @@ async fn serve(config: Config, args: &ServerArgs) -> anyhow::Result<()> {
             tokio::select! {
                 () = stop.wait() => {}
                 never = ready::answer(args.ready_socket.as_deref()) => match never {},
+                () = temporary::end_of_stdin(args.stop_with_stdin) => {}
             }
         }
         () = stop.wait() => {}

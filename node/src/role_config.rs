@@ -40,6 +40,7 @@ pub(crate) fn sole_voter(config: &Config) -> ReplicaConfig {
     ReplicaConfig {
         program: Some(program_identity()),
         scrub_interval: Some(config.om.state_scrub_interval.0),
+        reserve_bytes: config.is_temporary.then_some(0),
         ..ReplicaConfig::default()
     }
 }
@@ -127,6 +128,7 @@ pub(crate) fn datanode_config(
         container_bytes_max: config.scm.container_size.0,
         growth_step: config.datanode.growth_step.0,
         reserve_bytes: config.datanode.reserve.0,
+        ballast_bytes: if config.is_temporary { 0 } else { defaults.ballast_bytes },
         scrub_period_ms: config.datanode.scrub_period.as_ms(),
         open_files_max: share(defaults.open_files_max, 8),
         ..defaults

@@ -54,6 +54,7 @@ ONE_PROCESS_ONLY = [
     ("test_restore.py", "restores single servers in place, and starts the clusters that it needs"),
     ("test_scrub.py", "damages the one copy there is, or starts the clusters that it needs"),
     ("test_revocation.py", "starts the cluster that it needs"),
+    ("test_temporary.py", "starts the servers that it needs"),
     ("test_disk_set.py", "starts the servers that it needs"),
     ("test_slow_disks.py", "starts the clusters that it needs"),
     ("test_rewrite.py", "mounts a file system for the one disk there is"),

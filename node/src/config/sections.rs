@@ -47,6 +47,9 @@ pub struct Config {
     /// Not a key: the variables of MinIO that are set and have no effect.
     #[serde(skip)]
     pub ignored_variables: Vec<String>,
+    /// Not a key. The store ends with its process, so it keeps no space for deleting on a full disk.
+    #[serde(skip)]
+    pub is_temporary: bool,
 }
 
 impl Default for Config {
@@ -72,6 +75,7 @@ impl Default for Config {
             users: Vec::new(),
             oidc_issuers: Vec::new(),
             ignored_variables: Vec::new(),
+            is_temporary: false,
         }
     }
 }

@@ -29,6 +29,9 @@ pub struct DatanodeConfig {
     /// Number of bytes left free on each disk. They are for the index, so that deletion works on a
     /// full disk. At most 1/16 of a small disk.
     pub reserve_bytes: u64,
+    /// Size of each disk's ballast in bytes. 16 MiB is enough for hundreds of deletion transactions.
+    /// At most 1/64 of a small disk.
+    pub ballast_bytes: u64,
     /// Number of bytes that each disk's index may use for its cache.
     pub index_cache_bytes: usize,
     /// Maximum number of open files of sealed containers, over all disks.
@@ -65,6 +68,7 @@ impl DatanodeConfig {
             container_bytes_max: 5 << 30,
             growth_step: 64 << 20,
             reserve_bytes: 256 << 20,
+            ballast_bytes: 16 << 20,
             index_cache_bytes: 16 << 20,
             open_files_max: 512,
             copies_max: 4,

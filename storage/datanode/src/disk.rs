@@ -51,9 +51,6 @@ pub(crate) const CLEAN_NAME: &str = "clean";
 /// Name of a file that only takes up space. It is removed when the disk is full, to let the index
 /// record deletions.
 pub(crate) const BALLAST_NAME: &str = "ballast";
-/// Size of the ballast in bytes: enough for hundreds of deletion transactions. Small disks have
-/// less.
-const BALLAST_BYTES: u64 = 16 << 20;
 /// The index is not written with less free space than this: an error inside redb would take the
 /// disk out of service.
 const INDEX_FREE_BYTES_MIN: u64 = 1 << 20;
@@ -367,9 +364,10 @@ impl Disk {
     /// Creates the ballast again once there is plenty of free space.
     pub(crate) fn restore_ballast(&self) {
         let Ok(space) = self.space() else { return };
-        let bytes = BALLAST_BYTES.min(space.capacity / 64);
+        let bytes = self.config.ballast_bytes.min(space.capacity / 64);
         let is_scarce = space.available < self.reserve + 2 * bytes;
-        if self.is_failed() || is_scarce || self.io.open(BALLAST_NAME, OpenMode::Existing).is_ok() {
+        let is_wanted = bytes > 0 && !self.is_failed() && !is_scarce;
+        if !is_wanted || self.io.open(BALLAST_NAME, OpenMode::Existing).is_ok() {
             return;
         }
         let made =

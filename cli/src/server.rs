@@ -67,8 +67,8 @@ pub(crate) struct ServerArgs {
     ready_socket: Option<PathBuf>,
     #[command(flatten)]
     minio: MinioFlags,
-    /// Run a store for tests: on free ports, in a fresh directory that is removed at the end. Prints
-    /// one line of JSON with the endpoint and the keys when it is ready (docs/testing.md).
+    /// Run a store for tests: on free ports, in a fresh directory that is removed at the end.
+    /// Prints one line of JSON with the endpoint and the keys when it is ready (docs/testing.md).
     #[arg(long, conflicts_with_all = ["directories", "data_dir", "config"])]
     temporary: bool,
     /// Stop when standard input is closed, so that the server never outlives the test that holds

@@ -1,5 +1,5 @@
-"""What is packed: man pages, completions, the Debian package, the systemd unit, and a server that
-tells when it is ready.
+"""What packages need from the program: man pages, completions, and a server that tells when it is
+ready. The packages themselves are tested in deploy/test_packages.py.
 """
 
 import os
@@ -69,49 +69,3 @@ def test_a_server_runs_as_any_user():
             process.terminate()
             error = process.stderr.read()
             assert process.wait(60) == 0, error[-2000:]
-
-
-@pytest.mark.skipif(not shutil.which("dpkg-deb"), reason="dpkg-deb is missing")
-@pytest.mark.slow
-def test_a_debian_package_is_whole(tmp_path):
-    root = tmp_path / "root"
-    # Cargo would build xtask once more, with other features.
-    built = pathlib.Path(servers.binary()).with_name("xtask")
-    xtask = [built] if built.exists() else ["cargo", "xtask"]
-    xtask += ["package", "--binary", servers.binary(), "--out", str(tmp_path)]
-    quick = os.environ | {"DPKG_DEB_COMPRESSOR_TYPE": "none"}
-    package = subprocess.run(
-        xtask, env=quick, check=True, capture_output=True, text=True
-    ).stdout.split()[-1]
-
-    subprocess.run(["dpkg-deb", "-x", package, root], check=True)
-    subprocess.run(
-        ["sh", "-n"],
-        input=subprocess.check_output(["dpkg-deb", "-I", package, "postinst"]),
-        check=True,
-    )
-
-    program = root / "usr/bin/ferrozone"
-    assert b"ferrozone" in subprocess.check_output([program, "--version"])
-    for name in (
-        "man/man1/ferrozone.1",
-        "man/man1/ferrozone-mirror.1",
-        "bash-completion/completions/ferrozone",
-    ):
-        assert (root / "usr/share" / name).stat().st_size > 1000
-
-    # The configuration is one that the server understands.
-    done = subprocess.run(
-        [program, "doctor", "--json", "--config", root / "etc/ferrozone/node.toml"],
-        capture_output=True,
-    )
-    assert done.stdout.startswith(b"["), done.stderr
-
-    if shutil.which("systemd-analyze"):
-        unit = root / "usr/lib/systemd/system/ferrozone.service"
-        # It looks for the program at its place.
-        unit.write_text(unit.read_text().replace("/usr/bin/ferrozone", str(program)))
-        done = subprocess.run(
-            ["systemd-analyze", "verify", "--man=no", unit], capture_output=True, text=True
-        )
-        assert (done.returncode, "ferrozone.service" in done.stderr) == (0, False), done.stderr

@@ -68,23 +68,12 @@ enum Command {
     Clients(ClientsArguments),
     /// Run the commands of docs/operations.md, disks.md, tutorial.md and clients.md on loopback.
     Operations(OperationsArguments),
-    /// Make a Debian package.
-    Package(PackageArguments),
+    /// Build a portable binary, and pack it as a tarball, a Debian package, a wheel and images.
+    Package(package::Arguments),
     /// Run the fuzz targets of dev/fuzz under libFuzzer. Needs a C++ compiler.
     Fuzz(fuzz::Arguments),
     #[command(external_subcommand)]
     Bench(Vec<String>),
-}
-
-/// What `package` packs.
-#[derive(Debug, Args)]
-pub(crate) struct PackageArguments {
-    /// Pack this binary instead of building one.
-    #[arg(long, value_name = "FILE")]
-    binary: Option<PathBuf>,
-    /// Folder for the package [default: target/package].
-    #[arg(long, value_name = "DIR")]
-    out: Option<PathBuf>,
 }
 
 /// What `ci` runs.

@@ -1,100 +1,210 @@
-//! `cargo xtask package`: makes a Debian package of the program, its manual, completions,
-//! configuration and systemd unit.
+//! `cargo xtask package`: builds a portable binary and packs it as a tarball, a Debian package, a
+//! Python wheel and container images. All of them hold the same binary (design 0039).
 //!
-//! The fixed files are in `dev/package/`. `dpkg-deb`, which every Debian machine has, packs them.
+//! The fixed files are in `dev/package/`. The usual tool of each format packs it.
+//!
+//! Invariant: what a package says about the systems that it runs on is read from its binary.
+
+mod debian;
+mod portable;
+mod wheel;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, ensure};
+use clap::{Args, ValueEnum};
 use xtask::process;
 use xtask::workspace::{Profile, Workspace};
 
-use crate::PackageArguments;
+use self::portable::Platform;
 
-const COMPLETIONS: [(&str, &str); 3] = [
-    ("bash", "usr/share/bash-completion/completions/ferrozone"),
-    ("zsh", "usr/share/zsh/vendor-completions/_ferrozone"),
-    ("fish", "usr/share/fish/vendor_completions.d/ferrozone.fish"),
-];
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-pub(crate) fn run(workspace: &Workspace, arguments: &PackageArguments) -> Result<bool> {
-    let built = workspace.given_or_built(arguments.binary.as_deref(), Profile::Dist)?;
+/// The first stage of the Dockerfile. As its builder, it takes the binary that is in the context.
+const BASE_IMAGE: &str = "debian:bookworm-slim";
+
+/// What `package` packs.
+#[derive(Debug, Args)]
+pub(crate) struct Arguments {
+    /// What to make.
+    #[arg(default_values = ["tarball", "deb", "wheel", "images"])]
+    formats: Vec<Format>,
+    /// Pack this binary instead of building one.
+    #[arg(long, value_name = "FILE")]
+    binary: Option<PathBuf>,
+    /// The profile of the build. `release` is built sooner and runs a little slower.
+    #[arg(long, default_value = "dist", conflicts_with = "binary")]
+    profile: Profile,
+    /// Folder for the packages [default: target/package].
+    #[arg(long, value_name = "DIR")]
+    out: Option<PathBuf>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Format {
+    /// The binary and its licence.
+    Tarball,
+    /// A Debian package with a systemd unit, man pages and completions. Needs dpkg-deb.
+    Deb,
+    /// A Python wheel with the binary and a pytest plugin.
+    Wheel,
+    /// The images `ferrozone` and `ferrozone:minio`, in the Docker engine and as a file.
+    Images,
+}
+
+/// What every format is made from.
+struct Packer<'a> {
+    workspace: &'a Workspace,
+    /// The binary, without the information for debuggers.
+    binary: PathBuf,
+    platform: Platform,
+    out: PathBuf,
+    /// A folder for unpacked files, which is removed at the end.
+    staging: PathBuf,
+}
+
+/// The files of one package before they are packed.
+struct Tree {
+    root: PathBuf,
+}
+
+pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> {
+    // The build takes long, so a missing tool is reported before it.
+    for format in &arguments.formats {
+        format.check_tool()?;
+    }
+    let built = match &arguments.binary {
+        Some(given) => given.clone(),
+        None => portable::build(workspace, arguments.profile)?,
+    };
+
     let out = arguments.out.clone().unwrap_or_else(|| workspace.target("package"));
-    let tree = out.join("tree");
-    if tree.exists() {
-        fs::remove_dir_all(&tree).context("remove the former tree")?;
+    let out = std::path::absolute(out)?;
+    let platform = Platform::of(&built)?;
+    let staging = out.join(format!("staging-{}", std::process::id()));
+    fs::create_dir_all(&out).and_then(|()| fs::create_dir(&staging)).context("make a folder")?;
+
+    let packer = Packer { workspace, binary: staging.join("ferrozone"), platform, out, staging };
+    let packed = packer.pack(&built, &arguments.formats);
+    fs::remove_dir_all(&packer.staging).context("remove the unpacked files")?;
+
+    let files = packed?;
+    eprintln!("The binary runs on {}.", packer.platform);
+    for file in files {
+        println!("{}", file.display());
     }
-
-    let install = |name: &str, content: &[u8], mode: u32| -> Result<()> {
-        let file = tree.join(name);
-        fs::create_dir_all(file.parent().context("a name without a folder")?)?;
-        fs::write(&file, content).with_context(|| format!("write {}", file.display()))?;
-        Ok(fs::set_permissions(&file, fs::Permissions::from_mode(mode))?)
-    };
-    let read = |name: &str| fs::read(workspace.path(name)).with_context(|| format!("read {name}"));
-
-    install("usr/bin/ferrozone", &fs::read(&built).context("read the binary")?, 0o755)?;
-    let binary = tree.join("usr/bin/ferrozone");
-    // Only debuggers read what this removes.
-    process::run(Command::new("strip").arg("-g").arg(&binary))?;
-
-    install(
-        "usr/lib/systemd/system/ferrozone.service",
-        &read("dev/package/ferrozone.service")?,
-        0o644,
-    )?;
-    install("usr/lib/sysusers.d/ferrozone.conf", &read("dev/package/sysusers.conf")?, 0o644)?;
-    install("etc/ferrozone/node.toml", &read("dev/package/node.toml")?, 0o644)?;
-    install("usr/share/doc/ferrozone/copyright", &read("LICENSE")?, 0o644)?;
-    for page in ["configuration", "operations"] {
-        let name = format!("docs/{page}.md");
-        install(&format!("usr/share/doc/ferrozone/{page}.md"), &read(&name)?, 0o644)?;
-    }
-    for (shell, name) in COMPLETIONS {
-        install(name, &printed(&binary, &["completions", shell])?, 0o644)?;
-    }
-
-    let pages = tree.join("usr/share/man/man1");
-    fs::create_dir_all(&pages)?;
-    printed(&binary, &["man", "--dir", &pages.to_string_lossy()])?;
-
-    let architecture = match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    };
-    let kib = fs::metadata(&binary)?.len().div_ceil(1024);
-    let control = String::from_utf8(read("dev/package/control")?)?
-        .replace("@VERSION@", VERSION)
-        .replace("@ARCHITECTURE@", architecture)
-        .replace("@KIB@", &kib.to_string());
-    install("DEBIAN/control", control.as_bytes(), 0o644)?;
-    install("DEBIAN/conffiles", b"/etc/ferrozone/node.toml\n", 0o644)?;
-    for script in ["postinst", "prerm"] {
-        install(&format!("DEBIAN/{script}"), &read(&format!("dev/package/{script}"))?, 0o755)?;
-    }
-
-    // Whoever packs may create files that others cannot read.
-    process::run(Command::new("chmod").args(["-R", "u=rwX,go=rX"]).arg(&tree))?;
-    let package = out.join(format!("ferrozone_{VERSION}_{architecture}.deb"));
-    let mut pack = Command::new("dpkg-deb");
-    process::run(pack.args(["--root-owner-group", "--build"]).args([&tree, &package]))?;
-    fs::remove_dir_all(&tree)?;
-    println!("{}", package.display());
     Ok(true)
 }
 
-fn printed(binary: &Path, words: &[&str]) -> Result<Vec<u8>> {
-    let done = Command::new(binary)
-        .args(words)
-        .output()
-        .with_context(|| format!("run {}", binary.display()))?;
-    match done.status.success() {
-        true => Ok(done.stdout),
-        false => bail!("{words:?} failed: {}", String::from_utf8_lossy(&done.stderr)),
+impl Format {
+    fn check_tool(self) -> Result<()> {
+        let (program, argument, needs) = match self {
+            Format::Tarball => ("tar", "--version", "the tarball needs tar"),
+            Format::Deb => ("dpkg-deb", "--version", "the Debian package needs dpkg-deb"),
+            Format::Wheel => ("python3", "--version", "the wheel needs Python 3"),
+            Format::Images => ("docker", "info", "the images need a running Docker engine"),
+        };
+        process::output(Command::new(program).arg(argument)).map(drop).with_context(|| {
+            format!("{needs}. To make only some formats, name them: `package tarball wheel`")
+        })
+    }
+}
+
+impl Packer<'_> {
+    /// Makes the packages and the list of their checksums. Returns the files.
+    fn pack(&self, built: &Path, formats: &[Format]) -> Result<Vec<PathBuf>> {
+        // Only debuggers read what this removes.
+        process::run(Command::new("strip").args(["-g", "-o"]).arg(&self.binary).arg(built))?;
+        let version = process::output(Command::new(&self.binary).arg("--version"))?;
+        ensure!(
+            version.trim() == format!("ferrozone {VERSION}"),
+            "the binary is {:?}, but the packages would say ferrozone {VERSION}",
+            version.trim()
+        );
+
+        let mut names = Vec::new();
+        for format in formats {
+            names.push(match format {
+                Format::Tarball => self.tarball()?,
+                Format::Deb => debian::pack(self)?,
+                Format::Wheel => wheel::pack(self)?,
+                Format::Images => self.images()?,
+            });
+        }
+
+        let sums = process::output(Command::new("sha256sum").args(&names).current_dir(&self.out))?;
+        fs::write(self.out.join("SHA256SUMS"), sums).context("write the checksums")?;
+        names.push("SHA256SUMS".to_owned());
+        Ok(names.iter().map(|name| self.out.join(name)).collect())
+    }
+
+    fn tarball(&self) -> Result<String> {
+        let folder = format!("ferrozone-{VERSION}-linux-{}", self.platform.architecture);
+        let tree = self.tree(&folder);
+        tree.copy("ferrozone", &self.binary, 0o755)?;
+        tree.copy("LICENSE", &self.workspace.path("LICENSE"), 0o644)?;
+        tree.open_to_all()?;
+
+        let name = format!("{folder}.tar.gz");
+        let mut tar = Command::new("tar");
+        tar.args(["--owner=0", "--group=0", "--numeric-owner", "-czf"]).arg(self.out.join(&name));
+        process::run(tar.arg(folder).current_dir(&self.staging))?;
+        Ok(name)
+    }
+
+    fn images(&self) -> Result<String> {
+        let context = self.tree("images");
+        context.copy("ferrozone", &self.binary, 0o755)?;
+
+        let images = [("ferrozone:minio", &["--target", "minio"][..]), ("ferrozone:latest", &[])];
+        for (tag, options) in images {
+            let mut build = Command::new("docker");
+            build.args(["build", "--network", "host", "--tag", tag]).args(options);
+            build.args(["--build-arg", &format!("BUILDER={BASE_IMAGE}")]);
+            process::run(
+                build.arg("--file").arg(self.workspace.path("Dockerfile")).arg(&context.root),
+            )?;
+        }
+        // A given binary may need a newer glibc than the image has.
+        process::run(Command::new("docker").args(["run", "--rm", "ferrozone", "--version"]))?;
+
+        let name = format!("ferrozone-{VERSION}-images-{}.tar", self.platform.architecture);
+        let mut save = Command::new("docker");
+        save.args(["save", "--output"]).arg(self.out.join(&name));
+        process::run(save.args(images.map(|(tag, _)| tag)))?;
+        Ok(name)
+    }
+
+    fn tree(&self, name: &str) -> Tree {
+        Tree { root: self.staging.join(name) }
+    }
+
+    /// Returns a text file of `dev/package/`, with the version filled in.
+    fn template(&self, name: &str) -> Result<String> {
+        let file = self.workspace.path("dev/package").join(name);
+        let text = fs::read_to_string(&file).with_context(|| format!("read {}", file.display()))?;
+        Ok(text.replace("@VERSION@", VERSION))
+    }
+}
+
+impl Tree {
+    fn write(&self, name: &str, content: impl AsRef<[u8]>, mode: u32) -> Result<()> {
+        let file = self.root.join(name);
+        fs::create_dir_all(file.parent().context("a name without a folder")?)?;
+        fs::write(&file, content).with_context(|| format!("write {}", file.display()))?;
+        Ok(fs::set_permissions(&file, fs::Permissions::from_mode(mode))?)
+    }
+
+    fn copy(&self, name: &str, from: &Path, mode: u32) -> Result<()> {
+        let content = fs::read(from).with_context(|| format!("read {}", from.display()))?;
+        self.write(name, content, mode)
+    }
+
+    /// Lets everyone read the tree, whatever the umask of the person who packs it.
+    fn open_to_all(&self) -> Result<()> {
+        process::run(Command::new("chmod").args(["-R", "u=rwX,go=rX"]).arg(&self.root))
     }
 }

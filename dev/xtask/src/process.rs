@@ -24,6 +24,14 @@ pub fn succeeds(command: &mut Command) -> Result<bool> {
     Ok(status.success())
 }
 
+/// Runs a command and returns what it has printed. It is an error if the command fails.
+pub fn output(command: &mut Command) -> Result<String> {
+    let done = command.output().with_context(|| format!("start {}", shown(command)))?;
+    let error = String::from_utf8_lossy(&done.stderr);
+    ensure!(done.status.success(), "{} failed: {}", shown(command), error.trim());
+    Ok(String::from_utf8_lossy(&done.stdout).into_owned())
+}
+
 /// Prints and runs a command, and passes each line of its output to `each_line`, too. Returns
 /// whether it succeeded.
 pub fn tee(command: &mut Command, mut each_line: impl FnMut(&str)) -> Result<bool> {

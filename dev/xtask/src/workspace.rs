@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::process;
 
 /// A profile of Cargo.toml.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Profile {
     /// Without optimisation, with debug assertions.
     Dev,
@@ -104,6 +104,16 @@ impl Workspace {
     /// Builds the server and returns its path.
     pub fn build_server(&self, profile: Profile) -> Result<PathBuf> {
         self.build_program("ferrozone", profile)
+    }
+
+    /// Builds the server with more flags for its last crate and its link, and returns its path.
+    pub fn build_server_with(&self, profile: Profile, flags: &[String]) -> Result<PathBuf> {
+        let (profile, directory) = profile.names();
+        let mut command = self.cargo();
+        command.args(["rustc", "--locked", "--profile", profile, "--package", "cli"]);
+        command.args(["--bin", "ferrozone", "--"]).args(flags);
+        process::run(&mut command).context("build ferrozone")?;
+        Ok(self.target.join(directory).join("ferrozone"))
     }
 
     /// Builds a program of this workspace and returns its path.

@@ -47,7 +47,7 @@ pub struct Config {
     /// Not a key: the variables of MinIO that are set and have no effect.
     #[serde(skip)]
     pub ignored_variables: Vec<String>,
-    /// Not a key. The store ends with its process, so it keeps no space for deleting on a full disk.
+    /// Not a key. The store ends with its process, so it keeps no reserves for a full disk.
     #[serde(skip)]
     pub is_temporary: bool,
 }

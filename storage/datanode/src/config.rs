@@ -29,8 +29,8 @@ pub struct DatanodeConfig {
     /// Number of bytes left free on each disk. They are for the index, so that deletion works on a
     /// full disk. At most 1/16 of a small disk.
     pub reserve_bytes: u64,
-    /// Size of each disk's ballast in bytes. 16 MiB is enough for hundreds of deletion transactions.
-    /// At most 1/64 of a small disk.
+    /// Size of each disk's ballast in bytes. 16 MiB is enough for hundreds of deletion
+    /// transactions. At most 1/64 of a small disk.
     pub ballast_bytes: u64,
     /// Number of bytes that each disk's index may use for its cache.
     pub index_cache_bytes: usize,

@@ -47,6 +47,19 @@ groups:
           description: Start the meta nodes. A majority of them must run and reach one another.
           runbook: docs/operations.md#replace-a-lost-meta-node
 
+      # A pod that does not run is no target on Kubernetes, so FerrozoneNodeDown can miss it.
+      - alert: FerrozoneNoGateway
+        expr: |
+          count by (job, namespace) (ferrozone_status)
+          unless count by (job, namespace) (ferrozone_gateway_connections)
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: No node serves S3.
+          description: Start the gateways, and check that Prometheus scrapes them in the same job.
+          runbook: docs/monitoring.md#alerts
+
       # "min", because a meta node that is cut off from the others reports 2 as well.
       - alert: FerrozoneStatusCritical
         expr: min by (job, namespace) (ferrozone_status) == 2

@@ -40,6 +40,7 @@ CASES = {
     "NodeNotReady": ("ferrozone_ready{}", 0, 1),
     "StatusMissing": ("ferrozone_status{}", "_", 0),
     "NoLeader": ('ferrozone_leader_up{group="om"}', 0, 1),
+    "NoGateway": ("ferrozone_gateway_connections{}", "_", 0, ("ferrozone_status{}", 0)),
     "StatusCritical": ("ferrozone_status{}", 2, 1),
     "StatusWarning": ("ferrozone_status{}", 1, 2),
     "DataUnreadable": (

@@ -90,6 +90,9 @@ impl Gateway {
         // Boxed, so that the code for all requests is compiled in this crate and not in the program
         // that calls it.
         Box::pin(async move {
+            // An alert recognises gateways by this gauge, so it must exist before any connection.
+            metrics::connections_changed(0.0);
+
             let stop = CancellationToken::new();
             let logs = platform::task::spawn(log_delivery::deliver(self.clone(), stop.clone()));
             let key_use = self.config.workers.start(&self, KeyUse);

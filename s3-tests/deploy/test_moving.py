@@ -432,10 +432,14 @@ def test_a_minio_is_moved(minio, make_server, tmp_path):
     # The report's notes name the only two ways in which rights differ.
     could, can = rights(minio, old), rights(server, new)
     changed = differences(could, can)
-    assert "s3:ListAllMyBuckets" in output and "s3://site gets a public policy" in planned
+    unlisting = re.search(r"NOTE users without s3:ListAllMyBuckets .*: (.*)", output)[1].split(", ")
+    assert "s3://site gets a public policy" in planned
     for (name, operation, label), (was_allowed, _) in changed.items():
-        is_noted = operation == "list_buckets" if was_allowed else label == "site/index.html"
-        assert is_noted, changed
+        user = SERVICE_ACCOUNTS.get(name, [name])[0]
+        if was_allowed:
+            assert operation == "list_buckets" and user in unlisting, changed
+        else:
+            assert label == "site/index.html", changed
     for name in ["alice", "bob", "carol", "alice-reader", "bob-narrow", "root-reader", None]:
         assert {allowed for place, allowed in can.items() if place[0] == name} == {True, False}
     print(

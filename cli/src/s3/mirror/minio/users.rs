@@ -337,11 +337,11 @@ impl<'a> ImportPlanner<'a> {
     fn note_stricter_rules(&mut self) {
         for (has, lacks, consequence) in [
             (
-                Action::ListBucket,
+                &[Action::ListBucket, Action::GetBucketLocation][..],
                 Action::ListAllMyBuckets,
                 "cannot list the names of buckets, where MinIO showed them their own",
             ),
-            (Action::PutObject, Action::PutObjectTagging, "cannot upload objects with tags"),
+            (&[Action::PutObject][..], Action::PutObjectTagging, "cannot upload objects with tags"),
         ] {
             let names_action = |user: &UserRights<'_>, action| {
                 let policies = user.policies.iter().filter_map(|name| self.policies.get(name));
@@ -349,8 +349,9 @@ impl<'a> ImportPlanner<'a> {
                 statements.any(|it| !it.is_denial && it.actions.contains(&action))
             };
             let users = self.users.iter();
-            let users =
-                users.filter(|(_, user)| names_action(user, has) && !names_action(user, lacks));
+            let users = users.filter(|(_, user)| {
+                has.iter().any(|action| names_action(user, *action)) && !names_action(user, lacks)
+            });
             let mut names: Vec<_> = users.map(|(name, _)| *name).take(NAMES_MAX + 1).collect();
             if let Some(last) = names.get_mut(NAMES_MAX) {
                 *last = "and others";

@@ -28,7 +28,7 @@ from harness.clients import client_of, pattern, set_versioning
 from harness.ports import free_ports
 from harness.programs import program
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
 
 PAGE = pathlib.Path(__file__).resolve().parents[2] / "docs" / "minio.md"
 ROOT = ("minio-root", "minio-password")

@@ -44,9 +44,11 @@ from harness import docker  # noqa: E402
 from harness.docker import run  # noqa: E402
 
 BUCKET = "compose"
+# Not the usual address of loopback, where any other server may have taken port 9003.
+BIND = "127.0.0.2"
 GATEWAYS = {
-    "gateway1": ("http://127.0.0.1:9000", "http://127.0.0.1:9001"),
-    "gateway2": ("http://127.0.0.1:9010", "http://127.0.0.1:9011"),
+    "gateway1": (f"http://{BIND}:9000", f"http://{BIND}:9001"),
+    "gateway2": (f"http://{BIND}:9010", f"http://{BIND}:9011"),
 }
 # The containers that are killed while the tree is synced through a gateway.
 KILLED = {
@@ -95,7 +97,9 @@ class Cluster:
         self.command = docker.compose_command()
 
     def compose(self, *words, check=True):
-        return run(*self.command, "-p", self.project, *words, check=check, cwd=ROOT)
+        environment = {**os.environ, "FERROZONE_BIND": BIND}
+        words = [*self.command, "-p", self.project, *words]
+        return run(*words, check=check, cwd=ROOT, env=environment)
 
     def container(self, service):
         return self.compose("ps", "-q", service).stdout.strip()

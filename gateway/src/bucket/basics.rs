@@ -4,14 +4,16 @@ use std::sync::Arc;
 
 use auth::{Action, Ownership, PublicAccessBlock};
 use client::service::CallError;
-use http::StatusCode;
 use http::header::LOCATION;
+use http::{HeaderName, StatusCode};
 use serde_bytes::ByteBuf;
 use tokio::time::Instant;
+use wire::names::{BucketName, S3_VOLUME};
 use wire::om::{
     Authority, ConfigKind, CreateBucket, DeleteBucket, GetBucket, NewBucketOptions, Rejection,
     UserId,
 };
+use wire::operator::{ListNamespaceBuckets, NamespaceBucket};
 use wire::version_id::VersionIdKey;
 
 use crate::access::permission::AuthorizedBucket;
@@ -27,6 +29,8 @@ use crate::protocol::error::{S3Error, clip};
 use crate::protocol::response::{self, HandlerResult};
 use crate::protocol::xml::{self, ELEMENTS_MAX, XML_BYTES_MAX, XmlElement, XmlWriter};
 
+/// The header with which HeadBucket asks for the bucket's usage. It costs a second call to OM.
+const ASKS_FOR_USAGE: &str = "x-ferrozone-usage";
 /// The region whose buckets have no LocationConstraint. Here, an owner may also create an existing
 /// bucket again.
 const CLASSIC_REGION: &str = "us-east-1";
@@ -282,10 +286,42 @@ fn location(context: &RequestContext, configuration: &XmlElement) -> Result<Stri
     })
 }
 
-/// HeadBucket: checks that a bucket exists and that the caller may use it.
+/// HeadBucket: checks that a bucket exists and that the caller may use it. On request it also
+/// tells the totals of what the caller could list.
 pub(crate) async fn head_bucket(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
-    context.fresh_bucket().await?;
-    Ok(response::empty(StatusCode::OK))
+    let bucket = context.fresh_bucket().await?;
+    let mut response = response::empty(StatusCode::OK);
+    if !context.headers().contains_key(ASKS_FOR_USAGE) {
+        return Ok(response);
+    }
+
+    let usage = usage_of(context, context.bucket_name()?).await?;
+    let mut set = |name, number: u64| {
+        response.headers_mut().insert(HeaderName::from_static(name), number.into());
+    };
+    set("x-ferrozone-objects", usage.keys);
+    set("x-ferrozone-bytes", usage.used_bytes.saturating_sub(usage.hidden.noncurrent_bytes));
+
+    let target = context.target()?;
+    if context.authorize_extra_action(Action::ListBucketVersions, target, &bucket, None).is_ok() {
+        set("x-ferrozone-noncurrent-bytes", usage.hidden.noncurrent_bytes);
+    }
+    Ok(response)
+}
+
+/// Reads the counters that OM keeps for a bucket.
+async fn usage_of(context: &RequestContext, name: &BucketName) -> Result<NamespaceBucket, S3Error> {
+    let volume = BucketName::new(S3_VOLUME).expect("the name of S3's volume is valid");
+
+    // The list begins with the bucket, because no name has a tilde or a byte above it.
+    let mut after = name.as_str().to_owned();
+    let last = after.pop().map_or(0, |last| last as u8 - 1);
+    after.extend([char::from(last), '~']);
+
+    let request = ListNamespaceBuckets { volume, after, max: 1 };
+    let found = context.gateway.session.call(request).await?;
+    let found = found.into_iter().find(|bucket| bucket.name == *name);
+    Ok(found.ok_or(CallError::from(Rejection::NoSuchBucket))?)
 }
 
 /// DeleteBucket: deletes an empty bucket, together with its unfinished uploads.

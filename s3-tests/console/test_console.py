@@ -170,7 +170,7 @@ def test_an_object_is_uploaded_shared_deleted_and_brought_back(page, s3, bucket,
     link = page.find(".copy textarea").get_property("value")
     with urllib.request.urlopen(link, timeout=WAIT_S) as answer:
         assert answer.read() == small.read_bytes()
-    page.click("Close")
+    page.press("aside [aria-label=Close]")
 
     page.press(f"[aria-label='Choose {small.name}']")
     page.click("Delete")

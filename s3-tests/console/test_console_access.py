@@ -94,6 +94,7 @@ def test_one_form_gives_an_app_one_prefix_and_nothing_else(browser, make_server,
     page = signed_in_to(browser, server)
     page.click("a key for one bucket")
     fill(page, user="ci", bucket="builds", prefix="nightly/")
+    page.press("[name=allow][value=read]")
     page.press("[name=allow][value=write]")
     page.press("[name=expiry] [value='7776000']")
     page.click("Create key")
@@ -144,6 +145,7 @@ def test_a_faulty_form_says_why_and_creates_nothing(page, admin, s3):
     page.sign_in()
     page.open("keys?setting=new")
     fill(page, user=user, bucket="Not_A_Bucket")
+    page.press("[name=allow][value=read]")
     page.click("Create key")
     page.sees("Choose at least one thing")
 
@@ -313,7 +315,7 @@ def test_a_user_with_one_prefix_finds_its_objects(page, admin, s3, bucket):
         put(s3, bucket, key, b"the text")
     page.sign_in(*new_key(admin, grant={"allow": ["read"], "bucket": bucket, "prefix": "reports/"}))
     page.sees("1 bucket")
-    assert pages_of(page) == ["Objects", "Access"] and hidden not in page.text()
+    assert pages_of(page) == ["Buckets", "Space", "Access"] and hidden not in page.text()
 
     page.click(bucket)
     page.sees(f"You may not list {bucket}/")
@@ -338,13 +340,13 @@ def test_a_monitoring_user_sees_the_cluster_and_no_more(page, admin, bucket):
     page.sign_in(*new_key(admin, policies=["admin-monitoring"]))
     page.sees("1 datanode")
     page.sees("Recent activity")
-    assert pages_of(page) == ["Overview", "Objects", "Access", "Cluster", "Activity"]
+    assert pages_of(page) == ["Overview", "Buckets", "Space", "Access", "Cluster", "Activity"]
     assert alerts_of(page) == []
 
     page.click("Cluster")
     page.sees("All datanodes answer.")
     page.find("[aria-label=Workers] tbody tr")
-    buttons = page.browser.find_elements("css selector", "main button")
+    buttons = page.browser.find_elements("css selector", "main button:not(.command *)")
     assert [button.text for button in buttons] == ["Show essential workers"]
     assert alerts_of(page) == []
 

@@ -58,10 +58,12 @@ def test_every_page_of_a_cluster_serves_everybody(browser, cluster, tmp_path):
     page.sign_in()
 
     where = f"bucket={bucket}&prefix=notes/&key=notes/a.md"
-    bucket_pages = [f"{page}?bucket={bucket}" for page in ("objects", "bucket", "access")]
+    bucket_pages = [f"{page}?bucket={bucket}" for page in ("objects", "space", "bucket", "access")]
     addresses = [
         "overview",
         "objects",
+        "objects?text=a.md",
+        "space",
         *bucket_pages,
         f"objects?{where}",
         f"where?{where}",

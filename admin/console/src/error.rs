@@ -21,6 +21,10 @@ pub(crate) enum ConsoleError {
     IssuerUnavailable(String),
     #[error("Too many attempts to sign in. Wait a minute.")]
     TooManyAttempts,
+    #[error("Too many zip files are being downloaded. Wait until one has ended.")]
+    TooManyArchives,
+    #[error("{1}")]
+    Unreadable(StatusCode, String),
     #[error("{0}")]
     BadRequest(&'static str),
     #[error("The body did not arrive in time. Nothing was changed.")]
@@ -50,6 +54,8 @@ impl IntoResponse for ConsoleError {
             Self::NoRole(_) => (StatusCode::FORBIDDEN, "no_role"),
             Self::IssuerUnavailable(_) => (StatusCode::BAD_GATEWAY, "issuer_unavailable"),
             Self::TooManyAttempts => (StatusCode::TOO_MANY_REQUESTS, "too_many_attempts"),
+            Self::TooManyArchives => (StatusCode::TOO_MANY_REQUESTS, "too_many_archives"),
+            Self::Unreadable(status, _) => (status, "unreadable"),
             Self::BadRequest(_) => (StatusCode::BAD_REQUEST, "bad_request"),
             Self::TooSlow => (StatusCode::REQUEST_TIMEOUT, "too_slow"),
             Self::NoRoute => (StatusCode::NOT_FOUND, "no_route"),

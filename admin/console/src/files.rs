@@ -17,10 +17,10 @@ use http::{Method, StatusCode};
 use sha2::{Digest, Sha256};
 
 /// Nothing comes from another server, no text becomes a script, and no other page can show this
-/// one. Frames show PDFs that the page has fetched.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
-                      media-src 'self'; connect-src 'self'; frame-src blob:; base-uri 'none'; \
-                      form-action 'none'; frame-ancestors 'none'";
+/// one. Frames show PDFs that the page has fetched, and `data:` pictures that it has decompressed.
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
+                      img-src 'self' data:; media-src 'self'; connect-src 'self'; \
+                      frame-src blob:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
 struct StaticFile {
     name: &'static str,
@@ -30,7 +30,7 @@ struct StaticFile {
     etag: String,
 }
 
-static FILES: LazyLock<[StaticFile; 4]> = LazyLock::new(|| {
+static FILES: LazyLock<[StaticFile; 5]> = LazyLock::new(|| {
     let file = |name, content_type, bytes: &'static [u8]| {
         let etag = format!("\"{}\"", hex::encode(&Sha256::digest(bytes)[..16]));
         StaticFile { name, content_type, bytes, compressed: compress(bytes), etag }
@@ -38,6 +38,7 @@ static FILES: LazyLock<[StaticFile; 4]> = LazyLock::new(|| {
     [
         file("", "text/html; charset=utf-8", include_bytes!("../dist/index.html")),
         file("app.js", "text/javascript; charset=utf-8", include_bytes!("../dist/app.js")),
+        file("parquet.js", "text/javascript; charset=utf-8", include_bytes!("../dist/parquet.js")),
         file("app.css", "text/css; charset=utf-8", include_bytes!("../dist/app.css")),
         file("icon.svg", "image/svg+xml", include_bytes!("../dist/icon.svg")),
     ]

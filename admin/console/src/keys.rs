@@ -19,7 +19,8 @@ use crate::error::ConsoleError;
 /// The host in requests that stay in this process. It names no bucket, so the path does.
 pub(crate) const INTERNAL_HOST: &str = "localhost";
 /// What a query value may not contain.
-const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+pub(crate) const RESERVED: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 
 /// A user's access key and secret for one region, with a session token if they are temporary.
 pub(crate) struct UserKeys {

@@ -10,6 +10,7 @@
 //! * `single_sign_on`: signing in through OpenID Connect.
 //! * `keys`: signs requests with Signature Version 4.
 //! * `proxy`: the two routes that pass requests on, and links to share an object.
+//! * `archive`: folders and selections as a zip file, with `selection`, `zip` and `zip_names`.
 //! * `files`: the page itself. `dist/` holds it as built from `web/`, so that `cargo build` needs
 //!   no Node.
 //! * `docs`: the documentation, for everybody.
@@ -28,14 +29,18 @@
 //! Not here: the listener (the caller serves the router), S3 and the admin API ([`Backend`] leads
 //! there).
 
+mod archive;
 mod docs;
 mod error;
 mod files;
 mod keys;
 mod proxy;
 mod routes;
+mod selection;
 mod session;
 mod single_sign_on;
+mod zip;
+mod zip_names;
 
 use std::net::IpAddr;
 

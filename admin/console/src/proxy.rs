@@ -29,7 +29,7 @@ use crate::routes::{Console, HandlerResult, SessionRequest, json, read_body};
 
 /// The headers of a browser's request that S3 gets, besides `x-amz-`. Browsers add others by
 /// themselves, and some of them, such as Cache-Control, would be stored with an object.
-const PASSED_HEADERS: [HeaderName; 12] = [
+const PASSED_HEADERS: [HeaderName; 13] = [
     CONTENT_DISPOSITION,
     CONTENT_ENCODING,
     CONTENT_LANGUAGE,
@@ -42,6 +42,7 @@ const PASSED_HEADERS: [HeaderName; 12] = [
     IF_UNMODIFIED_SINCE,
     RANGE,
     USER_AGENT,
+    HeaderName::from_static("x-ferrozone-usage"),
 ];
 /// From these the gateway learns a browser's address, if it trusts the proxy that sends them.
 const FORWARDED_HEADERS: [&str; 2] = ["x-forwarded-for", "x-forwarded-proto"];

@@ -27,6 +27,7 @@ use http_body_util::BodyExt;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
+use crate::archive::{self, Archives};
 use crate::error::ConsoleError;
 use crate::keys::UserKeys;
 use crate::session::{CONSOLE_HEADER, Session, Sessions, SignedIn};
@@ -88,12 +89,23 @@ pub const ROUTES: &[Route] = &[
         path: "/api/share",
         handler: |console, call| Box::pin(async move { proxy::share(&console, call).await }),
     },
+    Route {
+        methods: &[Method::POST],
+        path: "/api/archive",
+        handler: |console, call| Box::pin(archive::prepare(console, call)),
+    },
+    Route {
+        methods: &[Method::GET],
+        path: "/api/zip",
+        handler: |console, call| Box::pin(async move { archive::download(console, &call) }),
+    },
 ];
 
 /// What all requests share.
 pub(crate) struct Console {
     pub(crate) backend: Arc<dyn Backend>,
     pub(crate) settings: ConsoleSettings,
+    pub(crate) archives: Archives,
     sessions: Sessions,
 }
 
@@ -106,7 +118,8 @@ pub(crate) struct SessionRequest {
 
 /// Serves the console.
 pub fn router(backend: Arc<dyn Backend>, settings: ConsoleSettings) -> Router {
-    let console = Arc::new(Console { backend, settings, sessions: Sessions::default() });
+    let (archives, sessions) = Default::default();
+    let console = Arc::new(Console { backend, settings, archives, sessions });
     Router::new().fallback(move |request: Request| handle(console.clone(), request))
 }
 
@@ -153,13 +166,14 @@ async fn dispatch(console: Arc<Console>, path: &str, request: Request) -> Handle
     handler(console, SessionRequest { session, peer, request }).await
 }
 
-/// Returns the session of a request. A ticket can replace the token only for reading from S3.
+/// Returns the session of a request. A ticket can replace the token only for downloads.
 fn find_session(
     sessions: &Sessions,
     path: &str,
     request: &Request,
 ) -> Result<Arc<Session>, ConsoleError> {
-    let is_download = path == "/api/s3" && [Method::GET, Method::HEAD].contains(request.method());
+    let is_download = ["/api/s3", "/api/zip"].contains(&path)
+        && [Method::GET, Method::HEAD].contains(request.method());
     match proxy::split_ticket(request.uri()) {
         (_, Some(ticket)) if is_download => sessions.find_by_ticket(
             request.headers(),
@@ -266,6 +280,7 @@ async fn get_session(console: &Console, call: SessionRequest) -> Response {
         "access_key": call.session.user.keys.access_key(),
         "name": call.session.user.name,
         "expires_ms": call.session.user.expires_ms,
+        "version": env!("CARGO_PKG_VERSION"),
         "region": console.settings.region,
         "s3_url": proxy::s3_url(&console.settings, call.request.headers()),
     });

@@ -29,6 +29,7 @@ use wire::clock::{self, UnixMs};
 
 use crate::error::ConsoleError;
 use crate::keys::UserKeys;
+use crate::selection::Selection;
 
 /// The header with the token of a session, both in the answer to signing in and in later requests.
 /// Signing in needs it with any value.
@@ -77,6 +78,8 @@ impl SignedIn {
 /// The session of a user in one browser.
 pub(crate) struct Session {
     pub(crate) user: SignedIn,
+    /// The latest selection for a zip file, and the target that names it.
+    pub(crate) selection: Mutex<Option<(String, Arc<Selection>)>>,
     token: Sha256Digest,
     began_ms: u64,
 }
@@ -91,7 +94,7 @@ impl Sessions {
     /// Begins a session. Returns the value of `Set-Cookie` and the token.
     pub(crate) fn begin(&self, user: SignedIn, is_secure: bool) -> (String, String) {
         let [name, token] = [(); 2].map(|()| hex::encode(wire::random::array::<32>()));
-        self.insert(&name, Session { user, token: digest(&token), began_ms: steady_ms() });
+        self.insert(&name, Session::new(user, &token, steady_ms()));
         let secure = if is_secure { "; Secure" } else { "" };
         (format!("{COOKIE_NAME}={name}; HttpOnly; SameSite=Strict{secure}"), token)
     }
@@ -156,6 +159,10 @@ impl Sessions {
 }
 
 impl Session {
+    fn new(user: SignedIn, token: &str, began_ms: u64) -> Self {
+        Self { user, selection: Mutex::default(), token: digest(token), began_ms }
+    }
+
     /// Returns the ticket for reading an S3 target in this session.
     pub(crate) fn ticket(&self, target: &str) -> String {
         let mut mac =
@@ -193,7 +200,7 @@ mod tests {
 
     fn session(access_key: &str, began_ms: u64) -> Session {
         let keys = UserKeys::new(access_key.to_owned(), "secret".to_owned(), None, "r".to_owned());
-        Session { user: SignedIn::by_keys(keys), token: digest("token"), began_ms }
+        Session::new(SignedIn::by_keys(keys), "token", began_ms)
     }
 
     fn cookie(text: &str) -> HeaderMap {

@@ -201,9 +201,11 @@ async fn the_cookie_opens_no_route_and_a_ticket_only_its_own_target() {
             for query in [own.as_str(), &others[0], &others[1], "to=/b/k", "to=/b/k&ticket="] {
                 let path = format!("{}?{query}", route.path);
                 let is_open = query == own && route.path == "/api/s3" && method.is_safe();
+                // The ticket is valid, but its target is not a selection.
+                let refusal = if query == own && route.path == "/api/zip" { 400 } else { 401 };
                 for guess in ["", "1", ticket, &other_token, cookie.split_once('=').unwrap().1] {
                     let status = send(method, &path, &cookie, guess).await.status();
-                    assert_eq!(status, if is_open { 200 } else { 401 }, "{method} {path}");
+                    assert_eq!(status, if is_open { 200 } else { refusal }, "{method} {path}");
                 }
                 for cookie in ["", &other_cookie] {
                     assert_eq!(

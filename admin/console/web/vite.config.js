@@ -4,6 +4,7 @@ import { defineConfig } from "vite";
 
 export default defineConfig({
   base: "./",
+  worker: { rollupOptions: { output: { entryFileNames: "parquet.js" } } },
   build: {
     outDir: "../dist",
     emptyOutDir: true,

@@ -5,7 +5,7 @@ import { useEffect, useState } from "preact/hooks";
 import type { AccessDecision, CheckAccess, RefusedRequest } from "./admin-api";
 import { admin } from "./api";
 import { BUCKET_ACTIONS, OBJECT_ACTIONS } from "./actions";
-import { Name, Problem, Time } from "./components";
+import { Command, Name, Problem, Time } from "./components";
 import { type Route, address, go } from "./route";
 import { Field, text } from "./setting";
 
@@ -140,7 +140,7 @@ export function WhyRefused({ place }: { place: Route }) {
       )}
       <p class="quiet">
         Servers remember the latest refusals until they restart. In a terminal:{" "}
-        <code>ferrozone admin access explain ID</code>
+        <Command text="ferrozone admin access explain ID" />
       </p>
     </>
   );

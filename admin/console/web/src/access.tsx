@@ -7,6 +7,7 @@ import { count, visible } from "./format";
 import { Name, Problem, Rows } from "./components";
 import { type Route, address } from "./route";
 import { PolicyEditor } from "./policy";
+import { PublicSwitch } from "./public-read";
 import {
   BLOCKS,
   type Block,
@@ -122,9 +123,12 @@ function OfBucket({ place, bucket }: { place: Route; bucket: string }) {
       )}
       {rules && (
         <>
-          <p class="verdict">
-            <bdi>{verdict(all, rules.owner.name)}</bdi>
-          </p>
+          <div class="row answer">
+            <p class="verdict grow">
+              <bdi>{verdict(all, rules.owner.name)}</bdi>
+            </p>
+            <PublicSwitch bucket={bucket} rules={rules} loaded={loaded} />
+          </div>
           <table class="told">
             <thead>
               <tr>
@@ -164,7 +168,7 @@ function OfBucket({ place, bucket }: { place: Route; bucket: string }) {
           <Setting
             place={place}
             id="policy"
-            title="Policy"
+            title="Bucket policy"
             now={rules.policy ? "Its statements are listed above." : "None."}
             verb={rules.policy ? "Change" : "Write one"}
           >

@@ -34,12 +34,21 @@ export function isDenied(problem: unknown): problem is Failure {
   return problem instanceof Failure && ["AccessDenied", "forbidden"].includes(problem.code);
 }
 
+/** The header with which a write is refused if its key exists. */
+export const IF_NEW = { "if-none-match": "*" };
+
+/** Returns whether a write with `IF_NEW` was refused because its key exists. */
+export function isExisting(problem: unknown): boolean {
+  return problem instanceof Failure && problem.code === "PreconditionFailed";
+}
+
 export type Account = {
   access_key: string;
   /** The access key, or the name of a person who signed in through an issuer. */
   name: string;
   /** When the keys of this session expire, if they are temporary. */
   expires_ms: number | null;
+  version: string;
   region: string;
   s3_url: string;
   /**
@@ -203,6 +212,25 @@ export async function download(bucket: string, key: string, versionId?: string) 
   Object.assign(document.createElement("a"), { href, download: name }).click();
 }
 
+/** Lets the browser download objects and folders below `prefix` as one zip file. */
+export async function downloadZip(
+  bucket: string,
+  prefix: string,
+  entries: Pick<Entry, "key" | "isFolder">[],
+  signal?: AbortSignal,
+): Promise<number> {
+  const names = (isFolder: boolean) =>
+    entries
+      .filter((entry) => entry.isFolder === isFolder)
+      .map(({ key }) => key.slice(prefix.length));
+  const body = JSON.stringify({ bucket, prefix, objects: names(false), folders: names(true) });
+  const answer = await call("api/archive", { method: "POST", body, signal });
+  const { to, ticket, objects } = await answer.json();
+  const href = `api/zip?to=${encodeURIComponent(to)}&ticket=${ticket}`;
+  Object.assign(document.createElement("a"), { href, download: "" }).click();
+  return objects;
+}
+
 export function xml(text: string): Document {
   return new DOMParser().parseFromString(text, "application/xml");
 }
@@ -224,6 +252,20 @@ export async function buckets(): Promise<Bucket[]> {
     name: field(bucket, "Name"),
     created: new Date(field(bucket, "CreationDate")),
   }));
+}
+
+/** What a bucket holds. `oldBytes` is 0 for a user who may not list older versions. */
+export type Usage = { objects: number; bytes: number; oldBytes: number };
+
+export async function usage(bucket: string): Promise<Usage> {
+  const init = { method: "HEAD", headers: { "x-ferrozone-usage": "true" } };
+  const { headers } = await s3(target(bucket), init);
+  const number = (name: string) => Number(headers.get(`x-ferrozone-${name}`));
+  return {
+    objects: number("objects"),
+    bytes: number("bytes"),
+    oldBytes: number("noncurrent-bytes"),
+  };
 }
 
 /** A line of a listing. A folder has no size. */
@@ -251,9 +293,12 @@ function entry(element: Element): Entry {
   };
 }
 
-/** S3 names folders after objects. The versions of a key keep their order. */
-function byKey(a: Entry, b: Entry): number {
-  return a.key < b.key ? -1 : a.key > b.key ? 1 : 0;
+/**
+ * Returns the entries of a page in S3's order, with the folders first.
+ */
+function entriesOf(document: Document, objects: string): Entry[] {
+  const all = (names: string) => [...document.querySelectorAll(names)].map(entry);
+  return [...all("CommonPrefixes"), ...all(objects)];
 }
 
 /**
@@ -274,7 +319,7 @@ export async function list(
     ...after,
   };
   const document = xml(await (await s3(target(bucket, "", query))).text());
-  const entries = [...document.querySelectorAll("CommonPrefixes, Contents")].map(entry).sort(byKey);
+  const entries = entriesOf(document, "Contents");
   const token = field(document, "NextContinuationToken");
   return { entries, next: token ? { "continuation-token": token } : undefined };
 }
@@ -291,9 +336,7 @@ export async function listVersions(
 ): Promise<Page> {
   const query = { versions: "", "encoding-type": "url", delimiter, prefix, ...after };
   const document = xml(await (await s3(target(bucket, "", query))).text());
-  const entries = [...document.querySelectorAll("CommonPrefixes, Version, DeleteMarker")]
-    .map(entry)
-    .sort(byKey);
+  const entries = entriesOf(document, "Version, DeleteMarker");
   if (field(document, "IsTruncated") !== "true") return { entries };
   const next: Record<string, string> = { "key-marker": decoded(document, "NextKeyMarker") };
   const version = field(document, "NextVersionIdMarker");
@@ -317,7 +360,7 @@ export async function remove(
 
 /** Makes an old version the newest one. */
 export async function restore(bucket: string, key: string, versionId: string) {
-  await copy(bucket, key, bucket, key, versionId);
+  await copy(bucket, key, bucket, key, { versionId });
 }
 
 /** Copies an object with its metadata and tags, without sending its bytes. */
@@ -326,12 +369,12 @@ export async function copy(
   key: string,
   toBucket: string,
   toKey: string,
-  versionId?: string,
+  { versionId, isNew }: { versionId?: string; isNew?: boolean },
 ) {
   const source = target(bucket, key, { versionId });
   const answer = await s3(target(toBucket, toKey), {
     method: "PUT",
-    headers: { "x-amz-copy-source": source },
+    headers: { "x-amz-copy-source": source, ...(isNew && IF_NEW) },
   });
   // S3 may find out that a copy fails after it has sent the status.
   const text = await answer.text();
@@ -341,6 +384,8 @@ export async function copy(
 export type ObjectDetails = {
   size: number;
   type: string;
+  /** Its Content-Encoding. */
+  encoding: string;
   modified: Date;
   etag: string;
   versionId?: string;
@@ -374,6 +419,7 @@ export async function details(
   return {
     size: Number(headers.get("content-length")),
     type: headers.get("content-type") ?? "",
+    encoding: headers.get("content-encoding") ?? "",
     modified: new Date(headers.get("last-modified") ?? 0),
     etag: (headers.get("etag") ?? "").replaceAll('"', ""),
     versionId: headers.get("x-amz-version-id") ?? undefined,
@@ -385,6 +431,11 @@ export async function details(
       tagging &&
       [...tagging.querySelectorAll("Tag")].map((tag) => [field(tag, "Key"), field(tag, "Value")]),
   };
+}
+
+/** Returns whether an overwrite or a deletion is known to be undoable. */
+export async function keepsVersions(bucket: string): Promise<boolean> {
+  return (await versioning(bucket).catch(() => "")) === "Enabled";
 }
 
 /** Whether a bucket keeps old versions. If it does, deleted objects can come back. */

@@ -25,7 +25,8 @@ export async function gather(
         );
     }
   }
-  return found;
+  // A search can select an object and its folder.
+  return [...new Map(found.map((entry) => [entry.key, entry])).values()];
 }
 
 /**

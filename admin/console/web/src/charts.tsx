@@ -21,7 +21,20 @@ type Line = {
   tone?: "bad" | "warning";
   value: (period: ActivityPeriod) => number | null;
 };
-type Chart = { title: string; about?: string; lines: Line[]; format: (value: number) => string };
+type Chart = {
+  title: string;
+  about?: string;
+  lines: Line[];
+  format: (value: number) => string;
+  /** Returns the top of the y axis for the highest value. It and its half are round numbers. */
+  top: (highest: number) => number;
+};
+
+/** Returns the first of 1, 2, 4, 6, 10, 20 ... that is at least `value`. */
+function roundUp(value: number): number {
+  const power = 10 ** Math.floor(Math.log10(value));
+  return power * [1, 2, 4, 6, 10].find((step) => step * power >= value)!;
+}
 
 const perSecond = (value: number) => `${value.toFixed(value < 10 ? 1 : 0)}/s`;
 /** `3.4 ms` from microseconds. */
@@ -39,11 +52,13 @@ export function charts(period_ms: number): {
     requests: {
       title: "Requests",
       format: perSecond,
+      top: (highest) => roundUp(Math.max(highest, 0.2)),
       lines: [{ name: "", value: ({ requests }) => requests / seconds }],
     },
     errors: {
       title: "Errors",
       format: (value) => value.toLocaleString("en"),
+      top: (highest) => roundUp(Math.max(highest, 2)),
       lines: [
         { name: "client (4xx)", tone: "warning", value: ({ client_errors }) => client_errors },
         { name: "server (5xx)", tone: "bad", value: ({ server_errors }) => server_errors },
@@ -53,6 +68,7 @@ export function charts(period_ms: number): {
       title: "Latency (p99)",
       about: "99 of 100 requests had the beginning of their answer within this time.",
       format: duration,
+      top: (highest) => roundUp(Math.max(highest, 1000)),
       lines: ["read", "write"].map((kind) => ({
         name: kind,
         value: ({ latency }) => latency[kind]?.p99_us ?? null,
@@ -61,6 +77,7 @@ export function charts(period_ms: number): {
     bytes: {
       title: "Data",
       format: (value) => `${size(value)}/s`,
+      top: (highest) => 2 ** Math.ceil(Math.log2(Math.max(highest, 1024))),
       lines: [
         { name: "in", value: ({ bytes_in }) => bytes_in / seconds },
         { name: "out", value: ({ bytes_out }) => bytes_out / seconds },
@@ -119,7 +136,7 @@ type DrawingProps = {
 
 function Drawing({ chart, periods, index, onPoint }: DrawingProps) {
   const values = chart.lines.map((line) => periods.map(line.value));
-  const highest = Math.max(0, ...values.flat().map(Number));
+  const top = chart.top(Math.max(0, ...values.flat().map(Number)));
   const width = Math.max(1, periods.length - 1);
   const label = (values: (number | null)[]) => {
     if (index !== undefined) return values[index] == null ? "none" : chart.format(values[index]);
@@ -141,23 +158,31 @@ function Drawing({ chart, periods, index, onPoint }: DrawingProps) {
           </>
         ))}
       </figcaption>
-      <svg
-        viewBox={`0 0 ${width} 100`}
-        preserveAspectRatio="none"
-        onPointerMove={onPoint}
-        aria-hidden="true"
-      >
-        {values.map((line, number) => (
-          <path key={number} class={look(number)} d={path(line, highest || 1)} />
-        ))}
-        {index !== undefined && <path class="pointer" d={`M${index} 0V100`} />}
-      </svg>
+      <div class="plot">
+        <div class="y-axis quiet" aria-hidden="true">
+          {[top, top / 2, 0].map((value) => (
+            <span>{value ? chart.format(value) : 0}</span>
+          ))}
+        </div>
+        <svg
+          viewBox={`0 0 ${width} 100`}
+          preserveAspectRatio="none"
+          onPointerMove={onPoint}
+          aria-hidden="true"
+        >
+          <path class="grid" d={`M0 0H${width}M0 50H${width}M0 100H${width}`} />
+          {values.map((line, number) => (
+            <path key={number} class={look(number)} d={path(line, top)} />
+          ))}
+          {index !== undefined && <path class="pointer" d={`M${index} 0V100`} />}
+        </svg>
+      </div>
     </>
   );
 }
 
 /** Draws the values that are there. A value between two missing ones is a short dash. */
-function path(values: (number | null)[], highest: number): string {
+function path(values: (number | null)[], top: number): string {
   let isDrawing = false;
   return values
     .map((value, index) => {
@@ -165,7 +190,7 @@ function path(values: (number | null)[], highest: number): string {
         isDrawing = false;
         return "";
       }
-      const point = `${index} ${(98 - (96 * value) / highest).toFixed(1)}`;
+      const point = `${index} ${(100 - (100 * value) / top).toFixed(1)}`;
       const step = isDrawing ? `L${point}` : `M${point}h0.5`;
       isDrawing = true;
       return step;

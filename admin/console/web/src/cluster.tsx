@@ -1,11 +1,11 @@
 // The nodes and what they do, and the few things an operator does with them. The admin API refuses
 // what would lose data.
 
-import { useState } from "preact/hooks";
+import { useEffect, useState } from "preact/hooks";
 import type { DatanodeInfo, DiskReport, GroupInfo, RepairInfo } from "./admin-api";
 import { admin } from "./api";
 import { count, size } from "./format";
-import { Confirm, Name, Problem, Size, Time } from "./components";
+import { Command, Confirm, Name, Problem, Size, Time } from "./components";
 import { Problems } from "./problems";
 import { DamagedKeys, namesKeys, Repaired, StartScrub, Verified } from "./scrub";
 import { liveness, useStatus } from "./status";
@@ -27,10 +27,13 @@ function load({ write_rate: written = 0, read_rate: read = 0 }: DiskReport) {
   return written || read ? `writes ${size(written)}/s, reads ${size(read)}/s` : "idle";
 }
 
-export function Cluster({ mayChange }: { mayChange: boolean }) {
+export function Cluster({ section, mayChange }: { section?: string; mayChange: boolean }) {
   const { status, asOf, problem, refresh } = useStatus();
   const [refusal, setRefusal] = useState<unknown>();
   const [doomed, setDoomed] = useState<DatanodeInfo>();
+  useEffect(() => {
+    if (section) document.getElementById(section)?.scrollIntoView();
+  }, [section, !status]);
   if (!status)
     return <>{problem ? <Problem of={problem} /> : <p class="quiet">Asking the cluster</p>}</>;
 
@@ -55,7 +58,7 @@ export function Cluster({ mayChange }: { mayChange: boolean }) {
           : `${silent} of ${count(datanodes.length, "datanode")} ${silent === 1 ? "does" : "do"} not answer.`}
       </h1>
       <p class="quiet">
-        As of <Time at={asOf} />. In a terminal: <code>ferrozone admin datanode list</code>
+        As of <Time at={asOf} />. In a terminal: <Command text="ferrozone admin datanode list" />
       </p>
       {!mayChange && (
         <p class="quiet">
@@ -66,7 +69,7 @@ export function Cluster({ mayChange }: { mayChange: boolean }) {
       <Problem of={refusal} />
       <Problems of={status} />
       <DamagedKeys status={status} />
-      <h2>Datanodes</h2>
+      <h2 id="datanodes">Datanodes</h2>
       <div class="wide" tabIndex={0} role="region" aria-label="Datanodes">
         <table class="datanodes">
           <thead>
@@ -151,7 +154,7 @@ export function Cluster({ mayChange }: { mayChange: boolean }) {
           </tbody>
         </table>
       </div>
-      <h2>Disks</h2>
+      <h2 id="disks">Disks</h2>
       {status.summary && <p>{status.summary}</p>}
       <div class="wide" tabIndex={0} role="region" aria-label="Disks">
         <table>
@@ -208,7 +211,7 @@ export function Cluster({ mayChange }: { mayChange: boolean }) {
         </table>
       </div>
       {mayChange && <StartScrub />}
-      <h2>Containers</h2>
+      <h2 id="containers">Containers</h2>
       {scm && (
         <p>
           {scm.open} open, {scm.closing + scm.closed} full.{" "}
@@ -225,7 +228,7 @@ export function Cluster({ mayChange }: { mayChange: boolean }) {
           />
         </p>
       ))}
-      <h2>Metadata</h2>
+      <h2 id="metadata">Metadata</h2>
       <table>
         <thead>
           <tr>

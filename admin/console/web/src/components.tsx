@@ -1,5 +1,6 @@
 // Small parts that several pages use.
 
+import { Check, Copy as CopyIcon } from "lucide-preact";
 import type { ComponentChildren } from "preact";
 import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { Failure } from "./api";
@@ -67,9 +68,48 @@ export function Copy({ text, label = "Text to copy" }: { text: string; label?: s
         aria-label={label}
       />
       <button class="plain" onClick={copy}>
+        {isCopied ? <Check /> : <CopyIcon />}
         {isCopied ? "Copied" : "Copy"}
       </button>
     </span>
+  );
+}
+
+/** A command inside a sentence, with a button that copies it. */
+export function Command({ text }: { text: string }) {
+  const [copied, setCopied] = useState("");
+  const code = useRef<HTMLElement>(null);
+  const copy = () => {
+    getSelection()?.selectAllChildren(code.current!);
+    document.execCommand("copy");
+    setCopied(text);
+  };
+  return (
+    <span class="command">
+      <code ref={code}>{text}</code>
+      <button type="button" class="icon" aria-label="Copy the command" title="Copy" onClick={copy}>
+        {copied === text ? <Check /> : <CopyIcon />}
+      </button>
+    </span>
+  );
+}
+
+type ModalProps = {
+  title: string;
+  class?: string;
+  onClose: () => void;
+  children: ComponentChildren;
+};
+
+/** A dialog over the page. Esc closes it. */
+export function Modal({ title, class: look, onClose, children }: ModalProps) {
+  const dialog = useRef<HTMLDialogElement>(null);
+  useLayoutEffect(() => dialog.current?.showModal(), []);
+  return (
+    <dialog ref={dialog} class={look} onClose={onClose} aria-label={title}>
+      <h2>{title}</h2>
+      {children}
+    </dialog>
   );
 }
 
@@ -85,11 +125,8 @@ type ConfirmProps = {
 
 /** Asks before something goes for good. The button repeats what it does. */
 export function Confirm(props: ConfirmProps) {
-  const dialog = useRef<HTMLDialogElement>(null);
-  useLayoutEffect(() => dialog.current?.showModal(), []);
   return (
-    <dialog ref={dialog} onClose={props.onNo} aria-label={props.title}>
-      <h2>{props.title}</h2>
+    <Modal title={props.title} onClose={props.onNo}>
       {props.children}
       <p class="row end">
         <button class="plain" onClick={props.onNo}>
@@ -99,7 +136,7 @@ export function Confirm(props: ConfirmProps) {
           {props.verb}
         </button>
       </p>
-    </dialog>
+    </Modal>
   );
 }
 
@@ -118,17 +155,20 @@ type RowsProps<T> = {
   /** Called when the end comes near. */
   onEnd?: () => void;
   empty: ComponentChildren;
+  /** Whether rows have twice the usual height. */
+  isTall?: boolean;
 };
 
 /** A table of any length. Only the visible rows are in the page. */
-export function Rows<T>({ items, head, columns, row, onEnd, empty }: RowsProps<T>) {
+export function Rows<T>({ items, head, columns, row, onEnd, empty, isTall }: RowsProps<T>) {
+  const rowPx = isTall ? 2 * ROW_PX : ROW_PX;
   const box = useRef<HTMLDivElement>(null);
   const [view, setView] = useState({ top: 0, height: 800 });
   const look = () => {
     // The list may be gone before its last event.
     if (!box.current) return;
     const { scrollTop, clientHeight } = box.current;
-    setView({ top: Math.floor(scrollTop / ROW_PX), height: clientHeight });
+    setView({ top: Math.floor(scrollTop / ROW_PX) * ROW_PX, height: clientHeight });
   };
   useEffect(() => {
     look();
@@ -136,19 +176,20 @@ export function Rows<T>({ items, head, columns, row, onEnd, empty }: RowsProps<T
     observer.observe(box.current!);
     return () => observer.disconnect();
   }, []);
-  const first = Math.max(0, view.top - MARGIN);
-  const last = Math.min(items.length, view.top + Math.ceil(view.height / ROW_PX) + MARGIN);
+  const top = Math.min(items.length, Math.floor(view.top / rowPx));
+  const first = Math.max(0, top - MARGIN);
+  const last = Math.min(items.length, top + Math.ceil(view.height / rowPx) + MARGIN);
   useEffect(() => {
     if (last + 200 >= items.length) onEnd?.();
   }, [last, items.length, onEnd]);
   const space = (rows: number) =>
     rows > 0 && (
-      <tr class="space" aria-hidden="true" style={{ height: `${rows * ROW_PX}px` }}>
+      <tr class="space" aria-hidden="true" style={{ height: `${rows * rowPx}px` }}>
         <td colSpan={columns} />
       </tr>
     );
   return (
-    <div class="rows" ref={box} onScroll={look}>
+    <div class={isTall ? "rows tall" : "rows"} ref={box} onScroll={look}>
       <table aria-rowcount={items.length + 1}>
         <thead>{head}</thead>
         <tbody onKeyDown={move}>

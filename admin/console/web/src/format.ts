@@ -20,6 +20,11 @@ export function lines(text: string): string {
     .join("");
 }
 
+/** A word for a shell, with nothing hidden in it. */
+export function quoted(text: string): string {
+  return /^[\w./:=-]+$/.test(text) ? text : `'${visible(text).replaceAll("'", "'\\''")}'`;
+}
+
 const UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
 
 /** `1.4 GiB`. */

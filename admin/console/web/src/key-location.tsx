@@ -4,8 +4,8 @@
 import { useEffect, useMemo, useRef, useState } from "preact/hooks";
 import type { BlockLocation, KeyLocation, ReplicaInfo } from "./admin-api";
 import { Failure, admin } from "./api";
-import { byName, count, joined, size, visible } from "./format";
-import { Name, Problem, Size } from "./components";
+import { byName, count, joined, size, quoted } from "./format";
+import { Command, Name, Problem, Size } from "./components";
 import type { Route } from "./route";
 import { BucketHead } from "./setting";
 import { liveness } from "./status";
@@ -131,7 +131,8 @@ export function Where({ place }: { place: Route }) {
         <>
           <p class={isReadable ? "verdict" : "verdict bad"}>{text}</p>
           <p class="quiet long">
-            In a terminal: <code>ferrozone admin where {quoted(`s3://${bucket}/${key}`)}</code>
+            In a terminal:{" "}
+            <Command text={`ferrozone admin where ${quoted(`s3://${bucket}/${key}`)}`} />
           </p>
           {isCut && (
             <p>
@@ -145,11 +146,6 @@ export function Where({ place }: { place: Route }) {
       )}
     </div>
   );
-}
-
-/** A word for a shell, with nothing hidden in it. */
-function quoted(text: string): string {
-  return `'${visible(text).replaceAll("'", "'\\''")}'`;
 }
 
 /** `reason` says why what the box holds cannot be read. */

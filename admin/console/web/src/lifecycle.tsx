@@ -4,7 +4,7 @@ import { useState } from "preact/hooks";
 import type { LifecycleCounts, LifecyclePreview, PreviewLifecycle, RulePreview } from "./admin-api";
 import { admin, field } from "./api";
 import { count, joined, size, visible } from "./format";
-import { Problem } from "./components";
+import { Command, Problem } from "./components";
 import type { Route } from "./route";
 import { Field, Form, Setting, element, read, text, useLoaded, write } from "./setting";
 
@@ -315,7 +315,7 @@ export function Lifecycle({ place, bucket, isOperator }: Props) {
               ? "Another rule stays as it is"
               : `${others.length} other rules stay as they are`}
             . To change {others.length === 1 ? "it" : "them"}:{" "}
-            <code>aws s3api put-bucket-lifecycle-configuration</code>
+            <Command text="aws s3api put-bucket-lifecycle-configuration" />
           </p>
         )}
         <p class="row">

@@ -1,6 +1,20 @@
 // The console's frame: who is signed in, which page is open, and the uploads that go on while one
 // looks elsewhere.
 
+import {
+  Activity as ActivityIcon,
+  BookOpen,
+  Database,
+  Gauge,
+  KeyRound,
+  LayoutDashboard,
+  LogOut,
+  ScrollText,
+  Server,
+  ShieldCheck,
+  User,
+  Users,
+} from "lucide-preact";
 import { render } from "preact";
 import { useEffect, useState } from "preact/hooks";
 import { Access } from "./access";
@@ -11,12 +25,14 @@ import { Cluster } from "./cluster";
 import { Entities } from "./entities";
 import { visible } from "./format";
 import { ACCESS_KEYS, ENTITIES } from "./iam";
+import { Logo } from "./icons";
 import { Keys } from "./keys";
 import { Objects } from "./objects";
 import { Overview } from "./overview";
 import { Palette } from "./palette";
 import { type Route, address, useRoute } from "./route";
 import { SignIn } from "./sign-in";
+import { Space } from "./space";
 import { Uploads } from "./transfers";
 import { Where } from "./key-location";
 
@@ -25,15 +41,22 @@ const USERS = `${ENTITIES}?kind=user&max=1`;
 
 /** A page that `needs` a call of the admin API is shown only to those who may make that call. */
 const PAGES = [
-  { path: "overview", name: "Overview", inside: [], needs: STATUS },
-  { path: "objects", name: "Objects", inside: ["bucket", "where"] },
-  { path: "access", name: "Access", inside: [] },
-  { path: "keys", name: "Access keys", inside: [], needs: `${ACCESS_KEYS}?max=1` },
-  { path: "users", name: "Users", inside: [], needs: USERS },
-  { path: "groups", name: "Groups", inside: [], needs: USERS },
-  { path: "policies", name: "Policies", inside: [], needs: USERS },
-  { path: "cluster", name: "Cluster", inside: [], needs: STATUS },
-  { path: "activity", name: "Activity", inside: [], needs: "/api/v1/activity?span=hour" },
+  { path: "overview", name: "Overview", Icon: Gauge, inside: [], needs: STATUS },
+  { path: "objects", name: "Buckets", Icon: Database, inside: ["bucket", "where"] },
+  { path: "space", name: "Space", Icon: LayoutDashboard, inside: [] },
+  { path: "access", name: "Access", Icon: ShieldCheck, inside: [] },
+  { path: "keys", name: "Access keys", Icon: KeyRound, inside: [], needs: `${ACCESS_KEYS}?max=1` },
+  { path: "users", name: "Users", Icon: User, inside: [], needs: USERS },
+  { path: "groups", name: "Groups", Icon: Users, inside: [], needs: USERS },
+  { path: "policies", name: "Policies", Icon: ScrollText, inside: [], needs: USERS },
+  { path: "cluster", name: "Cluster", Icon: Server, inside: [], needs: STATUS },
+  {
+    path: "activity",
+    name: "Activity",
+    Icon: ActivityIcon,
+    inside: [],
+    needs: "/api/v1/activity?span=hour",
+  },
 ];
 /** The pages that show one account. The choice of it stays from one to the next. */
 const ACCOUNT_PAGES = ["keys", "users", "groups", "policies"];
@@ -74,34 +97,43 @@ function App() {
     await signOut().catch(() => {});
     setUser(null);
   };
+  // All tabs of a bucket belong to the page Buckets.
+  const current = place.bucket ? "objects" : place.page;
   return (
     <div class="frame">
       <nav aria-label="Pages">
-        <strong>Ferrozone</strong>
-        {pages.map(({ path, name, inside }) => (
+        <Logo />
+        {pages.map(({ path, name, Icon }) => (
           <a
             href={address({
               page: path,
               account: ACCOUNT_PAGES.includes(path) ? place.account : undefined,
             })}
-            aria-current={[path, ...inside].includes(place.page) ? "page" : undefined}
+            aria-current={path === current ? "page" : undefined}
           >
+            <Icon />
             {name}
           </a>
         ))}
+        <span class="version quiet">Version {user.version}</span>
+      </nav>
+      <header class="top">
+        <Logo />
+        <Palette pages={pages} place={place} isOperator={user.is_operator} />
         <span class="grow" />
-        <Palette pages={pages} place={place} />
-        {/* In a tab of its own, so that uploads go on. */}
-        <a href="docs/" target="_blank">
-          Help
-        </a>
-        <span class="quiet key" title={`The access key of this session: ${user.access_key}`}>
+        <span class="quiet clip user" title={`The access key of this session: ${user.access_key}`}>
           {visible(user.name)}
         </span>
-        <button class="plain" onClick={leave}>
-          Sign out
+        {/* In a tab of its own, so that uploads go on. */}
+        <a class="button icon" href="docs/" target="_blank">
+          <BookOpen />
+          <span class="label">Help</span>
+        </a>
+        <button class="icon" onClick={leave}>
+          <LogOut />
+          <span class="label">Sign out</span>
         </button>
-      </nav>
+      </header>
       {/* Focusable, as a page without a link must scroll by keyboard too. */}
       <main tabIndex={0}>
         <Page place={place} user={user} />
@@ -115,6 +147,8 @@ function Page({ place, user }: { place: Route; user: Account }) {
   switch (place.page) {
     case "objects":
       return <Objects place={place} user={user} />;
+    case "space":
+      return <Space place={place} />;
     case "bucket":
       return <Bucket key={place.bucket} place={place} user={user} />;
     case "access":
@@ -128,7 +162,7 @@ function Page({ place, user }: { place: Route; user: Account }) {
     case "policies":
       return <Entities key={`policies ${place.account}`} place={place} kind="policy" />;
     case "cluster":
-      return <Cluster mayChange={user.is_operator} />;
+      return <Cluster section={place.section} mayChange={user.is_operator} />;
     case "activity":
       return <Activity place={place} />;
     case "where":

@@ -1,5 +1,6 @@
 // Creates a bucket, with the choices that are easier to make now than later.
 
+import { Plus } from "lucide-preact";
 import { useState } from "preact/hooks";
 import { buckets, s3, target } from "./api";
 import { Problem } from "./components";
@@ -7,9 +8,9 @@ import { go } from "./route";
 import { Choice, element, text, write } from "./setting";
 
 const KEEPS = {
-  none: "keeps no old versions",
-  versions: "keeps old versions",
-  lock: "keeps old versions, and can lock them",
+  none: "No versioning",
+  versions: "Versioning",
+  lock: "Versioning and Object Lock",
 };
 
 export function NewBucket({ onCreated }: { onCreated: () => Promise<void> }) {
@@ -35,7 +36,7 @@ export function NewBucket({ onCreated }: { onCreated: () => Promise<void> }) {
     await onCreated();
   };
   return (
-    <form class="row" onSubmit={create}>
+    <form class="row new-bucket" onSubmit={create}>
       <input
         name="name"
         aria-label="Name of a new bucket"
@@ -43,10 +44,13 @@ export function NewBucket({ onCreated }: { onCreated: () => Promise<void> }) {
         required
         spellcheck={false}
       />
-      <span title="A lock keeps versions from being deleted for a time">
+      <span title="Versioning keeps what is overwritten or deleted. Object Lock protects versions for a time.">
         <Choice name="keeps" label="What the new bucket keeps" options={KEEPS} />
       </span>
-      <button>Create bucket</button>
+      <button>
+        <Plus />
+        Create bucket
+      </button>
       <Problem of={problem} />
     </form>
   );

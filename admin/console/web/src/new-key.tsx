@@ -33,6 +33,10 @@ const EXPIRIES = {
   [365 * DAY_S]: "in a year",
 };
 
+function randomSuffix(): string {
+  return crypto.getRandomValues(new Uint32Array(1))[0]!.toString(36);
+}
+
 export function NewKey({ place, user }: { place: Route; user: Account }) {
   const [created, setCreated] = useState<{ key: NewAccessKey; grant: Grant }>();
   const back = address({ page: "keys", account: place.account });
@@ -109,7 +113,8 @@ function KeyForm({ place, back, onCreated }: FormProps) {
     const grant = { allow, bucket: text(fields, "bucket"), prefix: text(fields, "prefix") };
     const request: CreateAccessKey = {
       account: place.account,
-      user: text(fields, "user"),
+      // Two apps must not share a user by chance, because they would share their rights.
+      user: text(fields, "user") || `${grant.bucket.slice(0, 50)}-${randomSuffix()}`,
       grant,
       expires_s: Number(text(fields, "expiry")) || null,
     };
@@ -131,7 +136,13 @@ function KeyForm({ place, back, onCreated }: FormProps) {
         only what you choose here.
       </p>
       <Field name="Name" about="The name of the user. If it exists, it keeps its other policies.">
-        <input name="user" required autofocus autocomplete="off" spellcheck={false} />
+        <input
+          name="user"
+          placeholder="made from the bucket’s name"
+          autofocus
+          autocomplete="off"
+          spellcheck={false}
+        />
       </Field>
       <Field name="Bucket" about="It is created if it does not exist.">
         <input name="bucket" list="buckets" required autocomplete="off" spellcheck={false} />
@@ -151,7 +162,7 @@ function KeyForm({ place, back, onCreated }: FormProps) {
         <legend>The app may</legend>
         {RIGHTS.map(([right, name, about]) => (
           <label class="row line">
-            <input type="checkbox" name="allow" value={right} />
+            <input type="checkbox" name="allow" value={right} defaultChecked={right === "read"} />
             <span>{name}</span>
             <span class="quiet">{about}</span>
           </label>

@@ -1,5 +1,6 @@
 // One object beside the list: what it is, its versions, a link to share it.
 
+import { ArchiveRestore, Download, Link, MapPin, Trash2, X } from "lucide-preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 import {
   type Account,
@@ -7,13 +8,13 @@ import {
   type Entry,
   details,
   download,
+  keepsVersions,
   listVersions,
   remove,
   restore,
   s3,
   share,
   target,
-  versioning,
 } from "./api";
 import { exact, size, visible } from "./format";
 import { address } from "./route";
@@ -31,23 +32,29 @@ type Props = {
   user: Account;
   bucket: string;
   name: string;
+  /** Changes whenever the list is read again, because the object may have changed too. */
+  revision: number;
   onClose: () => void;
   onChange: () => void;
 };
 
-export function ObjectPanel({ user, bucket, name, onClose, onChange }: Props) {
+export function ObjectPanel({ user, bucket, name, revision, onClose, onChange }: Props) {
   const [about, setAbout] = useState<ObjectDetails>();
   const [versions, setVersions] = useState<Entry[]>([]);
   const [hasMore, setMore] = useState(false);
   const [problem, setProblem] = useState<unknown>();
   const [link, setLink] = useState("");
   const [doomed, setDoomed] = useState<Entry>();
+  const [replacing, setReplacing] = useState<Entry>();
   const title = useRef<HTMLHeadingElement>(null);
+  const loads = useRef(0);
   const load = async () => {
+    const current = (loads.current += 1);
     const [found, history] = await Promise.allSettled([
       details(bucket, name),
       listVersions(bucket, name, undefined),
     ]);
+    if (current !== loads.current) return;
     setAbout(found.status === "fulfilled" ? found.value : undefined);
     // Keys that only begin with this name come after all of its versions.
     const own =
@@ -66,10 +73,8 @@ export function ObjectPanel({ user, bucket, name, onClose, onChange }: Props) {
         : undefined,
     );
   };
-  useEffect(() => {
-    void load();
-    title.current?.focus();
-  }, []);
+  useEffect(() => void load(), [revision]);
+  useEffect(() => title.current?.focus(), []);
   useEffect(() => {
     const close = (event: KeyboardEvent) =>
       event.key === "Escape" && !document.querySelector("dialog[open]") && onClose();
@@ -78,17 +83,16 @@ export function ObjectPanel({ user, bucket, name, onClose, onChange }: Props) {
   }, []);
   const change = async (work: Promise<unknown>) => {
     setDoomed(undefined);
+    setReplacing(undefined);
     try {
       await work;
-      await load();
       onChange();
     } catch (error) {
       setProblem(error);
     }
   };
   const erase = async (about: ObjectDetails) => {
-    const isKept = (await versioning(bucket).catch(() => "")) === "Enabled";
-    if (isKept) return change(remove(bucket, name));
+    if (await keepsVersions(bucket)) return change(remove(bucket, name));
     setDoomed({
       key: name,
       isFolder: false,
@@ -114,7 +118,17 @@ export function ObjectPanel({ user, bucket, name, onClose, onChange }: Props) {
     const expiry = Number(new FormData(event.currentTarget as HTMLFormElement).get("expiry"));
     share(target(bucket, name), expiry).then(setLink, setProblem);
   };
-  const isDeleted = versions.some((entry) => entry.isLatest && entry.isDeleted);
+  const bringBack = async (version: Entry) => {
+    // While versioning is suspended, a write replaces the version with the id `null`.
+    const isLost = versions.some(
+      ({ versionId, isDeleted }) =>
+        versionId === "null" && !isDeleted && versionId !== version.versionId,
+    );
+    if (isLost && !(await keepsVersions(bucket))) return setReplacing(version);
+    await change(restore(bucket, name, version.versionId!));
+  };
+  const marker = versions.find((entry) => entry.isLatest && entry.isDeleted);
+  const isDeleted = !!marker;
   return (
     <aside aria-label="Object">
       <header class="row">
@@ -122,23 +136,38 @@ export function ObjectPanel({ user, bucket, name, onClose, onChange }: Props) {
           <Name of={name} />
         </h2>
         <span class="grow" />
-        <button class="plain" onClick={onClose} aria-label="Close">
-          Close
+        <button class="icon" onClick={onClose} aria-label="Close" title="Close">
+          <X />
         </button>
       </header>
       <Problem of={problem} />
-      {isDeleted && <p>This object is deleted. Its older versions can come back.</p>}
+      {marker && (
+        <p class="row">
+          This object is deleted. Its older versions can come back.
+          {versions[1]?.isDeleted === false && (
+            <button onClick={() => change(remove(bucket, name, marker.versionId))}>
+              <ArchiveRestore />
+              Undo the deletion
+            </button>
+          )}
+        </p>
+      )}
       {about && !isDeleted && (
         <>
           <p class="row">
-            <button onClick={() => download(bucket, name).catch(setProblem)}>Download</button>
+            <button onClick={() => download(bucket, name).catch(setProblem)}>
+              <Download />
+              Download
+            </button>
             {user.is_operator && (
               <a class="button plain" href={address({ page: "where", bucket, key: name })}>
+                <MapPin />
                 Where is it?
               </a>
             )}
             <span class="grow" />
             <button class="plain bad" onClick={() => erase(about)}>
+              <Trash2 />
               Delete
             </button>
           </p>
@@ -147,6 +176,7 @@ export function ObjectPanel({ user, bucket, name, onClose, onChange }: Props) {
             bucket={bucket}
             name={name}
             type={about.type}
+            encoding={about.encoding}
             size={about.size}
           />
           <dl>
@@ -158,7 +188,7 @@ export function ObjectPanel({ user, bucket, name, onClose, onChange }: Props) {
             <dd>
               <Name of={about.type} />
             </dd>
-            <dt>Changed</dt>
+            <dt>Modified</dt>
             <dd>{exact(about.modified)}</dd>
             {about.lock && (
               <>
@@ -181,7 +211,10 @@ export function ObjectPanel({ user, bucket, name, onClose, onChange }: Props) {
                 ))}
               </select>
             </label>
-            <button class="plain">Make link</button>
+            <button class="plain">
+              <Link />
+              Make link
+            </button>
           </form>
           {link && <Copy text={link} />}
           {user.expires_ms && (
@@ -207,10 +240,7 @@ export function ObjectPanel({ user, bucket, name, onClose, onChange }: Props) {
                 </td>
                 <td class="number">
                   {!version.isLatest && !version.isDeleted && (
-                    <button
-                      class="plain"
-                      onClick={() => change(restore(bucket, name, version.versionId!))}
-                    >
+                    <button class="plain" onClick={() => bringBack(version)}>
                       Restore
                     </button>
                   )}
@@ -233,6 +263,18 @@ export function ObjectPanel({ user, bucket, name, onClose, onChange }: Props) {
           </table>
           {hasMore && <p class="quiet">Only the newest {versions.length} versions are shown.</p>}
         </>
+      )}
+      {replacing && (
+        <Confirm
+          title={`Replace ${visible(name)} for good`}
+          verb="Replace"
+          onYes={() => change(restore(bucket, name, replacing.versionId!))}
+          onNo={() => setReplacing(undefined)}
+        >
+          <p>
+            Versioning is suspended, so the version that was stored without it cannot come back.
+          </p>
+        </Confirm>
       )}
       {doomed && (
         <Confirm

@@ -1,29 +1,59 @@
-// Buckets, and what is in them: folders of any size, upload, download, delete, and bringing deleted
-// objects back.
+// What is in a bucket: folders of any size, search, upload, download, delete, and restoring deleted
+// objects.
 
-import { useCallback, useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
+import {
+  ArchiveRestore,
+  Download,
+  FolderDown,
+  FolderUp,
+  Images,
+  RefreshCw,
+  Upload,
+} from "lucide-preact";
+import { useCallback, useEffect, useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 import {
   type Account,
-  type Bucket,
   type Entry,
-  buckets,
+  download,
+  downloadZip,
   isDenied,
   list,
   listVersions,
   remove,
+  usage,
 } from "./api";
+import { Buckets } from "./buckets";
 import { Chosen } from "./selection";
-import { count, visible } from "./format";
+import { count, quoted, visible } from "./format";
 import { DeniedFolder } from "./denied-folder";
-import { NewBucket } from "./new-bucket";
+import { EntryIcon, Thumbnail } from "./icons";
+import { NewFolder } from "./new-folder";
 import { ObjectPanel } from "./object";
-import { Name, Problem, Rows, Size, Time } from "./components";
+import { Command, Name, Problem, Rows, Size, Time } from "./components";
 import { type Route, address, go } from "./route";
-import { BucketHead } from "./setting";
+import { SearchField, SearchStatus, useSearch } from "./search";
+import { BucketHead, useLoaded } from "./setting";
+import { BY_NAME, type Order, SortHead, isByName, sorted } from "./sort";
 import { add, dropped, isOpen, uploads, watch } from "./uploads";
 
+/** Maximum number of entries that are loaded in order to sort them. */
+const SORTED_MAX = 100_000;
+const THUMBNAILS_ITEM = "ferrozone-thumbnails";
+
+const VALUES: Record<string, (entry: Entry) => string | number> = {
+  name: ({ key }) => key,
+  size: ({ size }) => size,
+  modified: ({ modified }) => modified?.getTime() ?? 0,
+};
+
+/** Returns the folders, and then the objects. */
+function arranged(entries: Entry[], order: Order): Entry[] {
+  const all = isByName(order) ? entries : sorted(entries, order, VALUES[order.column]!);
+  return all.filter(({ isFolder }) => isFolder).concat(all.filter(({ isFolder }) => !isFolder));
+}
+
 export function Objects({ place, user }: { place: Route; user: Account }) {
-  if (!place.bucket) return <Buckets user={user} />;
+  if (!place.bucket) return <Buckets key={place.text} place={place} user={user} />;
   // A new key makes a new list for each folder, so that nothing of the last one is left.
   return (
     <Folder
@@ -35,54 +65,17 @@ export function Objects({ place, user }: { place: Route; user: Account }) {
   );
 }
 
-function Buckets({ user }: { user: Account }) {
-  const [all, setAll] = useState<Bucket[]>();
-  const [problem, setProblem] = useState<unknown>();
-  const load = () => buckets().then(setAll, setProblem);
-  useEffect(() => void load(), []);
-  return (
-    <>
-      <header class="row">
-        <h1>{all ? count(all.length, "bucket") : "Buckets"}</h1>
-        <span class="grow" />
-        <NewBucket onCreated={load} />
-      </header>
-      <Problem of={problem} />
-      <Rows
-        items={all ?? []}
-        columns={2}
-        head={
-          <tr>
-            <th>Name</th>
-            <th class="number">Created</th>
-          </tr>
-        }
-        row={(bucket) => (
-          <tr key={bucket.name}>
-            <td class="key">
-              <a href={address({ page: "objects", bucket: bucket.name })}>{bucket.name}</a>
-            </td>
-            <td class="number">
-              <Time at={bucket.created} />
-            </td>
-          </tr>
-        )}
-        empty={
-          all
-            ? `${user.is_operator ? "" : "Your account has no bucket that you may use. "}A bucket holds objects. Name one above, or run: ferrozone mb s3://demo`
-            : !problem && "Loading"
-        }
-      />
-    </>
-  );
-}
-
 function Folder({ place, bucket, user }: { place: Route; bucket: string; user: Account }) {
   const prefix = place.prefix ?? "";
   const showsDeleted = place.deleted === "yes";
-  const [entries, setEntries] = useState<Entry[]>([]);
+  const [listed, setListed] = useState<Entry[]>([]);
   const [next, setNext] = useState<Record<string, string> | undefined>({});
-  const [begin, setBegin] = useState("");
+  const [text, setText] = useState("");
+  const [order, setOrder] = useState(BY_NAME);
+  const [loadsAll, setLoadsAll] = useState(false);
+  const [hasThumbnails, setThumbnails] = useState(localStorage.getItem(THUMBNAILS_ITEM) === "true");
+  const [isPreparing, setPreparing] = useState(false);
+  const [refusal, setRefusal] = useState<unknown>();
   const [problem, setProblem] = useState<unknown>();
   const [chosen, setChosen] = useState(new Map<string, Entry>());
   const [isOver, setOver] = useState(false);
@@ -91,34 +84,41 @@ function Folder({ place, bucket, user }: { place: Route; bucket: string; user: A
   const round = useRef(0);
   const picker = useRef<HTMLInputElement>(null);
   const folderPicker = useRef<HTMLInputElement>(null);
-  const search = useRef<HTMLInputElement>(null);
+
+  const total = useLoaded(async () => (prefix || showsDeleted ? undefined : usage(bucket))).value;
+  const query = { buckets: [bucket], prefix, text, isDeleted: showsDeleted };
+  const search = useSearch(query, round.current);
+  const found = search?.result.matches ?? listed;
+  const entries = useMemo(() => arranged(found, order), [found, order]);
+  const isPartial = !search && !!next && listed.length > 0;
 
   const more = useCallback(async () => {
     if (isLoading.current || !next || problem) return;
     isLoading.current = true;
     const current = round.current;
     try {
-      const from = prefix + begin;
       const page = await (showsDeleted
-        ? listVersions(bucket, from, "/", next)
-        : list(bucket, from, next));
+        ? listVersions(bucket, prefix, "/", next)
+        : list(bucket, prefix, next));
       if (current !== round.current) return;
       const shown = showsDeleted
         ? page.entries.filter((entry) => entry.isFolder || (entry.isDeleted && entry.isLatest))
-        : page.entries;
+        : // The empty object that stands for this folder is not in it.
+          page.entries.filter(({ key, size }) => key !== prefix || size > 0 || !key.endsWith("/"));
       // Until its first page is there, a new list leaves the old one on the screen.
-      setEntries((known) => (Object.keys(next).length === 0 ? shown : [...known, ...shown]));
+      setListed((known) => (Object.keys(next).length === 0 ? shown : [...known, ...shown]));
       setNext(page.next);
     } catch (error) {
       if (current === round.current) setProblem(error);
     } finally {
       if (current === round.current) isLoading.current = false;
     }
-  }, [next, problem, begin]);
+  }, [next, problem]);
   // A new list begins at once, wherever the old one is scrolled to.
   useEffect(() => {
-    if (next && Object.keys(next).length === 0) void more();
-  }, [more]);
+    const isNew = next && Object.keys(next).length === 0;
+    if (isNew || (loadsAll && listed.length < SORTED_MAX)) void more();
+  }, [more, loadsAll]);
   const reload = () => {
     round.current += 1;
     isLoading.current = false;
@@ -139,16 +139,6 @@ function Folder({ place, bucket, user }: { place: Route; bucket: string; user: A
       wasOpen = hasOpen;
       newestId = Math.max(newestId, lastId);
     });
-  }, []);
-
-  useEffect(() => {
-    const find = (event: KeyboardEvent) => {
-      if (event.key !== "/" || event.target instanceof HTMLInputElement) return;
-      event.preventDefault();
-      search.current?.focus();
-    };
-    addEventListener("keydown", find);
-    return () => removeEventListener("keydown", find);
   }, []);
 
   const drop = async (event: DragEvent) => {
@@ -189,26 +179,37 @@ function Folder({ place, bucket, user }: { place: Route; bucket: string; user: A
         : new Map(entries.map((entry) => [entry.key, entry])),
     );
   /** Stands for all that the folder holds, as a chosen folder does in a list. */
-  const chooseAllBelow = () => {
-    const whole = {
-      key: prefix + begin,
-      isFolder: true,
-      isDeleted: false,
-      isLatest: true,
-      size: 0,
-    };
-    setChosen(new Map([[whole.key, whole]]));
+  const whole = { key: prefix, isFolder: true, isDeleted: false, isLatest: true, size: 0 };
+  const changeText = (text: string) => {
+    setText(text);
+    setChosen(new Map());
+  };
+  const toggleThumbnails = () => {
+    localStorage.setItem(THUMBNAILS_ITEM, String(!hasThumbnails));
+    setThumbnails(!hasThumbnails);
+  };
+  const save = async (entry: Entry) => {
+    setRefusal(undefined);
+    try {
+      if (!entry.isFolder) return await download(bucket, entry.key);
+      setPreparing(true);
+      await downloadZip(bucket, entry.key, [entry]);
+    } catch (error) {
+      setRefusal(error);
+    }
+    setPreparing(false);
   };
   const undelete = async (key: string, marker: string) => {
     try {
       await remove(bucket, key, marker);
       reload();
     } catch (error) {
-      setProblem(error);
+      setRefusal(error);
     }
   };
 
   const isListDenied = isDenied(problem) && !!next && entries.length === 0;
+  const head = { order, onOrder: setOrder };
   const link = (change: Partial<Route>) => address({ ...place, key: undefined, ...change });
   return (
     <div
@@ -222,24 +223,34 @@ function Folder({ place, bucket, user }: { place: Route; bucket: string; user: A
     >
       <BucketHead bucket={bucket} page="objects" prefix={prefix} deleted={place.deleted} />
       <div class="row tools">
-        <input
-          ref={search}
-          type="search"
-          aria-label="Show names that begin with"
-          placeholder="Name begins with"
-          value={begin}
-          onInput={(event) => {
-            setBegin(event.currentTarget.value);
-            reload();
-          }}
-        />
-        <a class="button plain" href={link({ deleted: showsDeleted ? undefined : "yes" })}>
-          {showsDeleted ? "Show objects" : "Show deleted"}
+        <SearchField label="Search this folder and below" text={text} onInput={changeText} />
+        <a
+          class="button plain"
+          href={link({ deleted: showsDeleted ? undefined : "yes" })}
+          title={showsDeleted ? "Show objects" : "Show deleted"}
+          aria-current={showsDeleted}
+        >
+          <ArchiveRestore />
+          <span class="label">{showsDeleted ? "Show objects" : "Show deleted"}</span>
         </a>
-        <span class="grow" />
-        <button class="plain" onClick={reload}>
-          Refresh
+        <button
+          class="plain square"
+          aria-label="Thumbnails"
+          title="Thumbnails"
+          aria-pressed={hasThumbnails}
+          onClick={toggleThumbnails}
+        >
+          <Images />
         </button>
+        <button class="plain square" aria-label="Refresh" title="Refresh" onClick={reload}>
+          <RefreshCw />
+        </button>
+        <span class="grow" />
+        <button class="plain" title="Download as zip" onClick={() => save(whole)}>
+          <FolderDown />
+          <span class="label">Download as zip</span>
+        </button>
+        <NewFolder bucket={bucket} prefix={prefix} />
         <input
           ref={picker}
           type="file"
@@ -256,10 +267,18 @@ function Folder({ place, bucket, user }: { place: Route; bucket: string; user: A
           onChange={pick}
           aria-label="Folder to upload"
         />
-        <button class="plain" onClick={() => folderPicker.current?.click()}>
-          Upload folder
+        <button
+          class="plain desktop"
+          title="Upload folder"
+          onClick={() => folderPicker.current?.click()}
+        >
+          <FolderUp />
+          <span class="label">Upload folder</span>
         </button>
-        <button onClick={() => picker.current?.click()}>Upload files</button>
+        <button onClick={() => picker.current?.click()}>
+          <Upload />
+          Upload files
+        </button>
       </div>
       {showsDeleted && (
         <p class="quiet">
@@ -271,10 +290,30 @@ function Folder({ place, bucket, user }: { place: Route; bucket: string; user: A
       ) : (
         <Problem of={problem} onRetry={reload} />
       )}
-      {next && entries.length > 0 && chosen.size === entries.length && (
+      <Problem of={refusal} />
+      {isPreparing && (
+        <p class="note" role="status">
+          Counting the objects for the zip file
+        </p>
+      )}
+      {search && <SearchStatus scan={search} total={total?.objects} />}
+      {isPartial && !isByName(order) && (
+        <p class="row note" role="status">
+          <span class="warning">
+            Only the first {count(listed.length, "name")} are loaded and sorted. The folder has
+            more.
+          </span>
+          {listed.length < SORTED_MAX && (
+            <button class="plain" onClick={() => setLoadsAll(!loadsAll)}>
+              {loadsAll ? "Stop" : "Load all"}
+            </button>
+          )}
+        </p>
+      )}
+      {isPartial && chosen.size === entries.length && (
         <p class="row note">
           There is more than the {entries.length.toLocaleString("en")} that are chosen.
-          <button class="plain" onClick={chooseAllBelow}>
+          <button class="plain" onClick={() => setChosen(new Map([[prefix, whole]]))}>
             Choose everything in this folder
           </button>
         </p>
@@ -289,8 +328,9 @@ function Folder({ place, bucket, user }: { place: Route; bucket: string; user: A
           />
           <Rows
             items={entries}
-            columns={4}
-            onEnd={more}
+            columns={5}
+            isTall={hasThumbnails}
+            onEnd={!search && isByName(order) ? more : undefined}
             head={
               <tr>
                 <th class="check">
@@ -303,9 +343,19 @@ function Folder({ place, bucket, user }: { place: Route; bucket: string; user: A
                     />
                   )}
                 </th>
-                <th>Name</th>
-                <th class="number">{!showsDeleted && "Size"}</th>
-                <th class="number">{showsDeleted ? "Deleted" : "Changed"}</th>
+                <SortHead column="name" title="Name" {...head} />
+                {showsDeleted ? (
+                  <th class="number restore" />
+                ) : (
+                  <SortHead column="size" title="Size" class="number" {...head} />
+                )}
+                <SortHead
+                  column="modified"
+                  title={showsDeleted ? "Deleted" : "Modified"}
+                  class="number"
+                  {...head}
+                />
+                <th class="action" />
               </tr>
             }
             row={(entry) => (
@@ -321,11 +371,19 @@ function Folder({ place, bucket, user }: { place: Route; bucket: string; user: A
                   )}
                 </td>
                 <td class="key">
-                  <a href={entry.isFolder ? link({ prefix: entry.key }) : link({ key: entry.key })}>
+                  <a
+                    class="entry"
+                    href={entry.isFolder ? link({ prefix: entry.key }) : link({ key: entry.key })}
+                  >
+                    {hasThumbnails ? (
+                      <Thumbnail key={entry.modified?.getTime()} bucket={bucket} entry={entry} />
+                    ) : (
+                      <EntryIcon of={entry} />
+                    )}
                     <Name of={entry.key.slice(prefix.length) || entry.key} />
                   </a>
                 </td>
-                <td class="number">
+                <td class={showsDeleted ? "number restore" : "number"}>
                   {entry.isDeleted && entry.versionId && (
                     <button class="plain" onClick={() => undelete(entry.key, entry.versionId!)}>
                       Restore
@@ -334,16 +392,33 @@ function Folder({ place, bucket, user }: { place: Route; bucket: string; user: A
                   {!entry.isFolder && !entry.isDeleted && <Size bytes={entry.size} />}
                 </td>
                 <td class="number">{entry.modified && <Time at={entry.modified} />}</td>
+                <td class="action">
+                  {!showsDeleted && (
+                    <button
+                      class="icon"
+                      aria-label={`Download ${visible(entry.key)}`}
+                      title={entry.isFolder ? "Download as zip" : "Download"}
+                      onClick={() => save(entry)}
+                    >
+                      <Download />
+                    </button>
+                  )}
+                </td>
               </tr>
             )}
             empty={
-              next
-                ? !problem && "Loading"
-                : showsDeleted
-                  ? "There are none."
-                  : begin
-                    ? "No name here begins like this."
-                    : `Nothing here yet. Drop files or folders on this page, or run: ferrozone cp FILE s3://${bucket}/${visible(prefix)}`
+              search ? (
+                search.state === "done" && "No name contains this."
+              ) : next ? (
+                !problem && "Loading"
+              ) : showsDeleted ? (
+                "There are none."
+              ) : (
+                <>
+                  Nothing here yet. Drop files or folders on this page, or run{" "}
+                  <Command text={`ferrozone cp FILE ${quoted(`s3://${bucket}/${prefix}`)}`} />
+                </>
+              )
             }
           />
         </div>
@@ -353,6 +428,7 @@ function Folder({ place, bucket, user }: { place: Route; bucket: string; user: A
             user={user}
             bucket={bucket}
             name={place.key}
+            revision={round.current}
             onClose={close}
             onChange={reload}
           />

@@ -1,17 +1,22 @@
 // Is the store healthy? One sentence, then what it rests on.
 
+import { CircleAlert, CircleCheck, TriangleAlert } from "lucide-preact";
+import type { ComponentChildren } from "preact";
 import { useEffect, useState } from "preact/hooks";
 import type { Activity, ClusterStatus, DatanodeInfo, Loss } from "./admin-api";
 import { summary } from "./activity";
 import { type Account, admin } from "./api";
 import { Charts, charts, useHistory } from "./charts";
 import { ago, count } from "./format";
-import { Copy, Name, Problem, Size, Time } from "./components";
+import { Command, Copy, Name, Problem, Size, Time } from "./components";
 import { Problems } from "./problems";
+import { LargestBuckets } from "./space";
 import { liveness, useStatus } from "./status";
 
 /** For more datanodes, the question what each one's loss would cost takes too long. */
 const LOSSES_MAX = 12;
+/** The size of each bucket costs a request, so the overview leaves more to the page Space. */
+const BUCKETS_MAX = 200;
 /** A shorter time says too little about how fast the disks fill up. */
 const TREND_MS_MIN = 6 * 3_600_000;
 const DAY_MS = 24 * 3_600_000;
@@ -36,6 +41,7 @@ export function Overview({ user }: { user: Account }) {
   const free = disks.reduce((sum, disk) => sum + disk.available_bytes, 0);
   // What no data here can explain, even if there are three copies of all of it.
   const foreign = om ? capacity - free - 3 * (om.bytes + om.deletion_bytes) : 0;
+  const allDisks = datanodes.flatMap((datanode) => datanode.disks).length;
   const worst = problems[0]?.severity;
   return (
     <div class="page">
@@ -45,6 +51,7 @@ export function Overview({ user }: { user: Account }) {
         ) : (
           <>
             <span class={worst === "critical" ? "bad" : worst ? "warning" : "good"}>
+              {worst === "critical" ? <CircleAlert /> : worst ? <TriangleAlert /> : <CircleCheck />}
               {verdict(status)}
             </span>{" "}
             <Risk lone={lone} datanodes={datanodes} live={live.length} hasKeys={om?.keys !== 0} />
@@ -52,44 +59,51 @@ export function Overview({ user }: { user: Account }) {
         )}
       </h1>
       <p class="quiet">
-        As of <Time at={asOf} />. In a terminal: <code>ferrozone admin status</code>
+        As of <Time at={asOf} />. In a terminal: <Command text="ferrozone admin status" />
       </p>
       <Problem of={problem} />
       <Problems of={status} />
-      {user.is_operator && om?.keys === 0 && <FirstSteps url={user.s3_url} />}
-      <h2>Space</h2>
-      <p>
-        <Size bytes={free} /> of <Size bytes={capacity} /> free
+      <div class="figures">
+        {om && (
+          <Figure name="Used" href="#/space" value={<Size bytes={om.bytes} />}>
+            {om.deletion_bytes > 0 ? (
+              <>
+                and <Size bytes={om.deletion_bytes} /> deleted, not yet free
+              </>
+            ) : (
+              "by objects"
+            )}
+          </Figure>
+        )}
+        <Figure name="Free" href="#/cluster?section=disks" value={<Size bytes={free} />}>
+          of <Size bytes={capacity} />
+          <progress max={capacity || 1} value={capacity - free} aria-label="Used space" />
+        </Figure>
+        {om && <Figure name="Objects" href="#/objects" value={om.keys.toLocaleString("en")} />}
+        {om && <Figure name="Buckets" href="#/objects" value={om.buckets.toLocaleString("en")} />}
+        <Figure name="Disks" href="#/cluster?section=disks" value={disks.length}>
+          {disks.length < allDisks ? (
+            <span class="bad">{allDisks - disks.length} more not working</span>
+          ) : (
+            `on ${count(datanodes.length, "datanode")}`
+          )}
+        </Figure>
+      </div>
+      <p class="quiet">
         {om?.default_replication === "Three" && (
           <>
-            , room for <Size bytes={free / 3} /> in three copies
+            There is room for <Size bytes={free / 3} /> in three copies.{" "}
           </>
         )}
-        . <Trend day={day.value} />{" "}
-        {om && om.keys > 0 && (
-          <>
-            {count(om.keys, "object")} in {count(om.buckets, "bucket")} hold{" "}
-            <Size bytes={om.bytes} />.{" "}
-          </>
-        )}
-        {!!om?.deletion_bytes && (
-          <>
-            <Size bytes={om.deletion_bytes} /> are deleted and not yet free.{" "}
-          </>
-        )}
+        <Trend day={day.value} />{" "}
         {foreign > capacity / 10 && (
           <>
             Other files on these disks take <Size bytes={foreign} />.
           </>
         )}
       </p>
-      <meter
-        min={0}
-        max={capacity || 1}
-        high={capacity * 0.9}
-        value={capacity - free}
-        aria-label="Used space"
-      />
+      {user.is_operator && om?.keys === 0 && <FirstSteps url={user.s3_url} />}
+      {om && om.buckets <= BUCKETS_MAX && <LargestBuckets />}
       {hour.value && <LastHour hour={hour.value} />}
       <h2>{count(datanodes.length, "datanode")}</h2>
       <table>
@@ -135,6 +149,24 @@ export function Overview({ user }: { user: Account }) {
       </table>
       {!!repair?.copies.length && <p>{count(repair.copies.length, "container")} being copied.</p>}
     </div>
+  );
+}
+
+type FigureProps = {
+  name: string;
+  href: string;
+  value: ComponentChildren;
+  children?: ComponentChildren;
+};
+
+/** A main number, which leads to its details. */
+function Figure({ name, href, value, children }: FigureProps) {
+  return (
+    <a href={href}>
+      <span class="quiet">{name}</span>
+      <strong>{value}</strong>
+      <span class="quiet">{children}</span>
+    </a>
   );
 }
 
@@ -249,7 +281,7 @@ function FirstSteps({ url }: { url: string }) {
           <Copy text="ferrozone mb s3://demo" />
         </li>
         <li>
-          Store a file, or drop it on <a href="#/objects">Objects</a>
+          Store a file, or drop it on <a href="#/objects">a bucket’s page</a>
           <Copy text="ferrozone cp README.md s3://demo/" />
         </li>
         <li>

@@ -1,18 +1,79 @@
-// Ctrl-K: goes to a page, a bucket or a folder by a few letters of its name.
+// Ctrl-K: goes to a page, a setting, a bucket or a folder by a few letters of its name.
 
-import { useLayoutEffect, useRef, useState } from "preact/hooks";
+import { Search as SearchIcon } from "lucide-preact";
+import { useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 import { buckets, list } from "./api";
 import { Name } from "./components";
-import { type Route, go } from "./route";
+import { type Route, go, placeOf } from "./route";
+import { matcher } from "./search";
 
-type PaletteItem = { name: string; kind: string; place: Route };
+/** `terms` are other words by which it is found. */
+type PaletteItem = { name: string; kind: string; place: Route; terms?: string };
 const SHOWN = 12;
+
+/** What each bucket has: its name, page, id and other terms. */
+const SETTINGS: [string, string, string?, string?][] = [
+  ["Settings", "bucket", undefined, "delete bucket, connect a client"],
+  ["Versioning", "bucket", "versions", "versions"],
+  ["Object Lock", "bucket", "lock", "retention, legal hold, worm"],
+  ["Lifecycle rules", "bucket", "lifecycle", "expiration, expiry, ilm"],
+  ["Encryption", "bucket", "encryption", "sse, kms"],
+  ["Quota", "bucket", "quota", "limit"],
+  ["Replicas", "bucket", "copies", "replication"],
+  ["Website", "bucket", "website", "static hosting"],
+  ["CORS", "bucket", "cors", "cross-origin"],
+  ["Access log", "bucket", "log", "logging"],
+  ["Tags", "bucket", "tags", "tagging"],
+  ["Incomplete multipart uploads", "bucket", "uploads"],
+  ["Bucket policy", "access", "policy"],
+  ["Public access", "access", "public", "anonymous, block"],
+  ["Object ownership", "access", "owners"],
+  ["Grants (ACL)", "access", "grants"],
+];
+const OPERATOR_SETTINGS = ["quota", "copies"];
+
+/** Parts of pages. Each is offered to those who have its page. */
+const PARTS: [string, Route, string?][] = [
+  ["Create bucket", { page: "objects" }, "new"],
+  ["What takes the space", { page: "space" }, "treemap, usage, size"],
+  ["Health", { page: "overview" }, "status, problems"],
+  ["New key for an app", { page: "keys", setting: "new" }, "create access key, service account"],
+  ["New user", { page: "users", setting: "new" }, "create"],
+  ["New group", { page: "groups", setting: "new" }, "create"],
+  ["New policy", { page: "policies", setting: "new" }, "create"],
+  ["Datanodes", { page: "cluster", section: "datanodes" }, "decommission, maintenance"],
+  ["Disks", { page: "cluster", section: "disks" }, "drives, scrub"],
+  ["Containers", { page: "cluster", section: "containers" }, "repair"],
+  ["Metadata", { page: "cluster", section: "metadata" }, "raft, om, scm"],
+  ["Workers", { page: "cluster", section: "workers" }, "pause"],
+  ["Latest requests", { page: "activity" }, "errors, latency, trace"],
+];
 
 type Props = {
   pages: { path: string; name: string }[];
   /** What is open: names are looked up here first. */
   place: Route;
+  isOperator: boolean;
 };
+
+/** Returns the settings of a bucket. */
+function settingsOf(bucket: string, isOperator: boolean): PaletteItem[] {
+  const settings = SETTINGS.filter(
+    ([, , id]) => isOperator || !OPERATOR_SETTINGS.includes(id ?? ""),
+  );
+  return [
+    ...settings.map(([name, page, setting, terms]) => ({
+      name,
+      terms,
+      place: { page, bucket, setting },
+    })),
+    {
+      name: "Deleted objects",
+      terms: "restore, undelete",
+      place: { page: "objects", bucket, deleted: "yes" },
+    },
+  ].map((item) => ({ ...item, name: `${item.name} of ${bucket}`, kind: "setting" }));
+}
 
 export function Palette(props: Props) {
   const [isOpen, setOpen] = useState(false);
@@ -28,14 +89,15 @@ export function Palette(props: Props) {
   return (
     <>
       <button class="plain find" onClick={() => setOpen(true)}>
-        Find <kbd>Ctrl K</kbd>
+        <SearchIcon />
+        <span class="grow clip">Find a page, setting or object</span> <kbd>Ctrl K</kbd>
       </button>
       {isOpen && <Search {...props} onClose={() => setOpen(false)} />}
     </>
   );
 }
 
-function Search({ pages, place, onClose }: Props & { onClose: () => void }) {
+function Search({ pages, place, isOperator, onClose }: Props & { onClose: () => void }) {
   const dialog = useRef<HTMLDialogElement>(null);
   const [text, setText] = useState("");
   const [all, setAll] = useState<PaletteItem[]>([]);
@@ -66,25 +128,40 @@ function Search({ pages, place, onClose }: Props & { onClose: () => void }) {
     if (!text || !bucket) return;
     let isCurrent = true;
     const show = (page: Awaited<ReturnType<typeof list>>) => {
-      const folder = beginning.replace(/[^/]*$/, "");
-      const goals = page.entries.slice(0, SHOWN).map(({ key, isFolder }) => ({
-        name: `${bucket}/${key}`,
-        kind: isFolder ? "folder" : "object",
-        place: isFolder
-          ? { page: "objects", bucket, prefix: key }
-          : { page: "objects", bucket, prefix: folder, key },
+      const goals = page.entries.slice(0, SHOWN).map((entry) => ({
+        name: `${bucket}/${entry.key}`,
+        kind: entry.isFolder ? "folder" : "object",
+        place: placeOf(bucket, entry),
       }));
       if (isCurrent) setBelow(goals);
     };
     list(bucket, beginning).then(show, () => {});
     return () => void (isCurrent = false);
   }, [text]);
-  const goals = pages.map(({ path, name }) => ({ name, kind: "page", place: { page: path } }));
-  const words = text.toLowerCase().split(/\s+/);
-  const matching = [...goals, ...all].filter(({ name }) =>
-    words.every((word) => name.toLowerCase().includes(word)),
+  const goals = useMemo((): PaletteItem[] => {
+    const parts = PARTS.filter(([, { page }]) => pages.some(({ path }) => path === page));
+    // The settings of the open bucket come first.
+    const names = new Set([place.bucket ?? [], ...all.map(({ name }) => name)].flat());
+    return [
+      ...pages.map(({ path, name }) => ({ name, kind: "page", place: { page: path } })),
+      ...all,
+      ...parts.map(([name, place, terms]) => ({ name, kind: "page", place, terms })),
+      ...[...names].flatMap((bucket) => settingsOf(bucket, isOperator)),
+    ];
+  }, [all]);
+  const isMatch = matcher(text);
+  // The name of a bucket alone does not ask for all of its settings.
+  const matching = goals.filter(
+    ({ name, terms = "", kind, place }) =>
+      isMatch(`${name} ${terms}`) && !(kind === "setting" && isMatch(place.bucket!)),
   );
   const shown = [...matching, ...below].slice(0, SHOWN);
+  if (text.trim())
+    shown.push({
+      name: `Search all buckets for “${text}”`,
+      kind: "search",
+      place: { page: "objects", text },
+    });
   const current = Math.min(chosen, shown.length - 1);
   const open = (goal?: PaletteItem) => {
     if (!goal) return;
@@ -106,8 +183,8 @@ function Search({ pages, place, onClose }: Props & { onClose: () => void }) {
         aria-expanded="true"
         aria-controls="goals"
         aria-activedescendant={`goal${current}`}
-        aria-label="Page, bucket, or bucket/key"
-        placeholder="Page, bucket, or bucket/key"
+        aria-label="Page, setting, bucket or object"
+        placeholder="Page, setting, bucket or object"
         spellcheck={false}
         value={text}
         onInput={(event) => {
@@ -131,11 +208,6 @@ function Search({ pages, place, onClose }: Props & { onClose: () => void }) {
           </li>
         ))}
       </ul>
-      {shown.length === 0 && (
-        <p class="quiet">
-          No page or bucket is named so. For an object, type its bucket first: photos/2026
-        </p>
-      )}
     </dialog>
   );
 }

@@ -19,16 +19,23 @@ type Template = {
 
 const ARN = "arn:aws:s3:::";
 const READ = ["s3:GetObject", "s3:ListBucket"];
+
+/** Returns the statement that lets anyone read a folder. Nothing or a slash is the whole bucket. */
+export function publicRead(bucket: string, folder: string): object {
+  const prefix = folder.replace(/^\/+/, "").replace(/\*$/, "").replace(/[^/]$/, "$&/");
+  return {
+    Effect: "Allow",
+    Principal: "*",
+    Action: "s3:GetObject",
+    Resource: `${ARN}${bucket}/${prefix}*`,
+  };
+}
+
 const TEMPLATES: Template[] = [
   {
     name: "Anyone may read a folder",
-    asks: "Folder, such as public/",
-    statement: (bucket, prefix) => ({
-      Effect: "Allow",
-      Principal: "*",
-      Action: "s3:GetObject",
-      Resource: `${ARN}${bucket}/${prefix}*`,
-    }),
+    asks: "Folder, such as public/, or / for all",
+    statement: publicRead,
   },
   {
     name: "A user may read",

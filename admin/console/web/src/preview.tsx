@@ -1,26 +1,34 @@
 // Shows an object where the browser can do so without running anything of it: pictures, sound,
 // films, PDF, and the beginning of texts and tables.
 
-import { parquetMetadataAsync, parquetReadObjects } from "hyparquet";
+import { Gunzip } from "fflate";
+import { Maximize2, X } from "lucide-preact";
 import type { ComponentChildren } from "preact";
 import { useEffect, useState } from "preact/hooks";
-import { s3, target, ticketUrl } from "./api";
+import { s3, s3Url, sessionHeaders, target, ticketUrl } from "./api";
 import { rowsOf } from "./csv";
+import { mediaType } from "./file-types";
 import { count, lines, visible } from "./format";
 import { Grid, Markdown } from "./markdown";
-import { Problem } from "./components";
+import { Modal, Problem } from "./components";
+import type { ParquetRequest, ParquetTable } from "./parquet-worker";
 
 /** The part of a text that is shown. */
-const TEXT_BYTES = 64 * 2 ** 10;
-const ROWS = 50;
-/** What must be read whole to be shown may not be longer. */
+const TEXT_BYTES = 256 * 2 ** 10;
+const ROWS = 200;
+/** What must be read whole to be shown may not be longer, also after it is decompressed. */
 const WHOLE_BYTES_MAX = 64 * 2 ** 20;
+/** Compressed bytes that are decompressed at once. They can grow a thousandfold. */
+const GZIP_STEP_BYTES = 4096;
+const PARQUET_TIMEOUT_MS = 60_000;
+/** Asks for the stored bytes. The browser cannot decode a range, and decodes without any limit. */
+const AS_STORED = { "response-content-encoding": "identity" };
 const TEXT_TYPE =
   /^(text\/|application\/(json|xml|yaml|toml|javascript|x-ndjson|x-sh))|\+(json|xml)/;
 const TEXT_NAME =
   /\.(txt|md|json|ndjson|csv|tsv|log|ya?ml|toml|xml|html?|css|[jt]sx?|py|rs|go|java|c|h|sh|sql|ini|conf)$/i;
 
-type Props = { bucket: string; name: string; type: string; size: number };
+type Props = { bucket: string; name: string; type: string; encoding: string; size: number };
 
 function Picture({ url, name }: { url: string; name: string }) {
   const [isBroken, setBroken] = useState(false);
@@ -35,8 +43,13 @@ function Picture({ url, name }: { url: string; name: string }) {
   );
 }
 
-async function media({ bucket, name, type }: Props) {
-  const url = await ticketUrl(target(bucket, name));
+async function media(props: Props, type: string) {
+  const { bucket, name } = props;
+  if (isGzip(props)) return <Picture url={await dataUrl(await whole(props), type)} name={name} />;
+
+  const url = await ticketUrl(
+    target(bucket, name, { ...AS_STORED, "response-content-type": type }),
+  );
   if (type.startsWith("video/"))
     return <video class="preview" src={url} controls preload="metadata" />;
   if (type.startsWith("audio/"))
@@ -45,35 +58,133 @@ async function media({ bucket, name, type }: Props) {
   return <Picture url={url} name={name} />;
 }
 
-export function Preview(props: Props) {
-  const { name, type, size } = props;
-  if (size === 0) return null;
-  if (/^(image|video|audio)\//.test(type)) return <Loaded load={() => media(props)} />;
-  if (/\.parquet$/i.test(name)) return <Loaded load={() => parquet(props)} />;
+/** Unlike a blob's URL, this one does not have the console's origin if it is opened in a tab. */
+function dataUrl(bytes: Blob, type: string): Promise<string> {
+  return new Promise((resolve, reject) => {
+    const reader = new FileReader();
+    reader.onload = () => resolve(reader.result as string);
+    reader.onerror = () => reject(reader.error);
+    reader.readAsDataURL(new Blob([bytes], { type }));
+  });
+}
+
+function isGzip({ name, encoding }: Props): boolean {
+  return /gzip/i.test(encoding) || /\.gz$/i.test(name);
+}
+
+/** Returns the name that says what the decompressed content is. */
+function contentName({ name }: Props): string {
+  return name.replace(/\.gz$/i, "");
+}
+
+/** Returns the function that makes an object's preview, if it can have one. */
+function loaderOf(props: Props) {
+  const { type, size, encoding } = props;
+  const name = contentName(props);
+  if (size === 0 || /\b(br|zstd|deflate|compress)\b/i.test(encoding)) return;
+
+  const kind = /^(image|video|audio)\/[\w.+-]+/.exec(type)?.[0] ?? mediaType(name);
+  if (kind && (kind.startsWith("image/") || !isGzip(props))) return () => media(props, kind);
+  if (/\.parquet$/i.test(name) && !isGzip(props)) return () => parquet(props);
   if ((type === "application/pdf" || /\.pdf$/i.test(name)) && size <= WHOLE_BYTES_MAX)
-    return <Loaded load={() => pdf(props)} />;
-  if (TEXT_TYPE.test(type) || TEXT_NAME.test(name)) return <Loaded load={() => text(props)} />;
-  return null;
+    return () => pdf(props);
+  if (TEXT_TYPE.test(type) || TEXT_NAME.test(name)) return () => text(props);
 }
 
-/** What `load` returns, once it is there. */
-function Loaded({ load }: { load: () => Promise<ComponentChildren> }) {
-  const [shown, setShown] = useState<ComponentChildren>(<p class="quiet">Loading the preview</p>);
+/** The preview in the panel, or over the whole window. */
+export function Preview(props: Props) {
+  const [shown, setShown] = useState<ComponentChildren>();
   const [problem, setProblem] = useState<unknown>();
+  const [isLarge, setLarge] = useState(false);
+  const load = loaderOf(props);
   useEffect(() => {
-    load().then(setShown, setProblem);
+    load?.().then(setShown, setProblem);
   }, []);
-  return problem ? <Problem of={problem} /> : shown;
+
+  if (!load) return null;
+  if (problem) return <Problem of={problem} />;
+  if (!shown) return <p class="quiet">Loading the preview</p>;
+  if (isLarge)
+    return (
+      <Modal title={visible(props.name)} class="large" onClose={() => setLarge(false)}>
+        <button class="icon corner" aria-label="Close the preview" onClick={() => setLarge(false)}>
+          <X />
+        </button>
+        {shown}
+      </Modal>
+    );
+  return (
+    <div class="framed">
+      <button class="plain corner" onClick={() => setLarge(true)}>
+        <Maximize2 />
+        Enlarge
+      </button>
+      {shown}
+    </div>
+  );
 }
 
-async function read({ bucket, name }: Props, start: number, end: number): Promise<Response> {
-  return s3(target(bucket, name), { headers: { range: `bytes=${start}-${end - 1}` } });
+/** Reads at most `limit` bytes of the content. It decompresses no more than it needs for them. */
+async function beginning(props: Props, limit: number) {
+  // Data that cannot be compressed grows a little.
+  const headers = { range: `bytes=0-${isGzip(props) ? 2 * limit : limit}` };
+  const stored = (await s3(target(props.bucket, props.name, AS_STORED), { headers })).body!;
+  const content = isGzip(props) ? gunzip(stored) : stored;
+
+  const reader = content.getReader();
+  const chunks: Uint8Array<ArrayBuffer>[] = [];
+  let length = 0;
+  while (length <= limit) {
+    const { value } = await reader.read();
+    if (!value) break;
+    chunks.push(value);
+    length += value.length;
+  }
+  void reader.cancel().catch(() => {});
+  return { bytes: new Blob(chunks).slice(0, limit), isWhole: length <= limit };
+}
+
+/** Decompresses only as far as the result is read. */
+function gunzip(stored: ReadableStream<Uint8Array<ArrayBuffer>>) {
+  const reader = stored.getReader();
+  let input = new Uint8Array();
+  let [hasOutput, isDone] = [false, false];
+  const inflater = new Gunzip();
+  return new ReadableStream<Uint8Array<ArrayBuffer>>({
+    start(controller) {
+      inflater.ondata = (bytes) => {
+        hasOutput = true;
+        controller.enqueue(bytes.slice());
+      };
+    },
+    async pull(controller) {
+      for (hasOutput = false; !hasOutput && !isDone; input = input.subarray(GZIP_STEP_BYTES)) {
+        if (input.length === 0) {
+          const { value, done } = await reader.read();
+          [input, isDone] = [value ?? input, done];
+        }
+        try {
+          inflater.push(input.subarray(0, GZIP_STEP_BYTES), isDone);
+        } catch {
+          throw new Error("No preview: the object is not valid gzip.");
+        }
+      }
+      if (isDone) controller.close();
+    },
+    cancel: () => reader.cancel(),
+  });
+}
+
+async function whole(props: Props): Promise<Blob> {
+  const { bytes, isWhole } = await beginning(props, WHOLE_BYTES_MAX);
+  if (!isWhole) throw new Error("No preview: the content is larger than 64 MiB.");
+  return bytes;
 }
 
 async function text(props: Props) {
-  const { name, type, size } = props;
-  const found = await (await read(props, 0, TEXT_BYTES)).text();
-  const isWhole = size <= TEXT_BYTES;
+  const [name, type] = [contentName(props), props.type];
+  const { bytes, isWhole } = await beginning(props, TEXT_BYTES);
+  const found = await bytes.text();
   if (/\.md$/i.test(name) || type.startsWith("text/markdown"))
     return <Beginning isWhole={isWhole} of={<Markdown text={found} />} />;
   if (/\.[ct]sv$/i.test(name) || type.startsWith("text/csv")) {
@@ -87,12 +198,12 @@ async function text(props: Props) {
         />
       );
   }
-  const whole = (
+  const plain = (
     <pre class="preview" tabIndex={0} role="region" aria-label="Preview">
       {lines(found)}
     </pre>
   );
-  return <Beginning isWhole={isWhole} of={whole} />;
+  return <Beginning isWhole={isWhole} of={plain} />;
 }
 
 function Beginning({ isWhole, of: shown }: { isWhole: boolean; of: ComponentChildren }) {
@@ -104,34 +215,19 @@ function Beginning({ isWhole, of: shown }: { isWhole: boolean; of: ComponentChil
   );
 }
 
-/** Reads the end of the file, which says where everything is, and then the first rows alone. */
-async function parquet(props: Props) {
-  const slice = async (start: number, end = props.size) =>
-    (await read(props, start, end)).arrayBuffer();
-  const file = { byteLength: props.size, slice };
-  const metadata = await parquetMetadataAsync(file);
-  // Its first rows come with their whole group.
-  if (Number(metadata.row_groups[0]?.total_byte_size ?? 0) > WHOLE_BYTES_MAX)
-    throw new Error("The first group of rows is too long for a preview.");
-  const rows = await parquetReadObjects({ file, metadata, rowStart: 0, rowEnd: ROWS });
-  const head = metadata.schema.filter((column) => !column.num_children).map(({ name }) => name);
-  const columns = rows[0] ? Object.keys(rows[0]) : head;
-  const total = Number(metadata.num_rows);
-  const note = total > rows.length ? `The first ${rows.length} of ${count(total, "row")}.` : "";
-  return (
-    <Table
-      head={columns}
-      rows={rows.map((row) => columns.map((column) => cell(row[column])))}
-      note={note}
-    />
-  );
-}
+async function parquet({ bucket, name, size }: Props) {
+  const worker = new Worker(new URL("./parquet-worker.ts", import.meta.url));
+  const url = s3Url(target(bucket, name, AS_STORED));
+  worker.postMessage({ url, headers: sessionHeaders(), size, rows: ROWS } satisfies ParquetRequest);
 
-function cell(value: unknown): string {
-  if (value === null || value === undefined) return "";
-  if (value instanceof Date) return value.toISOString();
-  if (typeof value !== "object") return String(value);
-  return JSON.stringify(value, (_, part) => (typeof part === "bigint" ? String(part) : part));
+  const { head, rows, total } = await new Promise<ParquetTable>((resolve, reject) => {
+    const fail = (why: string) => reject(new Error(`No preview: ${why}`));
+    worker.onmessage = ({ data }) => (data.error ? fail(data.error) : resolve(data));
+    worker.onerror = () => fail("the reader of Parquet failed.");
+    setTimeout(() => fail("reading the first rows takes too long."), PARQUET_TIMEOUT_MS);
+  }).finally(() => worker.terminate());
+  const note = total > rows.length ? `The first ${rows.length} of ${count(total, "row")}.` : "";
+  return <Table head={head} rows={rows} note={note} />;
 }
 
 function Table({ head, rows, note }: { head: string[]; rows: string[][]; note: string }) {
@@ -146,11 +242,11 @@ function Table({ head, rows, note }: { head: string[]; rows: string[][]; note: s
 }
 
 async function pdf(props: Props) {
-  const bytes = await (await read(props, 0, props.size)).arrayBuffer();
+  const bytes = await whole(props);
   return <Paper bytes={bytes} name={props.name} />;
 }
 
-function Paper({ bytes, name }: { bytes: ArrayBuffer; name: string }) {
+function Paper({ bytes, name }: { bytes: Blob; name: string }) {
   const [url, setUrl] = useState("");
   useEffect(() => {
     // With this type the browser opens the bytes as a paper or not at all, whatever they are.

@@ -17,7 +17,9 @@ export type Route = {
   setting?: string;
   /** The request that is explained. */
   request?: string;
-  /** What requests are filtered by. */
+  /** The part of a page that is scrolled to. */
+  section?: string;
+  /** What requests are filtered by, or what is searched for. */
   text?: string;
   status?: string;
   /** Whether requests of the console's own pages are listed. */
@@ -32,6 +34,15 @@ function read(): Route {
 export function address({ page, ...rest }: Route): string {
   const query = new URLSearchParams(Object.entries(rest).filter((pair) => pair[1])).toString();
   return `#/${page}${query && "?"}${query}`;
+}
+
+/** Returns the place that shows a folder, or an object in its folder. */
+export function placeOf(
+  bucket: string,
+  { key, isFolder }: { key: string; isFolder: boolean },
+): Route {
+  if (isFolder) return { page: "objects", bucket, prefix: key };
+  return { page: "objects", bucket, prefix: key.replace(/[^/]*$/, ""), key };
 }
 
 export function go(place: Route) {

@@ -323,6 +323,12 @@ export function sentences(bucket: string, rules: Rules): AccessSummary[] {
   return [...ofPolicy, ...ofGrants];
 }
 
+/** Returns whether the bucket's policy or grants let everybody do something. */
+export function letsEverybodyIn(bucket: string, rules: Rules): boolean {
+  if (rules.isPolicyPublic && !rules.block.RestrictPublicBuckets) return true;
+  return sentences(bucket, rules).some(({ isPublic, ignored }) => isPublic && !ignored);
+}
+
 /** Who may use the bucket, in one sentence or two. */
 export function verdict(all: AccessSummary[], owner: string): string {
   const allowed = all.filter(({ isDenial, ignored }) => !isDenial && !ignored);

@@ -3,7 +3,7 @@
 import { useState } from "preact/hooks";
 import type { ClusterStatus, Damage, DatanodeInfo, DiskReport, KeyRef } from "./admin-api";
 import { admin, isDenied } from "./api";
-import { Name, Problem, Time } from "./components";
+import { Command, Name, Problem, Time } from "./components";
 import { count, size } from "./format";
 import { useFresh } from "./status";
 
@@ -57,7 +57,7 @@ export function StartScrub() {
         <button onClick={start}>Start a scrub</button>
         <span class="quiet" role="status">
           {isRequested ? "Requested. " : "It reads and checks all data. "}
-          In a terminal: <code>ferrozone admin scrub status</code>
+          In a terminal: <Command text="ferrozone admin scrub status" />
         </span>
       </p>
     </>
@@ -88,10 +88,10 @@ export function DamagedKeys({ status }: { status: ClusterStatus }) {
   const states = statesOf(value ?? status.damage);
   return (
     <>
-      <h2>Damaged keys</h2>
+      <h2 id="damage">Damaged keys</h2>
       <p class="quiet">
         {states.length > KEYS_MAX && `These are the first ${KEYS_MAX}. `}
-        In a terminal: <code>ferrozone admin damage</code>
+        In a terminal: <Command text="ferrozone admin damage" />
       </p>
       {!isDenied(problem) && <Problem of={problem} />}
       <div class="wide" tabIndex={0} role="region" aria-label="Damaged keys">

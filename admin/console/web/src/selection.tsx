@@ -1,7 +1,9 @@
-// What people do with the objects and folders that they have chosen in a list: delete, copy, move.
+// What people do with the objects and folders that they have chosen in a list: download, delete, copy,
+// move.
 
+import { Copy, Download, FolderInput, Trash2 } from "lucide-preact";
 import { useEffect, useRef, useState } from "preact/hooks";
-import { type Entry, copy, remove, versioning } from "./api";
+import { type Entry, copy, download, downloadZip, isExisting, keepsVersions, remove } from "./api";
 import { each, gather } from "./bulk";
 import { count, size, visible } from "./format";
 import { Confirm, Problem } from "./components";
@@ -9,6 +11,7 @@ import { Confirm, Problem } from "./components";
 type BulkAction = "Delete" | "Copy" | "Move";
 type Marker = { key: string; marker: string };
 const PAST = { Delete: "Deleted", Copy: "Copied", Move: "Moved" };
+const ICONS = { Delete: <Trash2 />, Copy: <Copy />, Move: <FolderInput /> };
 const PRESENT = { Delete: "Deleting", Copy: "Copying", Move: "Moving" };
 
 type Props = {
@@ -30,6 +33,7 @@ export function Chosen({ bucket, prefix, entries, onEnd }: Props) {
   const [problem, setProblem] = useState<unknown>();
   const stop = useRef(new AbortController());
   const place = useRef<HTMLInputElement>(null);
+  const replaces = useRef<HTMLInputElement>(null);
   // A new choice is a new matter.
   useEffect(() => {
     if (entries.length > 0) {
@@ -52,21 +56,37 @@ export function Chosen({ bucket, prefix, entries, onEnd }: Props) {
   const ask = (verb: BulkAction) =>
     run("Counting", async (signal) => {
       const objects = await gather(bucket, entries, signal);
-      const canUndo = verb === "Delete" && (await versioning(bucket).catch(() => "")) === "Enabled";
+      const canUndo = verb === "Delete" && (await keepsVersions(bucket));
       if (canUndo) await act(verb, objects);
       else setAsking({ verb, objects });
     });
+  const save = () =>
+    run("Counting", async (signal) => {
+      const [first] = entries;
+      if (entries.length > 1) await downloadZip(bucket, prefix, entries, signal);
+      else if (first!.isFolder) await downloadZip(bucket, first!.key, entries, signal);
+      else await download(bucket, first!.key);
+    });
   const act = async (verb: BulkAction, objects: Entry[]) => {
     const to = place.current?.value.trim().replace(/^(s3:\/)?\//, "") ?? "";
+    const mayReplace = replaces.current?.checked;
     setAsking(undefined);
     const [target = "", ...folders] = to.split("/");
     const folder = folders.join("/").replace(/([^/])$/, "$1/");
     const markers: Marker[] = [];
+    const isNew = verb !== "Delete" && !mayReplace && !(await keepsVersions(target));
+    let skipped = 0;
     const work = async ({ key }: Entry) => {
       if (verb !== "Delete") {
         const name = folder + key.slice(prefix.length);
         if (target === bucket && name === key) throw new Error("The objects are there already.");
-        await copy(bucket, key, target, name);
+        try {
+          await copy(bucket, key, target, name, { isNew });
+        } catch (error) {
+          if (!isExisting(error)) throw error;
+          skipped += 1;
+          return;
+        }
       }
       if (verb === "Copy") return;
       const marker = await remove(bucket, key);
@@ -81,8 +101,10 @@ export function Chosen({ bucket, prefix, entries, onEnd }: Props) {
             `${PRESENT[verb]} ${now.toLocaleString("en")} of ${count(objects.length, "object")}`,
           );
         });
+        const left =
+          skipped > 0 ? ` Skipped ${skipped.toLocaleString("en")} whose names exist there.` : "";
         setOutcome(
-          `${PAST[verb]} ${count(done, "object")}${verb === "Delete" ? "" : ` to ${visible(`${target}/${folder}`)}`}.`,
+          `${PAST[verb]} ${count(done - skipped, "object")}${verb === "Delete" ? "" : ` to ${visible(`${target}/${folder}`)}`}.${left}`,
         );
       } finally {
         setUndo(markers);
@@ -127,6 +149,12 @@ export function Chosen({ bucket, prefix, entries, onEnd }: Props) {
             </button>
           ) : (
             <>
+              {entries.length > 0 && !outcome && (
+                <button class="plain" onClick={save}>
+                  <Download />
+                  <span class="label">Download</span>
+                </button>
+              )}
               {entries.length > 0 &&
                 !outcome &&
                 (["Copy", "Move", "Delete"] as const).map((verb) => (
@@ -134,7 +162,8 @@ export function Chosen({ bucket, prefix, entries, onEnd }: Props) {
                     class={verb === "Delete" ? "plain bad" : "plain"}
                     onClick={() => ask(verb)}
                   >
-                    {verb}
+                    {ICONS[verb]}
+                    <span class="label">{verb}</span>
                   </button>
                 ))}
               {entries.length > 0 && !outcome && (
@@ -178,7 +207,11 @@ export function Chosen({ bucket, prefix, entries, onEnd }: Props) {
             To this bucket and folder
             <input ref={place} value={`${bucket}/${prefix}`} spellcheck={false} />
           </label>
-          <p>Objects of the same name there are replaced.</p>
+          <label class="row line">
+            <input ref={replaces} type="checkbox" />
+            Replace objects of the same name even if the bucket has no versioning. That cannot be
+            undone.
+          </label>
         </Confirm>
       )}
     </>

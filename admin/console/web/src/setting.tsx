@@ -1,6 +1,7 @@
 // What all settings of a bucket share: reading and writing S3's documents, and a line that says how
 // it is now and opens a form.
 
+import { Files, LayoutDashboard, Settings, ShieldCheck } from "lucide-preact";
 import { type ComponentChildren, createContext } from "preact";
 import { useContext, useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { Failure, isDenied, s3, target, xml } from "./api";
@@ -62,9 +63,15 @@ export function useLoaded<T>(load: () => Promise<T>): LoadState<T> {
 
 type HeadProps = { bucket: string; page: string; prefix?: string; deleted?: string; name?: string };
 
-/** The path to a bucket, a folder in it or an object, and the pages of the bucket. */
+const TABS = [
+  { path: "objects", name: "Objects", Icon: Files, hasFolders: true },
+  { path: "space", name: "Space", Icon: LayoutDashboard, hasFolders: true },
+  { path: "bucket", name: "Settings", Icon: Settings },
+  { path: "access", name: "Access", Icon: ShieldCheck },
+];
+
+/** The path to a bucket, a folder in it or an object, and the tabs of the bucket. */
 export function BucketHead({ bucket, page, prefix = "", deleted, name }: HeadProps) {
-  const pages = { objects: "Objects", bucket: "Settings", access: "Access" };
   const folders = prefix.split("/").slice(0, -1);
   const steps = folders.map((folder, index) => ({
     name: folder,
@@ -72,33 +79,33 @@ export function BucketHead({ bucket, page, prefix = "", deleted, name }: HeadPro
     key: "",
   }));
   if (name) steps.push({ name, prefix, key: prefix + name });
+  const browser = page === "space" ? page : "objects";
   return (
-    <header class="row head">
+    <header class="head">
       <h1 class="path">
-        <a href="#/objects">Buckets</a>
+        <a href={address({ page: browser })}>Buckets</a>
         <span class="quiet">/</span>
-        <a href={address({ page: "objects", bucket, deleted })}>{bucket}</a>
+        <a href={address({ page: browser, bucket, deleted })}>{bucket}</a>
         {steps.map(({ name, prefix, key }) => (
           <>
             <span class="quiet">/</span>
-            <a href={address({ page: "objects", bucket, deleted, prefix, key })}>
+            <a href={address({ page: browser, bucket, deleted, prefix, key })}>
               <Name of={name} />
             </a>
           </>
         ))}
       </h1>
-      <span class="grow" />
-      <span class="pages">
-        {Object.entries(pages).map(([path, name]) => (
+      <div class="tabs">
+        {TABS.map(({ path, name, Icon, hasFolders }) => (
           <a
-            class="button plain"
-            href={address({ page: path, bucket })}
+            href={address({ page: path, bucket, prefix: (hasFolders && prefix) || undefined })}
             aria-current={path === page ? "page" : undefined}
           >
+            <Icon />
             {name}
           </a>
         ))}
-      </span>
+      </div>
     </header>
   );
 }
@@ -130,10 +137,14 @@ export function Setting({ place, id, title, now, problem, verb, children, action
   useEffect(() => {
     if (isHidden) onDenied(title);
   }, [isHidden]);
+  const line = useRef<HTMLElement>(null);
+  useEffect(() => {
+    if (isOpen) line.current?.scrollIntoView({ block: "nearest" });
+  }, [isOpen]);
   if (isHidden) return null;
 
   return (
-    <section class="setting" aria-label={title}>
+    <section ref={line} class={isOpen ? "setting open" : "setting"} aria-label={title}>
       <h2>{title}</h2>
       <div class="now">
         {now ?? (!problem && "…")}

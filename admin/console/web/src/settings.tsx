@@ -12,7 +12,7 @@ import type {
 } from "./admin-api";
 import { admin, decoded, field, s3, target, versioning, xml } from "./api";
 import { count, joined, size, visible } from "./format";
-import { Confirm, Name } from "./components";
+import { Command, Confirm, Name } from "./components";
 import type { Route } from "./route";
 import {
   Choice,
@@ -522,7 +522,7 @@ export function Website({ place, bucket, s3Url }: Props & { s3Url: string }) {
             {rules && (
               <p class="quiet">
                 {count(rules.children.length, "routing rule")} stay as they are. To change them:{" "}
-                <code>aws s3api put-bucket-website</code>
+                <Command text="aws s3api put-bucket-website" />
               </p>
             )}
           </>

@@ -10,7 +10,8 @@ import {
   hasSingleSignOn,
   signIn,
 } from "./api";
-import { Problem } from "./components";
+import { Command, Problem } from "./components";
+import { Logo } from "./icons";
 
 /**
  * Where a sign-in is kept while the person is at the issuer. Only this tab and origin can read it,
@@ -65,7 +66,9 @@ export function SignIn({ onSignedIn }: { onSignedIn: () => void }) {
   }, []);
   return (
     <form class="sign-in" onSubmit={submit}>
-      <h1>Ferrozone</h1>
+      <h1>
+        <Logo />
+      </h1>
       <label>
         Access key
         <input name="access" autocomplete="username" autofocus required spellcheck={false} />
@@ -87,8 +90,8 @@ export function SignIn({ onSignedIn }: { onSignedIn: () => void }) {
         </button>
       )}
       <p class="quiet">
-        The server printed both at its first start. <code>ferrozone env</code> shows them again.{" "}
-        <a href="docs/">Documentation</a>
+        The server printed both at its first start. <Command text="ferrozone env" /> shows them
+        again. <a href="docs/">Documentation</a>
       </p>
     </form>
   );

@@ -1,16 +1,26 @@
 // The list of uploads at the bottom of each page.
 
 import { useEffect, useLayoutEffect, useState } from "preact/hooks";
-import { count, size } from "./format";
-import { Name } from "./components";
-import { type Upload, cancel, clear, isOpen, pause, resume, uploads, watch } from "./uploads";
+import { count, size, visible } from "./format";
+import { Confirm, Name } from "./components";
+import {
+  type Upload,
+  cancel,
+  clear,
+  isOpen,
+  pause,
+  replace,
+  resume,
+  uploads,
+  watch,
+} from "./uploads";
 
 /**
  * Uploads that are shown one by one. Of more, those that failed and those under way are shown
  * first.
  */
 const SHOWN = 50;
-const RANK = { failed: 0, sending: 1, paused: 2, waiting: 3, cancelled: 4, done: 5 };
+const RANK = { failed: 0, exists: 0, sending: 1, paused: 2, waiting: 3, cancelled: 4, done: 5 };
 
 export function Uploads() {
   const [, update] = useState(0);
@@ -65,7 +75,40 @@ export function Uploads() {
           </li>
         ))}
       </ul>
+      <ReplaceQuestion />
     </section>
+  );
+}
+
+/** Asks once for all files whose keys exist, when the other files have been tried. */
+function ReplaceQuestion() {
+  const existing = uploads.filter(({ state }) => state === "exists");
+  const isBusy = uploads.some(({ state }) => state === "waiting" || state === "sending");
+  if (existing.length === 0 || isBusy) return null;
+  const what = existing.length === 1 ? visible(existing[0]!.key) : count(existing.length, "object");
+  return (
+    <Confirm
+      title={`Replace ${what} for good`}
+      verb={`Replace ${count(existing.length, "object")}`}
+      onYes={() => existing.forEach(replace)}
+      onNo={() => existing.filter(({ state }) => state === "exists").forEach(cancel)}
+    >
+      <p>
+        {existing.length === 1
+          ? "An object with this name exists"
+          : "Objects with these names exist"}
+        . Unless the bucket has versioning, the old content cannot come back.
+      </p>
+      {existing.length > 1 && (
+        <ul class="long" tabIndex={0}>
+          {existing.slice(0, SHOWN).map(({ bucket, key }) => (
+            <li class="key">
+              <Name of={`${bucket}/${key}`} />
+            </li>
+          ))}
+        </ul>
+      )}
+    </Confirm>
   );
 }
 
@@ -83,6 +126,8 @@ function State({ of: upload }: { of: Upload }) {
           </button>
         </>
       );
+    case "exists":
+      return <span class="warning">An object with this name exists</span>;
     case "done":
       return <span class="good">Stored</span>;
     default:

@@ -1,13 +1,29 @@
 // Uploads files: several at once, large ones in parts, each part again if the connection breaks. An
 // upload that was paused or has failed goes on after its last part, as long as the page is open.
+//
+// The server itself refuses to overwrite (If-None-Match), so no object that appears meanwhile is
+// lost. The upload then goes on if the bucket keeps versions, and otherwise waits for an answer.
 
-import { Failure, failure, s3, s3Url, sessionHeaders, target, xml } from "./api";
+import {
+  Failure,
+  IF_NEW,
+  failure,
+  isExisting,
+  keepsVersions,
+  s3,
+  s3Url,
+  sessionHeaders,
+  target,
+  xml,
+} from "./api";
 
 /** Files larger than this are sent in parts. */
 const WHOLE_BYTES_MAX = 32 * 2 ** 20;
 const PART_BYTES = 16 * 2 ** 20;
 /** S3 allows this many parts. */
 const PARTS_MAX = 10_000;
+/** For larger files it pays to ask whether the key exists before they are sent. */
+const UNCHECKED_BYTES_MAX = 64 * 2 ** 10;
 const FILES_AT_ONCE = 4;
 const TRIES = 5;
 
@@ -17,7 +33,9 @@ export type Upload = {
   key: string;
   file: File;
   sent: number;
-  state: "waiting" | "sending" | "paused" | "done" | "failed" | "cancelled";
+  state: "waiting" | "sending" | "paused" | "exists" | "done" | "failed" | "cancelled";
+  /** Whether it may overwrite an object. */
+  mayReplace?: boolean;
   problem?: string;
   stop: AbortController;
   /** What S3 already has of a large file. */
@@ -84,6 +102,12 @@ export function resume(upload: Upload) {
   next();
 }
 
+/** Lets an upload overwrite the object that it has found. */
+export function replace(upload: Upload) {
+  upload.mayReplace = true;
+  resume(upload);
+}
+
 /**
  * Frees the parts of an upload that will not go on. If this fails, they stay until somebody aborts
  * the upload.
@@ -99,7 +123,7 @@ function discard(upload: Upload) {
 }
 
 export function isOpen({ state }: Upload): boolean {
-  return state === "waiting" || state === "sending" || state === "paused";
+  return state === "waiting" || state === "sending" || state === "paused" || state === "exists";
 }
 
 /** Removes what has ended from the list. */
@@ -126,9 +150,14 @@ async function run(upload: Upload) {
   const { signal } = upload.stop;
   upload.state = "sending";
   try {
-    await (upload.file.size > WHOLE_BYTES_MAX
-      ? sendParts(upload, signal)
-      : sendWhole(upload, signal));
+    if (!(await store(upload, signal))) {
+      const isKept = await keepsVersions(upload.bucket);
+      signal.throwIfAborted();
+      return void Object.assign(upload, {
+        state: isKept ? "waiting" : "exists",
+        mayReplace: isKept,
+      });
+    }
     upload.sent = upload.file.size;
     upload.state = "done";
   } catch (error) {
@@ -139,14 +168,33 @@ async function run(upload: Upload) {
   }
 }
 
-async function sendWhole(upload: Upload, signal: AbortSignal) {
+/** Stores the file. Returns false if its key exists and may not be overwritten. */
+async function store(upload: Upload, signal: AbortSignal): Promise<boolean> {
+  const { bucket, key, file, mayReplace } = upload;
+  if (!mayReplace && file.size > UNCHECKED_BYTES_MAX) {
+    const found = await s3(target(bucket, key), { method: "HEAD", signal }).catch(() => undefined);
+    if (found) return false;
+  }
+
+  const condition = mayReplace ? {} : IF_NEW;
+  try {
+    await (file.size > WHOLE_BYTES_MAX ? sendParts : sendWhole)(upload, signal, condition);
+    return true;
+  } catch (error) {
+    if (isExisting(error)) return false;
+    throw error;
+  }
+}
+
+async function sendWhole(upload: Upload, signal: AbortSignal, condition: object) {
   const type = upload.file.type || "application/octet-stream";
   await send(upload, signal, target(upload.bucket, upload.key), upload.file, 0, {
     "content-type": type,
+    ...condition,
   });
 }
 
-async function sendParts(upload: Upload, signal: AbortSignal) {
+async function sendParts(upload: Upload, signal: AbortSignal, condition: object) {
   const { bucket, key, file } = upload;
   if (!upload.parts) {
     const headers = { "content-type": file.type || "application/octet-stream" };
@@ -175,7 +223,12 @@ async function sendParts(upload: Upload, signal: AbortSignal) {
   );
   const body = `<CompleteMultipartUpload>${parts.join("")}</CompleteMultipartUpload>`;
   const text = await (
-    await s3(target(bucket, key, { uploadId }), { method: "POST", body, signal })
+    await s3(target(bucket, key, { uploadId }), {
+      method: "POST",
+      headers: { ...condition },
+      body,
+      signal,
+    })
   ).text();
   // S3 may find out that it fails after it has sent the status.
   if (text.includes("<Error>")) throw failure(500, text, null);

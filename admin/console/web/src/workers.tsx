@@ -3,7 +3,7 @@
 import { useState } from "preact/hooks";
 import type { WorkerInfo, WorkerList } from "./admin-api";
 import { admin } from "./api";
-import { Name, Problem, Time } from "./components";
+import { Command, Name, Problem, Time } from "./components";
 import { useFresh } from "./status";
 
 const REFRESH_MS = 2000;
@@ -27,10 +27,10 @@ export function Workers({ mayChange, onChange }: { mayChange: boolean; onChange:
   const isShown = (worker: WorkerInfo) => showsAll || !worker.essential || worker.last_error;
   return (
     <>
-      <h2>Workers</h2>
+      <h2 id="workers">Workers</h2>
       <p class="quiet">
         A pause applies to all nodes and survives restarts. In a terminal:{" "}
-        <code>ferrozone admin workers list</code>
+        <Command text="ferrozone admin workers list" />
       </p>
       <Problem of={problem} />
       <Problem of={refusal} />

@@ -1,0 +1,334 @@
+//! Downloads folders and selections as one zip file
+//! ([design 0040](../../docs/design/0040-scans-and-archives.md)).
+//!
+//! A download cannot send a body or show an error, so it takes two requests. `prepare` counts the
+//! objects, refuses what cannot work, and keeps the selection in the session. `download` lists the
+//! objects again and streams them. Both make ordinary S3 requests with the user's keys.
+//!
+//! Invariants:
+//! * The end of the zip file is sent only after every object was read whole. After any failure the
+//!   connection breaks, and what was sent is not a zip file that a program opens.
+//! * A download holds one page of a listing, a few frames of one object, and the central directory,
+//!   which is limited by [`DIRECTORY_BYTES_MAX`].
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aws_sigv4::http_request::SignableBody;
+use axum::Json;
+use axum::body::{Body, Bytes, to_bytes};
+use axum::extract::Request;
+use axum::response::{IntoResponse, Response};
+use futures_util::stream;
+use http::HeaderMap;
+use http::header::{CONTENT_DISPOSITION, CONTENT_LENGTH, CONTENT_TYPE, LAST_MODIFIED};
+use http_body_util::BodyExt;
+use jiff::fmt::rfc2822::DateTimeParser;
+use parking_lot::Mutex;
+use percent_encoding::{percent_decode_str, utf8_percent_encode};
+use serde::Deserialize;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use crate::error::ConsoleError;
+use crate::keys::RESERVED;
+use crate::proxy;
+use crate::routes::{Console, HandlerResult, RESPONSE_BYTES_MAX, SessionRequest, read_body};
+use crate::selection::Selection;
+use crate::session::Session;
+use crate::zip::{RECORD_BYTES_MAX, ZipEntry, ZipWriter};
+use crate::zip_names::EntryNames;
+
+/// Maximum size of a selection's JSON in bytes. A session keeps one selection.
+const SELECTION_BYTES_MAX: usize = 1 << 20;
+/// Maximum size of the central directory in bytes. It is enough for about 250,000 objects.
+const DIRECTORY_BYTES_MAX: usize = 32 << 20;
+/// Maximum size of a page of a listing in bytes: 1,000 keys of 1 KiB, each percent-encoded.
+const PAGE_BYTES_MAX: usize = 4 << 20;
+/// Maximum number of archives at once, of all users and of one.
+const ARCHIVES_MAX: usize = 8;
+const ARCHIVES_PER_USER_MAX: usize = 3;
+/// A download that takes no bytes for this long is ended, so that it does not keep its place.
+const STALL_TIMEOUT: Duration = Duration::from_secs(300);
+/// Sent after a failure. Programs search the last 64 KiB of a file for the end of a zip file, and
+/// must not find the end of an object that is itself a zip file.
+static PADDING: [u8; 128 << 10] = [0; 128 << 10];
+
+const TOO_MANY_OBJECTS: ConsoleError = ConsoleError::BadRequest(
+    "These are too many objects for one zip file. Choose fewer, or use ferrozone sync.",
+);
+const BROKEN: ConsoleError = ConsoleError::Unavailable;
+
+/// The users whose archives are being counted or sent, once for each archive.
+#[derive(Default)]
+pub(crate) struct Archives(Mutex<Vec<String>>);
+
+/// The S3 client of one archive. It holds a place in [`Archives`].
+struct ArchiveReader {
+    console: Arc<Console>,
+    session: Arc<Session>,
+    peer: IpAddr,
+    forwarded: HeaderMap,
+}
+
+/// Yields the keys of a selection in byte order, one page of a listing at a time.
+struct SelectedKeys<'a> {
+    selection: &'a Selection,
+    /// The objects and folders that are left, the next one last. True marks a folder.
+    pending: Vec<(&'a str, bool)>,
+    /// Where the listing of the next folder continues. Empty at its beginning.
+    token: String,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Listing {
+    #[serde(default)]
+    contents: Vec<ListedObject>,
+    next_continuation_token: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct ListedObject {
+    key: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct ErrorDocument {
+    message: String,
+}
+
+/// Checks a selection and keeps it. Answers the target and the ticket for its download.
+pub(crate) async fn prepare(console: Arc<Console>, call: SessionRequest) -> HandlerResult {
+    let reader = ArchiveReader::new(console, &call)?;
+    let body = read_body(call.request.into_body(), SELECTION_BYTES_MAX).await?;
+    let selection = serde_json::from_slice(&body).ok().filter(Selection::is_valid);
+    let selection = selection.ok_or(ConsoleError::BadRequest("The selection is not valid."))?;
+
+    let (mut objects, mut directory_bytes) = (0, 0);
+    let mut keys = SelectedKeys::new(&selection);
+    while let Some(page) = keys.next_page(&reader).await? {
+        // A user who may list but not read learns it now, and not from a broken download.
+        if let Some(first) = page.first().filter(|_| objects == 0) {
+            reader.get_object(&selection.bucket, first).await?;
+        }
+        objects += page.len();
+        let record_bytes = RECORD_BYTES_MAX + selection.bucket.len() + 1;
+        directory_bytes += page.iter().map(|key| record_bytes + key.len()).sum::<usize>();
+        if directory_bytes > DIRECTORY_BYTES_MAX {
+            return Err(TOO_MANY_OBJECTS);
+        }
+    }
+    if objects == 0 {
+        return Err(ConsoleError::BadRequest("There are no objects to download."));
+    }
+
+    // No bucket has this name, so the ticket opens nothing in S3.
+    let to = format!("/_{}", hex::encode(wire::random::array::<16>()));
+    let response =
+        serde_json::json!({ "to": to, "ticket": call.session.ticket(&to), "objects": objects });
+    *call.session.selection.lock() = Some((to, Arc::new(selection)));
+    Ok(Json(response).into_response())
+}
+
+/// Streams the zip file of the session's selection.
+pub(crate) fn download(console: Arc<Console>, call: &SessionRequest) -> HandlerResult {
+    let to = proxy::target_of(call.request.uri())?;
+    let selection = call.session.selection.lock().clone().filter(|(name, _)| name == to.as_str());
+    let (_, selection) =
+        selection.ok_or(ConsoleError::BadRequest("This download has expired. Begin it again."))?;
+    let reader = ArchiveReader::new(console, call)?;
+
+    let folder = selection.prefix.strip_suffix('/').and_then(|path| path.rsplit('/').next());
+    let names = EntryNames::new(folder.unwrap_or(&selection.bucket));
+    let file_name = utf8_percent_encode(names.root(), RESERVED);
+    let disposition = format!("attachment; filename*=UTF-8''{file_name}.zip");
+
+    let (sender, receiver) = mpsc::channel(2);
+    let task = tokio::spawn(async move {
+        let outcome = send_archive(&reader, &selection, names, &sender).await;
+        if let Err(error) = &outcome {
+            tracing::info!(bucket = selection.bucket, %error, "a zip download broke off");
+            let _ = send(&sender, Bytes::from_static(&PADDING)).await;
+        }
+        outcome
+    });
+
+    // The body ends cleanly only if the task says that it has sent everything.
+    let frames = stream::unfold(Some((receiver, task)), async |state| {
+        let (mut receiver, task) = state?;
+        match receiver.recv().await {
+            Some(bytes) => Some((Ok(bytes), Some((receiver, task)))),
+            None => task.await.unwrap_or(Err(BROKEN)).err().map(|error| (Err(error), None)),
+        }
+    });
+    let headers = [(CONTENT_TYPE, "application/zip"), (CONTENT_DISPOSITION, &disposition)];
+    Ok((headers, Body::from_stream(frames)).into_response())
+}
+
+async fn send_archive(
+    reader: &ArchiveReader,
+    selection: &Selection,
+    mut names: EntryNames,
+    sender: &mpsc::Sender<Bytes>,
+) -> Result<(), ConsoleError> {
+    let mut writer = ZipWriter::default();
+    let mut keys = SelectedKeys::new(selection);
+    while let Some(page) = keys.next_page(reader).await? {
+        for key in page {
+            let (head, body) = reader.get_object(&selection.bucket, &key).await?.into_parts();
+            let header = |name| head.headers.get(name).and_then(|value| value.to_str().ok());
+            let size = header(CONTENT_LENGTH).and_then(|text| text.parse().ok()).ok_or(BROKEN)?;
+            let modified = header(LAST_MODIFIED)
+                .and_then(|text| DateTimeParser::new().parse_timestamp(text).ok())
+                .unwrap_or_default();
+
+            let path = key.strip_prefix(&selection.prefix).ok_or(BROKEN)?;
+            let name = names.add(path, key.ends_with('/') && size == 0);
+            // Objects may have been added since they were counted.
+            if writer.directory_bytes() > DIRECTORY_BYTES_MAX || name.len() > u16::MAX.into() {
+                return Err(TOO_MANY_OBJECTS);
+            }
+
+            let entry = ZipEntry { name, size, modified };
+            send(sender, entry.header().into()).await?;
+            let crc = send_content(body, size, sender).await?;
+            send(sender, writer.end_entry(&entry, crc).into()).await?;
+        }
+    }
+    send(sender, writer.finish().into()).await
+}
+
+/// Sends a body that must have `size` bytes, and returns its CRC.
+async fn send_content(
+    mut body: Body,
+    size: u64,
+    sender: &mpsc::Sender<Bytes>,
+) -> Result<u32, ConsoleError> {
+    let (mut crc, mut sent) = (flate2::Crc::new(), 0);
+    while let Some(frame) = body.frame().await {
+        let Ok(bytes) = frame.map_err(|_| BROKEN)?.into_data() else { continue };
+        crc.update(&bytes);
+        sent += bytes.len() as u64;
+        send(sender, bytes).await?;
+    }
+    if sent == size { Ok(crc.sum()) } else { Err(BROKEN) }
+}
+
+async fn send(sender: &mpsc::Sender<Bytes>, bytes: Bytes) -> Result<(), ConsoleError> {
+    match timeout(STALL_TIMEOUT, sender.send(bytes)).await {
+        Ok(Ok(())) => Ok(()),
+        _ => Err(ConsoleError::BadRequest("The browser stopped reading.")),
+    }
+}
+
+impl<'a> SelectedKeys<'a> {
+    fn new(selection: &'a Selection) -> Self {
+        let objects = selection.objects.iter().map(|name| (name.as_str(), false));
+        let folders = selection.folders.iter().map(|name| (name.as_str(), true));
+        let mut pending: Vec<_> = objects.chain(folders).collect();
+        pending.sort_unstable_by_key(|&(name, is_folder)| (name, !is_folder));
+
+        // Leave out what is selected twice, or lies in a selected folder.
+        pending.dedup_by(|(name, _), (kept, is_folder)| {
+            name == kept || *is_folder && name.starts_with(*kept)
+        });
+        pending.reverse();
+        Self { selection, pending, token: String::new() }
+    }
+
+    async fn next_page(
+        &mut self,
+        reader: &ArchiveReader,
+    ) -> Result<Option<Vec<String>>, ConsoleError> {
+        let Some(&(name, is_folder)) = self.pending.last() else { return Ok(None) };
+        let name = format!("{}{name}", self.selection.prefix);
+        if !is_folder {
+            self.pending.pop();
+            return Ok(Some(vec![name]));
+        }
+
+        let (keys, token) = reader.list(&self.selection.bucket, &name, &self.token).await?;
+        if token.is_none() {
+            self.pending.pop();
+        }
+        self.token = token.unwrap_or_default();
+        Ok(Some(keys))
+    }
+}
+
+impl ArchiveReader {
+    fn new(console: Arc<Console>, call: &SessionRequest) -> Result<Self, ConsoleError> {
+        let user = &call.session.user.id;
+        {
+            let mut users = console.archives.0.lock();
+            let own = users.iter().filter(|other| *other == user).count();
+            if users.len() >= ARCHIVES_MAX || own >= ARCHIVES_PER_USER_MAX {
+                return Err(ConsoleError::TooManyArchives);
+            }
+            users.push(user.clone());
+        }
+
+        let mut forwarded = HeaderMap::new();
+        proxy::copy_forwarded(call.request.headers(), &mut forwarded);
+        Ok(Self { console, session: call.session.clone(), peer: call.peer, forwarded })
+    }
+
+    /// Returns a page of the keys with a prefix, and the token for the next page if there is one.
+    async fn list(
+        &self,
+        bucket: &str,
+        prefix: &str,
+        token: &str,
+    ) -> Result<(Vec<String>, Option<String>), ConsoleError> {
+        let encoded = |text| utf8_percent_encode(text, RESERVED);
+        let mut target =
+            format!("/{bucket}?list-type=2&encoding-type=url&prefix={}", encoded(prefix));
+        if !token.is_empty() {
+            target = format!("{target}&continuation-token={}", encoded(token));
+        }
+        let response = self.get(&target, &format!("{bucket}/{prefix}")).await?;
+        let document = to_bytes(response.into_body(), PAGE_BYTES_MAX).await.map_err(|_| BROKEN)?;
+        let listing: Listing = quick_xml::de::from_reader(&*document).map_err(|_| BROKEN)?;
+
+        let decode = |object: ListedObject| {
+            percent_decode_str(&object.key.replace('+', " ")).decode_utf8_lossy().into_owned()
+        };
+        Ok((listing.contents.into_iter().map(decode).collect(), listing.next_continuation_token))
+    }
+
+    async fn get_object(&self, bucket: &str, key: &str) -> Result<Response, ConsoleError> {
+        let path = utf8_percent_encode(key, RESERVED).to_string().replace("%2F", "/");
+        self.get(&format!("/{bucket}/{path}"), &format!("{bucket}/{key}")).await
+    }
+
+    /// Sends a GET to S3. A refusal names `subject`.
+    async fn get(&self, target: &str, subject: &str) -> Result<Response, ConsoleError> {
+        let mut request = Request::new(Body::empty());
+        *request.uri_mut() =
+            target.parse().map_err(|_| ConsoleError::BadRequest("A name is too long."))?;
+        self.session.user.keys.sign("GET", target, request.headers_mut(), SignableBody::empty())?;
+        proxy::copy_forwarded(&self.forwarded, request.headers_mut());
+
+        let response = self.console.backend.s3(request, self.peer).await;
+        let status = response.status();
+        if status.is_success() {
+            return Ok(response);
+        }
+        let document = to_bytes(response.into_body(), RESPONSE_BYTES_MAX).await.unwrap_or_default();
+        let ErrorDocument { message } = quick_xml::de::from_reader(&*document).unwrap_or_default();
+        Err(ConsoleError::Unreadable(status, format!("{subject} cannot be read: {message}")))
+    }
+}
+
+impl Drop for ArchiveReader {
+    fn drop(&mut self) {
+        let mut users = self.console.archives.0.lock();
+        if let Some(index) = users.iter().position(|user| *user == self.session.user.id) {
+            users.swap_remove(index);
+        }
+    }
+}

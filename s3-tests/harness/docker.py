@@ -90,6 +90,8 @@ def _own_engine():
                     f"dockerd did not start:\n{log.read_text()[-3000:]}"
                 )
                 time.sleep(0.25)
+            # Each run leaves images with the binary of the run before.
+            run("docker", "image", "prune", "--force")
             yield
         finally:
             process.terminate()

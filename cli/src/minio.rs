@@ -8,6 +8,7 @@ use std::path::Path;
 
 use anyhow::bail;
 use clap::Args;
+use node::config::Config;
 
 /// The flags of `minio server`.
 #[derive(Debug, Args)]
@@ -22,6 +23,9 @@ pub(crate) struct MinioFlags {
     /// Directory with public.crt and private.key for TLS [default: ~/.minio/certs].
     #[arg(long, short = 'S', value_name = "DIR")]
     certs_dir: Option<String>,
+    /// Directory whose folder `certs` is the default of --certs-dir.
+    #[arg(long, short = 'C', value_name = "DIR")]
+    config_dir: Option<String>,
 
     // These are accepted and ignored.
     #[arg(long, hide = true)]
@@ -32,8 +36,6 @@ pub(crate) struct MinioFlags {
     anonymous: bool,
     #[arg(long, hide = true)]
     no_compat: bool,
-    #[arg(long, short = 'C', hide = true)]
-    config_dir: Option<String>,
     #[arg(long, hide = true)]
     ftp: Vec<String>,
     #[arg(long, hide = true)]
@@ -43,10 +45,11 @@ pub(crate) struct MinioFlags {
 impl MinioFlags {
     /// Returns the flags that have an effect, as the variables with the same meaning.
     pub(crate) fn variables(&self) -> impl Iterator<Item = (String, String)> {
+        let in_config_dir = self.config_dir.as_ref().map(|dir| format!("{dir}/certs"));
         [
             ("MINIO_ADDRESS", self.address.clone()),
             ("MINIO_CONSOLE_ADDRESS", self.console_address.clone()),
-            ("MINIO_CERTS_DIR", self.certs_dir.clone()),
+            ("MINIO_CERTS_DIR", self.certs_dir.clone().or(in_config_dir)),
         ]
         .into_iter()
         .filter_map(|(name, value)| Some((name.to_owned(), value?)))
@@ -59,7 +62,6 @@ impl MinioFlags {
             ("--json", self.json),
             ("--anonymous", self.anonymous),
             ("--no-compat", self.no_compat),
-            ("--config-dir", self.config_dir.is_some()),
             ("--ftp", !self.ftp.is_empty()),
             ("--sftp", !self.sftp.is_empty()),
         ]
@@ -71,6 +73,32 @@ impl MinioFlags {
     pub(crate) fn is_any_given(&self) -> bool {
         self.variables().next().is_some() || self.ignored().next().is_some()
     }
+}
+
+/// Refuses to start in MinIO's place if an ignored variable says where data lies or protects it.
+/// Nobody reads the warnings of a container that is healthy.
+pub(crate) fn check(config: &Config, has_directory: bool) -> anyhow::Result<()> {
+    for name in &config.ignored_variables {
+        let value = std::env::var(name).unwrap_or_default().to_lowercase();
+        let advice = match (name.as_str(), value.as_str()) {
+            ("MINIO_VOLUMES", _) => "It names other directories than the command line",
+            ("MINIO_CONFIG_ENV_FILE", _) => "Put the variables of that file into the environment",
+            ("MINIO_KMS_AUTO_ENCRYPTION", "on" | "true" | "1") => {
+                "Objects would be stored without encryption. Turn it on as docs/encryption.md says"
+            }
+            ("MINIO_API_ROOT_ACCESS", "off" | "false" | "0") => {
+                "The root user cannot be disabled. Give it a password that nobody uses"
+            }
+            _ => continue,
+        };
+        bail!("{name} has no effect here. {advice}. Then remove the variable (docs/docker.md)");
+    }
+
+    // In a container, the default directory would be lost with the container.
+    if !has_directory && config.disks.is_empty() && config.data_dir == Config::default().data_dir {
+        bail!("name the directory for the data, as in `minio server /data`");
+    }
+    Ok(())
 }
 
 /// Translates the arguments of this program if it was started as `minio` or `mc`.

@@ -118,6 +118,9 @@ fn configure(args: &ServerArgs, store: Option<&TemporaryStore>) -> anyhow::Resul
     if args.minio.is_any_given() && !config.is_minio() {
         bail!("flags of MinIO, such as --address and --console-address, need --compat minio");
     }
+    if config.is_minio() {
+        crate::minio::check(&config, !directories.is_empty())?;
+    }
 
     if let Some(address) = args.s3_addr {
         config.s3.address = address;

@@ -179,9 +179,48 @@ def test_bad_calls_of_the_admin_api_are_refused(minio):
         (create + "p", b"{", "MalformedPolicyDocument"),
         (create + "p", document(allow("s3:NoSuchAction")).encode(), "MalformedPolicyDocument"),
         (create + "a%0Ab", valid, "ValidationError"),
-        (create + "consoleAdmin", valid, "EntityAlreadyExists"),
+        (create + "p", document(allow("admin:*")).encode(), "ValidationError"),
     ]:
         assert raw.request("PUT", target, body=body).code == code, (target, body[:50])
+
+
+def test_a_denial_covers_versions_as_on_minio(minio):
+    root, name = Caller(minio), fresh_name()
+    bucket, user = root.new_bucket(), root.new_user()
+    denial = {**allow("s3:GetObject", s3_arn(f"{bucket}/k")), "Effect": "Deny"}
+    body = document(allow("s3:*"), denial).encode()
+    target = f"/minio/admin/v3/add-canned-policy?name={name}"
+    assert Raw(minio.address).request("PUT", target, body=body).status == 200
+
+    arn = root.iam.get_user(UserName=user.name)["User"]["Arn"].split(":user/")[0]
+    root.iam.attach_user_policy(UserName=user.name, PolicyArn=f"{arn}:policy/{name}")
+    assert user.writes(bucket) == OK
+    assert outcome(user.s3.get_object, Bucket=bucket, Key="k", VersionId="null") == DENIED
+
+
+def test_no_bucket_hides_the_health_checks(minio):
+    assert Raw(minio.address).request("PUT", "/minio").code == "InvalidBucketName"
+    assert unsigned(minio, "GET", "/minio/health/live").status == 200
+
+
+@pytest.mark.parametrize(
+    "variable",
+    [
+        "MINIO_VOLUMES=/elsewhere",
+        "MINIO_CONFIG_ENV_FILE=/etc/config.env",
+        "MINIO_KMS_AUTO_ENCRYPTION=on",
+        "MINIO_API_ROOT_ACCESS=off",
+    ],
+)
+def test_variables_that_protect_data_are_not_ignored(run, client_environment, tmp_path, variable):
+    name, value = variable.split("=")
+    client_environment[name] = value
+    assert name in run("server", "--compat", "minio", tmp_path / "data", code=78)
+    assert not (tmp_path / "data").exists()
+
+
+def test_the_mode_has_no_default_directory(run):
+    assert "name the directory" in run("server", "--compat", "minio", code=78)
 
 
 def test_without_the_mode_refusals_name_the_setting(server, s3, raw, bucket):
@@ -315,6 +354,19 @@ def test_ready_made_policies_mean_what_they_do_on_minio(minio, mc, policy, allow
         "status": OK if user.admin("GET", "status").status == 200 else DENIED,
     }
     assert {what for what, result in outcomes.items() if result == OK} == allowed
+
+
+@pytest.mark.slow
+def test_a_script_may_reuse_the_name_of_a_ready_made_policy(minio, mc, tmp_path):
+    root, name = Caller(minio), fresh_name()
+    own, other = root.new_bucket(), root.new_bucket()
+    (tmp_path / "policy.json").write_text(document(allow("s3:*", s3_arn(f"{own}/*"))))
+    mc(f"admin user add local {name} a-password")
+    mc(f"admin policy create local AmazonS3FullAccess {tmp_path}/policy.json")
+    mc(f"admin policy attach local AmazonS3FullAccess --user {name}")
+
+    user = Caller(minio, name, "a-password")
+    assert (user.reads(own), user.reads(other)) == (OK, DENIED)
 
 
 @pytest.mark.slow

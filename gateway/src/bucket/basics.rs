@@ -43,6 +43,11 @@ pub(crate) async fn create_bucket(
     body: BodySource,
 ) -> HandlerResult {
     let name = context.bucket_name()?.clone();
+    // MinIO reserves its own name. Such a bucket would hide the paths of health checks.
+    if context.gateway.config.minio.is_some() && name.as_str() == "minio" {
+        return Err(S3Error::invalid_bucket_name("minio"));
+    }
+
     let owner = context.owner()?;
     let body = read_whole(context, body, XML_BYTES_MAX).await?;
     let configuration = read_configuration(&body)?;

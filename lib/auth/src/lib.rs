@@ -28,7 +28,7 @@
 //! dates; `error` has every error with its S3 code. `identity`, `action` and `question` describe a
 //! request to the authorizer, `acl` and `policy` are the rules, `authorize` and `permissions`
 //! decide, `verdict` is the answer, and `explain` says why. `redact` keeps credentials out of
-//! answers and logs.
+//! answers and logs. `minio` translates MinIO's policies.
 //!
 //! Invariants:
 //! * Nothing here does I/O, reads a clock or panics on input.
@@ -49,6 +49,7 @@ mod explain;
 mod form;
 mod identity;
 mod key;
+pub mod minio;
 mod parse;
 mod payload;
 mod permissions;

@@ -70,30 +70,34 @@ impl Variables {
                 self.unused.remove(*name);
             }
         }
-        self.apply_certificates(table);
+        self.apply_certificates(table)?;
 
         // MinIO listens on all interfaces. It has no admin port, so ours is not opened unasked.
         let listen = get(table, "node.listen").and_then(Value::as_str).map(str::parse);
         let listen = listen.transpose().context("node.listen")?;
-        let address = |default: Ipv4Addr, port| {
-            Value::from(SocketAddr::new(listen.unwrap_or(default.into()), port).to_string())
-        };
-        set_default(table, "s3.address", address(Ipv4Addr::UNSPECIFIED, 9000));
-        set_default(table, "admin.address", address(Ipv4Addr::LOCALHOST, ADMIN_PORT));
+        let s3 = SocketAddr::new(listen.unwrap_or(Ipv4Addr::UNSPECIFIED.into()), 9000);
+        let admin = SocketAddr::from((Ipv4Addr::LOCALHOST, ADMIN_PORT));
+        set_default(table, "s3.address", s3.to_string().into());
+        set_default(table, "admin.address", admin.to_string().into());
         set_default(table, "s3.cors_origins", vec!["*"].into());
         Ok(())
     }
 
     /// Serves S3 and the console with TLS if MinIO would.
-    fn apply_certificates(&mut self, table: &mut Table) {
+    fn apply_certificates(&mut self, table: &mut Table) -> anyhow::Result<()> {
         let given = self.unused.get("MINIO_CERTS_DIR").map(PathBuf::from);
         let default = self.home.as_ref().map(|home| home.join(".minio/certs"));
+        let is_given = given.is_some();
         let Some(dir) = given.or(default).and_then(|dir| std::path::absolute(dir).ok()) else {
-            return;
+            return Ok(());
         };
         let files = [("certificate", dir.join("public.crt")), ("key", dir.join("private.key"))];
+        if is_given {
+            // A directory that cannot be read must not mean plain HTTP.
+            files[0].1.try_exists().with_context(|| format!("read {}", dir.display()))?;
+        }
         if !files.iter().any(|(_, file)| file.exists()) {
-            return;
+            return Ok(());
         }
 
         for port in ["s3", "console"] {
@@ -103,6 +107,7 @@ impl Variables {
             }
         }
         self.unused.remove("MINIO_CERTS_DIR");
+        Ok(())
     }
 
     /// Returns the data directories of the command line. If neither it nor `table` has any, returns
@@ -116,6 +121,10 @@ impl Variables {
         if dirs.is_empty() && !table.contains_key("data_dir") && !table.contains_key("disks") {
             let volumes = self.unused.remove("MINIO_VOLUMES").unwrap_or_default();
             dirs.extend(volumes.split_whitespace().map(PathBuf::from));
+        }
+        let is_same = |volumes: &String| volumes.split_whitespace().map(Path::new).eq(&dirs);
+        if self.unused.get("MINIO_VOLUMES").is_some_and(is_same) {
+            self.unused.remove("MINIO_VOLUMES");
         }
         if let Some(url) = dirs.iter().find(|dir| dir.to_string_lossy().contains("://")) {
             bail!(
@@ -223,7 +232,7 @@ mod tests {
         let plain = load("MINIO_ADDRESS=:1 MINIO_API_CORS_ALLOW_ORIGIN=*");
         assert_eq!(plain, Config::default());
 
-        let minio = load("FERROZONE_NODE__COMPAT=minio");
+        let minio = load("FERROZONE_NODE__COMPAT=minio FERROZONE_NODE__LISTEN=0.0.0.0");
         assert_eq!(addresses(&minio), "0.0.0.0:9000 127.0.0.1:9004");
         let image = load("FERROZONE_NODE__LISTEN=0.0.0.0");
         assert_eq!(addresses(&image), "0.0.0.0:9000 0.0.0.0:9001");

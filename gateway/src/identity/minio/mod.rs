@@ -12,8 +12,11 @@
 
 mod payload;
 
+use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::sync::Arc;
 
+use auth::minio::{Translation, identity_policy, translate};
 use http::{Method, StatusCode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -166,14 +169,19 @@ impl<'a> RootCall<'a> {
         let name = self.name("name")?;
         let body = read_whole(self.context, body, IAM_POLICY_BYTES_MAX).await?;
         let text = std::str::from_utf8(&body).map_err(|_| invalid("The policy is not UTF-8."))?;
-        if !canned_policy(name).is_empty() {
-            let message = format!("{name} is a ready-made policy. Choose another name.");
-            return Err(Rejection::Iam(IamErrorKind::EntityAlreadyExists, message).into());
-        }
-        self.find(EntityKind::Policy, name).await?;
+        let name = stored_name(name);
+        self.find(EntityKind::Policy, &name).await?;
 
-        let edits = vec![Edit::CreateIfMissing, Edit::SetDocument(text.to_owned().into())];
-        self.change(EntityKind::Policy, name, edits).await.map(|()| StatusCode::OK)
+        let text = text.to_owned();
+        let (document, losses) =
+            parse_apart(move || auth::Policy::parse_identity(&text).map(|_| translated(&text)))
+                .await??;
+        for loss in losses {
+            tracing::warn!(policy = name, "stored a policy that allows less than in MinIO: {loss}");
+        }
+
+        let edits = vec![Edit::CreateIfMissing, Edit::SetDocument(document.into())];
+        self.change(EntityKind::Policy, &name, edits).await.map(|()| StatusCode::OK)
     }
 
     /// Attaches policies to a user or group. Those that it has already stay.
@@ -188,12 +196,13 @@ impl<'a> RootCall<'a> {
 
         let mut edits = Vec::new();
         for policy in &policies {
-            let canned = canned_policy(checked_name("policy", policy)?);
-            if canned.is_empty() {
-                self.find(EntityKind::Policy, policy).await?;
-                edits.push(Edit::Attach(PolicyRef::named(policy)));
+            let own = stored_name(checked_name("policy", policy)?);
+            let canned = canned_policy(policy);
+            if self.find(EntityKind::Policy, &own).await?.is_some() || canned.is_empty() {
+                edits.push(Edit::Attach(PolicyRef::named(&own)));
+            } else {
+                edits.extend(canned);
             }
-            edits.extend(canned);
         }
 
         // With 200, the client would expect an encrypted summary.
@@ -243,6 +252,24 @@ impl<'a> RootCall<'a> {
         self.context.with_authority(send).await??;
         Ok(())
     }
+}
+
+/// Returns the document that means here what `text` means in MinIO, and what it allows less.
+fn translated(text: &str) -> Result<(String, BTreeSet<String>), S3Error> {
+    let refuse = |error: &dyn Display| invalid(format!("The policy cannot be used here: {error}."));
+    let policy = serde_json::from_str(text).map_err(|error| refuse(&error))?;
+    let Translation { statements, losses } = translate(&policy).map_err(|error| refuse(&error))?;
+    if statements.is_empty() {
+        return Err(refuse(&"it has no effect on S3. Use `ferrozone admin policy`"));
+    }
+    Ok((identity_policy(&statements, []).map_err(|error| refuse(&error))?, losses))
+}
+
+/// Returns the name under which a script's own policy is stored. MinIO lets it replace a ready-made
+/// one. Ours cannot be replaced, and must not be attached in its place.
+fn stored_name(name: &str) -> String {
+    let is_ready_made = PolicyRef::named(name).is_built_in || !canned_policy(name).is_empty();
+    if is_ready_made { format!("minio-{name}") } else { name.to_owned() }
 }
 
 /// Returns the edits that give the rights of one of MinIO's ready-made policies. There are none for

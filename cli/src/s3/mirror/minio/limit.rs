@@ -7,9 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::ensure;
 use auth::Action;
+use auth::minio::{Conditions, Statement, Translation, push};
 use serde_json::{Value, json};
-
-use super::policy::{Conditions, Statement, Translation, push};
 
 /// Maximum number of denials for one action. Each statement with conditions multiplies them.
 const DENIALS_MAX: usize = 32;

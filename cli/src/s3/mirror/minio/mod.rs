@@ -4,17 +4,15 @@
 //! ```text
 //!   export (the zip) --> users (what shall exist) --> this file (make it so)
 //!                          |
-//!                          +--> policy, actions (translate), limit (service accounts)
+//!                          +--> auth::minio (translate), limit (service accounts)
 //! ```
 //!
 //! Invariants:
 //! * No key may do more than it could in MinIO.
 //! * Only entities with the path `/minio/` change. Each run makes them equal to the export.
 
-mod actions;
 mod export;
 mod limit;
-mod policy;
 mod users;
 
 use std::collections::BTreeMap;
@@ -24,10 +22,10 @@ use admin_api::{
     SetAccessKey,
 };
 use anyhow::{Context, ensure};
+pub(super) use auth::minio::bucket_policy;
 use wire::om::{AccessKeyInfo, Edit, Entity, EntityKind};
 
 pub(super) use self::export::IamExport;
-pub(super) use self::policy::bucket_policy;
 use self::users::{ImportedKey, PATH, identity};
 use super::MirrorArgs;
 use super::report::MirrorReport;

@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, anyhow, bail, ensure};
 use auth::Action;
+use auth::minio::{Statement, Translation, identity_policy, translate};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use wire::clock::UnixMs;
@@ -23,7 +24,6 @@ use wire::om::{
 
 use super::export::{IamExport, PolicyMapping, ServiceAccount};
 use super::limit::denials;
-use super::policy::{Statement, Translation, identity_policy, translate};
 
 /// The path of all imported entities. An import changes no others.
 pub(super) const PATH: &str = "/minio/";
@@ -385,6 +385,6 @@ fn own_policy(account: &ServiceAccount) -> anyhow::Result<Option<Translation>> {
     let is_blank = |field: &Value| field.is_null() || field == "";
     match policy.as_object().is_some_and(|fields| fields.values().all(is_blank)) {
         true => Ok(None),
-        false => translate(policy).map(Some),
+        false => Ok(Some(translate(policy)?)),
     }
 }

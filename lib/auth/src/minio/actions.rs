@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use auth::Action::{self, *};
+use crate::Action::{self, *};
 
 /// The actions that have the same name and meaning in MinIO.
 const SAME: [Action; 37] = [

@@ -8,14 +8,15 @@
 //!
 //! Not here: the meaning of actions (see `actions`).
 
+mod actions;
+
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{Context, anyhow, ensure};
-use auth::{Action, ActionScope, Policy};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::actions::ActionPatterns;
+use self::actions::ActionPatterns;
+use crate::{Action, ActionScope, Policy};
 
 const ARN: &str = "arn:aws:s3:::";
 const USER_NAME: &str = "${aws:username}";
@@ -30,27 +31,40 @@ const KEYS: &str = "aws:CurrentTime aws:EpochTime aws:Referer aws:SecureTranspor
     s3:object-lock-legal-hold s3:object-lock-mode s3:object-lock-retain-until-date \
     s3:RequestObjectTagKeys s3:RequestObjectTag/ s3:ExistingObjectTag/";
 
+/// Why a policy has no translation.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct TranslationError(String);
+
+fn require(condition: bool, fault: &str) -> Result<(), TranslationError> {
+    condition.then_some(()).ok_or_else(|| TranslationError(fault.to_owned()))
+}
+
 /// The values of conditions, by their operators and keys. All must hold.
-pub(super) type Conditions = BTreeMap<(String, String), BTreeSet<String>>;
+pub type Conditions = BTreeMap<(String, String), BTreeSet<String>>;
 
 /// A statement in Ferrozone's meaning.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Statement {
-    pub(super) is_denial: bool,
-    pub(super) actions: BTreeSet<Action>,
+pub struct Statement {
+    /// Whether its effect is `Deny`.
+    pub is_denial: bool,
+    /// The actions that it allows or denies.
+    pub actions: BTreeSet<Action>,
     /// Patterns of names, without the beginning of their ARNs. `*` alone is any resource.
-    pub(super) resources: BTreeSet<String>,
+    pub resources: BTreeSet<String>,
     /// Whether it applies to all other resources instead.
-    pub(super) has_not_resource: bool,
-    pub(super) conditions: Conditions,
+    pub has_not_resource: bool,
+    /// What must hold for it to apply.
+    pub conditions: Conditions,
 }
 
 /// A translated policy.
 #[derive(Debug, Default)]
-pub(super) struct Translation {
-    pub(super) statements: Vec<Statement>,
+pub struct Translation {
+    /// Its statements.
+    pub statements: Vec<Statement>,
     /// In which ways it allows less than in MinIO.
-    pub(super) losses: BTreeSet<String>,
+    pub losses: BTreeSet<String>,
 }
 
 #[derive(Deserialize)]
@@ -92,15 +106,16 @@ fn texts(value: &Value) -> Vec<String> {
     items(value).iter().map(text).collect()
 }
 
-fn statements_of(policy: &Value) -> anyhow::Result<Vec<MinioStatement>> {
-    ensure!(policy.is_object(), "it is no policy");
-    ensure!(policy.to_string().len() <= POLICY_BYTES_MAX, "it is too large");
+fn statements_of(policy: &Value) -> Result<Vec<MinioStatement>, TranslationError> {
+    require(policy.is_object(), "it is no policy")?;
+    require(policy.to_string().len() <= POLICY_BYTES_MAX, "it is too large")?;
     let statements = items(&policy["Statement"]).iter().map(MinioStatement::deserialize);
-    statements.collect::<Result<_, _>>().context("a statement is not understood")
+    let statements: Result<_, _> = statements.collect();
+    statements.map_err(|error| TranslationError(format!("a statement is not understood: {error}")))
 }
 
 /// Translates the policy of a user, a group or a service account.
-pub(super) fn translate(policy: &Value) -> anyhow::Result<Translation> {
+pub fn translate(policy: &Value) -> Result<Translation, TranslationError> {
     let mut translation = Translation::default();
     statements_of(policy)?.iter().try_for_each(|statement| translation.add(statement))?;
     Ok(translation)
@@ -110,11 +125,12 @@ pub(super) fn translate(policy: &Value) -> anyhow::Result<Translation> {
 ///
 /// MinIO applies such a policy only to requests without a signature. A policy that only allows is
 /// kept as it is, because a user could do the same by leaving out the signature.
-pub(in crate::s3::mirror) fn bucket_policy(
+pub fn bucket_policy(
     text: &str,
     bucket: &str,
-) -> anyhow::Result<(Option<String>, Vec<String>)> {
-    let statements = statements_of(&serde_json::from_str(text)?)?;
+) -> Result<(Option<String>, Vec<String>), TranslationError> {
+    let policy = serde_json::from_str(text).map_err(|error| TranslationError(error.to_string()))?;
+    let statements = statements_of(&policy)?;
     let is_for_all = |statement: &MinioStatement| {
         let names = statement.principal.get("AWS").unwrap_or(&statement.principal);
         texts(names).iter().any(|name| name == "*")
@@ -157,7 +173,7 @@ pub(in crate::s3::mirror) fn bucket_policy(
         let (valid, invalid): (BTreeSet<_>, BTreeSet<_>) =
             statement.actions.iter().copied().partition(is_valid);
         if !invalid.is_empty() {
-            ensure!(!statement.is_denial, "a denial has a condition that its actions cannot have");
+            require(!statement.is_denial, "a denial has a condition that its actions cannot have")?;
             losses.insert("an action with a condition that it cannot have is left out".to_owned());
         }
         if !valid.is_empty() {
@@ -168,11 +184,14 @@ pub(in crate::s3::mirror) fn bucket_policy(
 }
 
 impl Translation {
-    fn add(&mut self, given: &MinioStatement) -> anyhow::Result<()> {
+    fn add(&mut self, given: &MinioStatement) -> Result<(), TranslationError> {
         let is_denial = given.effect == MinioEffect::Deny;
         let patterns =
             ActionPatterns { included: texts(&given.action), excluded: texts(&given.not_action) };
-        ensure!(patterns.included.len() + patterns.excluded.len() > 0, "a statement has no action");
+        require(
+            patterns.included.len() + patterns.excluded.len() > 0,
+            "a statement has no action",
+        )?;
 
         let actions = patterns.translate(is_denial);
         if !is_denial {
@@ -191,7 +210,7 @@ impl Translation {
 
         let Some(conditions) = self.conditions(given, is_denial) else { return Ok(()) };
         let (included, excluded) = (texts(&given.resource), texts(&given.not_resource));
-        ensure!(included.is_empty() != excluded.is_empty(), "a statement has no clear resource");
+        require(included.is_empty() != excluded.is_empty(), "a statement has no clear resource")?;
         let has_not_resource = included.is_empty();
         let paths = self.paths([included, excluded].concat(), is_denial != has_not_resource);
 
@@ -255,7 +274,7 @@ impl Translation {
 }
 
 /// Adds a statement. Joins it with one that differs only in its resources, to save space.
-pub(super) fn push(statements: &mut Vec<Statement>, new: Statement) {
+pub fn push(statements: &mut Vec<Statement>, new: Statement) {
     let is_alike = |old: &&mut Statement| {
         (old.is_denial, &old.actions, &old.conditions)
             == (new.is_denial, &new.actions, &new.conditions)
@@ -334,7 +353,7 @@ impl Statement {
     }
 
     /// Returns it for a key whose `${aws:username}` in MinIO is the name of another user.
-    pub(super) fn for_user(&self, name: &str) -> Self {
+    pub fn for_user(&self, name: &str) -> Self {
         let fill = |texts: &BTreeSet<String>| -> BTreeSet<String> {
             texts.iter().map(|text| text.replace(USER_NAME, name)).collect()
         };
@@ -349,11 +368,11 @@ fn document(statements: impl IntoIterator<Item = Value>) -> String {
 }
 
 /// Returns the document of a user's policy with these statements, and others that are JSON already.
-pub(super) fn identity_policy(
+pub fn identity_policy(
     statements: &[Statement],
     others: impl IntoIterator<Item = Value>,
-) -> anyhow::Result<String> {
+) -> Result<String, TranslationError> {
     let text = document(statements.iter().map(|statement| statement.to_json("*")).chain(others));
-    Policy::parse_identity(&text).map_err(|error| anyhow!(error.with_details()))?;
+    Policy::parse_identity(&text).map_err(|error| TranslationError(error.with_details()))?;
     Ok(text)
 }

@@ -6,6 +6,7 @@
 //! Invariant: it opens and removes only the directory that it has made.
 
 use std::io::{ErrorKind, Write};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::slice;
 
@@ -34,7 +35,8 @@ pub(crate) struct TemporaryStore {
 impl TemporaryStore {
     /// Makes a fresh directory in `TMPDIR`.
     pub(crate) fn create() -> anyhow::Result<Self> {
-        let made = tempfile::Builder::new().prefix("ferrozone-").tempdir();
+        let private = std::fs::Permissions::from_mode(0o700);
+        let made = tempfile::Builder::new().prefix("ferrozone-").permissions(private).tempdir();
         let dir = made.context("make a temporary directory; TMPDIR says where")?.keep();
         Ok(Self { dir })
     }
@@ -55,6 +57,7 @@ impl TemporaryStore {
             ("scm.dir", config.scm.dir.is_some()),
             ("datanode.dirs", !config.datanode.dirs.is_empty()),
             ("backup.dir", config.backup.dir.is_some()),
+            ("s3.access_log", config.s3.access_log.is_some()),
             ("cluster.key_file", config.cluster.key_file.is_some()),
             ("cluster.marker_dir", config.cluster.marker_dir.is_some()),
             ("cluster.credentials_file", config.cluster.credentials_file.is_some()),

@@ -95,8 +95,14 @@ pub(crate) fn replica_config(config: &Config, group: Group) -> anyhow::Result<Re
         voters: membership.voters,
         join: membership.is_joining,
         marker: Some(markers(config)?),
-        ..sole_voter(config)
+        ..with_peers(config)
     })
+}
+
+/// Returns the settings that all replicas with peers have.
+pub(crate) fn with_peers(config: &Config) -> ReplicaConfig {
+    // A follower must take the batches of a leader whose log has grown, so its log begins large.
+    ReplicaConfig { log_first_segment_bytes: Some(config.om.log_segment.0), ..sole_voter(config) }
 }
 
 pub(crate) fn scm_config(config: &Config, cluster: &ClusterIdentity) -> ScmConfig {

@@ -456,7 +456,7 @@ impl DiskSet {
         let (group, member) = (voters.group, self.member(voters.group, disk, number)?);
         let config = match number {
             1 => role_config::replica_config(&self.config, group)?,
-            _ => ReplicaConfig { join: true, ..role_config::sole_voter(&self.config) },
+            _ => ReplicaConfig { join: true, ..role_config::with_peers(&self.config) },
         };
         let config = ReplicaConfig {
             transport: Some(voters.transport(member.raft_id)),

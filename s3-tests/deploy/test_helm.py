@@ -33,6 +33,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]
 DEPLOY = pathlib.Path(__file__).resolve().parents[2] / "deploy"
 CHART = DEPLOY / "helm" / "ferrozone"
 UPGRADE = "helm upgrade ferrozone deploy/helm/ferrozone --reuse-values"
+INSTALL = "helm install ferrozone deploy/helm/ferrozone --set mode=cluster,image.tag=v1"
 DEADLINE_S = 300
 # Small files and short deadlines. The large number must not reach the TOML file as a float.
 SMALL = {
@@ -73,7 +74,7 @@ def helm(*words):
 def test_lint(mode):
     everything = "ingress.enabled=true,ingress.host=a.test,serviceMonitor.enabled=true,tlsSecret=a"
     for values in (f"mode={mode}", f"mode={mode},{everything}"):
-        done = helm("lint", "--strict", CHART, "--set", values)
+        done = helm("lint", "--strict", CHART, "--set", f"image.tag=v1,{values}")
         assert done.returncode == 0, done.stdout + done.stderr
 
 
@@ -84,6 +85,8 @@ def test_lint(mode):
         ("cluster.meta.replicas=2", "/cluster/meta/replicas"),
         ("cluster.datanode.replicas=2", "/cluster/datanode/replicas"),
         ("cluster.meta.replaced={3}", "no meta pod with this number"),
+        ("cluster.datanode.decommissioned={2}", "take it off the list"),
+        ("mode=cluster", "cannot use the tag latest"),
         ("server.storage.size=20", "/server/storage/size"),
         ("server.storge.size=20Gi", "storge"),
         ("config.data_dir=/tmp", "/config/data_dir"),
@@ -98,7 +101,7 @@ def test_bad_values_are_refused(values, message):
 
 
 def test_the_longest_release_name_leaves_room_for_the_names_of_pods():
-    rendered = helm("template", "x" * 53, CHART, "--set", "mode=cluster").stdout
+    rendered = helm("template", "x" * 53, CHART, "--set", "mode=cluster,image.tag=v1").stdout
     sets = [found for found in yaml.safe_load_all(rendered) if found["kind"] == "StatefulSet"]
     assert max(len(found["metadata"]["name"]) for found in sets) == 52
 
@@ -205,6 +208,110 @@ def namespace(api, tmp_path):
     assert all(code == 0 for _, code in namespace.kubelet.stopped), namespace.kubelet.stopped
     for log in (tmp_path / "kubelet").glob("*.log"):
         assert "panicked" not in log.read_text(), log
+
+
+@pytest.fixture
+def no_kubelet(api, tmp_path):
+    """A namespace whose pods never start."""
+    namespace = Namespace(api, tmp_path)
+    namespace.kubelet.end()
+    yield namespace
+    namespace.manual.close()
+
+
+def wait_for(namespace, kind, count):
+    """Returns the objects of a kind, by name, when there are this many."""
+
+    def found():
+        items = namespace.get(kind)["items"]
+        return len(items) == count and {item["metadata"]["name"]: item for item in items}
+
+    return wait_until(f"{count} {kind}", found, DEADLINE_S)
+
+
+def test_no_restart_while_a_lower_pod_is_down(no_kubelet):
+    def report(down):
+        for number in range(3):
+            ready = {"type": "Ready", "status": str(number != down)}
+            path = f"{no_kubelet.kubelet.path}/pods/ferrozone-meta-{number}/status"
+            no_kubelet.api.call("PATCH", path, {"status": {"conditions": [ready]}})
+
+    run = no_kubelet.run
+    run(INSTALL)
+    wait_for(no_kubelet, "pods", 8)
+    report(down=0)
+    for change in ("config.om.cache=32MiB", "cluster.meta.resources.limits.memory=4Gi"):
+        printed = run(f"{UPGRADE} --set {change}", fails=True)
+        assert "restart ferrozone-meta-1 while ferrozone-meta-0 is not ready" in printed
+
+    # The cluster can be mended: by a replacement, if the highest pod is down, or by a stop.
+    run(f"{UPGRADE} --set 'cluster.meta.replaced={{0}}'")
+    report(down=2)
+    run(f"{UPGRADE} --set config.om.cache=32MiB --dry-run=server")
+    report(down=0)
+    run(f"{UPGRADE} --set config.om.cache=32MiB,cluster.stopped=true")
+    run(f"{UPGRADE} --set cluster.stopped=false")
+
+
+def test_stale_values_are_refused_even_after_an_uninstall(no_kubelet):
+    run = no_kubelet.run
+    values = "cluster.datanode.replicas=5,cluster.meta.replaced={1}"
+    run(f"{INSTALL} --set '{values}'")
+    wait_for(no_kubelet, "persistentvolumeclaims", 11)
+
+    def check_refusals(command):
+        for change, message in [
+            ("cluster.datanode.replicas=4", "leaves out ferrozone-datanode-4"),
+            ("cluster.datanode.replicas=3,cluster.datanode.decommissioned={4}", "datanode-3"),
+            ("cluster.meta.replaced={2}", "must begin with {1}"),
+            ("cluster.meta.replicas=5", "must stay 3"),
+            ("mode=server", "mode cannot be changed"),
+        ]:
+            assert message in run(f"{command} --set '{change}'", fails=True)
+
+    check_refusals(UPGRADE)
+    assert "must begin" in run(f"{UPGRADE} --set-json 'cluster.meta.replaced=[]'", fails=True)
+    run("helm uninstall ferrozone")
+    check_refusals(f"{INSTALL} --set '{values}'")
+    run(f"{INSTALL} --set '{values}'")
+
+    # The ways out that the messages name.
+    run(f"{UPGRADE} --set 'cluster.datanode.replicas=3,cluster.datanode.decommissioned={{3,4}}'")
+    run(f"{UPGRADE} --set-json 'cluster.datanode.replicas=5,cluster.datanode.decommissioned=[]'")
+    run(f"{UPGRADE} --set 'cluster.meta.replaced={{1,2}}'")
+    run("kubectl annotate configmap ferrozone ferrozone/replaced-")
+    run(f"{UPGRADE} --set 'cluster.meta.replaced={{1}}'")
+    run("helm uninstall ferrozone\nkubectl delete pvc --all --wait=false")
+    run(f"{INSTALL} --set cluster.meta.replicas=5")
+
+
+def test_volumes_grow(no_kubelet):
+    run = no_kubelet.run
+    growing = {"metadata": {"name": "growing"}, "provisioner": "test", "allowVolumeExpansion": True}
+    no_kubelet.api.call("POST", "/apis/storage.k8s.io/v1/storageclasses", growing)
+    # The API server stores this size as 512Gi, which is no change.
+    storage = "cluster.datanode.storage"
+    run(f"{INSTALL} --set {storage}.size=0.5Ti,{storage}.className=growing")
+    run(UPGRADE)
+    for change, message in [
+        ("datanode.storage.size=800Gi", "storage.size=512Gi"),
+        ("meta.storage.markerSize=2Gi", "storage.markerSize=1Gi"),
+        ("datanode.storage.className=other", 'storage.className="growing"'),
+    ]:
+        assert message in run(f"{UPGRADE} --set cluster.{change}", fails=True)
+
+    pods = wait_for(no_kubelet, "pods", 8)
+    no_kubelet.kubelet.provision_volumes()
+    run("kubectl wait --for=jsonpath={.status.phase}=Bound pvc --all --timeout 5m")
+    no_kubelet.follow("Grow the volumes")
+    claim = no_kubelet.get("persistentvolumeclaims/data-ferrozone-datanode-2")
+    assert claim["spec"]["resources"]["requests"] == {"storage": "800Gi"}
+
+    # The new StatefulSet adopts the pods, and sees no reason to restart them.
+    adopted = "jsonpath={.status.updatedReplicas}=3"
+    run(f"kubectl wait --for={adopted} statefulset/ferrozone-datanode --timeout 5m")
+    for name, pod in wait_for(no_kubelet, "pods", 8).items():
+        assert pod["metadata"]["uid"] == pods[name]["metadata"]["uid"]
 
 
 def test_one_server(namespace):
@@ -367,7 +474,8 @@ def test_a_cluster_from_helm_template(namespace):
     # The API server refuses newly generated keys, and another number of first voters.
     key = namespace.secret("ferrozone-cluster-key")
     printed = namespace.run(
-        "helm template ferrozone deploy/helm/ferrozone --set mode=cluster,cluster.meta.replicas=5 "
+        "helm template ferrozone deploy/helm/ferrozone "
+        "--set mode=cluster,image.tag=v1,cluster.meta.replicas=5 "
         "| kubectl apply --server-side --force-conflicts --filename -",
         fails=True,
     )

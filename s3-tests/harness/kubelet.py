@@ -10,7 +10,8 @@ program can stumble over:
 * Files of Secrets and ConfigMaps belong to root, are read-only, and are links into `..data`.
 * Volumes belong to root, have a `lost+found`, and get the modes that `fsGroup` gives them.
 
-It does not restart a container whose probes fail, and it has no addresses for Services.
+It does not delay the first probe or restart a container whose probes fail, and it has no addresses
+for Services.
 """
 
 import base64
@@ -114,6 +115,7 @@ class Kubelet:
                 spec = {
                     "accessModes": claim["spec"]["accessModes"],
                     "capacity": claim["spec"]["resources"]["requests"],
+                    "storageClassName": claim["spec"].get("storageClassName"),
                     "hostPath": {"path": str(volume)},
                     "claimRef": {k: claim["metadata"][k] for k in ("name", "namespace", "uid")},
                 }

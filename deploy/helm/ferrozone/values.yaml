@@ -6,6 +6,7 @@ mode: server
 # No image is published. Build it, and push it to a registry that your cluster can reach.
 image:
   repository: ferrozone
+  # A cluster refuses "latest". Give each build a tag of its own.
   tag: latest
   pullPolicy: IfNotPresent
   pullSecrets: []
@@ -70,8 +71,10 @@ cluster:
     nodeSelector: {}
     tolerations: []
   datanode:
-    # At least 3. Decommission a datanode before you lower this.
+    # At least 3.
     replicas: 3
+    # To lower replicas, decommission the pods with the highest numbers, and list these numbers.
+    decommissioned: []
     storage:
       volumes: 1
       size: 100Gi

@@ -43,6 +43,26 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- toJson $names }}
 {{- end }}
 
+{{/* The bytes of a size. The API server rewrites sizes, such as 1.5Gi to 1536Mi. */}}
+{{- define "ferrozone.bytes" -}}
+{{- $units := dict "m" 0.001 "" 1 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "P" 1e15 "Ki" 0x1p10 "Mi" 0x1p20 "Gi" 0x1p30 "Ti" 0x1p40 "Pi" 0x1p50 }}
+{{- $number := regexFind "^[0-9.]+" . }}
+{{- mulf $number (get $units (trimPrefix $number .)) | printf "%.0f" }}
+{{- end }}
+
+{{/*
+A checksum of all values whose change restarts a component's pods. Takes the root context and the
+component. It leaves out cluster.meta.replaced, because no voter may restart while another is lost.
+*/}}
+{{- define "ferrozone.checksum" -}}
+{{- $values := (first .).Values }}
+{{- $pod := get $values.cluster (last .) | default $values.server }}
+{{- $shared := pick $values "image" "existingSecrets" "podAnnotations" "podLabels" "priorityClassName" "podSecurityContext" "extraEnv" "extraVolumes" "extraVolumeMounts" }}
+{{- $own := pick $pod "resources" "nodeSelector" "tolerations" }}
+{{- $tlsSecret := ternary $values.tlsSecret "" (has (last .) (list "server" "gateway")) }}
+{{- list (include "ferrozone.settings" .) $shared $own $tlsSecret $values.cluster.topologyKey | toJson | sha256sum }}
+{{- end }}
+
 {{/* Writes TOML. Helm's toToml would write the numbers of a values file as floats. */}}
 {{- define "ferrozone.toml" -}}
 {{- $tables := list }}

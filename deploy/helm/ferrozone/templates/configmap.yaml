@@ -5,6 +5,12 @@ metadata:
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "ferrozone.labels" . | nindent 4 }}
+  {{- if eq .Values.mode "cluster" }}
+  # The next upgrade or install checks that this list has only grown.
+  annotations:
+    ferrozone/replaced: {{ join "," .Values.cluster.meta.replaced | quote }}
+    helm.sh/resource-policy: keep
+  {{- end }}
 data:
   {{- range ternary (list "datanode" "gateway") (list "server") (eq .Values.mode "cluster") }}
   {{ . }}.toml: |

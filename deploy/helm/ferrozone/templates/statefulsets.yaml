@@ -66,8 +66,7 @@ spec:
       labels:
         {{- merge (deepCopy $selector) $.Values.podLabels | toYaml | nindent 8 }}
       annotations:
-        {{- /* It leaves out cluster.meta.replaced. While one voter is lost, no other may restart. */}}
-        checksum/settings: {{ include "ferrozone.settings" (list $ $component) | sha256sum }}
+        checksum/values: {{ include "ferrozone.checksum" (list $ $component) }}
         {{- with $.Values.podAnnotations }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
@@ -152,6 +151,10 @@ spec:
             failureThreshold: 6
           readinessProbe:
             httpGet: { path: /healthz/ready, port: admin }
+            {{- if and $isCluster $pod.storage }}
+            # Many versions of Kubernetes ignore minReadySeconds for Parallel (kubernetes#119234).
+            initialDelaySeconds: 10
+            {{- end }}
             periodSeconds: 3
             timeoutSeconds: 3
           {{- if $servesS3 }}

@@ -302,6 +302,22 @@ def test_a_folder_is_made_public_and_private_again(page, server, s3, bucket):
     assert json.loads(s3.get_bucket_policy(Bucket=bucket)["Policy"])["Statement"] == [denial]
 
 
+def test_make_private_keeps_a_statement_that_may_be_private(page, s3, bucket):
+    s3.delete_public_access_block(Bucket=bucket)
+    public = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject"}
+    public["Resource"] = f"arn:aws:s3:::{bucket}/*"
+    of_app = {**public, "Condition": {"StringEquals": {"aws:userid": "an-app"}}}
+    s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps({"Statement": [public, of_app]}))
+
+    page.sign_in()
+    page.sees("Version ")
+    page.open(f"access?bucket={bucket}")
+    page.click("Make private")
+    page.click("Block public access")
+    page.sees("Nothing was changed")
+    assert of_app in json.loads(s3.get_bucket_policy(Bucket=bucket)["Policy"])["Statement"]
+
+
 def test_ctrl_k_finds_every_setting_by_its_label(page, s3, bucket):
     s3.create_multipart_upload(Bucket=bucket, Key="a")
     controls = {"Rules": [{"ObjectOwnership": "ObjectWriter"}]}

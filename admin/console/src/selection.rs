@@ -3,6 +3,9 @@
 use serde::Deserialize;
 use wire::names::{BucketName, KeyName};
 
+/// Maximum number of selected objects and folders. Short names cost more memory than their bytes.
+const NAMES_MAX: usize = 20_000;
+
 /// What a user wants to download.
 #[derive(Deserialize)]
 pub(crate) struct Selection {
@@ -19,6 +22,7 @@ impl Selection {
     pub(crate) fn is_valid(&self) -> bool {
         let is_key = |name: &String| KeyName::new(&format!("{}{name}", self.prefix)).is_ok();
         BucketName::new(&self.bucket).is_ok()
+            && self.objects.len() + self.folders.len() <= NAMES_MAX
             && (self.prefix.is_empty() || self.prefix.ends_with('/') && is_key(&String::new()))
             && self.objects.iter().all(is_key)
     }

@@ -37,7 +37,7 @@ impl EntryNames {
         let mut name = self.root.clone();
         for folder in folders.iter().flat_map(|folders| folders.split('/')) {
             name = format!("{name}/{}", safe_component(folder));
-            while self.used.contains(&self.hasher.hash_one(&name)) {
+            while self.used.contains(&self.hash(&name)) {
                 name.push('_');
             }
         }
@@ -47,10 +47,16 @@ impl EntryNames {
         }
 
         name.push_str(&safe_component(file));
-        while !self.used.insert(self.hasher.hash_one(&name)) {
+        while !self.used.insert(self.hash(&name)) {
             name = format!("{name}~{}", self.used.len());
         }
         name
+    }
+
+    /// Returns the same hash for names that macOS or Windows take for one file.
+    fn hash(&self, name: &str) -> u64 {
+        let parts = name.split('/').map(|part| part.trim_end_matches(['.', ' ']).to_lowercase());
+        self.hasher.hash_one(parts.collect::<Vec<_>>())
     }
 }
 
@@ -81,6 +87,8 @@ mod tests {
             ("n\0", "C_/n_"),
             ("n\n", "C_/n_~8"),
             ("with content/", "C_/with content/_"),
+            ("x.pdf", "C_/x.pdf"),
+            ("X.pdf.", "C_/X.pdf.~11"),
         ];
         for (key, name) in cases {
             assert_eq!(names.add(key, false), name);

@@ -6,6 +6,7 @@ import {
   type Account,
   type ObjectDetails,
   type Entry,
+  copy,
   details,
   download,
   keepsVersions,
@@ -127,6 +128,11 @@ export function ObjectPanel({ user, bucket, name, revision, onClose, onChange }:
     if (isLost && !(await keepsVersions(bucket))) return setReplacing(version);
     await change(restore(bucket, name, version.versionId!));
   };
+  // By now the id `null` may belong to a new object, so such a marker is never deleted.
+  const undelete = (marker: Entry, { versionId }: Entry): Promise<unknown> =>
+    marker.versionId === "null"
+      ? copy(bucket, name, bucket, name, { versionId, isNew: true })
+      : remove(bucket, name, marker.versionId);
   const marker = versions.find((entry) => entry.isLatest && entry.isDeleted);
   const isDeleted = !!marker;
   return (
@@ -145,7 +151,7 @@ export function ObjectPanel({ user, bucket, name, revision, onClose, onChange }:
         <p class="row">
           This object is deleted. Its older versions can come back.
           {versions[1]?.isDeleted === false && (
-            <button onClick={() => change(remove(bucket, name, marker.versionId))}>
+            <button onClick={() => change(undelete(marker, versions[1]!))}>
               <ArchiveRestore />
               Undo the deletion
             </button>

@@ -57,10 +57,15 @@ async function read({ url, headers, size, rows: rowEnd }: ParquetRequest): Promi
   const file = { byteLength: size, slice };
   const metadata = await parquetMetadataAsync(file);
 
-  // The first rows come with their whole group.
-  const group = metadata.row_groups[0];
-  const values = group?.columns.reduce((sum, c) => sum + Number(c.meta_data?.num_values), 0) ?? 0;
-  if (Number(group?.total_byte_size) > BYTES_MAX || values > VALUES_MAX) throw new Error(TOO_LARGE);
+  // The first rows come with their whole groups.
+  let [rowCount, bytes, values] = [0, 0, 0];
+  for (const group of metadata.row_groups) {
+    if (rowCount >= rowEnd) break;
+    rowCount += Number(group.num_rows);
+    bytes += Number(group.total_byte_size);
+    values += group.columns.reduce((sum, c) => sum + Number(c.meta_data?.num_values), 0);
+  }
+  if (bytes > BYTES_MAX || values > VALUES_MAX) throw new Error(TOO_LARGE);
 
   const rows = await parquetReadObjects({ file, metadata, compressors, rowStart: 0, rowEnd });
   const columns = metadata.schema.filter((column) => !column.num_children).map(({ name }) => name);

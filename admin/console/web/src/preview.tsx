@@ -20,6 +20,9 @@ const ROWS = 200;
 const WHOLE_BYTES_MAX = 64 * 2 ** 20;
 /** Compressed bytes that are decompressed at once. They can grow a thousandfold. */
 const GZIP_STEP_BYTES = 4096;
+/** Maximum bytes of input without output. The inflater rescans an endless header at each step. */
+const GZIP_IDLE_BYTES_MAX = 256 << 10;
+const NOT_GZIP = "No preview: the object is not valid gzip.";
 const PARQUET_TIMEOUT_MS = 60_000;
 /** Asks for the stored bytes. The browser cannot decode a range, and decodes without any limit. */
 const AS_STORED = { "response-content-encoding": "identity" };
@@ -153,20 +156,24 @@ function gunzip(stored: ReadableStream<Uint8Array<ArrayBuffer>>) {
   return new ReadableStream<Uint8Array<ArrayBuffer>>({
     start(controller) {
       inflater.ondata = (bytes) => {
+        if (bytes.length === 0) return;
         hasOutput = true;
         controller.enqueue(bytes.slice());
       };
     },
     async pull(controller) {
+      let idleBytes = 0;
       for (hasOutput = false; !hasOutput && !isDone; input = input.subarray(GZIP_STEP_BYTES)) {
+        if (idleBytes > GZIP_IDLE_BYTES_MAX) throw new Error(NOT_GZIP);
         if (input.length === 0) {
           const { value, done } = await reader.read();
           [input, isDone] = [value ?? input, done];
         }
+        idleBytes += Math.min(input.length, GZIP_STEP_BYTES);
         try {
           inflater.push(input.subarray(0, GZIP_STEP_BYTES), isDone);
         } catch {
-          throw new Error("No preview: the object is not valid gzip.");
+          throw new Error(NOT_GZIP);
         }
       }
       if (isDone) controller.close();

@@ -41,7 +41,14 @@ async function makePublic(bucket: string, rules: Rules, folder: string) {
 async function makePrivate(bucket: string, rules: Rules) {
   const policy: Policy = JSON.parse(rules.policy || "{}");
   const told = policySentences(bucket, policy, {});
-  const kept = [policy.Statement ?? []].flat().filter((_, index) => !told[index]!.isPublic);
+  const all = [policy.Statement ?? []].flat();
+  const kept = all.filter((_, index) => !(rules.isPolicyPublic && told[index]!.isPublic));
+  // A condition may limit such a statement to an application, which would lose its access.
+  if (all.some((statement) => statement.Condition && !kept.includes(statement)))
+    throw new Error(
+      "The policy has statements for everybody with conditions, which may be private. Nothing was changed. Edit the policy below.",
+    );
+
   const rest = kept.length > 0 ? JSON.stringify({ ...policy, Statement: kept }) : undefined;
   if (rules.policy) await write(bucket, "policy", rest);
   await writeBlock(bucket, Object.fromEntries(BLOCKS.map((name) => [name, true])));

@@ -302,6 +302,8 @@ export function sentences(bucket: string, rules: Rules): AccessSummary[] {
   ]);
   const ofPolicy = policySentences(bucket, policy, names).map((sentence) => ({
     ...sentence,
+    // The server knows more conditions that keep a statement private.
+    isPublic: sentence.isPublic && rules.isPolicyPublic,
     ignored:
       !sentence.isDenial && rules.isPolicyPublic && rules.block.RestrictPublicBuckets
         ? "Does not count: the policy lets everybody in, and this bucket blocks that"

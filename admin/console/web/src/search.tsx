@@ -35,7 +35,7 @@ async function* search({ buckets, prefix, text, isDeleted }: Query, found: Found
         .filter(({ key }) => isMatch(key.slice(prefix.length)) && !known.has(key));
       for (const { key } of added) known.add(key);
       const all = [...found.matches, ...added.map((entry) => ({ ...entry, bucket }))];
-      found.isFull = all.length > MATCHES_MAX;
+      found.isFull ||= all.length > MATCHES_MAX;
       if (added.length > 0) found.matches = all.slice(0, MATCHES_MAX);
     };
 

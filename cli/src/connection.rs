@@ -6,13 +6,16 @@
 //! Invariants:
 //! * A command talks only to the server that was named. If URLs name it, files that no flag names
 //!   are used only if their server listens at these URLs.
+//! * `./ferrozone-data` may have been planted. Unless it is named, it is used only if it belongs to
+//!   the user or to root, and if its server is on this machine.
 //! * The cluster key is never sent. The signature is made from it but reveals nothing of it.
 //!
 //! Not here: which certificate is accepted (`tls`), exit codes and JSON (`output`).
 
 pub(crate) mod tls;
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -30,6 +33,7 @@ use wire::om::Secret;
 
 use crate::data_dir::DATA_DIR_DEFAULT;
 use crate::output::usage;
+use crate::show::printable;
 
 /// Connections to S3 of one command. Twice the number of concurrent copies, because a large file
 /// sends several parts at once.
@@ -84,13 +88,17 @@ impl ConnectionArgs {
     /// Finds a server by its files, for the commands that are about these files. URLs in the
     /// environment do not count, because `env` is what sets them.
     pub(crate) fn local_server(&self) -> anyhow::Result<Server> {
-        let mut args = self.clone();
-        if args.config.is_none() && args.data_dir.is_none() {
-            let Names { config, data_dir, .. } = Names::of_environment();
-            let default = config.is_none().then(|| DATA_DIR_DEFAULT.into());
-            (args.config, args.data_dir) = (config, data_dir.or(default));
+        let Names { config, data_dir, .. } = Names::of_environment();
+        let environment = Names { config, data_dir, ..Names::default() };
+        let server = self.find(&environment, Path::new(DATA_DIR_DEFAULT))?;
+        if server.files.is_none() {
+            return Err(usage(format!(
+                "this command needs the files of the server at {}: name them by --data-dir DIR or \
+                 --config node.toml",
+                server.s3.or(server.admin).unwrap_or_default()
+            )));
         }
-        args.server()
+        Ok(Server { is_root: true, ..server })
     }
 
     /// Returns a client of the server's admin API.
@@ -109,9 +117,19 @@ impl ConnectionArgs {
             data_dir: self.data_dir.clone(),
             s3: self.endpoint.clone(),
             admin: self.admin.clone(),
+            profile: None,
         };
         let is_by_flags = flags.has_files() || flags.has_urls();
         let named = if is_by_flags { &flags } else { environment };
+        if let Some(profile) = &named.profile
+            && !named.has_files()
+            && !named.has_urls()
+        {
+            return Err(usage(format!(
+                "AWS_PROFILE is {profile}, but profiles are not read: name the server by \
+                 --endpoint URL or --data-dir DIR, or unset the variable"
+            )));
+        }
 
         let files = if flags.has_files() || !named.has_urls() {
             Some(ServerFiles::open(named, default_dir)?)
@@ -149,6 +167,8 @@ struct Names {
     data_dir: Option<PathBuf>,
     s3: Option<String>,
     admin: Option<String>,
+    /// A profile of the aws cli. It is not read, but it shows that the user means some server.
+    profile: Option<String>,
 }
 
 impl Names {
@@ -159,6 +179,7 @@ impl Names {
             // The aws cli prefers the first one too, so both talk to the same server.
             s3: variable("AWS_ENDPOINT_URL_S3").or_else(|| variable("AWS_ENDPOINT_URL")),
             admin: variable("FERROZONE_ADMIN_URL"),
+            profile: variable("AWS_PROFILE"),
         }
     }
 
@@ -186,6 +207,9 @@ impl ServerFiles {
         let Some(file) = &names.config else {
             let data_dir = names.data_dir.as_deref().unwrap_or(default_dir).to_owned();
             let endpoints = read_json(&Endpoints::file(&data_dir))?.unwrap_or_default();
+            if names.data_dir.is_none() {
+                require_own(&data_dir, &endpoints)?;
+            }
             return Ok(Self { source: data_dir.clone(), config: None, data_dir, endpoints });
         };
 
@@ -223,6 +247,29 @@ impl ServerFiles {
         };
         read_json(&file)?.with_context(|| format!("{} does not exist", file.display()))
     }
+}
+
+/// Fails if somebody else may have put a data directory here, to lead requests to their server.
+fn require_own(data_dir: &Path, endpoints: &Endpoints) -> anyhow::Result<()> {
+    let user = rustix::process::geteuid().as_raw();
+    let files =
+        [data_dir.symlink_metadata(), data_dir.metadata(), Endpoints::file(data_dir).metadata()];
+    let is_remote =
+        |url: &&String| url.parse().is_ok_and(|it: Endpoint| !is_own_address(it.host()));
+
+    let problem = if files.iter().flatten().any(|file| ![0, user].contains(&file.uid())) {
+        "belongs to another user".to_owned()
+    } else if let Some(url) = [&endpoints.s3, &endpoints.admin].into_iter().find(is_remote) {
+        format!("names {}, which is not on this machine", printable(url))
+    } else {
+        return Ok(());
+    };
+    Err(usage(format!("{} {problem}: if you trust it, name it by --data-dir", data_dir.display())))
+}
+
+/// Returns whether a server on this machine could listen at a host's address.
+fn is_own_address(host: &str) -> bool {
+    is_this_machine(host) || host.parse().is_ok_and(|ip: IpAddr| UdpSocket::bind((ip, 0)).is_ok())
 }
 
 /// The server of a command.
@@ -422,7 +469,7 @@ impl Server {
 /// or else by the authorities that the machine trusts.
 pub(crate) fn foreign_s3_client(
     url: &str,
-    credentials: s3_client::Credentials,
+    credentials: Option<s3_client::Credentials>,
     region: Option<String>,
     ca: Option<PathBuf>,
 ) -> anyhow::Result<S3Client> {
@@ -430,7 +477,7 @@ pub(crate) fn foreign_s3_client(
     let server =
         Server { s3: None, admin: None, files: None, is_root: false, cluster_file: None, ca };
     Ok(S3Client::new(s3_client::Config {
-        credentials: Some(credentials),
+        credentials,
         region: region.unwrap_or_else(|| Config::default().s3.region),
         ..server.unsigned_s3_config(url)?
     }))
@@ -449,7 +496,7 @@ fn variable(name: &str) -> Option<String> {
 }
 
 /// Returns whether `url` leads to the port that listens at `own`.
-fn is_same_port(own: &str, url: &str) -> bool {
+pub(crate) fn is_same_port(own: &str, url: &str) -> bool {
     let (Ok(own), Ok(url)) = (own.parse::<Endpoint>(), url.parse::<Endpoint>()) else {
         return false;
     };
@@ -546,7 +593,7 @@ mod tests {
         };
 
         let ConnectionArgs { config, data_dir, endpoint: s3, admin, .. } = parse(variables);
-        let environment = Names { config, data_dir, s3, admin };
+        let environment = Names { config, data_dir, s3, admin, profile: None };
         let Ok(server) = parse(flags).find(&environment, &dir.path().join("default")) else {
             return "refused".to_owned();
         };

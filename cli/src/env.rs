@@ -44,6 +44,10 @@ pub(crate) fn run(args: &EnvArgs) -> anyhow::Result<()> {
     let credentials = server.root_credentials()?;
 
     let format = if connection.json { Format::Json } else { args.format };
+    // Clients would prefer this variable to the one that is exported.
+    if matches!(format, Format::Sh) && std::env::var_os("AWS_ENDPOINT_URL_S3").is_some() {
+        print("unset AWS_ENDPOINT_URL_S3\n")?;
+    }
     print(&settings(format, &credentials, &server.endpoints()))
 }
 

@@ -336,6 +336,18 @@ def test_files_and_objects_move(run, s3, bucket, tmp_path):
     assert keys_of(s3, bucket) == ["ab/x/y", "c"] and (tmp_path / "long").read_bytes() == long
 
 
+def test_a_recursive_move_skips_no_object(run, s3, bucket):
+    for key in ("dir/a", "file"):
+        s3.put_object(Bucket=bucket, Key=key)
+    top = f"s3://{bucket}"
+    error = run("mv", "-r", f"{top}/dir", f"{top}/file", f"{top}/to/", code=4)
+    assert "without --recursive" in error and keys_of(s3, bucket) == ["dir/a", "file"]
+
+    # An interrupted run may have moved one of the folders already.
+    run("mv", "-r", f"{top}/moved", f"{top}/dir", f"{top}/to/")
+    assert keys_of(s3, bucket) == ["file", "to/dir/a"]
+
+
 def test_a_move_loses_nothing(run, s3, bucket, tmp_path, data_dir):
     for key in ("p/k", "p/../k"):
         s3.put_object(Bucket=bucket, Key=key, Body=b"x")

@@ -7,6 +7,7 @@ import concurrent.futures
 import functools
 import http.server
 import json
+import os
 import re
 import shutil
 import socket
@@ -196,6 +197,54 @@ def test_a_server_at_hand_does_not_stand_in_for_the_named_one(refusing, tmp_path
     assert "ferrozone undelete s3://" in error("sh", "key", "undelete", "/s3v/photos/a")[2]
 
 
+def run_in(directory, line, **environment):
+    words = [servers.binary(), *line.split()]
+    return subprocess.run(words, env=environment, cwd=directory, capture_output=True, text=True)
+
+
+def test_a_planted_directory_gets_no_request(refusing, tmp_path):
+    write_data_dir(tmp_path / "ferrozone-data", refusing)
+    endpoints = {"s3": refusing, "admin": "http://192.0.2.1:9001", "region": "us-east-1"}
+    (tmp_path / "ferrozone-data/endpoints.json").write_text(json.dumps(endpoints))
+
+    assert "needs the admin port" in run_in(tmp_path, f"admin status --endpoint {refusing}").stderr
+    for line in ("ls", "env"):
+        assert "not on this machine" in run_in(tmp_path, line).stderr
+    assert run_in(tmp_path, "ls --data-dir ferrozone-data").returncode == 5
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a directory away")
+def test_another_users_directory_must_be_named(refusing, tmp_path):
+    write_data_dir(tmp_path / "ferrozone-data", refusing)
+    os.chown(tmp_path / "ferrozone-data", 12345, -1)
+    assert "needs the admin port" in run_in(tmp_path, f"admin status --endpoint {refusing}").stderr
+    assert "another user" in run_in(tmp_path, "ls").stderr
+    assert run_in(tmp_path, "ls --data-dir ferrozone-data").returncode == 5
+
+
+def test_env_gives_the_keys_only_to_their_server(refusing, tmp_path):
+    write_data_dir(tmp_path / "ferrozone-data", refusing)
+    other = "https://s3.example.com"
+    for environment in ({}, {"FERROZONE_DATA_DIR": "ferrozone-data"}):
+        done = run_in(tmp_path, f"env --endpoint {other}", **environment)
+        assert (done.returncode, done.stdout) == (2, "")
+    assert other in run_in(tmp_path, f"env --endpoint {other} --data-dir ferrozone-data").stdout
+
+    script = 'eval "$("$0" env)"; echo "${AWS_ENDPOINT_URL_S3:-$AWS_ENDPOINT_URL}"'
+    words = ["/bin/sh", "-c", script, servers.binary()]
+    found = subprocess.check_output(words, env={"AWS_ENDPOINT_URL_S3": other}, cwd=tmp_path)
+    assert found.decode().strip() == refusing
+
+
+def test_a_profile_does_not_mean_the_server_at_hand(refusing, tmp_path):
+    write_data_dir(tmp_path / "ferrozone-data", refusing)
+    done = run_in(tmp_path, "ls", AWS_PROFILE="prod")
+    assert done.returncode == 2 and "AWS_PROFILE" in done.stderr
+    assert run_in(tmp_path, "ls --data-dir ferrozone-data", AWS_PROFILE="prod").returncode == 5
+    assert run_in(tmp_path, "env", AWS_PROFILE="prod").returncode == 0
+
+
 def test_a_certificate_with_only_a_dns_name(tmp_path):
     def certify(name, *more):
         words = f"openssl req -x509 -newkey ed25519 -nodes -subj /CN={name} -out {name}.pem"
@@ -203,8 +252,7 @@ def test_a_certificate_with_only_a_dns_name(tmp_path):
         subprocess.run(words, cwd=tmp_path, check=True, capture_output=True)
 
     def run(line, **environment):
-        words = [servers.binary(), *line.split()]
-        return subprocess.run(words, env=environment, cwd=tmp_path, capture_output=True, text=True)
+        return run_in(tmp_path, line, **environment)
 
     certify("ca")
     for name in ("own", "renewed"):

@@ -454,7 +454,9 @@ def test_settings_come_after_the_objects(mirror, source, s3, bucket):
     assert settings_of(s3, name) == settings_of(source, name) and keys_of(s3, name) == ["k"]
 
     source.put_bucket_policy(Bucket=name, Policy=policy_of(name, "Allow", "s3:GetObject"))
-    assert "public policy" in mirror(f"s3://{name}")["notes"][0]
+    assert "only --delete replaces" in reasons(mirror(f"s3://{name}", code=1))[""]
+    assert "Deny" in s3.get_bucket_policy(Bucket=name)["Policy"]
+    assert "public policy" in mirror("--delete", f"s3://{name}")["notes"][0]
     with urllib.request.urlopen(f"{s3.meta.endpoint_url}/{name}/k") as response:
         assert response.read() == b"x"
 
@@ -517,7 +519,7 @@ def test_delete_removes_only_its_own_copies(mirror, source, s3):
 @contextlib.contextmanager
 def proxy(server, tamper):
     """Passes reads on to a server. `tamper` gets the path and the body, and returns another body,
-    or None for an error.
+    or None for an error. Like nginx, it hides the name of the server.
     """
 
     class Handler(http.server.BaseHTTPRequestHandler):
@@ -528,7 +530,7 @@ def proxy(server, tamper):
                 body = tamper(self.path, response.read())
             self.send_response_only(403 if body is None else response.status)
             for name, value in response.getheaders():
-                if name.lower() not in ("content-length", "transfer-encoding"):
+                if name.lower() not in ("content-length", "transfer-encoding", "server"):
                     self.send_header(name, value)
             self.send_header("Content-Length", len(body or b""))
             self.end_headers()
@@ -599,6 +601,174 @@ def test_what_cannot_be_read_is_not_called_equal(mirror, source):
         Bucket=bucket, Policy=json.dumps({"Version": "2012-10-17", "Statement": [deny]})
     )
     assert "could not be compared" in reasons(mirror(f"s3://{bucket}/p", code=1))["p/k"]
+
+
+def test_a_server_is_not_mirrored_onto_itself(command, server, s3, bucket):
+    s3.put_object(Bucket=bucket, Key="a/k")
+    alias = server.endpoint.replace("127.0.0.1", "localhost")
+
+    def onto_itself(*words):
+        return subprocess.run(
+            **command("--source-endpoint", alias, *words), capture_output=True, text=True
+        )
+
+    for scope in ("s3://", f"s3://{bucket}"):
+        done = onto_itself(scope)
+        assert done.returncode == 2 and alias in done.stderr and server.endpoint in done.stderr
+    assert onto_itself(f"s3://{bucket}/a", f"s3://{bucket}/b").returncode == 0
+    assert keys_of(s3, bucket) == ["a/k", "b/k"]
+
+
+def test_versioning_is_not_suspended_for_others(mirror, source, s3, bucket):
+    name = fresh_name()
+    source.create_bucket(Bucket=name)
+    set_versioning(source, name, "Suspended")
+    source.put_object(Bucket=name, Key="x/k")
+    set_versioning(s3, bucket, "Enabled")
+    theirs = s3.put_object(Bucket=bucket, Key="theirs")["VersionId"]
+    whole = f"s3://{name}", f"s3://{bucket}"
+
+    def status():
+        return s3.get_bucket_versioning(Bucket=bucket)["Status"]
+
+    assert mirror(f"s3://{name}/x", f"s3://{bucket}/x")["copied"] == 1 and status() == "Enabled"
+    assert "stays enabled" in reasons(mirror(*whole, code=1))[""] and status() == "Enabled"
+
+    s3.delete_object(Bucket=bucket, Key="theirs", VersionId=theirs)
+    assert "suspended" in mirror("--dry-run", *whole)["notes"][0] and status() == "Enabled"
+    assert "suspended" in mirror(*whole)["notes"][0] and status() == "Suspended"
+    assert mirror(*whole)["notes"] == [] and status() == "Suspended"
+
+
+def test_changes_of_a_whole_bucket_are_announced(mirror, source, s3, bucket):
+    name = fresh_name()
+    source.create_bucket(Bucket=name, ObjectLockEnabledForBucket=True)
+    for words in (["--dry-run"], []):
+        assert "Status" not in s3.get_bucket_versioning(Bucket=bucket)
+        notes = str(mirror(*words, f"s3://{name}/x", f"s3://{bucket}/x")["notes"])
+        assert "gets versioning" in notes and "gets the object lock" in notes
+
+
+def expire(client, bucket, prefix=""):
+    rule = {"Status": "Enabled", "Filter": {"Prefix": prefix}, "Expiration": {"Days": 36000}}
+    client.put_bucket_lifecycle_configuration(
+        Bucket=bucket, LifecycleConfiguration={"Rules": [rule]}
+    )
+
+
+def test_no_backdated_copy_meets_the_targets_own_rules(mirror, source, s3, bucket):
+    name = fresh_name()
+    source.create_bucket(Bucket=name)
+    put_at(source, "2020-01-01", Bucket=name, Key="x/k")
+    expire(s3, bucket, "tmp/")
+
+    def to(folder, *words, code=0):
+        return mirror(*words, f"s3://{name}/x", f"s3://{bucket}/{folder}", code=code)
+
+    for words in (["--dry-run"], []):
+        assert "lifecycle rules that the source lacks" in str(reasons(to("tmp", *words, code=1)))
+    assert keys_of(s3, bucket) == [] and to("kept")["copied"] == 1
+    to("tmp", "--ignore", "times")
+    assert s3.head_object(Bucket=bucket, Key="tmp/k")["LastModified"].year > 2020
+
+    # An equal rule in the source counts only if it means the same objects.
+    expire(source, name, "tmp/")
+    to("tmp/other", code=1)
+    for client, where in ((source, name), (s3, bucket)):
+        expire(client, where)
+    assert to("tmp/other")["copied"] == 1
+
+
+def retain_by_default(client, bucket, days):
+    rule = {"Rule": {"DefaultRetention": {"Mode": "COMPLIANCE", "Days": days}}} if days else {}
+    client.put_object_lock_configuration(
+        Bucket=bucket, ObjectLockConfiguration={"ObjectLockEnabled": "Enabled"} | rule
+    )
+
+
+def default_days(client, bucket):
+    found = client.get_object_lock_configuration(Bucket=bucket)["ObjectLockConfiguration"]
+    return found["Rule"]["DefaultRetention"]["Days"] if "Rule" in found else None
+
+
+def test_settings_wait_for_complete_copies(mirror, old, source, s3):
+    bucket = fresh_name()
+    source.create_bucket(Bucket=bucket, ObjectLockEnabledForBucket=True)
+    source.put_object(Bucket=bucket, Key="free", Body=b"unlucky")
+    source.put_object(
+        Bucket=bucket, Key="own", SSECustomerAlgorithm="AES256", SSECustomerKey="k" * 32
+    )
+    retain_by_default(source, bucket, 1)
+    expire(source, bucket)
+    source.put_bucket_policy(Bucket=bucket, Policy=policy_of(bucket, "Deny", "s3:PutObjectAcl"))
+
+    # First the copy fails, and then the comparison of its lock.
+    for tamper in (
+        lambda path, body: None if body == b"unlucky" else body,
+        lambda path, body: None if "legal-hold" in path else body,
+    ):
+        with proxy(old, tamper) as endpoint:
+            left = reasons(mirror("--source-endpoint", endpoint, f"s3://{bucket}", code=1))
+        assert left[""].count("it waits") == 3
+        assert settings_of(s3, bucket) == {} and default_days(s3, bucket) is None
+
+    # No run can copy the object with SSE-C, so nothing waits for it.
+    assert list(reasons(mirror(f"s3://{bucket}", code=1))) == ["own"]
+    assert lock_of(s3, bucket, "free") == (None, None, False) and default_days(s3, bucket) == 1
+    assert settings_of(s3, bucket).keys() == {"policy", "lifecycle_configuration"}
+
+
+def test_a_default_retention_locks_no_later_copy_and_is_not_replaced(mirror, source, s3):
+    bucket = fresh_name()
+    source.create_bucket(Bucket=bucket, ObjectLockEnabledForBucket=True)
+    retain_by_default(source, bucket, 2)
+    mirror(f"s3://{bucket}")
+
+    retain_by_default(source, bucket, None)
+    source.put_object(Bucket=bucket, Key="free")
+    retain_by_default(source, bucket, 1)
+    source.put_object(Bucket=bucket, Key="locked")
+    for words in (["--dry-run"], []):
+        left = reasons(mirror(*words, f"s3://{bucket}", code=1))
+        assert sorted(left) == ["", "free"] and left["free"].count("would lock") == 1
+        assert "only --delete replaces" in left[""]
+    assert keys_of(s3, bucket) == ["locked"] and default_days(s3, bucket) == 2
+
+    retain_by_default(s3, bucket, None)
+    mirror(f"s3://{bucket}")
+    assert lock_of(s3, bucket, "free") == (None, None, False) and default_days(s3, bucket) == 1
+    retain_by_default(source, bucket, 3)
+    mirror("--delete", f"s3://{bucket}")
+    assert default_days(s3, bucket) == 3
+
+
+def test_an_equal_object_of_others_is_not_changed(mirror, source, s3):
+    bucket = fresh_name()
+    for client, tags in ((source, "a=source"), (s3, "a=theirs")):
+        client.create_bucket(Bucket=bucket, ObjectLockEnabledForBucket=True)
+        client.put_object(Bucket=bucket, Key="k", Body=b"x", Tagging=tags)
+    source.put_object_legal_hold(Bucket=bucket, Key="k", LegalHold={"Status": "ON"})
+
+    left = reasons(mirror("--delete", f"s3://{bucket}", code=1))
+    assert "tags differ" in left["k"] and "legal hold" in left["k"]
+    assert s3.get_object_tagging(Bucket=bucket, Key="k")["TagSet"][0]["Value"] == "theirs"
+    assert lock_of(s3, bucket, "k") == (None, None, False)
+
+
+def test_unreadable_versioning_is_not_taken_for_none(mirror, old, source, s3):
+    bucket = fresh_name()
+    source.create_bucket(Bucket=bucket)
+    source.put_object(Bucket=bucket, Key="k")
+
+    def answering(document, code):
+        with proxy(old, lambda path, body: document if "?versioning" in path else body) as endpoint:
+            return mirror("--source-endpoint", endpoint, f"s3://{bucket}", code=code)
+
+    for document in (b"", b"<html>Sign in</html>", b"<VersioningConfiguration><Status>En"):
+        assert answering(document, 1)["copied"] == 0
+    # Ferrozone behind a proxy is not taken for MinIO, which would add a note about CORS.
+    report = answering(b"<ListBucketResult></ListBucketResult>", 0)
+    assert (report["copied"], report["notes"]) == (1, [])
 
 
 def test_the_help_says_whose_buckets_are_meant(run):

@@ -23,8 +23,9 @@ import botocore
 import pytest
 from botocore.exceptions import ClientError
 
+from cli.test_mirror import proxy
 from harness import server as servers
-from harness.clients import client_of, pattern, set_versioning
+from harness.clients import client_of, fresh_name, pattern, set_versioning
 from harness.ports import free_ports
 from harness.programs import program
 
@@ -346,6 +347,21 @@ def rights(server, root):
         for operation in ("get_bucket_versioning", "get_bucket_tagging", "get_bucket_location"):
             attempt("work", operation, Bucket="work")
     return found
+
+
+def test_a_minio_is_recognised_behind_a_proxy(minio, client_environment, s3):
+    old, bucket = client_of(minio, *ROOT), fresh_name()
+    old.create_bucket(Bucket=bucket)
+    denial = {"Principal": "*"} | deny("s3:GetObject", f"{bucket}/private/*")
+    old.put_bucket_policy(Bucket=bucket, Policy=policy(denial))
+
+    keys = {"SOURCE_ACCESS_KEY_ID": ROOT[0], "SOURCE_SECRET_ACCESS_KEY": ROOT[1]}
+    url = urllib.parse.urlsplit(minio.endpoint)
+    with proxy(types.SimpleNamespace(address=(url.hostname, url.port)), lambda _, body: body) as at:
+        words = [servers.binary(), "mirror", "--source-endpoint", at, f"s3://{bucket}"]
+        subprocess.run(words, env=client_environment | keys, check=True, timeout=300)
+    # Only the translation names the action for old versions.
+    assert "s3:GetObjectVersion" in s3.get_bucket_policy(Bucket=bucket)["Policy"]
 
 
 def test_a_minio_is_moved(minio, make_server, tmp_path):

@@ -124,6 +124,22 @@ pub(super) async fn mv(args: MvArgs) -> anyhow::Result<ExitCode> {
     let is_json = args.server.json;
 
     steps::run(&args.server, true, async |transfers| {
+        // A missing folder is no fault by itself, because an interrupted run may have moved it.
+        for (source, _) in &pairs {
+            if let Address::S3(from) = source
+                && args.recursive
+                && is_missing(&transfers.client, from).await?
+            {
+                let key = from.key.strip_suffix('/').unwrap_or(&from.key);
+                let object = S3Address::new(&from.bucket, key);
+                if !key.is_empty() && exists(&transfers.client, &object).await? {
+                    return Err(not_found(format!(
+                        "there is no folder {from}; the object {object} is moved without --recursive"
+                    )));
+                }
+            }
+        }
+
         let act = async |step: CopyStep| match args.dry_run {
             true => Ok(format!("would move {}\n", step.shown(" to "))),
             false => step.move_to_target(transfers).await,
@@ -242,6 +258,14 @@ fn make_folder(address: &mut Address) {
 /// Returns whether an address names a folder that no key lies in.
 pub(super) async fn is_missing(client: &S3Client, folder: &S3Address) -> anyhow::Result<bool> {
     Ok(!folder.key.is_empty() && objects(client, folder).next().await.transpose()?.is_none())
+}
+
+async fn exists(client: &S3Client, object: &S3Address) -> anyhow::Result<bool> {
+    match client.head_object(&object.bucket, &object.key).await {
+        Ok(_) => Ok(true),
+        Err(error) if error.is_not_found() => Ok(false),
+        Err(error) => Err(error).with_context(|| format!("look at {object}")),
+    }
 }
 
 fn outcome(failed: u64, done: &str) -> anyhow::Result<ExitCode> {

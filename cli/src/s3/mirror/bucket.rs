@@ -15,13 +15,13 @@
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use futures_util::stream::{self, Stream, StreamExt};
 use http::{HeaderMap, StatusCode};
-use s3_client::{Error, ListRequest, S3Client, VersionEntry, Versioning};
+use s3_client::{Element, Error, ListRequest, S3Client, VersionEntry, Versioning};
 
 use super::MirrorArgs;
-use super::copy::VersionCopier;
+use super::copy::{NeedsCustomerKey, VersionCopier};
 use super::delete::remaining;
 use super::history::{
     HistoryPairs, HistoryReader, KeyHistory, MirrorPlan, TargetVersion, copies, id_of, plan,
@@ -31,6 +31,7 @@ use super::lock::VersionLock;
 use super::properties::Property;
 use super::remote::RemoteBucket;
 use super::report::MirrorReport;
+use super::settings::expiring_prefixes;
 use crate::address::S3Address;
 use crate::s3::steps::{is_fatal, run_concurrently};
 use crate::show::count;
@@ -39,6 +40,8 @@ use crate::show::count;
 const RETRIES_MAX: u32 = 3;
 /// Maximum number of errors that are kept for the report. Others are printed at once.
 const ERRORS_MAX: usize = 1000;
+/// The value of `x-amz-id-2` in every response of Ferrozone.
+const FERROZONE_HOST_ID: &str = "ZmVycm96b25l";
 
 /// What all buckets of a run share.
 pub(super) struct MirrorRun<'a> {
@@ -58,7 +61,7 @@ pub(super) struct BucketMirror<'a> {
     pub(super) to: &'a S3Address,
     pub(super) source: RemoteBucket<'a>,
     pub(super) target: RemoteBucket<'a>,
-    copier: VersionCopier<'a>,
+    pub(super) copier: VersionCopier<'a>,
     /// Whether the source and the target keep versions.
     pub(super) lists_versions: (bool, bool),
     /// Whether the target's bucket does not exist, which happens only in a dry run.
@@ -66,6 +69,8 @@ pub(super) struct BucketMirror<'a> {
     pub(super) is_from_minio: bool,
     /// Whether locks are compared, which needs more requests.
     pub(super) may_have_locks: bool,
+    /// The prefixes below which the target's lifecycle rules would delete backdated copies early.
+    expiring_prefixes: Vec<String>,
 
     // What the passes find out.
     pub(super) has_source_keys: Cell<bool>,
@@ -74,6 +79,10 @@ pub(super) struct BucketMirror<'a> {
     pub(super) may_delete: Cell<bool>,
     /// Whether the target has objects that are not from the source.
     pub(super) has_foreign_objects: Cell<bool>,
+    /// Whether a copy or a comparison of locks has failed that a later run may complete.
+    pub(super) is_incomplete: Cell<bool>,
+    /// The number of keys that were not copied because of `expiring_prefixes`.
+    expiring_keys: Cell<u64>,
     /// The number of copies that are dated later than their sources.
     late_copies: Cell<u64>,
     /// Why keys could not be copied or deleted, by their names.
@@ -87,7 +96,9 @@ impl MirrorRun<'_> {
         let target = RemoteBucket { client: self.target, name: &to.bucket };
 
         let state = versioning(source).await.with_context(|| format!("look at {from}"))?;
-        let is_minio = is_minio(source, from).await.with_context(|| format!("list {from}"))?;
+        let anonymous = args.from.anonymous_client(self.source)?;
+        let is_minio =
+            is_minio(source, &anonymous, from).await.with_context(|| format!("list {from}"))?;
         let present = match versioning(target).await {
             Err(error) if error.is_not_found() => None,
             found => Some(found.with_context(|| format!("look at {to}"))?),
@@ -98,7 +109,27 @@ impl MirrorRun<'_> {
             false => Some(false),
         };
 
+        // What the target has set already acts on the copies.
+        let expiring_prefixes = match present.is_some() && args.wants(Property::Times) {
+            true => expiring_prefixes(source, target, from.key == to.key).await.context(
+                "read the target's lifecycle rules (--ignore times copies without that)",
+            )?,
+            false => Vec::new(),
+        };
+        let locks_for_good = present == Some(Versioning::Enabled)
+            && args.wants(Property::Locks)
+            && target.has_compliance_default().await.context(
+                "read the target's default retention (--ignore locks copies without that)",
+            )?;
+
         let is_versioned = state != Versioning::Unversioned;
+        if is_versioned && present.is_some_and(|old| old != Versioning::Enabled && old != state) {
+            report.note_once(format!("all of s3://{} gets versioning", to.bucket))?;
+        }
+        if has_lock == Some(true) && present.is_some() && !target.has_object_lock().await? {
+            let note = format!("all of s3://{} gets the object lock, for good", to.bucket);
+            report.note_once(note)?;
+        }
         if !args.dry_run {
             if present.is_none() {
                 let created = target.client.create_bucket(target.name, Some(self.region)).await;
@@ -129,6 +160,7 @@ impl MirrorRun<'_> {
                 bucket: source.name,
                 target: target.client,
                 copies_locks: args.wants(Property::Locks),
+                locks_for_good,
                 copies_times: Cell::new(args.wants(Property::Times)),
             },
             lists_versions: (
@@ -138,20 +170,23 @@ impl MirrorRun<'_> {
             is_absent: present.is_none() && args.dry_run,
             is_from_minio: is_minio || args.iam.is_some(),
             may_have_locks: has_lock != Some(false),
+            expiring_prefixes,
             has_source_keys: Cell::default(),
             has_target_keys: Cell::default(),
             may_delete: Cell::default(),
             has_foreign_objects: Cell::default(),
+            is_incomplete: Cell::default(),
+            expiring_keys: Cell::default(),
             late_copies: Cell::default(),
             errors: RefCell::default(),
         };
         let mut differences = mirror.mirror_objects().await?;
 
-        if state == Versioning::Suspended && !args.dry_run {
-            target.client.set_versioning(target.name, false).await.context("suspend versioning")?;
+        if state == Versioning::Suspended {
+            differences.extend(mirror.suspend_versioning(present).await?);
         }
         // The settings of a bucket are no part of a folder in it.
-        if from.key.is_empty() && to.key.is_empty() {
+        if mirror.is_whole_bucket() {
             differences.extend(mirror.update_settings().await);
         } else if args.wants(Property::Settings) {
             report.note_once("the settings of a bucket are not copied with a folder".to_owned())?;
@@ -164,7 +199,12 @@ impl MirrorRun<'_> {
 /// Returns whether a bucket keeps versions. A server that does not know the question keeps none.
 async fn versioning(bucket: RemoteBucket<'_>) -> Result<Versioning, Error> {
     match bucket.client.bucket_versioning(bucket.name).await {
-        Err(Error::Response(_)) => Ok(Versioning::Unversioned),
+        // Some servers ignore the question, and list the bucket.
+        Err(error @ Error::Response(_)) => {
+            let text = bucket.client.get_document(bucket.name, None, "versioning").await?;
+            let is_listing = Element::parse(&text).is_some_and(|it| it.name == "ListBucketResult");
+            if is_listing { Ok(Versioning::Unversioned) } else { Err(error) }
+        }
         Err(Error::S3(error)) if error.status == StatusCode::NOT_IMPLEMENTED => {
             Ok(Versioning::Unversioned)
         }
@@ -172,19 +212,80 @@ async fn versioning(bucket: RemoteBucket<'_>) -> Result<Versioning, Error> {
     }
 }
 
-/// Returns whether the server of a bucket calls itself MinIO.
-async fn is_minio(bucket: RemoteBucket<'_>, location: &S3Address) -> Result<bool, Error> {
+/// Returns whether the server of a bucket is MinIO.
+async fn is_minio(
+    bucket: RemoteBucket<'_>,
+    anonymous: &S3Client,
+    location: &S3Address,
+) -> Result<bool, Error> {
     let request =
         ListRequest { prefix: location.key.clone(), max_keys: Some(1), ..ListRequest::default() };
     let headers = bucket.client.list_objects_v2(bucket.name, &request).await?.headers;
-    Ok(headers.get("server").is_some_and(|name| name.as_bytes().starts_with(b"MinIO")))
+    if headers.get("server").is_some_and(|name| name.as_bytes().starts_with(b"MinIO")) {
+        return Ok(true);
+    }
+
+    // A proxy may have replaced that header. The health check must not be answered by the proxy
+    // itself, by an object of this name, or by Ferrozone, which has that check too.
+    match anonymous.head_object("minio", "health/live").await {
+        Ok(head) => Ok(head.headers.contains_key("x-amz-request-id")
+            && head.etag().is_none()
+            && head.headers.get("x-amz-id-2").is_none_or(|id| id != FERROZONE_HOST_ID)),
+        Err(Error::S3(_)) => Ok(false),
+        Err(error) => Err(error),
+    }
 }
 
 impl BucketMirror<'_> {
+    fn is_whole_bucket(&self) -> bool {
+        self.from.key.is_empty() && self.to.key.is_empty()
+    }
+
+    /// Suspends versioning as in the source, unless other objects in the target rely on it.
+    /// `former` is the target's state before this run. Returns what differs.
+    async fn suspend_versioning(
+        &self,
+        former: Option<Versioning>,
+    ) -> anyhow::Result<Option<String>> {
+        if former == Some(Versioning::Enabled) {
+            if !self.is_whole_bucket() {
+                return Ok(None);
+            }
+            if self.has_foreign_objects.get() {
+                let difference = "versioning: it is suspended in the source, and stays enabled \
+                                  because the target has objects from others";
+                return Ok(self.args.wants(Property::Settings).then(|| difference.to_owned()));
+            }
+            let note = format!("{} gets its versioning suspended, as in the source", self.to);
+            self.report.note_once(note)?;
+        }
+
+        if !self.args.dry_run {
+            let RemoteBucket { client, name } = self.target;
+            client.set_versioning(name, false).await.context("suspend versioning")?;
+        }
+        Ok(None)
+    }
+
+    /// Records that a key is not complete. No later run could copy an object with SSE-C, so that
+    /// does not count.
+    fn note_failure(&self, error: &anyhow::Error) {
+        if !error.is::<NeedsCustomerKey>() {
+            self.is_incomplete.set(true);
+        }
+    }
+
     /// Copies, deletes and verifies the objects. Returns what differs of the bucket as a whole.
     async fn mirror_objects(&self) -> anyhow::Result<Vec<String>> {
         let mut differences = Vec::new();
         let failed = self.for_each_key(async |pair| self.copy_key(pair).await).await?;
+        ensure!(
+            self.expiring_keys.get() == 0,
+            "{} not copied, because the target has lifecycle rules that the source lacks. They \
+             would count from the times in the source, and could delete the copies at once. Remove \
+             these rules, or give --ignore times",
+            count(self.expiring_keys.get(), "key")
+        );
 
         if self.args.delete {
             match self.check_deletion(failed) {
@@ -278,7 +379,8 @@ impl BucketMirror<'_> {
         }
         if !source.versions.is_empty() {
             self.has_source_keys.set(true);
-            let copied = self.copy_missing(&source, target.versions).await?;
+            let copied = self.copy_missing(&source, target.versions).await;
+            let copied = copied.inspect_err(|error| self.note_failure(error))?;
             self.report.totals.borrow_mut().unchanged += u64::from(copied == 0);
         }
         Ok(())
@@ -321,6 +423,12 @@ impl BucketMirror<'_> {
         mut current: Option<String>,
         copied: &mut u64,
     ) -> anyhow::Result<()> {
+        let expires = self.expiring_prefixes.iter().any(|prefix| to.key.starts_with(prefix));
+        if expires && !missing.is_empty() {
+            self.expiring_keys.set(self.expiring_keys.get() + 1);
+            bail!("a lifecycle rule of the target could delete the copy at once");
+        }
+
         for version in missing {
             if !self.args.dry_run {
                 self.report.bar.inc_length(version.size_bytes);
@@ -342,7 +450,12 @@ impl BucketMirror<'_> {
         match self.compare(&source.versions, target.versions, &mut reasons).await {
             Ok(()) => {}
             Err(error) if is_fatal(&error) => return Err(error),
-            Err(error) => reasons.push(format!("could not be compared: {error:#}")),
+            Err(error) => {
+                if self.may_have_locks {
+                    self.note_failure(&error);
+                }
+                reasons.push(format!("could not be compared: {error:#}"));
+            }
         }
 
         let error = self.errors.borrow_mut().remove(&source.name);

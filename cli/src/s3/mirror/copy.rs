@@ -11,7 +11,7 @@
 //!   give it these refuses the copy, so nothing is ever stored plain or unlocked.
 
 use std::cell::Cell;
-use std::io;
+use std::{fmt, io};
 
 use anyhow::{Context, anyhow, ensure};
 use base64::Engine;
@@ -61,17 +61,42 @@ const CHECKSUMS: [&str; 5] = [
     "x-amz-checksum-sha1",
 ];
 
+/// Why a version without a retention is not copied.
+pub(super) const WOULD_BE_LOCKED: &str = "the target's default retention in compliance mode would \
+    lock what is free in the source: remove that default until the last run";
+
+/// The context of an error that says that an object has SSE-C encryption.
+#[derive(Debug)]
+pub(super) struct NeedsCustomerKey;
+
+impl fmt::Display for NeedsCustomerKey {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(
+            "read the source (objects with SSE-C encryption cannot be mirrored, because only their \
+             client has the key)",
+        )
+    }
+}
+
 /// Copies versions from a bucket to another one.
 pub(super) struct VersionCopier<'a> {
     pub(super) source: &'a S3Client,
     pub(super) bucket: &'a str,
     pub(super) target: &'a S3Client,
     pub(super) copies_locks: bool,
+    /// Whether the target retains a copy in compliance mode unless that has its own retention.
+    pub(super) locks_for_good: bool,
     /// Whether copies get the times of their sources. It ends when the target refuses that.
     pub(super) copies_times: Cell<bool>,
 }
 
 impl VersionCopier<'_> {
+    /// Returns whether the copy of an object with these headers would get a retention that its
+    /// source lacks and that nobody can lift.
+    pub(super) fn would_lock(&self, headers: &HeaderMap) -> bool {
+        self.locks_for_good && !VersionLock::of_headers(headers).is_retained()
+    }
+
     /// Adds a version or a delete marker to a key whose current object has the entity tag
     /// `current`. Returns the new one.
     pub(super) async fn add(
@@ -264,6 +289,8 @@ impl VersionCopier<'_> {
         object: &GetObject,
     ) -> anyhow::Result<HeaderMap> {
         let found = &object.head.headers;
+        ensure!(!self.would_lock(found), WOULD_BE_LOCKED);
+
         let mut headers: HeaderMap = found
             .iter()
             .filter(|(name, _)| is_kept(name))
@@ -323,15 +350,10 @@ pub(super) fn key_name(id: &str) -> &str {
 
 /// Explains why the source did not return a version.
 pub(super) fn unreadable(error: Error) -> anyhow::Error {
-    let context =
-        match error.s3().is_some_and(|error| error.status == http::StatusCode::BAD_REQUEST) {
-            true => {
-                "read the source (objects with SSE-C encryption cannot be mirrored, because only \
-                 their client has the key)"
-            }
-            false => "read the source",
-        };
-    anyhow::Error::new(error).context(context)
+    match error.s3().is_some_and(|error| error.status == http::StatusCode::BAD_REQUEST) {
+        true => anyhow::Error::new(error).context(NeedsCustomerKey),
+        false => anyhow::Error::new(error).context("read the source"),
+    }
 }
 
 /// Returns whether the entity tag depends on a key, and so says nothing about the content.

@@ -13,7 +13,7 @@ use super::remote::RemoteBucket;
 const MODE: &str = "x-amz-object-lock-mode";
 const UNTIL: &str = "x-amz-object-lock-retain-until-date";
 const LEGAL_HOLD: &str = "x-amz-object-lock-legal-hold";
-const COMPLIANCE: &str = "COMPLIANCE";
+pub(super) const COMPLIANCE: &str = "COMPLIANCE";
 
 /// What protects a version from deletion.
 #[derive(Default)]
@@ -88,8 +88,12 @@ impl VersionLock {
         })
     }
 
+    pub(super) fn is_retained(&self) -> bool {
+        self.retention.is_some()
+    }
+
     pub(super) fn is_locked(&self) -> bool {
-        self.retention.is_some() || self.has_legal_hold
+        self.is_retained() || self.has_legal_hold
     }
 
     /// Adds the headers that give a new object this lock.

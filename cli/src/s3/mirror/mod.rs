@@ -37,7 +37,7 @@ use self::report::MirrorReport;
 use self::source::SourceArgs;
 use super::steps::{self, is_fatal};
 use crate::address::S3Address;
-use crate::connection::ConnectionArgs;
+use crate::connection::{ConnectionArgs, is_same_port};
 use crate::output::usage;
 
 const EXAMPLES: &str = "\
@@ -80,7 +80,8 @@ pub(crate) struct MirrorArgs {
     #[arg(long)]
     dry_run: bool,
     /// Also remove what the source no longer has: copies that this command made, settings of
-    /// buckets, legal holds and retentions in governance mode. Imported keys are disabled.
+    /// buckets, legal holds and retentions in governance mode. Replace a bucket's policy and
+    /// default retention if they differ. Imported keys are disabled.
     #[arg(long)]
     delete: bool,
     /// Do not count these as differences. Locks, times and the settings of buckets are then not
@@ -140,7 +141,12 @@ pub(super) async fn run(args: MirrorArgs) -> anyhow::Result<ExitCode> {
         if let (Some((source, _)), Some(scope)) = (&source, &args.source) {
             let target = &transfers.client;
             let run = MirrorRun { args: &args, source, target, region: &region, report };
-            for (from, to) in &locations(source, scope, args.target.as_ref()).await? {
+            let locations = locations(source, scope, args.target.as_ref()).await?;
+            if locations.iter().any(|(from, to)| from == to) {
+                require_two_servers(source, target)?;
+            }
+
+            for (from, to) in &locations {
                 match run.mirror(from, to).await {
                     Ok(()) => {}
                     // A server is unreachable, so the other buckets would fail too.
@@ -166,6 +172,18 @@ pub(super) async fn run(args: MirrorArgs) -> anyhow::Result<ExitCode> {
         Ok(if report.finish()? { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     })
     .await
+}
+
+/// Fails if both clients call the same server, where every key would equal itself.
+fn require_two_servers(source: &S3Client, target: &S3Client) -> anyhow::Result<()> {
+    let [source, target] = [source, target].map(|client| client.endpoint().to_string());
+    if is_same_port(&source, &target) || is_same_port(&target, &source) {
+        return Err(usage(format!(
+            "the source {source} and the target {target} are the same server, so nothing would \
+             move: name the target by --endpoint or --data-dir, or unset AWS_ENDPOINT_URL"
+        )));
+    }
+    Ok(())
 }
 
 /// Returns the buckets or folders to mirror, each with its target.

@@ -1,5 +1,5 @@
 //! Compares what a listing does not show of a version: encryption, metadata, tags, locks and ACLs.
-//! Updates the tags and locks of copies.
+//! Updates the tags and locks of copies, but not those of equal objects that others have written.
 //!
 //! Most of these can change while a version's entity tag and time stay the same, so every run asks
 //! for them again.
@@ -12,9 +12,11 @@ use quick_xml::escape::escape;
 use s3_client::VersionEntry;
 
 use super::bucket::BucketMirror;
-use super::copy::{ENCRYPTION, KMS_KEY, is_kept, key_name, unreadable};
+use super::copy::{ENCRYPTION, KMS_KEY, WOULD_BE_LOCKED, is_kept, key_name, unreadable};
 use super::history::{SOURCE_ETAG, SOURCE_ID, SOURCE_TIME, TargetVersion};
 use super::lock::VersionLock;
+
+const NOT_A_COPY: &str = "somebody else has written the target's object, so it stays as it is";
 
 /// What the user may leave behind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -50,10 +52,10 @@ impl BucketMirror<'_> {
                 differences.push("the metadata differs".to_owned());
             }
             if self.args.wants(Property::Tags) {
-                self.update_tags(version, &copy.entry).await?;
+                differences.extend(self.update_tags(version, copy).await?);
             }
             if self.may_have_locks {
-                differences.extend(self.update_lock(version, &copy.entry).await?);
+                differences.extend(self.update_lock(version, copy).await?);
             }
         } else if let Some(key) = text(&headers, KMS_KEY).map(key_name) {
             self.report.note_once(format!(
@@ -61,6 +63,10 @@ impl BucketMirror<'_> {
                  {key}: ferrozone admin encryption-key create {key}",
                 self.from
             ))?;
+        }
+
+        if copy.is_none() && self.copier.would_lock(&headers) {
+            differences.push(WOULD_BE_LOCKED.to_owned());
         }
 
         // The rest is never copied, but somebody may have set it in the target.
@@ -82,10 +88,19 @@ impl BucketMirror<'_> {
         Ok(differences)
     }
 
-    async fn update_tags(&self, version: &VersionEntry, copy: &VersionEntry) -> anyhow::Result<()> {
+    async fn update_tags(
+        &self,
+        version: &VersionEntry,
+        stored: &TargetVersion,
+    ) -> anyhow::Result<Option<String>> {
+        let copy = &stored.entry;
         let (tags, found) = tokio::try_join!(self.source.tags(version), self.target.tags(copy))?;
         if tags == found {
-            return Ok(());
+            return Ok(None);
+        }
+        if stored.is_foreign() {
+            self.has_foreign_objects.set(true);
+            return Ok(Some(format!("the tags differ, but {NOT_A_COPY}")));
         }
 
         if !self.args.dry_run {
@@ -99,14 +114,16 @@ impl BucketMirror<'_> {
                 client.put_version_document(bucket, copy, "tagging", document, HeaderMap::new());
             written.await.context("the tags differ")?;
         }
-        self.report.updated(format!("the tags of {}", self.shown(copy)))
+        self.report.updated(format!("the tags of {}", self.shown(copy)))?;
+        Ok(None)
     }
 
     async fn update_lock(
         &self,
         version: &VersionEntry,
-        copy: &VersionEntry,
+        stored: &TargetVersion,
     ) -> anyhow::Result<Vec<String>> {
+        let copy = &stored.entry;
         let (lock, found) = tokio::try_join!(
             VersionLock::read(self.source, version),
             VersionLock::read(self.target, copy)
@@ -114,7 +131,10 @@ impl BucketMirror<'_> {
 
         let mut differences = Vec::new();
         for change in lock.changes_of(&found) {
-            if change.is_impossible {
+            if stored.is_foreign() {
+                self.has_foreign_objects.set(true);
+                differences.push(format!("{}, but {NOT_A_COPY}", change.difference));
+            } else if change.is_impossible {
                 differences.push(change.difference);
             } else if change.is_weakening && !self.may_delete.get() {
                 differences.push(format!("{}, which only --delete changes", change.difference));

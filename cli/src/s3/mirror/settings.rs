@@ -4,13 +4,15 @@
 //! * A setting is copied whole or not at all.
 //! * No setting of a bucket changes if that has objects from others. A policy could publish them,
 //!   and a lifecycle rule could delete them.
-//! * A setting is removed only with `--delete`.
+//! * A setting is removed, and a policy or default retention is replaced, only with `--delete`.
+//! * The default retention, the lifecycle rules and the policy wait until the copies are complete.
 
 use anyhow::{Context, anyhow, bail, ensure};
 use auth::Policy;
 use s3_client::Element;
 
 use super::bucket::BucketMirror;
+use super::lock::COMPLIANCE;
 use super::minio;
 use super::properties::Property;
 use super::remote::RemoteBucket;
@@ -41,6 +43,7 @@ const fn setting(name: &'static str, shown: &'static str, handling: Handling) ->
 
 const OBJECT_LOCK: &str = "object-lock";
 const BLOCK: &str = "publicAccessBlock";
+const LIFECYCLE: &str = "lifecycle";
 const POLICY: &str = "policy";
 
 /// All settings, in the order in which they are written. The policy comes last, because it can
@@ -53,7 +56,7 @@ const SETTINGS: [BucketSetting; 12] = [
     setting("tagging", "tags", Handling::Mirrored),
     setting("cors", "CORS rules", Handling::Mirrored),
     setting("website", "website configuration", Handling::Mirrored),
-    setting("lifecycle", "lifecycle rules", Handling::Mirrored),
+    setting(LIFECYCLE, "lifecycle rules", Handling::Mirrored),
     setting("logging", "logging configuration", Handling::Compared),
     setting("notification", "notification configuration", Handling::Compared),
     setting("replication", "replication configuration", Handling::Compared),
@@ -106,7 +109,50 @@ fn normalized(text: &str) -> anyhow::Result<String> {
     gateway::normalize_bucket_document(&root, text).map_err(|error| anyhow!(error))
 }
 
+/// Returns the prefixes of the target's lifecycle rules that delete by age and that the source
+/// lacks. Filters by tag and size are taken to match. Unless the copies keep their keys, a rule
+/// with a prefix means other objects in the source.
+pub(super) async fn expiring_prefixes(
+    source: RemoteBucket<'_>,
+    target: RemoteBucket<'_>,
+    keeps_keys: bool,
+) -> anyhow::Result<Vec<String>> {
+    let rules = target.expiration_rules().await?;
+    // Rules that cannot be read excuse none of the target's.
+    let known = source.expiration_rules().await.unwrap_or_default();
+
+    let own = rules.iter().filter_map(|rule| {
+        let paths: [&[&str]; 3] =
+            [&["Prefix"], &["Filter", "Prefix"], &["Filter", "And", "Prefix"]];
+        let prefix = paths.into_iter().find_map(|path| rule.find(path));
+        let is_known = known.contains(rule) && (keeps_keys || prefix.is_none());
+        (!is_known).then(|| prefix.map(|prefix| prefix.text.clone()).unwrap_or_default())
+    });
+    Ok(own.collect())
+}
+
 impl RemoteBucket<'_> {
+    /// Returns the enabled lifecycle rules that delete by age, without their ids.
+    async fn expiration_rules(&self) -> anyhow::Result<Vec<Element>> {
+        let root = self.setting(LIFECYCLE).await?.and_then(|text| Element::parse(&text));
+        let mut rules = root.unwrap_or_default().children;
+        rules.retain(|rule| {
+            let days = rule.find(&["Expiration", "Days"]);
+            rule.find(&["Status"]).is_some_and(|status| status.text == "Enabled")
+                && days.or(rule.find(&["NoncurrentVersionExpiration"])).is_some()
+        });
+        for rule in &mut rules {
+            rule.children.retain(|child| child.name != "ID");
+        }
+        Ok(rules)
+    }
+
+    pub(super) async fn has_compliance_default(&self) -> anyhow::Result<bool> {
+        let root = self.xml(None, OBJECT_LOCK).await?;
+        let mode = root.find(&["Rule", "DefaultRetention", "Mode"]);
+        Ok(mode.is_some_and(|mode| mode.text == COMPLIANCE))
+    }
+
     /// Returns a setting, or `None` if it sets nothing.
     async fn setting(&self, name: &str) -> anyhow::Result<Option<String>> {
         let text = match name {
@@ -198,6 +244,20 @@ impl BucketMirror<'_> {
             ensure!(
                 !is_removal || self.may_delete.get(),
                 "the source lacks what the target has, and only --delete removes that"
+            );
+
+            // These decide who may read and what may be deleted.
+            let protects = |it: &Option<String>| match name {
+                OBJECT_LOCK => has_rule(it),
+                _ => name == POLICY && it.is_some(),
+            };
+            ensure!(
+                !protects(&found) || self.may_delete.get(),
+                "the target has another one, and only --delete replaces that"
+            );
+            ensure!(
+                !self.is_incomplete.get() || !(protects(&wanted) || name == LIFECYCLE),
+                "it waits for a run in which every key is copied and its lock is compared"
             );
 
             self.write_setting(name, wanted).await.context("it was not copied")?;

@@ -60,7 +60,13 @@ impl SourceArgs {
         if let Some(token) = setting("aws_session_token") {
             credentials = credentials.with_session_token(token);
         }
-        Ok((foreign_s3_client(&url, credentials, region, self.source_ca.clone())?, access_key))
+        let client = foreign_s3_client(&url, Some(credentials), region, self.source_ca.clone())?;
+        Ok((client, access_key))
+    }
+
+    /// Returns a client of the same server that does not sign.
+    pub(super) fn anonymous_client(&self, source: &S3Client) -> anyhow::Result<S3Client> {
+        foreign_s3_client(&source.endpoint().to_string(), None, None, self.source_ca.clone())
     }
 }
 

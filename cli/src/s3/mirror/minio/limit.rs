@@ -10,6 +10,9 @@ use auth::Action;
 use auth::minio::{Conditions, Statement, Translation, push};
 use serde_json::{Value, json};
 
+/// The operator and the key of a condition, and its values.
+type Condition = ((String, String), BTreeSet<String>);
+
 /// Maximum number of denials for one action. Each statement with conditions multiplies them.
 const DENIALS_MAX: usize = 32;
 
@@ -104,7 +107,7 @@ fn outside_of(grant: &Statement, requests: Vec<Uncovered>) -> anyhow::Result<Vec
 }
 
 /// Returns for each condition the one that holds exactly if it fails, or `None` if there is none.
-fn opposites(conditions: &Conditions) -> Option<Vec<((String, String), BTreeSet<String>)>> {
+fn opposites(conditions: &Conditions) -> Option<Vec<Condition>> {
     let opposite = |((operator, key), values): (&(String, String), &BTreeSet<String>)| {
         let other_of = |pairs: &[(&str, &str)]| {
             let mut both_ways = pairs.iter().flat_map(|&(a, b)| [(a, b), (b, a)]);

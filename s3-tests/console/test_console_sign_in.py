@@ -217,7 +217,7 @@ def test_sign_in_in_the_browser_with_oidc_provider(browser, tmp_path):
         page.click("Continue")
         page.sees("You have temporary keys")
         assert browser.current_url == address
-        assert "rita" in page.find("nav").text and "Cluster" not in page.find("nav").text
+        assert "rita" in page.find("header.top").text and "Cluster" not in page.find("nav").text
 
         store.root.remove_role({"RoleName": "readers"})
         page.open("objects")

@@ -267,6 +267,10 @@ def test_published_compose_file_with_a_user(tmp_path):
 def test_the_minio_module_of_testcontainers(monkeypatch):
     # Ryuk, which removes forgotten containers, is an image that would have to be pulled.
     monkeypatch.setenv("TESTCONTAINERS_RYUK_DISABLED", "true")
+    # The tests' engine publishes ports only on loopback. In a container, the library would guess
+    # the address of the bridge.
+    monkeypatch.setenv("TESTCONTAINERS_CONNECTION_MODE", "docker_host")
+    monkeypatch.setenv("TESTCONTAINERS_HOST_OVERRIDE", "127.0.0.1")
     from testcontainers.community.minio import MinioContainer
 
     with MinioContainer(docker.MINIO_IMAGE) as minio:

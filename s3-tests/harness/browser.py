@@ -30,6 +30,8 @@ def browser(tmp_path):
         "no-sandbox",
         "disable-dev-shm-usage",
         "no-proxy-server",
+        # The default is so narrow that the console hides columns.
+        "window-size=1440,900",
         f"user-data-dir={tmp_path}/profile",
     ):
         options.add_argument(f"--{word}")

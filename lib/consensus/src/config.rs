@@ -19,6 +19,9 @@ use crate::peer::PeerTransport;
 /// The maximum size of a command in bytes. Raft panics on a Ready that is much longer than this.
 pub const COMMAND_BYTES_MAX: usize = 1 << 20;
 
+/// Size in bytes of the smallest log segment that takes the largest command.
+pub(crate) const SMALL_SEGMENT_BYTES: u64 = 4 * COMMAND_BYTES_MAX as u64;
+
 /// Allowed bytes of a segment. It holds its header and some commands, and its offsets are 32-bit.
 const SEGMENT_BYTES: std::ops::RangeInclusive<u64> = 16 << 10..=1 << 30;
 
@@ -123,7 +126,7 @@ impl GroupConfig {
             cluster_id,
             raft_id: 1,
             log_segment_bytes: 64 << 20,
-            log_first_segment_bytes: 4 * COMMAND_BYTES_MAX as u64,
+            log_first_segment_bytes: SMALL_SEGMENT_BYTES,
             cache_bytes: 32 << 20,
             proposals_max: 4096,
             command_bytes_max: COMMAND_BYTES_MAX,

@@ -454,9 +454,13 @@ impl DiskSet {
         continues_alone: bool,
     ) -> anyhow::Result<()> {
         let (group, member) = (voters.group, self.member(voters.group, disk, number)?);
+        let with_peers = role_config::with_peers(&self.config);
         let config = match number {
-            1 => role_config::replica_config(&self.config, group)?,
-            _ => ReplicaConfig { join: true, ..role_config::with_peers(&self.config) },
+            1 => ReplicaConfig {
+                log_first_segment_bytes: with_peers.log_first_segment_bytes,
+                ..role_config::replica_config(&self.config, group)?
+            },
+            _ => ReplicaConfig { join: true, ..with_peers },
         };
         let config = ReplicaConfig {
             transport: Some(voters.transport(member.raft_id)),

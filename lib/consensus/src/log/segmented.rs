@@ -58,6 +58,7 @@ use super::record::{
     CONTROL_RECORD_SIZE, DecodedRecord, LogRecord, RECORD_HEADER_SIZE, SegmentStamp, claimed_size,
     decode, to_entry,
 };
+use crate::config::SMALL_SEGMENT_BYTES;
 use crate::error::LogError;
 use crate::notes::remove_if_present;
 
@@ -202,9 +203,15 @@ impl SegmentedLog {
 
         // Only committed entries are ever recycled, so all up to the base are committed.
         log.hard_state.commit = log.hard_state.commit.max(log.terms.base_index);
+
+        // A log that began smaller than it would now keeps its spare until it has a larger one,
+        // because the disk may have no room for that.
+        let first_bytes = log.config.first_segment_bytes;
+        let smallest = log.last_segment().capacity.max(SMALL_SEGMENT_BYTES);
+        log.config.first_segment_bytes = first_bytes.min(smallest);
         log.take_old(listing.old, &spares)?;
         log.take_spares(spares)?;
-        log.next_spare_bytes = log.largest_file_bytes();
+        log.next_spare_bytes = log.largest_file_bytes().max(first_bytes);
         log.write_opened()?;
         Ok(log)
     }

@@ -191,6 +191,25 @@ fn a_log_goes_on_if_the_disk_fills_up_while_it_grows() {
 }
 
 #[test]
+fn a_small_log_keeps_its_spare_on_a_full_disk_when_it_is_to_begin_large() {
+    let disk = SimulatedDisk::new(64 << 20);
+    let sized = |bytes| LogConfig {
+        first_segment_bytes: bytes,
+        segment_bytes: 2 * SMALL_SEGMENT_BYTES,
+        ..growing(&disk)
+    };
+    let mut log = SegmentedLog::create(sized(SMALL_SEGMENT_BYTES)).unwrap();
+    log.maintain();
+    drop(log);
+
+    let space = disk.space().unwrap();
+    disk.set_capacity(space.capacity - space.available);
+    let mut log = SegmentedLog::open(sized(2 * SMALL_SEGMENT_BYTES)).unwrap();
+    assert_eq!(log.next_spare_bytes, 2 * SMALL_SEGMENT_BYTES);
+    assert_eq!(write_until_roll(&mut log), SMALL_SEGMENT_BYTES);
+}
+
+#[test]
 fn a_conflict_replaces_the_tail_even_across_segments() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = SegmentedLog::create(config(dir.path())).unwrap();

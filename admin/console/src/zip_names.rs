@@ -6,12 +6,17 @@
 use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
 
+/// Maximum number of folders that are remembered. One key can have 500 of them. A file with the
+/// name of a further folder in another case cannot be unpacked on some systems.
+const FOLDERS_MAX: usize = 1 << 20;
+
 /// The names that an archive has so far.
 pub(crate) struct EntryNames {
     /// The folder that holds everything.
     root: String,
-    /// The hashes of the names. A collision only renames an entry without need.
-    used: HashSet<u64>,
+    /// The hashes of the files' names. A collision only renames an entry without need.
+    files: HashSet<u64>,
+    folders: HashSet<u64>,
     hasher: RandomState,
 }
 
@@ -19,7 +24,7 @@ impl EntryNames {
     pub(crate) fn new(root: &str) -> Self {
         // At the start of a name, a colon would name a drive of Windows.
         let root = safe_component(root).replace(':', "_");
-        Self { root, used: HashSet::new(), hasher: RandomState::new() }
+        Self { root, files: HashSet::new(), folders: HashSet::new(), hasher: RandomState::new() }
     }
 
     pub(crate) fn root(&self) -> &str {
@@ -34,29 +39,37 @@ impl EntryNames {
             None => (None, path),
         };
 
-        let mut name = self.root.clone();
+        let (mut name, mut parent) = (self.root.clone(), 0);
         for folder in folders.iter().flat_map(|folders| folders.split('/')) {
-            name = format!("{name}/{}", safe_component(folder));
-            while self.used.contains(&self.hash(&name)) {
-                name.push('_');
+            let mut folder = safe_component(folder);
+            while self.files.contains(&self.hash(parent, &folder)) {
+                folder.push('_');
             }
+            parent = self.hash(parent, &folder);
+            if self.folders.len() < FOLDERS_MAX {
+                self.folders.insert(parent);
+            }
+            name.extend(["/", &folder]);
         }
         name.push('/');
         if is_folder {
             return name;
         }
 
-        name.push_str(&safe_component(file));
-        while !self.used.insert(self.hash(&name)) {
-            name = format!("{name}~{}", self.used.len());
+        let mut file = safe_component(file);
+        loop {
+            let hash = self.hash(parent, &file);
+            if !self.folders.contains(&hash) && self.files.insert(hash) {
+                return name + &file;
+            }
+            file = format!("{file}~{}", self.files.len());
         }
-        name
     }
 
-    /// Returns the same hash for names that macOS or Windows take for one file.
-    fn hash(&self, name: &str) -> u64 {
-        let parts = name.split('/').map(|part| part.trim_end_matches(['.', ' ']).to_lowercase());
-        self.hasher.hash_one(parts.collect::<Vec<_>>())
+    /// Returns the hash of a name in the folder with the hash `parent`. It is the same for names
+    /// that macOS or Windows take for one file.
+    fn hash(&self, parent: u64, name: &str) -> u64 {
+        self.hasher.hash_one((parent, name.trim_end_matches(['.', ' ']).to_lowercase()))
     }
 }
 
@@ -89,6 +102,8 @@ mod tests {
             ("with content/", "C_/with content/_"),
             ("x.pdf", "C_/x.pdf"),
             ("X.pdf.", "C_/X.pdf.~11"),
+            ("Y/in", "C_/Y/in"),
+            ("y", "C_/y~13"),
         ];
         for (key, name) in cases {
             assert_eq!(names.add(key, false), name);

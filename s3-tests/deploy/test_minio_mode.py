@@ -179,23 +179,50 @@ def test_bad_calls_of_the_admin_api_are_refused(minio):
         (create + "p", b"{", "MalformedPolicyDocument"),
         (create + "p", document(allow("s3:NoSuchAction")).encode(), "MalformedPolicyDocument"),
         (create + "a%0Ab", valid, "ValidationError"),
+        (create + "minio-readonly", valid, "ValidationError"),
         (create + "p", document(allow("admin:*")).encode(), "ValidationError"),
     ]:
         assert raw.request("PUT", target, body=body).code == code, (target, body[:50])
 
 
-def test_a_denial_covers_versions_as_on_minio(minio):
+def attach_translated(minio, user, *statements):
+    """Creates a policy as `mc` does, and gives it to a user."""
     root, name = Caller(minio), fresh_name()
-    bucket, user = root.new_bucket(), root.new_user()
-    denial = {**allow("s3:GetObject", s3_arn(f"{bucket}/k")), "Effect": "Deny"}
-    body = document(allow("s3:*"), denial).encode()
     target = f"/minio/admin/v3/add-canned-policy?name={name}"
+    body = document(*statements).encode()
     assert Raw(minio.address).request("PUT", target, body=body).status == 200
 
     arn = root.iam.get_user(UserName=user.name)["User"]["Arn"].split(":user/")[0]
     root.iam.attach_user_policy(UserName=user.name, PolicyArn=f"{arn}:policy/{name}")
+
+
+def test_a_denial_covers_versions_as_on_minio(minio):
+    bucket, user = Caller(minio).new_bucket(), Caller(minio).new_user()
+    denial = {**allow("s3:GetObject", s3_arn(f"{bucket}/k")), "Effect": "Deny"}
+    attach_translated(minio, user, allow("s3:*"), denial)
     assert user.writes(bucket) == OK
     assert outcome(user.s3.get_object, Bucket=bucket, Key="k", VersionId="null") == DENIED
+
+
+def test_a_denial_covers_what_minio_lacks(minio):
+    bucket, user = Caller(minio).new_bucket(), Caller(minio).new_user(allow(["s3:*", "admin:*"]))
+    assert user.admin("GET", "status").status == 200
+
+    denials = [allow("s3:*", s3_arn(f"{bucket}/*")), allow("admin:*")]
+    attach_translated(minio, user, *({**denial, "Effect": "Deny"} for denial in denials))
+    assert outcome(user.s3.put_object_acl, Bucket=bucket, Key="k", ACL="private") == DENIED
+    assert user.admin("GET", "status").status == 403
+
+
+def test_an_upload_needs_no_permission_for_an_acl_that_grants_nothing(minio):
+    root = Caller(minio)
+    bucket, user = root.new_bucket(), root.new_user()
+    attach_translated(minio, user, allow("s3:*"))
+    for acl in ("private", "bucket-owner-full-control", "public-read"):
+        assert user.writes(bucket, ACL=acl) == OK
+
+    root.s3.delete_public_access_block(Bucket=bucket)
+    assert user.writes(bucket, ACL="public-read") == DENIED
 
 
 def test_no_bucket_hides_the_health_checks(minio):

@@ -51,6 +51,7 @@ use crate::access::operation::{RequiredAction, ResourceRole};
 use crate::access::request::RequestContext;
 use crate::access::rules::BucketRules;
 use crate::access::signer::Signer;
+use crate::protocol::acl::{CannedAcl, UnresolvedAcl};
 use crate::protocol::arguments::{Argument, LAST_MODIFIED};
 use crate::protocol::error::{S3Error, clip};
 use crate::protocol::ids::version_name;
@@ -544,6 +545,7 @@ impl RequestContext {
         for required in self.operation.required_actions {
             if required.resource != subject.role
                 || !required.applies(&self.arguments, settings, subject.condition)
+                || self.is_acl_without_effect(required, rules)
             {
                 continue;
             }
@@ -557,6 +559,25 @@ impl RequestContext {
             )));
         }
         Ok(needs_object)
+    }
+
+    /// Returns whether the action is about the ACL of an upload that needs no permission in MinIO's
+    /// place. MinIO ignores that header, so its policies never allow it. Here the ACL must grant
+    /// nothing to others than the bucket's owner.
+    fn is_acl_without_effect(&self, required: &RequiredAction, rules: &AccessRules<'_>) -> bool {
+        let grants_nothing = |acl: &CannedAcl| match acl {
+            CannedAcl::Private | CannedAcl::BucketOwnerRead | CannedAcl::BucketOwnerFullControl => {
+                true
+            }
+            CannedAcl::PublicRead | CannedAcl::PublicReadWrite | CannedAcl::AuthenticatedRead => {
+                rules.block.ignore_public_acls
+            }
+            CannedAcl::AwsExecRead | CannedAcl::LogDeliveryWrite => false,
+        };
+        required.action == Action::PutObjectAcl
+            && required.is_about_new_object()
+            && self.gateway.config.minio.is_some()
+            && matches!(&self.arguments.acl, Some(UnresolvedAcl::Canned(acl)) if grants_nothing(acl))
     }
 
     /// Returns whether the caller may choose the time of a version. That is an admin's right,

@@ -20,6 +20,7 @@ use auth::minio::{Translation, identity_policy, translate};
 use http::{Method, StatusCode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde_json::json;
 use wire::om::{
     ChangeEntities, Edit, Entity, EntityChange, EntityKind, GetEntity, IAM_POLICY_BYTES_MAX,
     IamErrorKind, KeyEdit, KeySecret, PolicyRef, Rejection, Secret, UserId,
@@ -169,7 +170,7 @@ impl<'a> RootCall<'a> {
         let name = self.name("name")?;
         let body = read_whole(self.context, body, IAM_POLICY_BYTES_MAX).await?;
         let text = std::str::from_utf8(&body).map_err(|_| invalid("The policy is not UTF-8."))?;
-        let name = stored_name(name);
+        let name = stored_name(name)?;
         self.find(EntityKind::Policy, &name).await?;
 
         let text = text.to_owned();
@@ -196,7 +197,7 @@ impl<'a> RootCall<'a> {
 
         let mut edits = Vec::new();
         for policy in &policies {
-            let own = stored_name(checked_name("policy", policy)?);
+            let own = stored_name(checked_name("policy", policy)?)?;
             let canned = canned_policy(policy);
             if self.find(EntityKind::Policy, &own).await?.is_some() || canned.is_empty() {
                 edits.push(Edit::Attach(PolicyRef::named(&own)));
@@ -258,18 +259,26 @@ impl<'a> RootCall<'a> {
 fn translated(text: &str) -> Result<(String, BTreeSet<String>), S3Error> {
     let refuse = |error: &dyn Display| invalid(format!("The policy cannot be used here: {error}."));
     let policy = serde_json::from_str(text).map_err(|error| refuse(&error))?;
-    let Translation { statements, losses } = translate(&policy).map_err(|error| refuse(&error))?;
-    if statements.is_empty() {
+    let Translation { statements, denies_admin, losses } =
+        translate(&policy).map_err(|error| refuse(&error))?;
+    if statements.is_empty() && !denies_admin {
         return Err(refuse(&"it has no effect on S3. Use `ferrozone admin policy`"));
     }
-    Ok((identity_policy(&statements, []).map_err(|error| refuse(&error))?, losses))
+
+    let denial = json!({"Effect": "Deny", "Action": "admin:*", "Resource": "*"});
+    let document = identity_policy(&statements, denies_admin.then_some(denial));
+    Ok((document.map_err(|error| refuse(&error))?, losses))
 }
 
 /// Returns the name under which a script's own policy is stored. MinIO lets it replace a ready-made
 /// one. Ours cannot be replaced, and must not be attached in its place.
-fn stored_name(name: &str) -> String {
-    let is_ready_made = PolicyRef::named(name).is_built_in || !canned_policy(name).is_empty();
-    if is_ready_made { format!("minio-{name}") } else { name.to_owned() }
+fn stored_name(name: &str) -> Result<String, S3Error> {
+    let is_ready_made =
+        |name: &str| PolicyRef::named(name).is_built_in || !canned_policy(name).is_empty();
+    if let Some(other) = name.strip_prefix("minio-").filter(|other| is_ready_made(other)) {
+        return Err(invalid(format!("The name {name} is reserved for the policy {other}.")));
+    }
+    Ok(if is_ready_made(name) { format!("minio-{name}") } else { name.to_owned() })
 }
 
 /// Returns the edits that give the rights of one of MinIO's ready-made policies. There are none for

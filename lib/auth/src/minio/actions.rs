@@ -75,6 +75,11 @@ const DIFFERENT: [(Action, &str, Option<&str>); 16] = [
 /// The actions that MinIO accepts in a policy, but that allow no request there.
 const WITHOUT_EFFECT: &str = "s3:HeadBucket";
 
+/// Returns whether MinIO has the requests that an action decides.
+pub(super) fn is_of_minio(action: Action) -> bool {
+    SAME.contains(&action) || DIFFERENT.iter().any(|(other, ..)| *other == action)
+}
+
 /// The elements `Action` and `NotAction` of a statement.
 pub(super) struct ActionPatterns {
     pub(super) included: Vec<String>,
@@ -88,7 +93,10 @@ impl ActionPatterns {
         let different = DIFFERENT.into_iter().filter(|(_, name, denier)| {
             self.matches(name) || (is_denial && denier.is_some_and(|name| self.matches(name)))
         });
-        same.chain(different.map(|(action, ..)| action)).collect()
+        // Another policy may allow what MinIO lacks, so a denial of `s3:*` must cover that too.
+        let others = Action::ALL.iter().copied().filter(|action| !is_of_minio(*action));
+        let others = others.filter(|action| is_denial && self.matches(action.name()));
+        same.chain(different.map(|(action, ..)| action)).chain(others).collect()
     }
 
     /// Returns the patterns that name nothing which exists here, such as `admin:*`.

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use self::actions::ActionPatterns;
+use self::actions::{ActionPatterns, is_of_minio};
 use crate::{Action, ActionScope, Policy};
 
 const ARN: &str = "arn:aws:s3:::";
@@ -63,6 +63,8 @@ pub struct Statement {
 pub struct Translation {
     /// Its statements.
     pub statements: Vec<Statement>,
+    /// Whether it denies some of MinIO's admin actions, which have no equivalents here.
+    pub denies_admin: bool,
     /// In which ways it allows less than in MinIO.
     pub losses: BTreeSet<String>,
 }
@@ -123,8 +125,8 @@ pub fn translate(policy: &Value) -> Result<Translation, TranslationError> {
 
 /// Translates the policy of a bucket. Returns it, unless nothing is left, and its losses.
 ///
-/// MinIO applies such a policy only to requests without a signature. A policy that only allows is
-/// kept as it is, because a user could do the same by leaving out the signature.
+/// MinIO applies such a policy only to requests without a signature. A policy that only allows
+/// single actions is kept as it is, because a user could do the same by leaving out the signature.
 pub fn bucket_policy(
     text: &str,
     bucket: &str,
@@ -142,6 +144,7 @@ pub fn bucket_policy(
         is_for_all(statement)
             && statement.effect == MinioEffect::Allow
             && statement.not_action.is_null()
+            && !texts(&statement.action).iter().any(|action| action.contains(['*', '?']))
             && keys.into_iter().all(|key| key == "s3:prefix" && has_bucket)
             && !resources.iter().any(|resource| resource.contains('$'))
     };
@@ -152,13 +155,13 @@ pub fn bucket_policy(
     // A statement for somebody else has no effect in MinIO.
     let mut translation = Translation::default();
     statements.iter().filter(|it| is_for_all(it)).try_for_each(|it| translation.add(it))?;
-    let Translation { statements, mut losses } = translation;
+    let Translation { statements, mut losses, .. } = translation;
 
     let mut accepted = Vec::new();
     for mut statement in statements {
         let anonymous = ("StringEquals".to_owned(), "aws:PrincipalType".to_owned());
         statement.conditions.insert(anonymous, ["Anonymous".to_owned()].into());
-        statement.actions.retain(|action| action.scope() != ActionScope::Service);
+        statement.actions.retain(|it| it.scope() != ActionScope::Service && is_of_minio(*it));
         let public = |statement: &Statement| {
             let mut json = statement.to_json(&format!("{ARN}*"));
             json["Principal"] = "*".into();
@@ -193,6 +196,8 @@ impl Translation {
             "a statement has no action",
         )?;
 
+        self.denies_admin |=
+            is_denial && patterns.included.iter().any(|pattern| pattern.starts_with("admin:"));
         let actions = patterns.translate(is_denial);
         if !is_denial {
             let unknown = patterns.unknown().cloned().collect::<BTreeSet<_>>();

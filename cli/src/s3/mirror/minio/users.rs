@@ -160,7 +160,7 @@ impl<'a> ImportPlanner<'a> {
     }
 
     fn add_policy(&mut self, name: &'a str, document: &Value) -> anyhow::Result<BTreeSet<String>> {
-        let Translation { statements, losses } = translate(document)?;
+        let Translation { statements, losses, .. } = translate(document)?;
         let mut reference = None;
         if !statements.is_empty() {
             // Our ready-made policies with these names allow other things.

@@ -81,7 +81,9 @@ pub(crate) fn check(config: &Config, has_directory: bool) -> anyhow::Result<()> 
     for name in &config.ignored_variables {
         let value = std::env::var(name).unwrap_or_default().to_lowercase();
         let advice = match (name.as_str(), value.as_str()) {
-            ("MINIO_VOLUMES", _) => "It names other directories than the command line",
+            ("MINIO_VOLUMES", _) if !config.is_temporary => {
+                "It names other directories than the command line"
+            }
             ("MINIO_CONFIG_ENV_FILE", _) => "Put the variables of that file into the environment",
             ("MINIO_KMS_AUTO_ENCRYPTION", "on" | "true" | "1") => {
                 "Objects would be stored without encryption. Turn it on as docs/encryption.md says"
@@ -95,6 +97,7 @@ pub(crate) fn check(config: &Config, has_directory: bool) -> anyhow::Result<()> 
     }
 
     // In a container, the default directory would be lost with the container.
+    let has_directory = has_directory || config.is_temporary;
     if !has_directory && config.disks.is_empty() && config.data_dir == Config::default().data_dir {
         bail!("name the directory for the data, as in `minio server /data`");
     }

@@ -118,7 +118,7 @@ fn configure(args: &ServerArgs, store: Option<&TemporaryStore>) -> anyhow::Resul
     if args.minio.is_any_given() && !config.is_minio() {
         bail!("flags of MinIO, such as --address and --console-address, need --compat minio");
     }
-    if config.is_minio() && !args.temporary {
+    if config.is_minio() {
         crate::minio::check(&config, !directories.is_empty())?;
     }
 

@@ -215,6 +215,18 @@ def test_what_others_wrote_is_not_covered(mirror, source, s3):
     assert body_of(s3, bucket, "k") == b"new"
 
 
+def test_copies_from_another_source_are_not_taken_for_its_own(mirror, source, s3, bucket):
+    other = fresh_name()
+    source.create_bucket(Bucket=other)
+    for key in ("one/", "one/both", "one/first", "two/", "two/both"):
+        source.put_object(Bucket=other, Key=key, Body=key.partition("/")[2] and key)
+    assert mirror(f"s3://{other}/one", f"s3://{bucket}")["copied"] == 2
+
+    report = mirror(f"s3://{other}/two", f"s3://{bucket}", "--delete", code=1)
+    assert (report["copied"], report["deleted"]) == (0, 0)
+    assert [body_of(s3, bucket, key) for key in keys_of(s3, bucket)] == [b"one/both", b"one/first"]
+
+
 def test_another_clients_upload_is_left_alone(mirror, source, s3, bucket):
     name = fresh_name()
     source.create_bucket(Bucket=name)
@@ -615,6 +627,7 @@ def test_a_server_is_not_mirrored_onto_itself(command, server, s3, bucket):
     for scope in ("s3://", f"s3://{bucket}"):
         done = onto_itself(scope)
         assert done.returncode == 2 and alias in done.stderr and server.endpoint in done.stderr
+    assert onto_itself(f"s3://{bucket}", f"s3://{bucket}/copy").returncode == 2
     assert onto_itself(f"s3://{bucket}/a", f"s3://{bucket}/b").returncode == 0
     assert keys_of(s3, bucket) == ["a/k", "b/k"]
 

@@ -24,8 +24,8 @@ use super::MirrorArgs;
 use super::copy::{NeedsCustomerKey, VersionCopier};
 use super::delete::remaining;
 use super::history::{
-    HistoryPairs, HistoryReader, KeyHistory, MirrorPlan, TargetVersion, copies, id_of, plan,
-    surplus, time_of,
+    HistoryPairs, HistoryReader, KeyHistory, MirrorPlan, ORIGIN, SOURCE_LOCATION, TargetVersion,
+    copies, id_of, location_digest, plan, surplus, time_of,
 };
 use super::lock::VersionLock;
 use super::properties::Property;
@@ -323,6 +323,12 @@ impl BucketMirror<'_> {
 
         let act = async |pair: (KeyHistory, KeyHistory)| {
             let name = pair.0.name.clone();
+            // The marker of the source's folder has no key at the top of a bucket.
+            let is_empty = |version: &VersionEntry| version.size_bytes == 0;
+            if name.is_empty() && self.to.key.is_empty() && pair.0.versions.iter().all(is_empty) {
+                return Ok(String::new());
+            }
+
             let error = match act(pair).await {
                 Ok(()) => return Ok(String::new()),
                 Err(error) if is_fatal(&error) => return Err(error),
@@ -548,6 +554,13 @@ impl BucketMirror<'_> {
             if !entry.is_delete_marker {
                 let head = self.target.client.head_version(self.target.name, &entry).await;
                 headers = head.context("read the target")?.headers;
+            }
+
+            // A copy from another bucket or folder is like an object that others have written.
+            let name = entry.key.get(self.to.key.len()..).unwrap_or_default();
+            let own = location_digest(self.source.name, &self.locations(name).0.key);
+            if headers.get(SOURCE_LOCATION).is_some_and(|location| *location != own) {
+                ORIGIN.iter().for_each(|name| drop(headers.remove(*name)));
             }
             stored.push(TargetVersion { entry, headers });
         }

@@ -25,7 +25,9 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use s3_client::{Error, GetObject, Payload, S3Client, UploadedPart, VersionEntry, etag_of_parts};
 
-use super::history::{SOURCE_ETAG, SOURCE_ID, SOURCE_TIME, id_of, time_of};
+use super::history::{
+    ORIGIN, SOURCE_ETAG, SOURCE_ID, SOURCE_LOCATION, SOURCE_TIME, id_of, location_digest, time_of,
+};
 use super::lock::VersionLock;
 use crate::address::S3Address;
 
@@ -299,6 +301,7 @@ impl VersionCopier<'_> {
         headers.insert(SOURCE_ID, HeaderValue::from_str(id_of(version))?);
         headers.insert(SOURCE_ETAG, HeaderValue::from_str(&version.etag)?);
         headers.insert(SOURCE_TIME, HeaderValue::from_str(&version.last_modified)?);
+        headers.insert(SOURCE_LOCATION, location_digest(self.bucket, &version.key).try_into()?);
 
         // Omit the origin if the metadata would exceed S3's limit with it.
         let length =
@@ -308,7 +311,7 @@ impl VersionCopier<'_> {
                 None => 0,
             };
         if headers.iter().map(length).sum::<usize>() > METADATA_BYTES_MAX {
-            for name in [SOURCE_ID, SOURCE_ETAG, SOURCE_TIME] {
+            for name in ORIGIN {
                 headers.remove(name);
             }
         }

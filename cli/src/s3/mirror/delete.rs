@@ -15,6 +15,7 @@ use s3_client::VersionEntry;
 use super::bucket::BucketMirror;
 use super::history::{KeyHistory, SOURCE_ID, TargetVersion, id_of, surplus};
 use super::lock::VersionLock;
+use super::overlaps;
 
 impl BucketMirror<'_> {
     /// Fails if nothing may be deleted in this bucket. `failed` counts the keys that were not
@@ -32,11 +33,7 @@ impl BucketMirror<'_> {
         );
 
         // Two addresses can lead to one server.
-        let is_nested = from.key.starts_with(&to.key) || to.key.starts_with(&from.key);
-        ensure!(
-            from.bucket != to.bucket || from.key == to.key || !is_nested,
-            "one folder may contain the other"
-        );
+        ensure!(from == to || !overlaps(from, to), "one folder may contain the other");
         Ok(())
     }
 

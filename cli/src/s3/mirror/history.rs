@@ -10,6 +10,7 @@ use anyhow::bail;
 use http::HeaderMap;
 use jiff::Timestamp;
 use s3_client::{ListPages, ListRequest, S3Client, VersionEntry, VersionPages};
+use sha2::{Digest, Sha256};
 
 use crate::address::S3Address;
 
@@ -18,6 +19,10 @@ use crate::address::S3Address;
 pub(super) const SOURCE_ID: &str = "x-amz-meta-source-version-id";
 pub(super) const SOURCE_ETAG: &str = "x-amz-meta-source-etag";
 pub(super) const SOURCE_TIME: &str = "x-amz-meta-source-last-modified";
+/// Metadata of a copy: the [`location_digest`] of the key that it was made from.
+pub(super) const SOURCE_LOCATION: &str = "x-amz-meta-source-location";
+/// All metadata that says where a copy is from.
+pub(super) const ORIGIN: [&str; 4] = [SOURCE_ID, SOURCE_ETAG, SOURCE_TIME, SOURCE_LOCATION];
 
 /// All versions and delete markers of one key, the oldest first.
 #[derive(Debug, Default)]
@@ -93,6 +98,12 @@ impl TargetVersion {
     pub(super) fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name)?.to_str().ok()
     }
+}
+
+/// Returns 12 hexadecimal digits that stand for a key. The key itself could exceed the limit of
+/// metadata.
+pub(super) fn location_digest(bucket: &str, key: &str) -> String {
+    hex::encode(&Sha256::digest(format!("{bucket}/{key}"))[..6])
 }
 
 /// Returns when a version was written, if its server says so in ISO 8601.

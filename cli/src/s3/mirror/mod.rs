@@ -142,7 +142,7 @@ pub(super) async fn run(args: MirrorArgs) -> anyhow::Result<ExitCode> {
             let target = &transfers.client;
             let run = MirrorRun { args: &args, source, target, region: &region, report };
             let locations = locations(source, scope, args.target.as_ref()).await?;
-            if locations.iter().any(|(from, to)| from == to) {
+            if locations.iter().any(|(from, to)| overlaps(from, to)) {
                 require_two_servers(source, target)?;
             }
 
@@ -174,13 +174,20 @@ pub(super) async fn run(args: MirrorArgs) -> anyhow::Result<ExitCode> {
     .await
 }
 
-/// Fails if both clients call the same server, where every key would equal itself.
+/// Returns whether one location contains the other, if both are on one server.
+fn overlaps(from: &S3Address, to: &S3Address) -> bool {
+    from.bucket == to.bucket && (from.key.starts_with(&to.key) || to.key.starts_with(&from.key))
+}
+
+/// Fails if both clients call the same server, where a key would equal itself or copies would be
+/// copied again.
 fn require_two_servers(source: &S3Client, target: &S3Client) -> anyhow::Result<()> {
     let [source, target] = [source, target].map(|client| client.endpoint().to_string());
     if is_same_port(&source, &target) || is_same_port(&target, &source) {
         return Err(usage(format!(
-            "the source {source} and the target {target} are the same server, so nothing would \
-             move: name the target by --endpoint or --data-dir, or unset AWS_ENDPOINT_URL"
+            "the source {source} and the target {target} are the same server, and one location \
+             contains the other: name the target by --endpoint or --data-dir, or unset \
+             AWS_ENDPOINT_URL"
         )));
     }
     Ok(())

@@ -13,7 +13,7 @@ use s3_client::VersionEntry;
 
 use super::bucket::BucketMirror;
 use super::copy::{ENCRYPTION, KMS_KEY, WOULD_BE_LOCKED, is_kept, key_name, unreadable};
-use super::history::{SOURCE_ETAG, SOURCE_ID, SOURCE_TIME, TargetVersion};
+use super::history::{ORIGIN, TargetVersion};
 use super::lock::VersionLock;
 
 const NOT_A_COPY: &str = "somebody else has written the target's object, so it stays as it is";
@@ -174,8 +174,6 @@ fn has_metadata(source: &HeaderMap, copy: &HeaderMap) -> bool {
     // A server chooses a content type for an object that has none.
     let names = source.keys().chain(copy.keys().filter(|name| **name != CONTENT_TYPE));
     names
-        .filter(|name| {
-            is_kept(name) && ![SOURCE_ID, SOURCE_ETAG, SOURCE_TIME].contains(&name.as_str())
-        })
+        .filter(|name| is_kept(name) && !ORIGIN.contains(&name.as_str()))
         .all(|name| source.get_all(name) == copy.get_all(name))
 }

@@ -23,7 +23,7 @@ pub(crate) fn of_propose(error: &ProposeError) -> CallError {
     let status = match error {
         ProposeError::NotLeader { .. } => Status::NotLeader,
         ProposeError::Overloaded | ProposeError::Yielding => Status::Retry,
-        ProposeError::TooLarge { .. } => Status::Invalid,
+        ProposeError::TooLarge { .. } | ProposeError::UnknownLevel(_) => Status::Invalid,
         ProposeError::Unknown => Status::Unknown,
         ProposeError::Full => Status::DiskFull,
         ProposeError::Corrupt { .. } => {

@@ -340,7 +340,7 @@ impl Om {
         }
     }
 
-    fn propose_error(&self, error: ProposeError) -> CallError {
+    pub(crate) fn propose_error(&self, error: ProposeError) -> CallError {
         match error {
             ProposeError::NotLeader { hint } => self.not_leader(hint).into(),
             error => {

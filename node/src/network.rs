@@ -76,6 +76,10 @@ impl Network {
         key: ClusterKey,
     ) -> axum::Router {
         let verifier = Verifier::of_node(key, self.advertised.iter().cloned().collect());
+        let replicas = served.peers.clone();
+        verifier
+            .require_level(move || replicas.iter().map(|it| it.level()).max().unwrap_or_default());
+
         let mut router = axum::Router::new();
         if self.peers.is_some() && !served.peers.is_empty() {
             router = router.merge(peer_router(served.peers, verifier.clone()));

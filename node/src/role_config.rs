@@ -16,6 +16,7 @@ use scm::ScmConfig;
 use wire::host::HostPort;
 use wire::lifecycle::Day;
 use wire::limits::BLOCK_BYTES_MAX;
+use wire::upgrade::FeatureLevel;
 
 use crate::config::{Config, Group};
 use crate::error::SetupError;
@@ -39,6 +40,7 @@ fn program_identity() -> String {
 pub(crate) fn sole_voter(config: &Config) -> ReplicaConfig {
     ReplicaConfig {
         program: Some(program_identity()),
+        first_level: FeatureLevel::NEWEST,
         scrub_interval: Some(config.om.state_scrub_interval.0),
         reserve_bytes: config.is_temporary.then_some(0),
         ..ReplicaConfig::default()

@@ -1,4 +1,4 @@
-//! Reports the workers of this node to SCM, and pauses those that SCM names.
+//! Reports the workers and the program of this node to SCM, and pauses the workers that SCM names.
 //!
 //! While SCM does not answer, every worker stays as it is.
 
@@ -10,7 +10,8 @@ use client::service::call_scm;
 use platform::worker::{Progress, Spec, Worker, Workers};
 use tokio::sync::Notify;
 use wire::host::HostPort;
-use wire::status::Failure;
+use wire::status::{Failure, Status};
+use wire::upgrade::{ProgramVersion, ReportProcess};
 use wire::worker::{REPORT_INTERVAL_MS, ReportWorkers};
 
 pub(crate) struct WorkerReport {
@@ -31,13 +32,18 @@ impl Worker for WorkerReport {
 
     async fn turn(&mut self, scm: &Arc<ScmClient>) -> Result<Progress, Failure> {
         let report = self.workers.report();
-        let request = ReportWorkers {
+        let workers = ReportWorkers {
             node: self.node.clone(),
             address: self.address.clone(),
             workers: report.statuses(),
         };
 
-        let paused = call_scm(&**scm, request).await?;
+        let request = ReportProcess { workers: workers.clone(), program: ProgramVersion::own() };
+        let paused = match call_scm(&**scm, request).await {
+            // An SCM from before 0.1.0 does not know that call.
+            Err(failure) if failure.status == Status::Invalid => call_scm(&**scm, workers).await?,
+            paused => paused?,
+        };
         report.set_paused(&paused);
         Ok(Progress::done(1))
     }

@@ -435,7 +435,7 @@ def test_a_cluster(namespace):
     namespace.run("ready")
     namespace.check(objects)
 
-    assert "cannot run together" in namespace.run(f"{UPGRADE} --set image.tag=v2", fails=True)
+    assert "cannot change the image" in namespace.run(f"{UPGRADE} --set image.tag=v2", fails=True)
     assert "must stay 3" in namespace.run(f"{UPGRADE} --set cluster.meta.replicas=5", fails=True)
     namespace.follow("Upgrade the program")
     namespace.check(objects)

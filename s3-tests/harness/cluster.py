@@ -15,8 +15,6 @@ import os
 import pathlib
 import signal
 import subprocess
-import urllib.error
-import urllib.request
 
 from harness import server as servers
 from harness.ports import free_ports, worker_number
@@ -56,6 +54,7 @@ ONE_PROCESS_ONLY = [
     ("test_revocation.py", "starts the cluster that it needs"),
     ("test_temporary.py", "starts the servers that it needs"),
     ("test_disk_set.py", "starts the servers that it needs"),
+    ("test_upgrade.py", "opens the directories of single servers, or starts its own cluster"),
     ("test_slow_disks.py", "starts the clusters that it needs"),
     ("test_rewrite.py", "mounts a file system for the one disk there is"),
     ("test_rebuild.py", "only a sole voter rebuilds its state; starts the cluster that it needs"),
@@ -167,11 +166,7 @@ class Node:
         return self.process is not None and self.process.poll() is None
 
     def is_ready(self):
-        try:
-            with urllib.request.urlopen(f"http://{self.admin}/healthz/ready", timeout=5) as answer:
-                return answer.status == 200
-        except (urllib.error.URLError, OSError):
-            return False
+        return servers.is_ready(f"http://{self.admin}")
 
 
 class Cluster(Server):

@@ -64,6 +64,14 @@ def binary():
     return path
 
 
+def is_ready(admin_url):
+    try:
+        with urllib.request.urlopen(admin_url + "/healthz/ready", timeout=5) as answer:
+            return answer.status == 200
+    except (urllib.error.URLError, OSError):
+        return False
+
+
 def to_toml(config):
     """Writes TOML. Supports only what the configuration needs: tables of plain values and lists of
     tables.
@@ -182,11 +190,7 @@ class Server:
         except (OSError, ValueError):
             return False
         self.endpoint, self.admin = endpoints["s3"], endpoints["admin"]
-        try:
-            with urllib.request.urlopen(self.admin + "/healthz/ready", timeout=5) as answer:
-                return answer.status == 200
-        except (urllib.error.URLError, OSError):
-            return False
+        return is_ready(self.admin)
 
     def operated_by(self):
         """Returns the arguments by which `ferrozone admin` finds the server."""

@@ -20,6 +20,7 @@ mod scm;
 mod scrub;
 pub mod signature;
 mod status;
+mod upgrade;
 mod workers;
 
 pub use access_key::AccessKey;
@@ -34,4 +35,5 @@ pub use om::*;
 pub use scm::*;
 pub use scrub::*;
 pub use status::*;
+pub use upgrade::*;
 pub use workers::*;

@@ -4,7 +4,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use admin_api::{DiskSetStatus, GetStatus};
+use admin_api::DiskSetStatus;
 use client::service::{OmService, ScmService, call_om, call_scm};
 use wire::cluster_key::ClusterKey;
 use wire::om::{OmCall, UserId};
@@ -80,12 +80,6 @@ impl AdminContext {
     pub fn set_disk_set(&self, source: DiskSetSource) {
         // If it is already set, the first value stays.
         let _ = self.disk_set.set(source);
-    }
-
-    /// Returns what may fail and how much space is usable. Empty if that is not known.
-    pub async fn summary(&self) -> String {
-        let status = crate::status::get(self, GetStatus {}).await;
-        status.map(|status| status.summary).unwrap_or_default()
     }
 
     pub(crate) fn disk_set(&self) -> Option<DiskSetStatus> {

@@ -17,6 +17,7 @@
 //! * `scrub`: starts a scrub, and shows when each disk was last verified.
 //! * `status`: lists the cluster's problems first, with advice.
 //! * `tolerance`: what may fail, how much space is usable, and the problems of a server's disks.
+//! * `upgrade`: the programs of all nodes, and the finalization of an upgrade.
 //! * `workers`: lists, pauses and resumes the background workers of all nodes.
 //! * `error`: errors with status, code and message.
 //!
@@ -56,6 +57,7 @@ mod scrub;
 mod signature;
 mod status;
 mod tolerance;
+mod upgrade;
 mod wording;
 mod workers;
 
@@ -89,6 +91,7 @@ fn all_routes() -> impl Iterator<Item = routes::Route> {
         scrub::routes(),
         status::routes(),
         workers::routes(),
+        upgrade::routes(),
     ]
     .into_iter()
     .flatten()

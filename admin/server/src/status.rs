@@ -34,6 +34,7 @@ use crate::protection;
 use crate::restore;
 use crate::routes::Route;
 use crate::tolerance;
+use crate::upgrade;
 use crate::wording::{size, warning};
 
 /// A service that has not answered after this long is reported as silent. Elections take one to two
@@ -54,6 +55,14 @@ pub(crate) fn routes() -> Vec<Route> {
     vec![Route::new(get)]
 }
 
+impl AdminContext {
+    /// Returns what may fail and how much space is usable. Empty if that is not known.
+    pub async fn summary(&self) -> String {
+        let status = get(self, GetStatus {}).await;
+        status.map(|status| status.summary).unwrap_or_default()
+    }
+}
+
 pub(crate) async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<ClusterStatus> {
     let om_group = with_timeout(group::info(context, Service::Om));
     let scm_group = with_timeout(group::info(context, Service::Scm));
@@ -66,9 +75,10 @@ pub(crate) async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<Clust
     let paused = with_timeout(context.scm(ListPausedWorkers {}));
     let lifecycle = with_timeout(context.om(GetLifecyclePaused {}));
     let lifecycle = join(lifecycle, with_timeout(restore::problems(context)));
+    let paused = join(paused, with_timeout(upgrade::problem(context)));
     let ((om_group, (scm_group, workers)), om, scm, datanodes, repair, paused, lifecycle, damage) =
         join!(join(om_group, scm_group), om, scm, datanodes, repair, paused, lifecycle, damage);
-    let (lifecycle, restore) = lifecycle;
+    let ((lifecycle, restore), (paused, upgrade)) = (lifecycle, paused);
 
     let mut problems = unresponsive_services(&[
         ("om", om_group.as_ref().err()),
@@ -113,6 +123,8 @@ pub(crate) async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<Clust
         )),
         Err(_) => {}
     }
+    // If that is unknown, a service does not answer, which is a problem already.
+    problems.extend(upgrade.unwrap_or_default());
     let groups = om_group.iter().chain(&scm_group);
     problems.extend(protection::problems(groups, &workers.unwrap_or_default()));
 

@@ -42,6 +42,7 @@ use wire::om::{
 use wire::operator::*;
 use wire::scm::{ContainerState, DiskReport, ScmReply, ScmRequest};
 use wire::status::{Failure, Status};
+use wire::upgrade::FeatureLevel;
 use wire::worker::{NodeWorkers, WorkerActivity, WorkerStatus};
 
 const NOW_LONG_AGO_MS: u64 = 1_000_000;
@@ -208,6 +209,7 @@ impl OmService for FakeServices {
             Q::ListEncryptionKeys(_) => OmReply::ListEncryptionKeys(Vec::new()),
             Q::ChangeEncryptionKey(_) => OmReply::ChangeEncryptionKey(()),
             Q::WhereKey(_) => OmReply::WhereKey(key_blocks()),
+            Q::GetFeatureLevel(_) => OmReply::GetFeatureLevel(FeatureLevel::NEWEST),
             Q::GetLifecyclePaused(_) => OmReply::GetLifecyclePaused(false),
             Q::GetReconciliation(_) => OmReply::GetReconciliation(Default::default()),
             Q::StartReconciliation(_) => OmReply::StartReconciliation(()),
@@ -365,6 +367,8 @@ impl ScmService for FakeServices {
             Q::ListPipelines(_) => ScmReply::ListPipelines(Vec::new()),
             Q::StartScrub(_) => ScmReply::StartScrub(7),
             Q::GetScrubRequest(_) => ScmReply::GetScrubRequest(7),
+            Q::GetFeatureLevel(_) => ScmReply::GetFeatureLevel(FeatureLevel::NEWEST),
+            Q::ListProcesses(_) => ScmReply::ListProcesses(Vec::new()),
             Q::PauseWorker(_) => ScmReply::PauseWorker(()),
             Q::ListPausedWorkers(_) => ScmReply::ListPausedWorkers(["deletion".to_owned()].into()),
             Q::ListWorkers(_) => ScmReply::ListWorkers(vec![
@@ -749,6 +753,8 @@ const CALLS: &[(&str, &str, &str, &str, &str)] = &[
     ("GET", "/api/v1/repair", "/api/v1/repair", "", "scm GetRepair"),
     ("GET", "/api/v1/scrub", "/api/v1/scrub", "", "scm ListDatanodes"),
     ("POST", "/api/v1/scrub", "/api/v1/scrub", "", "scm StartScrub"),
+    ("GET", "/api/v1/upgrade", "/api/v1/upgrade", "", "scm ListProcesses"),
+    ("POST", "/api/v1/upgrade/finalize", "/api/v1/upgrade/finalize", "", "scm ListProcesses"),
     ("GET", "/api/v1/workers", "/api/v1/workers", "", "scm ListWorkers"),
     (
         "PUT",

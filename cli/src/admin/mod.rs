@@ -6,6 +6,7 @@
 //!   `membership`: adding and removing members. `datanode`, `container`, `repair`, `locate`
 //!   (`where`), `damage`: one resource each. `access`: who may do what. `encryption_key`: keys of
 //!   the built-in key service. `workers`: background jobs. `reconcile`: orphans and restores.
+//!   `upgrade`: versions and the feature level.
 //!   `scrub`: verifying disks. `failure_domain`: what holds at most one replica. `iam`: accounts,
 //!   users, groups, policies and access keys.
 //!
@@ -36,6 +37,7 @@ mod reconcile;
 mod repair;
 mod scrub;
 mod status;
+mod upgrade;
 mod workers;
 
 use std::path::PathBuf;
@@ -149,6 +151,9 @@ enum AdminCommand {
     /// List, pause and resume background jobs, such as deletion and repair.
     #[command(subcommand)]
     Workers(workers::WorkersCommand),
+    /// Show the program of each node, and finish an upgrade.
+    #[command(subcommand)]
+    Upgrade(upgrade::UpgradeCommand),
     /// Show why a request was refused, and what a user may do.
     #[command(subcommand)]
     Access(access::AccessCommand),
@@ -218,6 +223,7 @@ pub(crate) async fn run(args: AdminArgs) -> anyhow::Result<ExitCode> {
             locate::run(&context, object, version_id).await?;
         }
         AdminCommand::Lifecycle(command) => lifecycle::run(&context, command).await?,
+        AdminCommand::Upgrade(command) => upgrade::run(&context, command).await?,
         AdminCommand::Workers(command) => workers::run(&context, command).await?,
         AdminCommand::Access(command) => access::run(&context, command).await?,
         AdminCommand::EncryptionKey(command) => encryption_key::run(&context, command).await?,

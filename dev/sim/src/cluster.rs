@@ -47,6 +47,7 @@ use wire::ids::{ClusterId, ContainerId, DatanodeId};
 use wire::lifecycle::Day;
 use wire::operator::GetGroup;
 use wire::status::{Failure, Status};
+use wire::upgrade::FeatureLevel;
 
 use crate::gateway::SimulatedGateway;
 use crate::network::{Network, index_of};
@@ -786,6 +787,7 @@ async fn open_meta(
         log_keep_entries,
         // In runs with larger segments, they grow.
         log_first_segment_bytes: Some(64 << 10),
+        first_level: FeatureLevel::NEWEST,
         ..ReplicaConfig::default()
     };
 

@@ -34,6 +34,7 @@ use tokio::sync::mpsc::WeakSender;
 
 use crate::abort::{AbortOnPanic, fatal};
 use crate::error::{ProposeError, StoreError};
+use crate::level;
 use crate::log::CHECKPOINT_ROWS_MAX;
 use crate::machine::{Entry, StateMachine};
 use crate::members::Membership;
@@ -203,7 +204,7 @@ impl<M: StateMachine> Applier<M> {
     }
 
     fn apply(&mut self, entries: &[RaftEntry], replies: VecDeque<(u64, Reply<M::Reply>)>) {
-        let started = wire::clock::steady_ns();
+        let (started, level) = (wire::clock::steady_ns(), self.progress.level);
         let outcomes = match self.transact(entries) {
             Ok(outcomes) => outcomes,
             Err(StoreError::Corrupt { .. }) if self.is_sole_voter() => self.apply_singly(entries),
@@ -221,6 +222,12 @@ impl<M: StateMachine> Applier<M> {
         if outcomes.iter().any(|outcome| matches!(outcome, Err(ProposeError::Corrupt { .. }))) {
             self.checkpoint();
         }
+        if self.progress.level != level {
+            // From now on an older program refuses the file, before it changes anything.
+            self.checkpoint();
+            let (group, level) = (&self.shared.name, self.progress.level.0);
+            tracing::debug!(group, level, "raised the feature level");
+        }
         send_replies(entries, outcomes, replies);
     }
 
@@ -235,16 +242,21 @@ impl<M: StateMachine> Applier<M> {
             .with_health(self.state.database().health());
 
         let mut outcomes = Vec::with_capacity(entries.len());
+        let mut level = self.progress.level;
         for entry in entries {
             // The entry that raft logs at the start of a term is not a command, nor is a change of
-            // membership.
-            if entry.data.is_empty() || entry.get_entry_type() != EntryType::EntryNormal {
+            // membership or of the level.
+            if entry.data.is_empty()
+                || entry.get_entry_type() != EntryType::EntryNormal
+                || level::apply(&mut level, entry.index, &entry.data)?
+            {
                 outcomes.push(Err(ProposeError::Unknown));
                 continue;
             }
 
             batch.begin_entry();
-            let command = Entry { index: entry.index, term: entry.term, command: &entry.data };
+            let command =
+                Entry { index: entry.index, term: entry.term, level, command: &entry.data };
             outcomes.push(match self.machine.apply(&mut batch, command) {
                 Ok(reply) => Ok(reply),
                 Err(StoreError::Corrupt { table, row_key }) if sole_voter => {
@@ -259,7 +271,11 @@ impl<M: StateMachine> Applier<M> {
         let (state_hash, written) = (batch.state_hash(), batch.written());
         let has_discarded = batch.has_discarded();
         drop(batch);
+        if level != self.progress.level {
+            self.state.put_level(&txn, level)?;
+        }
         self.finish(txn, entries, state_hash, written)?;
+        self.progress.level = level;
         if has_discarded {
             self.shared.protection.retry_copy();
         }
@@ -378,6 +394,7 @@ impl<M: StateMachine> Applier<M> {
         {
             let mut status = shared.status.lock();
             status.applied_index = applied_index;
+            status.level = self.progress.level;
             status.state_hash = state_hash;
         }
         shared.applied_index.store(applied_index, Ordering::Release);
@@ -432,6 +449,7 @@ impl<M: StateMachine> Applier<M> {
         {
             let mut status = self.shared.status.lock();
             (status.applied_index, status.checkpoint_index) = (applied_index, applied_index);
+            status.level = self.progress.level;
             status.state_hash = state_hash;
         }
         self.shared.applied_index.store(applied_index, Ordering::Release);

@@ -10,17 +10,17 @@ use platform::disk::{Directory, DiskIo};
 use platform::worker::Workers;
 use uuid::Uuid;
 use wire::group::Member;
+use wire::upgrade::FeatureLevel;
 
 use crate::error::OpenError;
 use crate::log::ReplicaIdentity;
+use crate::log::SMALL_SEGMENT_BYTES;
 use crate::marker::ReplicaMarkers;
 use crate::peer::PeerTransport;
 
 /// The maximum size of a command in bytes. Raft panics on a Ready that is much longer than this.
 pub const COMMAND_BYTES_MAX: usize = 1 << 20;
-
-/// Size in bytes of the smallest log segment that takes the largest command.
-pub(crate) const SMALL_SEGMENT_BYTES: u64 = 4 * COMMAND_BYTES_MAX as u64;
+const _: () = assert!(SMALL_SEGMENT_BYTES == 4 * COMMAND_BYTES_MAX as u64);
 
 /// Allowed bytes of a segment. It holds its header and some commands, and its offsets are 32-bit.
 const SEGMENT_BYTES: std::ops::RangeInclusive<u64> = 16 << 10..=1 << 30;
@@ -96,6 +96,9 @@ pub struct GroupConfig {
     /// Identifies this program. A sole voter makes a new copy of its state when that changes,
     /// because another program may apply old entries differently. Default: the crate's version.
     pub program: String,
+    /// The feature level that a new group logs before its first command. Default: the first one,
+    /// which needs no entry.
+    pub first_level: FeatureLevel,
     /// The time from one scrub of the replica's files to the next. Default 24 h.
     pub scrub_interval: Duration,
     /// The registry in which the worker runs that copies and scrubs the state.
@@ -146,6 +149,7 @@ impl GroupConfig {
             marker: None,
             log_keep_entries: LOG_KEEP_ENTRIES,
             program: env!("CARGO_PKG_VERSION").to_owned(),
+            first_level: FeatureLevel::FIRST,
             scrub_interval: Duration::from_secs(24 * 3600),
             workers: Arc::default(),
             worker_name: "state",

@@ -46,12 +46,13 @@ use std::time::Duration;
 
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChangeV2, Entry, EntryType, Message, MessageType};
-use raft::{RawNode, Ready, StateRole};
+use raft::{GetEntriesContext, RawNode, Ready, StateRole};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::mpsc::{Sender, WeakSender};
 use uuid::Uuid;
 use wire::group::Member;
+use wire::upgrade::FeatureLevel;
 
 use crate::abort::AbortOnPanic;
 use crate::apply::{ApplyInput, CommittedBatch};
@@ -95,6 +96,11 @@ const READ_TIMEOUT_TICKS: u64 = 30;
 /// is unknown.
 const ORPHAN_TIMEOUT_TICKS: u64 = 20;
 
+/// A log with more entries or bytes than these is not that of a new group, and is not searched for
+/// a command.
+const NEW_GROUP_ENTRIES_MAX: u64 = 1000;
+const NEW_GROUP_BYTES_MAX: u64 = 64 << 10;
+
 /// A proposal whose entry is in the log but not committed yet.
 struct PendingProposal<R> {
     index: u64,
@@ -114,6 +120,8 @@ pub(crate) struct DriverConfig {
     /// Entries kept in the log for peers that are behind, beyond the durable checkpoint.
     pub(crate) log_keep_entries: u64,
     pub(crate) stops_with_peers: bool,
+    /// The feature level at which a new group begins.
+    pub(crate) first_level: FeatureLevel,
 }
 
 /// The raft thread's state.
@@ -130,6 +138,8 @@ pub(crate) struct Driver<R> {
     routes: PeerRoutes,
     /// The tick at which this replica last became leader.
     leads_since: u64,
+    /// This replica has become leader, and has not looked yet whether its group is new.
+    may_be_new: bool,
     /// The last term in which this replica asked another one to lead because no quorum answered.
     partitioned_term: u64,
     /// Taken from the inbox and not proposed yet. The permits limit their number.
@@ -182,6 +192,7 @@ impl<R: Send + 'static> Driver<R> {
             membership,
             routes: PeerRoutes::default(),
             leads_since: 0,
+            may_be_new: false,
             partitioned_term: 0,
             waiting: VecDeque::new(),
             pending: VecDeque::new(),
@@ -321,6 +332,9 @@ impl<R: Send + 'static> Driver<R> {
         self.compare_state_hashes();
 
         loop {
+            if std::mem::take(&mut self.may_be_new) && self.is_leader() {
+                self.propose_first_level();
+            }
             // A batch is admitted only when the log holds everything before it, so nothing may wait
             // in raft then.
             if self.outbox.is_empty() && !self.waiting.is_empty() && !self.node.has_ready() {
@@ -396,6 +410,7 @@ impl<R: Send + 'static> Driver<R> {
         if leads && (!led || before.0 != term) {
             self.shared.metrics.elections_won.increment(1);
             self.leads_since = self.now;
+            self.may_be_new = self.config.first_level > FeatureLevel::FIRST;
             tracing::info!(group = %self.shared.name, term, "leading");
         } else if !leads {
             self.reads.refuse(self.leader_hint());
@@ -535,6 +550,27 @@ impl<R: Send + 'static> Driver<R> {
     }
 
     // Proposals.
+
+    /// Logs the first level if the group has never logged a command. Each replica begins at level 1
+    /// and learns of another one only from the log, so all apply the same rules.
+    fn propose_first_level(&mut self) {
+        let log = &self.node.raft.raft_log;
+        if log.first_index() > 1 || log.last_index() > NEW_GROUP_ENTRIES_MAX {
+            return;
+        }
+
+        let is_command = |entry: &Entry| {
+            entry.get_entry_type() == EntryType::EntryNormal && !entry.data.is_empty()
+        };
+        let entries = log.entries(1, NEW_GROUP_BYTES_MAX, GetEntriesContext::empty(false));
+        let is_new = entries.is_ok_and(|entries| {
+            entries.len() as u64 == log.last_index() && !entries.iter().any(is_command)
+        });
+        let entry = crate::level::encode(self.config.first_level).to_vec();
+        if is_new && let Err(error) = self.node.propose(Vec::new(), entry) {
+            tracing::warn!(group = %self.shared.name, %error, "a new group stays at feature level 1");
+        }
+    }
 
     /// Proposes waiting commands as one message, so that they share an append.
     fn propose_waiting(&mut self) {

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use platform::pages::DamagedPage;
 use wire::status::{Failure, Status};
+use wire::upgrade::FeatureLevel;
 
 use crate::space::is_full;
 use crate::state::STATE;
@@ -27,6 +28,16 @@ pub enum StoreError {
     /// and replays.
     #[error("the state file failed")]
     Redb(#[source] Box<redb::Error>),
+    /// The log has a command or a feature level that this program does not know. The replica stops,
+    /// and nothing is changed.
+    #[error(
+        "entry {index} of the log needs a newer version of ferrozone: start this node with the \
+         program that the others run"
+    )]
+    UnknownEntry {
+        /// The entry's index.
+        index: u64,
+    },
 }
 
 impl StoreError {
@@ -326,7 +337,7 @@ impl OpenError {
         let what = match (source.damaged_page(), &source) {
             (Some(damage), _) => damage.to_string(),
             (None, StoreError::Corrupt { .. }) => source.to_string(),
-            (None, StoreError::Redb(_)) => return OpenError::Recover { dir, source },
+            (None, _) => return OpenError::Recover { dir, source },
         };
         OpenError::Damaged { path: dir.join(STATE), dir, what }
     }
@@ -462,6 +473,9 @@ pub enum ProposeError {
     /// pass.
     #[error("the disk is full")]
     Full,
+    /// This program does not support the feature level; nothing was logged.
+    #[error("the leader's program does not support feature level {0}")]
+    UnknownLevel(FeatureLevel),
 }
 
 /// A linearizable read failed.

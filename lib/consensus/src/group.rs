@@ -23,6 +23,7 @@ use tokio::sync::{mpsc, oneshot};
 use uuid::Uuid;
 use wire::group::{GroupInfo, Member, MemberRole, MembershipChange};
 use wire::status::{Failure, Status};
+use wire::upgrade::FeatureLevel;
 
 use crate::backup::Backup;
 use crate::config::GroupConfig;
@@ -79,6 +80,8 @@ pub struct GroupStatus {
     pub log_first_index: u64,
     /// The last entry in the log.
     pub log_last_index: u64,
+    /// The feature level at `applied_index`.
+    pub level: FeatureLevel,
     /// The hash over all rows at `applied_index`.
     pub state_hash: u128,
     /// How often another replica had other rows after the same entry, since this one was opened.
@@ -254,6 +257,28 @@ impl<M: StateMachine> Group<M> {
             Err(TrySendError::Full(_)) => Err(ProposeError::Overloaded),
             Err(TrySendError::Closed(_)) => Err(ProposeError::Unknown),
         }
+    }
+
+    /// Raises the group's feature level, unless it is as high already. A replica whose program does
+    /// not support the level stops at its entry.
+    ///
+    /// # Errors
+    /// As [`Group::propose`], and [`ProposeError::UnknownLevel`].
+    pub async fn raise_level(&self, level: FeatureLevel) -> Result<(), ProposeError> {
+        if !level.is_supported() {
+            return Err(ProposeError::UnknownLevel(level));
+        }
+        if self.status().level >= level {
+            return Ok(());
+        }
+
+        // The state machine does not see the entry, so there is no reply.
+        let outcome = self.propose_with(crate::level::encode(level), Priority::Freeing).await;
+        if self.status().level < level {
+            return Err(outcome.err().unwrap_or(ProposeError::Unknown));
+        }
+        tracing::info!(group = %self.handle.shared.name, %level, "an upgrade was finalized");
+        Ok(())
     }
 
     /// Returns a linearizable view. It holds every command acknowledged before the call. With
@@ -450,6 +475,10 @@ impl<M: StateMachine> Group<M> {
 impl<M: StateMachine> PeerEndpoint for Group<M> {
     fn group(&self) -> &str {
         &self.handle.shared.name
+    }
+
+    fn level(&self) -> FeatureLevel {
+        self.handle.shared.status.lock().level
     }
 
     async fn receive(&self, batch: Bytes) -> Result<(), Failure> {

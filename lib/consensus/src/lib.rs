@@ -53,6 +53,7 @@ mod error;
 mod fencing;
 mod group;
 mod incoming;
+mod level;
 mod log;
 mod logger;
 mod machine;
@@ -65,6 +66,7 @@ mod peer;
 mod protection;
 mod quarantine;
 mod reads;
+mod recorded;
 mod replica;
 mod replica_config;
 mod salvage;
@@ -82,10 +84,12 @@ pub use error::{
     StoreError,
 };
 pub use group::{Group, GroupStatus, Leadership, Priority};
+pub use level::level_of_entry;
 pub use machine::{Entry, StateMachine};
 pub use marker::ReplicaMarkers;
 pub use packet::{receiver_of_batch, receiver_of_snapshot};
 pub use peer::{PeerEndpoint, PeerTransport, SnapshotStream};
+pub use recorded::{Describe, LogRecorder, RecordedLogs};
 pub use replica::{IDENTITY, cluster_of};
 pub use replica_config::ReplicaConfig;
 pub use salvage::{LostEntries, OfflineReplica, read_log};

@@ -1,6 +1,7 @@
 //! What a service provides to be replicated: its tables and its `apply`.
 
 use wire::clock::UnixMs;
+use wire::upgrade::FeatureLevel;
 
 use crate::error::StoreError;
 use crate::store::{ReadView, Table, WriteBatch};
@@ -12,6 +13,9 @@ pub struct Entry<'a> {
     pub index: u64,
     /// The term in which it was logged.
     pub term: u64,
+    /// The group's feature level at this entry. The rows must become those that the release of this
+    /// level would write.
+    pub level: FeatureLevel,
     /// The bytes that the proposer passed.
     pub command: &'a [u8],
 }

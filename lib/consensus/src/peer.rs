@@ -18,6 +18,7 @@ use bytes::Bytes;
 use futures_util::Stream;
 use wire::group::Member;
 use wire::status::Failure;
+use wire::upgrade::FeatureLevel;
 
 /// Pieces of a snapshot, in order. A stream that breaks off ends with an error, or lacks its last
 /// piece.
@@ -46,6 +47,9 @@ pub trait PeerTransport: Send + Sync + 'static {
 pub trait PeerEndpoint: Send + Sync + 'static {
     /// `om` or `scm`.
     fn group(&self) -> &str;
+
+    /// Returns the feature level that this node's replica has applied.
+    fn level(&self) -> FeatureLevel;
 
     /// Receives an encoded batch of messages. Refuses it if it is malformed, not from a member, or
     /// not for this incarnation of this replica.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use wire::group::Member;
+use wire::upgrade::FeatureLevel;
 
 use crate::config::GroupConfig;
 use crate::marker::ReplicaMarkers;
@@ -38,6 +39,8 @@ pub struct ReplicaConfig {
     pub state_hash_entries: Option<u64>,
     /// As [`GroupConfig::program`], if not the default.
     pub program: Option<String>,
+    /// As [`GroupConfig::first_level`].
+    pub first_level: FeatureLevel,
     /// As [`GroupConfig::scrub_interval`], if not the default.
     pub scrub_interval: Option<Duration>,
 }
@@ -52,6 +55,7 @@ impl ReplicaConfig {
         }
         config.voters.clone_from(&self.voters);
         config.join = self.join;
+        config.first_level = self.first_level;
         config.continues_alone = self.continues_alone;
         config.stops_with_peers = self.stops_with_peers;
         config.transport.clone_from(&self.transport);

@@ -31,6 +31,7 @@ use std::ops::{Bound, ControlFlow};
 use std::sync::{Arc, OnceLock};
 
 use redb::{AccessGuard, ReadableDatabase, ReadableTable, TableDefinition};
+use wire::upgrade::FeatureLevel;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::error::StoreError;
@@ -51,13 +52,27 @@ type OpenReadTable = redb::ReadOnlyTable<&'static [u8], &'static [u8]>;
 pub struct Table {
     index: usize,
     name: &'static str,
+    /// The first feature level at which it may have rows.
+    since: FeatureLevel,
 }
 
 impl Table {
     /// Creates a table from its position in [`StateMachine::TABLES`](crate::StateMachine::TABLES)
     /// and its name. The name is part of the file format and never changes.
     pub const fn new(index: usize, name: &'static str) -> Table {
-        Table { index, name }
+        Table { index, name, since: FeatureLevel::FIRST }
+    }
+
+    /// Returns it as a table that a feature level adds. Below that level no file or snapshot names
+    /// it, because the program of the level before would refuse them.
+    pub const fn since(self, level: FeatureLevel) -> Table {
+        Table { since: level, ..self }
+    }
+
+    /// Returns the names of the tables that exist at a level.
+    pub(crate) fn names_at(tables: &[Table], level: FeatureLevel) -> Vec<String> {
+        let existing = tables.iter().take_while(|table| table.since <= level);
+        existing.map(|table| table.name.to_owned()).collect()
     }
 
     /// Its name.

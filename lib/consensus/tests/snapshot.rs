@@ -18,6 +18,7 @@ use consensus::{
 use futures_util::stream;
 use wire::group::{Member, MemberRole, MembershipChange};
 use wire::status::{Failure, Status};
+use wire::upgrade::FeatureLevel;
 
 /// Makes the log forget its entries soon.
 fn short_log(config: &mut GroupConfig) {
@@ -113,6 +114,41 @@ async fn a_replica_that_dies_right_after_the_install_comes_back() {
     assert!(net.group(away).status().applied_index > last);
     set(&net, &leader, "a", "after").await.unwrap();
     net.agree(&[1, 2, 3]).await;
+}
+
+#[tokio::test]
+async fn a_raised_level_reaches_all_replicas_by_the_log_or_a_snapshot() {
+    let (mut net, leader, away) = behind().await;
+    let later = FeatureLevel(FeatureLevel::NEWEST.0 + 1);
+    assert!(matches!(leader.raise_level(later).await, Err(ProposeError::UnknownLevel(_))));
+    assert_eq!(leader.status().level, FeatureLevel::FIRST);
+
+    net.during(leader.raise_level(FeatureLevel::NEWEST)).await.unwrap();
+    write_past(&net, &leader, leader.status().log_last_index).await;
+    net.heal();
+    net.agree(&[1, 2, 3]).await;
+    assert_eq!(net.snapshots().len(), 1);
+
+    net.stop(away).await;
+    net.start(away);
+    assert!(net.groups().iter().all(|group| group.status().level == FeatureLevel::NEWEST));
+}
+
+#[tokio::test]
+async fn only_a_group_without_commands_begins_at_the_newest_level() {
+    let newest = |config: &mut GroupConfig| config.first_level = FeatureLevel::NEWEST;
+    let net = TestCluster::with(3, newest);
+    set(&net, &net.leader().await, "a", "first").await.unwrap();
+    net.agree(&[1, 2, 3]).await;
+    assert!(net.groups().iter().all(|group| group.status().level == FeatureLevel::NEWEST));
+
+    let mut net = TestCluster::new(1);
+    set(&net, &net.leader().await, "a", "old").await.unwrap();
+    net.stop(1).await;
+    net.adjust = newest;
+    net.start(1);
+    set(&net, &net.leader().await, "a", "new").await.unwrap();
+    assert_eq!(net.group(1).status().level, FeatureLevel::FIRST);
 }
 
 #[tokio::test]

@@ -40,6 +40,7 @@ use wire::limits::CLOCK_SKEW_MS;
 use wire::om::{OmReply, OmRequest, OpenSession};
 use wire::scm::{ListRetirable, ScmReply, ScmRequest};
 use wire::status::{Failure, Status};
+use wire::upgrade::FeatureLevel;
 
 /// All services in one. It counts the calls that reach them.
 #[derive(Default)]
@@ -100,6 +101,10 @@ impl DatanodeService for CountingServices {
 impl PeerEndpoint for CountingServices {
     fn group(&self) -> &str {
         "om"
+    }
+
+    fn level(&self) -> FeatureLevel {
+        FeatureLevel::NEWEST
     }
 
     async fn receive(&self, _: Bytes) -> Result<(), Failure> {

@@ -30,6 +30,7 @@ pub mod scrub;
 pub mod segments;
 pub mod status;
 pub mod storage_class;
+pub mod upgrade;
 pub mod version_id;
 pub mod worker;
 pub mod world;

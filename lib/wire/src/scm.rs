@@ -24,6 +24,9 @@ use crate::reconcile::{
     ConfirmRestore, GetRestoreUnconfirmed, OrphanCandidates, TakeOrphanCandidates, UnlistedBlocks,
 };
 use crate::scrub::{GetScrubRequest, ScrubReport, StartScrub};
+use crate::upgrade::{
+    FeatureLevel, GetFeatureLevel, ListProcesses, ProcessInfo, RaiseFeatureLevel, ReportProcess,
+};
 use crate::worker::{ListPausedWorkers, ListWorkers, NodeWorkers, PauseWorker, ReportWorkers};
 
 /// The state of a container. It only moves forward in this order.
@@ -280,6 +283,10 @@ service_calls! {
     read ListPausedWorkers => BTreeSet<String>,
     change PauseWorker => (),
     change SetFailureDomain => (),
+    once ReportProcess => BTreeSet<String>,
+    read ListProcesses => Vec<ProcessInfo>,
+    read GetFeatureLevel => FeatureLevel,
+    once RaiseFeatureLevel => (),
 }
 
 /// A datanode registers and reports all its replicas.

@@ -4,6 +4,7 @@ use client::service::CallError;
 use wire::group::{GroupInfo, MembershipChange};
 use wire::operator::{GetGroup, TransferLeadership};
 use wire::status::Failure;
+use wire::upgrade::{FeatureLevel, GetFeatureLevel, RaiseFeatureLevel};
 
 use super::Handle;
 use crate::leader_memory::LeaderMemory;
@@ -24,5 +25,17 @@ impl Handle for MembershipChange {
 impl Handle for TransferLeadership {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<(), CallError> {
         Ok(om.group().hand_over(self.raft_id).await.map_err(Failure::from)?)
+    }
+}
+
+impl Handle for GetFeatureLevel {
+    async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<FeatureLevel, CallError> {
+        om.read(|_| Ok(om.group().status().level)).await
+    }
+}
+
+impl Handle for RaiseFeatureLevel {
+    async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<(), CallError> {
+        om.group().raise_level(self.level).await.map_err(|error| om.propose_error(error))
     }
 }

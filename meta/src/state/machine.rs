@@ -25,12 +25,8 @@ impl StateMachine for OmState {
     const TABLES: &'static [Table] = TABLES;
 
     fn apply(&mut self, batch: &mut WriteBatch<'_>, entry: Entry<'_>) -> Result<Reply, StoreError> {
-        let (stamp, command) = Command::decode(entry.command).unwrap_or_else(|| {
-            panic!(
-                "command {} of the log was written by a newer version of this program",
-                entry.index
-            )
-        });
+        let unknown = StoreError::UnknownEntry { index: entry.index };
+        let (stamp, command) = Command::decode(entry.command).ok_or(unknown)?;
 
         let before = self.clock;
         let now_ms = self.clock.advance(stamp);
@@ -54,7 +50,7 @@ impl StateMachine for OmState {
             rows_written: 0,
         };
         let reply = match command.context() {
-            Some(context) => session::run_once(&mut txn, context, command)?,
+            Some(context) => session::run_once(&mut txn, entry.level, context, command)?,
             None => command.run(&mut txn)?,
         };
         debug_assert!(

@@ -59,6 +59,22 @@ pub(crate) enum Reply {
     Entity(Option<Box<Entity>>),
 }
 
+impl Reply {
+    /// Returns the sentences for people that its rejections contain.
+    pub(super) fn messages(&mut self) -> impl Iterator<Item = &mut String> {
+        let (whole, outcomes) = match self {
+            Self::Rejected(rejection) => (Some(rejection), Default::default()),
+            Self::Deleted(deleted) => (None, deleted.outcomes.as_mut_slice()),
+            _ => (None, Default::default()),
+        };
+        let of_keys = outcomes.iter_mut().filter_map(|outcome| outcome.as_mut().err());
+        whole.into_iter().chain(of_keys).filter_map(|rejection| match rejection {
+            Rejection::Invalid(message) | Rejection::Iam(_, message) => Some(message),
+            _ => None,
+        })
+    }
+}
+
 /// What a command returns if it succeeds.
 pub(crate) trait Output: Sized + Send + 'static {
     fn into_reply(self) -> Reply;

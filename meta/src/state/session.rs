@@ -16,6 +16,7 @@ use std::ops::ControlFlow;
 use consensus::{Priority, Rows, StoreError};
 use wire::ids::{BlockId, SessionId, VersionId, WriteId};
 use wire::om::{KeyCommitted, Rejection, WriteContext};
+use wire::upgrade::FeatureLevel;
 
 use crate::state::command::{Apply, Command, EndSession, OpenSession};
 use crate::state::schema::{
@@ -28,6 +29,8 @@ use crate::state::{Reply, RowsExt, StateError, Txn, work};
 const ACKNOWLEDGE_STEP: u64 = 64;
 /// Maximum number of replies that one command drops. This is its share of `COMMAND_ROWS_MAX`.
 const REPLIES_DROPPED_MAX: usize = 80;
+/// The message of a stored rejection, whose own one is not kept.
+const REPEATED: &str = "The request was refused. Send it again to learn the reason.";
 
 /// Opens a session, or returns the one that was opened with this nonce.
 impl Apply for OpenSession {
@@ -98,13 +101,15 @@ impl Apply for EndSession {
 /// gone, the row of the first block still shows whether a commit succeeded.
 pub(super) fn run_once(
     txn: &mut Txn,
+    level: FeatureLevel,
     context: WriteContext,
     command: Command,
 ) -> Result<Reply, StoreError> {
     let request_key = context.write_id().to_row_key();
-    if let Some(reply) = txn.row(REQUEST, &request_key)?
+    if let Some(mut reply) = txn.row::<Reply>(REQUEST, &request_key)?
         && !wire::planted::dedup_off()
     {
+        reply.messages().filter(|text| text.is_empty()).for_each(|text| text.push_str(REPEATED));
         return Ok(reply);
     }
 
@@ -128,8 +133,13 @@ pub(super) fn run_once(
         return Ok(earlier.map_or(Reply::Rejected(rejection), Reply::Committed));
     }
 
-    let reply = command.run(txn)?;
-    if reply != Reply::LeaseExhausted {
+    let mut reply = command.run(txn)?;
+    if level >= FeatureLevel::REJECTION_CODES && reply.messages().next().is_some() {
+        // Otherwise a program with another wording would get another state hash.
+        let mut stored = reply.clone();
+        stored.messages().for_each(String::clear);
+        txn.put(REQUEST, &request_key, &stored)?;
+    } else if reply != Reply::LeaseExhausted {
         txn.put(REQUEST, &request_key, &reply)?;
     }
     Ok(reply)

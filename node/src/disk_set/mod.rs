@@ -41,7 +41,7 @@ use admin::{DiskSetStatus, Readiness, UnusedDisk};
 use anyhow::bail;
 use client::failover::{OmClient, ScmClient};
 use client::service::{Datanodes, call_om, call_scm};
-use consensus::ReplicaConfig;
+use consensus::{OpenError, ReplicaConfig};
 use datanode::DatanodeConfig;
 use futures_util::future::join_all;
 use meta::{OmConfig, SharedClock};
@@ -479,6 +479,10 @@ impl DiskSet {
                 Some(Err(error)) => {
                     let (group, why) = (voters.group.name(), format!("{error:#}"));
                     tracing::error!(group, disk = %opening.disk.name(), why, "a replica did not open");
+                    if needs_newer_program(&error) {
+                        // The disk is not at fault, so its voter must not be replaced.
+                        platform::abort::abort(&why);
+                    }
                     opening.bulkhead.stop(&why);
                 }
                 None => opening.bulkhead.stop("it did not open"),
@@ -668,4 +672,13 @@ fn shared_files(config: &Config) -> anyhow::Result<BTreeMap<&'static str, serde_
         }
     }
     Ok(files)
+}
+
+/// Returns whether a replica did not open because its group was upgraded beyond this program.
+fn needs_newer_program(error: &anyhow::Error) -> bool {
+    let cause = match (error.downcast_ref(), error.downcast_ref()) {
+        (Some(meta::OmError::Open(cause)), _) | (_, Some(scm::ScmError::Open(cause))) => cause,
+        _ => return false,
+    };
+    matches!(cause, OpenError::Format { found, known, .. } if found > known)
 }

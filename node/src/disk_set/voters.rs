@@ -29,6 +29,7 @@ use wire::group::Member;
 use wire::om::{OmReply, OmRequest};
 use wire::scm::{ScmReply, ScmRequest};
 use wire::status::{Failure, Status};
+use wire::upgrade::FeatureLevel;
 
 use super::CLOSE_TIMEOUT;
 use super::disk::Disk;
@@ -294,6 +295,12 @@ impl ScmService for Voters {
 impl PeerEndpoint for Voters {
     fn group(&self) -> &str {
         self.group.name()
+    }
+
+    fn level(&self) -> FeatureLevel {
+        let replicas = self.replicas.read();
+        let running = replicas.values().filter_map(|replica| replica.running());
+        running.map(|open| open.endpoint.level()).max().unwrap_or_default()
     }
 
     async fn receive(&self, batch: Bytes) -> Result<(), Failure> {

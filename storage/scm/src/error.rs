@@ -23,7 +23,7 @@ pub(crate) fn propose_failure(error: ProposeError) -> Failure {
     let status = match &error {
         ProposeError::NotLeader { .. } => Status::NotLeader,
         ProposeError::Overloaded | ProposeError::Yielding => Status::Retry,
-        ProposeError::TooLarge { .. } => Status::Invalid,
+        ProposeError::TooLarge { .. } | ProposeError::UnknownLevel(_) => Status::Invalid,
         ProposeError::Unknown => Status::Unknown,
         ProposeError::Corrupt { .. } => Status::Corrupt,
         ProposeError::Full => Status::DiskFull,
@@ -45,7 +45,7 @@ pub(crate) fn read_failure(error: ReadError) -> Failure {
 pub(crate) fn store_failure(error: &StoreError) -> Failure {
     let status = match error {
         StoreError::Corrupt { .. } => Status::Corrupt,
-        StoreError::Redb(_) => Status::Internal,
+        StoreError::Redb(_) | StoreError::UnknownEntry { .. } => Status::Internal,
     };
     Failure::new(status, format!("scm: {error}"))
 }

@@ -38,6 +38,7 @@ use wire::scm::{
     RegistrationReply, RetireContainer, ScmReply, ScmRequest, SyncLeases,
 };
 use wire::status::{Failure, Status};
+use wire::upgrade::{ProgramVersion, ReportProcess};
 use wire::worker::{PauseWorker, ReportWorkers};
 
 use crate::command::{self, Command};
@@ -548,9 +549,10 @@ impl Scm {
         &self,
         leader: &ScmLeader,
         report: ReportWorkers,
+        program: Option<ProgramVersion>,
     ) -> Result<BTreeSet<String>, Failure> {
         let paused = self.paused_workers().await?;
-        leader.worker_reports.lock().insert(report, &paused, self.clock.steady_ns());
+        leader.worker_reports.lock().insert(report, program, &paused, self.clock.steady_ns());
         Ok(paused)
     }
 
@@ -588,10 +590,14 @@ impl Scm {
         priority: Priority,
     ) -> Result<Reply, Failure> {
         let bytes = Bytes::from(command.encode());
-        self.group.propose_with(bytes, priority).await.map_err(|error| match error {
+        self.group.propose_with(bytes, priority).await.map_err(|error| self.propose_error(error))
+    }
+
+    fn propose_error(&self, error: ProposeError) -> Failure {
+        match error {
             ProposeError::NotLeader { hint } => self.not_leader(hint),
             error => propose_failure(error),
-        })
+        }
     }
 }
 
@@ -676,7 +682,20 @@ impl ScmService for Scm {
                 Ok(A::BlocksReadBack(()))
             }
             Q::ReportWorkers(report) => {
-                self.report_workers(leader, report).await.map(A::ReportWorkers)
+                self.report_workers(leader, report, None).await.map(A::ReportWorkers)
+            }
+            Q::ReportProcess(ReportProcess { workers, program }) => {
+                self.report_workers(leader, workers, Some(program)).await.map(A::ReportProcess)
+            }
+            Q::ListProcesses(_) => {
+                Ok(A::ListProcesses(leader.worker_reports.lock().processes(self.clock.steady_ns())))
+            }
+            Q::GetFeatureLevel(_) => {
+                self.read().await.map(|_| A::GetFeatureLevel(self.group.status().level))
+            }
+            Q::RaiseFeatureLevel(request) => {
+                let raised = self.group.raise_level(request.level).await;
+                raised.map(A::RaiseFeatureLevel).map_err(|error| self.propose_error(error))
             }
             Q::ListWorkers(_) => {
                 Ok(A::ListWorkers(leader.worker_reports.lock().list(self.clock.steady_ns())))

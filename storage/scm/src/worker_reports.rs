@@ -1,4 +1,4 @@
-//! The latest report of each process on its workers, in the memory of one term.
+//! The latest report of each process on its workers and its program, in the memory of one term.
 //!
 //! Not here: the row with the paused names (`state`), SCM's own workers (`leader`).
 
@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use wire::host::HostPort;
 use wire::status::{Failure, Status};
+use wire::upgrade::{ProcessInfo, ProgramVersion};
 use wire::worker::{
     LIFECYCLE_WORKER, NodeWorkers, PauseWorker, REPORT_STALE_MS, ReportWorkers, WorkerActivity,
     WorkerStatus,
@@ -24,7 +25,14 @@ type ProcessId = (String, Option<HostPort>);
 /// The reports that one leader has received. Times are on the steady clock.
 pub(crate) struct WorkerReports {
     term_start_ns: u64,
-    latest: BTreeMap<ProcessId, (u64, Vec<WorkerStatus>)>,
+    latest: BTreeMap<ProcessId, ProcessReport>,
+}
+
+struct ProcessReport {
+    received_ns: u64,
+    workers: Vec<WorkerStatus>,
+    /// `None` for a program from before 0.1.0.
+    program: Option<ProgramVersion>,
 }
 
 impl WorkerReports {
@@ -33,7 +41,13 @@ impl WorkerReports {
     }
 
     /// Keeps a report that is answered with the names in `paused`.
-    pub(crate) fn insert(&mut self, report: ReportWorkers, paused: &BTreeSet<String>, now_ns: u64) {
+    pub(crate) fn insert(
+        &mut self,
+        report: ReportWorkers,
+        program: Option<ProgramVersion>,
+        paused: &BTreeSet<String>,
+        now_ns: u64,
+    ) {
         let ReportWorkers { node, address, mut workers } = report;
         workers.truncate(WORKERS_MAX);
 
@@ -46,24 +60,37 @@ impl WorkerReports {
         }
 
         let process = (node, address);
-        self.latest.retain(|_, (received_ns, _)| age_ms(*received_ns, now_ns) < FORGET_MS);
+        self.latest.retain(|_, report| age_ms(report.received_ns, now_ns) < FORGET_MS);
         if self.latest.len() < PROCESSES_MAX || self.latest.contains_key(&process) {
-            self.latest.insert(process, (now_ns, workers));
+            self.latest.insert(process, ProcessReport { received_ns: now_ns, workers, program });
         }
     }
 
     pub(crate) fn list(&self, now_ns: u64) -> Vec<NodeWorkers> {
-        let reports = self.latest.iter().map(|((node, _), (received_ns, workers))| NodeWorkers {
+        let reports = self.latest.iter().map(|((node, _), report)| NodeWorkers {
             node: node.clone(),
-            age_ms: age_ms(*received_ns, now_ns),
-            workers: workers.clone(),
+            age_ms: age_ms(report.received_ns, now_ns),
+            workers: report.workers.clone(),
         });
         reports.collect()
     }
 
+    /// Returns the processes whose reports are current.
+    pub(crate) fn processes(&self, now_ns: u64) -> Vec<ProcessInfo> {
+        let is_current =
+            |report: &ProcessReport| age_ms(report.received_ns, now_ns) < REPORT_STALE_MS;
+        let current = self.latest.iter().filter(|(_, report)| is_current(report));
+        let processes = current.map(|((node, address), report)| ProcessInfo {
+            node: node.clone(),
+            address: address.clone(),
+            program: report.program.clone(),
+        });
+        processes.collect()
+    }
+
     /// Refuses a request that names no known worker, or would pause an essential one.
     pub(crate) fn check(&self, request: &PauseWorker, now_ns: u64) -> Result<(), Failure> {
-        let workers = self.latest.values().flat_map(|(_, workers)| workers);
+        let workers = self.latest.values().flat_map(|report| &report.workers);
         let known: BTreeMap<&str, _> =
             workers.map(|worker| (worker.name.as_str(), &worker.essential)).collect();
 
@@ -102,23 +129,33 @@ mod tests {
     #[test]
     fn a_worker_that_is_told_to_resume_no_longer_counts_as_paused() {
         let mut reports = WorkerReports::new(0);
-        reports.insert(paused_repair(1), &["repair".to_owned()].into(), 0);
+        reports.insert(paused_repair(1), None, &["repair".to_owned()].into(), 0);
         assert_eq!(reports.list(0)[0].workers[0].activity, WorkerActivity::Paused);
 
-        reports.insert(paused_repair(1), &BTreeSet::new(), 0);
+        reports.insert(paused_repair(1), None, &BTreeSet::new(), 0);
         assert_eq!(reports.list(0)[0].workers[0].activity, WorkerActivity::Idle);
+    }
+
+    #[test]
+    fn only_the_latest_and_current_report_names_a_program() {
+        let mut reports = WorkerReports::new(0);
+        for program in [Some(ProgramVersion::own()), None] {
+            reports.insert(paused_repair(1), program.clone(), &BTreeSet::new(), 0);
+            assert_eq!(reports.processes(0)[0].program, program);
+        }
+        assert!(reports.processes(REPORT_STALE_MS * 1_000_000).is_empty());
     }
 
     #[test]
     fn reports_are_bounded_and_forgotten() {
         let mut reports = WorkerReports::new(0);
         for node in 0..=PROCESSES_MAX {
-            reports.insert(paused_repair(node), &BTreeSet::new(), 0);
+            reports.insert(paused_repair(node), None, &BTreeSet::new(), 0);
         }
         assert_eq!(reports.list(0).len(), PROCESSES_MAX);
 
         let later_ns = FORGET_MS * 1_000_000;
-        reports.insert(paused_repair(0), &BTreeSet::new(), later_ns);
+        reports.insert(paused_repair(0), None, &BTreeSet::new(), later_ns);
         assert_eq!(reports.list(later_ns).len(), 1);
     }
 

@@ -66,7 +66,7 @@
 {{- with lookup "apps/v1" "StatefulSet" $.Release.Namespace (print $name "-" .) }}
 {{- $image := (first .spec.template.spec.containers).image }}
 {{- if and (ne $image (include "ferrozone.image" $)) (or .spec.replicas .status.replicas) }}
-{{- fail (printf "pods of different versions cannot run together. Upgrade with cluster.stopped=true and the image %s, wait until all pods have ended, and then change the image" $image) }}
+{{- fail (printf "the chart cannot change the image of running pods yet. Upgrade with cluster.stopped=true and the image %s, wait until all pods have ended, and then change the image" $image) }}
 {{- end }}
 {{- end }}
 {{- end }}

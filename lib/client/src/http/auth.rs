@@ -7,6 +7,7 @@
 //!           x-ferrozone-to:      host:port called       x-ferrozone-digest: body's SHA-256, hex
 //!           x-ferrozone-mac:     HMAC-SHA256 over all of these, the method, path and query; hex
 //!           x-ferrozone-protocol: the caller's protocol version, which is not signed
+//!           x-ferrozone-level:   the highest feature level of the caller's program, not signed
 //!   answer  x-ferrozone-time, x-ferrozone-digest
 //!           x-ferrozone-mac:     over the call's nonce, the status, the digest and the time
 //! ```
@@ -25,8 +26,8 @@
 //!   names its receiver.
 
 use std::collections::HashSet;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use http::HeaderMap;
 use http::header::{HeaderName, HeaderValue};
@@ -35,6 +36,7 @@ use wire::clock::{Clock, SystemClock, UnixMs};
 use wire::cluster_key::{ClusterKey, SECRET_BYTES};
 use wire::host::HostPort;
 use wire::limits::CLOCK_SKEW_MS;
+use wire::upgrade::FeatureLevel;
 
 use crate::metrics;
 
@@ -46,13 +48,11 @@ const NONCE: &str = "x-ferrozone-nonce";
 const DIGEST: &str = "x-ferrozone-digest";
 const MAC: &str = "x-ferrozone-mac";
 const PROTOCOL_HEADER: &str = "x-ferrozone-protocol";
+const LEVEL: &str = "x-ferrozone-level";
 
-/// The version of the protocol between nodes. Every change that an older node would misunderstand
-/// raises it.
+/// The version of these headers and their signature. What is sent with them changes with the
+/// feature level instead, so that nodes can be replaced one by one.
 const PROTOCOL: u32 = 1;
-/// The oldest protocol that this version understands: that of the previous release, so that nodes
-/// can be replaced one by one.
-const PROTOCOL_MIN: u32 = 1;
 
 /// Part of the signature of a call, so that a signature made for another purpose never passes for a
 /// call.
@@ -94,13 +94,24 @@ pub(crate) enum RpcAuthError {
     OtherCluster,
     /// The caller's protocol is not supported here.
     #[error(
-        "the caller speaks protocol {theirs}, this node {PROTOCOL_MIN} to {PROTOCOL}: their \
+        "the caller speaks protocol {theirs}, this node {PROTOCOL}: their \
          versions of ferrozone are too far apart; bring all nodes to one version, one release \
          after the other"
     )]
     OtherProtocol {
         /// The protocol that the caller speaks, or 0 if it does not say.
         theirs: u32,
+    },
+    /// The caller's program is too old for this cluster.
+    #[error(
+        "the cluster was upgraded to feature level {own}, and the caller's program supports only \
+         {theirs}: start it with the program that the other nodes run"
+    )]
+    OlderProgram {
+        /// The highest level that the caller supports.
+        theirs: FeatureLevel,
+        /// The cluster's level.
+        own: FeatureLevel,
     },
     /// The signature is wrong.
     #[error("the call's proof is wrong: is the cluster key the same on all nodes?")]
@@ -181,6 +192,7 @@ pub(crate) fn sign(key: &ClusterKey, call: CallHead<'_>) -> HeaderMap {
         (DIGEST, hex::encode(call.digest)),
         (MAC, hex::encode(mac)),
         (PROTOCOL_HEADER, PROTOCOL.to_string()),
+        (LEVEL, FeatureLevel::NEWEST.to_string()),
     ])
 }
 
@@ -258,6 +270,8 @@ pub struct Verifier {
     receivers: Vec<HostPort>,
     nonces: Mutex<RpcNonceCache>,
     warned_ms: AtomicU64,
+    /// Tells the cluster's feature level, if this node has a replica of OM or SCM.
+    level: OnceLock<Box<dyn Fn() -> FeatureLevel + Send + Sync>>,
 }
 
 /// The nonces of the current window and the one before. Only half of each nonce is kept. By chance,
@@ -287,7 +301,13 @@ impl Verifier {
         clock: Arc<dyn Clock>,
     ) -> Arc<Self> {
         let (nonces, warned_ms) = (Mutex::default(), AtomicU64::new(0));
-        Arc::new(Self { key, clock, receivers, nonces, warned_ms })
+        Arc::new(Self { key, clock, receivers, nonces, warned_ms, level: OnceLock::new() })
+    }
+
+    /// Refuses callers whose program does not support the feature level that `level` returns. Only
+    /// the first call counts.
+    pub fn require_level(&self, level: impl Fn() -> FeatureLevel + Send + Sync + 'static) {
+        let _ = self.level.set(Box::new(level));
     }
 
     /// Returns the nonce of a call, even if the call is not authenticated. Refusals carry a
@@ -327,7 +347,7 @@ impl Verifier {
             .get(PROTOCOL_HEADER)
             .and_then(|value| value.to_str().ok()?.parse().ok())
             .unwrap_or(0);
-        if !(PROTOCOL_MIN..=PROTOCOL).contains(&theirs) {
+        if theirs != PROTOCOL {
             return Err(RpcAuthError::OtherProtocol { theirs });
         }
 
@@ -344,6 +364,15 @@ impl Verifier {
         }
         if !self.receivers.is_empty() && !self.receivers.iter().any(|name| name.as_str() == to) {
             return Err(RpcAuthError::OtherReceiver(to.to_owned()));
+        }
+
+        // Programs from before 0.1.0 do not send their level.
+        let theirs = text(LEVEL).ok().and_then(|level| level.parse().ok());
+        let theirs = theirs.map_or(FeatureLevel::FIRST, FeatureLevel);
+        if theirs < FeatureLevel::NEWEST
+            && let Some(own) = self.level.get().map(|level| level()).filter(|own| theirs < *own)
+        {
+            return Err(RpcAuthError::OlderProgram { theirs, own });
         }
 
         let now_ms = self.clock.now_ms();
@@ -381,6 +410,7 @@ impl Verifier {
             RpcAuthError::Missing => "missing",
             RpcAuthError::OtherCluster => "other_cluster",
             RpcAuthError::OtherProtocol { .. } => "other_protocol",
+            RpcAuthError::OlderProgram { .. } => "older_program",
             RpcAuthError::Forged => "forged",
             RpcAuthError::OtherReceiver(_) => "other_receiver",
             RpcAuthError::Skewed { .. } => "clock_off",
@@ -494,6 +524,23 @@ mod tests {
             nonce: &nonce,
         };
         sign(key, call)
+    }
+
+    #[test]
+    fn an_older_program_is_refused_once_the_level_is_raised() {
+        let mut old = signed(&key(1), "om1:9002", NOW_MS, 4);
+        old.remove(LEVEL);
+        let new = signed(&key(1), "om1:9002", NOW_MS, 5);
+        let (theirs, own) = (FeatureLevel::FIRST, FeatureLevel::NEWEST);
+
+        for (level, expected) in
+            [(theirs, None), (own, Some(RpcAuthError::OlderProgram { theirs, own }))]
+        {
+            let (_, verifier) = verifier();
+            verifier.require_level(move || level);
+            assert_eq!(verifier.verify("POST", "/om/v1", &old).err(), expected);
+            assert!(verifier.verify("POST", "/om/v1", &new).is_ok());
+        }
     }
 
     #[test]

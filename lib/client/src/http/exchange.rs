@@ -247,6 +247,7 @@ impl From<RpcAuthError> for RpcRefusal {
             RpcAuthError::Overloaded => StatusCode::SERVICE_UNAVAILABLE,
             RpcAuthError::OtherCluster
             | RpcAuthError::OtherReceiver(_)
+            | RpcAuthError::OlderProgram { .. }
             | RpcAuthError::OtherProtocol { .. } => StatusCode::FORBIDDEN,
             RpcAuthError::Missing
             | RpcAuthError::Forged

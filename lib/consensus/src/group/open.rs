@@ -277,6 +277,7 @@ pub(super) fn start<M: StateMachine>(
         election_ticks: ELECTION_TICKS,
         log_keep_entries: config.log_keep_entries,
         stops_with_peers: config.stops_with_peers,
+        first_level: config.first_level,
     };
     let driver = Driver::new(
         node,
@@ -387,6 +388,7 @@ fn status_at_start(log: &dyn Log, progress: &AppliedProgress) -> GroupStatus {
         commit_index: log.hard_state().commit.max(progress.applied_index),
         applied_index: progress.applied_index,
         checkpoint_index: progress.applied_index,
+        level: progress.level,
         log_first_index: log.first_index(),
         log_last_index: log.last_index(),
         state_hash: progress.state_hash,

@@ -21,6 +21,7 @@ use raft::eraftpb::{Entry as RaftEntry, EntryType};
 use crate::abort::with_causes;
 use crate::config::GroupConfig;
 use crate::error::{LogError, OpenError, SnapshotError, StoreError};
+use crate::level;
 use crate::log::old::{OldSegment, contiguous_end};
 use crate::log::reader::EntryReader;
 use crate::log::{LogConfig, LogSurvey};
@@ -182,11 +183,17 @@ fn apply<M: StateMachine>(
 
     for entry in entries {
         (progress.applied_index, progress.applied_term) = (entry.index, entry.term);
-        if entry.data.is_empty() {
+        // The new file gets its identity row, with the level, when it is complete.
+        if entry.data.is_empty() || level::apply(&mut progress.level, entry.index, &entry.data)? {
             continue;
         }
         batch.begin_entry();
-        let command = Entry { index: entry.index, term: entry.term, command: &entry.data };
+        let command = Entry {
+            index: entry.index,
+            term: entry.term,
+            level: progress.level,
+            command: &entry.data,
+        };
         match machine.apply(&mut batch, command) {
             Ok(_) => {}
             // All checksums fit, so the machine refused the row, and did so the first time too.

@@ -29,6 +29,9 @@ pub(crate) use survey::LogSurvey;
 /// state file.
 pub(crate) const CHECKPOINT_ROWS_MAX: u64 = 1 << 17;
 
+/// Size in bytes of the smallest segment that takes the largest command.
+pub(crate) const SMALL_SEGMENT_BYTES: u64 = 4 << 20;
+
 /// What raft's storage needs from a log.
 ///
 /// Invariants:

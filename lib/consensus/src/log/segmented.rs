@@ -47,7 +47,6 @@ use platform::disk::{BlockFile, DiskIo};
 use platform::{actor, node};
 use raft::eraftpb::{Entry, HardState};
 
-use super::Log;
 use super::files::{
     LOG_FORMAT, ReplicaIdentity, SEGMENT_HEADER_SIZE, SegmentHeader, SegmentHeaderError,
     SpareSegment, adopt_rebuilt, io_error, list, open_as_stored, open_file, prepare_spare,
@@ -58,7 +57,7 @@ use super::record::{
     CONTROL_RECORD_SIZE, DecodedRecord, LogRecord, RECORD_HEADER_SIZE, SegmentStamp, claimed_size,
     decode, to_entry,
 };
-use crate::config::SMALL_SEGMENT_BYTES;
+use super::{Log, SMALL_SEGMENT_BYTES};
 use crate::error::LogError;
 use crate::notes::remove_if_present;
 

@@ -7,7 +7,7 @@
 //! durable. A start replays the log from there.
 //!
 //! ```text
-//!  table "consensus"   "identity" -> [format, cluster id, raft id, [table names]]
+//!  table "consensus"   "identity" -> [feature level, cluster id, raft id, [table names]]
 //!                      "progress" -> [applied index, applied term, [hash high, hash low], voters,
 //!                                     learners, outgoing voters, next learners, auto leave,
 //!                                     installed, [member], [former raft id]]
@@ -39,12 +39,13 @@ use platform::disk::{DiskIo, OpenMode};
 use platform::pages::{DamagedPage, PageChecks};
 use raft::eraftpb::ConfState;
 use redb::{
-    Database, DatabaseError, Durability, ReadOnlyTable, ReadTransaction, ReadableDatabase,
+    Database, DatabaseError, Durability, ReadTransaction, ReadableDatabase, ReadableTable,
     TableDefinition, WriteTransaction,
 };
 use serde::{Deserialize, Serialize};
 use wire::group::Member;
 use wire::message_pack;
+use wire::upgrade::FeatureLevel;
 
 use crate::error::{OpenError, StoreError};
 use crate::log::{ReplicaIdentity, open_as_stored};
@@ -54,9 +55,6 @@ use crate::store::{ReadView, Rows, Table, WriteBatch, seal_row, unseal_row};
 
 use backend::StateBackend;
 pub(crate) use health::StateHealth;
-
-/// The version of the state file.
-pub(crate) const STATE_FORMAT: u32 = 1;
 
 /// The state file.
 pub(crate) const STATE: &str = "state.redb";
@@ -90,6 +88,8 @@ pub(crate) struct AppliedProgress {
     pub(crate) installed: bool,
     /// Who the voters and learners are, by raft id.
     pub(crate) members: Vec<Member>,
+    /// The group's feature level. It is stored in the identity row, as the file's format.
+    pub(crate) level: FeatureLevel,
 }
 
 /// [`AppliedProgress`] as stored. Append fields with `#[serde(default)]`, never reorder.
@@ -113,7 +113,7 @@ struct ProgressRow {
 /// The replica that the rows belong to. Append fields with `#[serde(default)]`, never reorder.
 #[derive(Serialize, Deserialize)]
 struct IdentityRow {
-    format: u32,
+    level: FeatureLevel,
     cluster_id: uuid::Uuid,
     raft_id: u64,
     tables: Vec<String>,
@@ -198,7 +198,7 @@ impl StateFile {
         };
 
         let outcome = state.write_durably(|txn| {
-            put_row(txn, IDENTITY, &identity_row(config))?;
+            put_row(txn, IDENTITY, &identity_row(config, progress.level))?;
             put_progress(txn, &progress)
         });
         outcome.map_err(|error| unusable(config, error))?;
@@ -222,11 +222,11 @@ impl StateFile {
 
         let found: IdentityRow =
             state.get_row(IDENTITY).map_err(|error| unusable(config, error))?;
-        if found.format != STATE_FORMAT {
+        if !found.level.is_supported() {
             return Err(OpenError::Format {
                 path: config.path(),
-                found: found.format,
-                known: STATE_FORMAT,
+                found: found.level.0,
+                known: FeatureLevel::NEWEST.0,
             });
         }
         let identity = ReplicaIdentity { cluster_id: found.cluster_id, raft_id: found.raft_id };
@@ -239,7 +239,7 @@ impl StateFile {
         }
 
         let progress = get_progress(&state).map_err(|error| unusable(config, error))?;
-        state.adopt_tables(config, &found.tables)?;
+        state.adopt_tables(config, &found.tables, found.level)?;
         if was_damaged {
             let are_intact = state.are_rows_intact().map_err(|error| unusable(config, error))?;
             let settled = state.db.health.settle(are_intact);
@@ -253,6 +253,17 @@ impl StateFile {
         let mut txn = self.db.begin_write()?;
         txn.set_durability(Durability::None).map_err(redb::Error::from)?;
         Ok(txn)
+    }
+
+    /// Stores a new feature level, in the transaction that applies its entry.
+    pub(crate) fn put_level(
+        &self,
+        txn: &WriteTransaction,
+        level: FeatureLevel,
+    ) -> Result<(), StoreError> {
+        let identity: IdentityRow = read_row(&txn.open_table(CONSENSUS)?, IDENTITY)?;
+        let tables = Table::names_at(self.tables, level);
+        put_row(txn, IDENTITY, &IdentityRow { level, tables, ..identity })
     }
 
     /// Makes every committed batch durable.
@@ -313,10 +324,15 @@ impl StateFile {
         Ok(())
     }
 
-    /// Accepts a stored list of tables that is a beginning of the program's, because an upgrade
-    /// appends tables.
-    fn adopt_tables(&self, config: &StateConfig, found: &[String]) -> Result<(), OpenError> {
-        let known: Vec<&str> = config.tables.iter().map(Table::name).collect();
+    /// Accepts a stored list of tables that is a beginning of the program's, because builds before
+    /// 0.1.0 appended tables without a level.
+    fn adopt_tables(
+        &self,
+        config: &StateConfig,
+        found: &[String],
+        level: FeatureLevel,
+    ) -> Result<(), OpenError> {
+        let known = Table::names_at(config.tables, level);
         if !known.iter().zip(found).all(|(known, found)| known == found)
             || found.len() > known.len()
         {
@@ -324,7 +340,7 @@ impl StateFile {
         }
 
         if found.len() < known.len() {
-            self.write_durably(|txn| put_row(txn, IDENTITY, &identity_row(config)))
+            self.write_durably(|txn| put_row(txn, IDENTITY, &identity_row(config, level)))
                 .map_err(|error| unusable(config, error))?;
         }
         Ok(())
@@ -351,11 +367,13 @@ pub(crate) fn applied_index_of(txn: &ReadTransaction) -> Result<u64, StoreError>
 
 /// Returns the progress that a read transaction sees.
 pub(crate) fn read_progress(txn: &ReadTransaction) -> Result<AppliedProgress, StoreError> {
-    Ok(progress_of(read_row(&txn.open_table(CONSENSUS)?, PROGRESS)?))
+    let table = txn.open_table(CONSENSUS)?;
+    let IdentityRow { level, .. } = read_row(&table, IDENTITY)?;
+    Ok(progress_of(read_row(&table, PROGRESS)?, level))
 }
 
 fn read_row<T: for<'de> Deserialize<'de>>(
-    table: &ReadOnlyTable<&'static [u8], &'static [u8]>,
+    table: &impl ReadableTable<&'static [u8], &'static [u8]>,
     row_key: &[u8],
 ) -> Result<T, StoreError> {
     let corrupt = || StoreError::Corrupt { table: CONSENSUS_NAME, row_key: row_key.to_vec() };
@@ -387,10 +405,10 @@ pub(crate) fn put_progress(
 }
 
 fn get_progress(state: &StateFile) -> Result<AppliedProgress, StoreError> {
-    Ok(progress_of(state.get_row(PROGRESS)?))
+    read_progress(&state.db.begin_read()?)
 }
 
-fn progress_of(row: ProgressRow) -> AppliedProgress {
+fn progress_of(row: ProgressRow, level: FeatureLevel) -> AppliedProgress {
     let conf_state = ConfState {
         voters: row.voters,
         learners: row.learners,
@@ -407,6 +425,7 @@ fn progress_of(row: ProgressRow) -> AppliedProgress {
         former: row.former,
         installed: row.installed,
         members: row.members,
+        level,
     }
 }
 
@@ -417,12 +436,12 @@ fn put_row(txn: &WriteTransaction, row_key: &[u8], row: &impl Serialize) -> Resu
     Ok(())
 }
 
-fn identity_row(config: &StateConfig) -> IdentityRow {
+fn identity_row(config: &StateConfig, level: FeatureLevel) -> IdentityRow {
     IdentityRow {
-        format: STATE_FORMAT,
+        level,
         cluster_id: config.identity.cluster_id,
         raft_id: config.identity.raft_id,
-        tables: config.tables.iter().map(|table| table.name().to_owned()).collect(),
+        tables: Table::names_at(config.tables, level),
     }
 }
 
@@ -663,6 +682,36 @@ mod tests {
         assert!(matches!(StateFile::open(&config(&disk, TABLES)), Err(OpenError::Tables { .. })));
     }
 
+    #[test]
+    fn a_table_is_named_only_from_its_level_on() {
+        const LATER: &[Table] = &[FRUIT, Table::new(1, "later").since(FeatureLevel::NEWEST)];
+        let disk = SimulatedDisk::new(64 << 20);
+        drop(StateFile::create(&config(&disk, LATER)).unwrap());
+        drop(StateFile::open(&config(&disk, LATER)).unwrap());
+        drop(StateFile::open(&config(&disk, TABLES)).unwrap());
+
+        let (state, _) = StateFile::open(&config(&disk, LATER)).unwrap();
+        let names = |state: &StateFile| {
+            let source = snapshot::SnapshotSource::new(state.database(), LATER, uuid::Uuid::nil());
+            source.unwrap().head().tables.clone()
+        };
+        assert_eq!(names(&state), ["fruit"]);
+        state.write_durably(|txn| state.put_level(txn, FeatureLevel::NEWEST)).unwrap();
+        assert_eq!(names(&state), ["fruit", "later"]);
+        drop(state);
+        assert!(matches!(StateFile::open(&config(&disk, TABLES)), Err(OpenError::Tables { .. })));
+    }
+
+    #[test]
+    fn the_state_of_a_later_level_is_refused() {
+        let disk = SimulatedDisk::new(64 << 20);
+        let state = StateFile::create(&config(&disk, TABLES)).unwrap();
+        let later = FeatureLevel(FeatureLevel::NEWEST.0 + 1);
+        state.write_durably(|txn| state.put_level(txn, later)).unwrap();
+        drop(state);
+        assert!(matches!(StateFile::open(&config(&disk, TABLES)), Err(OpenError::Format { .. })));
+    }
+
     type TableRows = BTreeMap<Vec<u8>, Vec<u8>>;
 
     /// Returns a state of some hundred pages as a kill would leave it, with rows of several
@@ -893,7 +942,7 @@ mod tests {
             .with_health(state.database().health());
         let is_damaged = |error: StoreError| match error {
             StoreError::Corrupt { row_key, .. } => row_key == b"bbnana",
-            StoreError::Redb(_) => false,
+            _ => false,
         };
         assert!(batch.get(FRUIT, b"banana").is_err_and(is_damaged));
         assert!(batch.put(FRUIT, b"banana", b"new").is_err_and(is_damaged));
@@ -992,7 +1041,8 @@ mod tests {
     #[test]
     fn identity_has_the_documented_bytes() {
         let disk = SimulatedDisk::new(64 << 20);
-        let bytes = message_pack::encode(&identity_row(&config(&disk, TABLES)));
+        let bytes =
+            message_pack::encode(&identity_row(&config(&disk, TABLES), FeatureLevel::FIRST));
         let text: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(text, "9401c410000000000000000000000000000000050191a56672756974");
     }

@@ -2,7 +2,7 @@
 //! stream.
 //!
 //! ```text
-//!  head    "FZSNAPSH" | version u32 | length u32 | MessagePack | crc32c u32
+//!  head    "FZSNAPSH" | feature level u32 | length u32 | MessagePack | crc32c u32
 //!  stream  row*  end
 //!  row     1 u8 | table u16 | row key length u32 | stored length u32 | row key
 //!               | stored value (its CRC in front)
@@ -43,6 +43,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 use wire::group::Member;
 use wire::message_pack;
+use wire::upgrade::FeatureLevel;
 
 use super::{
     AppliedProgress, IDENTITY, STATE, STATE_NEW, StateConfig, StateDb, StateFile, identity_row,
@@ -50,9 +51,6 @@ use super::{
 };
 use crate::error::{OpenError, SnapshotError, StoreError};
 use crate::store::{ReadView, Rows, Table, WriteBatch, row_hash, seal_row, unseal_row};
-
-/// The version of the stream.
-const SNAPSHOT_FORMAT: u32 = 1;
 
 const MAGIC: &[u8; 8] = b"FZSNAPSH";
 
@@ -85,6 +83,8 @@ const END_SIZE: usize = 29;
 /// The head of a snapshot, which says what it holds.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct SnapshotHead {
+    /// The group's feature level, which is the stream's format.
+    pub(crate) level: FeatureLevel,
     pub(crate) cluster_id: Uuid,
     /// Names of the state machine's tables, by index.
     pub(crate) tables: Vec<String>,
@@ -137,7 +137,7 @@ impl SnapshotHead {
 
         let body = message_pack::encode(&row);
         let mut out = MAGIC.to_vec();
-        out.extend_from_slice(&SNAPSHOT_FORMAT.to_le_bytes());
+        out.extend_from_slice(&self.level.0.to_le_bytes());
         out.extend_from_slice(&(body.len() as u32).to_le_bytes());
         out.extend_from_slice(&body);
         out.extend_from_slice(&crc_fast::crc32_iscsi(&out).to_le_bytes());
@@ -155,13 +155,15 @@ impl SnapshotHead {
             return Err(damaged());
         }
 
-        let format = u32::from_le_bytes(checked[8..12].try_into().expect("four bytes"));
-        if format != SNAPSHOT_FORMAT {
-            return Err(SnapshotError::Format { found: format, known: SNAPSHOT_FORMAT });
+        let level =
+            FeatureLevel(u32::from_le_bytes(checked[8..12].try_into().expect("four bytes")));
+        if !level.is_supported() {
+            return Err(SnapshotError::Format { found: level.0, known: FeatureLevel::NEWEST.0 });
         }
 
         let row: HeadRow = message_pack::decode(&checked[16..]).map_err(|_| damaged())?;
         Ok(SnapshotHead {
+            level,
             cluster_id: row.cluster_id,
             tables: row.tables,
             applied_index: row.applied_index,
@@ -188,6 +190,7 @@ impl SnapshotHead {
             state_hash: self.state_hash,
             conf_state: self.conf_state.clone(),
             installed: true,
+            level: self.level,
             members: self.members.clone(),
             former: self.former.clone(),
         }
@@ -222,7 +225,8 @@ impl SnapshotSource {
 
         let head = SnapshotHead {
             cluster_id,
-            tables: tables.iter().map(|table| table.name().to_owned()).collect(),
+            level: progress.level,
+            tables: Table::names_at(tables, progress.level),
             applied_index: progress.applied_index,
             applied_term: progress.applied_term,
             state_hash: progress.state_hash,
@@ -234,7 +238,8 @@ impl SnapshotSource {
 
         Ok(SnapshotSource {
             view,
-            tables,
+            // A row in a table of a later level is a bug. It ends the snapshot by the state hash.
+            tables: &tables[..head.tables.len()],
             head,
             length: Arc::clone(db.length()),
             table: 0,
@@ -529,7 +534,7 @@ impl SnapshotReceiver {
     ) -> Result<ReceivedSnapshot, SnapshotError> {
         let mut txn = self.db.begin_write()?;
         txn.set_quick_repair(true);
-        put_row(&txn, IDENTITY, &identity_row(&self.file.config))?;
+        put_row(&txn, IDENTITY, &identity_row(&self.file.config, progress.level))?;
         put_progress(&txn, &progress)?;
         txn.commit().map_err(StoreError::from)?;
 

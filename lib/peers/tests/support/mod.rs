@@ -22,6 +22,7 @@ use wire::group::Member;
 use wire::host::HostPort;
 use wire::ids::ClusterId;
 use wire::status::{Failure, Status};
+use wire::upgrade::FeatureLevel;
 
 pub(crate) fn key() -> ClusterKey {
     ClusterKey::new(ClusterId::default(), [1; 32])
@@ -68,6 +69,10 @@ impl FakeGroup {
 impl PeerEndpoint for FakeGroup {
     fn group(&self) -> &str {
         "om"
+    }
+
+    fn level(&self) -> FeatureLevel {
+        FeatureLevel::NEWEST
     }
 
     async fn receive(&self, batch: Bytes) -> Result<(), Failure> {

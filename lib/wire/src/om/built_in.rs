@@ -30,7 +30,7 @@ pub const BUILT_IN_POLICIES: &[BuiltInPolicy] = &[
         actions: "admin:GetStatus admin:GetActivity admin:GetWorkers admin:GetGroup \
                   admin:GetOmOverview admin:GetScmOverview admin:GetRepair admin:GetScrub \
                   admin:GetReconciliation admin:ListDatanodes admin:GetDatanode \
-                  admin:ListContainers admin:GetContainer admin:ListPipelines",
+                  admin:ListContainers admin:GetContainer admin:ListPipelines admin:GetUpgrade",
     },
     BuiltInPolicy {
         name: "AdministratorAccess",

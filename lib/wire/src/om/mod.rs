@@ -61,6 +61,7 @@ use crate::reconcile::{
     ConfirmRestore, GetReconciliation, ReconciliationStatus, StartReconciliation,
 };
 use crate::scm::DegradeDecision;
+use crate::upgrade::{FeatureLevel, GetFeatureLevel, RaiseFeatureLevel};
 
 service_calls! {
     /// A request to OM and the type of its answer.
@@ -148,6 +149,8 @@ service_calls! {
     once NoteKeyUse => (),
     read GetPrincipal => Box<Credential>,
     read IssueToken => TemporaryCredentials,
+    read GetFeatureLevel => FeatureLevel,
+    once RaiseFeatureLevel => (),
 }
 
 // Operators' requests that OM logs as commands. Their fields are a stored format.

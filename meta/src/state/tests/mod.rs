@@ -9,12 +9,13 @@ mod listing;
 mod locks;
 mod model;
 mod orphans;
+mod recorded;
 mod script;
 mod time;
 mod upload_usage;
 mod versions;
 
-use consensus::{Entry, MemoryStore, ReadView, StateMachine, StoreError};
+use consensus::{Entry, LogRecorder, MemoryStore, ReadView, StateMachine, StoreError};
 use wire::block::{BlockEntry, DatanodeAddress, Pipeline, Replication};
 use wire::checksum::{Checksum, ChecksumAlgorithm, Etag, Hasher};
 use wire::chunk::BlockDigest;
@@ -28,6 +29,7 @@ use wire::om::{
     WriteCondition, WriteContext,
 };
 use wire::scm::Lease;
+use wire::upgrade::FeatureLevel;
 
 use crate::state::command::{self, Command, Floors, Stamp};
 use crate::state::schema::{BLOCK, TABLES, work_row_key};
@@ -54,6 +56,8 @@ pub(crate) struct TestState {
     pub(crate) stamp: fn(u64) -> Stamp,
     /// All commands that were applied one by one, with their times and replies.
     pub(crate) history: Vec<(u64, Command, Reply)>,
+    pub(crate) level: FeatureLevel,
+    recorder: LogRecorder,
 }
 
 impl TestState {
@@ -65,6 +69,8 @@ impl TestState {
             now_ms: 1_000_000,
             stamp: believed,
             history: Vec::new(),
+            level: FeatureLevel::FIRST,
+            recorder: LogRecorder::default(),
         }
     }
 
@@ -77,7 +83,8 @@ impl TestState {
         self.index += 1;
         let command = command.into();
         let bytes = command.encode((self.stamp)(self.now_ms));
-        let entry = Entry { index: self.index, term: 1, command: &bytes };
+        let entry = Entry { index: self.index, term: 1, level: self.level, command: &bytes };
+        self.recorder.push(self.index, &bytes);
 
         let state = &mut self.state;
         let reply = self.store.write(|batch| {
@@ -92,14 +99,14 @@ impl TestState {
 
     /// Applies commands in one batch, as a replica does that has fallen behind.
     pub(crate) fn apply_batch(&mut self, commands: &[(u64, Command)]) -> Vec<Reply> {
-        let (state, index) = (&mut self.state, &mut self.index);
+        let (state, index, level) = (&mut self.state, &mut self.index, self.level);
         self.store.write(|batch| {
             let apply = |(now_ms, command): &(u64, Command)| {
                 *index += 1;
                 batch.begin_entry();
                 let bytes = command.encode(believed(*now_ms));
                 state
-                    .apply(batch, Entry { index: *index, term: 1, command: &bytes })
+                    .apply(batch, Entry { index: *index, term: 1, level, command: &bytes })
                     .expect("memory does not fail")
             };
             let replies = commands.iter().map(apply).collect();
@@ -203,7 +210,8 @@ fn a_damaged_row_fails_its_command_and_leaves_nothing_half_done() {
     let state = &mut core.state;
     core.store.write(|batch| {
         batch.begin_entry();
-        let outcome = state.apply(batch, Entry { index: 100, term: 1, command: &bytes });
+        let outcome =
+            state.apply(batch, Entry { index: 100, term: 1, level: core.level, command: &bytes });
         assert!(matches!(outcome, Err(StoreError::Corrupt { table: "block", .. })));
         batch.rollback_entry().unwrap();
         state.finish_batch(batch).unwrap();

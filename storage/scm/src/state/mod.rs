@@ -58,10 +58,8 @@ impl StateMachine for ScmState {
     const TABLES: &'static [Table] = TABLES;
 
     fn apply(&mut self, batch: &mut WriteBatch<'_>, entry: Entry<'_>) -> Result<Reply, StoreError> {
-        let command = Command::decode(entry.command).expect(
-            "the log holds commands of this version or an older one; a newer binary wrote this",
-        );
-        apply(batch, command)
+        let unknown = |_| StoreError::UnknownEntry { index: entry.index };
+        apply(batch, Command::decode(entry.command).map_err(unknown)?)
     }
 
     fn restored(batch: &mut WriteBatch<'_>, now_ms: UnixMs) -> Result<(), StoreError> {

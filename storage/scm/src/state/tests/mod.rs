@@ -2,12 +2,13 @@
 
 mod format;
 mod property;
+mod recorded;
 mod restore;
 mod script;
 
 use std::collections::BTreeMap;
 
-use consensus::{MemoryStore, Rows};
+use consensus::{LogRecorder, MemoryStore, Rows};
 use uuid::Uuid;
 use wire::block::{DatanodeAddress, Replication};
 use wire::ids::{ContainerId, DatanodeId, Generation, LeaseId, LocalId};
@@ -19,11 +20,12 @@ use crate::schema::{self, TABLES};
 /// A state machine without Raft.
 struct TestScmState {
     store: MemoryStore,
+    recorder: LogRecorder,
 }
 
 impl TestScmState {
     fn new() -> Self {
-        Self { store: MemoryStore::new(TABLES) }
+        Self { store: MemoryStore::new(TABLES), recorder: LogRecorder::default() }
     }
 
     /// Applies a command twice, encoded and decoded as by the log. The second time must change
@@ -38,6 +40,8 @@ impl TestScmState {
     }
 
     fn apply(&mut self, command: &Command) -> Reply {
+        // SCM's rows do not depend on the index.
+        self.recorder.push(0, &command.encode());
         let command = Command::decode(&command.encode()).unwrap();
         self.store.write(|batch| apply(batch, command)).unwrap()
     }

@@ -1,0 +1,63 @@
+//! Endpoints for upgrades without a stop.
+
+use http::Method;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use wire::host::HostPort;
+use wire::upgrade::FeatureLevel;
+
+use crate::endpoint::Endpoint;
+
+/// Shows the cluster's feature level and the program of each node.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct GetUpgrade {}
+
+impl Endpoint for GetUpgrade {
+    const ROUTE: (Method, &str) = (Method::GET, "/api/v1/upgrade");
+    type Response = UpgradeStatus;
+}
+
+/// Raises the cluster to the newest feature level, if every node supports it. Older programs cannot
+/// start or join afterwards. The call can be repeated.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct FinalizeUpgrade {}
+
+impl Endpoint for FinalizeUpgrade {
+    const ROUTE: (Method, &str) = (Method::POST, "/api/v1/upgrade/finalize");
+    type Response = UpgradeStatus;
+}
+
+/// How far an upgrade has come.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub struct UpgradeStatus {
+    /// The feature level of OM.
+    pub om_level: FeatureLevel,
+    /// The feature level of SCM.
+    pub scm_level: FeatureLevel,
+    /// The highest feature level that any node supports.
+    pub newest_level: FeatureLevel,
+    /// All nodes, ordered by name. Empty while SCM's leader runs a program from before 0.1.0.
+    pub nodes: Vec<NodeVersion>,
+    /// What keeps the upgrade from being finalized, each as a phrase.
+    pub obstacles: Vec<String>,
+}
+
+impl UpgradeStatus {
+    /// Returns whether the cluster runs at the newest level.
+    pub fn is_finalized(&self) -> bool {
+        self.om_level.min(self.scm_level) >= self.newest_level
+    }
+}
+
+/// The program that a node runs.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub struct NodeVersion {
+    /// The name of the node. That of a silent gateway is its address.
+    pub node: String,
+    /// Its internal address, if it has one.
+    pub address: Option<HostPort>,
+    /// The version of its program. Absent if the node is silent or the program is from before 0.1.0.
+    pub version: Option<String>,
+    /// The highest feature level that it supports. Absent if the node is silent.
+    pub level: Option<FeatureLevel>,
+}

@@ -1,0 +1,179 @@
+//! Routes for upgrades without a stop. They compare the nodes that the cluster should have with the
+//! processes that report to SCM.
+//!
+//! Invariant: a level is raised only if every voter, learner, datanode and gateway has just reported
+//! that it supports it.
+//!
+//! Not here: the reasons (docs/design/0041).
+
+use std::collections::BTreeMap;
+
+use admin_api::{FinalizeUpgrade, GetUpgrade, NodeVersion, Problem, Service, UpgradeStatus};
+use wire::host::HostPort;
+use wire::operator::{GetOmOverview, ListDatanodes, OperationalInfo};
+use wire::upgrade::{FeatureLevel, GetFeatureLevel, ListProcesses, ProcessInfo, RaiseFeatureLevel};
+
+use crate::api::AdminContext;
+use crate::error::{ApiError, ApiResult};
+use crate::group;
+use crate::routes::Route;
+use crate::wording::warning;
+
+pub(crate) fn routes() -> Vec<Route> {
+    vec![Route::new(get), Route::new(finalize)]
+}
+
+async fn get(context: &AdminContext, _: GetUpgrade) -> ApiResult<UpgradeStatus> {
+    // These calls also find the leaders. An old follower would refuse the next ones as unknown.
+    let expected = expected_nodes(context).await?;
+    let (om_level, scm_level) = levels(context).await?;
+    let processes = unless_unknown(context.scm(ListProcesses {}).await)?;
+
+    let mut status = compare(om_level, scm_level, expected, processes);
+    if status.is_finalized() {
+        status.obstacles.clear();
+    }
+    Ok(status)
+}
+
+async fn finalize(context: &AdminContext, _: FinalizeUpgrade) -> ApiResult<UpgradeStatus> {
+    let status = get(context, GetUpgrade {}).await?;
+    if status.is_finalized() {
+        return Ok(status);
+    }
+    if !status.obstacles.is_empty() {
+        return Err(ApiError::Conflict(format!(
+            "the upgrade was not finalized, because {}. Start every node with the new program, or \
+             remove those that are lost",
+            status.obstacles.join(", and ")
+        )));
+    }
+
+    // SCM comes first, because OM's features rely on those of SCM.
+    let level = status.newest_level;
+    context.scm(RaiseFeatureLevel { level }).await?;
+    context.om(RaiseFeatureLevel { level }).await?;
+    Ok(UpgradeStatus { om_level: level, scm_level: level, ..status })
+}
+
+/// Returns a warning if only the finalization of an upgrade is left.
+pub(crate) async fn problem(context: &AdminContext) -> ApiResult<Option<Problem>> {
+    let (om_level, scm_level) = levels(context).await?;
+    if om_level.min(scm_level) >= FeatureLevel::NEWEST {
+        return Ok(None);
+    }
+
+    let status = get(context, GetUpgrade {}).await?;
+    Ok((!status.is_finalized() && status.obstacles.is_empty()).then(|| {
+        warning(
+            "every node runs the new program, but the upgrade is not finalized",
+            "when you no longer want to go back: ferrozone admin upgrade finalize",
+        )
+    }))
+}
+
+/// Returns the levels of OM and SCM.
+async fn levels(context: &AdminContext) -> ApiResult<(FeatureLevel, FeatureLevel)> {
+    let om = unless_unknown(context.om(GetFeatureLevel {}).await)?;
+    let scm = unless_unknown(context.scm(GetFeatureLevel {}).await)?;
+    Ok((om.unwrap_or_default(), scm.unwrap_or_default()))
+}
+
+/// Returns `None` if a program from before 0.1.0 has refused a read that it does not know.
+fn unless_unknown<T>(outcome: ApiResult<T>) -> ApiResult<Option<T>> {
+    match outcome {
+        Err(ApiError::Conflict(_)) => Ok(None),
+        outcome => outcome.map(Some),
+    }
+}
+
+/// Returns the names of the nodes with a replica, a datanode or a gateway, by their addresses. What
+/// has no address is in the only process.
+async fn expected_nodes(context: &AdminContext) -> ApiResult<BTreeMap<HostPort, String>> {
+    let mut nodes = BTreeMap::new();
+    for address in context.om(GetOmOverview {}).await?.gateways {
+        nodes.insert(address.clone(), address.to_string());
+    }
+
+    for info in context.scm(ListDatanodes {}).await? {
+        if let Some(address) = info.datanode.address
+            && info.operational != OperationalInfo::Decommissioned
+        {
+            nodes.insert(address, info.node);
+        }
+    }
+
+    for service in [Service::Om, Service::Scm] {
+        let members = group::info(context, service).await?.members;
+        let members = members.into_iter().map(|info| info.member).filter(|it| !it.has_no_address());
+        nodes.extend(members.map(|member| (member.address, member.node)));
+    }
+    Ok(nodes)
+}
+
+fn compare(
+    om_level: FeatureLevel,
+    scm_level: FeatureLevel,
+    mut expected: BTreeMap<HostPort, String>,
+    processes: Option<Vec<ProcessInfo>>,
+) -> UpgradeStatus {
+    let mut newest_level = FeatureLevel::NEWEST;
+    let Some(processes) = processes else {
+        let obstacles = vec!["the leader of SCM runs a program from before 0.1.0".to_owned()];
+        return UpgradeStatus { om_level, scm_level, newest_level, nodes: Vec::new(), obstacles };
+    };
+
+    let mut nodes = Vec::new();
+    for ProcessInfo { node, address, program } in processes {
+        let level = program.as_ref().map_or(FeatureLevel::FIRST, |program| program.level);
+        newest_level = newest_level.max(level);
+        expected.retain(|other, _| Some(other) != address.as_ref());
+        let version = program.map(|program| program.version);
+        nodes.push(NodeVersion { node, address, version, level: Some(level) });
+    }
+    for (address, node) in expected {
+        nodes.push(NodeVersion { node, address: Some(address), version: None, level: None });
+    }
+    nodes.sort_by(|a, b| (&a.node, &a.address).cmp(&(&b.node, &b.address)));
+
+    let obstacle = |NodeVersion { node, level, .. }: &NodeVersion| match level {
+        None => Some(format!("{node} does not report")),
+        Some(level) => (*level < newest_level).then(|| format!("{node} runs an older program")),
+    };
+    let obstacles = nodes.iter().filter_map(obstacle).collect();
+    UpgradeStatus { om_level, scm_level, newest_level, nodes, obstacles }
+}
+
+#[cfg(test)]
+mod tests {
+    use wire::upgrade::ProgramVersion;
+
+    use super::*;
+
+    fn address(node: &str) -> HostPort {
+        HostPort::new(&format!("{node}:9002")).unwrap()
+    }
+
+    /// Returns the obstacles of a cluster with the nodes a and b, given the levels that report.
+    fn obstacles(reports: &[(&str, u32)]) -> Vec<String> {
+        let process = |(node, level): &(&str, u32)| ProcessInfo {
+            node: (*node).to_owned(),
+            address: Some(address(node)),
+            program: (*level > 1)
+                .then(|| ProgramVersion { level: FeatureLevel(*level), ..ProgramVersion::own() }),
+        };
+        let expected = ["a", "b"].map(|node| (address(node), node.to_owned())).into();
+        let first = FeatureLevel::FIRST;
+        compare(first, first, expected, Some(reports.iter().map(process).collect())).obstacles
+    }
+
+    #[test]
+    fn every_node_must_report_the_newest_level() {
+        let new = FeatureLevel::NEWEST.0;
+        assert!(obstacles(&[("a", new), ("b", new)]).is_empty());
+        assert_eq!(obstacles(&[("a", new)]), ["b does not report"]);
+        assert_eq!(obstacles(&[("a", 1), ("b", new)]), ["a runs an older program"]);
+        assert_eq!(obstacles(&[("a", new), ("b", new), ("c", 1)]), ["c runs an older program"]);
+        assert_eq!(obstacles(&[("a", new), ("b", new + 1)]), ["a runs an older program"]);
+    }
+}

@@ -1,0 +1,54 @@
+//! `ferrozone admin upgrade status | finalize`: the programs of all nodes, and the feature level.
+
+use admin_api::{FinalizeUpgrade, GetUpgrade, UpgradeStatus};
+use clap::Subcommand;
+
+use super::CliContext;
+use crate::show::{or_dash, printable, table};
+
+#[derive(Debug, Subcommand)]
+pub(super) enum UpgradeCommand {
+    /// Show the program of each node, and whether the upgrade can be finalized.
+    Status,
+    /// Turn the features of the new program on. No node can go back to an older one afterwards.
+    Finalize,
+}
+
+pub(super) async fn run(context: &CliContext, command: UpgradeCommand) -> anyhow::Result<()> {
+    match command {
+        UpgradeCommand::Status => context.show(GetUpgrade {}, status_text).await,
+        UpgradeCommand::Finalize => context.show(FinalizeUpgrade {}, conclusion).await,
+    }
+}
+
+fn status_text(status: &UpgradeStatus) -> String {
+    let rows = status.nodes.iter().map(|node| {
+        let unknown = if node.level.is_some() { "before 0.1.0" } else { "unknown" };
+        vec![
+            node.node.clone(),
+            node.address.as_ref().map_or("-".to_owned(), ToString::to_string),
+            node.version.clone().unwrap_or_else(|| unknown.to_owned()),
+            or_dash(node.level.map(|level| level.0.into()), |level| level.to_string()),
+        ]
+    });
+    format!("{}\n{}", table(&["node", "address", "version", ">level"], rows), conclusion(status))
+}
+
+fn conclusion(status: &UpgradeStatus) -> String {
+    let UpgradeStatus { om_level, scm_level, newest_level, obstacles, .. } = status;
+    if status.is_finalized() {
+        return format!("The cluster runs at feature level {newest_level}, which is the newest.\n");
+    }
+
+    let state = match om_level == scm_level {
+        true => {
+            format!("The cluster runs at feature level {om_level}, so nodes can still go back.")
+        }
+        false => format!("OM runs at feature level {om_level} and SCM at {scm_level}."),
+    };
+    let next = match obstacles.is_empty() {
+        true => format!("To raise it to {newest_level}: ferrozone admin upgrade finalize"),
+        false => format!("Level {newest_level} has to wait, because {}.", obstacles.join(", and ")),
+    };
+    format!("{state}\n{}\n", printable(&next))
+}

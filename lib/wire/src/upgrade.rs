@@ -1,0 +1,101 @@
+//! Feature levels, by which the nodes of a cluster get a new program one at a time.
+//!
+//! Each Raft group logs its level. A program runs at every level up to its newest one, and then
+//! writes and sends exactly the bytes of that level's release.
+//!
+//! Not here: the reasons (docs/design/0041), how a level is logged (`consensus`).
+
+use std::fmt;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::host::HostPort;
+use crate::worker::ReportWorkers;
+
+/// Says which formats and which rules of `apply` are in use. A release that changes one of them adds
+/// a level.
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
+#[serde(transparent)]
+pub struct FeatureLevel(pub u32);
+
+impl FeatureLevel {
+    /// The level of all builds before 0.1.0.
+    pub const FIRST: Self = Self(1);
+    /// The level of 0.1.0. OM stores replies without the wording of their rejections.
+    pub const REJECTION_CODES: Self = Self(2);
+    /// The highest level that this program supports.
+    pub const NEWEST: Self = Self::REJECTION_CODES;
+
+    /// Returns whether this program can run at this level.
+    pub fn is_supported(self) -> bool {
+        (Self::FIRST..=Self::NEWEST).contains(&self)
+    }
+}
+
+impl Default for FeatureLevel {
+    fn default() -> Self {
+        Self::FIRST
+    }
+}
+
+impl fmt::Display for FeatureLevel {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(formatter)
+    }
+}
+
+/// The program that a process runs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProgramVersion {
+    /// Its version, such as `0.1.0`.
+    pub version: String,
+    /// The highest level that it supports.
+    pub level: FeatureLevel,
+}
+
+impl ProgramVersion {
+    /// Returns that of this process.
+    pub fn own() -> Self {
+        Self { version: env!("CARGO_PKG_VERSION").to_owned(), level: FeatureLevel::NEWEST }
+    }
+}
+
+/// A process reports its workers and its program. The answer has the names of the paused workers.
+/// An SCM from before 0.1.0 knows only [`ReportWorkers`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReportProcess {
+    /// Its name, its address and its workers.
+    pub workers: ReportWorkers,
+    /// Its program.
+    pub program: ProgramVersion,
+}
+
+/// Asks SCM for the processes that have reported in the last seconds.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListProcesses {}
+
+/// A process that runs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProcessInfo {
+    /// The name of its node.
+    pub node: String,
+    /// Its internal address, if it has one.
+    pub address: Option<HostPort>,
+    /// `None` for a program from before 0.1.0.
+    pub program: Option<ProgramVersion>,
+}
+
+/// Asks OM or SCM for the level of its group.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GetFeatureLevel {}
+
+/// Raises the level of OM's or SCM's group, unless it is as high already. The caller must have
+/// checked that every process supports it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RaiseFeatureLevel {
+    /// The new level.
+    pub level: FeatureLevel,
+}

@@ -1,0 +1,306 @@
+"""Directories of earlier releases open, and a cluster gets a new program without a stop.
+
+CONTRIBUTING.md says how to keep the directory of a release, and how to get the previous program.
+"""
+
+import itertools
+import json
+import os
+import pathlib
+import subprocess
+import tarfile
+import threading
+import types
+
+import boto3
+import botocore.config
+import pytest
+
+from harness import server as servers
+from harness.admin import admin, problems, run
+from harness.clients import body_of, client_of, pattern, put_by_upload, set_versioning
+from harness.ports import free_ports
+from harness.server import ROOT_ACCESS_KEY, ROOT_SECRET_KEY, SMALL_SIZES, binary, merged
+from harness.waiting import wait_until
+
+DIRECTORIES = pathlib.Path(__file__).with_name("directories")
+# The feature level of each directory.
+RELEASES = {"0.0.0": 1, "0.1.0": 2}
+NEWEST_LEVEL = max(RELEASES.values())
+KEPT_CONFIG = merged(SMALL_SIZES, {"node": {"name": "kept"}})
+PREVIOUS = os.environ.get("FERROZONE_PREVIOUS_BIN")
+DEADLINE_S = 120
+
+
+def fill(s3):
+    """Writes what the kept directories hold. They cannot change, so neither can this."""
+    s3.create_bucket(Bucket="kept")
+    s3.put_object(Bucket="kept", Key="plain", Body=b"plain", Tagging="a=b", Metadata={"c": "d"})
+    s3.put_object(Bucket="kept", Key="secret", Body=b"secret", ServerSideEncryption="AES256")
+    s3.copy_object(Bucket="kept", Key="copy", CopySource="kept/plain")
+    put_by_upload(s3, "kept", "parts", bytes(range(256)) * 800)
+
+    set_versioning(s3, "kept", "Enabled")
+    s3.delete_object(Bucket="kept", Key="plain")
+    upload = s3.create_multipart_upload(Bucket="kept", Key="open")["UploadId"]
+    s3.upload_part(Bucket="kept", Key="open", UploadId=upload, PartNumber=1, Body=b"open")
+
+
+def check(s3):
+    assert [body_of(s3, "kept", key) for key in ("copy", "secret")] == [b"plain", b"secret"]
+    assert body_of(s3, "kept", "parts") == bytes(range(256)) * 800
+    hidden = s3.get_object(Bucket="kept", Key="plain", VersionId="null")
+    assert (hidden["Body"].read(), hidden["Metadata"]) == (b"plain", {"c": "d"})
+    assert hidden["TagCount"] == 1
+
+    (upload,) = s3.list_multipart_uploads(Bucket="kept")["Uploads"]
+    parts = s3.list_parts(Bucket="kept", Key="open", UploadId=upload["UploadId"])["Parts"]
+    assert [part["Size"] for part in parts] == [4]
+    s3.put_object(Bucket="kept", Key="new", Body=b"new")
+    assert body_of(s3, "kept", "new") == b"new"
+
+
+def upgrade_status(server):
+    return json.loads(admin(server, "upgrade", "status", "--json"))
+
+
+def levels(server):
+    status = upgrade_status(server)
+    return {status["om_level"], status["scm_level"]}
+
+
+def is_finalization_advised(server):
+    return any("admin upgrade finalize" in problem["action"] for problem in problems(server))
+
+
+def test_a_new_store_begins_at_the_newest_level(make_server):
+    server = make_server(KEPT_CONFIG).start()
+    fill(client_of(server))
+    server.stop()
+    if path := os.environ.get("FERROZONE_KEEP_DIRECTORY"):
+        with tarfile.open(path, "w:xz") as archive:
+            archive.add(server.data, "data")
+
+    check(client_of(server.start()))
+    assert levels(server) == {NEWEST_LEVEL} and not is_finalization_advised(server)
+    assert "which is the newest" in admin(server, "upgrade", "finalize")
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_the_directory_of_a_release_opens_and_is_finalized(make_server, release):
+    server = make_server(KEPT_CONFIG)
+    with tarfile.open(DIRECTORIES / f"{release}.tar.xz") as archive:
+        archive.extractall(server.directory)
+    check(client_of(server.start()))
+    assert levels(server) == {RELEASES[release]}
+
+    if RELEASES[release] < NEWEST_LEVEL:
+        wait_until("the advice to finalize", lambda: is_finalization_advised(server))
+        assert "nodes can still go back" in admin(server, "upgrade", "status")
+    admin(server, "upgrade", "finalize")
+    server.kill()
+    check(client_of(server.start()))
+    assert levels(server) == {NEWEST_LEVEL} and not is_finalization_advised(server)
+
+
+class MixedCluster:
+    """Nodes with all roles, each of which runs the program that it is told."""
+
+    def __init__(self, directory):
+        self.directory, self.out = directory, directory / "cluster"
+        self.ports = dict(zip("abcde", free_ports(5)))
+        self.running = {}
+        self.environment = {
+            "FERROZONE_ROOT_USER": ROOT_ACCESS_KEY,
+            "FERROZONE_ROOT_PASSWORD": ROOT_SECRET_KEY,
+            "FERROZONE_OM__LOG_SEGMENT": "64KiB",
+            "FERROZONE_DATANODE__RESERVE": "0",
+        }
+        self.prepare("init", "--hosts", ",".join(map(self.host, "abc")), "--out", self.out)
+
+    def prepare(self, *words):
+        subprocess.run([PREVIOUS, "cluster", *words], check=True, capture_output=True)
+
+    def host(self, node):
+        return f"127.0.0.1:{self.ports[node] + 2}"
+
+    def name(self, node):
+        return self.host(node).replace(":", "-")
+
+    def file(self, node):
+        return self.out / self.name(node) / "node.toml"
+
+    def operated_by(self):
+        return ["--config", str(self.file("a"))]
+
+    def add(self, node, roles):
+        words = ["--from", self.out, "--host", self.host(node), "--name", self.name(node)]
+        self.prepare("add-node", *words, "--roles", roles)
+
+    def launch(self, node, program):
+        with open(self.directory / f"{node}.log", "ab") as log:
+            words = [program, "server", "--config", self.file(node)]
+            self.running[node] = subprocess.Popen(
+                words, stdout=log, stderr=log, env=self.environment
+            )
+
+    def wait_until_ready(self, node):
+        def is_ready():
+            assert self.running[node].poll() is None, self.log(node)[-2000:]
+            return servers.is_ready(f"http://127.0.0.1:{self.ports[node] + 1}")
+
+        wait_until(f"the node {node}", is_ready, DEADLINE_S)
+
+    def stop(self, node):
+        self.running[node].terminate()
+        assert self.running.pop(node).wait(60) == 0
+
+    def wait_until_whole(self):
+        """Waits as the manual says, until status names nothing but the upgrade itself."""
+
+        def is_whole():
+            done = run(self, "status", "--json")
+            found = json.loads(done.stdout)["problems"] if done.returncode == 0 else None
+            harmless = ("% full", "not finalized", "backup")
+            self.problems = found
+            return found is not None and all(any(h in p["what"] for h in harmless) for p in found)
+
+        try:
+            wait_until("a whole cluster", is_whole, DEADLINE_S, pause_s=0.5)
+        except AssertionError as error:
+            raise AssertionError(self.problems) from error
+
+    def log(self, node):
+        return (self.directory / f"{node}.log").read_text(errors="replace")
+
+    def client(self, node):
+        return boto3.client(
+            "s3",
+            endpoint_url=f"http://127.0.0.1:{self.ports[node]}",
+            region_name=servers.REGION,
+            aws_access_key_id=ROOT_ACCESS_KEY,
+            aws_secret_access_key=ROOT_SECRET_KEY,
+            config=botocore.config.Config(retries={"mode": "standard"}),
+        )
+
+
+class Load(threading.Thread):
+    """Writes, reads and deletes objects. Like a load balancer, it avoids a node that stops."""
+
+    def __init__(self, cluster):
+        super().__init__(daemon=True)
+        self.clients = {node: cluster.client(node) for node in "abc"}
+        self.avoided, self.is_running, self.pause = None, True, threading.Lock()
+        self.rounds, self.errors, self.bodies = 0, [], {}
+
+    def run(self):
+        for number in itertools.takewhile(lambda _: self.is_running, itertools.count()):
+            with self.pause:
+                nodes = [node for node in self.clients if node != self.avoided]
+            writer, reader = (self.clients[nodes[(number + n) % len(nodes)]] for n in (0, 1))
+            key, body = f"k{number}", pattern(300_000 if number % 10 == 0 else 2000, number)
+            try:
+                writer.put_object(Bucket="load", Key=key, Body=body)
+                assert body_of(reader, "load", key) == body
+                if number % 3:
+                    self.bodies[key] = body
+                else:
+                    reader.delete_object(Bucket="load", Key=key)
+            except Exception as error:
+                self.errors.append(f"{key}: {error!r}")
+            self.rounds += 1
+
+    def go_on(self, rounds=10):
+        wanted = self.rounds + rounds
+        wait_until("requests", lambda: self.rounds >= wanted, DEADLINE_S)
+        assert not self.errors
+
+
+@pytest.fixture
+def mixed(tmp_path):
+    cluster = MixedCluster(tmp_path)
+    yield cluster
+    for process in cluster.running.values():
+        process.kill()
+        process.wait()
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+@pytest.mark.skipif(not PREVIOUS, reason="FERROZONE_PREVIOUS_BIN names no program")
+def test_nodes_go_forward_back_and_forward_under_load(mixed):
+    for node in "abc":
+        mixed.launch(node, PREVIOUS)
+    for node in "abc":
+        mixed.wait_until_ready(node)
+    mixed.client("a").create_bucket(Bucket="load")
+    load = Load(mixed)
+    load.start()
+
+    def replace(nodes, program):
+        for node in nodes:
+            mixed.wait_until_whole()
+            load.avoided = node
+            load.go_on(2)
+            mixed.stop(node)
+            load.go_on()
+            mixed.launch(node, program)
+            mixed.wait_until_ready(node)
+            load.avoided = None
+            load.go_on()
+
+    def refusal_to_finalize(obstacle):
+        done = run(mixed, "upgrade", "finalize")
+        assert done.returncode != 0
+        return obstacle in done.stderr
+
+    def state_hash(group, leader):
+        run(mixed, group, "transfer-leader", "--to", mixed.name(leader))
+        info = json.loads(admin(mixed, group, "members", "--json"))
+        (own,) = (m["member"] for m in info["members"] if m["member"]["raft_id"] == info["raft_id"])
+        return info["state_hash"] if own["node"] == mixed.name(leader) else leader
+
+    # Both programs make the same rows of one log.
+    replace("a", binary())
+    with load.pause:
+        for group in ("om", "scm"):
+            are_equal = lambda group=group: state_hash(group, "a") == state_hash(group, "b")
+            wait_until("equal state hashes", are_equal, DEADLINE_S)
+    wait_until("a refusal", lambda: refusal_to_finalize("leader of SCM runs a program from before"))
+    replace("bc", binary())
+
+    # A follower with the old program gets a snapshot from a leader with the new one.
+    has_forgotten = lambda: (
+        json.loads(admin(mixed, "om", "members", "--json"))["log_first_index"] > 1
+    )
+    wait_until("a log without its beginning", has_forgotten, DEADLINE_S, pause_s=0.5)
+    mixed.add("d", "om,scm,admin")
+    mixed.launch("d", PREVIOUS)
+    admin(mixed, "add-node", str(mixed.file("d")))
+    assert "a snapshot is installed" in mixed.log("d")
+    wait_until("a refusal", lambda: refusal_to_finalize(f"{mixed.name('d')} runs an older"))
+
+    replace("cba", PREVIOUS)
+    replace("abcd", binary())
+    assert levels(mixed) == {NEWEST_LEVEL - 1}
+    wait_until("the advice to finalize", lambda: is_finalization_advised(mixed))
+    print(admin(mixed, "upgrade", "status"), admin(mixed, "upgrade", "finalize"))
+    assert levels(mixed) == {NEWEST_LEVEL}
+    load.go_on()
+
+    # The old program neither starts nor joins now.
+    mixed.stop("d")
+    mixed.launch("d", PREVIOUS)
+    assert mixed.running["d"].wait(60) != 0 and f"has format {NEWEST_LEVEL}" in mixed.log("d")
+    mixed.launch("d", binary())
+    mixed.add("e", "gateway,admin")
+    mixed.launch("e", PREVIOUS)
+    wait_until("a refusal", lambda: "was upgraded to feature level" in mixed.log("e"), DEADLINE_S)
+
+    mixed.wait_until_whole()
+    load.is_running = False
+    load.join()
+    assert not load.errors
+    reader = client_of(types.SimpleNamespace(endpoint=f"http://127.0.0.1:{mixed.ports['c']}"))
+    assert all(body_of(reader, "load", key) == body for key, body in load.bodies.items())
+    print(f"{load.rounds} rounds, {len(load.errors)} errors, {len(load.bodies)} objects read back")

@@ -1,0 +1,68 @@
+//! Replays the recorded logs of each release. A failure means that replicas with this program and
+//! with that release would have different rows.
+
+use consensus::RecordedLogs;
+use wire::domain::FailureDomain;
+use wire::ids::ContainerId;
+use wire::worker::PauseWorker;
+
+use super::{TestScmState, close, grant, register, replica_key, seal};
+use crate::command::{Command, KeepReplica, ReinstateReplica, SetFailureDomain};
+use crate::state::{Reply, ScmState, scrub_request};
+
+/// Returns the name of the variant of an enum.
+fn variant(value: &impl std::fmt::Debug) -> String {
+    format!("{value:?}").chars().take_while(char::is_ascii_alphanumeric).collect()
+}
+
+fn describe(command: &[u8], reply: &Reply) -> Vec<String> {
+    let outcome = match reply {
+        Reply::Refused(why) => format!("Refused: {why}"),
+        Reply::Degraded(decision) => variant(decision),
+        reply => variant(reply),
+    };
+    vec![format!("{} {outcome}", variant(&Command::decode(command).unwrap()))]
+}
+
+#[test]
+fn recorded_logs_give_the_recorded_rows() {
+    let cases = RecordedLogs::check::<ScmState>(describe);
+
+    let accepted = cases.iter().filter(|case| !case.contains("Refused"));
+    let mut kinds = RecordedLogs::variants::<Command>();
+    kinds.retain(|kind| !accepted.clone().any(|case| case.starts_with(&format!("{kind} "))));
+    assert!(kinds.is_empty(), "missing: {kinds:?}");
+}
+
+/// No script has these commands, and the recording needs each.
+#[test]
+fn the_commands_without_a_script_change_rows_once() {
+    let mut core = TestScmState::new();
+    for command in
+        [register(1), register(2), grant(1, None, &[1], 1000), close(1, 2000), seal(1, &[1])]
+    {
+        core.apply(&command);
+    }
+
+    let (container, replica) = (ContainerId(1), replica_key(2, 1));
+    for command in [
+        Command::KeepReplica(KeepReplica { container, replica }),
+        Command::ReinstateReplica(ReinstateReplica { container, replica, stored: replica.1 }),
+        Command::SetClockBack(500),
+        Command::PauseWorker(PauseWorker { name: "repair".to_owned(), is_paused: true }),
+        Command::SetFailureDomain(SetFailureDomain {
+            domain: FailureDomain::Node,
+            is_automatic: false,
+        }),
+    ] {
+        let before = core.store.state_hash();
+        assert_eq!(core.apply_twice(&command), Reply::Done);
+        assert_ne!(core.store.state_hash(), before, "{command:?}");
+    }
+
+    // Each request for a scrub gets a number of its own.
+    for number in [3000, 3001] {
+        core.apply(&Command::StartScrub(3000));
+        assert_eq!(scrub_request(&core.store.view()).unwrap(), number);
+    }
+}

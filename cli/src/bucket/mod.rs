@@ -140,7 +140,7 @@ enum BucketCommand {
     Cors {
         #[command(flatten)]
         document: DocumentArgs,
-        /// Add a rule that allows all requests from this origin, such as https://app.example.com.
+        /// Add a rule that allows all requests from an origin such as `https://app.example.com`.
         #[arg(long, group = "change")]
         origin: Option<String>,
     },

@@ -108,6 +108,10 @@ def test_the_longest_release_name_leaves_room_for_the_names_of_pods():
 
 @pytest.fixture(scope="module")
 def api(tmp_path_factory):
+    # The private network reaches no registry, so the programs are installed first.
+    for name in ("etcd", "kube-apiserver", "kubectl", "helm"):
+        program(name)
+
     with private_network():
         api = ControlPlane(tmp_path_factory.mktemp("control-plane"))
         try:

@@ -68,7 +68,7 @@ def imported(target, write_export):
         """Returns the report, and the reason of each difference by its subject."""
         words = ["mirror", "--json", "--iam", write_export(**entries), *words]
         done = subprocess.run(
-            [servers.binary(), *words, *target.operated_by()], env={}, capture_output=True
+            [servers.binary(), *words, *target.served_by()], env={}, capture_output=True
         )
         assert done.stdout and SECRET.encode() not in done.stdout + done.stderr, done.stderr
         report = json.loads(done.stdout)

@@ -232,6 +232,11 @@ class Cluster(Server):
         """Names a meta node, which has no gateway of its own."""
         return ["--config", str(self.config_file(self.nodes[0]))]
 
+    def served_by(self):
+        gateway = self.of_role("gateway")[0]
+        data = self.data / gateway.name
+        return ["--config", str(self.config_file(gateway)), "--data-dir", str(data)]
+
     def configure(self, config):
         """Passes the keys of sections as environment variables and writes the rest into the nodes'
         files.

@@ -196,6 +196,10 @@ class Server:
         """Returns the arguments by which `ferrozone admin` finds the server."""
         return ["--data-dir", str(self.data)]
 
+    def served_by(self):
+        """Returns the arguments by which a command finds the S3 port too."""
+        return self.operated_by()
+
     @property
     def address(self):
         host, port = self.endpoint.removeprefix("http://").rsplit(":", 1)

@@ -13,8 +13,7 @@ use wire::group::Member;
 use wire::upgrade::FeatureLevel;
 
 use crate::error::OpenError;
-use crate::log::ReplicaIdentity;
-use crate::log::SMALL_SEGMENT_BYTES;
+use crate::log::{ReplicaIdentity, SMALL_SEGMENT_BYTES};
 use crate::marker::ReplicaMarkers;
 use crate::peer::PeerTransport;
 

@@ -20,7 +20,7 @@ pub(crate) fn encode(level: FeatureLevel) -> Bytes {
 }
 
 /// Returns the level to which an entry with this data raises its group, or `None` for a command.
-pub fn level_of_entry(data: &[u8]) -> Option<FeatureLevel> {
+fn level_of_entry(data: &[u8]) -> Option<FeatureLevel> {
     Some(FeatureLevel(u32::from_le_bytes(data.strip_prefix(PREFIX)?.try_into().ok()?)))
 }
 

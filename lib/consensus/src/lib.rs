@@ -84,7 +84,6 @@ pub use error::{
     StoreError,
 };
 pub use group::{Group, GroupStatus, Leadership, Priority};
-pub use level::level_of_entry;
 pub use machine::{Entry, StateMachine};
 pub use marker::ReplicaMarkers;
 pub use packet::{receiver_of_batch, receiver_of_snapshot};

@@ -5,8 +5,9 @@
 //! work or are not needed. Each step follows from what the leader says and from what runs here, so a
 //! crash between two steps needs no recovery.
 //!
-//! A server that has all voters wants three. In a cluster it gives one up for each voter on another
-//! node, but keeps at least one. It changes only its own members, and operators add and remove nodes.
+//! A server that has all voters wants three, or five if it has five disks for them. Once another
+//! node of a cluster has a voter, the server keeps only as many as the group needs to have three,
+//! but at least one. It changes only its own members, and operators add and remove nodes.
 //!
 //! Invariants:
 //! * A new replica has a raft id that its group has never had. A directory is never used again.
@@ -35,8 +36,10 @@ use super::voters::{Replica, Voters};
 use crate::config::{Config, Group};
 use crate::contacts::leader_info;
 
-/// Number of voters of each group.
+/// Number of voters with which a group survives the loss of one disk.
 pub(super) const VOTERS: usize = 3;
+/// Number of voters with which a group survives the loss of two disks at once.
+const VOTERS_MAX: usize = 5;
 /// Time between two looks at a group.
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 /// The same in a cluster, where the leader may be on another node.
@@ -70,11 +73,32 @@ enum ReplicaState {
     Stopped,
 }
 
-/// Returns the next step, given the leader's view, the replicas here by their raft id, and which
-/// other members belong to this server.
+/// How many disks a server has for its voters.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct DiskCounts {
+    /// The number of `metadata_dirs`, or of `disks` if there are none. It includes failed ones.
+    named: usize,
+    /// The number of disks of both kinds that are in service.
+    working: usize,
+}
+
+impl DiskCounts {
+    /// Returns how many voters a group should have if all are on this server, and it has `current`.
+    ///
+    /// A group of five stays so while four disks work, because the fifth may come back. With three
+    /// disks it shrinks, because three voters survive another loss and three of five do not.
+    pub(super) fn voters_wanted(self, current: usize) -> usize {
+        let needed = if current >= VOTERS_MAX { VOTERS_MAX - 1 } else { VOTERS_MAX };
+        if self.named >= VOTERS_MAX && self.working >= needed { VOTERS_MAX } else { VOTERS }
+    }
+}
+
+/// Returns the next step, given the leader's view, the replicas here by their raft id, the disks,
+/// and which other members belong to this server.
 fn next_step(
     group: &GroupInfo,
     here: &BTreeMap<u64, ReplicaState>,
+    disks: DiskCounts,
     is_own: impl Fn(&Member) -> bool,
 ) -> Option<Step> {
     let raft_id = |info: &MemberInfo| info.member.raft_id;
@@ -114,8 +138,12 @@ fn next_step(
             .then(|| Step::Change(MembershipChange::Promote { raft_id: raft_id(learner) }));
     }
 
+    let share = match all_voters().count() - voters.len() {
+        0 => disks.voters_wanted(voters.len()),
+        elsewhere => VOTERS.saturating_sub(elsewhere).max(1),
+    };
+
     // Two nodes must not fill the same gap, so only the one with the oldest voter does.
-    let share = VOTERS.saturating_sub(all_voters().count() - voters.len()).max(1);
     let has_oldest =
         all_voters().min_by_key(|info| raft_id(info)).is_some_and(|info| is_own(&info));
     let wanted = if has_oldest { share } else { share.min(voters.len()) };
@@ -178,8 +206,11 @@ impl VoterKeeper {
         self.last_raft_id =
             members.chain(replicas.keys().copied()).fold(self.last_raft_id, u64::max);
 
+        // A disk that is not counted must not seem to have a voter, or a healthy one would go.
+        let disks = set.disk_counts();
         let has_metadata_dirs = !set.config.metadata_dirs.is_empty();
         let state_of = |replica: &Replica| match replica.is_running() {
+            _ if replica.disk.fault().is_some() => ReplicaState::Stopped,
             true if has_metadata_dirs && !replica.disk.is_for_metadata => {
                 ReplicaState::RunningBesideData
             }
@@ -188,7 +219,7 @@ impl VoterKeeper {
             false => ReplicaState::Opening,
         };
         let here = replicas.iter().map(|(id, replica)| (*id, state_of(replica))).collect();
-        match next_step(&info, &here, |member| is_own(&set.config, member)) {
+        match next_step(&info, &here, disks, |member| is_own(&set.config, member)) {
             None => return Ok(false),
             Some(Step::Discard(raft_id)) => self.discard(&replicas[&raft_id]).await?,
             Some(Step::Change(change)) => set.change_members(group, change).await?,
@@ -314,6 +345,12 @@ impl Voters {
 }
 
 impl DiskSet {
+    pub(super) fn disk_counts(&self) -> DiskCounts {
+        let Config { disks, metadata_dirs, .. } = &self.config;
+        let named = if metadata_dirs.is_empty() { disks } else { metadata_dirs };
+        DiskCounts { named: named.len(), working: self.working_disks().len() }
+    }
+
     /// Returns the group as its leader sees it. Without a leader it may be another replica's view.
     async fn leader_info(&self, group: Group) -> Option<GroupInfo> {
         let own = self.voters(group).info().await.ok();
@@ -341,9 +378,27 @@ mod tests {
     use super::ReplicaState::{Opening, Running, RunningBesideData, Stopped};
     use super::*;
 
+    /// Returns the next step on a server with four disks.
+    fn step(voters: &[u64], learners: &[u64], here: &[(u64, ReplicaState)]) -> Option<Step> {
+        step_on(DiskCounts { named: 4, working: 4 }, voters, learners, here)
+    }
+
+    /// Returns the next step on a server with `named` disks, of which `working` are in service. All
+    /// its voters run, except the `lost` ones.
+    fn step_with(named: usize, working: usize, voters: &[u64], lost: &[u64]) -> Option<Step> {
+        let running = voters.iter().filter(|raft_id| **raft_id < 100 && !lost.contains(raft_id));
+        let here: Vec<_> = running.map(|raft_id| (*raft_id, Running)).collect();
+        step_on(DiskCounts { named, working }, voters, &[], &here)
+    }
+
     /// Returns the next step of a group whose leader is replica 1. Members that run are active.
     /// Those from 100 on are on other nodes, and the even ones among them are active.
-    fn step(voters: &[u64], learners: &[u64], here: &[(u64, ReplicaState)]) -> Option<Step> {
+    fn step_on(
+        disks: DiskCounts,
+        voters: &[u64],
+        learners: &[u64],
+        here: &[(u64, ReplicaState)],
+    ) -> Option<Step> {
         let here: BTreeMap<_, _> = here.iter().copied().collect();
         let member = |raft_id: &u64| MemberInfo {
             member: Member {
@@ -375,7 +430,7 @@ mod tests {
             vote: 1,
             protection: Default::default(),
         };
-        next_step(&group, &here, |member| member.raft_id < 100)
+        next_step(&group, &here, disks, |member| member.raft_id < 100)
     }
 
     fn removal(raft_id: u64) -> Option<Step> {
@@ -397,6 +452,44 @@ mod tests {
 
         here.remove(2);
         assert_eq!(step(&[1, 2, 4], &[], &here), None);
+    }
+
+    #[test]
+    fn five_working_disks_get_five_voters() {
+        assert_eq!(step_with(5, 5, &[1, 2, 3], &[]), Some(Step::AddLearner));
+        assert_eq!(step_with(5, 5, &[1, 2, 3, 4], &[]), Some(Step::AddLearner));
+        assert_eq!(step_with(9, 9, &[1, 2, 3, 4, 5], &[]), None);
+        assert_eq!(step_with(3, 9, &[1, 2, 3], &[]), None, "it has three metadata_dirs");
+
+        // A fourth voter alone is of no use.
+        assert_eq!(step_with(5, 4, &[1, 2, 3], &[]), None);
+        assert_eq!(step_with(5, 4, &[1, 2, 3, 4], &[]), removal(4));
+    }
+
+    #[test]
+    fn five_voters_stay_while_four_disks_work() {
+        assert_eq!(step_with(5, 4, &[1, 2, 3, 4, 5], &[2]), Some(Step::AddLearner));
+        assert_eq!(step_with(6, 4, &[1, 2, 3, 4, 5], &[2, 3]), Some(Step::AddLearner));
+        assert_eq!(step_with(6, 4, &[1, 2, 3, 4, 5, 6], &[2, 3]), removal(2));
+        assert_eq!(step_with(6, 4, &[1, 3, 4, 5, 6], &[3]), Some(Step::AddLearner));
+    }
+
+    #[test]
+    fn five_voters_fall_to_three() {
+        // Two disks have failed.
+        assert_eq!(step_with(5, 3, &[1, 2, 3, 4, 5], &[2, 3]), removal(2));
+        assert_eq!(step_with(5, 3, &[1, 3, 4, 5], &[3]), removal(3));
+        assert_eq!(step_with(5, 3, &[1, 4, 5], &[]), None);
+
+        // The operator has taken one away.
+        assert_eq!(step_with(4, 4, &[1, 2, 3, 4, 5], &[2]), removal(2));
+        assert_eq!(step_with(4, 4, &[1, 3, 4, 5], &[]), removal(5));
+
+        // Other nodes have got voters.
+        assert_eq!(step_with(5, 5, &[1, 2, 3, 4, 5, 100], &[]), removal(5));
+        assert_eq!(step_with(5, 5, &[1, 2, 3, 100], &[]), removal(3));
+        assert_eq!(step_with(5, 5, &[1, 2, 100], &[]), None);
+        assert_eq!(step_with(5, 5, &[1, 100, 102], &[]), None);
     }
 
     #[test]

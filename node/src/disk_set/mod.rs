@@ -9,9 +9,9 @@
 //! ```
 //!
 //! It is a cluster in one process. Each disk is a datanode, so placement, repair and the balancer
-//! treat it as a cluster treats a machine. Three disks each hold a voter of OM and of SCM. Every
-//! datanode and replica runs in a bulkhead (`platform::bulkhead`), so an error or a hang of its disk
-//! stops nothing else.
+//! treat it as a cluster treats a machine. Three disks each hold a voter of OM and of SCM, or five
+//! if there are that many. Every datanode and replica runs in a bulkhead (`platform::bulkhead`), so
+//! an error or a hang of its disk stops nothing else.
 //!
 //! Such a server can also be a node of a cluster. Its datanodes then share its address, and its
 //! voters give way to those of other nodes.
@@ -119,6 +119,8 @@ pub(crate) struct DiskSet {
     tasks: Mutex<Vec<JoinHandle<()>>>,
     /// The one of two disks that goes on without the other in this start.
     survivor: Option<Uuid>,
+    /// Whether this start founds the store.
+    is_new: bool,
     /// Whether both groups have had a leader. A node of a cluster never waits for that.
     has_started: AtomicBool,
 }
@@ -159,6 +161,7 @@ impl DiskSet {
             shared_files: shared_files(config)?.into(),
             tasks: Mutex::default(),
             survivor,
+            is_new: !to_found.is_empty(),
             has_started: AtomicBool::new(config.is_cluster()),
         });
 
@@ -185,7 +188,7 @@ impl DiskSet {
                 set.start_replica(set.voters(group), &disk, raft_id, to_continue.contains(&group))?;
             }
             set.disks.lock().insert(disk.path.clone(), Ok(disk.clone()));
-            set.spawn(set.clone().watch(disk, is_replacement, !to_found.is_empty()));
+            set.spawn(set.clone().watch(disk, is_replacement, set.is_new));
         }
 
         let unused = set.disks.lock().clone().into_iter().filter(|(_, disk)| disk.is_err());
@@ -214,8 +217,12 @@ impl DiskSet {
                 self.refuse_without_majority(voters).await?;
             }
 
+            // An existing store may have much to copy, so it does not wait for five.
             readiness.wait_for("copies of the metadata on other disks");
-            let wanted = || VOTERS.min(self.working_disks().len());
+            let wanted = || match self.is_new {
+                true => self.disk_counts().voters_wanted(0).min(self.working_disks().len()),
+                false => VOTERS.min(self.working_disks().len()),
+            };
             let deadline = Instant::now() + VOTERS_TIMEOUT;
             while voter_count(voters).await < wanted() && Instant::now() < deadline {
                 sleep(POLL_INTERVAL).await;

@@ -336,7 +336,9 @@ fn lack_of_redundancy(status: &Value, disks: &BTreeSet<String>) -> Option<String
         let members = &status[group]["members"];
         let active = items(members).filter(|at| at["role"] == "voter" && at["is_active"] == true);
         let voters: BTreeSet<String> = active.map(|voter| name(&voter["member"])).collect();
-        if items(members).count() != 3 || voters.intersection(disks).count() != 3 {
+        // A group of five keeps its lost voter while four disks work.
+        let counts = (items(members).count(), voters.intersection(disks).count());
+        if !matches!((disks.len(), counts), (..=4, (3, 3)) | (4, (5, 4)) | (5.., (5, 5))) {
             return Some(format!("{group} has the members {members}"));
         }
     }

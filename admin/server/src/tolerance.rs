@@ -1,5 +1,5 @@
 //! Says in one sentence what may fail and how much space is usable, and names the problems of a
-//! server's several disks.
+//! server's several disks. For such a server, a second sentence says what its metadata survives.
 //!
 //! Invariant: the sentence promises that something may fail only if a majority of each group's
 //! voters answers from outside it, and every container has all its replicas in different ones. A
@@ -35,7 +35,25 @@ pub(crate) fn summary(status: &ClusterStatus) -> String {
     let Some(Tolerance { sentence, free_bytes, capacity_bytes, .. }) = assess(status) else {
         return String::new();
     };
-    format!("{sentence}; {} of {} usable space is free.", size(free_bytes), size(capacity_bytes))
+    let (free, capacity) = (size(free_bytes), size(capacity_bytes));
+    let metadata = match metadata_losses(status) {
+        None | Some(0) => "",
+        Some(1) => " The metadata survives the loss of one disk at a time.",
+        Some(_) => " The metadata survives the loss of any two disks.",
+    };
+    format!("{sentence}; {free} of {capacity} usable space is free.{metadata}")
+}
+
+/// Returns how many disks of a server may fail at once before OM or SCM loses its majority. Returns
+/// `None` for other clusters, and if directories share a device.
+fn metadata_losses(status: &ClusterStatus) -> Option<usize> {
+    let spare_voters = |group: &GroupInfo| {
+        let majority = voters(group).count() / 2 + 1;
+        voters(group).filter(|voter| is_active(voter)).count().saturating_sub(majority)
+    };
+    let (om, scm) = (status.om_group.as_ref()?, status.scm_group.as_ref()?);
+    let has_own_devices = status.disk_set.as_ref()?.on_one_device.is_empty();
+    (is_lone_server(status) && has_own_devices).then(|| spare_voters(om).min(spare_voters(scm)))
 }
 
 /// Returns `None` if a service has not answered.
@@ -392,9 +410,28 @@ mod tests {
         ] {
             let status = cluster(domain, disks, voters);
             let space = format!("{usable_gib}.0 GiB of {usable_gib}.0 GiB usable space is free");
-            assert_eq!(summary(&status), format!("{tolerance}; {space}."), "{disks} {voters}");
+            let summary = summary(&status);
+            assert!(summary.starts_with(&format!("{tolerance}; {space}.")), "{disks}: {summary}");
             assert_eq!(problems(&status).len(), problem_count, "{disks} {voters}");
         }
+    }
+
+    #[test]
+    fn the_metadata_survives_what_its_weaker_group_does() {
+        let (one, two) = ("the loss of one disk at a time.", "the loss of any two disks.");
+        assert!(summary(&cluster(FailureDomain::Disk, "aa", "aa")).ends_with("is free."));
+        assert!(summary(&cluster(FailureDomain::Disk, "aaaaa", "aaa")).ends_with(one));
+        assert!(summary(&cluster(FailureDomain::Disk, "aaaaa", "aaaa")).ends_with(one));
+
+        let mut status = cluster(FailureDomain::Disk, "aaaaa", "aaaaa");
+        for (voter, ending) in [two, one, "is free."].into_iter().enumerate() {
+            assert!(summary(&status).ends_with(ending), "{}", summary(&status));
+            status.scm_group.as_mut().unwrap().members[voter].is_active = Some(false);
+        }
+
+        let mut status = cluster(FailureDomain::Disk, "aaaaa", "aaaaa");
+        status.disk_set.as_mut().unwrap().on_one_device = vec![vec!["/d1".into(), "/d2".into()]];
+        assert_eq!(metadata_losses(&status), None);
     }
 
     #[test]

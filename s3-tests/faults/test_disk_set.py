@@ -1,4 +1,4 @@
-"""One server on several disks survives the loss of any one, repairs itself, and grows."""
+"""One server on several disks survives the loss of one or two, repairs itself, and grows."""
 
 import collections
 import contextlib
@@ -81,8 +81,11 @@ class DiskServer(Server):
             if group
         ]
 
-    def wait_for_redundancy(self, disks):
-        """Waits until all data and metadata are on three of these disks."""
+    def wait_for_redundancy(self, disks, active=3, members=None):
+        """Waits until all data is on three of these disks, and `active` of them have voters.
+
+        Each group must have `members`, if that is more because it keeps a lost voter.
+        """
         names = {str(disk) for disk in disks}
 
         def is_redundant():
@@ -95,8 +98,8 @@ class DiskServer(Server):
             groups = [status["om_group"], status["scm_group"]]
             return (
                 working == names
-                and all(group and len(group["members"]) == 3 for group in groups)
-                and all(len(voters & names) == 3 for voters in self.voters())
+                and all(group and len(group["members"]) == (members or active) for group in groups)
+                and all(len(voters & names) == active for voters in self.voters())
                 and status["summary"].startswith(("Any one disk", "Some directories share"))
             )
 
@@ -258,6 +261,16 @@ class Nodes:
     def status(self):
         return json.loads(admin(self, "status", "--json"))
 
+    def member_counts(self):
+        """Returns the number of members of OM and of SCM."""
+
+        def counts():
+            status = self.status()
+            groups = [status["om_group"], status["scm_group"]]
+            return all(groups) and [len(group["members"]) for group in groups]
+
+        return wait_until("both groups", counts, DEADLINE_S)
+
     def wait_for_one_voter_each(self):
         def is_spread():
             status = self.status()
@@ -290,13 +303,13 @@ def nodes(tmp_path, monkeypatch):
     nodes.kill(*nodes.running)
 
 
-@pytest.mark.parametrize("disks", [1, 4])
+@pytest.mark.parametrize("disks", [1, 4, pytest.param(5, marks=pytest.mark.slow)])
 def test_a_server_grows_to_a_cluster_and_can_then_be_lost(make_disk_server, nodes, disks):
     server, bodies, versions = versioned_plain_server(make_disk_server)
     (first,) = server.disks
     if disks > 1:
         server.disks += [first.with_name(f"d{number + 1}") for number in range(1, disks)]
-        server.start().wait_for_redundancy(server.disks)
+        server.start().wait_for_redundancy(server.disks, 5 if disks == 5 else 3)
         bodies |= fill(server)
         versions = versions_of(server)
         server.stop()
@@ -317,8 +330,10 @@ def test_a_server_grows_to_a_cluster_and_can_then_be_lost(make_disk_server, node
     assert (out / "b/node.pem").read_text() != old
 
     nodes.start("127.0.0.1", "b", "c")
+    assert max(nodes.member_counts()) == {1: 1, 4: 3, 5: 5}[disks]
     for name in "bc":
         admin(nodes, "add-node", str(nodes.file(name)))
+        wait_until("the surplus voters' end", lambda: max(nodes.member_counts()) <= 3, DEADLINE_S)
     if disks == 1:
         admin(nodes, "om", "set-replication", "three")
         admin(nodes, "container", "raise")
@@ -395,7 +410,8 @@ def test_two_disks_lose_nothing_with_one(make_disk_server, lost):
     check(server, bodies)
 
 
-def test_metadata_moves_to_its_own_directories(make_disk_server, tmp_path):
+@pytest.mark.parametrize("count", [3, 5])
+def test_metadata_moves_to_its_own_directories(make_disk_server, tmp_path, count):
     server = make_disk_server(3).start()
     bodies = fill(server, ServerSideEncryption="AES256")
     server.stop()
@@ -404,8 +420,8 @@ def test_metadata_moves_to_its_own_directories(make_disk_server, tmp_path):
         expected = [{str(directory) for directory in dirs}] * 2
         wait_until("the voters' move", lambda: server.voters() == expected, DEADLINE_S)
 
-    fast = [tmp_path / f"ssd{number}" for number in (1, 2, 3)]
-    setting = f'metadata_dirs = ["{tmp_path}/ssd{{1...3}}"]\n'
+    fast = [tmp_path / f"ssd{number}" for number in range(1, count + 1)]
+    setting = f'metadata_dirs = ["{tmp_path}/ssd{{1...{count}}}"]\n'
     server.config_path.write_text(setting + server.config_path.read_text())
     server.start()
     wait_for_voters_on(fast)
@@ -456,13 +472,8 @@ def test_empty_directories_do_not_elect_an_empty_store(make_disk_server):
     server.stop()
 
     for count, message in (2, "too few of the disks"), (3, "has the store's metadata"):
-        away = [disk.rename(disk.with_suffix(".away")) for disk in server.disks[:count]]
-        for disk in server.disks[:count]:
-            disk.mkdir()
-        assert message in server.refusal()
-        for disk, moved in zip(server.disks, away):
-            disk.rmdir()
-            moved.rename(disk)
+        with unmounted(server.disks[:count]):
+            assert message in server.refusal()
     check(server.start(), bodies)
 
 
@@ -527,6 +538,125 @@ def test_a_damaged_replica_is_replaced_on_its_own_disk(make_disk_server):
     wait_until("the old directory's deletion", lambda: not (server.disks[0] / "om").exists())
 
 
+# --- Five voters ----------------------------------------------------------------------------------
+
+
+@contextlib.contextmanager
+def unmounted(disks):
+    """Leaves empty directories in the place of these disks of a stopped server."""
+    away = [disk.rename(disk.with_suffix(".away")) for disk in disks]
+    for disk in disks:
+        disk.mkdir()
+    yield
+    for disk, moved in zip(disks, away):
+        disk.rmdir()
+        moved.rename(disk)
+
+
+def lose(server, disks):
+    """Leaves empty directories in the place of these disks, and waits until the server notices."""
+    expected = len(server.status()["disk_set"]["unused"]) + len(disks)
+    for gone in [disk.rename(disk.with_suffix(".gone")) for disk in disks]:
+        shutil.rmtree(gone)
+    for disk in disks:
+        disk.mkdir()
+    is_noticed = lambda: len(server.status()["disk_set"]["unused"]) == expected
+    wait_until("the failure", is_noticed, DEADLINE_S)
+
+
+def start_without_each(server, pairs):
+    """Starts a new server without each of these pairs of disks, and reads and writes."""
+    server.start()
+    assert [len(voters) for voters in server.voters()] == [5, 5]
+    assert all((disk / "cluster.json").exists() for disk in server.disks[:5])
+    bodies = fill(server, ServerSideEncryption="AES256")
+    server.check_log()
+
+    for pair in pairs:
+        server.wait_for_redundancy(server.disks, 5)
+        server.kill()
+        with unmounted([server.disks[number] for number in pair]):
+            check(server.start(), bodies)
+            bodies |= fill(server, 3, ServerSideEncryption="AES256")
+            server.kill()
+        server.start()
+    check(server, bodies)
+
+
+@pytest.mark.parametrize("count", [5, 6])
+def test_the_server_starts_without_its_first_two_disks(make_disk_server, count):
+    start_without_each(make_disk_server(count), [(0, 1)])
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("count", [5, 6])
+def test_the_server_starts_without_any_two_disks(make_disk_server, count):
+    start_without_each(make_disk_server(count), itertools.combinations(range(count), 2))
+
+
+def test_generated_credentials_survive_two_disks(make_disk_server):
+    server = make_disk_server(5)
+    server.environment.clear()
+    server.start().kill()
+    credentials = (server.disks[0] / "credentials.json").read_text()
+
+    with unmounted(server.disks[:2]):
+        server.start()
+        for disk in server.disks[2:]:
+            assert (disk / "credentials.json").read_text() == credentials
+        assert ferrozone("ls", "--data-dir", server.disks[4]).returncode == 0
+
+
+def test_five_disks_lose_two_at_once_and_then_a_third(make_disk_server):
+    server = make_disk_server(5).start()
+    bodies = fill(server, ServerSideEncryption="AES256")
+
+    lose(server, server.disks[:2])
+    check(server, bodies)
+    bodies |= fill(server)
+    server.wait_for_redundancy(server.disks[2:])
+    lose(server, server.disks[2:3])
+    check(server, bodies)
+
+    for disk in server.disks[:3]:
+        assert ferrozone("disk", "replace", disk).returncode == 0
+    server.wait_for_redundancy(server.disks, 5)
+    check(server, bodies)
+    assert "the server restarts" not in server.log()
+
+
+def test_a_spare_disk_takes_a_lost_voter(make_disk_server):
+    server = make_disk_server(6).start()
+    bodies = fill(server)
+    assert not list(server.disks[5].glob("om*"))
+
+    lose(server, server.disks[:1])
+    server.wait_for_redundancy(server.disks[1:], 5)
+
+    # Without a spare, the lost voter stays until its disk is replaced.
+    lose(server, server.disks[1:2])
+    server.wait_for_redundancy(server.disks[2:], 4, members=5)
+    assert ferrozone("disk", "replace", server.disks[0]).returncode == 0
+    server.wait_for_redundancy([server.disks[0], *server.disks[2:]], 5)
+    check(server, bodies)
+
+
+def test_voters_rise_with_a_fifth_disk_and_fall_without_it(make_disk_server):
+    server = make_disk_server(4).start()
+    bodies = fill(server)
+    server.stop()
+    first = server.disks[0]
+    server.disks.append(first.with_name("d5"))
+    server.start().wait_for_redundancy(server.disks, 5)
+
+    admin(server, "datanode", "decommission", str(first), "--wait")
+    server.stop()
+    server.disks.remove(first)
+    server.start().wait_for_redundancy(server.disks, 3)
+    check(server, bodies)
+
+
 # --- Real faults of file systems ------------------------------------------------------------------
 
 
@@ -582,8 +712,8 @@ FAULTS = {
 
 
 @pytest.fixture
-def server_on_volumes(tmp_path):
-    with mounted_disks(tmp_path / "disks", 4, 200, "2G") as disks:
+def server_on_volumes(tmp_path, request):
+    with mounted_disks(tmp_path / "disks", getattr(request, "param", 4), 200, "2G") as disks:
         server = DiskServer(tmp_path / "server", disks)
         try:
             client_of(server.start()).create_bucket(Bucket="box")
@@ -600,6 +730,7 @@ def server_on_volumes(tmp_path):
 def test_any_disk_may_fail_under_load_and_a_second_after_repair(server_on_volumes, fault, number):
     server = server_on_volumes
     assert "Any one disk may fail" in server.out_path.read_text()
+    assert "survives the loss of one disk at a time" in server.status()["summary"]
     left = server.disks[number + 1 :] + server.disks[:number]
     with Writers(server) as writers:
         writers.wait_for_more(60)
@@ -612,6 +743,25 @@ def test_any_disk_may_fail_under_load_and_a_second_after_repair(server_on_volume
     print(f"longest pause {writers.longest_pause():.1f} s, {len(writers.errors)} errors")
     check(server, writers.bodies)
     assert server.is_alive() and writers.longest_pause() < 5, writers.errors[:3]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("server_on_volumes", [5], indirect=True)
+@pytest.mark.parametrize("fault", FAULTS)
+def test_two_of_five_disks_may_fail_at_once_under_load(server_on_volumes, fault):
+    server = server_on_volumes
+    assert "survives the loss of any two disks" in server.status()["summary"]
+    with Writers(server) as writers:
+        writers.wait_for_more(60)
+        for disk in server.disks[:2]:
+            FAULTS[fault](disk)
+        writers.wait_for_more(60)
+        server.wait_for_redundancy(server.disks[2:])
+
+    print(f"longest pause {writers.longest_pause():.1f} s, {len(writers.errors)} errors")
+    check(server, writers.bodies)
+    assert "survives the loss of one disk at a time" in server.status()["summary"]
+    assert "the server restarts" not in server.log()
 
 
 @pytest.mark.slow

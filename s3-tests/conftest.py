@@ -14,17 +14,28 @@ import pytest
 from harness import cluster
 from harness import server as servers
 from harness.clients import client_of, fresh_name, set_versioning
+from harness.disk_set import QUICK_REPAIR, DiskServer, Nodes
 from harness.iam import Caller
 from harness.raw import Raw
 
 pytest_plugins = ["harness.browser"]
 
+NEED_ONE_DISK = {
+    # The other disks have copies of the key that it takes away.
+    "test_another_cluster_key_loses_nothing",
+    # With several disks, a transfer of the leadership may answer that its outcome is unknown.
+    "test_every_route_of_the_admin_api",
+}
+
 
 def pytest_collection_modifyitems(config, items):
-    """Deselects the tests that need a single server process if the tests run against a cluster."""
-    if not servers.is_cluster():
+    """Deselects the tests that need another kind of server than the one under test."""
+    if servers.is_cluster():
+        left_out = [item for item in items if cluster.reason_for_one_process(item.nodeid)]
+    elif servers.is_coded():
+        left_out = [item for item in items if item.name in NEED_ONE_DISK]
+    else:
         return
-    left_out = [item for item in items if cluster.reason_for_one_process(item.nodeid)]
     config.hook.pytest_deselected(items=left_out)
     items[:] = [item for item in items if item not in left_out]
 
@@ -55,6 +66,34 @@ def make_server(tmp_path):
     yield make
     for server in made:
         server.end()
+
+
+@pytest.fixture
+def make_disk_server(tmp_path):
+    """Makes servers on plain directories, or on the given disks."""
+    made = []
+
+    def make(disks=4, name="server", config=QUICK_REPAIR):
+        if isinstance(disks, int):
+            disks = [tmp_path / name / f"d{number + 1}" for number in range(disks)]
+        made.append(DiskServer(tmp_path / name, disks, config))
+        return made[-1]
+
+    yield make
+    for server in made:
+        server.end()
+
+
+@pytest.fixture
+def nodes(tmp_path, monkeypatch):
+    for section, settings in QUICK_REPAIR.items():
+        for key, value in settings.items():
+            monkeypatch.setenv(f"FERROZONE_{section}__{key}".upper(), str(value))
+    monkeypatch.setenv("FERROZONE_ROOT_USER", servers.ROOT_ACCESS_KEY)
+    monkeypatch.setenv("FERROZONE_ROOT_PASSWORD", servers.ROOT_SECRET_KEY)
+    nodes = Nodes(tmp_path / "cluster", tmp_path / "nodes.log")
+    yield nodes
+    nodes.kill(*nodes.running)
 
 
 @pytest.fixture(scope="session")

@@ -33,7 +33,8 @@ const BLOCKING_THREADS_MAX: usize = 128;
 #[derive(Debug, Args)]
 pub(crate) struct ServerArgs {
     /// The data directory, or one directory on each of two or more disks, such as /d{1...4}. With
-    /// several, any one disk may fail [default: ./ferrozone-data].
+    /// several, any one disk may fail, and with five or more any two
+    /// [default: ./ferrozone-data].
     #[arg(value_name = "DIR")]
     directories: Vec<PathBuf>,
     /// The data directory, as other commands take it.

@@ -128,10 +128,13 @@ pub(crate) fn replicas(replication: Replication) -> String {
 
 /// Returns the number of replicas.
 pub(crate) const fn replica_count(replication: Replication) -> u64 {
-    match replication {
-        Replication::One => 1,
-        Replication::Three => 3,
-    }
+    replication.width() as u64
+}
+
+/// Describes how a container is stored: `3 replicas` or `rs-4-2`.
+pub(crate) fn redundancy(replication: Replication) -> String {
+    let code = replication.code().map(|code| code.to_string());
+    code.unwrap_or_else(|| count(replica_count(replication), "replica"))
 }
 
 /// Returns the first 8 characters of an id. They tell a cluster's datanodes apart, and every

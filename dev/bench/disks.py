@@ -13,6 +13,8 @@ A cell is KIND:DISKS:MIB_PER_SECOND:SEEK_MS:CLIENTS. Each gets fresh disks from 
     server    `ferrozone server` on all disks: three replicas, and the metadata on three of them
     minio     one process on all disks, with its default erasure code
 
+Ferrozone's erasure coding is turned off here; coding.py measures it.
+
 Objects have 8 MiB. The limit of PUTs is disks x rate / replicas, that of GETs is disks x rate.
 Written and read bytes are counted at the devices. During GETs the objects are evicted from the page
 cache again and again.
@@ -193,6 +195,13 @@ def load(arguments, gateways, operation, clients, objects):
     return json.loads(done.stdout)["cells"][0]
 
 
+def turn_coding_off(arguments, admin_port):
+    command = [arguments.binary, "admin", "coding", "set", "off"]
+    command += ["--admin", f"http://127.0.0.1:{admin_port}"]
+    keys = {"AWS_ACCESS_KEY_ID": ACCESS_KEY, "AWS_SECRET_ACCESS_KEY": SECRET_KEY}
+    subprocess.run(command, env={**os.environ, **keys}, check=True, capture_output=True)
+
+
 def replica_failures(gateways):
     """Returns how often the gateways gave up a replica in a write or read."""
     total = 0
@@ -210,6 +219,8 @@ def measure(arguments, cell):
         base = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory(dir=arguments.dir)))
         disks = stack.enter_context(slow_disks(base / "disks", cell))
         gateways = STARTERS[cell.kind](arguments, base, disks, stack)
+        if cell.kind != "minio":
+            turn_coding_off(arguments, gateways[0][1])
 
         _, before = device_mib(disks)
         put = load(arguments, gateways, "put", cell.clients, 100_000)

@@ -81,6 +81,7 @@ mod tests {
                         token_keys,
                         is_space_short: false,
                         wanted_lists: Vec::new(),
+                        coding: Default::default(),
                     }))
                 }
                 ScmRequest::GrantLease(request) => {

@@ -20,6 +20,7 @@ use wire::block::{
     Replication, TokenKey,
 };
 use wire::clock;
+use wire::erasure::{CodedContainer, WriteCoding};
 use wire::ids::{BlockId, ContainerId, Generation, LeaseId, SessionId};
 use wire::limits::BLOCK_TOKEN_LIFE_MS;
 use wire::scm::{BlockListRequest, LocateContainers};
@@ -77,6 +78,8 @@ pub(crate) struct LeaderMemory {
     pub(crate) reconciliation: ReconciliationMemory,
     /// Whether a datanode is short of space, as SCM last reported.
     is_space_short: AtomicBool,
+    /// How long bodies are coded, as SCM last reported.
+    pub(crate) coding: Mutex<Option<WriteCoding>>,
     /// The lists of live blocks that SCM last asked for and that were not sent yet.
     pub(crate) wanted_lists: Mutex<Vec<BlockListRequest>>,
     /// Wakes the lease keeper.
@@ -142,6 +145,7 @@ impl LeaderMemory {
             lifecycle: Mutex::default(),
             reconciliation: ReconciliationMemory::default(),
             is_space_short: AtomicBool::new(false),
+            coding: Mutex::default(),
             wanted_lists: Mutex::default(),
             keeper_wakeup: Notify::new(),
             changed: watch::Sender::new(0),
@@ -479,13 +483,16 @@ fn steady_ms() -> u64 {
 }
 
 fn location_of(row: &LeaseRow) -> ContainerLocation {
-    let replica = |datanode: &wire::block::DatanodeAddress| ReplicaLocation {
+    let (container, code) = (row.container, row.pipeline.replication.code());
+    let replica = |(datanode, index): (&wire::block::DatanodeAddress, u8)| ReplicaLocation {
         datanode: datanode.clone(),
         generation: row.generation,
+        index: code.map_or(0, |_| index),
     };
     ContainerLocation {
-        container: row.container,
-        replicas: row.pipeline.members.iter().map(replica).collect(),
+        container,
+        replicas: row.pipeline.members.iter().zip(0..).map(replica).collect(),
+        coded: code.map(|code| CodedContainer { container, code }),
     }
 }
 

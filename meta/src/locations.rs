@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     fn location(container: u64) -> ContainerLocation {
-        ContainerLocation { container: ContainerId(container), replicas: Vec::new() }
+        ContainerLocation { container: ContainerId(container), replicas: Vec::new(), coded: None }
     }
 
     #[test]

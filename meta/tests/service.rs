@@ -653,7 +653,9 @@ async fn locations_are_remembered_until_a_reader_asks_anew() {
         replicas: vec![ReplicaLocation {
             datanode: DatanodeAddress { id: datanode(number), address: None },
             generation: loan.generation,
+            index: 0,
         }],
+        coded: None,
     };
     let read = async |fixture: &OmFixture| {
         fixture.call(OmFixture::lookup(&bucket, "k")).await.unwrap().layout.unwrap().locations

@@ -119,6 +119,7 @@ pub(crate) fn scm_config(config: &Config, cluster: &ClusterIdentity) -> ScmConfi
         repair_delay_ms: config.scm.repair_delay.as_ms(),
         repair_bandwidth: config.scm.repair_bandwidth.0,
         repair_copies_max: config.scm.copies_max,
+        coding_delay_ms: config.scm.coding_delay.as_ms(),
         ..ScmConfig::new(config.scm_dir(), cluster.id)
     }
 }
@@ -130,6 +131,7 @@ pub(crate) fn datanode_config(
 ) -> DatanodeConfig {
     let defaults = DatanodeConfig::new(config.disk_dirs(), cluster.id);
     DatanodeConfig {
+        keeps_room_for_shard: address.is_some() || config.disks.len() > 2,
         address,
         node: config.node.name.clone(),
         rack: config.node.rack.clone(),

@@ -33,7 +33,13 @@ import time
 ROOT = pathlib.Path(__file__).resolve().parent.parent.parent
 DOCS = ROOT / "docs"
 # Pages that run one after another in one shell.
-RUNS = [["operations.md"], ["disks.md"], ["cli.md"], ["tutorial.md", "clients.md", "access.md"]]
+RUNS = [
+    ["operations.md"],
+    ["disks.md"],
+    ["erasure-coding.md"],
+    ["cli.md"],
+    ["tutorial.md", "clients.md", "access.md"],
+]
 BLOCK_DEADLINE_S = 300
 FENCE = re.compile(r"^```(\w*)[^\n]*\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 # Words that may differ from run to run: all that contain a digit.

@@ -57,6 +57,7 @@ ARGUMENTS = {
     "sh volume setquota": ["/sales", "--space-quota", "1GiB"],
     "sh bucket setquota": ["s3://photos", "--space-quota", "1GiB"],
     "admin account quota": ["a", "--clear"],
+    "admin coding set": ["off"],
     "bench": ["--bucket", "s3://photos"],
 }
 

@@ -1,6 +1,5 @@
 """One server on several disks survives the loss of one or two, repairs itself, and grows."""
 
-import collections
 import contextlib
 import itertools
 import json
@@ -8,118 +7,28 @@ import random
 import shutil
 import signal
 import subprocess
-import threading
-import time
 import types
 
 import botocore.exceptions
 import pytest
 
 from harness.admin import admin, problems
-from harness.clients import body_of, client_of, pattern
+from harness.clients import client_of, pattern
+from harness.disk_set import (
+    DEADLINE_S,
+    QUICK_REPAIR,
+    SEEDS,
+    DiskServer,
+    Writers,
+    check,
+    ferrozone,
+    lose,
+    unmounted,
+)
 from harness.disks import cut_power, mounted_disks, remount, signal_disk
 from harness.ports import free_ports
-from harness.server import ROOT_ACCESS_KEY, ROOT_SECRET_KEY, SMALL_SIZES, Server, binary, merged
+from harness.server import merged
 from harness.waiting import wait_until
-
-DEADLINE_S = 120
-QUICK_REPAIR = merged(
-    SMALL_SIZES, {"scm": {"stale_after": "6s", "dead_after": "8s", "repair_delay": "0s"}}
-)
-SEEDS = itertools.count(1)
-CLIENT_ERRORS = (botocore.exceptions.ClientError, botocore.exceptions.BotoCoreError)
-
-
-class DiskServer(Server):
-    """A server on the directories in `disks`, which a test may change between starts."""
-
-    def __init__(self, directory, disks, config=QUICK_REPAIR):
-        super().__init__(directory, config)
-        self.disks = list(disks)
-        self.key_file = self.directory / "cluster.json"
-
-    def directories(self):
-        return [str(disk) for disk in self.disks]
-
-    def launch(self, environment=None):
-        self.out_path.unlink(missing_ok=True)
-        return super().launch(environment)
-
-    def _ready_or_dead(self):
-        """Takes the addresses from the start-up text, because any disk may be gone."""
-        lines = [line.split() for line in self.out_path.read_text().splitlines()]
-        said = {words[0]: words[1:] for words in lines if words}
-        if "Other" not in said:
-            return not self.is_alive()
-        self.endpoint, self.admin = said["S3"][0], said["Health"][0].removesuffix("/healthz/ready")
-        shutil.copy(f"{said['ferrozone'][-1]}/cluster.json", self.key_file)
-        return True
-
-    def operated_by(self):
-        return ["--admin", self.admin, "--cluster-file", str(self.key_file)]
-
-    def refusal(self):
-        """Starts the server, which must refuse, and returns its message."""
-        assert not self.try_start(), "it started"
-        assert self.process.returncode == 78, self.log()[-2000:]
-        return self.log().splitlines()[-1]
-
-    def status(self):
-        return json.loads(admin(self, "status", "--json"))
-
-    def voters(self):
-        """Returns the disks whose voters answer, for each group."""
-        status = self.status()
-        groups = [status["om_group"], status["scm_group"]]
-        return [
-            {
-                m["member"]["node"]
-                for m in group["members"]
-                if m["is_active"] and m["role"] == "voter"
-            }
-            for group in groups
-            if group
-        ]
-
-    def wait_for_redundancy(self, disks, active=3, members=None):
-        """Waits until all data is on three of these disks, and `active` of them have voters.
-
-        Each group must have `members`, if that is more because it keeps a lost voter.
-        """
-        names = {str(disk) for disk in disks}
-
-        def is_redundant():
-            status = self.status()
-            working = {
-                node["node"]
-                for node in status["datanodes"]
-                if node["liveness"] == "live" and not node["disks"][0]["is_failed"]
-            }
-            groups = [status["om_group"], status["scm_group"]]
-            return (
-                working == names
-                and all(group and len(group["members"]) == (members or active) for group in groups)
-                and all(len(voters & names) == active for voters in self.voters())
-                and status["summary"].startswith(("Any one disk", "Some directories share"))
-            )
-
-        wait_until("three replicas of everything", is_redundant, DEADLINE_S)
-
-
-@pytest.fixture
-def make_disk_server(tmp_path):
-    """Makes servers on plain directories, or on the given disks."""
-    made = []
-
-    def make(disks=4, name="server", config=QUICK_REPAIR):
-        if isinstance(disks, int):
-            disks = [tmp_path / name / f"d{number + 1}" for number in range(disks)]
-        made.append(DiskServer(tmp_path / name, disks, config))
-        return made[-1]
-
-    yield make
-    for server in made:
-        server.end()
 
 
 def fill(server, count=6, **options):
@@ -133,15 +42,6 @@ def fill(server, count=6, **options):
     for key, body in bodies.items():
         s3.put_object(Bucket="box", Key=key, Body=body, **options)
     return bodies
-
-
-def check(server, bodies):
-    s3 = client_of(server)
-    assert [key for key, body in bodies.items() if body_of(s3, "box", key) != body] == []
-
-
-def ferrozone(*words):
-    return subprocess.run([binary(), *map(str, words)], capture_output=True, text=True, timeout=90)
 
 
 def names_in(directory):
@@ -232,77 +132,6 @@ def test_one_disk_grows_to_four_and_can_then_be_lost(make_disk_server):
     assert versions_of(server) == versions and not first.exists()
 
 
-class Nodes:
-    """The nodes of a cluster whose files `cluster init` has made, started by hand."""
-
-    def __init__(self, out, log_path):
-        self.out, self.log_path, self.running = out, log_path, {}
-
-    def start(self, *names):
-        for name in names:
-            with open(self.log_path, "ab") as log:
-                command = [binary(), "server", "--config", self.file(name)]
-                self.running[name] = subprocess.Popen(command, stdout=log, stderr=log)
-        self.asked = names[0]
-        is_up = lambda: ferrozone("admin", *self.operated_by(), "om", "show").returncode == 0
-        wait_until(f"the node {self.asked}", is_up, DEADLINE_S)
-
-    def file(self, name):
-        return self.out / name / "node.toml"
-
-    def operated_by(self):
-        return ["--config", str(self.file(self.asked))]
-
-    def kill(self, *names):
-        for process in map(self.running.pop, names):
-            process.kill()
-            process.wait()
-
-    def status(self):
-        return json.loads(admin(self, "status", "--json"))
-
-    def member_counts(self):
-        """Returns the number of members of OM and of SCM."""
-
-        def counts():
-            status = self.status()
-            groups = [status["om_group"], status["scm_group"]]
-            return all(groups) and [len(group["members"]) for group in groups]
-
-        return wait_until("both groups", counts, DEADLINE_S)
-
-    def wait_for_one_voter_each(self):
-        def is_spread():
-            status = self.status()
-            groups = [status["om_group"], status["scm_group"]]
-            members = [member for group in groups if group for member in group["members"]]
-            addresses = [m["member"]["address"] for m in members if m["is_active"]]
-            return (
-                len(members) == 6
-                and all(member["role"] == "voter" for member in members)
-                and list(collections.Counter(addresses).values()) == [2, 2, 2]
-                and status["summary"].startswith(("Any one node may fail", "Some directories"))
-                and not any(self.repair()[kind] for kind in ("under_replicated", "misplaced"))
-            )
-
-        wait_until("a replica of everything on each node", is_spread, DEADLINE_S)
-
-    def repair(self):
-        return json.loads(admin(self, "repair", "--json"))
-
-
-@pytest.fixture
-def nodes(tmp_path, monkeypatch):
-    for section, settings in QUICK_REPAIR.items():
-        for key, value in settings.items():
-            monkeypatch.setenv(f"FERROZONE_{section}__{key}".upper(), str(value))
-    monkeypatch.setenv("FERROZONE_ROOT_USER", ROOT_ACCESS_KEY)
-    monkeypatch.setenv("FERROZONE_ROOT_PASSWORD", ROOT_SECRET_KEY)
-    nodes = Nodes(tmp_path / "cluster", tmp_path / "nodes.log")
-    yield nodes
-    nodes.kill(*nodes.running)
-
-
 @pytest.mark.parametrize("disks", [1, 4, pytest.param(5, marks=pytest.mark.slow)])
 def test_a_server_grows_to_a_cluster_and_can_then_be_lost(make_disk_server, nodes, disks):
     server, bodies, versions = versioned_plain_server(make_disk_server)
@@ -358,6 +187,8 @@ def test_a_node_of_a_cluster_replaces_the_voter_of_a_lost_disk(nodes):
 
     nodes.start(a, b, c)
     nodes.wait_for_one_voter_each()
+    # Shards would have no spare disk to be rebuilt on.
+    admin(nodes, "coding", "set", "off")
     bodies = fill(gateway)
 
     # One node loses the disk with its voters while it runs, and another while it is stopped.
@@ -541,29 +372,6 @@ def test_a_damaged_replica_is_replaced_on_its_own_disk(make_disk_server):
 # --- Five voters ----------------------------------------------------------------------------------
 
 
-@contextlib.contextmanager
-def unmounted(disks):
-    """Leaves empty directories in the place of these disks of a stopped server."""
-    away = [disk.rename(disk.with_suffix(".away")) for disk in disks]
-    for disk in disks:
-        disk.mkdir()
-    yield
-    for disk, moved in zip(disks, away):
-        disk.rmdir()
-        moved.rename(disk)
-
-
-def lose(server, disks):
-    """Leaves empty directories in the place of these disks, and waits until the server notices."""
-    expected = len(server.status()["disk_set"]["unused"]) + len(disks)
-    for gone in [disk.rename(disk.with_suffix(".gone")) for disk in disks]:
-        shutil.rmtree(gone)
-    for disk in disks:
-        disk.mkdir()
-    is_noticed = lambda: len(server.status()["disk_set"]["unused"]) == expected
-    wait_until("the failure", is_noticed, DEADLINE_S)
-
-
 def start_without_each(server, pairs):
     """Starts a new server without each of these pairs of disks, and reads and writes."""
     server.start()
@@ -660,45 +468,6 @@ def test_voters_rise_with_a_fifth_disk_and_fall_without_it(make_disk_server):
 # --- Real faults of file systems ------------------------------------------------------------------
 
 
-class Writers:
-    """Clients that store objects until the `with` block ends, and keep the acknowledged ones."""
-
-    def __init__(self, server, clients=4):
-        self.s3 = client_of(server)
-        self.bodies, self.times, self.errors = {}, [], []
-        self.ended = threading.Event()
-        self.threads = [threading.Thread(target=self.run) for _ in range(clients)]
-
-    def __enter__(self):
-        for thread in self.threads:
-            thread.start()
-        return self
-
-    def __exit__(self, *_):
-        self.ended.set()
-        for thread in self.threads:
-            thread.join()
-
-    def run(self):
-        while not self.ended.wait(0.02):
-            seed = next(SEEDS)
-            body = pattern(1_200_000 if seed % 16 == 0 else 3000, seed=seed)
-            try:
-                self.s3.put_object(Bucket="box", Key=f"key{seed}", Body=body)
-            except CLIENT_ERRORS as error:
-                self.errors.append(error)
-                continue
-            self.bodies[f"key{seed}"] = body
-            self.times.append(time.monotonic())
-
-    def wait_for_more(self, count):
-        wanted = len(self.times) + count
-        wait_until(f"{count} more writes", lambda: len(self.times) >= wanted, DEADLINE_S)
-
-    def longest_pause(self):
-        return max(after - before for before, after in itertools.pairwise(sorted(self.times)))
-
-
 def wipe(disk):
     for path in disk.iterdir():
         subprocess.run(["rm", "-rf", path], check=False)
@@ -717,6 +486,8 @@ def server_on_volumes(tmp_path, request):
         server = DiskServer(tmp_path / "server", disks)
         try:
             client_of(server.start()).create_bucket(Bucket="box")
+            # Shards would have no spare disk to be rebuilt on.
+            admin(server, "coding", "set", "off")
             yield server
         finally:
             for disk in disks:

@@ -35,6 +35,7 @@ def make_cluster(tmp_path):
         cluster = Cluster(tmp_path / "cluster", config, roles=roles)
         made.append(cluster)
         cluster.start()
+        admin(cluster, "coding", "set", "off")
         s3 = client_of(cluster)
         s3.create_bucket(Bucket="box")
 

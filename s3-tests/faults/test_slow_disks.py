@@ -83,6 +83,7 @@ def make_cluster(tmp_path):
                 cluster.nodes.remove(node)
 
             cluster.start()
+            admin(cluster, "coding", "set", "off")
             client_of(cluster).create_bucket(Bucket="box")
             wait_until("containers with three replicas", lambda: has_three_replicas(cluster), 60)
             return cluster

@@ -25,7 +25,7 @@ from harness.waiting import wait_until
 
 DIRECTORIES = pathlib.Path(__file__).with_name("directories")
 # The feature level of each directory.
-RELEASES = {"0.0.0": 1, "0.1.0": 2}
+RELEASES = {"0.0.0": 1, "0.1.0": 2, "0.2.0": 3}
 NEWEST_LEVEL = max(RELEASES.values())
 KEPT_CONFIG = merged(SMALL_SIZES, {"node": {"name": "kept"}})
 PREVIOUS = os.environ.get("FERROZONE_PREVIOUS_BIN")
@@ -266,7 +266,7 @@ def test_nodes_go_forward_back_and_forward_under_load(mixed):
         for group in ("om", "scm"):
             are_equal = lambda group=group: state_hash(group, "a") == state_hash(group, "b")
             wait_until("equal state hashes", are_equal, DEADLINE_S)
-    wait_until("a refusal", lambda: refusal_to_finalize("leader of SCM runs a program from before"))
+    wait_until("a refusal", lambda: refusal_to_finalize("runs an older"))
     replace("bc", binary())
 
     # A follower with the old program gets a snapshot from a leader with the new one.

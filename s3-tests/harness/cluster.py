@@ -53,6 +53,7 @@ ONE_PROCESS_ONLY = [
     ("test_scrub.py", "damages the one copy there is, or starts the clusters that it needs"),
     ("test_revocation.py", "starts the cluster that it needs"),
     ("test_temporary.py", "starts the servers that it needs"),
+    ("test_erasure_coding.py", "starts the servers and clusters that it needs"),
     ("test_disk_set.py", "starts the servers that it needs"),
     ("test_upgrade.py", "opens the directories of single servers, or starts its own cluster"),
     ("test_slow_disks.py", "starts the clusters that it needs"),

@@ -47,6 +47,10 @@ def is_cluster():
     return os.environ.get("FERROZONE_TRANSPORT") == "cluster"
 
 
+def is_coded():
+    return os.environ.get("FERROZONE_TRANSPORT") == "coded"
+
+
 def make(directory, config=None, environment=None):
     """Makes the server under test: one process, or a cluster that is started, stopped and killed in
     the same way.
@@ -55,6 +59,12 @@ def make(directory, config=None, environment=None):
         from harness.cluster import Cluster
 
         return Cluster(directory, config, environment)
+    if is_coded():
+        from harness.disk_set import DiskServer
+
+        disks = [pathlib.Path(directory, name) for name in ("data", "d2", "d3", "d4", "d5", "d6")]
+        config = merged({"scm": {"coding_delay": "0s"}}, config or {})
+        return DiskServer(directory, disks, config, environment)
     return Server(directory, config, environment)
 
 

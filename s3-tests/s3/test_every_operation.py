@@ -353,6 +353,7 @@ def admin_requests(root):
         "SetBucketQuota": {"bytes": 1},
         "SetDefaultReplication": {"bucket": bucket, "replication": "One"},
         "SetFailureDomain": {"domain": "rack"},
+        "SetCoding": {"choice": "auto"},
     }
 
     requests = {}

@@ -5,6 +5,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wire::block::Replication;
 use wire::clock::UnixMs;
+use wire::erasure::ErasureCode;
 use wire::ids::{ContainerId, LocalId};
 use wire::names::{BucketName, KeyName};
 use wire::om::{EncryptionKeyChange, EncryptionKeyInfo, ListEncryptionKeys};
@@ -140,4 +141,8 @@ pub struct BlockLocation {
     pub health: Vec<ContainerHealth>,
     /// Its replicas.
     pub replicas: Vec<ReplicaInfo>,
+    /// The container's erasure code, if its replicas are shards. Shard (j + `local`) mod n holds
+    /// piece j of the block, and the pieces from the number of data shards on are parity.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub code: Option<ErasureCode>,
 }

@@ -5,10 +5,11 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wire::clock::UnixMs;
 use wire::domain::SetFailureDomain;
+use wire::erasure::{GetCoding, SetCoding};
 use wire::ids::{ContainerId, DatanodeId};
 use wire::operator::{
-    ContainerDetails, ContainerHealth, DatanodeInfo, GetRepair, GetScmOverview, ListDatanodes,
-    ListPipelines, PipelineInfo, RepairInfo, ReplicationRaised, ScmOverview,
+    CodingInfo, ContainerDetails, ContainerHealth, DatanodeInfo, GetRepair, GetScmOverview,
+    ListDatanodes, ListPipelines, PipelineInfo, RepairInfo, ReplicationRaised, ScmOverview,
 };
 use wire::scm::ContainerState;
 
@@ -21,6 +22,16 @@ impl Endpoint for GetScmOverview {
 
 impl Endpoint for SetFailureDomain {
     const ROUTE: (Method, &str) = (Method::PUT, "/api/v1/scm/failure-domain");
+    type Response = ();
+}
+
+impl Endpoint for GetCoding {
+    const ROUTE: (Method, &str) = (Method::GET, "/api/v1/coding");
+    type Response = CodingInfo;
+}
+
+impl Endpoint for SetCoding {
+    const ROUTE: (Method, &str) = (Method::PUT, "/api/v1/coding");
     type Response = ();
 }
 

@@ -7,8 +7,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wire::group::GroupInfo;
 use wire::operator::{
-    DamagedKeyDeleted, DamagedRows, DatanodeInfo, DeleteDamagedKey, OmOverview, RepairInfo,
-    ScmOverview,
+    CodingInfo, DamagedKeyDeleted, DamagedRows, DatanodeInfo, DeleteDamagedKey, OmOverview,
+    RepairInfo, ScmOverview,
 };
 
 use crate::Endpoint;
@@ -86,6 +86,9 @@ pub struct ClusterStatus {
     /// Set if this is one server with several disks. Each of them is then a datanode.
     #[serde(default)]
     pub disk_set: Option<DiskSetStatus>,
+    /// The erasure code, and how data is stored.
+    #[serde(default)]
+    pub coding: Option<CodingInfo>,
 }
 
 /// What a server with several disks knows about them.

@@ -46,6 +46,7 @@ fn join(bucket: &str, key: &str, blocks: KeyBlocks, details: Vec<ContainerDetail
             state: container.map(|container| container.state),
             health: container.map(|container| container.health.clone()).unwrap_or_default(),
             replicas: container.map(|container| container.replicas.clone()).unwrap_or_default(),
+            code: container.and_then(|container| container.replication.code()),
         });
         start += entry.length;
     }

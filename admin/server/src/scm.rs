@@ -8,6 +8,7 @@ use admin_api::{
     RaiseReplication, RecommissionDatanode, StartMaintenance,
 };
 use wire::domain::SetFailureDomain;
+use wire::erasure::{GetCoding, SetCoding};
 use wire::ids::{ContainerId, DatanodeId, LocalId};
 use wire::operator::{
     self, ContainerDetails, DamageScope, DatanodeChange, DatanodeInfo, GetContainers, GetRepair,
@@ -33,6 +34,8 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(AdminContext::scm::<ListDatanodes>),
         Route::new(AdminContext::scm::<ListPipelines>),
         Route::new(AdminContext::scm::<SetFailureDomain>),
+        Route::new(AdminContext::scm::<GetCoding>),
+        Route::new(AdminContext::scm::<SetCoding>),
         Route::new(get_repair),
         Route::new(get_datanode),
         Route::new(decommission),
@@ -218,12 +221,10 @@ fn has_only_replica_on(container: &ContainerDetails, datanode: DatanodeId) -> bo
             )
     };
 
-    let mut valid = container.replicas.iter().filter(is_valid);
-    let is_there =
-        container.replicas.iter().filter(is_valid).any(|replica| replica.datanode == datanode);
-    !is_gone
-        && is_there
-        && !valid.any(|replica| replica.datanode != datanode && is_readable(replica))
+    let valid = container.replicas.iter().filter(is_valid);
+    let is_there = valid.clone().any(|replica| replica.datanode == datanode);
+    let others = valid.filter(|replica| replica.datanode != datanode && is_readable(replica));
+    !is_gone && is_there && ReplicaInfo::count_distinct(others) < container.replication.needed()
 }
 
 async fn add_keys(

@@ -17,6 +17,7 @@ use futures_util::join;
 use tokio::time::timeout;
 use wire::block::Replication;
 use wire::clock::{self, UnixMs};
+use wire::erasure::GetCoding;
 use wire::group::{GroupInfo, MemberRole};
 use wire::operator::{
     DamagedRow, DatanodeInfo, GetLifecyclePaused, GetOmOverview, GetRepair, GetScmOverview,
@@ -69,6 +70,8 @@ pub(crate) async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<Clust
     let scm_group = join(scm_group, with_timeout(context.scm(ListWorkers {})));
     let om = with_timeout(context.om(GetOmOverview {}));
     let scm = with_timeout(context.scm(GetScmOverview {}));
+    // An SCM from before 0.2.0 does not know this call.
+    let scm = join(with_timeout(context.scm(GetCoding {})), scm);
     let datanodes = with_timeout(context.scm(ListDatanodes {}));
     let repair = with_timeout(crate::scm::get_repair(context, GetRepair {}));
     let damage = with_timeout(damage::find(context, KEYS_NAMED_MAX));
@@ -78,7 +81,7 @@ pub(crate) async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<Clust
     let paused = join(paused, with_timeout(upgrade::problem(context)));
     let ((om_group, (scm_group, workers)), om, scm, datanodes, repair, paused, lifecycle, damage) =
         join!(join(om_group, scm_group), om, scm, datanodes, repair, paused, lifecycle, damage);
-    let ((lifecycle, restore), (paused, upgrade)) = (lifecycle, paused);
+    let ((lifecycle, restore), (paused, upgrade), (coding, scm)) = (lifecycle, paused, scm);
 
     let mut problems = unresponsive_services(&[
         ("om", om_group.as_ref().err()),
@@ -145,6 +148,7 @@ pub(crate) async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<Clust
         damage: damage.ok(),
         summary: String::new(),
         disk_set: context.disk_set(),
+        coding: coding.ok(),
     };
     Ok(diagnose(status, &paused, clock::now_ms(), context.disk_full_percent))
 }
@@ -332,7 +336,10 @@ fn check_containers(
     let outlook = |promise: &str| repair_outlook(paused, Some(repair), promise);
     if repair.missing > 0 {
         problems.push(critical(
-            count(repair.missing, "cannot be read: no whole replica is reachable"),
+            count(
+                repair.missing,
+                "cannot be read: no whole replica is reachable, or too few shards",
+            ),
             "bring back the datanodes or disks that hold them: ferrozone admin container list \
              --health missing",
         ));
@@ -774,6 +781,7 @@ pub(crate) mod tests {
             damage: None,
             summary: String::new(),
             disk_set: None,
+            coding: Default::default(),
         }
     }
 

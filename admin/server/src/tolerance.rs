@@ -10,11 +10,15 @@ use std::collections::BTreeMap;
 use admin_api::{ClusterStatus, DiskSetStatus, Problem};
 use wire::block::Replication;
 use wire::domain::{DomainId, FailureDomain};
+use wire::erasure::ErasureCode;
 use wire::group::{GroupInfo, MemberInfo, MemberRole};
 use wire::operator::{DatanodeInfo, LivenessInfo, OperationalInfo, RepairInfo};
 use wire::scm::DiskReport;
 
 use crate::wording::{size, warning};
+
+/// How the sentence begins if data and metadata survive the loss of two disks.
+const TWO_DISKS: &str = "Any two disks may fail";
 
 /// What may fail, and how much space is usable.
 pub(crate) struct Tolerance {
@@ -39,9 +43,28 @@ pub(crate) fn summary(status: &ClusterStatus) -> String {
     let metadata = match metadata_losses(status) {
         None | Some(0) => "",
         Some(1) => " The metadata survives the loss of one disk at a time.",
+        Some(_) if sentence.starts_with(TWO_DISKS) => "",
         Some(_) => " The metadata survives the loss of any two disks.",
     };
-    format!("{sentence}; {free} of {capacity} usable space is free.{metadata}")
+    let coding = status.coding.as_ref().zip(active_code(status)).map(|(coding, code)| {
+        format!(" That assumes {code} on {} of raw space.", size(coding.raw_bytes))
+    });
+    let coding = coding.unwrap_or_default();
+    format!("{sentence}; {free} of {capacity} usable space is free.{coding}{metadata}")
+}
+
+/// Returns the code that new data gets.
+fn active_code(status: &ClusterStatus) -> Option<ErasureCode> {
+    let has_replicas = status.om.as_ref()?.default_replication == Replication::Three;
+    status.coding.as_ref().filter(|coding| has_replicas && coding.hold.is_none())?.code
+}
+
+/// Whether all data with several replicas survives the loss of two disks, and new data will.
+fn data_survives_two(status: &ClusterStatus) -> bool {
+    status.coding.as_ref().is_some_and(|coding| {
+        let mut redundant = coding.stored.iter().filter(|it| it.replication != Replication::One);
+        coding.code.is_none_or(|code| code.parity() >= 2) && redundant.all(|it| it.disk_losses >= 2)
+    })
 }
 
 /// Returns how many disks of a server may fail at once before OM or SCM loses its majority. Returns
@@ -103,6 +126,9 @@ pub(crate) fn assess(status: &ClusterStatus) -> Option<Tolerance> {
             "Either disk may fail without loss of data{except}; the server then waits for an \
              operator"
         )
+    } else if metadata_losses(status) >= Some(2) && data_survives_two(status) {
+        survives = Some(widest);
+        format!("{TWO_DISKS}{except}")
     } else if is_lone_server(status) {
         survives = Some(widest);
         format!("Any one disk may fail{except}")
@@ -111,8 +137,18 @@ pub(crate) fn assess(status: &ClusterStatus) -> Option<Tolerance> {
         format!("Any one disk may fail{except}, but a whole node must not")
     };
 
-    let [free_bytes, capacity_bytes] =
-        [available, capacities].map(|sizes| usable_bytes(sizes, replicas));
+    let usable = |sizes, bytes| match active_code(status) {
+        // Each disk takes one shard of a container, and each domain as many as may be lost.
+        Some(code) => {
+            let (shards, disks) =
+                (code.shards().into(), domain_sizes(status, FailureDomain::Disk, bytes));
+            let shard_bytes = usable_bytes(sizes, shards, code.parity().into());
+            shard_bytes.min(usable_bytes(disks, shards, 1)) * u64::from(code.data())
+        }
+        None => usable_bytes(sizes, replicas, 1),
+    };
+    let free_bytes = usable(available, |disk| disk.available_bytes);
+    let capacity_bytes = usable(capacities, |disk| disk.capacity_bytes);
     Some(Tolerance { sentence, is_reduced, survives, free_bytes, capacity_bytes })
 }
 
@@ -260,14 +296,15 @@ pub(crate) fn voter_problem(status: &ClusterStatus, group: &GroupInfo) -> Option
     })
 }
 
-/// Returns how many bytes of objects fit if each has `replicas` in different domains, or one in
-/// each if there are fewer. The others may be too small to match all of a large domain.
-fn usable_bytes(mut sizes: Vec<u64>, replicas: usize) -> u64 {
+/// Returns how many bytes fit if each has `replicas`, of which one domain holds at most `per_domain`.
+/// With too few domains there are fewer replicas. The others may be too small to match all of a
+/// large domain.
+fn usable_bytes(mut sizes: Vec<u64>, replicas: usize, per_domain: usize) -> u64 {
     sizes.sort_unstable_by(|a, b| b.cmp(a));
-    let replicas = replicas.min(sizes.len());
+    let replicas = replicas.min(sizes.len() * per_domain);
     let without_largest =
-        |count: usize| sizes[count..].iter().sum::<u64>() / (replicas - count) as u64;
-    (0..replicas).map(without_largest).min().unwrap_or(0)
+        |count: usize| sizes[count..].iter().sum::<u64>() / (replicas - count * per_domain) as u64;
+    (0..replicas.div_ceil(per_domain)).map(without_largest).min().unwrap_or(0)
 }
 
 /// Returns the problems of a server with several disks.
@@ -465,11 +502,11 @@ mod tests {
 
     #[test]
     fn a_large_disk_counts_only_as_far_as_the_others_match_it() {
-        assert_eq!(usable_bytes(vec![90; 4], 3), 120);
-        assert_eq!(usable_bytes(vec![10, 1000, 10], 3), 10);
-        assert_eq!(usable_bytes(vec![10, 1000, 10, 10], 3), 15);
-        assert_eq!(usable_bytes(vec![10, 1000], 3), 10);
-        assert_eq!(usable_bytes(vec![10, 1000], 1), 1010);
-        assert_eq!(usable_bytes(Vec::new(), 3), 0);
+        assert_eq!(usable_bytes(vec![90; 4], 3, 1), 120);
+        assert_eq!(usable_bytes(vec![10, 1000, 10], 3, 1), 10);
+        assert_eq!(usable_bytes(vec![10, 1000, 10, 10], 3, 1), 15);
+        assert_eq!(usable_bytes(vec![10, 1000], 3, 1), 10);
+        assert_eq!(usable_bytes(vec![10, 1000], 1, 1), 1010);
+        assert_eq!(usable_bytes(Vec::new(), 3, 1), 0);
     }
 }

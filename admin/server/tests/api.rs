@@ -97,7 +97,9 @@ fn container(id: u64) -> ContainerDetails {
             used_bytes: 9,
             block_count: 1,
             deletion_done: 0,
+            shard: None,
         }],
+        stored_as: None,
     }
 }
 
@@ -359,6 +361,8 @@ impl ScmService for FakeServices {
                     .map(|id| container(id.0))
                     .collect(),
             ),
+            Q::GetCoding(_) => ScmReply::GetCoding(Default::default()),
+            Q::SetCoding(_) => ScmReply::SetCoding(()),
             Q::SetFailureDomain(_) => ScmReply::SetFailureDomain(()),
             Q::CloseContainer(_) => ScmReply::CloseContainer(()),
             Q::RaiseReplication(_) => {
@@ -694,6 +698,8 @@ const CALLS: &[(&str, &str, &str, &str, &str)] = &[
         r#"{"domain":"rack"}"#,
         "scm SetFailureDomain",
     ),
+    ("GET", "/api/v1/coding", "/api/v1/coding", "", "scm GetCoding"),
+    ("PUT", "/api/v1/coding", "/api/v1/coding", r#"{"choice":"rs-4-2"}"#, "scm SetCoding"),
     ("GET", "/api/v1/datanodes", "/api/v1/datanodes", "", "scm ListDatanodes"),
     ("GET", "/api/v1/datanodes/{id}", "/api/v1/datanodes/d1", "", "scm ListDatanodes"),
     (
@@ -1199,7 +1205,10 @@ async fn status_says_the_worst_first() {
 
     let found = status(api.call("GET", "/api/v1/status", "").await.1);
     let words: Vec<&str> = found.problems.iter().map(|problem| problem.what.as_str()).collect();
-    assert_eq!(words[0], "1 container cannot be read: no whole replica is reachable");
+    assert_eq!(
+        words[0],
+        "1 container cannot be read: no whole replica is reachable, or too few shards"
+    );
     for part in [
         "om: 1 of 3 voters does not answer its leader: m3",
         "datanode d1 is dead: silent for 61 s, 7 containers",

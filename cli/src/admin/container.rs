@@ -229,14 +229,11 @@ fn problems(replica: &ReplicaInfo) -> String {
 fn list_text(containers: &[ContainerDetails], now_ms: UnixMs) -> String {
     let rows = containers.iter().map(|container| {
         let used = container.replicas.iter().map(|replica| replica.used_bytes).max().unwrap_or(0);
+        let used = used * container.replication.needed() as u64;
         vec![
             container.container.to_string(),
             word(&container.state),
-            format!(
-                "{} of {}",
-                valid_replica_count(container),
-                replica_count(container.replication)
-            ),
+            replica_counts(container),
             size(used),
             ago(container.created_ms, now_ms),
             health_text(&container.health),
@@ -247,32 +244,30 @@ fn list_text(containers: &[ContainerDetails], now_ms: UnixMs) -> String {
     table(&[">id", "state", ">replicas", ">used", "opened", "health", "datanodes"], rows)
 }
 
-/// Returns the number of replicas that count.
-fn valid_replica_count(container: &ContainerDetails) -> usize {
-    container
-        .replicas
-        .iter()
-        .filter(|replica| replica.state == "valid" && !replica.is_unhealthy)
-        .count()
+/// Describes how many of a container's replicas count: `2 of 3`, or `5 of 6 (rs-4-2)`.
+fn replica_counts(container: &ContainerDetails) -> String {
+    let valid = container.replicas.iter().filter(|it| it.state == "valid" && !it.is_unhealthy);
+    let count = ReplicaInfo::count_distinct(valid);
+    let code = container.replication.code().map(|code| format!(" ({code})")).unwrap_or_default();
+    format!("{count} of {}{code}", replica_count(container.replication))
 }
 
 fn show_text(container: &ContainerDetails, now_ms: UnixMs) -> String {
+    let stored_as = container.stored_as.map(|id| format!(" (stored as {id})")).unwrap_or_default();
     let head = fields(&[
-        ("container", container.container.to_string()),
+        ("container", format!("{}{stored_as}", container.container)),
         ("state", word(&container.state)),
         ("health", health_text(&container.health)),
-        (
-            "replicas",
-            format!(
-                "{} of {}",
-                valid_replica_count(container),
-                replica_count(container.replication)
-            ),
-        ),
+        ("replicas", replica_counts(container)),
         ("pipeline", container.pipeline.to_string()),
         ("opened", ago(container.created_ms, now_ms)),
     ]);
     format!("{head}\n{}", replica_table(&container.replicas))
+}
+
+/// Adds the number of a replica's shard to the name of its datanode.
+pub(super) fn with_shard(node: String, replica: &ReplicaInfo) -> String {
+    replica.shard.map_or(node.clone(), |shard| format!("{node} (shard {shard})"))
 }
 
 /// Shows the replicas with disk and health.
@@ -281,7 +276,7 @@ pub(super) fn replica_table(replicas: &[ReplicaInfo]) -> String {
         let problems = problems(replica);
         let sealed = if replica.is_sealed { "sealed" } else { "open" };
         vec![
-            node(replica),
+            with_shard(node(replica), replica),
             short(&replica.datanode),
             replica.disk.clone(),
             if problems.is_empty() { "good".to_owned() } else { problems },
@@ -332,6 +327,7 @@ mod tests {
             used_bytes: 3 << 30,
             block_count: 12,
             deletion_done: 0,
+            shard: None,
         }
     }
 
@@ -348,6 +344,7 @@ mod tests {
                 replica("d2", "copying", LivenessInfo::Live),
                 replica("", "valid", LivenessInfo::Dead),
             ],
+            stored_as: None,
         }
     }
 
@@ -356,7 +353,7 @@ mod tests {
         assert_eq!(
             list_text(&[container()], 7_200_000),
             "ID  STATE   REPLICAS     USED  OPENED   HEALTH            DATANODES\n17  closed    \
-             2 of 3  3.0 GiB  2 h ago  under replicated  d1, d2 (copying), 000000d1 (dead)\n"
+             1 of 3  3.0 GiB  2 h ago  under replicated  d1, d2 (copying), 000000d1 (dead)\n"
         );
     }
 

@@ -5,7 +5,7 @@ use admin_api::{BlockLocation, KeyLocation, LocateKey};
 use wire::clock::{self, UnixMs};
 use wire::names::{BucketName, KeyName};
 
-use super::container::{health_text, replicas_text};
+use super::container::{health_text, replicas_text, with_shard};
 use super::{CliContext, word};
 use crate::show::{ago, fields, replicas, short, size, table};
 
@@ -27,12 +27,16 @@ pub(super) async fn run(
 }
 
 fn text(key: &KeyLocation, now_ms: UnixMs) -> String {
+    let is_coded = key.blocks.iter().any(|block| block.code.is_some());
     let head = fields(&[
         ("key", format!("s3://{}/{}", key.bucket, key.key)),
         ("size", size(key.size)),
         ("etag", key.etag.clone()),
         ("written", ago(key.modified_ms, now_ms)),
-        ("replication", replicas(key.replication)),
+        (
+            "replication",
+            if is_coded { "erasure-coded".to_owned() } else { replicas(key.replication) },
+        ),
     ]);
     if key.blocks.is_empty() {
         return format!("{head}\nIt has no blocks: it is empty.\n");
@@ -47,7 +51,7 @@ fn text(key: &KeyLocation, now_ms: UnixMs) -> String {
 /// Returns a row for each replica. What they share is only in the first row.
 fn block_rows(block: &BlockLocation) -> Vec<Vec<String>> {
     let state = match &block.state {
-        Some(state) => word(state),
+        Some(state) => block.code.map_or(word(state), |code| format!("{}, {code}", word(state))),
         None => "unknown to scm".to_owned(),
     };
     let shared = [
@@ -75,7 +79,7 @@ fn block_rows(block: &BlockLocation) -> Vec<Vec<String>> {
             .trim_matches(['(', ')'])
             .to_owned();
         let health = if problems.is_empty() { "good".to_owned() } else { problems };
-        first.into_iter().chain([node, replica.disk.clone(), health]).collect()
+        first.into_iter().chain([with_shard(node, replica), replica.disk.clone(), health]).collect()
     });
     lines.collect()
 }
@@ -105,6 +109,7 @@ mod tests {
             used_bytes: 0,
             block_count: 0,
             deletion_done: 0,
+            shard: None,
         };
         let block = |start, state, replicas| BlockLocation {
             start,
@@ -114,6 +119,7 @@ mod tests {
             state,
             health: vec![ContainerHealth::Healthy],
             replicas,
+            code: None,
         };
         let replicas = vec![replica("d1", LivenessInfo::Live), replica("d2", LivenessInfo::Dead)];
 

@@ -6,7 +6,7 @@
 //!   `membership`: adding and removing members. `datanode`, `container`, `repair`, `locate`
 //!   (`where`), `damage`: one resource each. `access`: who may do what. `encryption_key`: keys of
 //!   the built-in key service. `workers`: background jobs. `reconcile`: orphans and restores.
-//!   `upgrade`: versions and the feature level.
+//!   `upgrade`: versions and the feature level. `coding`: the erasure code.
 //!   `scrub`: verifying disks. `failure_domain`: what holds at most one replica. `iam`: accounts,
 //!   users, groups, policies and access keys.
 //!
@@ -23,6 +23,7 @@
 
 mod access;
 mod backup;
+mod coding;
 pub(crate) mod container;
 mod damage;
 mod datanode;
@@ -133,6 +134,9 @@ enum AdminCommand {
         /// The new failure domain. After this choice it no longer rises by itself.
         domain: Option<failure_domain::DomainArg>,
     },
+    /// Show or choose the erasure code, by which data takes less space than as three replicas.
+    #[command(subcommand)]
+    Coding(coding::CodingCommand),
     /// Verify all data on all disks, and show when each disk was last verified.
     #[command(subcommand)]
     Scrub(scrub::ScrubCommand),
@@ -218,6 +222,7 @@ pub(crate) async fn run(args: AdminArgs) -> anyhow::Result<ExitCode> {
         AdminCommand::Pipeline(command) => repair::run_pipeline(&context, command).await?,
         AdminCommand::Repair => repair::run(&context).await?,
         AdminCommand::FailureDomain { domain } => failure_domain::run(&context, domain).await?,
+        AdminCommand::Coding(command) => coding::run(&context, command).await?,
         AdminCommand::Scrub(command) => return scrub::run(&context, command).await,
         AdminCommand::Where { object, version_id } => {
             locate::run(&context, object, version_id).await?;

@@ -75,11 +75,16 @@ fn overview(status: &ClusterStatus) -> Vec<(&'static str, String)> {
         lines.push((
             "keys",
             format!(
-                "{} in {}, {}; new ones on {}",
+                "{} in {}, {}; new ones on {}{}",
                 count(om.keys, "key"),
                 count(om.buckets, "bucket"),
                 size(om.bytes),
-                replicas(om.default_replication)
+                replicas(om.default_replication),
+                if status.coding.as_ref().is_some_and(|coding| coding.code.is_some()) {
+                    ", or coded"
+                } else {
+                    ""
+                }
             ),
         ));
     }
@@ -102,6 +107,8 @@ fn overview(status: &ClusterStatus) -> Vec<(&'static str, String)> {
             lines.push(("placement", format!("the failure domain is {}", scm.failure_domain)));
         }
     }
+
+    lines.extend(status.coding.as_ref().and_then(super::coding::line).map(|line| ("coding", line)));
 
     if let Some(repair) = &status.repair {
         let parts = [
@@ -253,6 +260,7 @@ pub(super) mod tests {
             damage: None,
             summary: String::new(),
             disk_set: None,
+            coding: Default::default(),
         };
 
         assert_eq!(

@@ -36,6 +36,7 @@ tlsSecret: ""
 server:
   storage:
     # With three or more volumes, any one of them may fail, and a third of the space is usable.
+    # With four or more, erasure coding makes that a half to two thirds.
     volumes: 1
     size: 20Gi
     # Empty for the default StorageClass.

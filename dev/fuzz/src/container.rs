@@ -34,7 +34,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
         container,
         generation,
         replication: Replication::Three,
-        replica_index: 0,
+        shard: None,
         is_copy: false,
         cluster: ClusterId(Uuid::nil()),
         salt,

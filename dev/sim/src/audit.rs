@@ -11,12 +11,16 @@
 //!               are repaired (G2)
 //! ```
 //!
+//! A shard counts as a replica that holds its piece of each block.
+//!
 //! Some things must hold all the time and are watched during the load. Datanodes execute no
 //! commands for other generations of a replica. Terms and votes never go back. In a gentle run no
 //! replica is left out. Read-backs and repairs find only the damage that was done on purpose.
 //!
-//! Not here: the answers given during the load (crate `checker`), failure domains (`domains`).
+//! Not here: the answers given during the load (crate `checker`), failure domains (`domains`),
+//! what only erasure coding must do (`coding`).
 
+pub(crate) mod coding;
 pub(crate) mod domains;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,11 +29,13 @@ use std::time::Duration;
 
 use checker::{Condition, OpRequest, OpResponse, ReadVersions};
 use client::service::{call_om, call_scm};
+use client::stripe::Stripe;
 use platform::node::{self, NodeIndex};
 use wire::group::{GroupInfo, MemberRole};
-use wire::ids::{BlockId, ContainerId, DatanodeId, LocalId};
+use wire::ids::{BlockId, ContainerId, DatanodeId, Generation, LocalId};
 use wire::operator::{
     ContainerDetails, ContainerHealth, GetGroup, ListContainerKeys, ListContainers, PAGE_MAX,
+    ReplicaInfo,
 };
 use wire::scm::ContainerState;
 
@@ -61,11 +67,19 @@ pub(crate) async fn audit(run: &Rc<Run>) {
     reads(run).await;
     within(run, "state machines differ", CONVERGENCE_TIMEOUT, converged).await;
     within(run, "redundancy is not restored", REPAIR_TIMEOUT, redundancy).await;
+    if run.mode.coding {
+        within(run, "conversions have not ended", REPAIR_TIMEOUT, coding::converted).await;
+        coding::decommission(run).await;
+    }
     if run.cluster.machines().is_some() {
         within(run, "replicas share a failure domain", REPAIR_TIMEOUT, domains::spread).await;
     }
     within(run, "replicas are not whole", REPAIR_TIMEOUT, intact).await;
     within(run, "space is not reclaimed", REPAIR_TIMEOUT, space).await;
+    if run.mode.coding {
+        within(run, "conversions have not ended", REPAIR_TIMEOUT, coding::converted).await;
+        within(run, "shards do not match their code", REPAIR_TIMEOUT, coding::encoded).await;
+    }
     reads(run).await;
     check_stale_commands(run);
     run.trace.line("audited".to_owned());
@@ -221,6 +235,9 @@ pub(crate) async fn containers(run: &Run) -> Result<Vec<ContainerDetails>, Strin
             ListContainers { after, max: PAGE_MAX, state: None, datanode: None, health: None };
         let page = call_scm(&*scm, request).await.map_err(|error| error.to_string())?;
         let is_last = page.len() < PAGE_MAX as usize;
+        for coded in page.iter().filter_map(|container| container.stored_as) {
+            run.cluster.registry.coding.note_serving(coded);
+        }
         all.extend(page);
         if is_last {
             return Ok(all);
@@ -228,15 +245,41 @@ pub(crate) async fn containers(run: &Run) -> Result<Vec<ContainerDetails>, Strin
     }
 }
 
+/// Returns the id under which datanodes store a container.
+pub(crate) fn stored_id(container: &ContainerDetails) -> ContainerId {
+    container.stored_as.unwrap_or(container.container)
+}
+
+/// Returns the VALID replicas of a container.
+pub(crate) fn valid(container: &ContainerDetails) -> impl Iterator<Item = &ReplicaInfo> {
+    container.replicas.iter().filter(|replica| replica.state == "valid")
+}
+
+/// Whether a replica of the container with this stored id is VALID now.
+async fn is_valid(
+    run: &Run,
+    stored: ContainerId,
+    replica: (DatanodeId, Generation),
+) -> Result<bool, String> {
+    let all = containers(run).await?;
+    let mut replicas = all.iter().filter(|it| stored_id(it) == stored).flat_map(valid);
+    Ok(replicas.any(|it| (it.datanode, it.generation) == replica))
+}
+
 /// Checks that every container is healthy.
 async fn redundancy(run: Rc<Run>) -> Result<(), String> {
     for container in containers(&run).await? {
         let is_fine = match container.state {
             ContainerState::Open | ContainerState::Closed => {
+                let shards = container.replication.code().map_or(0, |code| code.shards());
                 container.health.iter().all(|health| *health == ContainerHealth::Healthy)
+                    && ReplicaInfo::count_distinct(valid(&container)) >= shards.into()
+                    // No shard can be rebuilt from one that is not sealed.
+                    && (container.state == ContainerState::Open
+                        || valid(&container).all(|it| it.is_sealed || it.shard.is_none()))
             }
             ContainerState::Deleted => true,
-            ContainerState::Closing | ContainerState::Deleting => false,
+            ContainerState::Closing | ContainerState::Deleting | ContainerState::Standby => false,
         };
         if !is_fine {
             return Err(format!("{container:?}"));
@@ -292,7 +335,7 @@ async fn space(run: Rc<Run>) -> Result<(), String> {
         }
 
         counted.extend(
-            container.replicas.iter().map(|replica| (replica.datanode, container.container)),
+            container.replicas.iter().map(|replica| (replica.datanode, stored_id(&container))),
         );
         for replica in &container.replicas {
             if replica.state == "valid" && replica.block_count != owned.len() as u64 {
@@ -341,15 +384,16 @@ async fn intact(run: Rc<Run>) -> Result<(), String> {
         }
 
         let OwnedBlocks { blocks: owned, .. } = owned(&run, container.container).await?;
-        for replica in container.replicas.iter().filter(|replica| replica.state == "valid") {
+        for replica in valid(&container) {
             let Some(index) = nodes.get(&replica.datanode).copied() else { continue };
             let Some(datanode) = run.cluster.datanode(index) else { continue };
             for (local, length) in &owned {
-                let block = BlockId { container: container.container, local: *local };
+                let block = BlockId { container: stored_id(&container), local: *local };
+                let length = stored_bytes(&container, replica, *local, *length);
                 let read =
                     node::enter(Some(index), || datanode.read_back(block, replica.generation));
                 let wrong = match read {
-                    Ok(read) if read == *length => continue,
+                    Ok(read) if read == length => continue,
                     Ok(read) => format!("it has {read} bytes, not {length}"),
                     Err(failure) => failure.to_string(),
                 };
@@ -358,7 +402,11 @@ async fn intact(run: Rc<Run>) -> Result<(), String> {
                     "block {block} on node {index}, life {:?}: {wrong}",
                     replica.generation
                 );
-                if run.cluster.is_rotten(container.container) {
+                // The container may have been converted since it was listed.
+                if run.cluster.is_rotten(container.container)
+                    || !is_valid(&run, block.container, (replica.datanode, replica.generation))
+                        .await?
+                {
                     waiting = Err(what);
                     break;
                 }
@@ -372,6 +420,20 @@ async fn intact(run: Rc<Run>) -> Result<(), String> {
         Ok(()) => redundancy(run).await,
         waiting => waiting,
     }
+}
+
+/// Returns how many bytes a replica or a shard stores of a block with this length.
+fn stored_bytes(
+    container: &ContainerDetails,
+    replica: &ReplicaInfo,
+    local: LocalId,
+    length: u64,
+) -> u64 {
+    let Some((code, shard)) = container.replication.code().zip(replica.shard) else {
+        return length;
+    };
+    let stripe = Stripe { code, local, length };
+    stripe.stored_bytes(stripe.piece_in(shard))
 }
 
 /// Watches what read-backs and repairs find. Repair completes a VALID replica that a bug has left
@@ -392,21 +454,16 @@ pub(crate) async fn watch_read_backs(run: Rc<Run>) {
 
 /// Returns a block that a VALID replica lacked although it is still live and nobody damaged it.
 async fn lost_block(run: &Run, lacking: &LackingBlocks) -> Option<LocalId> {
-    if run.cluster.is_rotten(lacking.container) {
+    let origin = run.cluster.registry.coding.origin_of(lacking.container);
+    if run.cluster.is_rotten(origin) {
         return None;
     }
     // OM is asked first, because a replica is left out before a block that it lacks is committed.
-    let live = owned(run, lacking.container).await.ok()?.blocks;
+    let live = owned(run, origin).await.ok()?.blocks;
     let local = lacking.blocks.iter().copied().find(|local| live.contains_key(local))?;
 
-    let all = containers(run).await.ok()?;
-    let container = all.iter().find(|details| details.container == lacking.container)?;
-    let datanode = run.cluster.datanode(lacking.node)?.id();
-    let is_valid = container.replicas.iter().any(|replica| {
-        (replica.datanode, replica.generation) == (datanode, lacking.generation)
-            && replica.state == "valid"
-    });
-    is_valid.then_some(local)
+    let replica = (run.cluster.datanode(lacking.node)?.id(), lacking.generation);
+    is_valid(run, lacking.container, replica).await.ok()?.then_some(local)
 }
 
 fn check_stale_commands(run: &Run) {

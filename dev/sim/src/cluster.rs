@@ -25,6 +25,7 @@ use std::time::Duration;
 
 use checker::History;
 use client::failover::{OmClient, Routing, ScmClient};
+use client::key_writer::CodingLimits;
 use client::service::{DatanodeService, Datanodes, OmService, ScmService, call_om, call_scm};
 use consensus::{PeerTransport, ReplicaConfig};
 use datanode::extent::{ContainerHeader, PAGE_BYTES as PAGE};
@@ -124,6 +125,10 @@ pub(crate) struct NodeSettings {
     check_period_ms: u64,
     /// Whether the disks of the first datanode can punch holes.
     can_punch: bool,
+    /// How long a closed container keeps its replicas. None for the default, which is an hour.
+    coding_delay_ms: Option<u64>,
+    /// Which bodies gateways code as they write them. None if they code none.
+    coded_writes: Option<CodingLimits>,
 }
 
 impl NodeSettings {
@@ -140,6 +145,8 @@ impl NodeSettings {
             session_silence_ms: rng.random_range(75_000..150_000),
             check_period_ms: 24 * 3600 * 1000,
             can_punch: true,
+            coding_delay_ms: None,
+            coded_writes: None,
         }
     }
 
@@ -147,6 +154,11 @@ impl NodeSettings {
     pub(crate) fn prepare_for_rot(&mut self, rng: &mut ChaCha8Rng) {
         self.check_period_ms = rng.random_range(60_000..400_000);
         self.can_punch = rng.random_ratio(3, 4);
+    }
+
+    /// Lets scrub come round soon, because only it finds damage in the trailer of an extent.
+    pub(crate) fn prepare_for_rot_of_shards(&mut self, rng: &mut ChaCha8Rng) {
+        self.check_period_ms = rng.random_range(60_000..120_000);
     }
 
     /// Postpones the death of silent datanodes, for runs in which no node may be given up.
@@ -189,6 +201,23 @@ impl ClusterShape {
             machines: None,
             knobs: NodeSettings::draw(rng),
         }
+    }
+
+    /// Draws enough datanodes for a code. Shortens the delays, so that containers are converted,
+    /// shards are rebuilt and blocks are deleted within the first minute.
+    pub(crate) fn prepare_for_coding(&mut self, rng: &mut ChaCha8Rng) {
+        self.datanodes = rng.random_range(4..=GATEWAY_FIRST - DATANODE_FIRST);
+        let knobs = &mut self.knobs;
+        knobs.container_bytes_max = knobs.container_bytes_max.min(8 << 20);
+        knobs.block_bytes_max = knobs.container_bytes_max / 4;
+        knobs.repair_delay_ms = rng.random_range(1000..8000);
+        knobs.dead_silence_ms = rng.random_range(8000..16_000);
+        knobs.delete_grace_ms = rng.random_range(20_000..35_000);
+        knobs.coding_delay_ms = Some(rng.random_range(0..5000));
+        knobs.coded_writes = Some(CodingLimits {
+            body_bytes_min: *[1, 100_000].choose(rng).unwrap_or(&1),
+            memory_bytes: *[3 << 20, 32 << 20].choose(rng).unwrap_or(&(32 << 20)),
+        });
     }
 }
 
@@ -584,7 +613,7 @@ impl Cluster {
                 DATANODE_FIRST..GATEWAY_FIRST => {
                     open_datanode(index, address, disks, &knobs, datanodes, scm).await
                 }
-                _ => open_gateway(om, datanodes, history, knobs.readable_ms()).await,
+                _ => open_gateway(om, datanodes, history, &knobs).await,
             }
         }
     }
@@ -757,9 +786,10 @@ async fn open_gateway(
     om: Arc<dyn OmService>,
     datanodes: Arc<Datanodes>,
     history: Arc<Mutex<History>>,
-    readable_ms: u64,
+    knobs: &NodeSettings,
 ) -> Result<StartedNode, Failure> {
-    let gateway = SimulatedGateway::open(om, datanodes, history, readable_ms).await;
+    let (readable_ms, coded_writes) = (knobs.readable_ms(), knobs.coded_writes);
+    let gateway = SimulatedGateway::open(om, datanodes, history, readable_ms, coded_writes).await;
     // OM may not be reachable yet, so the start is retried.
     let gateway = gateway.map_err(|error| Failure::new(Status::Retry, error.to_string()))?;
     Ok(StartedNode { services: NodeServices::default(), gateway: Some(gateway) })
@@ -791,6 +821,7 @@ async fn open_meta(
         ..ReplicaConfig::default()
     };
 
+    let defaults = ScmConfig::new(PathBuf::new(), CLUSTER);
     let scm_config = ScmConfig {
         disk: Some(disk(1)),
         replica: place.clone(),
@@ -800,7 +831,8 @@ async fn open_meta(
         dead_silence_ms: knobs.dead_silence_ms,
         log_segment_bytes: knobs.log_segment_bytes,
         cache_bytes: CACHE_BYTES,
-        ..ScmConfig::new(PathBuf::new(), CLUSTER)
+        coding_delay_ms: knobs.coding_delay_ms.unwrap_or(defaults.coding_delay_ms),
+        ..defaults
     };
     let scm_role = Scm::open(scm_config).await.map_err(|error| start_failure(&error))?;
 
@@ -841,6 +873,7 @@ async fn open_datanode(
         container_bytes_max: knobs.container_bytes_max,
         growth_step: GROWTH_STEP,
         reserve_bytes: RESERVE_BYTES,
+        keeps_room_for_shard: knobs.coding_delay_ms.is_some(),
         index_cache_bytes: CACHE_BYTES,
         closing_timeout_ms: CLOSING_TIMEOUT_MS,
         scrub_period_ms: knobs.check_period_ms,

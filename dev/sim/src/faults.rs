@@ -11,8 +11,10 @@
 //! `audit::watch_gently` checks that.
 //!
 //! Not here: what a node is made of (`cluster`), faults that test one question of consensus
-//! (`consensus`), replaced meta nodes (`members`), faults of single disks (`disks`).
+//! (`consensus`), replaced meta nodes (`members`), faults of single disks (`disks`), changes of the
+//! erasure code (`coding`).
 
+pub(crate) mod coding;
 mod consensus;
 mod disks;
 mod members;
@@ -119,6 +121,8 @@ pub(crate) enum FaultKind {
     DiskFails,
     /// One disk of a machine hangs, for a while or for good.
     DiskHangs,
+    /// Shards lose bits, sectors and whole pieces, as many as their code survives.
+    RotOfShards,
 }
 
 const KINDS: &[FaultKind] = &[
@@ -265,6 +269,19 @@ impl FaultSwarm {
         self.is_gentle = false;
     }
 
+    /// Adds faults that make SCM repair and rebuild shards, and shortens the pauses.
+    pub(crate) fn add_coding_faults(&mut self, rng: &mut ChaCha8Rng) {
+        let weight = self.kinds.iter().map(|(_, weight)| weight).sum::<u32>().div_ceil(3);
+        if rng.random_ratio(2, 3) {
+            self.kinds.push((FaultKind::RotOfShards, weight));
+        }
+        if rng.random() && !self.spares_replicas() {
+            self.kinds.push((FaultKind::LongDeath, weight));
+        }
+        self.pause = self.pause.min(Duration::from_secs(6));
+        self.is_gentle = false;
+    }
+
     fn choose(&self, rng: &mut ChaCha8Rng) -> FaultKind {
         let sum: u32 = self.kinds.iter().map(|(_, weight)| weight).sum();
         let mut roll = rng.random_range(0..sum);
@@ -277,7 +294,7 @@ impl FaultSwarm {
         FaultKind::Kill
     }
 
-    fn has(&self, kind: FaultKind) -> bool {
+    pub(crate) fn has(&self, kind: FaultKind) -> bool {
         self.kinds.iter().any(|(known, _)| *known == kind)
     }
 
@@ -413,6 +430,9 @@ async fn inject_fault(run: &Rc<Run>, kind: FaultKind, rng: &mut ChaCha8Rng) {
         }
         FaultKind::CutUnderWriters => cut_under_writers(run, datanode, rng).await,
         FaultKind::RotOfReplicas => rot_replicas(run, pause, rng).await,
+        FaultKind::RotOfShards => {
+            let _ = tokio::time::timeout(OPERATOR_TIMEOUT, rot::inject_in_shards(run, rng)).await;
+        }
         FaultKind::DiskFails => disks::fail(run, datanode, pause, rng).await,
         FaultKind::DiskHangs => disks::hang(run, datanode, pause, rng).await,
     }

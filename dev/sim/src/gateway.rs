@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use client::key_reader::KeyReader;
-use client::key_writer::KeyWriter;
+use client::key_writer::{CodingLimits, KeyWriter, PUT_CODED_BLOCKS_MAX};
 use client::service::{CallError, Datanodes, OmService};
 use client::session::Session;
 use futures_util::StreamExt;
@@ -69,7 +69,7 @@ pub(crate) struct SimulatedGateway {
 /// The pauses of a writer.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct ClientPauses {
-    /// In the middle of a body.
+    /// In the middle of a body that is written or read.
     pub(crate) mid_body: Duration,
     /// Before the commit, as when the last bytes of a slow client are late.
     pub(crate) end: Duration,
@@ -84,11 +84,18 @@ pub(crate) struct RequestOptions {
     pub(crate) pauses: ClientPauses,
     /// Whether an upload is aborted.
     pub(crate) is_aborted: bool,
+    /// Whether a new body is offered for coding as it is written, like one of known length.
+    pub(crate) is_coded: bool,
 }
 
 impl Default for RequestOptions {
     fn default() -> Self {
-        Self { replication: Replication::Three, pauses: ClientPauses::default(), is_aborted: false }
+        Self {
+            replication: Replication::Three,
+            pauses: ClientPauses::default(),
+            is_aborted: false,
+            is_coded: false,
+        }
     }
 }
 
@@ -159,9 +166,13 @@ impl SimulatedGateway {
         datanodes: Arc<Datanodes>,
         history: Arc<Mutex<History>>,
         readable_ms: u64,
+        coded_writes: Option<CodingLimits>,
     ) -> Result<Arc<Self>, CallError> {
         let session = Session::open(om).await?;
-        let writer = KeyWriter::new(session.clone(), datanodes.clone());
+        let mut writer = KeyWriter::new(session.clone(), datanodes.clone());
+        if let Some(limits) = coded_writes {
+            writer = writer.with_coding(limits);
+        }
         let reader = KeyReader::new(session.clone(), datanodes);
         Ok(Arc::new(Self {
             session,
@@ -248,23 +259,23 @@ impl SimulatedGateway {
         request: OpRequest,
         options: RequestOptions,
     ) -> Result<OpResponse, String> {
-        let RequestOptions { replication, pauses, is_aborted } = options;
+        let pauses = options.pauses;
         match request {
             OpRequest::Put { key, condition, bytes, by_upload: false } => {
-                Ok(self.put(id, key, condition, bytes, replication, pauses).await)
+                Ok(self.put(id, key, condition, bytes, options).await)
             }
             OpRequest::Put { key, condition, bytes, by_upload: true } => {
-                Ok(self.upload(id, key, condition, bytes, replication, is_aborted).await)
+                Ok(self.upload(id, key, condition, bytes, options).await)
             }
             OpRequest::Delete { key } => Ok(self.delete(key).await),
             OpRequest::Copy { from, to } => Ok(self.copy(from, None, to).await),
-            OpRequest::Get { key } => self.get(key, None, pauses.end).await,
+            OpRequest::Get { key } => self.get(key, None, pauses).await,
             OpRequest::List => self.list().await,
             OpRequest::ReadVersions { key, kind: ReadVersions::Get } => {
-                self.get(key, None, pauses.end).await
+                self.get(key, None, pauses).await
             }
             OpRequest::ReadVersions { key, kind: ReadVersions::GetVersion(version) } => {
-                self.get(key, Some(version), pauses.end).await
+                self.get(key, Some(version), pauses).await
             }
             OpRequest::ReadVersions { key, kind: ReadVersions::List } => self.list_key(key).await,
             OpRequest::ReadVersions { key, kind: ReadVersions::ListVersions } => {
@@ -301,13 +312,13 @@ impl SimulatedGateway {
         key: KeyIndex,
         condition: Condition,
         bytes: u64,
-        replication: Replication,
-        pauses: ClientPauses,
+        options: RequestOptions,
     ) -> OpResponse {
+        let RequestOptions { replication, pauses, .. } = options;
         self.history.lock().name_content(etag_of(id), id);
         let put = async {
             let bucket = self.bucket(key).await?;
-            let blocks = self.store(body_of(id, bytes), replication, pauses.mid_body).await?;
+            let blocks = self.store(body_of(id, bytes), options, pauses.mid_body).await?;
             if !pauses.end.is_zero() {
                 tokio::time::sleep(pauses.end).await;
             }
@@ -341,16 +352,19 @@ impl SimulatedGateway {
     async fn store(
         &self,
         mut body: Bytes,
-        replication: Replication,
+        RequestOptions { replication, is_coded, .. }: RequestOptions,
         hold: Duration,
     ) -> Result<client::key_writer::WrittenBlocks, CallError> {
-        if body.len() <= CHUNK_RUN_BYTES_MAX {
+        if body.is_empty() || (body.len() <= CHUNK_RUN_BYTES_MAX && !is_coded) {
             return Ok(self.writer.write_small(replication, body).await?);
         }
         let mut sink = self.writer.begin(replication, Some(body.len() as u64));
+        if is_coded {
+            sink.code_blocks(PUT_CODED_BLOCKS_MAX).await;
+        }
         if !hold.is_zero() {
             sink.push(body.split_to(body.len() / 2)).await?;
-            tokio::time::sleep(hold).await;
+            sink.receive(tokio::time::sleep(hold)).await?;
         }
         sink.push(body).await?;
         Ok(sink.finish().await?)
@@ -363,9 +377,9 @@ impl SimulatedGateway {
         key: KeyIndex,
         condition: Condition,
         bytes: u64,
-        replication: Replication,
-        is_aborted: bool,
+        options: RequestOptions,
     ) -> OpResponse {
+        let RequestOptions { replication, is_aborted, .. } = options;
         self.history.lock().name_content(upload_etag_of(id, UPLOAD_PARTS), id);
         let upload = async {
             let bucket = self.bucket(key).await?;
@@ -382,7 +396,7 @@ impl SimulatedGateway {
             };
             let upload: WriteId = self.session.command(create).await?;
 
-            let blocks = self.store(body_of(id, bytes), replication, Duration::ZERO).await?;
+            let blocks = self.store(body_of(id, bytes), options, Duration::ZERO).await?;
             let part = |context| CommitPart {
                 context,
                 bucket: reference(&bucket),
@@ -547,12 +561,12 @@ impl SimulatedGateway {
         }
     }
 
-    /// GetObject. Compares every byte. Waits for `hold` between the lookup and the first block.
+    /// GetObject. Compares every byte.
     async fn get(
         &self,
         key: KeyIndex,
         version: Option<VersionName>,
-        hold: Duration,
+        mut pauses: ClientPauses,
     ) -> Result<OpResponse, String> {
         let begun_ns = clock::steady_ns();
         let lookup = async {
@@ -573,8 +587,8 @@ impl SimulatedGateway {
             Err(error) => return Ok(self.refused(&error)),
         };
 
-        if !hold.is_zero() {
-            tokio::time::sleep(hold).await;
+        if !pauses.end.is_zero() {
+            tokio::time::sleep(pauses.end).await;
         }
         let mut body = BytesMut::new();
         if let Some(page) = found.layout {
@@ -595,6 +609,9 @@ impl SimulatedGateway {
                         }
                         return Ok(OpResponse::Unknown);
                     }
+                }
+                if !pauses.mid_body.is_zero() {
+                    tokio::time::sleep(std::mem::take(&mut pauses.mid_body)).await;
                 }
             }
         }

@@ -8,6 +8,7 @@
 //!                           compares two of each
 //!   sim --seed N --bug X    with a planted bug (in a build with debug assertions); --list-bugs
 //!                           names them
+//!   sim ... --coding        with erasure coding; --disks and --rot choose other faults
 //!   sim --planted           every planted bug at the seed on record; --find BUG searches one
 //! ```
 //!
@@ -23,6 +24,7 @@
 //! | `network`, `services` | calls between nodes |
 //! | `gateway`, `workload` | clients and their requests |
 //! | `faults`, `rot`, `stale_commands` | what goes wrong |
+//! | `coding_log` | what messages show of erasure coding |
 //! | `audit` | the checks at the end (the crate `checker` judges the answers) |
 //! | `planted` | at which seeds planted bugs are found |
 //! | `world`, `seed`, `trace` | time, randomness, the record |
@@ -31,6 +33,7 @@
 
 mod audit;
 mod cluster;
+mod coding_log;
 mod faults;
 mod gateway;
 mod network;
@@ -51,7 +54,8 @@ use std::process::{Child, Command, ExitCode, Stdio};
 use anyhow::{Context, bail};
 use clap::Parser;
 
-use crate::run::{RunOptions, RunResult};
+use crate::coding_log::CodingCounts;
+use crate::run::{RunMode, RunOptions, RunResult};
 
 thread_local! {
     static PANICS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
@@ -72,12 +76,8 @@ struct Args {
     /// Simulated minutes of load.
     #[arg(long, default_value_t = 10)]
     minutes: u64,
-    /// Lets replicas rot in every run, not only in a quarter of them.
-    #[arg(long)]
-    rot: bool,
-    /// Runs machines with several disks, and lets single disks fail, hang and be replaced.
-    #[arg(long, conflicts_with = "rot")]
-    disks: bool,
+    #[command(flatten)]
+    mode: RunMode,
     /// Switches a planted bug on.
     #[arg(long)]
     bug: Option<String>,
@@ -123,7 +123,7 @@ fn main() -> anyhow::Result<ExitCode> {
         return Ok(code(planted::check(args.jobs)?));
     }
     if let Some(bug) = &args.find {
-        return Ok(code(planted::find(bug, args.minutes, args.record)?));
+        return Ok(code(planted::find(bug, args.minutes, args.mode, args.record)?));
     }
 
     if let Some(bug) = &args.bug {
@@ -161,8 +161,7 @@ fn run_one(seed: u64, args: &Args) -> ExitCode {
         seed,
         &RunOptions {
             minutes: args.minutes,
-            has_rot: args.rot,
-            has_disks: args.disks,
+            mode: args.mode,
             is_verbose: args.trace,
             prints_messages: args.messages,
         },
@@ -185,19 +184,35 @@ fn report(seed: u64, verdict: &RunResult) {
 
     let counts = &verdict.counts;
     println!(
-        "seed {seed}: {} operations, {} unanswered, {} faults, {} messages, {} events, trace \
-         {:016x}, {}",
+        "seed {seed}: {} operations, {} unanswered, {} faults, {} messages, {} events, {}, \
+         trace {:016x}, {}",
         verdict.operations,
         counts.unanswered,
         counts.faults,
         verdict.messages,
         verdict.events,
+        describe(verdict.coding),
         verdict.digest,
         match verdict.violations.len() {
             0 => "passed".to_owned(),
             count => format!("FAILED with {count} violations"),
         }
     );
+}
+
+fn describe(CodingCounts { conversions, rebuilds, coded_writes }: CodingCounts) -> String {
+    format!("{conversions} conversions, {rebuilds} rebuilds, {coded_writes} coded writes")
+}
+
+/// Adds the counts in the last line of a run to `total`.
+fn add_counts(total: &mut CodingCounts, line: &str) {
+    let count = |name: &str| {
+        let number = line.split(", ").find_map(|part| part.strip_suffix(name));
+        number.and_then(|number| number.parse::<u64>().ok()).unwrap_or(0)
+    };
+    total.conversions += count(" conversions");
+    total.rebuilds += count(" rebuilds");
+    total.coded_writes += count(" coded writes");
 }
 
 /// Runs each seed in a process of its own, because killed nodes leave memory behind.
@@ -209,6 +224,7 @@ fn run_many(seeds: &str, args: &Args) -> anyhow::Result<ExitCode> {
 
     let mut running: VecDeque<(u64, Vec<Child>)> = VecDeque::new();
     let (mut next, mut passed, mut failed) = (first, 0_u64, Vec::new());
+    let mut coding = CodingCounts::default();
     while next < end || !running.is_empty() {
         while next < end && running.len() * times < args.jobs.max(1) {
             let mut command = Command::new(&program);
@@ -216,7 +232,7 @@ fn run_many(seeds: &str, args: &Args) -> anyhow::Result<ExitCode> {
             if let Some(bug) = &args.bug {
                 command.args(["--bug", bug]);
             }
-            command.args(args.rot.then_some("--rot")).args(args.disks.then_some("--disks"));
+            command.args(args.mode.flags());
             command.stdout(Stdio::piped());
             let runs = (0..times).map(|_| command.spawn()).collect::<Result<_, _>>()?;
             running.push_back((next, runs));
@@ -224,7 +240,8 @@ fn run_many(seeds: &str, args: &Args) -> anyhow::Result<ExitCode> {
         }
 
         let Some((seed, runs)) = running.pop_front() else { break };
-        if is_passed(seed, runs)? {
+        if let Some(line) = passed_line(seed, runs)? {
+            add_counts(&mut coding, &line);
             passed += 1;
         } else {
             failed.push(seed);
@@ -237,12 +254,18 @@ fn run_many(seeds: &str, args: &Args) -> anyhow::Result<ExitCode> {
     if !failed.is_empty() {
         println!("failed seeds: {failed:?}");
     }
+    let has_gap =
+        args.mode.coding && [coding.conversions, coding.rebuilds, coding.coded_writes].contains(&0);
+    if has_gap {
+        println!("FAILED, because a part of erasure coding did not run in any seed");
+    }
+    println!("in all: {}", describe(coding));
     println!("{passed} passed, {} failed", failed.len());
-    Ok(code(failed.is_empty()))
+    Ok(code(failed.is_empty() && !has_gap))
 }
 
-/// Whether all runs of a seed pass with the same result. Prints their output.
-fn is_passed(seed: u64, runs: Vec<Child>) -> anyhow::Result<bool> {
+/// Returns the last line of a seed's runs if all pass with the same result. Prints their output.
+fn passed_line(seed: u64, runs: Vec<Child>) -> anyhow::Result<Option<String>> {
     let mut known: Option<String> = None;
     for run in runs {
         let output = run.wait_with_output()?;
@@ -252,7 +275,7 @@ fn is_passed(seed: u64, runs: Vec<Child>) -> anyhow::Result<bool> {
             if !text.contains("FAILED") {
                 println!("seed {seed}: FAILED, the simulator ended with {}", output.status);
             }
-            return Ok(false);
+            return Ok(None);
         }
 
         let last = text.lines().last().unwrap_or_default();
@@ -264,11 +287,11 @@ fn is_passed(seed: u64, runs: Vec<Child>) -> anyhow::Result<bool> {
             Some(known) if known == last => {}
             Some(_) => {
                 println!("{last}\nseed {seed}: FAILED, two runs differ");
-                return Ok(false);
+                return Ok(None);
             }
         }
     }
-    Ok(true)
+    Ok(known)
 }
 
 fn start_logging(is_verbose: bool) {

@@ -21,6 +21,8 @@ use std::process::{Child, Command, Stdio};
 use anyhow::{Context, bail};
 use wire::planted::BUGS;
 
+use crate::run::RunMode;
+
 /// Number of seeds, from 1, in which a bug must be found.
 const SEEDS_SEARCHED: u64 = 250;
 /// Number of seeds to try, from the recorded one on.
@@ -31,9 +33,10 @@ const SEEDS_TRIED: u64 = 8;
 struct SeedRecord {
     seed: u64,
     minutes: u64,
+    mode: RunMode,
 }
 
-/// One line per bug, in the order of `BUGS`: name, seed, minutes.
+/// One line per bug, in the order of `BUGS`: name, seed, minutes, and the flags of its mode.
 const RECORDS: &str = include_str!("../planted.txt");
 
 fn file() -> PathBuf {
@@ -44,12 +47,13 @@ fn parse(text: &str) -> anyhow::Result<BTreeMap<String, SeedRecord>> {
     let mut records = BTreeMap::new();
     for line in text.lines() {
         let words: Vec<&str> = line.split_whitespace().collect();
-        let [bug, seed, minutes] = words[..] else { bail!("not a record: {line}") };
+        let [bug, seed, minutes, ref flags @ ..] = words[..] else { bail!("not a record: {line}") };
         if !BUGS.iter().any(|(name, _)| *name == bug) {
             bail!("no planted bug is called {bug}");
         }
-        records
-            .insert(bug.to_owned(), SeedRecord { seed: seed.parse()?, minutes: minutes.parse()? });
+        let mode = RunMode::of_flags(flags).with_context(|| format!("not a mode: {line}"))?;
+        let record = SeedRecord { seed: seed.parse()?, minutes: minutes.parse()?, mode };
+        records.insert(bug.to_owned(), record);
     }
     Ok(records)
 }
@@ -64,6 +68,7 @@ struct SeedOutcome {
 fn start(bug: Option<&str>, record: SeedRecord) -> anyhow::Result<Child> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["--seed", &record.seed.to_string(), "--minutes", &record.minutes.to_string()]);
+    command.args(record.mode.flags());
     if let Some(bug) = bug {
         command.args(["--bug", bug]);
     }
@@ -131,7 +136,11 @@ pub(crate) fn check(jobs: usize) -> anyhow::Result<bool> {
                     println!("bug {bug}: caught at seed {}: {violation}", record.seed)
                 }
                 None => {
-                    println!("bug {bug}: MISSED; sim --find {bug} --record");
+                    let SeedRecord { minutes, mode, .. } = records[bug];
+                    let flags: String = mode.flags().map(|flag| format!(" {flag}")).collect();
+                    println!(
+                        "bug {bug}: MISSED; sim --find {bug} --minutes {minutes}{flags} --record"
+                    );
                     if let Ok(mut missed) = missed.lock() {
                         missed.push(bug);
                     }
@@ -155,7 +164,12 @@ pub(crate) fn check(jobs: usize) -> anyhow::Result<bool> {
 
 /// Searches for a bug, or for `all`, and records the seeds if `is_to_record`. Returns whether all
 /// were found.
-pub(crate) fn find(bug: &str, minutes: u64, is_to_record: bool) -> anyhow::Result<bool> {
+pub(crate) fn find(
+    bug: &str,
+    minutes: u64,
+    mode: RunMode,
+    is_to_record: bool,
+) -> anyhow::Result<bool> {
     let wanted: Vec<&str> =
         BUGS.iter().map(|(name, _)| *name).filter(|name| bug == "all" || *name == bug).collect();
     if wanted.is_empty() {
@@ -164,7 +178,7 @@ pub(crate) fn find(bug: &str, minutes: u64, is_to_record: bool) -> anyhow::Resul
 
     let mut has_all = true;
     for bug in wanted {
-        match caught_from(bug, SeedRecord { seed: 1, minutes }, SEEDS_SEARCHED)? {
+        match caught_from(bug, SeedRecord { seed: 1, minutes, mode }, SEEDS_SEARCHED)? {
             Some((record, violation)) => {
                 println!(
                     "bug {bug}: caught at seed {} of {minutes} minutes: {violation}",
@@ -191,7 +205,8 @@ fn write(bug: &str, record: SeedRecord) -> anyhow::Result<()> {
     records.insert(bug.to_owned(), record);
     let lines = BUGS.iter().filter_map(|(name, _)| {
         let record = records.get(*name)?;
-        Some(format!("{name} {} {}\n", record.seed, record.minutes))
+        let flags: String = record.mode.flags().map(|flag| format!(" {flag}")).collect();
+        Some(format!("{name} {} {}{flags}\n", record.seed, record.minutes))
     });
     std::fs::write(&path, lines.collect::<String>())
         .with_context(|| format!("write {}", path.display()))

@@ -4,6 +4,9 @@
 //! of a closed container. It leaves one good copy of each chunk, on a replica that the store has no
 //! reason to give up yet. The store cannot know of rot that comes after its read-back.
 //!
+//! In a coded container, a block rots only once, in as many shards as its code survives. The audit
+//! then reads every piece back.
+//!
 //! The checks look at the disks themselves, so they tell the datanodes nothing.
 //!
 //! * [`watch`]: every chunk of a live block that has rotted is still intact on some disk.
@@ -26,11 +29,13 @@ use rand::Rng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand_chacha::ChaCha8Rng;
 use wire::block::Replication;
+use wire::erasure::ErasureCode;
 use wire::ids::{BlockId, ContainerId, DatanodeId, LocalId};
 use wire::limits::CHUNK_BYTES;
 use wire::operator::{ContainerDetails, ListDatanodes, OperationalInfo};
 use wire::scm::ContainerState;
 
+use crate::audit::coding::shard_files;
 use crate::audit::{containers, owned};
 use crate::cluster::CrashKind;
 use crate::network::index_of;
@@ -48,8 +53,8 @@ const BLOCK_BYTES_MIN: u64 = 32;
 pub(crate) type RottenBlocks = BTreeMap<BlockId, Vec<u8>>;
 
 /// The file of a replica as it is now.
-struct ReplicaFile {
-    node: NodeIndex,
+pub(crate) struct ReplicaFile {
+    pub(crate) node: NodeIndex,
     disk: SimulatedDisk,
     name: String,
     bytes: Vec<u8>,
@@ -63,7 +68,7 @@ struct WholeExtent {
 
 impl ReplicaFile {
     /// Returns the files of a container on all datanodes, up or not.
-    fn all(run: &Run, container: ContainerId) -> Vec<Self> {
+    pub(crate) fn all(run: &Run, container: ContainerId) -> Vec<Self> {
         let name = format!("{:016x}.container", container.0);
         let disks = run.cluster.data_disks().into_iter();
         disks
@@ -118,6 +123,11 @@ impl ReplicaFile {
         extents.pop().filter(|_| extents.is_empty()).flatten()
     }
 
+    /// Returns the data of a block, if an extent of it is whole.
+    pub(crate) fn whole_data(&self, local: LocalId) -> Option<&[u8]> {
+        Some(&self.bytes[self.extents(local).into_iter().flatten().last()?.data])
+    }
+
     /// Flips bits in one byte of `range`, or makes a page inside it unreadable.
     fn damage(&self, range: Range<usize>, rng: &mut ChaCha8Rng) -> String {
         let pages = range.start.div_ceil(PAGE)..range.end / PAGE;
@@ -141,7 +151,9 @@ impl ReplicaFile {
 /// Damages blocks of one closed container. Returns the datanodes of its VALID replicas, or nothing
 /// if no container was fit.
 pub(crate) async fn inject(run: &Rc<Run>, rng: &mut ChaCha8Rng) -> Vec<(DatanodeId, NodeIndex)> {
-    let Some((container, blocks)) = choose_blocks(run, rng).await else { return Vec::new() };
+    let is_fit = |replication| replication == Replication::Three;
+    let Some((details, blocks)) = choose_blocks(run, is_fit, rng).await else { return Vec::new() };
+    let container = details.container;
     let Some(replicas) = settled_replicas(run, container).await else { return Vec::new() };
     let mut files = ReplicaFile::all(run, container);
     files.retain(|file| replicas.iter().any(|(_, node)| *node == file.node));
@@ -186,32 +198,85 @@ pub(crate) async fn inject(run: &Rc<Run>, rng: &mut ChaCha8Rng) -> Vec<(Datanode
         run.trace.line(format!("rot in block {block}: {}", done.join(", ")));
     }
 
-    // Without its index, a datanode does not know that it ever had the blocks that were removed.
-    for (node, disk) in &without_index {
+    remove_indexes(run, &without_index, rng).await;
+    replicas
+}
+
+/// Returns in how many shards a block may rot. Where disks are lost, one shard is left for that.
+pub(crate) fn rotten_shards_max(run: &Run, code: ErasureCode) -> usize {
+    usize::from(code.parity()) - usize::from(run.mode.disks)
+}
+
+/// Damages pieces in one closed coded container whose shards are all there.
+pub(crate) async fn inject_in_shards(run: &Rc<Run>, rng: &mut ChaCha8Rng) {
+    let is_fit = |replication: Replication| replication.code().is_some();
+    let Some((details, blocks)) = choose_blocks(run, is_fit, rng).await else { return };
+    let Some(code) = details.replication.code() else { return };
+    let mut files = shard_files(run, &details);
+
+    let mut without_index = BTreeMap::new();
+    for local in blocks {
+        let block = BlockId { container: details.container, local };
+        files.shuffle(rng);
+        let extents: Option<Vec<_>> = files.iter().map(|(_, it)| it.sole_extent(local)).collect();
+        let shards: BTreeSet<u8> = files.iter().map(|(shard, _)| *shard).collect();
+        let Some(extents) = extents.filter(|_| shards.len() == usize::from(code.shards())) else {
+            continue;
+        };
+        if !run.rotten_coded_blocks.borrow_mut().insert(block) {
+            continue;
+        }
+        run.cluster.note_rot(details.container);
+
+        let mut done = Vec::new();
+        let pieces = files.iter().zip(extents).take(rotten_shards_max(run, code));
+        for ((_, file), WholeExtent { extent, .. }) in pieces {
+            if rng.random_ratio(1, 8) {
+                file.disk.damage(&file.name, extent.start as u64, &vec![0; extent.len()]);
+                without_index.insert(file.node, file.disk.clone());
+                done.push(format!("lost on {}", file.node));
+            } else {
+                done.push(file.damage(extent, rng));
+            }
+        }
+        run.trace.line(format!("rot in the pieces of block {block}: {}", done.join(", ")));
+    }
+    remove_indexes(run, &without_index, rng).await;
+}
+
+/// Restarts datanodes without the index of a disk. They then do not know that they ever had the
+/// blocks that were removed.
+async fn remove_indexes(
+    run: &Rc<Run>,
+    without_index: &BTreeMap<NodeIndex, SimulatedDisk>,
+    rng: &mut ChaCha8Rng,
+) {
+    for (node, disk) in without_index {
         run.cluster.end(*node, CrashKind::Killed, rng.random());
         let _ = disk.remove("index.redb").and_then(|()| disk.sync_names());
     }
     for node in without_index.keys() {
         run.cluster.start(run, *node).await;
     }
-    replicas
 }
 
 /// Chooses a closed container and live blocks in it, the longest one among them.
-async fn choose_blocks(run: &Run, rng: &mut ChaCha8Rng) -> Option<(ContainerId, Vec<LocalId>)> {
+async fn choose_blocks(
+    run: &Run,
+    is_fit: impl Fn(Replication) -> bool,
+    rng: &mut ChaCha8Rng,
+) -> Option<(ContainerDetails, Vec<LocalId>)> {
     let mut all = containers(run).await.ok()?;
-    all.retain(|details| {
-        details.state == ContainerState::Closed && details.replication == Replication::Three
-    });
-    let container = all.choose(rng)?.container;
+    all.retain(|details| details.state == ContainerState::Closed && is_fit(details.replication));
+    let details = all.choose(rng)?.clone();
 
-    let mut live: Vec<_> = owned(run, container).await.ok()?.blocks.into_iter().collect();
+    let mut live: Vec<_> = owned(run, details.container).await.ok()?.blocks.into_iter().collect();
     live.retain(|(_, length)| *length >= BLOCK_BYTES_MIN);
     live.shuffle(rng);
     let longest = live.iter().max_by_key(|(_, length)| *length);
     let count = rng.random_range(0..BLOCKS_MAX);
     let chosen = live.iter().take(count).chain(longest).map(|(local, _)| *local);
-    Some((container, chosen.collect::<BTreeSet<_>>().into_iter().collect()))
+    Some((details, chosen.collect::<BTreeSet<_>>().into_iter().collect()))
 }
 
 /// Returns the VALID replicas on nodes in service, if none of them is about to be given up.
@@ -240,10 +305,17 @@ async fn settled_replicas(
 }
 
 /// Returns the containers with rotten blocks, after forgetting the blocks that are no longer live.
+/// Those that were coded are forgotten too, because the audit reads all pieces back.
 async fn rotten_containers(run: &Run) -> Result<BTreeSet<ContainerId>, String> {
     let all = || run.rotten_blocks.borrow().keys().map(|block| block.container).collect();
     for container in all() as BTreeSet<ContainerId> {
-        let live = owned(run, container).await?.blocks;
+        let mut live = owned(run, container).await?.blocks;
+        let is_coded = |it: &ContainerDetails| it.container == container && it.stored_as.is_some();
+        if run.cluster.registry.coding.has_conversion(container)
+            && containers(run).await?.iter().any(is_coded)
+        {
+            live.clear();
+        }
         let is_live =
             |block: &BlockId| block.container != container || live.contains_key(&block.local);
         run.rotten_blocks.borrow_mut().retain(|block, _| is_live(block));

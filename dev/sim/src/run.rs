@@ -9,6 +9,7 @@
 //! Not here: the parts (`cluster`, `workload`, `faults`, `checker`, `audit`).
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,9 +18,11 @@ use parking_lot::Mutex;
 use platform::abort;
 use rand::Rng;
 use tokio::task::LocalSet;
+use wire::ids::BlockId;
 
 use crate::cluster::{Cluster, ClusterShape};
-use crate::faults::{self, FaultSwarm};
+use crate::coding_log::CodingCounts;
+use crate::faults::{self, FaultKind, FaultSwarm};
 use crate::network::NetworkConditions;
 use crate::rot::{self, RottenBlocks};
 use crate::trace::Trace;
@@ -38,14 +41,39 @@ const REPLACEMENT_TIMEOUT_MS: u64 = 120_000;
 /// Maximum number of violations reported for a run.
 const VIOLATIONS_MAX: usize = 20;
 
+/// Which kind of cluster and faults a run has, beyond what its seed draws.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::Args)]
+pub(crate) struct RunMode {
+    /// Lets replicas rot in every run, not only in a quarter of them.
+    #[arg(long)]
+    pub(crate) rot: bool,
+    /// Runs machines with several disks, and lets single disks fail, hang and be replaced.
+    #[arg(long, conflicts_with = "rot")]
+    pub(crate) disks: bool,
+    /// Runs 4 to 10 datanodes with erasure coding, whose code changes and whose shards rot.
+    #[arg(long)]
+    pub(crate) coding: bool,
+}
+
+impl RunMode {
+    /// Returns the arguments that choose this mode.
+    pub(crate) fn flags(self) -> impl Iterator<Item = &'static str> {
+        let all = [(self.rot, "--rot"), (self.disks, "--disks"), (self.coding, "--coding")];
+        all.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag))
+    }
+
+    /// Returns the mode that these arguments choose. None if one of them is unknown.
+    pub(crate) fn of_flags(flags: &[&str]) -> Option<Self> {
+        let [rot, disks, coding] = ["--rot", "--disks", "--coding"].map(|it| flags.contains(&it));
+        Some(Self { rot, disks, coding }).filter(|mode| mode.flags().count() == flags.len())
+    }
+}
+
 /// The options of a run.
 #[derive(Debug, Clone)]
 pub(crate) struct RunOptions {
     pub(crate) minutes: u64,
-    /// Lets replicas rot, whatever the seed draws.
-    pub(crate) has_rot: bool,
-    /// Gives machines several disks, which fail one by one.
-    pub(crate) has_disks: bool,
+    pub(crate) mode: RunMode,
     /// Prints every trace line as it happens.
     pub(crate) is_verbose: bool,
     /// Prints every message between nodes.
@@ -55,6 +83,7 @@ pub(crate) struct RunOptions {
 /// The state of a run.
 pub(crate) struct Run {
     pub(crate) seed: u64,
+    pub(crate) mode: RunMode,
     pub(crate) world: Rc<SimulatedWorld>,
     pub(crate) trace: Rc<Trace>,
     pub(crate) cluster: Cluster,
@@ -62,6 +91,8 @@ pub(crate) struct Run {
     pub(crate) swarm: FaultSwarm,
     pub(crate) history: Arc<Mutex<History>>,
     pub(crate) rotten_blocks: RefCell<RottenBlocks>,
+    /// The blocks whose pieces have rotted.
+    pub(crate) rotten_coded_blocks: RefCell<BTreeSet<BlockId>>,
     load_over: Cell<bool>,
     is_busy: Cell<bool>,
     is_read_heavy: Cell<bool>,
@@ -89,6 +120,7 @@ pub(crate) struct RunResult {
     pub(crate) messages: u64,
     pub(crate) operations: usize,
     pub(crate) counts: RunCounts,
+    pub(crate) coding: CodingCounts,
     pub(crate) tail: Vec<String>,
 }
 
@@ -204,14 +236,24 @@ async fn play(seed: u64, options: RunOptions) -> RunResult {
     swarm.draw_of_consensus(&mut seed::stream(seed, "kinds of consensus"));
     swarm.draw_of_data(&mut seed::stream(seed, "kinds of data"));
     let mut rng = seed::stream(seed, "rot");
-    if options.has_disks {
+    let mode = options.mode;
+    if mode.disks {
         shape.draw_machines(&mut seed::stream(seed, "machines"));
         swarm.add_disk_faults();
         plan.prepare_for_lost_disks();
-    } else if (rng.random_ratio(1, 4) && !swarm.is_gentle) || options.has_rot {
+    } else if (rng.random_ratio(1, 4) && !swarm.is_gentle) || mode.rot {
         shape.knobs.prepare_for_rot(&mut rng);
         swarm.add_rot();
         plan.prepare_for_rot();
+    }
+    if mode.coding {
+        let mut rng = seed::stream(seed, "coding");
+        shape.prepare_for_coding(&mut rng);
+        swarm.add_coding_faults(&mut rng);
+        plan.prepare_for_coding(&mut rng);
+        if swarm.has(FaultKind::RotOfShards) {
+            shape.knobs.prepare_for_rot_of_shards(&mut rng);
+        }
     }
     if swarm.spares_replicas() {
         shape.knobs.never_dead();
@@ -229,6 +271,7 @@ async fn play(seed: u64, options: RunOptions) -> RunResult {
     );
     let run = Rc::new(Run {
         seed,
+        mode,
         world,
         trace,
         cluster,
@@ -236,6 +279,7 @@ async fn play(seed: u64, options: RunOptions) -> RunResult {
         swarm,
         history,
         rotten_blocks: RefCell::default(),
+        rotten_coded_blocks: RefCell::default(),
         load_over: Cell::new(false),
         is_busy: Cell::new(false),
         is_read_heavy: Cell::new(false),
@@ -259,8 +303,11 @@ async fn play(seed: u64, options: RunOptions) -> RunResult {
 
 /// Runs clients and faults for the run's time, then stops the faults and audits the cluster.
 async fn load(run: &Rc<Run>, options: &RunOptions) {
-    if options.has_disks {
+    if run.mode.disks {
         audit::domains::wait_until_in_force(run).await;
+    }
+    if run.mode.coding {
+        faults::coding::choose_first_code(run).await;
     }
     run.trace.line("serving".to_owned());
     let mut clients = Vec::new();
@@ -274,7 +321,11 @@ async fn load(run: &Rc<Run>, options: &RunOptions) {
     tokio::task::spawn_local(audit::watch_terms(run.clone()));
     tokio::task::spawn_local(audit::watch_read_backs(run.clone()));
     tokio::task::spawn_local(rot::watch(run.clone()));
-    if options.has_disks {
+    if run.mode.coding {
+        tokio::task::spawn_local(audit::coding::watch(run.clone()));
+        clients.push(tokio::task::spawn_local(faults::coding::operate(run.clone())));
+    }
+    if run.mode.disks {
         tokio::task::spawn_local(audit::domains::watch(run.clone()));
     }
     let faults = tokio::task::spawn_local(faults::inject_faults(run.clone()));
@@ -350,6 +401,9 @@ fn conclude(run: &Rc<Run>) -> RunResult {
     for panic in crate::take_panics() {
         run.violation(format!("a panic: {panic}"));
     }
+    for wrong in run.cluster.registry.coding.take_violations() {
+        run.violation(wrong);
+    }
     let history = run.history.lock();
     for wrong in checker::check(&history) {
         run.violation(wrong);
@@ -362,6 +416,7 @@ fn conclude(run: &Rc<Run>) -> RunResult {
         messages: run.cluster.network.messages(),
         operations: history.ops.len(),
         counts: run.counts.borrow().clone(),
+        coding: run.cluster.registry.coding.counts(),
         tail: run.trace.tail(60),
     }
 }

@@ -31,9 +31,10 @@ use wire::group::Member;
 use wire::host::HostPort;
 use wire::ids::{BlockId, ContainerId, DatanodeId};
 use wire::om::{OmReply, OmRequest};
-use wire::scm::{ReplicaReport, ScmReply, ScmRequest};
+use wire::scm::{DatanodeCommand, ReplicaReport, ScmReply, ScmRequest};
 use wire::status::{Failure, Status};
 
+use crate::coding_log::CodingLog;
 use crate::network::{Network, index_of};
 use crate::stale_commands::StaleCommands;
 
@@ -59,6 +60,8 @@ pub(crate) struct ServiceRegistry {
     hanging: Arc<Mutex<BTreeSet<NodeIndex>>>,
     /// The nodes from which the writer of each block has got a receipt.
     receipts: Arc<Mutex<BTreeMap<BlockId, BTreeSet<NodeIndex>>>>,
+    /// What messages have shown of erasure coding.
+    pub(crate) coding: Arc<CodingLog>,
 }
 
 /// The services of a node, from its start to its end.
@@ -146,6 +149,12 @@ pub(crate) struct Link {
 impl OmService for Link {
     async fn handle(&self, request: OmRequest) -> Result<OmReply, CallError> {
         let link = self.clone();
+        let blocks = match &request {
+            OmRequest::CommitKey(commit) => commit.blocks.clone(),
+            OmRequest::CommitPart(commit) => commit.blocks.clone(),
+            _ => Vec::new(),
+        };
+
         let serve = move || {
             let (link, request) = (link.clone(), request.clone());
             async move {
@@ -164,7 +173,7 @@ impl OmService for Link {
 
         match self.network.call(self.from, self.to, serve).await {
             Ok(outcome) => match self.network.loses_response() {
-                None => outcome,
+                None => outcome.inspect(|_| self.registry.coding.note_commit(&blocks)),
                 Some(after) => {
                     tokio::time::sleep(after).await;
                     Err(Failure::new(Status::Unknown, "the connection broke under the answer")
@@ -202,8 +211,19 @@ impl ScmService for Link {
         };
 
         let mut reply = self.network.call(self.from, self.to, serve).await?;
+        if self.registry.of(self.from).is_some_and(|services| services.datanode.is_some()) {
+            self.registry.coding.note_heartbeat(self.from, &reports, commands_of(&reply));
+        }
         self.stale_commands.pass(self.from, &reports, &mut reply);
         Ok(reply)
+    }
+}
+
+fn commands_of(reply: &ScmReply) -> &[DatanodeCommand] {
+    match reply {
+        ScmReply::Heartbeat(heartbeat) => &heartbeat.commands,
+        ScmReply::RegisterDatanode(registered) => &registered.commands,
+        _ => &[],
     }
 }
 
@@ -225,7 +245,14 @@ impl DatanodeService for Link {
         // The first delivery takes the body. A repeated request finds none, like a replayed one
         // over HTTP.
         let body = Arc::new(Mutex::new(Some(self.pump(self.from, self.to, body))));
-        let (link, block) = (self.clone(), request.block);
+        let (link, block, shard) = (self.clone(), request.block, request.shard);
+        let note_piece = |is_acknowledged| {
+            if let Some(shard) = shard {
+                self.registry.coding.note_piece(block, shard, is_acknowledged);
+            }
+        };
+        note_piece(false);
+
         let serve = move || {
             let (link, request, body) = (link.clone(), request.clone(), body.lock().take());
             async move {
@@ -234,7 +261,10 @@ impl DatanodeService for Link {
                 link.disk().await?.write_block(request, body.unwrap_or_else(broken)).await
             }
         };
-        self.network.call(self.from, self.to, serve).await.inspect(|_| self.note_receipt(block))
+        let receipt = self.network.call(self.from, self.to, serve).await?;
+        self.note_receipt(block);
+        note_piece(true);
+        Ok(receipt)
     }
 
     async fn write_small_block(
@@ -282,9 +312,14 @@ impl DatanodeService for Link {
     }
 
     async fn fetch_replica(&self, request: FetchReplica) -> Result<ReplicaStream, Failure> {
-        if let FetchScope::Block { local, .. } = request.scope {
-            self.stale_commands.note_repair(self.from, request.container, local);
+        let (coding, container) = (&self.registry.coding, request.container);
+        let is_build = coding.is_build_token(self.from, &request.token);
+        if let FetchScope::Block { local, .. } = request.scope
+            && !is_build
+        {
+            self.stale_commands.note_repair(self.from, container, local);
         }
+
         let link = self.clone();
         let serve = move || {
             let (link, request) = (link.clone(), request.clone());
@@ -294,7 +329,19 @@ impl DatanodeService for Link {
                 Ok(link.pump::<ReplicaPiece>(link.to, link.from, pieces))
             }
         };
-        self.network.call(self.from, self.to, serve).await
+        let pieces = self.network.call(self.from, self.to, serve).await?;
+        if !(is_build && wire::planted::shards_from_om_list()) {
+            return Ok(pieces);
+        }
+
+        // A datanode cannot ask OM, so this planted bug gives it OM's list here.
+        let committed = coding.committed_in(coding.origin_of(container));
+        Ok(Box::pin(pieces.map(move |mut piece| {
+            if let Ok(ReplicaPiece::SkippedBlocks(ids)) = &mut piece {
+                ids.retain(|local| committed.contains(local));
+            }
+            piece
+        })))
     }
 }
 

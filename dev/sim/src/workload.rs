@@ -39,6 +39,10 @@ const LONGEST_BYTES: Range<u64> = 5_500_000..7_000_000;
 /// How long their writers pause in the middle, in milliseconds.
 const LONG_HOLD_MS: Range<u64> = 3000..16_000;
 
+/// With coding, writers wait longer than readers by this factor before they commit. Their container
+/// is then often closed and coded meanwhile.
+const LATE_COMMIT_FACTOR: u32 = 3;
+
 /// Busy clients make pauses that are shorter by this factor.
 const BUSY: u32 = 12;
 
@@ -146,6 +150,18 @@ impl WorkloadPlan {
         self.single = 0;
     }
 
+    /// Makes bodies long enough that their containers are worth coding. Clients pause longer,
+    /// because the bytes cost time, and more keys stay.
+    pub(crate) fn prepare_for_coding(&mut self, rng: &mut ChaCha8Rng) {
+        self.single = 0;
+        self.bytes_max = rng.random_range(500_000..=1 << 20);
+        self.pause = Duration::from_millis(rng.random_range(250..450) * self.clients as u64);
+        self.version_clients = self.version_clients.min(1);
+        self.large = self.large.max(10);
+        self.cold = self.cold.max(10);
+        self.slow = self.slow.clamp(5, 15);
+    }
+
     /// Draws the replication of a write.
     pub(crate) fn replication(&self, rng: &mut ChaCha8Rng) -> Replication {
         if rng.random_range(0..100) < self.single { Replication::One } else { Replication::Three }
@@ -178,7 +194,11 @@ pub(crate) async fn client(run: Rc<Run>, number: usize) {
         let hold = run.draw_hold(&mut rng);
         let pauses =
             ClientPauses { mid_body, end: if mid_body.is_zero() { hold } else { Duration::ZERO } };
-        let options = RequestOptions { replication, pauses, is_aborted: rng.random_ratio(1, 5) };
+        let is_aborted = rng.random_ratio(1, 5);
+        let mut options = RequestOptions { replication, pauses, is_aborted, is_coded: false };
+        if run.mode.coding {
+            vary_for_coding(&request, &mut options, &mut rng);
+        }
 
         let response = perform(&run, index, gateway, request.clone(), options).await;
         match (&request, &response) {
@@ -191,6 +211,18 @@ pub(crate) async fn client(run: Rc<Run>, number: usize) {
             }
             _ => {}
         }
+    }
+}
+
+/// Lets some bodies be coded as they are written, some commits come late, and some readers pause in
+/// the middle of a body.
+fn vary_for_coding(request: &OpRequest, options: &mut RequestOptions, rng: &mut ChaCha8Rng) {
+    let ClientPauses { mid_body, end } = &mut options.pauses;
+    options.is_coded = rng.random_bool(0.4);
+    match request {
+        OpRequest::Put { .. } => *end *= LATE_COMMIT_FACTOR,
+        _ if rng.random() => std::mem::swap(mid_body, end),
+        _ => {}
     }
 }
 

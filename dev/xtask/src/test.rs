@@ -9,6 +9,7 @@
 //!     one server         not slow, no clients  and one in a browser  all
 //!     roles over HTTP    -                     -                     those marked `transports`
 //!     a cluster          -                     a few files           all that a cluster can run
+//!     a coded store      -                     -                     those of S3
 //!   the manual           -                     -                     its commands
 //!   chaos                -                     -                     a few faults of disks
 //! ```
@@ -41,6 +42,9 @@ const SOME_SEEDS: &[&str] = &["--seeds", "1..11", "--minutes", "1"];
 const MORE_SEEDS: &[&str] = &["--seeds", "11..41", "--minutes", "1"];
 const ROT_SEEDS: &[&str] = &["--seeds", "41..61", "--minutes", "2", "--rot"];
 const DISK_SEEDS: &[&str] = &["--seeds", "61..71", "--minutes", "1", "--disks"];
+const CODING_SEEDS: &[&str] = &["--seeds", "1..11", "--minutes", "1", "--coding"];
+const CODING_DISK_SEEDS: &[&str] =
+    &["--seeds", "101..111", "--minutes", "1", "--coding", "--disks"];
 /// Power, networks and disks fail in these. Two runs of a seed must give the same result.
 const SEEDS_TWICE: &[&str] = &["--seeds", "201..205", "--minutes", "2", "--twice"];
 /// A simulator that finds nothing proves nothing: each planted bug must be caught at its known
@@ -86,7 +90,16 @@ pub(crate) fn run(workspace: &Workspace, arguments: &TestArguments, stages: &mut
 
     if with_simulator {
         let runs: &[_] = if arguments.full {
-            &[SOME_SEEDS, MORE_SEEDS, ROT_SEEDS, DISK_SEEDS, SEEDS_TWICE, PLANTED_BUGS]
+            &[
+                SOME_SEEDS,
+                MORE_SEEDS,
+                ROT_SEEDS,
+                DISK_SEEDS,
+                CODING_SEEDS,
+                CODING_DISK_SEEDS,
+                SEEDS_TWICE,
+                PLANTED_BUGS,
+            ]
         } else {
             &[SOME_SEEDS]
         };
@@ -144,6 +157,7 @@ fn run_python(
         pytest("s3-tests", ServerKind::Inprocess, &[]);
         pytest("s3-tests over HTTP", ServerKind::Http, &["-m", "transports"]);
         pytest("s3-tests on a cluster", ServerKind::Cluster, &[]);
+        pytest("s3-tests on a coded store", ServerKind::Coded, &["s3"]);
         let manual = OperationsArguments { binary: Some(server.to_owned()), verbose: false };
         stages.check("commands of the manual", || operations::run(workspace, &manual));
     } else {
@@ -184,6 +198,8 @@ pub(crate) enum ServerKind {
     Http,
     /// A cluster of processes.
     Cluster,
+    /// One server with six disks, which codes all that it can at once.
+    Coded,
 }
 
 impl ServerKind {
@@ -193,6 +209,7 @@ impl ServerKind {
             Self::Inprocess => "inprocess",
             Self::Http => "http",
             Self::Cluster => "cluster",
+            Self::Coded => "coded",
         }
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use client::key_reader::KeyReader;
-use client::key_writer::KeyWriter;
+use client::key_writer::{CodingLimits, KeyWriter};
 use client::service::{CallError, Datanodes, OmService};
 use client::session::Session;
 use wire::gateway::ClusterSpace;
@@ -25,6 +25,10 @@ use crate::logs::activity::ActivityLog;
 use crate::logs::bucket_log::BucketLogs;
 use crate::metrics::RequestMetrics;
 use crate::protocol::response::RequestId;
+
+/// Minimum length in bytes of a body that is erasure-coded as it is written. A shorter one would take
+/// more syncs and seeks than its replicas, and save little.
+const CODED_BODY_BYTES_MIN: u64 = 1 << 20;
 
 /// Maximum number of slow downloads that hold a piece at once. This also limits the calls to
 /// datanodes and the share of the processor that thousands of them get.
@@ -69,7 +73,11 @@ impl Gateway {
         datanodes: Arc<Datanodes>,
     ) -> Result<Arc<Self>, CallError> {
         let session = Session::of_gateway(om, config.address.clone(), &config.workers).await?;
-        let writer = KeyWriter::new(session.clone(), datanodes.clone());
+        let limits = CodingLimits {
+            body_bytes_min: CODED_BODY_BYTES_MIN,
+            memory_bytes: config.body_memory_bytes,
+        };
+        let writer = KeyWriter::new(session.clone(), datanodes.clone()).with_coding(limits);
         let reader = KeyReader::new(session.clone(), datanodes);
         let keys = SigningKeyCache::new(&config);
 

@@ -23,7 +23,10 @@ use std::time::Duration;
 use auth::PayloadMode;
 use bytes::{BufMut, Bytes, BytesMut};
 use client::key_reader::READ_AHEAD_BYTES;
-use client::key_writer::{BODY_MEMORY_MIN, KeySink, WrittenBlocks, body_memory};
+use client::key_writer::{
+    BODY_MEMORY_MIN, KeySink, PART_CODED_BLOCKS_MAX, PUT_CODED_BLOCKS_MAX, WrittenBlocks,
+    body_memory,
+};
 use md5::{Digest, Md5};
 use tokio::time::{Instant, timeout_at};
 use wire::block::Replication;
@@ -161,7 +164,8 @@ pub(crate) async fn store(
         sha256: signed_hash(payload).is_some(),
         algorithm: declared.checksum.as_ref().map(|(algorithm, _)| *algorithm).or(upload_algorithm),
     };
-    let options = StorageOptions { replication, data_key };
+    let is_part = matches!(replaced, OverwriteTarget::Part(..));
+    let options = StorageOptions { replication, data_key, is_part };
     let (blocks, values) = match body.length() {
         Some(length) if length <= SMALL_BODY_BYTES => {
             store_small(context, &mut body, length as usize, declared, plan, options).await?
@@ -176,10 +180,12 @@ pub(crate) async fn store(
 
 /// How bytes are stored.
 #[derive(Clone, Copy)]
-struct StorageOptions<'a> {
-    replication: Replication,
+pub(crate) struct StorageOptions<'a> {
+    pub(crate) replication: Replication,
     /// The key by which they are encrypted, if they are.
-    data_key: Option<&'a DataKey>,
+    pub(crate) data_key: Option<&'a DataKey>,
+    /// Whether they are a part of an upload.
+    pub(crate) is_part: bool,
 }
 
 async fn store_small(
@@ -227,6 +233,8 @@ async fn begin(
     // An upload that waits for the disks holds no memory.
     let payer = context.payer();
     let mut blocks = context.gateway.writer.begin(options.replication, length);
+    let coded_max = if options.is_part { PART_CODED_BLOCKS_MAX } else { PUT_CODED_BLOCKS_MAX };
+    blocks.code_blocks(coded_max).await;
     let deadline = Instant::now() + ADMISSION_TIMEOUT;
     timeout_at(deadline, blocks.wait_for_admission(&payer.account()))
         .await
@@ -309,7 +317,7 @@ async fn stream(
     let mut received = 0;
     let mut short_pieces = Vec::new();
 
-    while let Some(data) = body.next().await? {
+    while let Some(data) = sink.blocks.receive(body.next()).await?? {
         received += data.len() as u64;
         if received > PUT_BYTES_MAX {
             return Err(S3Error::entity_too_large(received, PUT_BYTES_MAX));
@@ -344,18 +352,16 @@ pub(crate) async fn store_copy(
     mut bytes: Box<ObjectReader>,
     length: u64,
     algorithm: Option<ChecksumAlgorithm>,
-    replication: Replication,
-    data_key: Option<&DataKey>,
+    options: StorageOptions<'_>,
 ) -> Result<StoredBody, S3Error> {
     // Reserve memory for reading and writing together. Two requests that hold one reservation each
     // could wait for each other.
-    let options = StorageOptions { replication, data_key };
     let (memory, mut sink) = begin(context, Some(length), READ_AHEAD_BYTES, options).await?;
     let plan = DigestPlan { sha256: false, algorithm };
     let mut md5 = begin_md5(context, &memory);
     let mut digests = BodyHasher::new(plan);
 
-    while let Some(data) = bytes.next().await? {
+    while let Some(data) = sink.blocks.receive(bytes.next()).await?? {
         digests.update(&data);
         md5.add(data.clone()).await?;
         sink.push(data).await?;

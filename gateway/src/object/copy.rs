@@ -516,8 +516,11 @@ async fn copy_bytes(
         stream,
         size,
         algorithm,
-        parameters.replication,
-        data_key.as_ref(),
+        store::StorageOptions {
+            replication: parameters.replication,
+            data_key: data_key.as_ref(),
+            is_part: false,
+        },
     )
     .await?;
 

@@ -112,8 +112,11 @@ pub(crate) async fn upload_part_copy(
         stream,
         length,
         requested_algorithm,
-        upload.replication,
-        data_key.as_ref(),
+        store::StorageOptions {
+            replication: upload.replication,
+            data_key: data_key.as_ref(),
+            is_part: true,
+        },
     )
     .await?;
     let etag = Etag::whole(body.md5);

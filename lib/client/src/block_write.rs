@@ -51,6 +51,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use wire::block::Replication;
 use wire::chunk::{BlockDigest, ChunkRun};
 use wire::datanode::{BlockReceipt, Ping, PingReply, WriteBlock};
+use wire::erasure::{ErasureCode, Shard};
 use wire::ids::{BlockId, DatanodeId};
 use wire::status::{Failure, Status};
 
@@ -113,8 +114,6 @@ pub(crate) struct BlockWrite {
     replicas: Vec<ReplicaWrite>,
     /// How many replicas the block needs.
     needed: usize,
-    /// What every receipt must say. Set when all runs have been fed.
-    expected: Option<BlockReceipt>,
     /// Number of runs that every remaining replica has been given.
     fed: u64,
     is_stuck_reported: bool,
@@ -126,6 +125,8 @@ struct ReplicaWrite {
     service: Option<Arc<dyn DatanodeService>>,
     feed: Option<mpsc::Sender<ChunkRun>>,
     fed: u64,
+    /// What its receipt must say. Set when all runs have been fed.
+    expected: Option<BlockReceipt>,
     progress: Arc<ReplicaProgress>,
     write: Option<WriteFuture>,
     state: ReplicaWriteState,
@@ -175,24 +176,41 @@ impl BlockWrite {
         capacity: u64,
         is_exact: bool,
     ) -> Self {
-        let request =
-            WriteBlock { block: lent.block, token: lent.token.clone(), length: capacity, is_exact };
-        Self::begin(datanodes, failed, lent, |datanode, progress| {
+        let request = request_of(lent, capacity, is_exact);
+        Self::begin(datanodes, failed, lent, |_, datanode, progress| {
             let (sender, receiver) = mpsc::channel(RUNS_IN_FLIGHT_MAX);
-            let task_progress = progress.clone();
-            let (request, body) = (request.clone(), body_of(receiver, progress));
-
-            // This needs its own task, so that the next run can be hashed while the datanode checks
-            // this one.
-            let task = platform::task::spawn(async move {
-                let outcome = datanode.write_block(request, body).await;
-                // Record the time now, because nobody may look at the outcome before the body
-                // continues.
-                task_progress.note_ended();
-                outcome
-            });
-            (Some(sender), Box::pin(WriteTask(task)))
+            (Some(sender), spawn_write(datanode, request.clone(), receiver, progress))
         })
+    }
+
+    /// Begins a coded block, of which each shard gets its own runs. No shard waits for another.
+    pub(crate) fn start_pieces(
+        datanodes: &Datanodes,
+        failed: Arc<FailedNodes>,
+        lent: &LentBlock,
+        code: ErasureCode,
+        pieces: Vec<Vec<ChunkRun>>,
+    ) -> Self {
+        let length = |index: usize| pieces[index].iter().map(|run| run.data.len() as u64).sum();
+        let mut write = Self::begin(datanodes, failed, lent, |index, datanode, progress| {
+            let (sender, receiver) = mpsc::channel(pieces[index].len());
+            for run in &pieces[index] {
+                progress.note_queued();
+                sender.try_send(run.clone()).expect("the channel has room for all runs");
+            }
+            progress.close(true);
+
+            let shard = Some(Shard { code, index: index as u8, origin: lent.block.container });
+            let request = WriteBlock { shard, ..request_of(lent, length(index), true) };
+            (None, spawn_write(datanode, request, receiver, progress))
+        });
+
+        for (index, replica) in write.replicas.iter_mut().enumerate() {
+            let crcs: Vec<u32> = pieces[index].iter().flat_map(|run| &run.crcs).copied().collect();
+            let digest = BlockDigest::new(lent.block, length(index), &crcs);
+            replica.expected = Some(BlockReceipt { length: length(index), digest });
+        }
+        write
     }
 
     /// Begins a block whose bytes are all in `run`.
@@ -202,10 +220,8 @@ impl BlockWrite {
         lent: &LentBlock,
         run: &ChunkRun,
     ) -> Self {
-        let length = run.data.len() as u64;
-        let request =
-            WriteBlock { block: lent.block, token: lent.token.clone(), length, is_exact: true };
-        Self::begin(datanodes, failed, lent, |datanode, _| {
+        let request = request_of(lent, run.data.len() as u64, true);
+        Self::begin(datanodes, failed, lent, |_, datanode, _| {
             let (request, run) = (request.clone(), run.clone());
             (None, Box::pin(async move { datanode.write_small_block(request, run).await }))
         })
@@ -216,17 +232,18 @@ impl BlockWrite {
         failed: Arc<FailedNodes>,
         lent: &LentBlock,
         start: impl Fn(
+            usize,
             Arc<dyn DatanodeService>,
             Arc<ReplicaProgress>,
         ) -> (Option<mpsc::Sender<ChunkRun>>, WriteFuture),
     ) -> Self {
-        let replica = |member: &wire::block::DatanodeAddress| {
+        let replica = |(index, member): (usize, &wire::block::DatanodeAddress)| {
             let progress = Arc::new(ReplicaProgress::new());
             let service = datanodes.get(member);
             let at = service.as_ref().ok().cloned();
             let (feed, write, state) = match service {
                 Ok(datanode) => {
-                    let (feed, write) = start(datanode, progress.clone());
+                    let (feed, write) = start(index, datanode, progress.clone());
                     (feed, Some(write), ReplicaWriteState::Writing)
                 }
                 Err(failure) => {
@@ -234,18 +251,28 @@ impl BlockWrite {
                     (None, None, ReplicaWriteState::Failed(failure))
                 }
             };
-            ReplicaWrite { datanode: member.id, service: at, feed, fed: 0, progress, write, state }
+            ReplicaWrite {
+                datanode: member.id,
+                service: at,
+                feed,
+                fed: 0,
+                expected: None,
+                progress,
+                write,
+                state,
+            }
         };
 
         let needed = match lent.pipeline.replication {
             Replication::One => 1,
             Replication::Three => REPLICAS_MIN,
+            Replication::Coded(code) if wire::planted::coded_block_needs_k() => code.data().into(),
+            Replication::Coded(code) => code.shards().into(),
         };
         Self {
             block: lent.block,
-            replicas: lent.pipeline.members.iter().map(replica).collect(),
+            replicas: lent.pipeline.members.iter().enumerate().map(replica).collect(),
             needed,
-            expected: None,
             fed: 0,
             is_stuck_reported: false,
             failed,
@@ -314,14 +341,16 @@ impl BlockWrite {
     /// Ends the block after its last run and waits for the acknowledgements. After `Stuck`, call
     /// this again.
     pub(crate) async fn close(&mut self, length: u64, digest: BlockDigest) -> WriteOutcome {
-        if self.expected.is_none() {
-            self.expected = Some(BlockReceipt { length, digest });
-            for replica in &mut self.replicas {
-                replica.progress.close(replica.feed.is_some());
-                replica.feed = None;
-            }
+        for replica in self.replicas.iter_mut().filter(|replica| replica.expected.is_none()) {
+            replica.expected = Some(BlockReceipt { length, digest });
+            replica.progress.close(replica.feed.is_some());
+            replica.feed = None;
         }
+        self.finish().await
+    }
 
+    /// Waits for the acknowledgements of a block whose runs have all been given.
+    pub(crate) async fn finish(&mut self) -> WriteOutcome {
         loop {
             poll_fn(|context| Poll::Ready(self.poll_writes(context))).await;
             if let Some(verdict) = self.verdict() {
@@ -524,7 +553,7 @@ impl BlockWrite {
             let Poll::Ready(outcome) = write.as_mut().poll(context) else { continue };
             has_ended = true;
             match outcome {
-                Ok(receipt) if Some(receipt) == self.expected => {
+                Ok(receipt) if Some(receipt) == replica.expected => {
                     replica.end(ReplicaWriteState::Acknowledged);
                     self.failed.clear(replica.datanode);
                 }
@@ -558,6 +587,27 @@ impl BlockWrite {
         }
         has_ended
     }
+}
+
+fn request_of(lent: &LentBlock, length: u64, is_exact: bool) -> WriteBlock {
+    WriteBlock { block: lent.block, token: lent.token.clone(), length, is_exact, shard: None }
+}
+
+/// Streams the runs of `receiver` to a datanode. This needs its own task, so that the next run can be
+/// hashed while the datanode checks this one.
+fn spawn_write(
+    datanode: Arc<dyn DatanodeService>,
+    request: WriteBlock,
+    receiver: mpsc::Receiver<ChunkRun>,
+    progress: Arc<ReplicaProgress>,
+) -> WriteFuture {
+    let body = body_of(receiver, progress.clone());
+    Box::pin(WriteTask(platform::task::spawn(async move {
+        let outcome = datanode.write_block(request, body).await;
+        // Record the time now, because nobody may look at the outcome before the body continues.
+        progress.note_ended();
+        outcome
+    })))
 }
 
 /// Waits for `PING_TIMEOUT`, and longer while this process is short of CPU. Its tasks then wait for

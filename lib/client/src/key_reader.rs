@@ -10,6 +10,8 @@
 //!     `- none left --> the stream ends with an error
 //! ```
 //!
+//! A block of a coded container is read through a `BlockCursor`. If that fails, OM is asked too.
+//!
 //! An error item means that the rest cannot be read. The gateway then breaks the connection,
 //! because a truncated body must never end cleanly. If replicas failed for different reasons, the
 //! error is the one that gives most hope: a datanode that is away may come back, but a damaged
@@ -37,25 +39,25 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
-use tokio::time::{Instant, sleep_until, timeout_at};
 use wire::block::{BlockEntry, BlockToken, ContainerLocation, ReplicaLocation};
 use wire::clock;
-use wire::datanode::{Ping, ReadBlock};
-use wire::ids::{ContainerId, DatanodeId, WriteId};
+use wire::datanode::ReadBlock;
+use wire::ids::{DatanodeId, WriteId};
 use wire::limits::{CHUNK_BYTES, CLOCK_SKEW_MS};
 use wire::om::{
     BucketRef, GetLayout, LAYOUT_PAGE_ENTRIES_MAX, LayoutPage, RefreshLocations, RenewTokens,
 };
 use wire::status::{Failure, Status};
 
-use crate::block_write::{LAST_REPLICA_TIMEOUT, PING_TIMEOUT, PROCESS_PAUSE_THRESHOLD, active_at};
+use crate::block_cursor::{BlockCursor, BlockSources, FAILED_NODE_TTL, recoverability};
+use crate::block_write::LAST_REPLICA_TIMEOUT;
 use crate::error::failure_of;
 use crate::failed_nodes::FailedNodes;
-use crate::http::READ_IDLE_DEADLINE;
 use crate::load::{DatanodeLoads, LoadGuard};
 use crate::metrics;
 use crate::service::{ChunkStream, Datanodes};
 use crate::session::Session;
+use crate::stall::StallWatch;
 
 /// The most memory a stream holds: the run being sent and the next one, of 512 KiB each (see
 /// datanode).
@@ -68,11 +70,6 @@ const PIECE_BYTES: usize = 2 * CHUNK_BYTES;
 /// If a replica sends nothing and its disk completes nothing for this long, the next one is tried.
 /// The last replica gets `LAST_REPLICA_TIMEOUT`.
 const REPLICA_READ_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a datanode that failed a read is asked after the others, unless it serves a read
-/// before. Long enough that a stopped node delays few readers, and short enough that a restarted
-/// one is soon used again.
-const FAILED_NODE_TTL: Duration = Duration::from_secs(10);
-
 /// A token that expires within this time is renewed before use. Clocks differ, and a replica may be
 /// slow.
 const TOKEN_RENEW_MARGIN_MS: u64 = 2 * CLOCK_SKEW_MS;
@@ -84,7 +81,7 @@ pub type KeyStream = Pin<Box<dyn Stream<Item = Result<Bytes, Failure>> + Send>>;
 pub struct KeyReader {
     session: Arc<Session>,
     datanodes: Arc<Datanodes>,
-    failed: FailedNodes,
+    failed: Arc<FailedNodes>,
     /// The number of blocks that are being read.
     loads: DatanodeLoads,
 }
@@ -92,7 +89,7 @@ pub struct KeyReader {
 impl KeyReader {
     /// Creates a reader that asks OM through `session`.
     pub fn new(session: Arc<Session>, datanodes: Arc<Datanodes>) -> Arc<Self> {
-        let failed = FailedNodes::new(FAILED_NODE_TTL);
+        let failed = Arc::new(FailedNodes::new(FAILED_NODE_TTL));
         Arc::new(Self { session, datanodes, failed, loads: DatanodeLoads::default() })
     }
 
@@ -130,56 +127,16 @@ impl KeyReader {
             slices: VecDeque::new(),
             slices_max: usize::MAX,
             open: None,
+            coded: None,
             last_good: None,
         };
         cursor.take_page(first);
         cursor
     }
 
-    /// Waits for `work`, which reads from a replica. Returns None if the replica has stalled.
-    async fn wait<T>(
-        &self,
-        work: impl Future<Output = T> + Unpin,
-        slice: &BlockSlice,
-        replica: &ReplicaLocation,
-    ) -> Option<T> {
-        tokio::select! {
-            biased;
-            done = work => Some(done),
-            () = self.until_stalled(slice, replica) => None,
-        }
-    }
-
-    /// Returns when a read that begins now has had its time. It gets more while it waits for a disk
-    /// that completes other work.
-    async fn until_stalled(&self, slice: &BlockSlice, replica: &ReplicaLocation) {
-        let (begun, timeout) = (Instant::now(), slice.timeout());
-        let mut due = begun + timeout;
-        loop {
-            let ask_at = (due - PING_TIMEOUT).max(Instant::now());
-            sleep_until(ask_at).await;
-            let answer_by = Instant::now() + PING_TIMEOUT;
-            let ping = async {
-                let datanode = self.datanodes.get(&replica.datanode).ok()?;
-                let reply = datanode.ping(Ping { block: slice.entry.block }).await.ok()?;
-                active_at(&reply).filter(|_| !reply.has_slowed())
-            };
-            let active_at = timeout_at(answer_by, ping).await.ok().flatten();
-
-            let extended = active_at.map(|at| (at + timeout).min(begun + READ_IDLE_DEADLINE));
-            if let Some(extended) = extended.filter(|extended| *extended > answer_by) {
-                due = extended;
-                continue;
-            }
-
-            // If a timer fires late, this process itself was stopped. That says nothing about the
-            // replica, so the wait begins again.
-            sleep_until(due).await;
-            if Instant::now().duration_since(due) <= PROCESS_PAUSE_THRESHOLD {
-                return;
-            }
-            due = Instant::now() + timeout;
-        }
+    fn watch<'a>(&'a self, slice: &BlockSlice, replica: &'a ReplicaLocation) -> StallWatch<'a> {
+        let (datanodes, datanode) = (&*self.datanodes, &replica.datanode);
+        StallWatch { datanodes, datanode, block: slice.entry.block, timeout: slice.timeout() }
     }
 }
 
@@ -199,6 +156,8 @@ pub struct KeyCursor {
     /// Maximum number of blocks to keep of a page.
     slices_max: usize,
     open: Option<OpenSlice>,
+    /// The coded block that was read last, until its end.
+    coded: Option<Box<BlockCursor>>,
     /// The datanode that served the last run.
     last_good: Option<DatanodeId>,
 }
@@ -211,8 +170,10 @@ struct BlockSlice {
     token: BlockToken,
     /// The replicas that are still to be tried, the best first.
     replicas: VecDeque<ReplicaLocation>,
-    /// Whether OM was asked where the container is now.
-    is_refreshed: bool,
+    /// The shards, if the block is coded. There are no `replicas` then.
+    shards: Option<Arc<ContainerLocation>>,
+    /// Where in the object OM was asked where the container is now.
+    refreshed_at: Option<u64>,
     /// Whether a datanode refused the token and OM was asked for another.
     is_renewed: bool,
     /// The failure so far that gives most hope.
@@ -239,17 +200,22 @@ struct OpenSlice {
 
 impl BlockSlice {
     fn timeout(&self) -> Duration {
-        let is_last = self.replicas.is_empty() && self.is_refreshed;
+        let is_last = self.replicas.is_empty() && self.refreshed_at.is_some();
         if is_last { LAST_REPLICA_TIMEOUT } else { REPLICA_READ_TIMEOUT }
     }
 
-    fn note(&mut self, failure: Failure) {
-        let recoverability = |failure: &Failure| match failure.status {
-            Status::NotFound => 0,
-            Status::Corrupt => 1,
-            Status::Internal | Status::Denied | Status::Invalid => 2,
-            _ => 3,
+    fn locate(&mut self, locations: &[ContainerLocation]) {
+        let found = locations.iter().find(|found| found.container == self.entry.block.container);
+        (self.replicas, self.shards) = match found {
+            Some(found) if found.coded.is_some() => {
+                (VecDeque::new(), Some(Arc::new(found.clone())))
+            }
+            Some(found) => (found.replicas.clone().into(), None),
+            None => (VecDeque::new(), None),
         };
+    }
+
+    fn note(&mut self, failure: Failure) {
         if self
             .failure
             .as_ref()
@@ -272,6 +238,9 @@ impl KeyCursor {
     pub fn seek(&mut self, position: u64) {
         if let Some(open) = self.open.take() {
             self.close(open);
+        }
+        if let Some(coded) = &mut self.coded {
+            coded.pause();
         }
         if self.slices.front().is_none_or(|slice| slice.start > position) {
             self.slices.clear();
@@ -310,22 +279,27 @@ impl KeyCursor {
         while self.position < self.end {
             let Some(mut open) = self.open.take() else {
                 let mut slice = self.next_slice().await?;
-                self.sort(&mut slice);
-                self.open = Some(self.open_slice(slice).await?);
+                if slice.shards.is_none() {
+                    self.sort(&mut slice);
+                    self.open_slice(slice).await?;
+                } else if let Some(data) = Box::pin(self.read_coded(slice)).await? {
+                    return Ok(Some(data));
+                }
                 continue;
             };
             if self.position == open.until {
                 // Ask the same datanode for the next piece.
                 open.slice.replicas.push_front(open.replica);
-                self.open = Some(self.open_slice(open.slice).await?);
+                self.open_slice(open.slice).await?;
                 continue;
             }
 
             let datanode = open.replica.datanode.id;
-            let outcome = self.reader.wait(open.body.next(), &open.slice, &open.replica).await;
+            let outcome =
+                self.reader.watch(&open.slice, &open.replica).wait(open.body.next()).await;
             let slice_end = (open.slice.start + open.slice.entry.length).min(self.end);
             let failure = match outcome {
-                Some(Some(Ok(run))) => {
+                Ok(Some(Ok(run))) => {
                     self.reader.failed.clear(datanode);
                     self.last_good = Some(datanode);
 
@@ -346,26 +320,73 @@ impl KeyCursor {
                     }
                     continue;
                 }
-                Some(Some(Err(failure))) => failure,
-                Some(None) => Failure::new(Status::Retry, "a datanode ended a block early"),
-                None => timed_out(datanode),
+                Ok(Some(Err(failure))) | Err(failure) => failure,
+                Ok(None) => Failure::new(Status::Retry, "a datanode ended a block early"),
             };
 
             // Continue from the same byte at the next replica.
             let OpenSlice { mut slice, replica, body, .. } = open;
             drop(body);
             self.failed(&mut slice, replica, failure);
-            self.open = Some(self.open_slice(slice).await?);
+            self.open_slice(slice).await?;
         }
         Ok(None)
     }
 
+    /// Returns the next bytes of a coded block, or None if the caller must try again.
+    async fn read_coded(&mut self, mut slice: BlockSlice) -> Result<Option<Bytes>, Failure> {
+        if expires_soon(&slice.token) {
+            self.renew_tokens(&mut slice).await;
+        }
+        let BlockEntry { block, block_length, digest, .. } = slice.entry;
+        let open = self.coded.take().filter(|cursor| cursor.block() == block);
+        let mut cursor = open.unwrap_or_else(|| {
+            let sources = BlockSources {
+                datanodes: self.reader.datanodes.clone(),
+                failed: self.reader.failed.clone(),
+                location: slice.shards.clone().expect("the block is coded"),
+                token: slice.token.clone(),
+                timeout: slice.timeout(),
+            };
+            Box::new(BlockCursor::new(sources, block.local, block_length, digest))
+        });
+        cursor.sources.token.clone_from(&slice.token);
+
+        let offset = slice.entry.offset + (self.position - slice.start);
+        let rest = (slice.start + slice.entry.length).min(self.end) - self.position;
+        let length = rest.min(self.piece_bytes - offset % CHUNK_BYTES as u64);
+        let memory_bytes = self.piece_bytes.min(READ_AHEAD_BYTES as u64) as usize;
+        let read = cursor.next(offset..offset + length, memory_bytes).await;
+
+        match &read {
+            Ok(data) => {
+                self.position += data.len() as u64;
+                self.coded = Some(cursor).filter(|_| (data.len() as u64) < rest);
+            }
+            Err(failure) if failure.status == Status::Denied && !slice.is_renewed => {
+                slice.is_renewed = true;
+                self.renew_tokens(&mut slice).await;
+            }
+            Err(_) if slice.refreshed_at != Some(self.position) => self.refresh(&mut slice).await,
+            Err(failure) => {
+                slice.note(failure.clone());
+                return Err(slice.failure.unwrap_or_else(|| failure.clone()));
+            }
+        }
+        self.slices.push_front(slice);
+        Ok(read.ok())
+    }
+
     fn failed(&self, slice: &mut BlockSlice, replica: ReplicaLocation, failure: Failure) {
-        let datanode = replica.datanode.id;
-        tracing::warn!(block = %slice.entry.block, %datanode, %failure, "a replica failed a read");
+        let (block, datanode) = (slice.entry.block, replica.datanode.id);
         metrics::read_replica_failed();
-        // If only the replica is gone, that says nothing about its datanode.
-        if failure.status != Status::NotFound {
+        if failure.status == Status::NotFound {
+            // This says nothing about the datanode. The container may have been moved or coded, even
+            // if OM was asked earlier in the block.
+            tracing::info!(%block, %datanode, %failure, "a replica failed a read");
+            slice.refreshed_at = slice.refreshed_at.filter(|at| *at == self.position);
+        } else {
+            tracing::warn!(%block, %datanode, %failure, "a replica failed a read");
             self.reader.failed.note(datanode);
         }
         if failure.status == Status::Corrupt && !slice.damaged.contains(&replica) {
@@ -391,8 +412,9 @@ impl KeyCursor {
         });
     }
 
-    /// Opens the rest of a block at the first replica that answers.
-    async fn open_slice(&mut self, mut slice: BlockSlice) -> Result<OpenSlice, Failure> {
+    /// Opens the rest of a block at the first replica that answers. If the block turns out to be
+    /// coded, it is put back instead.
+    async fn open_slice(&mut self, mut slice: BlockSlice) -> Result<(), Failure> {
         loop {
             while let Some(replica) = slice.replicas.pop_front() {
                 let datanode = replica.datanode.id;
@@ -411,28 +433,27 @@ impl KeyCursor {
                 let load = (!slice.replicas.is_empty())
                     .then(|| LoadGuard::new(Arc::new([self.reader.loads.of(datanode)]), 1));
                 let opening = pin!(self.open_at(&slice, replica.clone(), length));
-                match self.reader.wait(opening, &slice, &replica).await {
-                    Some(Ok(body)) => {
-                        return Ok(OpenSlice {
-                            slice,
-                            replica,
-                            body,
-                            until: self.position + length,
-                            skip,
-                            _load: load,
-                        });
+                match self.reader.watch(&slice, &replica).wait(opening).await.flatten() {
+                    Ok(body) => {
+                        let until = self.position + length;
+                        self.open =
+                            Some(OpenSlice { slice, replica, body, until, skip, _load: load });
+                        return Ok(());
                     }
-                    Some(Err(failure)) if failure.status == Status::Denied && !slice.is_renewed => {
+                    Err(failure) if failure.status == Status::Denied && !slice.is_renewed => {
                         slice.is_renewed = true;
                         self.renew_tokens(&mut slice).await;
                         slice.replicas.push_front(replica);
                     }
-                    Some(Err(failure)) => self.failed(&mut slice, replica, failure),
-                    None => self.failed(&mut slice, replica, timed_out(datanode)),
+                    Err(failure) => self.failed(&mut slice, replica, failure),
                 }
             }
 
-            if !slice.is_refreshed {
+            if slice.shards.is_some() {
+                slice.failure = None;
+                self.slices.push_front(slice);
+                return Ok(());
+            } else if slice.refreshed_at.is_none() {
                 self.refresh(&mut slice).await;
             } else if !slice.damaged.is_empty() && slice.retried_at != Some(self.position) {
                 slice.retried_at = Some(self.position);
@@ -493,14 +514,19 @@ impl KeyCursor {
 
     /// Asks OM where the block's container is now.
     async fn refresh(&mut self, slice: &mut BlockSlice) {
-        slice.is_refreshed = true;
+        slice.refreshed_at = Some(self.position);
         metrics::locations_refreshed();
         let container = slice.entry.block.container;
         let request = RefreshLocations { containers: vec![container] };
         match self.reader.session.call(request).await {
+            Ok(_) if wire::planted::reader_keeps_replicas() && slice.shards.is_none() => {}
             Ok(locations) => {
-                slice.replicas = replicas_of(container, &locations).into();
+                slice.locate(&locations);
                 self.sort(slice);
+                let later = self.slices.iter_mut();
+                for next in later.filter(|next| next.entry.block.container == container) {
+                    next.locate(&locations);
+                }
             }
             // A replica's failure is still reported if it gives more hope.
             Err(error) => slice.note(failure_of(error)),
@@ -544,31 +570,24 @@ impl KeyCursor {
                 continue;
             }
 
-            let replicas = replicas_of(entry.block.container, &page.locations).into();
-            self.slices.push_back(BlockSlice {
+            let mut slice = BlockSlice {
                 start,
                 entry,
                 token,
-                replicas,
-                is_refreshed: false,
+                replicas: VecDeque::new(),
+                shards: None,
+                refreshed_at: None,
                 is_renewed: false,
                 failure: None,
                 damaged: Vec::new(),
                 retried_at: None,
-            });
+            };
+            slice.locate(&page.locations);
+            self.slices.push_back(slice);
         }
     }
 }
 
-fn replicas_of(container: ContainerId, locations: &[ContainerLocation]) -> Vec<ReplicaLocation> {
-    let location = locations.iter().find(|location| location.container == container);
-    location.map(|location| location.replicas.clone()).unwrap_or_default()
-}
-
 fn expires_soon(token: &BlockToken) -> bool {
     clock::now_ms().saturating_add(TOKEN_RENEW_MARGIN_MS) > token.claim.expires_ms
-}
-
-fn timed_out(datanode: DatanodeId) -> Failure {
-    Failure::new(Status::Retry, format!("datanode {datanode} gives nothing"))
 }

@@ -28,6 +28,9 @@
 //! such a pipeline in blocks that fit in memory. Each is acknowledged before the next begins, so a
 //! failure costs only one block that is written again.
 //!
+//! If the cluster has an erasure code, the first blocks of a long body of known length are coded
+//! instead (see `coded_write`). From the first block for which that fails, the body gets replicas.
+//!
 //! Invariants:
 //! * A block entry is returned only if every datanode of the pipeline has acknowledged the block,
 //!   or if SCM has accepted a `degrade` to datanodes that have all acknowledged it.
@@ -38,6 +41,7 @@
 //!
 //! Not here: ETag and S3 checksums (gateway), which datanodes have failed (see `block_write`).
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -46,6 +50,7 @@ use bytes::{Bytes, BytesMut};
 use tokio::time::Instant;
 use wire::block::{BlockEntry, Replication};
 use wire::chunk::{BlockDigest, ChunkRun};
+use wire::erasure::ErasureCode;
 use wire::ids::{BlockId, SessionId};
 use wire::limits::{
     BLOCK_BYTES_MAX, CHUNK_BYTES, LOAN_IDS_MAX, STREAM_BLOCK_BYTES, STREAM_BUFFER_BYTES,
@@ -57,6 +62,8 @@ use wire::status::{Failure, Status};
 
 use crate::admission::{Admission, AdmittedUpload, weight};
 use crate::block_write::{BlockWrite, REPLICAS_MIN, RUNS_IN_FLIGHT_MAX, WriteOutcome};
+pub use crate::coded_write::CodingLimits;
+use crate::coded_write::{CodedWriter, HeldBlock};
 use crate::degrade::DegradeCache;
 use crate::failed_nodes::FailedNodes;
 use crate::loans::{LentBlock, Loans};
@@ -87,6 +94,14 @@ const UNSENT_BYTES_MAX: u64 = 2 << 30;
 const BLOCK_GROWTH_FACTOR: u64 = 4;
 /// A body of up to this many bytes is admitted at once, so that it does not wait behind long ones.
 const SHORT_BODY_BYTES_MAX: u64 = 1 << 20;
+/// Maximum number of coded blocks of a PUT. The rest must fit one commit in long blocks.
+pub const PUT_CODED_BLOCKS_MAX: usize = 40;
+/// The same for a part. Completing an upload can take about 11 blocks for each of 10,000 parts.
+pub const PART_CODED_BLOCKS_MAX: usize = 8;
+/// A coded block gives up its memory if others need it and it has waited this long for its client.
+const SLOW_CLIENT_WAIT: Duration = Duration::from_secs(2);
+/// How often a block that has waited so long checks whether others need its memory.
+const SLOW_CLIENT_CHECK: Duration = Duration::from_millis(250);
 /// How many blocks are tried for the same bytes, after refusals and failures.
 const BLOCKS_TRIED_MAX: u32 = 7;
 /// How long a datanode that failed a write is avoided, unless it acknowledges a block before. This
@@ -128,6 +143,7 @@ pub struct KeyWriter {
     /// stays in this sum until other bodies have made up for it, because its place in the container
     /// is never reused.
     unsent_bytes: Arc<AtomicU64>,
+    coded: Option<Arc<CodedWriter>>,
 }
 
 impl KeyWriter {
@@ -142,7 +158,27 @@ impl KeyWriter {
             failed,
             admission: Arc::default(),
             unsent_bytes: Arc::default(),
+            coded: None,
         }
+    }
+
+    /// Lets the writer code long bodies (see [`KeySink::code_blocks`]).
+    #[must_use]
+    pub fn with_coding(self, limits: CodingLimits) -> Self {
+        let (loans, datanodes) = (self.loans.clone(), self.datanodes.clone());
+        let coded = CodedWriter::new(limits, loans, datanodes, self.failed.clone());
+        Self { coded: Some(Arc::new(coded)), ..self }
+    }
+
+    /// Turns full disks into a reason to try again, if coding is about to make room on them.
+    async fn explain<T>(&self, outcome: Result<T, Failure>) -> Result<T, Failure> {
+        if let (Err(failure), Some(coded)) = (&outcome, &self.coded)
+            && failure.status == Status::DiskFull
+            && Box::pin(coded.coding()).await.is_some_and(|coding| coding.is_freeing_space)
+        {
+            return Err(Failure::new(Status::Retry, "erasure coding is making room on the disks"));
+        }
+        outcome
     }
 
     /// Writes a body that is completely here and at most one run long (`CHUNK_RUN_BYTES_MAX`). An
@@ -157,10 +193,10 @@ impl KeyWriter {
             return Ok(written);
         }
 
-        let lent = self.loans.take(replication, data.len() as u64).await?;
+        let lent = self.explain(self.loans.take(replication, data.len() as u64).await).await?;
         let open = self.open_small(lent, ChunkRun::new(data), &mut written);
-        self.close(open, &mut written).await?;
-        Ok(written)
+        let closed = self.close(open, &mut written).await;
+        self.explain(closed).await.map(|()| written)
     }
 
     /// Begins a body that is streamed. `length` must be exact if it is known.
@@ -177,6 +213,7 @@ impl KeyWriter {
             cut_at: Instant::now(),
             waiting: Vec::new(),
             open: None,
+            coded: None,
             admitted: None,
             written: WrittenBlocks::new(self.loans.session().clone()),
         }
@@ -470,11 +507,57 @@ pub struct KeySink {
     /// Whole runs of a body of unknown length, up to `memory` bytes.
     waiting: Vec<Bytes>,
     open: Option<OpenBlock>,
+    /// Set while the body's blocks are coded.
+    coded: Option<CodedBody>,
     admitted: Option<Arc<AdmittedUpload>>,
     written: WrittenBlocks,
 }
 
+/// The state of a body whose blocks are coded.
+struct CodedBody {
+    writer: Arc<CodedWriter>,
+    code: ErasureCode,
+    blocks_max: usize,
+    /// Bytes of the body that were not given to a block yet.
+    rest: u64,
+    held: Option<HeldBlock>,
+}
+
 impl KeySink {
+    /// Codes the first `blocks_max` blocks, if the cluster has a code and the body is long enough.
+    /// Must be called first.
+    pub async fn code_blocks(&mut self, blocks_max: usize) {
+        if let (Some(writer), Some(rest)) = (self.writer.coded.clone(), self.total)
+            && self.replication == Replication::Three
+            && rest >= writer.limits.body_bytes_min
+            && let Some(coding) = writer.coding().await
+        {
+            self.coded =
+                Some(CodedBody { writer, code: coding.code, blocks_max, rest, held: None });
+        }
+    }
+
+    /// Waits for `next`, which receives the next bytes of the body. If the client is so slow that it
+    /// keeps others from coding their blocks, the body continues with replicas.
+    pub async fn receive<T>(&mut self, next: impl Future<Output = T>) -> Result<T, Failure> {
+        let mut next = pin!(next);
+        while let Some(CodedBody { writer, held: Some(held), .. }) = &mut self.coded {
+            if held.waited >= SLOW_CLIENT_WAIT && writer.is_memory_wanted() {
+                let stopped = Box::pin(self.stop_coding()).await;
+                self.writer.explain(stopped).await?;
+                break;
+            }
+
+            let begun = Instant::now();
+            let received = tokio::time::timeout(SLOW_CLIENT_CHECK, &mut next).await;
+            held.waited += begun.elapsed();
+            if let Ok(received) = received {
+                return Ok(received);
+            }
+        }
+        Ok(next.await)
+    }
+
     /// Waits until the disks have room for this body. Bodies of different accounts take turns. Call
     /// it before the body is read, with a time limit.
     pub async fn wait_for_admission(&mut self, account: &str) {
@@ -483,13 +566,11 @@ impl KeySink {
             return;
         }
 
-        let replicas = match self.replication {
-            Replication::One => 1,
-            Replication::Three => 3,
-        };
-        let disks = || self.writer.loans.disk_count().max(replicas);
-        let admitted =
-            self.writer.admission.admit(account, weight(length) * replicas as u64, disks);
+        let replication =
+            self.coded.as_ref().map_or(self.replication, |coded| Replication::Coded(coded.code));
+        let bytes = weight(length) * replication.width() as u64 / replication.needed() as u64;
+        let disks = || self.writer.loans.disk_count().max(replication.width());
+        let admitted = self.writer.admission.admit(account, bytes, disks);
         self.admitted = Some(Arc::new(admitted.await));
     }
 
@@ -557,7 +638,8 @@ impl KeySink {
             self.send(last).await?;
         }
         if let Some(open) = self.open.take() {
-            charged(&self.admitted, self.writer.close(open, &mut self.written)).await?;
+            let closed = charged(&self.admitted, self.writer.close(open, &mut self.written)).await;
+            self.writer.explain(closed).await?;
         }
         Ok(self.written)
     }
@@ -584,7 +666,58 @@ impl KeySink {
 
     /// Sends a run to the open block. Closes the block when it is full, and opens the next one.
     async fn send(&mut self, run: Bytes) -> Result<(), Failure> {
-        charged(&self.admitted.clone(), self.send_pieces(run)).await
+        let admitted = self.admitted.clone();
+        let step = async {
+            let rest = self.send_coded(run).await?;
+            self.send_pieces(rest).await
+        };
+        let sent = charged(&admitted, step).await;
+        self.writer.explain(sent).await
+    }
+
+    /// Adds a run to coded blocks, and writes those that are complete. Returns the bytes that must get
+    /// replicas.
+    async fn send_coded(&mut self, mut run: Bytes) -> Result<Bytes, Failure> {
+        while let Some(coded) = self.coded.as_mut().filter(|_| !run.is_empty()) {
+            if coded.held.is_none() && self.written.entries.len() < coded.blocks_max {
+                coded.held = coded.writer.begin_block(coded.code, coded.rest).await;
+            }
+            let Some(held) = &mut coded.held else {
+                self.coded = None;
+                break;
+            };
+
+            let part = run.split_to((run.len() as u64).min(held.capacity - held.length) as usize);
+            held.length += part.len() as u64;
+            coded.rest -= part.len() as u64;
+            held.runs.push(ChunkRun::new(part));
+            if held.length < held.capacity {
+                continue;
+            }
+
+            while held.length > 0
+                && let Some(entry) =
+                    coded.writer.write(coded.code, held, |lent| self.written.track(lent)).await
+            {
+                self.streamed += entry.length;
+                self.written.entries.push(entry);
+            }
+            if held.length == 0 {
+                coded.held = None;
+            } else {
+                self.stop_coding().await?;
+            }
+        }
+        Ok(run)
+    }
+
+    /// Writes the bytes that were to be coded as replicas, and the rest of the body too.
+    async fn stop_coding(&mut self) -> Result<(), Failure> {
+        let Some(mut held) = self.coded.take().and_then(|coded| coded.held) else { return Ok(()) };
+        for run in held.runs.drain(..) {
+            self.send_pieces(run.data).await?;
+        }
+        Ok(())
     }
 
     async fn send_pieces(&mut self, mut run: Bytes) -> Result<(), Failure> {

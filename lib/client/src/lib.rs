@@ -7,6 +7,8 @@
 //! * `key_writer`, `key_reader`: write a key's bytes as blocks on datanodes, and read them back.
 //!   `block_write`: writes one block to all its replicas. `degrade`: excludes replicas that failed.
 //!   `failed_nodes`: remembers datanodes that failed, so that they are avoided for a while.
+//! * `stripe`: the pieces of an erasure-coded block. `coded_write`, `block_cursor`: write and read
+//!   them. `stall`: tells a stalled read from one that waits for a busy disk.
 //! * `admission`: lets long uploads wait while the disks are busy. `load`: the work under way on
 //!   each datanode.
 //! * `http`: the same traits over HTTP: stubs for callers, and routers that serve an
@@ -15,7 +17,9 @@
 //! Not here: what the services do (meta, scm, datanode), S3 (gateway).
 
 mod admission;
+pub mod block_cursor;
 mod block_write;
+mod coded_write;
 mod degrade;
 mod error;
 mod failed_nodes;
@@ -29,3 +33,5 @@ mod metrics;
 pub mod relay;
 pub mod service;
 pub mod session;
+mod stall;
+pub mod stripe;

@@ -28,6 +28,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 use wire::block::{BlockToken, Pipeline, Replication};
 use wire::clock;
+use wire::erasure::ErasureCode;
 use wire::ids::{BlockId, ContainerId, DatanodeId, LocalId, SessionId};
 use wire::limits::{LOAN_IDS_MAX, LOAN_USE_MS};
 use wire::om::{Loan, ReleaseBlocks, TakeLoan};
@@ -47,6 +48,9 @@ const AVOID_MAX: usize = CONTAINERS_MAX;
 /// How long a writer waits for a loan that avoids certain datanodes. A write may take three
 /// seconds, and giving up a slow replica takes two of them. This is half of the rest.
 const AVOIDING_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a writer waits for a loan in a coded container. Busy disks may need seconds to log it,
+/// and replicas would make them busier. If there is no such container, OM says so at once.
+const CODED_TIMEOUT: Duration = Duration::from_secs(5);
 /// If no loan avoids certain datanodes, it is this long before one is asked for again.
 const AVOIDING_PAUSE: Duration = Duration::from_secs(1);
 /// How many times one writer asks for such a loan. Other writers may use up the ids before it gets
@@ -234,6 +238,17 @@ impl Loans {
         }
     }
 
+    /// Returns an id in a coded container, if there is one without a datanode that failed recently.
+    pub(crate) async fn take_coded(
+        self: &Arc<Self>,
+        code: ErasureCode,
+        length: u64,
+    ) -> Option<LentBlock> {
+        let (replication, failed) = (Replication::Coded(code), self.failed.all());
+        let _ = timeout(EXTRA_TIMEOUT, self.fetch_until_idle(replication, &failed)).await;
+        self.take_avoiding(replication, length, &failed).await
+    }
+
     /// Fetches extra loans until one at hand has idle datanodes, or there are no more.
     async fn fetch_until_idle(
         self: &Arc<Self>,
@@ -268,7 +283,8 @@ impl Loans {
             }
 
             let fetch = self.fetch(replication, FetchPurpose::Avoiding, datanodes.clone());
-            let fetched = timeout(AVOIDING_TIMEOUT, fetch).await;
+            let limit = replication.code().map_or(AVOIDING_TIMEOUT, |_| CODED_TIMEOUT);
+            let fetched = timeout(limit, fetch).await;
             if !matches!(fetched, Ok(Ok(true))) {
                 break;
             }

@@ -201,7 +201,7 @@ fn token(operation: BlockOperation) -> BlockToken {
 
 fn write_request(length: u64) -> WriteBlock {
     let block = BlockId { container: ContainerId(1), local: LocalId(1) };
-    WriteBlock { block, token: token(BlockOperation::Write), length, is_exact: true }
+    WriteBlock { block, token: token(BlockOperation::Write), length, is_exact: true, shard: None }
 }
 
 fn read_request(local: u64, length: u64) -> ReadBlock {

@@ -159,6 +159,7 @@ async fn call(path: &str, transport: Arc<Transport>, peer: HostPort) {
                 token: token(BlockOperation::Write),
                 length: 5,
                 is_exact: true,
+                shard: None,
             };
             drop(
                 datanode

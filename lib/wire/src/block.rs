@@ -1,12 +1,16 @@
 //! Block entries, pipelines, and the tokens with which clients read and write blocks.
 
+use std::borrow::Cow;
+use std::fmt;
+
 use hmac::{Hmac, KeyInit, Mac};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use sha2::Sha256;
 
 use crate::chunk::BlockDigest;
 use crate::clock::UnixMs;
+use crate::erasure::{CodedContainer, ErasureCode, is_first};
 use crate::host::HostPort;
 use crate::ids::{BlockId, ContainerId, DatanodeId, Generation, LocalId, PipelineId, SessionId};
 use crate::limits::CLOCK_SKEW_MS;
@@ -27,15 +31,91 @@ pub struct BlockEntry {
     pub digest: BlockDigest,
 }
 
-/// How many replicas a key's data has (Ozone's replication type).
-#[derive(
-    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
-)]
+/// How a container's data is made redundant (Ozone's replication type). It is encoded as the string
+/// `One` or `Three`, or as its code.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Replication {
     /// One replica.
     One,
     /// Three replicas.
     Three,
+    /// One replica of each shard of an erasure code. Only containers have this type. Keys and
+    /// buckets whose data may be coded have [`Self::Three`].
+    Coded(ErasureCode),
+}
+
+impl Replication {
+    /// Returns the erasure code, if there is one.
+    pub const fn code(self) -> Option<ErasureCode> {
+        match self {
+            Self::Coded(code) => Some(code),
+            Self::One | Self::Three => None,
+        }
+    }
+
+    /// Returns the number of datanodes that should hold a container.
+    pub const fn width(self) -> usize {
+        match self {
+            Self::One => 1,
+            Self::Three => 3,
+            Self::Coded(code) => code.shards() as usize,
+        }
+    }
+
+    /// Returns how many of them are needed to read it.
+    pub const fn needed(self) -> usize {
+        match self {
+            Self::One | Self::Three => 1,
+            Self::Coded(code) => code.data() as usize,
+        }
+    }
+}
+
+impl Serialize for Replication {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self {
+            Self::One => serializer.serialize_str("One"),
+            Self::Three => serializer.serialize_str("Three"),
+            Self::Coded(code) => code.serialize(serializer),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for Replication {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        struct Name;
+
+        impl de::Visitor<'_> for Name {
+            type Value = Replication;
+
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("`One`, `Three` or an erasure code")
+            }
+
+            fn visit_str<E: de::Error>(self, name: &str) -> Result<Replication, E> {
+                let unknown = |_| E::invalid_value(de::Unexpected::Str(name), &self);
+                match name {
+                    "One" => Ok(Replication::One),
+                    "Three" => Ok(Replication::Three),
+                    code => code.parse().map(Replication::Coded).map_err(unknown),
+                }
+            }
+        }
+        deserializer.deserialize_str(Name)
+    }
+}
+
+impl JsonSchema for Replication {
+    fn schema_name() -> Cow<'static, str> {
+        "Replication".into()
+    }
+
+    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+        json_schema!({
+            "type": "string",
+            "description": "`One` or `Three` replicas, or a container's code such as `rs-4-2`.",
+        })
+    }
 }
 
 /// A datanode and how to reach it.
@@ -54,7 +134,7 @@ pub struct Pipeline {
     pub id: PipelineId,
     /// How many replicas it should have.
     pub replication: Replication,
-    /// Its members.
+    /// Its members. Those of a coded pipeline are in the order of their shards.
     pub members: Vec<DatanodeAddress>,
 }
 
@@ -65,6 +145,9 @@ pub struct ContainerLocation {
     pub container: ContainerId,
     /// The replicas that may be read.
     pub replicas: Vec<ReplicaLocation>,
+    /// The container of which the replicas are shards, if the blocks are erasure-coded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub coded: Option<CodedContainer>,
 }
 
 /// A replica that may be read.
@@ -74,6 +157,9 @@ pub struct ReplicaLocation {
     pub datanode: DatanodeAddress,
     /// The generation of the replica there.
     pub generation: Generation,
+    /// Its shard number, or 0 if the container is not coded.
+    #[serde(default, skip_serializing_if = "is_first")]
+    pub index: u8,
 }
 
 /// What a token allows.
@@ -83,7 +169,7 @@ pub enum BlockOperation {
     Write,
     /// Read the blocks of the range.
     Read,
-    /// Fetch from a sealed replica. SCM makes such tokens for datanodes only. The range is ignored.
+    /// Fetch or read from a sealed replica. SCM makes such tokens for datanodes only. The range is ignored.
     CopyReplica,
 }
 
@@ -209,6 +295,7 @@ fn mac_of(claim: &BlockClaim, key: &TokenKey) -> Hmac<Sha256> {
         match claim.replication {
             Replication::One => 1,
             Replication::Three => 3,
+            Replication::Coded(code) => u64::from(code.data()) << 8 | u64::from(code.parity()),
         },
         claim.first.0,
         claim.count,

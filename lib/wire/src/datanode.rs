@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::block::{BlockToken, Replication};
 use crate::chunk::{BlockDigest, ChunkRun};
+use crate::erasure::Shard;
 use crate::ids::{BlockId, ContainerId, Generation, LocalId};
 
 /// Writes a block. Its data follows as [`ChunkRun`]s.
@@ -21,6 +22,9 @@ pub struct WriteBlock {
     pub length: u64,
     /// Whether `length` is exact. If not, the datanode frees the space that the block does not use.
     pub is_exact: bool,
+    /// The shard, if the container is coded. The data is then that shard's piece of the block.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shard: Option<Shard>,
 }
 
 /// The answer to a write: the block is durable on this datanode.
@@ -33,6 +37,10 @@ pub struct BlockReceipt {
 }
 
 /// Reads a part of a block.
+///
+/// A shard stores its piece of each block like a block, under the coded container's id. A request
+/// for a piece has the piece's length and the token of the whole block. Its digest is ignored,
+/// because the reader checks the piece against the whole block's digest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadBlock {
     /// The block.
@@ -109,6 +117,8 @@ pub enum FetchScope {
     Replica,
     /// The ids of all blocks, as [`ReplicaPiece::SkippedBlocks`].
     BlockIds,
+    /// The same, with the ids of which only suspect extents are left.
+    BlockAndSuspectIds,
     /// One block, if the replica has it.
     Block {
         /// The block's local id.

@@ -9,6 +9,7 @@ pub mod clock;
 pub mod cluster_key;
 pub mod datanode;
 pub mod domain;
+pub mod erasure;
 pub mod failpoint;
 pub mod gateway;
 pub mod group;

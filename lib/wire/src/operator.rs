@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::block::{BlockEntry, DatanodeAddress, Replication};
 use crate::clock::UnixMs;
 use crate::domain::FailureDomain;
+use crate::erasure::{CodeChoice, ErasureCode};
 use crate::host::HostPort;
 use crate::ids::{BlockId, ContainerId, DatanodeId, Generation, LocalId, PipelineId, WriteId};
 use crate::lifecycle::Lifecycle;
@@ -181,6 +182,17 @@ pub struct ReplicaInfo {
     pub block_count: u64,
     /// The last deletion transaction that it has made durable.
     pub deletion_done: u64,
+    /// Its shard number from 0, if the container is coded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shard: Option<u8>,
+}
+
+impl ReplicaInfo {
+    /// Counts replicas of one container. Several of the same shard count once.
+    pub fn count_distinct<'a>(replicas: impl Iterator<Item = &'a Self>) -> usize {
+        let key = |replica: &Self| replica.shard.ok_or(replica.datanode);
+        replicas.map(key).collect::<std::collections::BTreeSet<_>>().len()
+    }
 }
 
 /// A container.
@@ -200,6 +212,9 @@ pub struct ContainerDetails {
     pub health: Vec<ContainerHealth>,
     /// Its replicas.
     pub replicas: Vec<ReplicaInfo>,
+    /// The id under which datanodes and logs know the replicas, if they were coded later.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stored_as: Option<ContainerId>,
 }
 
 /// Lists containers by id.
@@ -362,6 +377,46 @@ pub struct ScmOverview {
     /// The kind of domain of which each holds at most one replica of a new container.
     #[serde(default)]
     pub failure_domain: FailureDomain,
+}
+
+/// The answer to [`GetCoding`](crate::erasure::GetCoding).
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct CodingInfo {
+    /// What the operator has chosen.
+    pub choice: CodeChoice,
+    /// The code that data with three replicas is converted to. None if it keeps its replicas.
+    pub code: Option<ErasureCode>,
+    /// Why nothing is coded at present.
+    pub hold: Option<String>,
+    /// What is stored, for each replication type that has containers.
+    pub stored: Vec<StoredData>,
+    /// The number of closed containers that are still to be converted to the code.
+    pub waiting_containers: u64,
+    /// About how many bytes of data they hold.
+    pub waiting_bytes: u64,
+    /// The number of these containers that are being converted now.
+    pub converting_containers: u64,
+    /// The size of the disks in service in bytes.
+    pub raw_bytes: u64,
+    /// Their free space in bytes.
+    pub raw_free_bytes: u64,
+}
+
+/// The containers of one replication type.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct StoredData {
+    /// The type.
+    pub replication: Replication,
+    /// The number of containers.
+    pub containers: u64,
+    /// About how many bytes of data they hold.
+    pub data_bytes: u64,
+    /// How many bytes that takes on all disks together.
+    pub raw_bytes: u64,
+    /// How many more disks may be lost, whichever they are, before some of the data cannot be read.
+    pub disk_losses: u32,
+    /// The same for nodes.
+    pub node_losses: u32,
 }
 
 // OM.

@@ -50,6 +50,13 @@ bugs! {
     names_not_synced "a new container file's name is not synced",
     damaged_replica_dropped "a replica with a damaged block is replaced without a read-back",
     missing_block_spreads "a replica that lacks a block counts as whole, and so do its copies",
+    coded_container_retired "OM is asked whether a coded container's own id is empty",
+    coding_ends_early "replicas are deleted when some of the shards are built",
+    coded_block_needs_k "a coded block is committed although a shard has not acknowledged it",
+    shard_counted_twice "two replicas of one shard count as two shards",
+    shards_from_om_list "shards get only the blocks that are committed when they are built",
+    reader_keeps_replicas "a reader does not turn to the shards when its replicas are deleted",
+    read_back_of_coded_id "a read-back asks OM for the blocks of a coded container's own id",
 }
 
 #[cfg(not(debug_assertions))]

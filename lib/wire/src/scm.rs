@@ -12,10 +12,11 @@ use crate::block::{
 use crate::call::service_calls;
 use crate::clock::UnixMs;
 use crate::domain::SetFailureDomain;
+use crate::erasure::{GetCoding, SetCoding, Shard, WriteCoding};
 use crate::group::{GroupInfo, MembershipChange};
 use crate::ids::{BlockId, ClusterId, ContainerId, DatanodeId, Generation, LeaseId, LocalId};
 use crate::operator::{
-    CloseContainer, ContainerDetails, DatanodeInfo, GetContainers, GetGroup, GetRepair,
+    CloseContainer, CodingInfo, ContainerDetails, DatanodeInfo, GetContainers, GetGroup, GetRepair,
     GetScmOverview, ListContainers, ListDatanodes, ListPipelines, ListUnreadableBlocks,
     PipelineInfo, RaiseReplication, RepairInfo, ReplicationRaised, ScmOverview, SetDatanode,
     TransferLeadership,
@@ -29,7 +30,7 @@ use crate::upgrade::{
 };
 use crate::worker::{ListPausedWorkers, ListWorkers, NodeWorkers, PauseWorker, ReportWorkers};
 
-/// The state of a container. It only moves forward in this order.
+/// The state of a container. Apart from [`Self::Standby`], it only moves forward in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub enum ContainerState {
     /// New blocks can be written.
@@ -42,6 +43,9 @@ pub enum ContainerState {
     Deleting,
     /// The container is deleted. Its row is kept, so that SCM still knows the id.
     Deleted,
+    /// Another container serves the same blocks. This one is being coded, or has been. Operators see
+    /// only the one that serves.
+    Standby,
 }
 
 /// OM asks for a range of block ids.
@@ -108,6 +112,9 @@ pub struct LeasesSynced {
     /// Whether SCM has never granted a lease, so that no datanode has a block.
     #[serde(default)]
     pub is_unused: bool,
+    /// How long bodies are coded. None if they get replicas.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub coding: Option<WriteCoding>,
 }
 
 /// OM hands over deleted blocks, after readers had enough time to finish.
@@ -287,6 +294,8 @@ service_calls! {
     read ListProcesses => Vec<ProcessInfo>,
     read GetFeatureLevel => FeatureLevel,
     once RaiseFeatureLevel => (),
+    change SetCoding => (),
+    read GetCoding => CodingInfo,
 }
 
 /// A datanode registers and reports all its replicas.
@@ -434,6 +443,9 @@ pub struct ReplicaReport {
     /// What SCM needs to decide on repairs.
     #[serde(default)]
     pub repair: RepairReport,
+    /// Which shard it is, if its container is coded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shard: Option<Shard>,
 }
 
 /// The part of a [`ReplicaReport`] that concerns repair.
@@ -491,6 +503,9 @@ pub struct DatanodeCommand {
     pub term: u64,
     /// What to do.
     pub action: DatanodeAction,
+    /// Which shard the replica is, if its container is coded and the command may create it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shard: Option<Shard>,
 }
 
 /// What a [`DatanodeCommand`] tells a datanode to do.
@@ -537,6 +552,21 @@ pub enum DatanodeAction {
     },
     /// Rewrite the blocks that this sealed replica lacks or cannot read.
     RepairReplica(RepairOrder),
+    /// Compute the shard [`DatanodeCommand::shard`] from other replicas. Otherwise this is like
+    /// [`Self::CopyReplica`].
+    BuildShard(BuildOrder),
+}
+
+/// The arguments of [`DatanodeAction::BuildShard`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BuildOrder {
+    /// Where the blocks are. If these are shards of the same container, blocks that cannot be decoded
+    /// are recorded as missing. Otherwise the sources will be deleted, so every block is needed.
+    pub sources: ContainerLocation,
+    /// Permission to read the sources. The token's operation is `CopyReplica`.
+    pub token: BlockToken,
+    /// The maximum speed in bytes per second, or 0 for no limit.
+    pub bytes_per_second: u64,
 }
 
 /// The arguments of [`DatanodeAction::RepairReplica`].

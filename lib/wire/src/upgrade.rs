@@ -26,8 +26,10 @@ impl FeatureLevel {
     pub const FIRST: Self = Self(1);
     /// The level of 0.1.0. OM stores replies without the wording of their rejections.
     pub const REJECTION_CODES: Self = Self(2);
+    /// The level of 0.2.0. Containers can be erasure-coded.
+    pub const ERASURE_CODING: Self = Self(3);
     /// The highest level that this program supports.
-    pub const NEWEST: Self = Self::REJECTION_CODES;
+    pub const NEWEST: Self = Self::ERASURE_CODING;
 
     /// Returns whether this program can run at this level.
     pub fn is_supported(self) -> bool {

@@ -8,10 +8,12 @@ use std::time::Duration;
 
 use client::service::CallError;
 use wire::block::Replication;
+use wire::erasure::{GetWriteCoding, WriteCoding};
 use wire::ids::{ContainerId, DatanodeId, LeaseId, SessionId};
 use wire::om::{DegradeBlocks, EndSession, Loan, OpenSession, Rejection, RenewSession, TakeLoan};
 use wire::scm::{DegradeContainer, DegradeDecision};
 use wire::status::{Failure, Status};
+use wire::upgrade::FeatureLevel;
 
 use super::Handle;
 use crate::leader_memory::LeaderMemory;
@@ -23,6 +25,8 @@ use crate::workers;
 
 /// How long a call for a loan waits for a lease. After that the caller is told to try again.
 const LEASE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a call for an extra or a coded loan waits for SCM, whose disks may be busy.
+const EXTRA_LEASE_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a call for a loan waits for a lease that avoids the failed datanodes. After that any
 /// lease is used.
 const AVOIDING_LEASE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -50,12 +54,28 @@ impl Handle for EndSession {
     }
 }
 
+impl Handle for GetWriteCoding {
+    async fn handle(
+        self,
+        om: &Om,
+        memory: &LeaderMemory,
+    ) -> Result<Option<WriteCoding>, CallError> {
+        // The keys and the code come with the same answer of SCM.
+        memory.wait_token_keys().await?;
+        Ok(memory.coding.lock().filter(|_| om.can_log_coded_leases()))
+    }
+}
+
 impl Handle for TakeLoan {
     async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<Loan, CallError> {
         let avoid: BTreeSet<_> = self.avoid.iter().copied().collect();
         let avoid_datanodes: BTreeSet<_> = self.avoid_datanodes.iter().copied().collect();
 
-        if !self.held.is_empty() {
+        if self.replication.code().is_some() && !om.can_log_coded_leases() {
+            let message = "erasure coding awaits `ferrozone admin upgrade finalize`";
+            return Err(Failure::new(Status::Refused, message).into());
+        }
+        if !self.held.is_empty() || self.replication.code().is_some() {
             return om.lend_extra(memory, &self, &avoid, &avoid_datanodes).await;
         }
 
@@ -138,6 +158,10 @@ impl Handle for DegradeBlocks {
 }
 
 impl Om {
+    fn can_log_coded_leases(&self) -> bool {
+        self.group().status().level >= FeatureLevel::ERASURE_CODING
+    }
+
     async fn check_session(&self, session: SessionId) -> Result<(), CallError> {
         let row =
             self.read(|view| Ok(view.row::<SessionRow>(SESSION, &session.to_be_bytes())?)).await?;
@@ -187,7 +211,7 @@ impl Om {
         }
     }
 
-    /// Lends ids in another container than those that the gateway holds.
+    /// Lends ids in a coded container, or in another container than those that the gateway holds.
     async fn lend_extra(
         &self,
         memory: &LeaderMemory,
@@ -200,7 +224,7 @@ impl Om {
         let filter =
             lease::LeaseFilter { replication: request.replication, avoid, avoid_datanodes };
         let asked = workers::extra_lease(self, memory, &filter, &request.held);
-        let lease = tokio::time::timeout(LEASE_TIMEOUT, asked)
+        let lease = tokio::time::timeout(EXTRA_LEASE_TIMEOUT, asked)
             .await
             .map_err(|_| refused("scm does not answer"))?
             .map_err(|failure| refused(&failure.message))?;

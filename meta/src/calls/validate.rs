@@ -39,6 +39,13 @@ pub(super) fn validate(request: &mut OmRequest) -> Result<(), Rejection> {
             at_most(take.avoid_datanodes.len(), AVOID_MAX, "datanodes to avoid")?;
             at_most(take.held.len(), AVOID_MAX, "containers in use")?;
         }
+        OmRequest::SetDefaultReplication(set)
+            if set.replication.and_then(|it| it.code()).is_some() =>
+        {
+            return Err(Rejection::Invalid(
+                "a code is chosen for the whole cluster, with `ferrozone admin coding set`".into(),
+            ));
+        }
         OmRequest::DegradeBlocks(degrade) => {
             at_most(degrade.acknowledged.len(), AVOID_MAX, "datanodes that acknowledged")?;
             at_most(degrade.failed.len(), AVOID_MAX, "datanodes that failed")?;

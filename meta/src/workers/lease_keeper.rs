@@ -128,6 +128,7 @@ async fn sync(om: &Om, memory: &LeaderMemory) -> Result<u64, Failure> {
 
     memory.set_token_keys(synced.token_keys);
     memory.set_space_short(synced.is_space_short);
+    *memory.coding.lock() = synced.coding;
     *memory.wanted_lists.lock() = synced.wanted_lists;
 
     let mut done = 0;

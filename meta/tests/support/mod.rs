@@ -123,6 +123,7 @@ impl ScmService for FakeScm {
                     token_keys,
                     is_space_short: state.is_space_short,
                     wanted_lists: Vec::new(),
+                    coding: Default::default(),
                 }))
             }
             ScmRequest::LogDeletions(request) => {

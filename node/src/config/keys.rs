@@ -254,6 +254,11 @@ pub(super) const KEYS: &[(&str, &str)] = &[
         "a dead datanode's containers are copied after this; at once if one replica is left",
     ),
     (
+        "scm.coding_delay",
+        "a closed container keeps its replicas this long before it is erasure-coded, unless space is \
+         short",
+    ),
+    (
         "scm.repair_bandwidth",
         "bytes a second for the copies of each disk, and again for its repairs of blocks; 0B sets no \
          limit",

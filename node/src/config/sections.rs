@@ -439,6 +439,7 @@ pub struct Scm {
     pub repair_delay: Span,
     pub repair_bandwidth: Size,
     pub copies_max: usize,
+    pub coding_delay: Span,
 }
 
 impl Default for Scm {
@@ -457,6 +458,8 @@ impl Default for Scm {
             // A tenth of a 10 Gbit/s network, which leaves the rest for users' traffic.
             repair_bandwidth: Size(128 << 20),
             copies_max: 4,
+            // Much data is deleted soon after it was written.
+            coding_delay: Span(Duration::from_secs(3600)),
         }
     }
 }

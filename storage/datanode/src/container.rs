@@ -774,6 +774,7 @@ impl Container {
             is_damaged: state.is_damaged,
             has_unlisted_damage: state.unlisted_damage > 0,
             digest_sum: Some(state.digest_sum),
+            shard: self.header.shard,
         };
 
         if let Some(deletion) = deletion {
@@ -863,6 +864,7 @@ impl Container {
                 finished_ticket: state.repair.finished_ticket,
                 changed_blocks: state.repair.changed_blocks,
             },
+            shard: self.header.shard,
         }
     }
 }

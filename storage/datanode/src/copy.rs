@@ -23,7 +23,7 @@
 //! * A copy that fails before its file has the final name leaves nothing behind but a report to
 //!   SCM.
 //!
-//! Not here: the sending end (`fetch`), when to copy what (SCM).
+//! Not here: the sending end (`fetch`), the blocks of a shard (`shard`), when to copy what (SCM).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -34,9 +34,10 @@ use parking_lot::Mutex;
 use platform::disk::{BlockFile, OpenMode};
 use platform::task;
 use tokio::sync::Semaphore;
-use wire::block::{BlockToken, DatanodeAddress};
-use wire::chunk::{BlockDigest, chunk_count};
+use wire::block::{BlockToken, ContainerLocation, DatanodeAddress, Replication};
+use wire::chunk::{BlockDigest, ChunkRun, chunk_count};
 use wire::datanode::{FetchReplica, FetchScope, ReplicaPiece};
+use wire::erasure::Shard;
 use wire::ids::{BlockId, ContainerId, Generation, LocalId};
 use wire::limits::{BLOCK_BYTES_MAX, CHUNK_BYTES};
 use wire::scm::{RepairReport, ReplicaCondition, ReplicaReport};
@@ -82,11 +83,28 @@ pub(crate) struct CopyOrder {
     pub(crate) container: ContainerId,
     /// The generation the copy will have.
     pub(crate) generation: Generation,
-    pub(crate) source: DatanodeAddress,
-    pub(crate) source_generation: Generation,
+    pub(crate) source: CopySource,
     pub(crate) token: BlockToken,
     /// Bandwidth limit; 0 for none.
     pub(crate) bytes_per_second: u64,
+}
+
+/// What a copy is made of.
+#[derive(Debug, Clone)]
+pub(crate) enum CopySource {
+    /// The replica with this generation on this datanode.
+    Replica(DatanodeAddress, Generation),
+    /// The copy is this shard, which is computed from the replicas or shards at this location.
+    Shard(Shard, ContainerLocation),
+}
+
+impl CopyOrder {
+    fn shard(&self) -> Option<Shard> {
+        match &self.source {
+            CopySource::Replica(..) => None,
+            CopySource::Shard(shard, _) => Some(*shard),
+        }
+    }
 }
 
 /// All copies that are waiting, running or failed.
@@ -103,6 +121,8 @@ struct CopyState {
     /// The copy's current share of the bandwidth; 0 for no limit. SCM sends a new one when other
     /// copies begin or end.
     bytes_per_second: u64,
+    /// The token of the latest order. Building a shard may take longer than a token is valid.
+    token: BlockToken,
     /// When the copy failed, on the steady clock.
     failed_at_ns: Option<u64>,
 }
@@ -133,6 +153,7 @@ impl CopyRegistry {
             }
             if is_running && copy.report.generation == order.generation {
                 copy.bytes_per_second = order.bytes_per_second;
+                copy.token = order.token.clone();
             }
             let is_fresh = copy.failed_at_ns.is_some_and(|at| now_ns.saturating_sub(at) < RETRY_NS);
             if is_running || (is_fresh && copy.report.generation == order.generation) {
@@ -159,9 +180,11 @@ impl CopyRegistry {
             disk: String::new(),
             unreadable: Vec::new(),
             repair: RepairReport::default(),
+            shard: order.shard(),
         };
-        let bytes_per_second = order.bytes_per_second;
-        let copy = CopyState { report, is_cancelled: false, bytes_per_second, failed_at_ns: None };
+        let (bytes_per_second, token) = (order.bytes_per_second, order.token.clone());
+        let copy =
+            CopyState { report, is_cancelled: false, bytes_per_second, token, failed_at_ns: None };
         copies.insert(order.container, copy);
         CopyAdmission::Begin
     }
@@ -204,7 +227,13 @@ impl CopyRegistry {
         self.copies.lock().get(&container).map_or(0, |copy| copy.bytes_per_second)
     }
 
-    fn check(&self, container: ContainerId) -> Result<(), BlockError> {
+    /// Returns the token that SCM last sent for a copy.
+    pub(crate) fn token(&self, container: ContainerId) -> Option<BlockToken> {
+        self.copies.lock().get(&container).map(|copy| copy.token.clone())
+    }
+
+    /// Fails if the copy was cancelled.
+    pub(crate) fn check(&self, container: ContainerId) -> Result<(), BlockError> {
         let is_wanted = self.copies.lock().get(&container).is_some_and(|copy| !copy.is_cancelled);
         if is_wanted {
             Ok(())
@@ -232,22 +261,24 @@ impl CopyRegistry {
     }
 }
 
-/// Carries out an order that [`CopyRegistry::admit`] accepted.
-pub(crate) async fn run(node: Arc<DatanodeInner>, datanodes: Arc<Datanodes>, order: CopyOrder) {
-    let container = order.container;
+/// Runs the `work` of an order that [`CopyRegistry::admit`] accepted, which returns its bytes.
+pub(crate) async fn run(
+    node: &DatanodeInner,
+    container: ContainerId,
+    work: impl Future<Output = Result<u64, BlockError>>,
+) {
     let slots = node.copies.slots.clone();
     // The semaphore is never closed.
     let Ok(_slot) = slots.acquire_owned().await else { return };
 
     let begun_ns = wire::clock::steady_ns();
-    let outcome = receive(&node, &datanodes, &order, begun_ns).await;
+    let outcome = work.await;
     match outcome {
         Ok(bytes) => {
             let elapsed_ms = (wire::clock::steady_ns() - begun_ns) / 1_000_000;
             metrics::copy_done(bytes);
             tracing::info!(
                 %container,
-                source = %order.source.id,
                 bytes,
                 elapsed_ms,
                 "replica copied and verified"
@@ -259,7 +290,7 @@ pub(crate) async fn run(node: Arc<DatanodeInner>, datanodes: Arc<Datanodes>, ord
         }
         Err(error) => {
             metrics::copy_failed();
-            tracing::warn!(%container, source = %order.source.id, %error, "replica not copied");
+            tracing::warn!(%container, %error, "replica not copied");
             node.copies.change(container, |copy| {
                 copy.report.condition = ReplicaCondition::CopyFailed;
                 copy.failed_at_ns = Some(wire::clock::steady_ns());
@@ -271,49 +302,25 @@ pub(crate) async fn run(node: Arc<DatanodeInner>, datanodes: Arc<Datanodes>, ord
     node.changes.urgent.notify_one();
 }
 
-async fn receive(
+/// Copies the replica with this generation on `source`.
+pub(crate) async fn receive(
     node: &Arc<DatanodeInner>,
     datanodes: &Datanodes,
     order: &CopyOrder,
-    begun_ns: u64,
+    source: &DatanodeAddress,
+    generation: Generation,
 ) -> Result<u64, BlockError> {
     node.copies.check(order.container)?;
-    let request = FetchReplica {
-        container: order.container,
-        generation: order.source_generation,
-        token: order.token.clone(),
-        scope: FetchScope::Replica,
-    };
-    let (head, mut pieces) = open_source(datanodes, &order.source, request).await?;
+    let (container, token) = (order.container, order.token.clone());
+    let request = FetchReplica { container, generation, token, scope: FetchScope::Replica };
+    let (head, mut pieces) = open_source(datanodes, source, request).await?;
 
-    let (task_node, task_order) = (node.clone(), order.clone());
-    let created = task::spawn_blocking(move || CopyFile::create(task_node, &task_order, head));
-    let mut copy = created.await.map_err(|_| BlockError::Stopping)??;
-
-    let mut throttle =
-        CopyThrottle { bytes_per_second: order.bytes_per_second, since_ns: begun_ns, bytes: 0 };
+    let mut copy = CopyFile::begin(node, order, head).await?;
     while copy.take(next(&mut pieces).await?)? {
-        if copy.buffer.len() < WRITE_BYTES {
-            continue;
-        }
-        node.copies.check(order.container)?;
-
-        let permits = copy.disk.permit_copy(copy.buffer.len() as u64).await?;
-        let written = task::spawn_blocking(move || {
-            copy.write_pages()?;
-            copy.disk.commits.written(copy.id(), &copy.file, permits);
-            Ok::<_, BlockError>(copy)
-        });
-        copy = written.await.map_err(|_| BlockError::Stopping)??;
-        node.copies.report_progress(node, order.container, copy.received);
-        throttle.wait(&node.copies, order.container, copy.received).await?;
+        copy = copy.write_if_full().await?;
     }
-
     drop(pieces);
-    let bytes = copy.received;
-    let finished = task::spawn_blocking(move || copy.finish());
-    finished.await.map_err(|_| BlockError::Stopping)??;
-    Ok(bytes)
+    copy.complete().await
 }
 
 /// Keeps a copy within its share of the bandwidth, measured since that share last changed.
@@ -357,7 +364,7 @@ impl CopyThrottle {
 
 /// The file of a copy that is not verified yet. Dropping this removes the file unless it has its
 /// final name.
-struct CopyFile {
+pub(crate) struct CopyFile {
     node: Arc<DatanodeInner>,
     disk: Arc<Disk>,
     file: Arc<dyn BlockFile>,
@@ -374,6 +381,7 @@ struct CopyFile {
     lost_chunks: BTreeMap<LocalId, BTreeSet<u64>>,
     /// The blocks that the source skipped.
     skipped: Vec<LocalId>,
+    throttle: CopyThrottle,
     is_named: bool,
 }
 
@@ -382,7 +390,8 @@ struct IncomingBlock {
     header: ExtentHeader,
     offset: u64,
     length: u64,
-    digest: BlockDigest,
+    /// None for a piece that is computed here.
+    digest: Option<BlockDigest>,
     crcs: Vec<u32>,
 }
 
@@ -391,6 +400,45 @@ fn copy_name(container: ContainerId) -> String {
 }
 
 impl CopyFile {
+    /// Begins the file of a replica with the size and the deletion number of `head`.
+    pub(crate) async fn begin(
+        node: &Arc<DatanodeInner>,
+        order: &CopyOrder,
+        head: SourceSummary,
+    ) -> Result<Box<Self>, BlockError> {
+        let (node, order) = (node.clone(), order.clone());
+        let created = task::spawn_blocking(move || Self::create(node, &order, head).map(Box::new));
+        created.await.map_err(|_| BlockError::Stopping)?
+    }
+
+    /// Writes what has arrived if that is enough for a write, and keeps to the bandwidth limit.
+    pub(crate) async fn write_if_full(mut self: Box<Self>) -> Result<Box<Self>, BlockError> {
+        if self.buffer.len() < WRITE_BYTES {
+            return Ok(self);
+        }
+        let (node, id) = (self.node.clone(), self.id());
+        node.copies.check(id)?;
+
+        let permits = self.disk.permit_copy(self.buffer.len() as u64).await?;
+        let written = task::spawn_blocking(move || {
+            self.write_pages()?;
+            self.disk.commits.written(id, &self.file, permits);
+            Ok::<_, BlockError>(self)
+        });
+        let mut copy = written.await.map_err(|_| BlockError::Stopping)??;
+
+        node.copies.report_progress(&node, id, copy.received);
+        copy.throttle.wait(&node.copies, id, copy.received).await?;
+        Ok(copy)
+    }
+
+    /// Verifies the copy and takes it into service. Returns the number of its bytes.
+    pub(crate) async fn complete(self: Box<Self>) -> Result<u64, BlockError> {
+        let bytes = self.received;
+        let finished = task::spawn_blocking(move || self.finish());
+        finished.await.map_err(|_| BlockError::Stopping)?.map(|()| bytes)
+    }
+
     /// Creates the file and allocates space for the whole replica.
     fn create(
         node: Arc<DatanodeInner>,
@@ -401,8 +449,10 @@ impl CopyFile {
             layout: LAYOUT_CURRENT,
             container: order.container,
             generation: order.generation,
-            replication: head.replication,
-            replica_index: 0,
+            replication: order
+                .shard()
+                .map_or(head.replication, |shard| Replication::Coded(shard.code)),
+            shard: order.shard(),
             is_copy: true,
             cluster: node.config.cluster,
             salt: Salt(wire::random::array()),
@@ -416,13 +466,20 @@ impl CopyFile {
             .and_then(|bytes| bytes.checked_add(layout.first_extent()))
             .ok_or(BlockError::Invalid("a replica is not as large as that"))?;
         let disk = node.emptiest_disk()?;
-        if !disk.has_space(needed_bytes)? {
+        let has_space = match &order.source {
+            // Coding frees more than it takes, so it may use the space that is kept for it.
+            CopySource::Shard(_, sources) if sources.coded.is_none() => {
+                disk.has_space_for_conversion(needed_bytes)?
+            }
+            _ => disk.has_space(needed_bytes)?,
+        };
+        if !has_space {
             return Err(BlockError::DiskFull);
         }
 
         node.copies.change(order.container, |copy| {
             copy.report.disk = disk.io.name();
-            copy.report.replication = head.replication;
+            copy.report.replication = header.replication;
         });
 
         let failed = |error| disk.io_failed("make a copy", error);
@@ -439,6 +496,11 @@ impl CopyFile {
             extents: Vec::new(),
             lost_chunks: BTreeMap::new(),
             skipped: Vec::new(),
+            throttle: CopyThrottle {
+                bytes_per_second: order.bytes_per_second,
+                since_ns: wire::clock::steady_ns(),
+                bytes: 0,
+            },
             is_named: false,
             disk: disk.clone(),
             node,
@@ -463,11 +525,7 @@ impl CopyFile {
                 self.begin_block(local, length, digest)?;
                 Ok(true)
             }
-            ReplicaPiece::Run(run) => {
-                let (current, before) = self.current_block()?;
-                check_run(&run, before, current.length)?;
-                self.append(&run.data, &run.crcs).map(|()| true)
-            }
+            ReplicaPiece::Run(run) => self.add_run(&run).map(|()| true),
             ReplicaPiece::SkippedChunks(crcs) => self.skip_chunks(&crcs).map(|()| true),
             ReplicaPiece::SkippedBlocks(ids) => {
                 self.skipped.extend(ids);
@@ -487,6 +545,22 @@ impl CopyFile {
                 }
             }
         }
+    }
+
+    /// Checks a run and appends it to the block that is arriving. The block ends with its last byte.
+    pub(crate) fn add_run(&mut self, run: &ChunkRun) -> Result<(), BlockError> {
+        let (current, before) = self.current_block()?;
+        check_run(run, before, current.length)?;
+        self.append(&run.data, &run.crcs)
+    }
+
+    /// Leaves a block out, also if its extent was begun. The next extent overwrites that.
+    pub(crate) fn skip_block(&mut self, local: LocalId) {
+        if let Some(begun) = self.current.take() {
+            self.buffer.truncate(begun.offset.saturating_sub(self.position) as usize);
+            self.position = self.position.min(begun.offset);
+        }
+        self.skipped.push(local);
     }
 
     /// Returns the number of blocks that have arrived or were skipped.
@@ -543,7 +617,17 @@ impl CopyFile {
         if !is_next {
             return Err(BlockError::Invalid("a block of the replica does not follow"));
         }
+        self.begin_extent(local, length, Some(digest));
+        Ok(())
+    }
 
+    /// Begins the extent of the next block. If there is a `digest`, the block must have it.
+    pub(crate) fn begin_extent(
+        &mut self,
+        local: LocalId,
+        length: u64,
+        digest: Option<BlockDigest>,
+    ) {
         let header = ExtentHeader {
             block: BlockId { container: self.id(), local },
             generation: self.header.generation,
@@ -558,15 +642,16 @@ impl CopyFile {
             &self.header.salt,
         ));
         self.current = Some(IncomingBlock { header, offset, length, digest, crcs: Vec::new() });
-        Ok(())
     }
 
     fn end_block(&mut self) -> Result<(), BlockError> {
-        let Some(IncomingBlock { header, offset, length, digest, crcs }) = self.current.take()
+        let Some(IncomingBlock { header, offset, length, digest: expected, crcs }) =
+            self.current.take()
         else {
             return Ok(());
         };
-        if BlockDigest::new(header.block, length, &crcs) != digest {
+        let digest = BlockDigest::new(header.block, length, &crcs);
+        if expected.is_some_and(|expected| expected != digest) {
             return Err(BlockError::Corrupt(
                 header.block,
                 "it arrived with other checksums than its digest's",
@@ -766,6 +851,10 @@ impl CopyFile {
         }
         for local in self.lost_chunks.keys() {
             state.add_damaged(*local);
+        }
+        // A copy finds what it lacks by comparing sums of digests, which shards cannot do.
+        for local in self.skipped.iter().filter(|_| self.header.shard.is_some()) {
+            state.add_missing(*local);
         }
 
         let container = Arc::new(Container::new(

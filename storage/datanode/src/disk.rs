@@ -154,6 +154,8 @@ impl Disk {
         let largest = config.container_bytes_max.min(space.capacity / CLOSE_SHARE);
         let rewrite_reserve = if io.can_punch() { 0 } else { largest + largest / 4 };
 
+        // It must also hold shards, each of which is at most half as large as its container.
+        let shard_reserve = if config.keeps_room_for_shard { largest + largest / 4 } else { 0 };
         let page = crate::extent::PAGE_BYTES;
         let step = config.growth_step.min(space.capacity / 256).max(page).next_multiple_of(page);
         Arc::new(Self {
@@ -169,7 +171,11 @@ impl Disk {
             index_writer: Mutex::new(()),
             config: config.clone(),
             growth_step: step,
-            reserve: config.reserve_bytes.max(rewrite_reserve).min(space.capacity / 16),
+            reserve: config
+                .reserve_bytes
+                .max(rewrite_reserve)
+                .max(shard_reserve)
+                .min(space.capacity / 16),
             syncing: Mutex::new(()),
             failed: AtomicBool::new(false),
             identity: identity.encode(),
@@ -334,6 +340,12 @@ impl Disk {
     /// still be repaired, and a repair soon frees as much as it takes.
     pub(crate) fn has_space_for_repair(&self, bytes: u64) -> Result<bool, BlockError> {
         Ok(self.space()?.available >= bytes + (self.reserve / 2).max(2 * INDEX_FREE_BYTES_MIN))
+    }
+
+    /// Like [`Self::has_space_for_repair`], with a quarter of the reserve. A conversion frees space
+    /// on some disks only, so the others must hold several shards until it is their turn.
+    pub(crate) fn has_space_for_conversion(&self, bytes: u64) -> Result<bool, BlockError> {
+        Ok(self.space()?.available >= bytes + (self.reserve / 4).max(2 * INDEX_FREE_BYTES_MIN))
     }
 
     /// Returns how many bytes may be used in order to free space. That includes half of the

@@ -17,6 +17,7 @@ use crc_fast::{CrcAlgorithm, Digest};
 use uuid::Uuid;
 use wire::block::Replication;
 use wire::chunk::{BlockDigest, chunk_count};
+use wire::erasure::{ErasureCode, Shard};
 use wire::ids::{BlockId, ClusterId, ContainerId, Generation, LocalId};
 use wire::limits::{BLOCK_BYTES_MAX, CHUNK_BYTES};
 
@@ -36,6 +37,8 @@ const FLAG_EXACT: u32 = 1;
 const CONTAINER_HEADER_BYTES: usize = 88;
 const SEAL_BYTES: usize = 48;
 const FLAG_COPY: u16 = 1;
+/// What a header has as its replication type if it is that of a shard.
+const CODED: u8 = 2;
 
 /// Random bytes of a container that never leave the node. They make headers and trailers
 /// unforgeable.
@@ -64,8 +67,8 @@ pub struct ContainerHeader {
     pub generation: Generation,
     /// The container's replication type.
     pub replication: Replication,
-    /// 0 for replication, a shard number for erasure coding.
-    pub replica_index: u8,
+    /// Which shard the replica is. This is set exactly if `replication` is a code.
+    pub shard: Option<Shard>,
     /// Whether the replica was made by copying another one and not by writers.
     pub is_copy: bool,
     /// The cluster.
@@ -259,18 +262,23 @@ impl ContainerHeader {
         let replication = match self.replication {
             Replication::One => 1,
             Replication::Three => 3,
+            Replication::Coded(_) => CODED,
         };
+        let (index, origin, code) = self.shard.map_or((0, 0, [0, 0]), |shard| {
+            (shard.index, shard.origin.0, [shard.code.data(), shard.code.parity()])
+        });
 
         FieldEncoder(&mut page, 0)
             .put(&CONTAINER_MAGIC)
             .put(&self.layout.to_le_bytes())
-            .put(&[replication, self.replica_index])
+            .put(&[replication, index])
             .put(&(if self.is_copy { FLAG_COPY } else { 0 }).to_le_bytes())
             .put(&self.container.0.to_le_bytes())
             .put(&self.generation.0.to_le_bytes())
             .put(self.cluster.0.as_bytes())
             .put(&self.salt.0)
-            .put(&[0; 16]);
+            .put(&origin.to_le_bytes())
+            .put(&code);
 
         let crc = crc_fast::checksum(CrcAlgorithm::Crc64Nvme, &page[..CONTAINER_HEADER_BYTES - 8]);
         page[CONTAINER_HEADER_BYTES - 8..CONTAINER_HEADER_BYTES]
@@ -290,14 +298,16 @@ impl ContainerHeader {
         let replication = match bytes[12] {
             1 => Replication::One,
             3 => Replication::Three,
+            CODED => Replication::Coded(ErasureCode::new(bytes[72], bytes[73]).ok()?),
             _ => return None,
         };
+        let (index, origin) = (bytes[13], ContainerId(u64_at(bytes, 64)));
         Some(Self {
             layout: u32_at(bytes, 8),
             container: ContainerId(u64_at(bytes, 16)),
             generation: Generation(u64_at(bytes, 24)),
             replication,
-            replica_index: bytes[13],
+            shard: replication.code().map(|code| Shard { code, index, origin }),
             is_copy: bytes[14] & FLAG_COPY as u8 != 0,
             cluster: ClusterId(Uuid::from_slice(&bytes[32..48]).ok()?),
             salt: Salt(bytes[48..64].try_into().ok()?),

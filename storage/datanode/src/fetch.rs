@@ -58,6 +58,10 @@ pub(crate) async fn fetch(
         return Err(BlockError::NoContainer(request.container));
     }
 
+    if request.scope == FetchScope::Replica && container.header.shard.is_some() {
+        return Err(BlockError::Invalid("a shard is built, not copied"));
+    }
+
     let begun =
         task::spawn_blocking(move || ReplicaSender::begin(container, request.scope, permit));
     let (sender, head) = begun.await.map_err(|_| BlockError::Stopping)??;
@@ -169,7 +173,7 @@ impl ReplicaSender {
         }
 
         // A suspect may be a committed block. The copy must not replace a replica that has it.
-        if sender.scope == FetchScope::Replica {
+        if matches!(sender.scope, FetchScope::Replica | FetchScope::BlockAndSuspectIds) {
             let suspects = sender.container.state.lock().suspects.clone();
             let mut ids: BTreeSet<LocalId> = suspects.into_iter().map(|(local, _)| local).collect();
             ids.retain(|local| blocks.binary_search_by_key(local, |(id, _)| *id).is_err());
@@ -203,7 +207,7 @@ impl ReplicaSender {
         let wanted = match &self.scope {
             FetchScope::Replica => 0..u64::MAX,
             FetchScope::Block { chunks, .. } => chunks.clone(),
-            FetchScope::BlockIds => {
+            FetchScope::BlockIds | FetchScope::BlockAndSuspectIds => {
                 let ids = self.blocks.by_ref().take(SKIPPED_MAX).map(|(local, _)| local);
                 return Ok(Some(ReplicaPiece::SkippedBlocks(ids.collect())));
             }

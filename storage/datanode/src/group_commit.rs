@@ -335,7 +335,7 @@ mod tests {
             container: ContainerId(1),
             generation: Generation(1),
             replication: Replication::One,
-            replica_index: 0,
+            shard: None,
             is_copy: false,
             cluster: ClusterId::default(),
             salt: Salt([1; 16]),

@@ -26,12 +26,12 @@ use wire::scm::{
 use wire::status::Failure;
 
 use crate::container::{Container, FIRST_GENERATION};
-use crate::copy::{self, CopyAdmission, CopyOrder};
+use crate::copy::{self, CopyAdmission, CopyOrder, CopySource};
 use crate::deletion;
 use crate::disk::ChangedContainers;
 use crate::error::BlockError;
 use crate::node::DatanodeInner;
-use crate::{reconcile, repair, verify};
+use crate::{reconcile, repair, shard, verify};
 
 /// Heartbeat interval in milliseconds until SCM has sent its own.
 const INTERVAL_FIRST_MS: u64 = 200;
@@ -278,7 +278,20 @@ pub(crate) async fn command_loop(
         // Copies, repairs and read-backs take long, so other commands do not wait for them.
         let task = match (copy_order(&command), command.action) {
             (Some(order), _) => {
-                platform::task::spawn(copy::run(node.clone(), datanodes.clone(), order))
+                let (node, datanodes) = (node.clone(), datanodes.clone());
+                platform::task::spawn(async move {
+                    let work = async {
+                        match &order.source {
+                            CopySource::Replica(source, generation) => {
+                                copy::receive(&node, &datanodes, &order, source, *generation).await
+                            }
+                            CopySource::Shard(shard, sources) => {
+                                shard::build(&node, datanodes, &order, *shard, sources).await
+                            }
+                        }
+                    };
+                    copy::run(&node, order.container, work).await;
+                })
             }
             (None, DatanodeAction::ReadBack { ticket, blocks }) => {
                 let read = verify::run_read_back(
@@ -318,19 +331,18 @@ pub(crate) async fn command_loop(
 }
 
 fn copy_order(command: &DatanodeCommand) -> Option<CopyOrder> {
-    let DatanodeAction::CopyReplica { source, source_generation, token, bytes_per_second } =
-        &command.action
-    else {
-        return None;
+    let (source, token, bytes_per_second) = match &command.action {
+        DatanodeAction::CopyReplica { source, source_generation, token, bytes_per_second } => {
+            (CopySource::Replica(source.clone(), *source_generation), token, *bytes_per_second)
+        }
+        DatanodeAction::BuildShard(order) => {
+            let source = CopySource::Shard(command.shard?, order.sources.clone());
+            (source, &order.token, order.bytes_per_second)
+        }
+        _ => return None,
     };
-    Some(CopyOrder {
-        container: command.container,
-        generation: command.generation,
-        source: source.clone(),
-        source_generation: *source_generation,
-        token: token.clone(),
-        bytes_per_second: *bytes_per_second,
-    })
+    let (container, generation) = (command.container, command.generation);
+    Some(CopyOrder { container, generation, source, token: token.clone(), bytes_per_second })
 }
 
 impl DatanodeInner {
@@ -349,10 +361,10 @@ fn execute_command(node: &DatanodeInner, command: DatanodeCommand) -> bool {
     let (id, generation) = (command.container, command.generation);
     let mut needs_task = false;
     let done = match &command.action {
-        DatanodeAction::Close => replica_for_command(node, id, generation)
+        DatanodeAction::Close => replica_for_command(node, &command)
             .and_then(|found| found.map_or(Ok(()), |found| deletion::close(&found))),
         DatanodeAction::DeleteBlocks { transaction, blocks, purged } => {
-            replica_for_command(node, id, generation).and_then(|found| {
+            replica_for_command(node, &command).and_then(|found| {
                 found.map_or(Ok(()), |found| {
                     deletion::delete_blocks(&found, *transaction, blocks, *purged)
                 })
@@ -366,7 +378,7 @@ fn execute_command(node: &DatanodeInner, command: DatanodeCommand) -> bool {
             }
             // An open container looks healthy without a replica, although this one has live blocks.
             Err(_) if !check.live.is_empty() => {
-                replica_for_command(node, id, generation).and_then(|found| {
+                replica_for_command(node, &command).and_then(|found| {
                     found.map_or(Ok(()), |found| verify::check_blocks(&found, check))
                 })
             }
@@ -389,7 +401,7 @@ fn execute_command(node: &DatanodeInner, command: DatanodeCommand) -> bool {
             needs_task = true;
             Ok(())
         }
-        DatanodeAction::CopyReplica { .. } => {
+        DatanodeAction::CopyReplica { .. } | DatanodeAction::BuildShard(_) => {
             needs_task = copy_order(&command).is_some_and(|order| admit_copy(node, &order));
             Ok(())
         }
@@ -406,9 +418,9 @@ fn execute_command(node: &DatanodeInner, command: DatanodeCommand) -> bool {
 /// Returns the replica that a command is for, or None if the command was answered without it.
 fn replica_for_command(
     node: &DatanodeInner,
-    id: ContainerId,
-    generation: Generation,
+    command: &DatanodeCommand,
 ) -> Result<Option<Arc<Container>>, BlockError> {
+    let (id, generation) = (command.container, command.generation);
     let _creating = node.creating.lock();
     let found = node.containers.read().get(&id).cloned();
     if let Some(found) = found {
@@ -428,8 +440,9 @@ fn replica_for_command(
         // SCM has logged this replica as a member, and no writer has ever come here. So the replica
         // is empty, and it lacks no acknowledged block. A copy (a later generation) must have
         // existed here before it counted.
-        let replication = Replication::Three;
-        return node.create(id, generation, replication).map(Some);
+        let coded = command.shard.map(|shard| Replication::Coded(shard.code));
+        let replication = coded.unwrap_or(Replication::Three);
+        return node.create(id, generation, replication, command.shard).map(Some);
     } else {
         node.report_absence(id, generation, ReplicaCondition::Lost);
     }

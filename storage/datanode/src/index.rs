@@ -40,6 +40,7 @@ use serde::{Deserialize, Serialize};
 use wire::block::Replication;
 use wire::chunk::BlockDigest;
 use wire::clock::UnixMs;
+use wire::erasure::Shard;
 use wire::ids::{ContainerId, Generation, LocalId};
 use wire::message_pack;
 
@@ -130,6 +131,9 @@ pub(crate) struct ContainerRow {
     /// The wrapping sum of the digests of the live blocks. Rows of earlier versions lack it.
     #[serde(default)]
     pub(crate) digest_sum: Option<u64>,
+    /// Which shard the replica is, if its container is coded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) shard: Option<Shard>,
 }
 
 /// An error of the index. The text is for logs.

@@ -15,6 +15,7 @@
 //!   unsynced data.
 //! * `fetch`, `copy`: sending a replica to another datanode, and copying one from there;
 //!   `source`: the call between the two.
+//! * `shard`: building a shard of a coded container, like a copy; `piece`: computing its pieces.
 //! * `repair`: rewriting damaged and missing blocks; `stored_block`: reading what is left of one.
 //! * `verify`: reading a block back from its disk, and checking that all live blocks are here.
 //! * `reconcile`: reporting the blocks that OM does not list as live.
@@ -46,6 +47,7 @@ pub mod members;
 mod metrics;
 mod node;
 mod open;
+mod piece;
 mod read;
 mod reconcile;
 pub mod recovery;
@@ -55,6 +57,7 @@ mod rewrite_recovery;
 mod scrub;
 mod scrub_ledger;
 mod service;
+mod shard;
 mod source;
 mod stored_block;
 mod turns;

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Semaphore;
 use wire::block::{BlockClaim, DatanodeAddress, Replication, TokenKey};
+use wire::erasure::Shard;
 use wire::ids::{ContainerId, DatanodeId, Generation};
 use wire::scm::{DiskReport, RepairReport, ReplicaCondition, ReplicaReport};
 
@@ -299,6 +300,7 @@ impl DatanodeInner {
     pub(crate) fn container_or_create(
         &self,
         claim: &BlockClaim,
+        shard: Option<Shard>,
     ) -> Result<Arc<Container>, BlockError> {
         let _creating = self.creating.lock();
         if let Some(container) = self.container_for(claim)? {
@@ -323,7 +325,7 @@ impl DatanodeInner {
             ));
         }
 
-        self.create(claim.container, claim.generation, claim.replication)
+        self.create(claim.container, claim.generation, claim.replication, shard)
     }
 
     /// Creates an empty replica of a container that was never here. The caller holds `creating`.
@@ -332,6 +334,7 @@ impl DatanodeInner {
         id: ContainerId,
         generation: Generation,
         replication: Replication,
+        shard: Option<Shard>,
     ) -> Result<Arc<Container>, BlockError> {
         let disk = self.disk_for_writes()?;
         let header = ContainerHeader {
@@ -339,7 +342,7 @@ impl DatanodeInner {
             container: id,
             generation,
             replication,
-            replica_index: 0,
+            shard,
             is_copy: false,
             cluster: self.config.cluster,
             salt: Salt(wire::random::array()),
@@ -522,6 +525,7 @@ impl DatanodeInner {
             disk: String::new(),
             unreadable: Vec::new(),
             repair: RepairReport::default(),
+            shard: None,
         };
 
         self.absence_reports.lock().insert(id, report);

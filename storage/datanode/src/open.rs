@@ -436,6 +436,7 @@ fn lost_report(container: ContainerId, row: Option<&ContainerRow>, disk: &str) -
         disk: disk.to_owned(),
         unreadable: Vec::new(),
         repair: RepairReport::default(),
+        shard: row.and_then(|row| row.shard),
     }
 }
 
@@ -678,7 +679,7 @@ fn header_of_row(id: ContainerId, row: &ContainerRow) -> ContainerHeader {
         container: id,
         generation: row.generation,
         replication: row.replication,
-        replica_index: 0,
+        shard: row.shard,
         is_copy: false,
         cluster: Default::default(),
         salt: Salt::UNKNOWN,

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use client::service::ChunkStream;
 use futures_util::TryStreamExt;
 use tokio::task::JoinHandle;
+use wire::block::BlockOperation;
 use wire::chunk::{BlockDigest, ChunkRun, chunk_count, chunk_crc};
 use wire::datanode::ReadBlock;
 use wire::ids::BlockId;
@@ -37,7 +38,10 @@ pub(crate) async fn read(
 ) -> Result<ChunkStream, BlockError> {
     let pinned = match container.pin(request.block.local) {
         Err(BlockError::NoBlock(_)) => {
-            container.record_missing_block(request.block.local);
+            // Only a client's block is known to be live.
+            if request.token.claim.operation == BlockOperation::Read {
+                container.record_missing_block(request.block.local);
+            }
             pin_suspect(&container, &request)?
         }
         pinned => pinned?,
@@ -48,7 +52,7 @@ pub(crate) async fn read(
     }
 
     let extent = pinned.extent;
-    if extent.length != request.block_length || extent.digest != request.digest {
+    if !is_requested(&container, &extent, &request) {
         container
             .record_damaged_block(request.block.local, "a block is not the one its reader knows");
         return Err(BlockError::Corrupt(request.block, "it is not the block that was asked for"));
@@ -69,14 +73,20 @@ pub(crate) async fn read(
     Ok(Box::pin(stream.inspect_ok(|run| metrics::bytes_read(run.data.len() as u64))))
 }
 
+/// Returns whether an extent is the one that a reader means. The reader of a piece does not know the
+/// piece's digest, and checks the bytes itself.
+fn is_requested(container: &Container, extent: &Extent, request: &ReadBlock) -> bool {
+    extent.length == request.block_length
+        && (extent.digest == request.digest || container.header.shard.is_some())
+}
+
 /// Pins a suspect extent with the digest that the reader asks for. A rebuilt index leaves out a
 /// block with one damaged chunk, and the other chunks may be the last good copies.
 fn pin_suspect(container: &Arc<Container>, request: &ReadBlock) -> Result<PinnedBlock, BlockError> {
     // The pin comes first, so that no extent is punched after it was found.
     let mut pinned = container.pin_known(request.block.local, EMPTY_EXTENT)?;
     let suspects = container.state.lock().suspects_of(request.block.local);
-    let is_wanted =
-        |extent: &Extent| (extent.length, extent.digest) == (request.block_length, request.digest);
+    let is_wanted = |extent: &Extent| is_requested(container, extent, request);
     pinned.extent =
         suspects.into_iter().rfind(is_wanted).ok_or(BlockError::NoBlock(request.block))?;
     Ok(pinned)

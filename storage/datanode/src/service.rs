@@ -9,6 +9,7 @@ use client::service::{ChunkStream, DatanodeService, ReplicaStream};
 use wire::block::{BlockOperation, BlockToken, TokenError};
 use wire::chunk::ChunkRun;
 use wire::datanode::{BlockReceipt, FetchReplica, Ping, PingReply, ReadBlock, WriteBlock};
+use wire::erasure::Shard;
 use wire::ids::BlockId;
 use wire::status::Failure;
 
@@ -43,13 +44,9 @@ impl DatanodeService for Datanode {
 
     async fn read_block(&self, request: ReadBlock) -> Result<ChunkStream, Failure> {
         self.node.wait_keys().await;
-        self.node.check_token(
-            &request.token,
-            BlockOperation::Read,
-            request.block,
-            request.block_length,
-        )?;
+        self.node.verify_token(&request.token)?;
         let container = self.node.container(request.block.container)?;
+        check_read_scope(&container, &request).map_err(BlockError::Denied)?;
         Ok(read::read(container, request).await?)
     }
 
@@ -84,13 +81,44 @@ impl Datanode {
             request.length,
         )?;
 
-        let claim = &request.token.claim;
-        if let Some(container) = self.node.container_for(claim)? {
-            return Ok(container);
+        let (claim, shard) = (&request.token.claim, request.shard);
+        let is_shard_of_claim =
+            |shard: Shard| shard.origin == claim.container && shard.index < shard.code.shards();
+        if shard.map(|shard| shard.code) != claim.replication.code()
+            || !shard.is_none_or(is_shard_of_claim)
+        {
+            return Err(BlockError::Denied(TokenError::OutOfScope));
         }
-        let (node, claim) = (self.node.clone(), claim.clone());
-        let made = platform::task::spawn_blocking(move || node.container_or_create(&claim));
-        made.await.map_err(|_| BlockError::Stopping)?
+
+        let container = match self.node.container_for(claim)? {
+            Some(container) => container,
+            None => {
+                let (node, claim) = (self.node.clone(), claim.clone());
+                let create = move || node.container_or_create(&claim, shard);
+                platform::task::spawn_blocking(create).await.map_err(|_| BlockError::Stopping)??
+            }
+        };
+        if container.header.shard != shard {
+            return Err(BlockError::Refused(claim.container, "its replica here is another shard"));
+        }
+        Ok(container)
+    }
+}
+
+/// Checks that a verified token allows a read from this replica.
+fn check_read_scope(container: &Container, request: &ReadBlock) -> Result<(), TokenError> {
+    let (token, block) = (&request.token, request.block);
+    if token.claim.operation == BlockOperation::CopyReplica {
+        return (token.claim.container == block.container)
+            .then_some(())
+            .ok_or(TokenError::OutOfScope);
+    }
+    match container.header.shard {
+        // The token is that of the whole block, and a piece with its descriptor may be longer.
+        Some(shard) => {
+            token.covers(BlockOperation::Read, BlockId { container: shard.origin, ..block }, 0)
+        }
+        None => token.covers(BlockOperation::Read, block, request.block_length),
     }
 }
 

@@ -92,7 +92,7 @@ fn copy_command(
         token: target.token(BlockOperation::CopyReplica, CONTAINER),
         bytes_per_second,
     };
-    DatanodeCommand { container: ContainerId(CONTAINER), generation, term: 1, action }
+    DatanodeCommand { container: ContainerId(CONTAINER), generation, term: 1, action, shard: None }
 }
 
 async fn condition(target: &TestDatanode, wanted: ReplicaCondition) -> ReplicaReport {

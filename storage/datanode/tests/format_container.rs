@@ -32,7 +32,7 @@ fn container() -> ContainerHeader {
         container: ContainerId(0x0102),
         generation: Generation(3),
         replication: Replication::Three,
-        replica_index: 0,
+        shard: None,
         is_copy: false,
         cluster: ClusterId(uuid(0xaa)),
         salt: Salt([0x5a; 16]),

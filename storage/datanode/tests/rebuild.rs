@@ -23,7 +23,7 @@ fn header(salt: u8) -> ContainerHeader {
         container: ContainerId(7),
         generation: Generation(2),
         replication: Replication::One,
-        replica_index: 0,
+        shard: None,
         is_copy: false,
         cluster: ClusterId::default(),
         salt: Salt([salt; 16]),

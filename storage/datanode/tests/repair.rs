@@ -102,7 +102,7 @@ impl Replicas {
         let sources = self.nodes[1..].iter().map(|source| {
             target.datanodes.insert(source.datanode.id(), Arc::new(source.datanode.clone()));
             let datanode = source.datanode.address();
-            let replica = ReplicaLocation { datanode, generation: Generation(1) };
+            let replica = ReplicaLocation { datanode, generation: Generation(1), index: 0 };
             RepairSource { replica, has_other_blocks: true }
         });
         let token = target.token(BlockOperation::CopyReplica, 1);

@@ -240,7 +240,17 @@ impl<R: Rows> ClusterView<'_, R> {
         // A copy would overwrite whatever the target has of the container.
         let is_new = !holders.contains(&to) && self.fleet.stored(to, id).is_none();
         let after = holders.iter().map(|holder| if *holder == from { to } else { *holder });
-        let before = self.topology().spread(holders.iter().copied());
-        is_at_rest && is_new && !self.topology().spread(after).is_worse_than(before)
+        let is_worse = match row.kept_on(from).filter(|_| row.is_coded()) {
+            Some(shard) => {
+                let [before, after] =
+                    [from, to].map(|at| self.crowding_of(id, row, shard.index, at));
+                after.0 > before.0 || after.1 > before.1
+            }
+            None => {
+                let before = self.topology().spread(holders.iter().copied());
+                self.topology().spread(after).is_worse_than(before)
+            }
+        };
+        is_at_rest && is_new && !is_worse
     }
 }

@@ -81,10 +81,15 @@ impl<R: Rows> ClusterView<'_, R> {
         // Deleting a block that both have leaves the difference as it is.
         let deletions = |report: &ReplicaReport| report.deletion_done.max(row.purged_deletion);
         let difference = |theirs: &ReplicaReport| match deletions(theirs) == deletions(ours) {
+            // Shards have different digests, but each has a piece of every block.
+            true if row.is_coded() => theirs.block_count.saturating_sub(ours.block_count),
             true => theirs.repair.digest_sum.wrapping_sub(ours.repair.digest_sum),
             false => 0,
         };
-        let differs = readable.iter().any(|(_, theirs)| difference(theirs) != 0);
+        // What only a few shards have cannot be decoded. They missed a deletion, or a write failed.
+        let enough = row.replication.code().map_or(1, |code| code.data().min(code.parity() + 1));
+        let different = readable.iter().filter(|(_, theirs)| difference(theirs) != 0);
+        let differs = different.count() >= usize::from(enough);
         let is_planted = (wire::planted::damaged_replica_dropped() && ours.is_unhealthy)
             || (wire::planted::missing_block_spreads() && !ours.is_unhealthy);
         if is_planted || (!differs && !ours.is_unhealthy && ours.unreadable.is_empty()) {
@@ -100,7 +105,8 @@ impl<R: Rows> ClusterView<'_, R> {
         let ticket = hasher.finish() | 1;
 
         let others = readable.iter().filter(|(other, _)| other.datanode != datanode);
-        let sources = others.map(|(other, report)| (*other, difference(report) != 0)).collect();
+        let sources =
+            others.map(|(other, report)| (*other, differs && difference(report) != 0)).collect();
         (ticket != ours.repair.finished_ticket).then_some(DueRepair { replica, ticket, sources })
     }
 

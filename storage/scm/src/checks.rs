@@ -28,6 +28,7 @@ use crate::prepare::ClusterView;
 use crate::replication::ReplicaHealth;
 use crate::schema::{ContainerRow, ReplicaRow, container};
 use crate::server::Scm;
+use crate::state::find_serving;
 
 /// Maximum number of checks that wait for their datanodes. OM sends further ones later.
 const WAITING_MAX: usize = 256;
@@ -110,6 +111,7 @@ impl BlockChecks {
                     generation: here.generation,
                     term,
                     action: DatanodeAction::CheckBlocks(waiting.check.clone()),
+                    shard: row.shard_of(id, here),
                 });
             }
 
@@ -129,16 +131,14 @@ impl Scm {
         check: CheckBlocks,
     ) -> Result<(), Failure> {
         let view = self.read().await?;
-        let row = container(&*view, check.container)
+        let serving = find_serving(&*view, check.container)
             .map_err(|error| crate::error::store_failure(&error))?;
 
         let mut checks = leader.checks.lock();
-        if row.is_none_or(|row| {
-            matches!(row.state, ContainerState::Deleting | ContainerState::Deleted)
-        }) {
+        let Some((container, _)) = serving.filter(|(_, row)| !row.is_retired()) else {
             checks.note_gone(&check);
             return Ok(());
-        }
+        };
 
         // The container may have been adopted since the last list.
         checks.gone.remove(&check.container);
@@ -149,6 +149,7 @@ impl Scm {
             ));
         }
         let since_ms = self.clock().steady_ns() / 1_000_000;
+        let check = CheckBlocks { container, ..check };
         checks.waiting.push_back(PendingBlockCheck { check, since_ms, sent_to: BTreeSet::new() });
         Ok(())
     }
@@ -194,9 +195,10 @@ impl Scm {
             .collect();
 
         let mut count = 0;
-        self.visit_containers(leader, &view, ContainerId(before), |cluster, id, row| {
+        self.visit_serving(leader, &view, ContainerId(before), |cluster, id, row| {
             let blocks =
-                in_containers(id, cluster.damaged_blocks(id, row, request.scope)).filter(is_wanted);
+                in_containers(row.origin(id), cluster.damaged_blocks(id, row, request.scope))
+                    .filter(is_wanted);
             let known = found.len();
             found.extend(blocks.take(max - count));
             count += found.len() - known;
@@ -254,13 +256,13 @@ impl<R: Rows> ClusterView<'_, R> {
         row.kept_on(datanode).is_some() && self.unreadable(id, row).into_iter().any(may_have)
     }
 
-    /// Returns the blocks that no reachable replica has whole. A replica that has not reported yet
-    /// may have them all.
+    /// Returns the blocks that no reachable replica has whole, or too few shards. A replica that has
+    /// not reported yet may have them all.
     fn unreadable(&self, id: ContainerId, row: &ContainerRow) -> Vec<LocalId> {
         if matches!(row.state, ContainerState::Deleting | ContainerState::Deleted) {
             return Vec::new();
         }
-        let mut common: Option<Vec<LocalId>> = None;
+        let mut reports = Vec::new();
         for replica in row.valid() {
             if matches!(
                 self.replica_health(id, row, replica),
@@ -273,14 +275,16 @@ impl<R: Rows> ClusterView<'_, R> {
             else {
                 return Vec::new();
             };
-            common = Some(match common {
-                None => report.unreadable.clone(),
-                Some(common) => {
-                    common.into_iter().filter(|local| report.unreadable.contains(local)).collect()
-                }
-            });
+            reports.push((replica, &report.unreadable));
         }
-        common.unwrap_or_default()
+
+        let anywhere: BTreeSet<LocalId> =
+            reports.iter().flat_map(|(_, ids)| *ids).copied().collect();
+        let is_lost = |local: &LocalId| {
+            let whole = reports.iter().filter(|(_, unreadable)| !unreadable.contains(local));
+            row.distinct(whole.map(|(replica, _)| *replica)) < row.replication.needed()
+        };
+        anywhere.into_iter().filter(is_lost).collect()
     }
 }
 
@@ -317,6 +321,7 @@ mod tests {
             replicas: vec![replica],
             closing_ms: 0,
             last_generation: Generation(1),
+            coding: Default::default(),
         };
 
         let mut store = MemoryStore::new(TABLES);

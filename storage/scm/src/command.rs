@@ -7,11 +7,13 @@ use serde::{Deserialize, Serialize};
 use wire::block::{DatanodeAddress, Replication};
 use wire::clock::UnixMs;
 use wire::domain::FailureDomain;
+use wire::erasure::{ErasureCode, Shard, is_first};
 use wire::ids::{ContainerId, DatanodeId, Generation, LeaseId, LocalId};
 use wire::message_pack;
+use wire::upgrade::FeatureLevel;
 use wire::worker::PauseWorker;
 
-use crate::schema::{DiskRow, OperationalState};
+use crate::schema::{CodingPolicy, DiskRow, OperationalState};
 
 /// One logged command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,6 +73,45 @@ pub(crate) enum Command {
     StartScrub(UnixMs),
     /// Sets the kind of domain of which each holds at most one replica of a container.
     SetFailureDomain(SetFailureDomain),
+    /// Sets the cluster's erasure code.
+    SetCoding(CodingPolicy),
+    /// Begins to build the shards of a new container from a sealed one.
+    BeginCoding(BeginCoding),
+    /// Lets a container serve whose shards are built, and deletes the one that they were built from.
+    EndCoding(EndCoding),
+    /// Lets a container on STANDBY serve, and puts the one that did so on STANDBY.
+    ActivateContainer(ContainerId),
+    /// Deletes the replicas of a container on STANDBY.
+    DiscardStandby(ContainerId),
+    /// Begins to decode a shard from the others.
+    RebuildShard(RebuildShard),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct BeginCoding {
+    /// The container that serves now.
+    pub(crate) container: ContainerId,
+    pub(crate) code: ErasureCode,
+    /// One datanode for each shard.
+    pub(crate) members: Vec<DatanodeId>,
+    /// The deletion transaction that all its readable replicas have done.
+    pub(crate) last_deletion: u64,
+    pub(crate) now_ms: UnixMs,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct EndCoding {
+    /// The new container.
+    pub(crate) container: ContainerId,
+    /// The shards that are verified and have the same number of blocks.
+    pub(crate) shards: Vec<(DatanodeId, Generation)>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RebuildShard {
+    pub(crate) container: ContainerId,
+    pub(crate) index: u8,
+    pub(crate) target: DatanodeId,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -191,6 +232,9 @@ pub(crate) struct KeepReplica {
     pub(crate) container: ContainerId,
     /// A copy that is given up, or a replica that has no row.
     pub(crate) replica: (DatanodeId, Generation),
+    /// Its shard number.
+    #[serde(default, skip_serializing_if = "is_first")]
+    pub(crate) index: u8,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -266,6 +310,8 @@ pub(crate) struct FoundReplica {
     pub(crate) is_readable: bool,
     pub(crate) is_sealed: bool,
     pub(crate) deletion_done: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) shard: Option<Shard>,
 }
 
 /// A container as OM knows it.
@@ -301,6 +347,18 @@ impl Command {
     /// Returns the bytes that are logged.
     pub(crate) fn encode(&self) -> Vec<u8> {
         message_pack::encode(self)
+    }
+
+    /// Returns the feature level from which it may be logged. Other commands name shards only if one
+    /// of these came before.
+    pub(crate) fn level(&self) -> FeatureLevel {
+        let is_about_shards = match self {
+            Self::SetCoding(_) | Self::BeginCoding(_) => true,
+            Self::GrantLease(grant) => grant.replication.code().is_some(),
+            Self::AdoptReplicas(adopt) => adopt.replicas.iter().any(|found| found.shard.is_some()),
+            _ => false,
+        };
+        if is_about_shards { FeatureLevel::ERASURE_CODING } else { FeatureLevel::FIRST }
     }
 
     /// Decodes a command.

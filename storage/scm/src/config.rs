@@ -57,6 +57,9 @@ pub struct ScmConfig {
     /// Number of healthy replicas that a container keeps elsewhere while a node is in maintenance
     /// (at most its target). 2, so that one more may fail meanwhile.
     pub maintenance_replicas: usize,
+    /// How long a closed container keeps its replicas before it is erasure-coded, unless space is
+    /// short. 1 h, because much data is deleted soon after it was written.
+    pub coding_delay_ms: u64,
     /// Maximum number of containers visited in one step. 4096 take about 10 ms, and heartbeats wait
     /// meanwhile.
     pub scan_batch_size: usize,
@@ -90,6 +93,7 @@ impl ScmConfig {
             repair_bandwidth: 256 << 20,
             copy_silence_ms: 2 * 60 * 1000,
             maintenance_replicas: 2,
+            coding_delay_ms: 60 * 60 * 1000,
             scan_batch_size: 4096,
             token_key_rotation_ms: 24 * 60 * 60 * 1000,
             log_segment_bytes: 16 << 20,

@@ -96,6 +96,51 @@ pub(crate) struct Fleet {
     pub(crate) moves: BTreeMap<ContainerId, ReplicaMove>,
     /// Until when a datanode gets no moves because one failed, on the steady clock.
     pub(crate) moves_paused_until_ns: BTreeMap<DatanodeId, u64>,
+    pub(crate) attempts: BuildAttempts,
+    /// When replicas were last seen being converted to a code, on the steady clock.
+    pub(crate) converting_ns: Option<u64>,
+}
+
+/// When shards were last ordered, by container and shard. A conversion has no shard number. Building
+/// reads several times what it writes, so one that keeps failing is tried less and less often.
+#[derive(Debug, Default)]
+pub(crate) struct BuildAttempts(BTreeMap<(ContainerId, Option<u8>), BuildAttempt>);
+
+#[derive(Debug, Clone, Copy)]
+struct BuildAttempt {
+    begun_ns: u64,
+    /// How long after that the next one may begin.
+    pause_ns: u64,
+}
+
+impl BuildAttempts {
+    /// The pause after the first attempt in nanoseconds. It doubles with each further one.
+    const PAUSE_FIRST_NS: u64 = 2_000_000_000;
+    /// The longest pause in nanoseconds. Attempts are forgotten after twice as long.
+    const PAUSE_MAX_NS: u64 = 900_000_000_000;
+
+    pub(crate) fn is_due(&self, id: ContainerId, index: Option<u8>, now_ns: u64) -> bool {
+        self.0.get(&(id, index)).is_none_or(|last| now_ns >= last.begun_ns + last.pause_ns)
+    }
+
+    /// Whether the last conversion of a container was not its first.
+    pub(crate) fn is_repeated(&self, id: ContainerId) -> bool {
+        self.0.get(&(id, None)).is_some_and(|last| last.pause_ns > Self::PAUSE_FIRST_NS)
+    }
+
+    /// Records that a conversion or a replica of a shard is begun.
+    pub(crate) fn record(&mut self, id: ContainerId, index: Option<u8>, now_ns: u64) {
+        self.0.retain(|_, last| now_ns < last.begun_ns + 2 * Self::PAUSE_MAX_NS);
+        let last = self.0.get(&(id, index));
+        let pause_ns = last.map_or(Self::PAUSE_FIRST_NS, |last| 2 * last.pause_ns);
+        let attempt = BuildAttempt { begun_ns: now_ns, pause_ns: pause_ns.min(Self::PAUSE_MAX_NS) };
+        self.0.insert((id, index), attempt);
+    }
+
+    /// Forgets all attempts, because what made them fail may have changed.
+    pub(crate) fn clear(&mut self) {
+        self.0.clear();
+    }
 }
 
 /// What a datanode reports of itself, in registrations and heartbeats alike.
@@ -128,6 +173,8 @@ impl Fleet {
             repairs: Vec::new(),
             moves: BTreeMap::new(),
             moves_paused_until_ns: BTreeMap::new(),
+            attempts: BuildAttempts::default(),
+            converting_ns: None,
         }
     }
 
@@ -165,6 +212,7 @@ impl Fleet {
             node.record(report);
         }
         self.nodes.insert(id, node);
+        self.attempts.clear();
     }
 
     /// Records reported changes. Returns false if this start of the datanode is unknown here: it
@@ -457,6 +505,7 @@ mod tests {
             disk: String::new(),
             unreadable: Vec::new(),
             repair: Default::default(),
+            shard: None,
         };
         DatanodeReport {
             incarnation: 7,

@@ -43,7 +43,7 @@ use crate::schema::{
     parse_number, scan, tended_containers,
 };
 use crate::server::Scm;
-use crate::state::{Reply, live_keys, logged_domain};
+use crate::state::{Reply, live_keys, logged_domain, serving};
 use crate::worker_reports::WorkerReports;
 
 /// What the leader of one term remembers.
@@ -121,6 +121,7 @@ pub(crate) async fn follow(scm: Weak<Scm>, mut terms: LeaderTerms) {
         let running = vec![
             workers.start(&leading, ContainerMonitor(leader.clone())),
             workers.start(&leading, Repair(leader.clone())),
+            workers.start(&leading, Coder(leader.clone())),
             workers.start(&leading, Balancer(leader)),
         ];
         drop(leading);
@@ -182,6 +183,12 @@ impl Worker for Repair {
             })?;
             if !scm.is_restore_unconfirmed()? {
                 begun = copies.len() as u64;
+                for command in &copies {
+                    if let Command::RebuildShard(rebuild) = command {
+                        let (id, index) = (rebuild.container, Some(rebuild.index));
+                        leader.fleet.lock().attempts.record(id, index, scm.clock().steady_ns());
+                    }
+                }
                 scm.propose_all(copies).await?;
             }
         }
@@ -192,6 +199,37 @@ impl Worker for Repair {
 
     fn wake_signal(&self) -> Option<&Notify> {
         Some(&self.0.pass_ended)
+    }
+}
+
+/// Begins to convert closed containers to the cluster's erasure code.
+struct Coder(Arc<ScmLeader>);
+
+impl Worker for Coder {
+    type Owner = Scm;
+
+    fn spec(&self, scm: &Scm) -> Spec {
+        spec(scm, "erasure-coding", "containers")
+    }
+
+    async fn turn(&mut self, scm: &Arc<Scm>) -> Result<Progress, Failure> {
+        let leader = &*self.0;
+        // Repair takes this lock too, so the two never begin copies at the same time.
+        let _no_pass_meanwhile = leader.changing_datanode.lock().await;
+        let Some(findings) = leader.findings() else { return Ok(Progress::done(0)) };
+        if !scm.may_code() || scm.is_restore_unconfirmed()? {
+            return Ok(Progress::done(0));
+        }
+
+        let codings = scm.decide(leader, &scm.view()?, |cluster| {
+            cluster.begin_codings(&findings.to_code, wire::random::u64())
+        })?;
+        for coding in &codings {
+            leader.fleet.lock().attempts.record(coding.container, None, scm.clock().steady_ns());
+        }
+        let (begun, backlog) = (codings.len() as u64, Some(findings.to_code.len() as u64));
+        scm.propose_all(codings.into_iter().map(Command::BeginCoding).collect()).await?;
+        Ok(Progress { backlog, ..Progress::done(begun) })
     }
 }
 
@@ -275,8 +313,12 @@ impl Scm {
             let mut to_reconcile = Vec::new();
             let mut pass = leader.pass.lock();
             pass.is_repair_due = false;
+            let plan = cluster.coding_plan();
             for (id, row) in &rows {
                 pass.findings.add(cluster, *id, row);
+                if plan.is_some_and(|plan| plan.is_due(cluster, *id, row)) {
+                    pass.findings.to_code.insert(*id);
+                }
                 if !cluster.replica_commands(*id, row).is_empty() {
                     to_reconcile.push(*id);
                 }
@@ -400,6 +442,32 @@ impl Scm {
             }
             tokio::task::yield_now().await;
         }
+    }
+
+    /// Like [`Self::visit_containers`], for the containers that operators and OM know. In place of one
+    /// that was coded, `visit` gets the one that serves its blocks.
+    pub(crate) async fn visit_serving(
+        &self,
+        leader: &ScmLeader,
+        view: &ReadView,
+        after: ContainerId,
+        mut visit: impl FnMut(&ClusterView<ReadView>, ContainerId, &ContainerRow) -> ControlFlow<()>
+        + Send,
+    ) -> Result<(), Failure> {
+        let mut outcome = Ok(());
+        self.visit_containers(leader, view, after, |cluster, id, row| match row.coding.origin {
+            Some(_) => ControlFlow::Continue(()),
+            None if !row.is_standby() => visit(cluster, id, row),
+            None => match serving(view, id, row.clone()) {
+                Ok((id, row)) => visit(cluster, id, &row),
+                Err(error) => {
+                    outcome = Err(store_failure(&error));
+                    ControlFlow::Break(())
+                }
+            },
+        })
+        .await?;
+        outcome
     }
 
     /// Runs a decision on a view and the present state of the fleet.
@@ -545,6 +613,20 @@ fn log_state_change(command: &Command) {
                 datanode = %copy.datanode,
                 "a copy is verified"
             );
+        }
+        Command::BeginCoding(coding) => {
+            tracing::info!(container = coding.container.0, code = %coding.code, "began to code a container");
+        }
+        Command::EndCoding(coding) => {
+            tracing::info!(container = coding.container.0, "coded a container")
+        }
+        Command::ActivateContainer(id) => tracing::info!(container = id.0, "activated a container"),
+        Command::DiscardStandby(id) => {
+            tracing::info!(container = id.0, "discarded a container on standby")
+        }
+        Command::RebuildShard(rebuild) => {
+            let (shard, target) = (rebuild.index, rebuild.target);
+            tracing::info!(container = rebuild.container.0, shard, %target, "began to rebuild a shard");
         }
         Command::KeepReplica(keep) => {
             tracing::info!(

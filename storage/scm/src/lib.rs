@@ -15,6 +15,7 @@
 //!   these depend only on rows and reports.
 //! * `topology`: judges placements by failure domains. `spreading`: which domain applies, and which
 //!   replicas must move apart.
+//! * `coding`: which containers are erasure-coded. `shards`: how their shards are rebuilt and moved.
 //! * `block_repair`: which replicas must fetch single blocks from the others.
 //! * `balancer`: which replicas move from full datanodes to empty ones.
 //! * `read_back`: the proof that a replica can be given up. `checks`: which blocks cannot be read.
@@ -28,6 +29,7 @@
 mod balancer;
 mod block_repair;
 mod checks;
+mod coding;
 mod command;
 mod config;
 mod error;
@@ -45,6 +47,7 @@ mod restore;
 mod salvage;
 mod schema;
 mod server;
+mod shards;
 mod spreading;
 mod state;
 mod status;
@@ -75,4 +78,5 @@ pub fn is_row_or_command(bytes: &[u8]) -> bool {
         || decode::<schema::DeletionBatchRow>(bytes).is_ok()
         || decode::<schema::TokenKeyRow>(bytes).is_ok()
         || decode::<schema::RestoreRow>(bytes).is_ok()
+        || decode::<schema::CodingPolicy>(bytes).is_ok()
 }

@@ -38,7 +38,7 @@ use crate::schema::{
     ReplicaState, active_containers, container, load, parse_number, scan, tended_containers,
 };
 use crate::server::Scm;
-use crate::state::Reply;
+use crate::state::{Reply, find_serving};
 use crate::status::count;
 
 /// Maximum number of containers named in a refusal.
@@ -238,7 +238,7 @@ impl Scm {
         let max = request.max.clamp(1, PAGE_MAX) as usize;
         let mut found = Vec::new();
 
-        self.visit_containers(leader, &view, request.after, |cluster, id, row| {
+        self.visit_serving(leader, &view, request.after, |cluster, id, row| {
             let is_there =
                 |datanode| row.replicas.iter().any(|replica| replica.datanode == datanode);
             let fits = request.state.is_none_or(|state| row.state == state)
@@ -269,7 +269,7 @@ impl Scm {
         self.decide(leader, &view, |cluster| {
             let mut found = Vec::new();
             for id in request.containers {
-                found.extend(container(&*view, id)?.map(|row| cluster.details(id, &row)));
+                found.extend(find_serving(&*view, id)?.map(|(id, row)| cluster.details(id, &row)));
             }
             Ok(found)
         })
@@ -388,7 +388,7 @@ impl Scm {
                 ContainerState::Closing => overview.closing += 1,
                 ContainerState::Closed => overview.closed += 1,
                 ContainerState::Deleting => overview.deleting += 1,
-                ContainerState::Deleted => {}
+                ContainerState::Deleted | ContainerState::Standby => {}
             }
             ControlFlow::Continue(())
         })
@@ -420,12 +420,11 @@ impl Scm {
         id: DatanodeId,
         change: DatanodeChange,
     ) -> Result<Option<String>, Failure> {
-        let at_most = match change {
+        match change {
             DatanodeChange::Recommission => return Ok(None),
             DatanodeChange::Forget => return self.refuse_to_forget(leader, view, id).await,
-            DatanodeChange::Decommission => usize::MAX,
-            DatanodeChange::Maintenance { .. } => self.config().maintenance_replicas,
-        };
+            DatanodeChange::Decommission | DatanodeChange::Maintenance { .. } => {}
+        }
 
         // The other nodes must be able to hold what is here.
         let (others, unit) = self.decide(leader, view, |cluster| {
@@ -437,14 +436,22 @@ impl Scm {
             };
             Ok((domains, unit))
         })?;
-        let mut short = Vec::new();
-        self.visit_containers(leader, view, ContainerId(0), |_, container, row| {
-            let wanted = replicas_target(row.replication).min(at_most);
-            if !row.is_retired()
-                && others < wanted
-                && row.valid().any(|replica| replica.datanode == id)
-            {
-                short.push(container);
+        let (mut short, mut slots) = (Vec::new(), BTreeMap::new());
+        let mut remedy = "";
+        self.visit_serving(leader, view, ContainerId(0), |cluster, container, row| {
+            let wanted = match change {
+                DatanodeChange::Decommission => replicas_target(row.replication),
+                _ => cluster.replicas_in_maintenance(row),
+            };
+            let slots = slots.entry(row.replication).or_insert_with(|| {
+                let others = cluster.alive_in_service().filter(|other| *other != id);
+                cluster.topology().slots(others, row.replication)
+            });
+            if !row.is_retired() && *slots < wanted && row.valid().any(|it| it.datanode == id) {
+                short.push(row.origin(container));
+                if row.is_coded() {
+                    remedy = ", choose a narrower code with `ferrozone admin coding set`";
+                }
             }
             ControlFlow::Continue(())
         })
@@ -453,7 +460,7 @@ impl Scm {
         Ok((!short.is_empty()).then(|| {
             format!(
                 "{} would stay below their redundancy: {others} {unit} are in service. Add \
-                 datanodes, or force it",
+                 datanodes{remedy}, or force it",
                 named(&short)
             )
         }))
@@ -503,19 +510,20 @@ impl Scm {
         id: DatanodeId,
     ) -> Result<Vec<ContainerId>, Failure> {
         let mut lost = Vec::new();
-        self.visit_containers(leader, view, ContainerId(0), |cluster, container, row| {
+        self.visit_serving(leader, view, ContainerId(0), |cluster, container, row| {
             let is_here = row.valid().any(|replica| replica.datanode == id);
-            let has_other = row.valid().any(|replica| {
+            let others = row.valid().filter(|replica| {
                 replica.datanode != id
                     && matches!(
                         cluster.replica_health(container, row, replica),
                         ReplicaHealth::Healthy | ReplicaHealth::Present
                     )
             });
+            let has_other = row.distinct(others) >= row.replication.needed();
             if (is_here && !has_other && !row.is_retired())
                 || cluster.may_have_last_copy(container, row, id)
             {
-                lost.push(container);
+                lost.push(row.origin(container));
             }
             ControlFlow::Continue(())
         })
@@ -592,28 +600,39 @@ impl<R: Rows> ClusterView<'_, R> {
                 used_bytes: report.map_or(0, |report| report.used_bytes),
                 block_count: report.map_or(0, |report| report.block_count),
                 deletion_done: report.map_or(0, |report| report.deletion_done),
+                shard: row.is_coded().then_some(replica.index),
             }
         });
 
+        let mut replicas: Vec<ReplicaInfo> = replicas.collect();
+        replicas.sort_by_key(|replica| replica.shard);
+
         ContainerDetails {
-            container: id,
+            container: row.origin(id),
             state: row.state,
             replication: row.replication,
             pipeline: row.pipeline,
             created_ms: row.created_ms,
             health: self.health(id, row),
-            replicas: replicas.collect(),
+            replicas,
+            stored_as: row.coding.origin.map(|_| id),
         }
     }
 
     fn copies(&self) -> Result<Vec<CopyInfo>, StoreError> {
         let mut copies = Vec::new();
         for id in tended_containers(self.rows)? {
-            let Some(row) = container(self.rows, id)? else { continue };
+            let Some(row) = container(self.rows, id)?.filter(|row| !row.is_standby()) else {
+                continue;
+            };
             for replica in
                 row.replicas.iter().filter(|replica| replica.state == ReplicaState::Copying)
             {
-                let Some((source, generation)) = replica.source else { continue };
+                // A shard that is decoded is about as large as any of its sources.
+                let decoded_from = || self.readable(id, &row).first().map(|(it, _)| it.key());
+                let Some((source, generation)) = replica.source.or_else(decoded_from) else {
+                    continue;
+                };
 
                 let total_bytes = self
                     .fleet
@@ -627,7 +646,7 @@ impl<R: Rows> ClusterView<'_, R> {
                 };
                 let target = replica.datanode;
                 copies.push(CopyInfo {
-                    container: id,
+                    container: row.origin(id),
                     source,
                     target,
                     received_bytes,

@@ -23,8 +23,8 @@ use wire::block::{BlockClaim, BlockOperation, BlockToken, ReplicaLocation, Token
 use wire::ids::{ContainerId, DatanodeId, Generation, LocalId, SessionId};
 use wire::limits::{BLOCK_TOKEN_LIFE_MS, LEASE_IDS};
 use wire::scm::{
-    ContainerState, DatanodeAction, DatanodeCommand, GENERATION_UNKNOWN, RepairOrder, RepairSource,
-    ReplicaCondition,
+    BuildOrder, ContainerState, DatanodeAction, DatanodeCommand, GENERATION_UNKNOWN, RepairOrder,
+    RepairSource, ReplicaCondition,
 };
 
 use crate::command::{Command, KeepReplica};
@@ -36,7 +36,7 @@ use crate::schema::{
     container, containers_with_deletions, deletion_key, load, meta, parse_deletion_key, scan,
     tended_containers,
 };
-use crate::state::address;
+use crate::state::{address, location, serving};
 
 /// Maximum number of deletion transactions sent to a datanode per heartbeat.
 const HEARTBEAT_DELETIONS_MAX: usize = 16;
@@ -125,7 +125,7 @@ impl<R: Rows> ClusterView<'_, R> {
             if needs_it
                 && self.may_order(datanode, (id, replica.generation), OrderKind::Close, orders)
             {
-                orders.push(id, replica, signer.term, DatanodeAction::Close);
+                orders.push(id, &row, replica, signer.term, DatanodeAction::Close);
             }
         }
         Ok(())
@@ -152,7 +152,7 @@ impl<R: Rows> ClusterView<'_, R> {
                 ReplicaState::Deleting => {
                     let is_there = self.fleet.has_up_to(datanode, *id, replica.generation);
                     if is_there && self.may_order(datanode, replica_id, OrderKind::Drop, orders) {
-                        orders.push(*id, replica, signer.term, DatanodeAction::DeleteReplica);
+                        orders.push(*id, &row, replica, signer.term, DatanodeAction::DeleteReplica);
                     }
                 }
                 // Repeated even while the copy is under way. The datanode may have forgotten the
@@ -169,7 +169,7 @@ impl<R: Rows> ClusterView<'_, R> {
                         None => copies.insert(self.copy_counts()?),
                     };
                     if let Some(action) = self.copy_action(*id, &row, replica, signer, busy)? {
-                        orders.push(*id, replica, signer.term, action);
+                        orders.push(*id, &row, replica, signer.term, action);
                     }
                 }
                 ReplicaState::Valid | ReplicaState::Invalid => {}
@@ -186,17 +186,58 @@ impl<R: Rows> ClusterView<'_, R> {
         signer: &CommandSigner<'_>,
         busy: &CopyCounts,
     ) -> Result<Option<DatanodeAction>, StoreError> {
-        let (Some((source, source_generation)), Some(key)) = (replica.source, signer.key) else {
-            return Ok(None);
-        };
+        let Some(key) = signer.key else { return Ok(None) };
         let per_disk = |datanode| busy.of(datanode).div_ceil(self.disk_count(datanode));
-        let under_way = per_disk(source).max(per_disk(replica.datanode)) as u64;
+        let at_source = replica.source.map_or(0, |(source, _)| per_disk(source));
+        let bytes_per_second =
+            self.bandwidth_share(at_source.max(per_disk(replica.datanode)) as u64);
+        if row.is_coded() {
+            return self.build_action(id, row, replica, key, bytes_per_second);
+        }
+
+        let Some((source, source_generation)) = replica.source else { return Ok(None) };
         Ok(Some(DatanodeAction::CopyReplica {
             source: address(self.rows, source)?,
             source_generation,
             token: self.fetch_token(id, row, source_generation, key),
-            bytes_per_second: self.bandwidth_share(under_way),
+            bytes_per_second,
         }))
+    }
+
+    /// Returns the order to build a shard, if enough of its sources can be read.
+    fn build_action(
+        &self,
+        id: ContainerId,
+        row: &ContainerRow,
+        shard: &ReplicaRow,
+        key: &TokenKey,
+        bytes_per_second: u64,
+    ) -> Result<Option<DatanodeAction>, StoreError> {
+        let (source_id, source) = serving(self.rows, id, row.clone())?;
+        let mut replicas: Vec<&ReplicaRow> = match source.is_coded() {
+            true => self.readable(source_id, &source).into_iter().map(|(it, _)| it).collect(),
+            // Any replica may have a block that the others lack.
+            false => source.valid().collect(),
+        };
+        let is_copy = shard.source.is_some_and(|key| replicas.iter().any(|it| it.key() == key));
+        if !is_copy && source.distinct(replicas.clone()) < source.replication.needed() {
+            return Ok(None);
+        }
+
+        // The file that the shard replaces may have chunks that cannot be decoded without it.
+        let older = self.stored(id, shard).filter(|older| {
+            older.is_sealed
+                && older.generation < shard.generation
+                && older.shard == row.shard_of(id, shard)
+        });
+        replicas.sort_by_key(|replica| Some(replica.key()) != shard.source);
+        let replicas = replicas.into_iter().map(|replica| (replica, replica.generation));
+        let replicas = replicas.chain(older.map(|older| (shard, older.generation)));
+        Ok(Some(DatanodeAction::BuildShard(BuildOrder {
+            sources: location(self.rows, source_id, &source, replicas)?,
+            token: self.fetch_token(source_id, &source, shard.generation, key),
+            bytes_per_second,
+        })))
     }
 
     fn repair_orders(
@@ -219,7 +260,11 @@ impl<R: Rows> ClusterView<'_, R> {
             let mut sources = Vec::new();
             for (source, has_other_blocks) in repair.sources {
                 let datanode = address(self.rows, source.datanode)?;
-                let replica = ReplicaLocation { datanode, generation: source.generation };
+                let replica = ReplicaLocation {
+                    datanode,
+                    generation: source.generation,
+                    index: source.index,
+                };
                 sources.push(RepairSource { replica, has_other_blocks });
             }
             let order = RepairOrder {
@@ -229,7 +274,13 @@ impl<R: Rows> ClusterView<'_, R> {
                 purged: row.purged_deletion,
                 bytes_per_second: self.bandwidth_share(under_way),
             };
-            orders.push(id, repair.replica, signer.term, DatanodeAction::RepairReplica(order));
+            orders.push(
+                id,
+                &row,
+                repair.replica,
+                signer.term,
+                DatanodeAction::RepairReplica(order),
+            );
         }
         Ok(())
     }
@@ -284,6 +335,7 @@ impl<R: Rows> ClusterView<'_, R> {
                     generation,
                     term: signer.term,
                     action,
+                    shard: None,
                 });
             }
         }
@@ -297,10 +349,8 @@ impl<R: Rows> ClusterView<'_, R> {
             let Some(node) = self.fleet.node(datanode) else { continue };
             for (id, generation) in node.suspects().take(HEARTBEAT_SUSPECTS_MAX) {
                 let Some(row) = container(self.rows, id)? else { continue };
-                if self
-                    .fleet
-                    .stored(datanode, id)
-                    .is_some_and(|report| report.generation == generation)
+                if let Some(report) = self.fleet.stored(datanode, id)
+                    && report.generation == generation
                     && !row.is_retired()
                     && generation <= row.last_generation()
                     && row.replicas.iter().all(|replica| replica.datanode != datanode)
@@ -308,6 +358,7 @@ impl<R: Rows> ClusterView<'_, R> {
                     commands.push(Command::KeepReplica(KeepReplica {
                         container: id,
                         replica: (datanode, generation),
+                        index: report.shard.map_or(0, |shard| shard.index),
                     }));
                 }
             }
@@ -340,6 +391,19 @@ impl<R: Rows> ClusterView<'_, R> {
 
             let there = row.replicas.iter().find(|replica| replica.datanode == datanode);
             let is_ours = there.is_some_and(|replica| replica.generation == generation);
+            // A shard stays a suspect until it is sealed. Its container may be closed while it is
+            // away, and it does not report again when it is back.
+            if let Some(shard) = there.filter(|_| is_ours && row.is_coded())
+                && shard.state == ReplicaState::Valid
+                && self.stored(id, shard).is_some_and(|report| !report.is_sealed)
+            {
+                if matches!(row.state, ContainerState::Closed | ContainerState::Standby)
+                    && self.may_order(datanode, replica_id, OrderKind::Close, orders)
+                {
+                    orders.push(id, &row, shard, signer.term, DatanodeAction::Close);
+                }
+                continue;
+            }
             if is_ours || generation > row.last_generation() {
                 orders.cleared.push(replica_id);
                 continue;
@@ -373,6 +437,7 @@ impl<R: Rows> ClusterView<'_, R> {
                             generation,
                             term: signer.term,
                             action: DatanodeAction::DeleteReplica,
+                            shard: None,
                         });
                     }
                 }
@@ -392,6 +457,10 @@ impl<R: Rows> ClusterView<'_, R> {
     ) -> Result<Vec<DatanodeCommand>, StoreError> {
         let mut orders = Vec::new();
         let Some(row) = container(self.rows, id)? else { return Ok(orders) };
+        if self.is_being_converted(id, &row) {
+            return Ok(orders);
+        }
+
         // A replica that does not belong to the container is not the right one to delete from. An
         // INVALID one is dropped as a whole.
         let Some(replica) = row.valid().find(|replica| replica.datanode == datanode) else {
@@ -426,6 +495,7 @@ impl<R: Rows> ClusterView<'_, R> {
                     blocks: deletion.blocks,
                     purged: row.purged_deletion,
                 },
+                shard: row.shard_of(id, replica),
             });
             Ok(if orders.len() < budget {
                 ControlFlow::Continue(())
@@ -457,6 +527,7 @@ impl DatanodeOrders {
     fn push(
         &mut self,
         container: ContainerId,
+        row: &ContainerRow,
         replica: &ReplicaRow,
         term: u64,
         action: DatanodeAction,
@@ -466,6 +537,7 @@ impl DatanodeOrders {
             generation: replica.generation,
             term,
             action,
+            shard: row.shard_of(container, replica),
         });
     }
 }
@@ -493,7 +565,7 @@ pub(crate) fn note_orders(
         let kind = match &order.action {
             DatanodeAction::Close => OrderKind::Close,
             DatanodeAction::DeleteReplica => OrderKind::Drop,
-            DatanodeAction::CopyReplica { .. } => OrderKind::Copy,
+            DatanodeAction::CopyReplica { .. } | DatanodeAction::BuildShard(_) => OrderKind::Copy,
             DatanodeAction::ReadBack { ticket, .. } => OrderKind::ReadBack(*ticket),
             DatanodeAction::RepairReplica(order) => OrderKind::Repair(order.ticket),
             // These are never among the orders (see `checks`).

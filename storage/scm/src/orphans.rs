@@ -23,10 +23,10 @@ use crate::error::store_failure;
 use crate::fleet::{Fleet, Liveness};
 use crate::leader::ScmLeader;
 use crate::schema::{
-    ContainerRow, DELETION, DeletionRow, LEASE, LeaseRow, container, deletion_key, parse_number,
-    scan,
+    DELETION, DeletionRow, LEASE, LeaseRow, container, deletion_key, parse_number, scan,
 };
 use crate::server::Scm;
+use crate::state::find_serving;
 
 /// Number of waiting blocks from which further pages are refused. They take about 8 MiB.
 const WAITING_BLOCKS_MAX: usize = 1 << 18;
@@ -92,11 +92,11 @@ impl Scm {
         leader: &ScmLeader,
         check: CheckBlocks,
     ) -> Result<(), Failure> {
-        let row =
-            container(&self.view()?, check.container).map_err(|error| store_failure(&error))?;
-        let replicas = row.iter().flat_map(ContainerRow::valid);
-        let keys: Vec<_> =
-            replicas.map(|replica| (replica.datanode, check.container, check.first)).collect();
+        let serving =
+            find_serving(&self.view()?, check.container).map_err(|error| store_failure(&error))?;
+        let replicas =
+            serving.iter().flat_map(|(id, row)| row.valid().map(move |it| (it.datanode, *id)));
+        let keys: Vec<_> = replicas.map(|(datanode, id)| (datanode, id, check.first)).collect();
 
         // The note comes first, because an answer may arrive as soon as the list is queued.
         {
@@ -139,8 +139,7 @@ impl Scm {
                 return Err(Failure::new(Status::Retry, "om has yet to judge other blocks"));
             }
             let blocks = candidates(&self.view()?, page).map_err(|error| store_failure(&error))?;
-            let container = page.container;
-            queue.blocks.extend(blocks.into_iter().map(|local| BlockId { container, local }));
+            queue.blocks.extend(blocks);
         }
 
         if page.is_last {
@@ -176,10 +175,10 @@ impl Scm {
 }
 
 /// Returns the blocks of a page that OM should judge.
-fn candidates(rows: &impl Rows, page: &UnlistedBlocks) -> Result<BTreeSet<LocalId>, StoreError> {
+fn candidates(rows: &impl Rows, page: &UnlistedBlocks) -> Result<Vec<BlockId>, StoreError> {
     let id = page.container;
     let Some(row) = container(rows, id)?.filter(|row| !row.is_retired()) else {
-        return Ok(BTreeSet::new());
+        return Ok(Vec::new());
     };
 
     // An id that is granted later must not be deleted then, whatever a datanode says now.
@@ -193,5 +192,5 @@ fn candidates(rows: &impl Rows, page: &UnlistedBlocks) -> Result<BTreeSet<LocalI
         }
         Ok(ControlFlow::Continue(()))
     })?;
-    Ok(blocks)
+    Ok(blocks.into_iter().map(|local| BlockId { container: row.origin(id), local }).collect())
 }

@@ -5,7 +5,7 @@
 //! If we chose the emptiest ones, all allocators would choose the same.
 //!
 //! Invariants:
-//! * No failure domain is chosen twice.
+//! * No failure domain is chosen twice, or for shards more often than they may be lost.
 //! * The same inputs and seed give the same choice; this module reads no clock and no RNG.
 //!
 //! Not here: which datanodes take writes (`prepare`), what is copied (`replication`).
@@ -27,10 +27,7 @@ pub(crate) struct PlacementCandidate {
 
 /// Returns how many replicas a container should have.
 pub(crate) const fn replicas_target(replication: Replication) -> usize {
-    match replication {
-        Replication::One => 1,
-        Replication::Three => 3,
-    }
+    replication.width()
 }
 
 /// Chooses the members of a new container. The error is a message that says what is missing.
@@ -42,6 +39,9 @@ pub(crate) fn place(
 ) -> Result<Vec<DatanodeId>, String> {
     match awaited_domains(topology, replication, &candidates) {
         Some(awaited) => Err(awaited),
+        None if replication.code().is_some() => {
+            Ok(choose_shards(topology, replication, candidates, seed))
+        }
         None => Ok(choose(topology, replicas_target(replication), candidates, Vec::new(), seed)),
     }
 }
@@ -55,25 +55,53 @@ pub(crate) fn choose(
     mut holders: Vec<DatanodeId>,
     seed: u64,
 ) -> Vec<DatanodeId> {
-    candidates
-        .sort_by_key(|candidate| (std::cmp::Reverse(candidate.available_bytes), candidate.id));
-
     let mut random = SplitMix(seed);
     let mut members = Vec::with_capacity(wanted);
-    while members.len() < wanted && !candidates.is_empty() {
-        let mut eligible = farthest(topology, &holders, &candidates);
-        let least_load = eligible.iter().map(|candidate| candidate.write_load).min();
-        eligible.retain(|candidate| Some(candidate.write_load) == least_load);
-
-        // The emptier half, but as many as are still wanted. Otherwise the last choices would not
-        // be random.
-        let emptier = eligible.len().div_ceil(2).max(wanted - members.len()).min(eligible.len());
-        let chosen = eligible[random.below(emptier)].id;
+    while members.len() < wanted
+        && let eligible = farthest(topology, &holders, &candidates)
+        && let Some(chosen) = choose_one(eligible, wanted - members.len(), random.next())
+    {
         holders.push(chosen);
         members.push(chosen);
         candidates.retain(|candidate| topology.is_apart(&[chosen], candidate.id));
     }
     members
+}
+
+/// Chooses a datanode for each shard, each in the least crowded rack and node.
+fn choose_shards(
+    topology: Topology<'_>,
+    replication: Replication,
+    mut candidates: Vec<PlacementCandidate>,
+    seed: u64,
+) -> Vec<DatanodeId> {
+    let (mut random, mut members) = (SplitMix(seed), Vec::new());
+    for wanted in (1..=replication.width()).rev() {
+        let crowding = topology.crowding(&members);
+        candidates.retain(|it| !members.contains(&it.id) && crowding.has_room(it.id, replication));
+        let best = candidates.iter().map(|candidate| crowding.at(candidate.id)).min();
+
+        let mut eligible = candidates.clone();
+        eligible.retain(|candidate| Some(crowding.at(candidate.id)) == best);
+        members.extend(choose_one(eligible, wanted, random.next()));
+    }
+    members
+}
+
+/// Chooses among equally well placed candidates, of which `wanted` are still to be chosen.
+pub(crate) fn choose_one(
+    mut eligible: Vec<PlacementCandidate>,
+    wanted: usize,
+    random: u64,
+) -> Option<DatanodeId> {
+    let least_load = eligible.iter().map(|candidate| candidate.write_load).min()?;
+    eligible.retain(|candidate| candidate.write_load == least_load);
+    eligible.sort_by_key(|candidate| (std::cmp::Reverse(candidate.available_bytes), candidate.id));
+
+    // The emptier half, but as many as are still wanted. Otherwise the last choices would not be
+    // random.
+    let emptier = eligible.len().div_ceil(2).max(wanted).min(eligible.len());
+    Some(eligible[(random % emptier as u64) as usize].id)
 }
 
 /// Returns the candidates that give `holders` the best spread.
@@ -95,10 +123,10 @@ pub(crate) fn awaited_domains(
     replication: Replication,
     candidates: &[PlacementCandidate],
 ) -> Option<String> {
-    let domains = topology.domains(candidates.iter().map(|candidate| candidate.id));
+    let domains = topology.slots(candidates.iter().map(|candidate| candidate.id), replication);
     (domains < replicas_min(replication)).then(|| {
         let awaited = awaited(replication, domains);
-        if domains == candidates.len() {
+        if domains == candidates.len() || replication.code().is_some() {
             return awaited;
         }
         format!("{awaited}, because all datanodes of one {} count as one", topology.domain)
@@ -110,8 +138,9 @@ pub(crate) fn awaited(replication: Replication, live: usize) -> String {
     let wanted = replicas_target(replication);
     let missing = wanted.saturating_sub(live);
     let name = match replication {
-        Replication::One => "ONE",
-        Replication::Three => "THREE",
+        Replication::One => "ONE".to_owned(),
+        Replication::Three => "THREE".to_owned(),
+        Replication::Coded(code) => code.to_string(),
     };
     let more = if live == 0 { "" } else { " more" };
     let noun = if missing == 1 { "datanode" } else { "datanodes" };
@@ -128,10 +157,6 @@ impl SplitMix {
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         mixed ^ (mixed >> 31)
-    }
-
-    fn below(&mut self, bound: usize) -> usize {
-        (self.next() % bound as u64) as usize
     }
 }
 

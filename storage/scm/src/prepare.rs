@@ -23,10 +23,11 @@ use crate::command::{self, Command, DeletionPart};
 use crate::config::ScmConfig;
 use crate::fleet::{Fleet, Liveness, RegisteredDatanode};
 use crate::placement::{PlacementCandidate, place, replicas_target};
+use crate::replication::ReplicaHealth;
 use crate::schema::{
     CONTAINER, ContainerRow, DATANODE, DatanodeRow, LEASE, LeaseRow, META, OperationalState,
-    ReplicaRow, active_containers, container, corrupt, load, meta, parse_datanode, parse_number,
-    scan,
+    ReplicaRow, ReplicaState, active_containers, container, corrupt, load, meta, parse_datanode,
+    parse_number, scan,
 };
 use crate::state::replicas_min;
 
@@ -107,14 +108,17 @@ impl<R: Rows> ClusterView<'_, R> {
         let min = replicas_min(request.replication);
         let mut with_any_space = writable_nodes.clone();
         with_any_space.retain(|candidate| candidate.available_bytes > 0);
-        let is_full =
-            self.domain_count(&writable_nodes) >= min && self.domain_count(&with_any_space) < min;
+        let is_held = request.replication == Replication::Three && self.is_coding_outrun();
+        let is_full = is_held
+            || (self.slots(&writable_nodes, request.replication) >= min
+                && self.slots(&with_any_space, request.replication) < min);
         let candidates =
             self.with_free_space(&writable_nodes, request.replication).unwrap_or(writable_nodes);
 
         // Find the open containers that fit.
         let members: BTreeSet<_> = candidates.iter().map(|candidate| candidate.id).collect();
-        let width = replicas_target(request.replication).min(self.domain_count(&candidates));
+        let width =
+            replicas_target(request.replication).min(self.slots(&candidates, request.replication));
         let mut fitting: Vec<ContainerId> = open
             .iter()
             .filter(|(id, row)| {
@@ -122,7 +126,7 @@ impl<R: Rows> ClusterView<'_, R> {
                 // not affect new ones.
                 let is_usable =
                     self.takes_leases(*id, row, &members) && !self.has_failing_member(row);
-                !avoid.contains(id) && is_usable && row.valid().count() >= width
+                !avoid.contains(id) && !is_held && is_usable && row.valid().count() >= width
             })
             .map(|(id, _)| *id)
             .collect();
@@ -132,7 +136,9 @@ impl<R: Rows> ClusterView<'_, R> {
         let candidates =
             with_open_containers(candidates, &open, &fitting, |id| self.disk_count(id));
         let is_extra = !request.held.is_empty();
-        let placed = if is_full {
+        let placed = if request.replication.code().is_some_and(|code| self.code() != Some(code)) {
+            Err("the cluster has another code".to_owned())
+        } else if is_full {
             // A new container would take the remaining space and then refuse every block.
             Err("the disks of the datanodes are full".to_owned())
         } else if is_extra && !adds_disks(&candidates, request.replication, fitting.len(), disks) {
@@ -198,7 +204,8 @@ impl<R: Rows> ClusterView<'_, R> {
         let writable = self.candidates();
         let is_avoided =
             |candidate: &PlacementCandidate| request.avoid_datanodes.contains(&candidate.id);
-        let is_enough = |candidates: &[PlacementCandidate]| self.domain_count(candidates) >= min;
+        let is_enough =
+            |candidates: &[PlacementCandidate]| self.slots(candidates, request.replication) >= min;
         if is_enough(&writable) && !writable.iter().any(is_avoided) {
             return writable;
         }
@@ -272,8 +279,13 @@ impl<R: Rows> ClusterView<'_, R> {
             write_failure_age_ms.is_some_and(|write_failure_age_ms| write_failure_age_ms < age_ms)
         };
 
-        (row.valid().any(is_silent) && self.domain_count(&self.responsive_nodes()) >= min)
-            || (row.valid().any(has_failed) && self.domain_count(&self.candidates()) >= min)
+        if row.is_coded() {
+            // Every block needs every shard, and writers can use replicas meanwhile.
+            return row.valid().any(is_silent);
+        }
+        (row.valid().any(is_silent) && self.slots(&self.responsive_nodes(), row.replication) >= min)
+            || (row.valid().any(has_failed)
+                && self.slots(&self.candidates(), row.replication) >= min)
     }
 
     /// Returns the leases of `held` that must end, and the leases that OM names neither as held nor
@@ -343,7 +355,7 @@ impl<R: Rows> ClusterView<'_, R> {
         };
         let with_free_space: Vec<PlacementCandidate> =
             candidates.iter().filter(has_space).cloned().collect();
-        (self.domain_count(&with_free_space) >= replicas_min(replication))
+        (self.slots(&with_free_space, replication) >= replicas_min(replication))
             .then_some(with_free_space)
     }
 
@@ -351,7 +363,7 @@ impl<R: Rows> ClusterView<'_, R> {
     /// block.
     pub(crate) fn lacks_space(&self, replication: Replication) -> bool {
         let candidates = self.candidates();
-        self.domain_count(&candidates) >= replicas_min(replication)
+        self.slots(&candidates, replication) >= replicas_min(replication)
             && self.with_free_space(&candidates, replication).is_none()
     }
 
@@ -387,11 +399,21 @@ impl<R: Rows> ClusterView<'_, R> {
     /// other domain may have failed the writer for which it was opened.
     fn is_misplaced_for_writes(&self, id: ContainerId, row: &ContainerRow) -> bool {
         let members = row.valid().map(|replica| replica.datanode);
-        self.topology().domains(members) < row.valid().count()
-            || self.spreads_to(id, row).is_some_and(|spreads_to| {
-                let others = self.with_free_space(&self.candidates(), row.replication);
-                self.is_settled(row) && others.iter().flatten().any(|other| spreads_to(other.id))
-            })
+        if self.topology().slots(members, row.replication) < row.valid().count() {
+            return true;
+        }
+        let has_better = |is_better: &dyn Fn(DatanodeId) -> bool| {
+            let others = self.with_free_space(&self.candidates(), row.replication);
+            self.is_settled(row) && others.iter().flatten().any(|other| is_better(other.id))
+        };
+        if !row.is_coded() {
+            return self.spreads_to(id, row).is_some_and(|spreads_to| has_better(&spreads_to));
+        }
+        self.crowded_shard(id, row).is_some_and(|shard| {
+            let crowding = |datanode| self.crowding_of(id, row, shard.index, datanode);
+            let here = crowding(shard.datanode);
+            has_better(&|other| row.kept_on(other).is_none() && crowding(other) < here)
+        })
     }
 
     fn open_containers(
@@ -428,11 +450,12 @@ impl<R: Rows> ClusterView<'_, R> {
         let is_narrow = row.valid().count() < wanted;
         let gives_way = is_narrow
             && self.is_settled(row)
-            && self
-                .with_free_space(&self.candidates(), row.replication)
-                .is_some_and(|with_free_space| self.domain_count(&with_free_space) >= wanted);
+            && self.with_free_space(&self.candidates(), row.replication).is_some_and(
+                |with_free_space| self.slots(&with_free_space, row.replication) >= wanted,
+            );
 
         gives_way
+            || row.replication.code().is_some_and(|code| is_narrow || self.code() != Some(code))
             || self.is_misplaced_for_writes(id, row)
             || self.has_full_member(row)
             || !row.can_grant(LEASE_IDS)
@@ -448,7 +471,9 @@ impl<R: Rows> ClusterView<'_, R> {
                     || is_leaving
                     || report.is_some_and(|report| {
                         // Only a sealed container is repaired.
-                        let is_damaged = report.is_unhealthy || !report.unreadable.is_empty();
+                        let is_damaged = report.is_unhealthy
+                            || !report.unreadable.is_empty()
+                            || (row.is_coded() && report.shard != row.shard_of(id, replica));
                         let capacity = node.and_then(|node| node.disk_bytes(report));
                         let share =
                             (capacity.unwrap_or(u64::MAX) / DISK_SHARE).max(CONTAINER_BYTES_MIN);
@@ -491,7 +516,7 @@ impl<R: Rows> ClusterView<'_, R> {
             })
             .map(|replica| (replica.datanode, replica.generation))
             .collect();
-        row.is_sealed_by(&sealed)
+        (row.is_sealed_by(&sealed) && (!row.is_coded() || self.awaits_no_seal(id, row)))
             .then_some(Command::SealContainer(command::SealContainer { container: id, sealed }))
     }
 
@@ -503,6 +528,14 @@ impl<R: Rows> ClusterView<'_, R> {
             .replicas
             .iter()
             .filter_map(|replica| {
+                // A lost shard stays VALID until there is a disk to rebuild it on. If it turns up
+                // again, reconciliation finds the blocks that it has missed to delete.
+                if (row.is_coded() || row.is_standby())
+                    && replica.state == ReplicaState::Valid
+                    && self.replica_health(id, row, replica) == ReplicaHealth::Gone
+                {
+                    return Some((replica.datanode, replica.generation, row.last_deletion));
+                }
                 let report = self.fleet.report(replica.datanode, id, replica.generation)?;
                 Some((replica.datanode, replica.generation, report.deletion_done))
             })

@@ -11,6 +11,9 @@
 //! disks. The result is a list of *gaps*: blocks with chunks that some replicas could not read,
 //! grouped by the replicas that could. A block can be in several gaps.
 //!
+//! Of a coded container, only the shards with several replicas are read, and each is compared with
+//! its own other replicas.
+//!
 //! Only the leader's memory holds this. A new leader reads again before it gives anything up.
 //!
 //! Invariants:
@@ -60,6 +63,8 @@ pub(crate) type ReadBackPlan = Vec<(ContainerId, Option<ReadBack>)>;
 /// The read-back of one container.
 #[derive(Debug)]
 pub(crate) struct ReadBack {
+    /// The container under which OM knows the blocks.
+    origin: ContainerId,
     /// The replicas as they were at the beginning.
     replicas: BTreeMap<DatanodeId, ReplicaFacts>,
     /// The replicas that have read every page so far.
@@ -142,7 +147,7 @@ impl ReadBacks {
     /// Returns the lists to ask OM for. Read-backs under way come first, then the gaps that have
     /// waited longest.
     pub(crate) fn wanted_lists(&self, now_ns: u64) -> Vec<BlockListRequest> {
-        let wanted = self.0.iter().filter_map(|(id, read_back)| {
+        let wanted = self.0.values().filter_map(|read_back| {
             let (confirmed_ns, first) = match read_back.stage {
                 ReadBackStage::Listing(first) => (None, first),
                 ReadBackStage::Reading { .. } => return None,
@@ -155,7 +160,7 @@ impl ReadBacks {
                 confirmed_ns.is_none_or(|at| now_ns.saturating_sub(at) >= CONFIRM_INTERVAL_NS);
             is_due.then_some((
                 confirmed_ns,
-                BlockListRequest { container: *id, first, ticket: read_back.ticket },
+                BlockListRequest { container: read_back.origin, first, ticket: read_back.ticket },
             ))
         });
 
@@ -166,8 +171,11 @@ impl ReadBacks {
 
     /// Records a list that OM was asked for.
     pub(crate) fn record_list(&mut self, list: LiveBlockList, now_ns: u64) {
-        let (id, page) = (list.blocks.container, list.blocks);
-        let Some(read_back) = self.asked(id, list.ticket) else { return };
+        let asked = self.0.iter_mut().find(|(_, read_back)| {
+            (read_back.origin, read_back.ticket) == (list.blocks.container, list.ticket)
+        });
+        let Some((&id, read_back)) = asked else { return };
+        let page = CheckBlocks { container: id, ..list.blocks };
         match read_back.stage {
             ReadBackStage::Listing(first) if first == page.first => {
                 read_back
@@ -219,12 +227,17 @@ impl ReadBacks {
 }
 
 impl ReadBack {
-    fn new(replicas: BTreeMap<DatanodeId, ReplicaFacts>, ticket: u64, now_ns: u64) -> Self {
+    fn new(
+        origin: ContainerId,
+        replicas: BTreeMap<DatanodeId, ReplicaFacts>,
+        ticket: u64,
+        now_ns: u64,
+    ) -> Self {
         let reachable = replicas.iter().filter(|(_, facts)| facts.is_reachable);
         let readers =
             reachable.filter_map(|(datanode, facts)| Some((*datanode, facts.stored?))).collect();
         let stage = ReadBackStage::Listing(LocalId(0));
-        Self { replicas, readers, ticket, stage, since_ns: now_ns, gaps: BTreeMap::new() }
+        Self { origin, replicas, readers, ticket, stage, since_ns: now_ns, gaps: BTreeMap::new() }
     }
 
     fn is_done(&self) -> bool {
@@ -316,8 +329,10 @@ impl<R: Rows> ClusterView<'_, R> {
         }
 
         let Some(result) = self.result(id, row) else { return false };
+        let index = row.kept_on(leaving).map_or(0, |replica| replica.index);
         let staying: BTreeSet<DatanodeId> = staying
             .iter()
+            .filter(|replica| replica.index == index)
             .map(|replica| replica.datanode)
             .filter(|datanode| *datanode != leaving && result.has_read(*datanode))
             .collect();
@@ -332,12 +347,12 @@ impl<R: Rows> ClusterView<'_, R> {
             && !result.gaps.keys().any(would_be_lost)
     }
 
-    /// Whether the replica on `datanode` has read back a live chunk that no VALID replica can read.
+    /// Whether a replica has read back a live chunk that no VALID replica can read.
     pub(crate) fn has_last_copy(
         &self,
         id: ContainerId,
         row: &ContainerRow,
-        datanode: DatanodeId,
+        replica: &ReplicaRow,
     ) -> bool {
         let Some(result) = self.result(id, row) else { return false };
         let is_known = |replica: &ReplicaRow| {
@@ -348,12 +363,13 @@ impl<R: Rows> ClusterView<'_, R> {
                 )
         };
 
-        row.valid().all(is_known)
-            && row.valid().any(|replica| result.has_read(replica.datanode))
-            && result
-                .gaps
-                .keys()
-                .any(|holders| holders.contains(&datanode) && !has_valid(row, holders))
+        let valid = || row.valid_of(replica.index);
+        let is_last = |holders: &BTreeSet<DatanodeId>| {
+            holders.contains(&replica.datanode) && !valid().any(|it| holders.contains(&it.datanode))
+        };
+        valid().all(is_known)
+            && valid().any(|replica| result.has_read(replica.datanode))
+            && result.gaps.keys().any(is_last)
     }
 
     /// Decides which read-backs end and which begin. `wanted` are the containers that need one.
@@ -394,7 +410,9 @@ impl<R: Rows> ClusterView<'_, R> {
         let mut random = SplitMix(seed);
         for id in due.take(UNDER_WAY_MAX.saturating_sub(under_way)) {
             let Some(row) = container(self.rows, id)? else { continue };
-            plan.push((id, Some(ReadBack::new(self.facts(id, &row), random.next(), self.now_ns))));
+            let origin = if wire::planted::read_back_of_coded_id() { id } else { row.origin(id) };
+            let read_back = ReadBack::new(origin, self.facts(id, &row), random.next(), self.now_ns);
+            plan.push((id, Some(read_back)));
         }
         Ok(plan)
     }
@@ -420,7 +438,11 @@ impl<R: Rows> ClusterView<'_, R> {
             ReplicaState::Deleting => false,
         };
 
-        let facts = row.replicas.iter().filter(may_hold_blocks).map(|replica| {
+        let holders = row.replicas.iter().filter(may_hold_blocks);
+        let is_compared = |replica: &&ReplicaRow| {
+            !row.is_coded() || holders.clone().filter(|it| it.index == replica.index).count() > 1
+        };
+        let facts = holders.clone().filter(is_compared).map(|replica| {
             let (datanode, stored) = (replica.datanode, self.stored(id, replica));
             let liveness = self.fleet.liveness(self.config, datanode, self.now_ns);
             let facts = ReplicaFacts {
@@ -455,11 +477,6 @@ fn chunk_holders(
     intact.copied().map(Some).chain([None]).map(holders).collect()
 }
 
-/// Whether one of these datanodes has a VALID replica.
-fn has_valid(row: &ContainerRow, datanodes: &BTreeSet<DatanodeId>) -> bool {
-    row.valid().any(|replica| datanodes.contains(&replica.datanode))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -472,7 +489,7 @@ mod tests {
 
     /// Begins a read-back on the datanodes 1 and 2.
     fn begin() -> ReadBacks {
-        let mut read_back = ReadBack::new(BTreeMap::new(), u64::MAX, 0);
+        let mut read_back = ReadBack::new(ID, BTreeMap::new(), u64::MAX, 0);
         read_back.readers = [1, 2].map(|number| (node(number), Generation(1))).into();
         ReadBacks([(ID, read_back)].into())
     }

@@ -22,7 +22,8 @@
 //! * A node silent since this term began counts as present until it is dead, so a new leader does
 //!   not start copying.
 //!
-//! Not here: single damaged blocks (`block_repair`), failure domains (`spreading`), orders to
+//! Not here: single damaged blocks (`block_repair`), failure domains (`spreading`), where shards
+//! differ from replicas (`shards`), orders to
 //! datanodes (`orders`), what commands do (`state`).
 
 use std::cmp::Reverse;
@@ -68,21 +69,21 @@ pub(crate) enum ReplicaHealth {
     },
 }
 
-/// The VALID replicas of a container, counted.
-#[derive(Debug, Default)]
+/// The VALID replicas of a container, counted. Several replicas of a shard count once.
+#[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct ReplicaCounts {
     /// Healthy, on nodes in service.
     pub(crate) healthy: usize,
     /// Healthy or present, on nodes in service.
     pub(crate) counted: usize,
     /// On dead nodes in service that may yet return.
-    waiting: usize,
+    pub(crate) waiting: usize,
     /// On nodes that are in maintenance or about to be, dead or alive.
-    maintained: usize,
+    pub(crate) maintained: usize,
     /// Probably readable, at least in part.
     pub(crate) reachable: usize,
     /// COPYING.
-    copying: usize,
+    pub(crate) copying: usize,
 }
 
 /// A replica to copy, and the node that takes the copy.
@@ -97,8 +98,9 @@ impl CopyCounts {
         self.0.get(&datanode).copied().unwrap_or(0)
     }
 
-    pub(crate) fn add(&mut self, source: DatanodeId, target: DatanodeId) {
-        for datanode in [source, target] {
+    /// Counts a copy. A shard that is decoded counts only at its target.
+    pub(crate) fn add(&mut self, source: Option<(DatanodeId, Generation)>, target: DatanodeId) {
+        for datanode in source.map(|(source, _)| source).into_iter().chain([target]) {
             *self.0.entry(datanode).or_default() += 1;
         }
     }
@@ -109,8 +111,8 @@ impl CopyCounts {
 pub(crate) struct ReplicaShortage {
     /// Whether it has enough replicas, and the copy only moves one to another domain.
     pub(crate) is_move: bool,
-    /// Replicas that can be read.
-    pub(crate) reachable: usize,
+    /// How many more replicas can be read than are needed.
+    pub(crate) spare: usize,
     pub(crate) container: ContainerId,
     /// Number of copies to make.
     pub(crate) missing: usize,
@@ -121,6 +123,8 @@ impl<R: Rows> ClusterView<'_, R> {
     pub(crate) fn replica_commands(&self, id: ContainerId, row: &ContainerRow) -> Vec<Command> {
         let mut commands = Vec::new();
         match row.state {
+            ContainerState::Open | ContainerState::Closing if row.is_coded() => {}
+            ContainerState::Standby => commands.extend(self.standby_command(id, row)),
             ContainerState::Open | ContainerState::Closing => {
                 commands.extend(self.invalidate_dead(id, row))
             }
@@ -144,6 +148,7 @@ impl<R: Rows> ClusterView<'_, R> {
     pub(crate) fn awaits_read_back(&self, id: ContainerId, row: &ContainerRow) -> bool {
         let is_replaceable = |replica: &ReplicaRow| {
             replica.state == ReplicaState::Invalid
+                && (!row.is_coded() || row.valid_of(replica.index).count() > 0)
                 && (self.stored(id, replica).is_some() || self.has_failed_disk(replica.datanode))
                 && self.fleet.liveness(self.config, replica.datanode, self.now_ns) != Liveness::Dead
         };
@@ -162,8 +167,9 @@ impl<R: Rows> ClusterView<'_, R> {
         }
 
         let tally = self.tally(id, row);
-        // With a single readable replica, do not wait for dead nodes to return.
-        let waiting = if tally.reachable <= 1 { 0 } else { tally.waiting };
+        // If no more may be lost, do not wait for dead nodes to return.
+        let needed = row.replication.needed();
+        let waiting = if tally.reachable <= needed { 0 } else { tally.waiting };
         let mut missing =
             self.required(row, &tally).saturating_sub(tally.counted + tally.copying + waiting);
         let is_move = missing == 0 && tally.copying == 0 && self.must_spread(id, row);
@@ -173,7 +179,7 @@ impl<R: Rows> ClusterView<'_, R> {
 
         (missing > 0 && tally.reachable > 0).then_some(ReplicaShortage {
             is_move,
-            reachable: tally.reachable,
+            spare: tally.reachable.saturating_sub(needed),
             container: id,
             missing,
         })
@@ -195,11 +201,20 @@ impl<R: Rows> ClusterView<'_, R> {
             let id = shortage.container;
             let Some(row) = container(self.rows, id)? else { continue };
             // At most one new copy per container in a pass. The next pass counts it.
-            let Some((source, target)) = self.choose_copy(id, &row, &busy, random.next())? else {
-                continue;
+            let command = if row.is_coded() {
+                self.choose_shard_copy(id, &row, &busy, random.next())
+            } else {
+                let chosen = self.choose_copy(id, &row, &busy, random.next())?;
+                chosen.map(|(source, target)| {
+                    Command::BeginCopy(command::BeginCopy { container: id, source, target })
+                })
             };
-            busy.add(source.0, target);
-            commands.push(Command::BeginCopy(command::BeginCopy { container: id, source, target }));
+            match &command {
+                Some(Command::BeginCopy(copy)) => busy.add(Some(copy.source), copy.target),
+                Some(Command::RebuildShard(rebuild)) => busy.add(None, rebuild.target),
+                _ => {}
+            }
+            commands.extend(command);
         }
         Ok(commands)
     }
@@ -212,16 +227,14 @@ impl<R: Rows> ClusterView<'_, R> {
             let copies =
                 row.replicas.iter().filter(|replica| replica.state == ReplicaState::Copying);
             for copy in copies {
-                if let Some((source, _)) = copy.source {
-                    counts.add(source, copy.datanode);
-                }
+                counts.add(copy.source, copy.datanode);
             }
         }
         Ok(counts)
     }
 
     /// Whether a datanode may take part in one more copy.
-    fn has_copy_slot(&self, busy: &CopyCounts, datanode: DatanodeId) -> bool {
+    pub(crate) fn has_copy_slot(&self, busy: &CopyCounts, datanode: DatanodeId) -> bool {
         let slots = self.config.repair_copies_max * self.disk_count(datanode);
         busy.of(datanode) < slots.min(DATANODE_COPIES_MAX)
     }
@@ -249,7 +262,7 @@ impl<R: Rows> ClusterView<'_, R> {
             return ReplicaHealth::Present;
         }
 
-        let is_closed = row.state == ContainerState::Closed;
+        let is_closed = matches!(row.state, ContainerState::Closed | ContainerState::Standby);
         let Some(report) = self.fleet.report(node, id, replica.generation) else {
             // A replica is created when its first block is written, so an open container may lack
             // some.
@@ -266,7 +279,8 @@ impl<R: Rows> ClusterView<'_, R> {
             ReplicaCondition::Whole | ReplicaCondition::CopyVerified => {
                 let is_reporting = matches!(liveness, Liveness::Live | Liveness::Silent);
                 let is_planted = wire::planted::damaged_replica_dropped() && report.is_unhealthy;
-                if report.repair.needs_replacement || is_planted {
+                let is_other_shard = report.shard != row.shard_of(id, replica);
+                if report.repair.needs_replacement || is_other_shard || is_planted {
                     ReplicaHealth::Broken
                 } else if is_reporting && (report.is_sealed || !is_closed) {
                     ReplicaHealth::Healthy
@@ -285,10 +299,21 @@ impl<R: Rows> ClusterView<'_, R> {
 
     /// Counts the replicas of a container.
     pub(crate) fn tally(&self, id: ContainerId, row: &ContainerRow) -> ReplicaCounts {
-        let copying =
-            row.replicas.iter().filter(|replica| replica.state == ReplicaState::Copying).count();
+        if row.is_coded() { self.tally_shards(id, row) } else { self.tally_shard(id, row, 0) }
+    }
+
+    /// Counts the replicas of one shard.
+    pub(crate) fn tally_shard(
+        &self,
+        id: ContainerId,
+        row: &ContainerRow,
+        index: u8,
+    ) -> ReplicaCounts {
+        let is_copy = |it: &&ReplicaRow| it.state == ReplicaState::Copying && it.index == index;
+        let copying = row.replicas.iter().filter(is_copy).count();
         let mut tally = ReplicaCounts { copying, ..ReplicaCounts::default() };
-        for replica in row.valid() {
+
+        for replica in row.valid_of(index) {
             let replica_health = self.replica_health(id, row, replica);
             let operational = self.operational(replica.datanode);
             let is_here = matches!(replica_health, ReplicaHealth::Healthy | ReplicaHealth::Present);
@@ -316,7 +341,14 @@ impl<R: Rows> ClusterView<'_, R> {
     /// `maintenance_replicas` must be here.
     fn required(&self, row: &ContainerRow, tally: &ReplicaCounts) -> usize {
         let target = replicas_target(row.replication);
-        target.saturating_sub(tally.maintained).max(self.config.maintenance_replicas.min(target))
+        target.saturating_sub(tally.maintained).max(self.replicas_in_maintenance(row))
+    }
+
+    /// Returns how many replicas must stay in service during a maintenance. Shards must survive as
+    /// many losses as `maintenance_replicas` replicas would.
+    pub(crate) fn replicas_in_maintenance(&self, row: &ContainerRow) -> usize {
+        let wanted = self.config.maintenance_replicas + row.replication.needed() - 1;
+        wanted.min(row.replication.width())
     }
 
     /// Whether too few healthy replicas of a container are elsewhere for `datanode` to go. A node
@@ -326,12 +358,14 @@ impl<R: Rows> ClusterView<'_, R> {
         if self.is_leaving(datanode) {
             return row.kept_on(datanode).is_some();
         }
-        let Some(here) = row.valid().find(|replica| replica.datanode == datanode) else {
+        if !row.valid().any(|replica| replica.datanode == datanode) {
             return false;
-        };
+        }
         match row.state {
             ContainerState::Open | ContainerState::Closing => return true,
-            ContainerState::Deleting | ContainerState::Deleted => return false,
+            ContainerState::Deleting | ContainerState::Deleted | ContainerState::Standby => {
+                return false;
+            }
             ContainerState::Closed => {}
         }
 
@@ -339,26 +373,26 @@ impl<R: Rows> ClusterView<'_, R> {
         let operational = self.operational(datanode);
         let wanted = match operational {
             OperationalState::EnteringMaintenance | OperationalState::Maintenance => {
-                self.config.maintenance_replicas.min(target)
+                self.replicas_in_maintenance(row)
             }
             _ => target,
         };
-        let itself = operational == OperationalState::InService
-            && self.replica_health(id, row, here) == ReplicaHealth::Healthy;
+        let mut others = self.healthy_in_service(id, row);
+        others.retain(|replica| replica.datanode != datanode);
         // Until a repair is finished, the others may lack chunks that it has.
-        self.tally(id, row).healthy - usize::from(itself) < wanted || self.awaits_repair(id, row)
+        row.distinct(others) < wanted || self.awaits_repair(id, row)
     }
 
     /// Returns what is wrong with a container, the worst first.
     pub(crate) fn health(&self, id: ContainerId, row: &ContainerRow) -> Vec<ContainerHealth> {
-        if matches!(row.state, ContainerState::Deleting | ContainerState::Deleted) {
+        if row.is_retired() || row.is_standby() {
             return vec![ContainerHealth::Healthy];
         }
 
         let tally = self.tally(id, row);
         let target = replicas_target(row.replication);
         let mut health = Vec::new();
-        if tally.reachable == 0 {
+        if tally.reachable < row.replication.needed() {
             health.push(ContainerHealth::Missing);
         }
         if tally.counted < self.required(row, &tally) {
@@ -378,7 +412,7 @@ impl<R: Rows> ClusterView<'_, R> {
             health.push(ContainerHealth::Unhealthy);
         }
 
-        if !self.lacking_domains(id, row).is_empty() {
+        if self.is_misplaced(id, row) {
             health.push(ContainerHealth::Misplaced);
         }
 
@@ -436,7 +470,7 @@ impl<R: Rows> ClusterView<'_, R> {
     }
 
     /// Whether a datanode has a disk that is out of service, and another one that can take copies.
-    fn has_failed_disk(&self, datanode: DatanodeId) -> bool {
+    pub(crate) fn has_failed_disk(&self, datanode: DatanodeId) -> bool {
         self.fleet.node(datanode).is_some_and(|node| {
             node.disks.iter().any(|disk| disk.is_failed)
                 && node.disks.iter().any(|disk| !disk.is_failed)
@@ -469,7 +503,7 @@ impl<R: Rows> ClusterView<'_, R> {
     fn invalidate_broken(&self, id: ContainerId, row: &ContainerRow) -> Option<Command> {
         let readable: Vec<_> =
             self.readable(id, row).into_iter().map(|(replica, _)| replica).collect();
-        if readable.is_empty() {
+        if readable.is_empty() || row.is_coded() {
             return None;
         }
 
@@ -488,7 +522,8 @@ impl<R: Rows> ClusterView<'_, R> {
         let mut broken = self.with_health(id, row, ReplicaHealth::Broken);
         broken.retain(|replica| {
             let free = self.fleet.node(replica.datanode).and_then(|node| node.available_bytes());
-            free > self.stored(id, replica).map(|report| report.used_bytes)
+            !row.is_coded()
+                && free > self.stored(id, replica).map(|report| report.used_bytes)
                 && self.readable(id, row).len() > 1
                 && self.tally(id, row).copying == 0
                 && self.targets(id, row, 0).is_empty()
@@ -512,7 +547,14 @@ impl<R: Rows> ClusterView<'_, R> {
     fn reinstate(&self, id: ContainerId, row: &ContainerRow) -> Option<Command> {
         let mut invalid =
             row.replicas.iter().filter(|replica| replica.state == ReplicaState::Invalid);
-        let last = invalid.find(|replica| self.has_last_copy(id, row, replica.datanode))?;
+        let is_only_one = |replica: &ReplicaRow| {
+            let shard = row.shard_of(id, replica);
+            shard.is_some()
+                && self.stored(id, replica).is_some_and(|report| report.shard == shard)
+                && self.tally_shard(id, row, replica.index).reachable == 0
+        };
+        let last =
+            invalid.find(|replica| is_only_one(replica) || self.has_last_copy(id, row, replica))?;
         let stored = self.stored(id, last)?.generation;
         Some(Command::ReinstateReplica(command::ReinstateReplica {
             container: id,
@@ -546,18 +588,7 @@ impl<R: Rows> ClusterView<'_, R> {
                         && wire::planted::copy_without_verify());
                 is_done && !report.repair.needs_replacement
             });
-            let has_failed = report.is_some_and(|report| {
-                report.repair.needs_replacement
-                    || matches!(
-                        report.condition,
-                        ReplicaCondition::CopyFailed
-                            | ReplicaCondition::Lost
-                            | ReplicaCondition::Dropped
-                    )
-            });
-            let is_dead = self.fleet.liveness(self.config, node, self.now_ns) == Liveness::Dead;
-            let stalled_ms = self.fleet.copy_stalled_ms(node, (id, generation), self.now_ns);
-            let has_source = replica.source.is_some_and(|source| row.is_valid(source));
+            let has_source = row.has_source(replica);
 
             if is_verified && has_source {
                 // Nothing is purged while a copy is under way, so the copy has done every purged
@@ -569,11 +600,9 @@ impl<R: Rows> ClusterView<'_, R> {
                     generation,
                     deletion_done: reported.max(row.purged_deletion),
                 }));
-            } else if has_failed
-                || is_dead
+            } else if self.has_copy_failed(id, replica)
                 || !has_source
-                || stalled_ms >= self.config.copy_silence_ms
-                || !self.is_copy_needed(id, row, node)
+                || !self.is_copy_needed(id, row, replica)
             {
                 // A drop would also remove the replica that the copy was to replace, or the copy
                 // that has replaced it.
@@ -583,7 +612,11 @@ impl<R: Rows> ClusterView<'_, R> {
                 if has_nothing_else {
                     given_up.push((node, generation));
                 } else {
-                    let keep = command::KeepReplica { container: id, replica: replica.key() };
+                    let keep = command::KeepReplica {
+                        container: id,
+                        replica: replica.key(),
+                        index: replica.index,
+                    };
                     commands.push(Command::KeepReplica(keep));
                 }
             }
@@ -595,13 +628,36 @@ impl<R: Rows> ClusterView<'_, R> {
         commands
     }
 
-    /// Whether the target number is not met without the copy to `node`, or the copy spreads a
-    /// misplaced container, or the balancer wants it.
-    fn is_copy_needed(&self, id: ContainerId, row: &ContainerRow, node: DatanodeId) -> bool {
+    /// Whether a copy has failed or stalled, or its datanode is dead.
+    pub(crate) fn has_copy_failed(&self, id: ContainerId, copy: &ReplicaRow) -> bool {
+        let (node, generation) = copy.key();
+        let has_failed = self.fleet.report(node, id, generation).is_some_and(|report| {
+            report.repair.needs_replacement
+                || matches!(
+                    report.condition,
+                    ReplicaCondition::CopyFailed
+                        | ReplicaCondition::Lost
+                        | ReplicaCondition::Dropped
+                )
+        });
+        let stalled_ms = self.fleet.copy_stalled_ms(node, (id, generation), self.now_ns);
+        has_failed
+            || stalled_ms >= self.config.copy_silence_ms
+            || self.fleet.liveness(self.config, node, self.now_ns) == Liveness::Dead
+    }
+
+    /// Whether the target number is not met without a copy, or the copy spreads a misplaced container,
+    /// or the balancer wants it.
+    fn is_copy_needed(&self, id: ContainerId, row: &ContainerRow, copy: &ReplicaRow) -> bool {
+        let node = copy.datanode;
+        let is_move = self.fleet.moves.get(&id).is_some_and(|moved| moved.to == node);
+        if row.is_coded() {
+            return is_move || self.is_shard_needed(id, row, copy);
+        }
         self.healthy_in_service(id, row).len() < replicas_target(row.replication)
             || self.spreads_to(id, row).is_some_and(|spreads_to| spreads_to(node))
             || row.valid().any(|replica| self.is_maintained(replica.datanode))
-            || self.fleet.moves.get(&id).is_some_and(|moved| moved.to == node)
+            || is_move
     }
 
     /// Drops the surplus replicas whose live blocks the others have read back.
@@ -619,26 +675,39 @@ impl<R: Rows> ClusterView<'_, R> {
 
     /// Returns the replicas that are not needed, because the target number of others is healthy.
     fn surplus(&self, id: ContainerId, row: &ContainerRow) -> Vec<(DatanodeId, Generation)> {
-        let target = replicas_target(row.replication);
-        if row.replicas.len() <= target {
+        (0..row.shard_count()).flat_map(|index| self.surplus_of(id, row, index)).collect()
+    }
+
+    /// Like [`Self::surplus`], for the replicas of one shard.
+    fn surplus_of(
+        &self,
+        id: ContainerId,
+        row: &ContainerRow,
+        index: u8,
+    ) -> Vec<(DatanodeId, Generation)> {
+        let target = row.replicas_per_shard();
+        let replicas = row.replicas.iter().filter(|replica| replica.index == index);
+        if replicas.clone().count() <= target {
             return Vec::new();
         }
-        let healthy = self.healthy_in_service(id, row);
+        let mut healthy = self.healthy_in_service(id, row);
+        healthy.retain(|replica| replica.index == index);
         if healthy.len() < target {
             return Vec::new();
         }
 
         // None of these is in `healthy`.
-        let not_counted = row.replicas.iter().filter(|replica| match replica.state {
+        let not_counted = replicas.filter(|replica| match replica.state {
             ReplicaState::Invalid => true,
             ReplicaState::Valid => match self.replica_health(id, row, replica) {
                 ReplicaHealth::Dead { .. } => !self.is_maintained(replica.datanode),
                 ReplicaHealth::Broken => true,
+                ReplicaHealth::Gone if row.is_coded() => true,
                 _ => self.is_leaving(replica.datanode),
             },
             ReplicaState::Copying | ReplicaState::Deleting => false,
         });
-        not_counted.map(ReplicaRow::key).chain(self.excess(id, healthy, target)).collect()
+        not_counted.map(ReplicaRow::key).chain(self.excess(id, row, healthy, target)).collect()
     }
 
     /// Chooses which surplus replicas to drop: first those without which the others are spread
@@ -646,14 +715,20 @@ impl<R: Rows> ClusterView<'_, R> {
     fn excess(
         &self,
         id: ContainerId,
+        row: &ContainerRow,
         mut healthy: Vec<&ReplicaRow>,
         target: usize,
     ) -> Vec<(DatanodeId, Generation)> {
         let mut dropped = Vec::new();
         while healthy.len() > target {
             let spread_without = |at: usize| {
-                let all = healthy.iter().map(|replica| replica.datanode);
-                Reverse(self.topology().spread(all.filter(|id| *id != healthy[at].datanode)))
+                let ReplicaRow { datanode, index, .. } = *healthy[at];
+                let others =
+                    healthy.iter().map(|replica| replica.datanode).filter(|id| *id != datanode);
+                match row.is_coded() {
+                    true => Reverse((Some(self.crowding_of(id, row, index, datanode)), None)),
+                    false => Reverse((None, Some(self.topology().spread(others)))),
+                }
             };
             // In millionths of the node's size.
             let free = |at: usize| {
@@ -743,6 +818,12 @@ impl<R: Rows> ClusterView<'_, R> {
         row: &ContainerRow,
         bytes: u64,
     ) -> Vec<PlacementCandidate> {
+        if row.is_coded() {
+            let is_lacking = |index: &u8| self.tally_shard(id, row, *index).counted == 0;
+            let lacking = (0..row.shard_count()).filter(is_lacking);
+            return lacking.flat_map(|index| self.shard_targets(id, row, index, bytes)).collect();
+        }
+
         let occupied = self.occupied(id, row);
         let fits = |candidate: &PlacementCandidate| {
             candidate.available_bytes > bytes && self.topology().is_apart(&occupied, candidate.id)
@@ -782,6 +863,9 @@ pub(crate) fn watch_copies(
         {
             copies.insert((replica.datanode, (id, replica.generation)));
         }
+        if row.is_being_built() && frees_space(fleet, rows, id, row, now_ns)? {
+            fleet.converting_ns = Some(now_ns);
+        }
     }
 
     for (node, replica_id) in &copies {
@@ -789,6 +873,22 @@ pub(crate) fn watch_copies(
     }
     fleet.keep_copies(|node, replica_id| copies.contains(&(node, replica_id)));
     Ok(())
+}
+
+/// Whether the shards of a container are built from replicas, and will probably be ready soon.
+fn frees_space(
+    fleet: &Fleet,
+    rows: &impl Rows,
+    id: ContainerId,
+    row: ContainerRow,
+    now_ns: u64,
+) -> Result<bool, StoreError> {
+    const STALLED_MS: u64 = 60_000;
+    let is_moving = row.replicas.iter().any(|shard| {
+        fleet.copy_stalled_ms(shard.datanode, (id, shard.generation), now_ns) < STALLED_MS
+    });
+    let (source, source_row) = crate::state::serving(rows, id, row)?;
+    Ok(is_moving && !source_row.is_coded() && !fleet.attempts.is_repeated(source))
 }
 
 /// What a pass over all containers found. Operators see it, and it decides when nodes may leave
@@ -808,6 +908,8 @@ pub(crate) struct ReplicationFindings {
     pub(crate) shortages: BTreeSet<ReplicaShortage>,
     pub(crate) to_repair: BTreeSet<ContainerId>,
     pub(crate) to_read_back: BTreeSet<ContainerId>,
+    /// The containers that are due to be converted to the cluster's code.
+    pub(crate) to_code: BTreeSet<ContainerId>,
 }
 
 impl ReplicationFindings {

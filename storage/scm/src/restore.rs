@@ -38,6 +38,10 @@ impl Scm {
         for replicas in found.chunks(COMMAND_REPLICAS_MAX) {
             let (replicas, now_ms) = (replicas.to_vec(), self.clock().now_ms());
             let command = Command::AdoptReplicas(AdoptReplicas { datanode, replicas, now_ms });
+            // The backup may be from before an upgrade. Shards prove that the upgrade was finalized.
+            if command.level() > self.level() {
+                self.raise_level(command.level()).await?;
+            }
             self.propose(command, Priority::Freeing).await?;
         }
         if !found.is_empty() {
@@ -115,6 +119,7 @@ impl<R: Rows> ClusterView<'_, R> {
             // Only an adopted replica can be a copy in a container that is not CLOSED.
             let Some(row) = container(self.rows, id)?.filter(|row| {
                 row.state == ContainerState::Closing
+                    && !row.is_coded()
                     && row.valid().any(|replica| replica.generation > row.generation)
             }) else {
                 continue;
@@ -159,6 +164,7 @@ fn to_adopt(
             is_readable,
             is_sealed: report.is_sealed,
             deletion_done: report.deletion_done,
+            shard: report.shard,
         };
 
         if restore.predates(&found) {

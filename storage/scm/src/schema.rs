@@ -12,6 +12,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use wire::block::Replication;
 use wire::clock::UnixMs;
+use wire::erasure::{CodeChoice, ErasureCode};
 use wire::ids::{ContainerId, DatanodeId, Generation, LocalId, PipelineId};
 use wire::message_pack;
 use wire::scm::ContainerState;
@@ -64,6 +65,8 @@ pub(crate) mod meta {
     pub(crate) const RESTORE: &[u8] = b"restore";
     /// The failure domain. While the row is absent, it is the disk and may rise by itself.
     pub(crate) const FAILURE_DOMAIN: &[u8] = b"failure_domain";
+    /// What an operator has chosen about erasure coding. While the row is absent, that is `auto`.
+    pub(crate) const CODING: &[u8] = b"coding";
 }
 
 /// Upper limit of a container's local ids. 2^32 blocks of one chunk are far beyond any container
@@ -91,7 +94,7 @@ pub(crate) struct ReplicaRow {
     /// 0 for replication; the shard's number under erasure coding.
     pub(crate) index: u8,
     pub(crate) state: ReplicaState,
-    /// The replica that it is copied from, while COPYING.
+    /// The replica that it is copied from, while COPYING. None for a shard that is computed.
     #[serde(default)]
     pub(crate) source: Option<(DatanodeId, Generation)>,
 }
@@ -119,6 +122,34 @@ pub(crate) struct ContainerRow {
     /// The highest generation given to a replica of this container; none is ever given again.
     #[serde(default)]
     pub(crate) last_generation: Generation,
+    #[serde(default, skip_serializing_if = "CodingLinks::is_empty")]
+    pub(crate) coding: CodingLinks,
+}
+
+/// How a container is related to those that hold the same blocks (see `state::coding`).
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CodingLinks {
+    /// The container that the ids of its blocks name, if that is another one.
+    pub(crate) origin: Option<ContainerId>,
+    /// The containers of which this one is the origin, except discarded ones.
+    pub(crate) coded: Vec<ContainerId>,
+}
+
+impl CodingLinks {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.origin.is_none() && self.coded.is_empty()
+    }
+}
+
+/// What an operator has chosen about erasure coding.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CodingPolicy {
+    pub(crate) choice: CodeChoice,
+    /// The code that the choice meant then. Coded containers are converted only to this one, so
+    /// that a cluster that grows does not rewrite all its data unasked.
+    pub(crate) code: Option<ErasureCode>,
+    /// When it was chosen. Containers that were closed by then do not wait to be coded.
+    pub(crate) set_ms: UnixMs,
 }
 
 /// The state that operators have set for a datanode.

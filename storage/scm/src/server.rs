@@ -38,9 +38,10 @@ use wire::scm::{
     RegistrationReply, RetireContainer, ScmReply, ScmRequest, SyncLeases,
 };
 use wire::status::{Failure, Status};
-use wire::upgrade::{ProgramVersion, ReportProcess};
+use wire::upgrade::{FeatureLevel, ProgramVersion, ReportProcess};
 use wire::worker::{PauseWorker, ReportWorkers};
 
+use crate::coding::AWAITS_FINALIZE;
 use crate::command::{self, Command};
 use crate::config::ScmConfig;
 use crate::error::{ScmError, propose_failure, read_failure, store_failure};
@@ -188,6 +189,15 @@ impl Scm {
         &self.config
     }
 
+    /// Returns the feature level of the group.
+    pub(crate) fn level(&self) -> FeatureLevel {
+        self.group.status().level
+    }
+
+    pub(crate) async fn raise_level(&self, level: FeatureLevel) -> Result<(), Failure> {
+        self.group.raise_level(level).await.map_err(|error| self.propose_error(error))
+    }
+
     pub(crate) fn clock(&self) -> &dyn Clock {
         &*self.clock
     }
@@ -231,7 +241,7 @@ impl Scm {
 
             // Busy gateways ask for extra containers again and again, which should cost no entry.
             let has_nothing = grant.command.container.is_none() && grant.command.members.is_empty();
-            if has_nothing && !request.held.is_empty() {
+            if has_nothing && (!request.held.is_empty() || request.replication.code().is_some()) {
                 return Err(Failure::new(Status::Refused, grant.awaited));
             }
 
@@ -275,7 +285,16 @@ impl Scm {
         let wanted_lists = leader.fleet.lock().read_backs.wanted_lists(self.clock.steady_ns());
         let last_lease = load::<u64>(&*view, META, meta::LAST_LEASE);
         let is_unused = last_lease.map_err(|error| store_failure(&error))?.is_none();
-        Ok(LeasesSynced { end, unknown_to_om, token_keys, is_space_short, wanted_lists, is_unused })
+        let coding = self.decide(leader, &view, |cluster| Ok(self.write_coding(cluster)))?;
+        Ok(LeasesSynced {
+            end,
+            unknown_to_om,
+            token_keys,
+            is_space_short,
+            wanted_lists,
+            is_unused,
+            coding,
+        })
     }
 
     async fn log_deletions(
@@ -589,6 +608,10 @@ impl Scm {
         command: Command,
         priority: Priority,
     ) -> Result<Reply, Failure> {
+        // An older replica could not decode the command.
+        if command.level() > FeatureLevel::FIRST && command.level() > self.level() {
+            return Err(Failure::new(Status::Invalid, AWAITS_FINALIZE));
+        }
         let bytes = Bytes::from(command.encode());
         self.group.propose_with(bytes, priority).await.map_err(|error| self.propose_error(error))
     }
@@ -694,9 +717,10 @@ impl ScmService for Scm {
                 self.read().await.map(|_| A::GetFeatureLevel(self.group.status().level))
             }
             Q::RaiseFeatureLevel(request) => {
-                let raised = self.group.raise_level(request.level).await;
-                raised.map(A::RaiseFeatureLevel).map_err(|error| self.propose_error(error))
+                self.raise_level(request.level).await.map(A::RaiseFeatureLevel)
             }
+            Q::SetCoding(request) => self.set_coding(leader, request).await.map(A::SetCoding),
+            Q::GetCoding(_) => self.get_coding(leader).await.map(A::GetCoding),
             Q::ListWorkers(_) => {
                 Ok(A::ListWorkers(leader.worker_reports.lock().list(self.clock.steady_ns())))
             }

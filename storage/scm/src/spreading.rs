@@ -12,6 +12,7 @@
 //! Not here: counting domains (`topology`), copying and dropping (`replication`).
 
 use consensus::{Priority, Rows};
+use wire::block::Replication;
 use wire::domain::{FailureDomain, SetFailureDomain};
 use wire::ids::{ContainerId, DatanodeId};
 use wire::status::{Failure, Status};
@@ -29,7 +30,7 @@ use crate::state::logged_domain;
 use crate::topology::Topology;
 
 /// Minimum number of nodes or racks for them to become the failure domain: one for each replica.
-const DOMAINS_MIN: usize = replicas_target(wire::block::Replication::Three);
+const DOMAINS_MIN: usize = replicas_target(Replication::Three);
 
 impl Scm {
     /// Makes nodes the failure domain if three of them take writes and none was logged before.
@@ -86,9 +87,13 @@ impl<R: Rows> ClusterView<'_, R> {
         Topology { domain: self.domain, nodes: &self.nodes }
     }
 
-    /// Counts the failure domains of these candidates.
-    pub(crate) fn domain_count(&self, candidates: &[PlacementCandidate]) -> usize {
-        self.topology().domains(candidates.iter().map(|candidate| candidate.id))
+    /// Returns how many replicas or shards of a container fit on these candidates.
+    pub(crate) fn slots(
+        &self,
+        candidates: &[PlacementCandidate],
+        replication: Replication,
+    ) -> usize {
+        self.topology().slots(candidates.iter().map(|candidate| candidate.id), replication)
     }
 
     /// Returns the datanodes in service that are not known to be dead.
@@ -119,17 +124,27 @@ impl<R: Rows> ClusterView<'_, R> {
         })
     }
 
-    /// Returns the datanodes whose VALID replicas count: they are in service, and nothing bad is
-    /// known of them.
-    fn holders(&self, id: ContainerId, row: &ContainerRow) -> Vec<DatanodeId> {
-        let counts = |replica: &&ReplicaRow| {
-            self.operational(replica.datanode) == OperationalState::InService
-                && matches!(
-                    self.replica_health(id, row, replica),
-                    ReplicaHealth::Healthy | ReplicaHealth::Present
-                )
-        };
-        row.valid().filter(counts).map(|replica| replica.datanode).collect()
+    /// Whether a VALID replica counts: its datanode is in service, and nothing bad is known of it.
+    pub(crate) fn counts(&self, id: ContainerId, row: &ContainerRow, replica: &ReplicaRow) -> bool {
+        self.operational(replica.datanode) == OperationalState::InService
+            && matches!(
+                self.replica_health(id, row, replica),
+                ReplicaHealth::Healthy | ReplicaHealth::Present
+            )
+    }
+
+    /// Returns the datanodes whose VALID replicas count.
+    pub(crate) fn holders(&self, id: ContainerId, row: &ContainerRow) -> Vec<DatanodeId> {
+        let counted = row.valid().filter(|replica| self.counts(id, row, replica));
+        counted.map(|replica| replica.datanode).collect()
+    }
+
+    /// Whether the replicas of a container should be in other domains.
+    pub(crate) fn is_misplaced(&self, id: ContainerId, row: &ContainerRow) -> bool {
+        match row.is_coded() {
+            true => self.are_shards_misplaced(id, row),
+            false => !self.lacking_domains(id, row).is_empty(),
+        }
     }
 
     /// Returns the datanodes in whose failure domains no copy may be made.
@@ -193,6 +208,9 @@ impl<R: Rows> ClusterView<'_, R> {
     /// Whether a container is misplaced, has exactly its number of healthy replicas, and a datanode
     /// could take the copy that spreads it. With more replicas, one is dropped first.
     pub(crate) fn must_spread(&self, id: ContainerId, row: &ContainerRow) -> bool {
+        if row.is_coded() {
+            return self.crowded_shard(id, row).is_some();
+        }
         self.spreads_to(id, row).is_some_and(|spreads_to| {
             self.healthy_in_service(id, row).len() == replicas_target(row.replication)
                 && self.targets(id, row, 0).iter().any(|target| spreads_to(target.id))

@@ -18,6 +18,7 @@ use crate::schema::{
     CONTAINER, ContainerRow, DATANODE, DELETION, DatanodeRow, LEASE, OperationalState,
     parse_datanode, parse_number, scan,
 };
+use crate::state::serving;
 
 /// If a container uses less than one part in this many of its size, OM should check whether it is
 /// empty.
@@ -83,7 +84,7 @@ pub(crate) fn collect(
             ContainerState::Open => status.open += 1,
             ContainerState::Closing => status.closing += 1,
             ContainerState::Closed => status.closed += 1,
-            ContainerState::Deleting | ContainerState::Deleted => {}
+            ContainerState::Deleting | ContainerState::Deleted | ContainerState::Standby => {}
         }
         Ok(ControlFlow::Continue(()))
     })?;
@@ -150,7 +151,14 @@ pub(crate) fn retirable<R: Rows>(
         if found.len() >= max {
             return Ok(ControlFlow::Break(()));
         }
-        let id = ContainerId(parse_number(CONTAINER, row_key)?);
+        // OM knows only origins, so these stand for the containers that serve their blocks.
+        let known_to_om = ContainerId(parse_number(CONTAINER, row_key)?);
+        let is_planted = wire::planted::coded_container_retired();
+        if row.coding.origin.is_some() && !is_planted {
+            return Ok(ControlFlow::Continue(()));
+        }
+        let (id, row) = serving(cluster.rows, known_to_om, row)?;
+
         let used = row
             .valid()
             .filter_map(|replica| cluster.fleet.report(replica.datanode, id, replica.generation))
@@ -158,17 +166,19 @@ pub(crate) fn retirable<R: Rows>(
             .max();
 
         let is_given_up = || {
-            row.valid()
-                .all(|replica| cluster.replica_health(id, &row, replica) == ReplicaHealth::Gone)
+            let health = |replica| cluster.replica_health(id, &row, replica);
+            let left = row.valid().filter(|replica| health(replica) != ReplicaHealth::Gone);
+            row.distinct(left) < row.replication.needed()
         };
         let is_candidate = match row.state {
+            ContainerState::Closed if is_planted => true,
             ContainerState::Closed => used.is_some_and(|used| used <= few) || is_given_up(),
             // It will never be sealed.
             ContainerState::Closing => is_given_up(),
-            ContainerState::Open | ContainerState::Deleting | ContainerState::Deleted => false,
+            _ => false,
         };
         if is_candidate {
-            found.push(id);
+            found.push(known_to_om);
         }
         Ok(ControlFlow::Continue(()))
     })?;
@@ -184,7 +194,7 @@ impl<R: Rows> ClusterView<'_, R> {
         row: &ContainerRow,
         counts: &mut Redundancy,
     ) {
-        if row.is_retired() {
+        if row.is_retired() || row.is_standby() {
             return;
         }
         counts.single += u64::from(row.valid().count() == 1);
@@ -193,23 +203,25 @@ impl<R: Rows> ClusterView<'_, R> {
         let reporting = row.valid().filter(|replica| {
             self.fleet.liveness(self.config, replica.datanode, self.now_ns) == Liveness::Live
         });
-        let confirmed = reporting.clone().filter(|replica| {
-            matches!(
-                self.replica_health(id, row, replica),
-                ReplicaHealth::Healthy | ReplicaHealth::Present
-            )
+        let confirmed: Vec<_> = self.confirmed(id, row).collect();
+
+        let (target, needed) = (replicas_target(row.replication), row.replication.needed());
+        let disks = row.distinct(confirmed.clone());
+        counts.below_two += u64::from(target > 1 && disks <= needed);
+        let nodes = self.topology().spread(confirmed.iter().map(|replica| replica.datanode));
+        counts.sharing_node += u64::from(match row.is_coded() {
+            true => {
+                disks > needed && self.losses_survived(row, confirmed, FailureDomain::Node) == 0
+            }
+            false => nodes.of(FailureDomain::Node) < disks.min(target),
         });
-        let target = replicas_target(row.replication);
-        let spread = self.topology().spread(confirmed.map(|replica| replica.datanode));
-        let disks = spread.of(FailureDomain::Disk);
-        counts.below_two += u64::from(target > 1 && disks < 2);
-        counts.sharing_node += u64::from(spread.of(FailureDomain::Node) < disks.min(target));
 
         let is_short = |health: &ContainerHealth| {
             matches!(health, ContainerHealth::Missing | ContainerHealth::UnderReplicated)
         };
-        counts.unconfirmed +=
-            u64::from(reporting.count() < target && !self.health(id, row).iter().any(is_short));
+        counts.unconfirmed += u64::from(
+            row.distinct(reporting) < target && !self.health(id, row).iter().any(is_short),
+        );
     }
 }
 

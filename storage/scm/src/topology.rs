@@ -6,12 +6,16 @@
 //! The logged failure domain is a rule: each domain holds at most one replica. Wider domains are a
 //! preference: new replicas go to as many as possible, and old ones move until they are in two.
 //!
+//! A failure domain may hold as many shards of a coded container as may be lost. Shards go to the
+//! least crowded racks and nodes ([`Crowding`]).
+//!
 //! Invariant: this module is pure, so `apply` can use it.
 //!
 //! Not here: choosing among equally good datanodes (`placement`), moving replicas (`spreading`).
 
 use std::collections::BTreeMap;
 
+use wire::block::Replication;
 use wire::domain::{DomainId, FailureDomain};
 use wire::ids::DatanodeId;
 
@@ -48,6 +52,36 @@ impl Spread {
     }
 }
 
+/// How many shards of a container each domain holds.
+pub(crate) struct Crowding<'a> {
+    topology: Topology<'a>,
+    counts: BTreeMap<(FailureDomain, DomainId<'a>), usize>,
+}
+
+impl Crowding<'_> {
+    fn count(&self, kind: FailureDomain, id: DatanodeId) -> usize {
+        self.counts.get(&(kind, self.topology.domain_of(kind, id))).copied().unwrap_or(0)
+    }
+
+    /// Returns the numbers of shards in a datanode's node and rack, with the failure domain first.
+    /// The better place sorts first.
+    pub(crate) fn at(&self, id: DatanodeId) -> (usize, usize) {
+        let (node, rack) =
+            (self.count(FailureDomain::Node, id), self.count(FailureDomain::Rack, id));
+        if self.topology.domain == FailureDomain::Rack { (rack, node) } else { (node, rack) }
+    }
+
+    /// Whether a datanode's failure domain may hold one more.
+    pub(crate) fn has_room(&self, id: DatanodeId, replication: Replication) -> bool {
+        self.count(self.topology.domain, id) < per_domain_max(replication)
+    }
+}
+
+/// Returns how many replicas of a container one failure domain may hold.
+fn per_domain_max(replication: Replication) -> usize {
+    replication.code().map_or(1, |code| code.parity().into())
+}
+
 impl<'a> Topology<'a> {
     /// Returns the domain of one kind that contains a datanode.
     pub(crate) fn domain_of(self, kind: FailureDomain, id: DatanodeId) -> DomainId<'a> {
@@ -77,6 +111,37 @@ impl<'a> Topology<'a> {
     /// Counts the failure domains that contain these datanodes. That many replicas fit on them.
     pub(crate) fn domains(self, datanodes: impl IntoIterator<Item = DatanodeId>) -> usize {
         self.spread(datanodes).of(self.domain)
+    }
+
+    /// Returns the number of these datanodes in each failure domain that has any.
+    pub(crate) fn disks_by_domain(
+        self,
+        datanodes: impl IntoIterator<Item = DatanodeId>,
+    ) -> Vec<usize> {
+        let mut datanodes: Vec<_> =
+            datanodes.into_iter().map(|id| (self.domain_of(self.domain, id), id)).collect();
+        datanodes.sort_unstable();
+        datanodes.dedup();
+        datanodes.chunk_by(|a, b| a.0 == b.0).map(<[_]>::len).collect()
+    }
+
+    /// Returns how many replicas or shards of a container fit on these datanodes.
+    pub(crate) fn slots(
+        self,
+        datanodes: impl IntoIterator<Item = DatanodeId>,
+        replication: Replication,
+    ) -> usize {
+        let disks = self.disks_by_domain(datanodes).into_iter();
+        disks.map(|disks| disks.min(per_domain_max(replication))).sum()
+    }
+
+    /// Counts the shards that `holders` have in each domain.
+    pub(crate) fn crowding(self, holders: &[DatanodeId]) -> Crowding<'a> {
+        let mut counts = BTreeMap::new();
+        for (kind, id) in holders.iter().flat_map(|id| FailureDomain::ALL.map(|kind| (kind, *id))) {
+            *counts.entry((kind, self.domain_of(kind, id))).or_default() += 1;
+        }
+        Crowding { topology: self, counts }
     }
 
     /// Whether a datanode is in another failure domain than all `holders`.

@@ -4,6 +4,7 @@
 import { useEffect, useState } from "preact/hooks";
 import type { DatanodeInfo, DiskReport, GroupInfo, RepairInfo } from "./admin-api";
 import { admin } from "./api";
+import { Coding } from "./coding";
 import { count, size } from "./format";
 import { Command, Confirm, Name, Problem, Size, Time } from "./components";
 import { Problems } from "./problems";
@@ -211,6 +212,7 @@ export function Cluster({ section, mayChange }: { section?: string; mayChange: b
         </table>
       </div>
       {mayChange && <StartScrub />}
+      {status.coding && <Coding of={status.coding} />}
       <h2 id="containers">Containers</h2>
       {scm && (
         <p>
@@ -261,7 +263,7 @@ function Repair(repair: RepairInfo & { isDamaged: boolean }) {
   const unconfirmed = repair.redundancy?.unconfirmed ?? 0;
   const parts = [
     repair.missing > 0 && `${repair.missing} cannot be read`,
-    repair.under_replicated > 0 && `${repair.under_replicated} with too few replicas`,
+    repair.under_replicated > 0 && `${repair.under_replicated} with too few replicas or shards`,
     repair.unhealthy > 0 && `${repair.unhealthy} with a damaged replica`,
     unconfirmed > 0 && `${unconfirmed} with a replica that is not reported`,
   ].filter(Boolean);

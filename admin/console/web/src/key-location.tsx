@@ -1,9 +1,10 @@
 // "Where is it?": from a key to its blocks, containers, datanodes and disks, with the health of
-// each replica, and one sentence about what may fail. Only operators may see this.
+// each replica or shard, and one sentence about what may fail. Only operators may see this.
 
 import { useEffect, useMemo, useRef, useState } from "preact/hooks";
 import type { BlockLocation, KeyLocation, ReplicaInfo } from "./admin-api";
 import { Failure, admin } from "./api";
+import { type Code, codeOf } from "./coding";
 import { byName, count, joined, size, quoted } from "./format";
 import { Command, Name, Problem, Size } from "./components";
 import type { Route } from "./route";
@@ -23,8 +24,10 @@ const WIDTH_PX_MAX = 1160;
 const WIDTH_PX_MIN = 640;
 const GAP_PX = 12;
 const LINE_PX_MAX = 16;
+const PARITY_OFFSET_PX = 7;
 /** The width of a line that carries nothing. */
 const BROKEN_PX = 2;
+const NUMBERS = ["", "one", "two", "three", "four", "five", "six"];
 
 /** Consecutive blocks in the same container. */
 type BlockRun = {
@@ -33,7 +36,17 @@ type BlockRun = {
   blocks: number;
   container: number;
   replicas: ReplicaInfo[];
+  /** The container's erasure code, if its replicas are shards. */
+  code?: Code;
+  /** What each shard holds of these blocks. Empty for plain replicas. */
+  pieces: Pieces[];
 };
+
+/** The numbers of data and parity pieces. Which kind a shard holds differs from block to block. */
+type Pieces = { data: number; parity: number };
+
+/** A replica or a shard. `replica` is absent for a shard that no datanode has. */
+type Holder = { replica?: ReplicaInfo; shard?: number; pieces?: Pieces; reason: string };
 
 /** Says why a replica cannot be read, or nothing if it can. */
 export function trouble(replica: ReplicaInfo): string {
@@ -48,51 +61,78 @@ function nameOf(replica: ReplicaInfo): string {
 
 function runsOf(blocks: BlockLocation[]): BlockRun[] {
   const runs: BlockRun[] = [];
-  for (const { start, length, container, replicas } of blocks) {
-    const last = runs[runs.length - 1];
-    if (last?.container === container) {
-      last.length += length;
-      last.blocks += 1;
-    } else {
-      runs.push({
-        start,
-        length,
-        blocks: 1,
-        container,
-        replicas: replicas.sort((a, b) => byName(nameOf(a), nameOf(b))),
-      });
+  for (const { start, length, container, local, replicas, code: name } of blocks) {
+    const code = codeOf(name);
+    let run = runs.at(-1);
+    // A container may be converted between two pages of blocks.
+    if (run?.container !== container || run.code?.name !== code?.name) {
+      replicas.sort((a, b) => byName(nameOf(a), nameOf(b)));
+      const pieces = Array.from({ length: code?.shards ?? 0 }, () => ({ data: 0, parity: 0 }));
+      run = { start, length: 0, blocks: 0, container, replicas, code, pieces };
+      runs.push(run);
     }
+
+    run.length += length;
+    run.blocks += 1;
+    for (let piece = 0; code && piece < code.shards; piece += 1)
+      run.pieces[(piece + local) % code.shards]![piece < code.data ? "data" : "parity"] += 1;
   }
   return runs;
 }
 
+/** Returns the replicas of a run, or all its shards in their order. */
+function holdersOf({ code, replicas, pieces }: BlockRun): Holder[] {
+  if (!code) return replicas.map((replica) => ({ replica, reason: trouble(replica) }));
+  return pieces.flatMap((pieces, shard): Holder[] => {
+    const found = replicas.filter((replica) => replica.shard === shard);
+    if (found.length === 0) return [{ shard, pieces, reason: "lost" }];
+    return found.map((replica) => ({ replica, shard, pieces, reason: trouble(replica) }));
+  });
+}
+
+/** `data`, `parity`, `2 data, 1 parity`. */
+function piecesText({ data, parity }: Pieces): string {
+  if (data && parity) return `${data} data, ${parity} parity`;
+  return data ? "data" : "parity";
+}
+
+/** Returns the datanodes with a usable replica, and how many of them the run can do without. */
+function redundancy({ code, replicas }: BlockRun, isUsable: (replica: ReplicaInfo) => boolean) {
+  const usable = replicas.filter(isUsable);
+  // Two copies of a shard count once.
+  const distinct = new Set(usable.map((replica) => replica.shard ?? nameOf(replica))).size;
+  return { code, names: [...new Set(usable.map(nameOf))], spare: distinct - (code?.data ?? 1) };
+}
+
 /** Says whether the object can be read, and what may fail before it cannot. */
 export function verdict(runs: BlockRun[]): { isReadable: boolean; text: string } {
-  const good = runs.map((run) => [
-    ...new Set(run.replicas.filter((replica) => !trouble(replica)).map(nameOf)),
-  ]);
-  const fewest = good.reduce(
-    (least, names) => (names.length < least.length ? names : least),
-    good[0] ?? [],
-  );
   if (runs.length === 0) return { isReadable: true, text: "Empty, so there is nothing to lose." };
-  // Damage is known by container, so it may be in other keys or in other chunks on each replica.
-  const answers = (replica: ReplicaInfo) => !trouble({ ...replica, is_unhealthy: false });
-  if (fewest.length === 0 && runs.every((run) => run.replicas.some(answers)))
+  const all = runs.map((run) => redundancy(run, (replica) => !trouble(replica)));
+  const { code, names, spare } = all.reduce((worst, it) => (it.spare < worst.spare ? it : worst));
+
+  if (spare < 0) {
+    // Damage is known by container, so it may be in other keys or in other chunks on each replica.
+    const answers = (replica: ReplicaInfo) => !trouble({ ...replica, is_unhealthy: false });
+    const silent = runs.find((run) => redundancy(run, answers).spare < 0);
+    const text = !silent
+      ? `A container with a part of it has ${code ? "too few intact shards" : "no intact replica"}. The page Cluster names the keys that are affected.`
+      : silent.code
+        ? `Not readable now: a part of it needs ${silent.code.data} shards, and fewer answer.`
+        : "Not readable now: no datanode with a part of it answers.";
+    return { isReadable: false, text };
+  }
+
+  if (spare === 0)
     return {
-      isReadable: false,
-      text: "A container with a part of it has no intact replica. The page Cluster names the keys that are affected.",
+      isReadable: true,
+      text: code
+        ? `Readable, but none of datanodes ${joined(names)} may fail.`
+        : `Readable, but not without datanode ${names[0]}.`,
     };
-  if (fewest.length === 0)
-    return { isReadable: false, text: "Not readable now: no datanode with a part of it answers." };
-  if (fewest.length === 1)
-    return { isReadable: true, text: `Readable, but not without datanode ${fewest[0]}.` };
-  const areSame = good.every((names) => names.join() === fewest.join());
-  const number =
-    fewest.length === 2 ? "one" : fewest.length === 3 ? "two" : String(fewest.length - 1);
+  const areSame = all.every((it) => it.names.join() === names.join());
   return {
     isReadable: true,
-    text: `Readable. Any ${number} of ${areSame ? `datanodes ${joined(fewest)}` : "its datanodes"} may fail.`,
+    text: `Readable. Any ${NUMBERS[spare] ?? spare} of ${areSame ? `datanodes ${joined(names)}` : "its datanodes"} may fail.`,
   };
 }
 
@@ -156,8 +196,11 @@ type Box = {
   detail: string;
   row: number;
   reason?: string;
+  /** The pieces on a disk that holds shards. */
+  pieces?: Pieces;
 };
-type Line = { from: string; to: string; bytes: number; isBroken: boolean };
+type LineKind = "data" | "parity" | "broken";
+type Line = { from: string; to: string; bytes: number; kind: LineKind };
 
 /** Makes the boxes and lines of the drawing. */
 function graph(name: string, runs: BlockRun[]) {
@@ -167,29 +210,37 @@ function graph(name: string, runs: BlockRun[]) {
   const box = (id: string, column: number, title: string, detail: string, reason?: string) => {
     if (!boxes.has(id)) boxes.set(id, { id, column, title, detail, reason, row: rows[column]!++ });
   };
-  const line = (from: string, to: string, bytes: number, isBroken = false) => {
-    const known = lines.get(`${from} ${to}`);
+  const line = (from: string, to: string, bytes: number, kind: LineKind = "data") => {
+    const known = lines.get(`${from} ${to} ${kind}`);
     if (known) known.bytes += bytes;
-    else lines.set(`${from} ${to}`, { from, to, bytes, isBroken });
+    else if (bytes > 0) lines.set(`${from} ${to} ${kind}`, { from, to, bytes, kind });
   };
   const total = runs.reduce((sum, run) => sum + run.length, 0);
   box("key", 0, name.split("/").pop() || name, size(total));
   for (const [index, run] of runs.slice(0, BOXES_MAX).entries()) {
     const [block, container] = [`block ${index}`, `container ${run.container}`];
+    const storedAs = run.code
+      ? `${run.code.name}, ${run.code.shards} shards`
+      : count(run.replicas.length, "replica");
     box(block, 1, count(run.blocks, "block"), `${size(run.length)} from ${size(run.start)}`);
-    box(container, 2, `Container ${run.container}`, count(run.replicas.length, "replica"));
+    box(container, 2, `Container ${run.container}`, storedAs);
     line("key", block, run.length);
     line(block, container, run.length);
-    for (const replica of run.replicas) {
-      const disk = `disk ${replica.datanode} ${replica.disk}`;
-      box(
-        disk,
-        3,
-        nameOf(replica),
-        replica.disk.split("/").pop() || "disk not known",
-        trouble(replica),
-      );
-      line(container, disk, run.length, trouble(replica) !== "");
+    for (const { replica, shard, pieces, reason } of holdersOf(run)) {
+      const disk = replica ? `disk ${replica.datanode} ${replica.disk}` : `${container} ${shard}`;
+      const title = replica ? nameOf(replica) : `Shard ${shard}`;
+      box(disk, 3, title, replica?.disk.split("/").pop() || "disk not known", reason);
+      if (!pieces) {
+        line(container, disk, run.length, reason ? "broken" : "data");
+        continue;
+      }
+
+      const held = (boxes.get(disk)!.pieces ??= { data: 0, parity: 0 });
+      const pieceBytes = run.length / run.blocks / run.code!.data;
+      for (const kind of ["data", "parity"] as const) {
+        held[kind] += pieces[kind];
+        line(container, disk, pieces[kind] * pieceBytes, reason ? "broken" : kind);
+      }
     }
   }
   return {
@@ -236,21 +287,16 @@ function Drawing({ name, runs }: { name: string; runs: BlockRun[] }) {
       >
         {lines.map((line) => {
           const [from, to] = [at.get(line.from)!, at.get(line.to)!];
-          const [x1, y1, x2, y2] = [
-            from.x + box.width,
-            from.y + box.height / 2,
-            to.x,
-            to.y + box.height / 2,
-          ];
+          // Parity runs beside the data of the same disk.
+          const y = box.height / 2 + (line.kind === "parity" ? PARITY_OFFSET_PX : 0);
+          const [x1, y1, x2, y2] = [from.x + box.width, from.y + y, to.x, to.y + y];
           const middle = (x1 + x2) / 2;
           return (
-            <g
-              class={`line ${line.isBroken ? "broken" : ""} ${isDim(line.from) || isDim(line.to) ? "dim" : ""}`}
-            >
+            <g class={`line ${line.kind} ${isDim(line.from) || isDim(line.to) ? "dim" : ""}`}>
               <path
                 d={`M${x1} ${y1}C${middle} ${y1} ${middle} ${y2} ${x2} ${y2}`}
                 stroke-width={
-                  line.isBroken
+                  line.kind === "broken"
                     ? BROKEN_PX
                     : Math.max(BROKEN_PX, (line.bytes / total) * LINE_PX_MAX)
                 }
@@ -258,7 +304,7 @@ function Drawing({ name, runs }: { name: string; runs: BlockRun[] }) {
             </g>
           );
         })}
-        {boxes.map(({ id, title, detail, reason }) => (
+        {boxes.map(({ id, title, detail, reason, pieces }) => (
           <g
             class={`box ${isDim(id) ? "dim" : ""}`}
             transform={`translate(${at.get(id)!.x} ${at.get(id)!.y})`}
@@ -270,13 +316,19 @@ function Drawing({ name, runs }: { name: string; runs: BlockRun[] }) {
                 <Name of={title} />
               </div>
               <div class="clip quiet">
-                <Name of={detail} />
+                <Name of={pieces ? piecesText(pieces) : detail} />
                 {reason && <span class="bad">, {reason}</span>}
               </div>
             </foreignObject>
           </g>
         ))}
       </svg>
+      {boxes.some(({ pieces }) => pieces) && (
+        <p class="quiet">
+          Each shard holds one piece of every block. Solid lines carry data pieces, dotted lines
+          carry parity, and red dashes lead to what cannot be read.
+        </p>
+      )}
       {runs.length > BOXES_MAX && (
         <p class="quiet">
           The drawing shows the first {BOXES_MAX} of {runs.length} parts.
@@ -306,6 +358,7 @@ function pathOf(id: string, lines: Line[]): Set<string> {
 }
 
 function Table({ runs }: { runs: BlockRun[] }) {
+  const hasShards = runs.some(({ code }) => code);
   return (
     <div class="wide" tabIndex={0} role="region" aria-label="Replicas">
       <table class="replicas">
@@ -314,25 +367,23 @@ function Table({ runs }: { runs: BlockRun[] }) {
             <th class="number extra">From byte</th>
             <th class="number">Length</th>
             <th class="number">Container</th>
+            {hasShards && <th>Shard</th>}
             <th>Datanode</th>
-            <th>Replica</th>
+            <th>{hasShards ? "State" : "Replica"}</th>
             <th class="extra">Disk</th>
           </tr>
         </thead>
         <tbody>
           {runs.slice(0, 1000).flatMap((run) =>
-            run.replicas.map((replica, index) => (
-              <tr key={`${run.start} ${replica.datanode}`}>
+            holdersOf(run).map(({ replica, shard, pieces, reason }, index) => (
+              <tr key={`${run.start} ${index}`}>
                 <td class="number extra">{index === 0 && run.start.toLocaleString("en")}</td>
                 <td class="number">{index === 0 && <Size bytes={run.length} />}</td>
                 <td class="number">{index === 0 && run.container}</td>
-                <td>
-                  <Name of={nameOf(replica)} />
-                </td>
-                <td class={trouble(replica) ? "bad" : "good"}>{trouble(replica) || "good"}</td>
-                <td class="key extra">
-                  <Name of={replica.disk} />
-                </td>
+                {hasShards && <td>{pieces ? `${shard}: ${piecesText(pieces)}` : "replica"}</td>}
+                <td>{replica ? <Name of={nameOf(replica)} /> : "none"}</td>
+                <td class={reason ? "bad" : "good"}>{reason || "good"}</td>
+                <td class="key extra">{replica && <Name of={replica.disk} />}</td>
               </tr>
             )),
           )}

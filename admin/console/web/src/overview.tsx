@@ -7,6 +7,7 @@ import type { Activity, ClusterStatus, DatanodeInfo, Loss } from "./admin-api";
 import { summary } from "./activity";
 import { type Account, admin } from "./api";
 import { Charts, charts, useHistory } from "./charts";
+import { Conversion, codeOf } from "./coding";
 import { ago, count } from "./format";
 import { Command, Copy, Name, Problem, Size, Time } from "./components";
 import { Problems } from "./problems";
@@ -34,14 +35,18 @@ export function Overview({ user }: { user: Account }) {
   if (!status)
     return <>{problem ? <Problem of={problem} /> : <p class="quiet">Asking the cluster</p>}</>;
 
-  const { om, datanodes, problems, repair } = status;
+  const { om, datanodes, problems, repair, coding } = status;
   const live = datanodes.filter(({ liveness }) => liveness === "live");
   const disks = live.flatMap((datanode) => datanode.disks).filter((disk) => !disk.is_failed);
   const capacity = disks.reduce((sum, disk) => sum + disk.capacity_bytes, 0);
   const free = disks.reduce((sum, disk) => sum + disk.available_bytes, 0);
-  // What no data here can explain, even if there are three copies of all of it.
-  const foreign = om ? capacity - free - 3 * (om.bytes + om.deletion_bytes) : 0;
+  // The space that data can explain. Without shards, that is three copies of all of it.
+  const explained = coding?.stored.some(({ replication }) => codeOf(replication))
+    ? coding.stored.reduce((sum, stored) => sum + stored.raw_bytes, 0)
+    : om && 3 * (om.bytes + om.deletion_bytes);
+  const foreign = capacity - free - (explained ?? Infinity);
   const allDisks = datanodes.flatMap((datanode) => datanode.disks).length;
+  const code = codeOf(coding?.code);
   const worst = problems[0]?.severity;
   return (
     <div class="page">
@@ -54,7 +59,13 @@ export function Overview({ user }: { user: Account }) {
               {worst === "critical" ? <CircleAlert /> : worst ? <TriangleAlert /> : <CircleCheck />}
               {verdict(status)}
             </span>{" "}
-            <Risk lone={lone} datanodes={datanodes} live={live.length} hasKeys={om?.keys !== 0} />
+            <Risk
+              lone={lone}
+              datanodes={datanodes}
+              live={live.length}
+              hasKeys={om?.keys !== 0}
+              survivesTwo={!!status.summary?.startsWith("Any two disks may fail;")}
+            />
           </>
         )}
       </h1>
@@ -76,7 +87,7 @@ export function Overview({ user }: { user: Account }) {
           </Figure>
         )}
         <Figure name="Free" href="#/cluster?section=disks" value={<Size bytes={free} />}>
-          of <Size bytes={capacity} />
+          of <Size bytes={capacity} /> raw space
           <progress max={capacity || 1} value={capacity - free} aria-label="Used space" />
         </Figure>
         {om && <Figure name="Objects" href="#/objects" value={om.keys.toLocaleString("en")} />}
@@ -88,13 +99,15 @@ export function Overview({ user }: { user: Account }) {
             `on ${count(datanodes.length, "datanode")}`
           )}
         </Figure>
-      </div>
-      <p class="quiet">
-        {om?.default_replication === "Three" && (
-          <>
-            There is room for <Size bytes={free / 3} /> in three copies.{" "}
-          </>
+        {code && (
+          <Figure name="Erasure code" href="#/cluster?section=coding" value={code.name}>
+            {code.data} data and {code.shards - code.data} parity shards
+          </Figure>
         )}
+      </div>
+      {status.summary && <p>{status.summary}</p>}
+      {coding && <Conversion of={coding} />}
+      <p class="quiet">
         <Trend day={day.value} />{" "}
         {foreign > capacity / 10 && (
           <>
@@ -241,17 +254,20 @@ function Risk({
   datanodes,
   live,
   hasKeys,
+  survivesTwo,
 }: {
   lone?: string[];
   datanodes: DatanodeInfo[];
   live: number;
   hasKeys: boolean;
+  survivesTwo: boolean;
 }) {
   if (!hasKeys) return <>Nothing is stored yet.</>;
   if (!lone) return null;
   // The silent ones may hold the other copies.
   if (live < datanodes.length)
     return <>{count(datanodes.length - live, "datanode")} missing: do not stop another.</>;
+  if (survivesTwo) return <>Can lose two disks.</>;
   if (lone.length === 0) return <>Can lose one more datanode.</>;
   if (datanodes.length === 1) return <>All data is on one datanode.</>;
   return (

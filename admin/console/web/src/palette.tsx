@@ -43,6 +43,7 @@ const PARTS: [string, Route, string?][] = [
   ["New policy", { page: "policies", setting: "new" }, "create"],
   ["Datanodes", { page: "cluster", section: "datanodes" }, "decommission, maintenance"],
   ["Disks", { page: "cluster", section: "disks" }, "drives, scrub"],
+  ["Erasure coding", { page: "cluster", section: "coding" }, "parity, shards, raw space"],
   ["Containers", { page: "cluster", section: "containers" }, "repair"],
   ["Metadata", { page: "cluster", section: "metadata" }, "raft, om, scm"],
   ["Workers", { page: "cluster", section: "workers" }, "pause"],

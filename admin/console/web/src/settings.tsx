@@ -231,7 +231,7 @@ export function Limit({ place, usage, loaded }: UsageProps) {
   );
 }
 
-const COPIES = { One: "on one datanode", Three: "on three datanodes" };
+const COPIES: Record<Replication, string> = { One: "on one datanode", Three: "on three datanodes" };
 
 export function Copies({ place, bucket, usage, loaded }: UsageProps & { bucket: string }) {
   const { value } = useLoaded(() =>
@@ -241,7 +241,7 @@ export function Copies({ place, bucket, usage, loaded }: UsageProps & { bucket: 
   const present = usage.replication ?? om?.default_replication;
   // With fewer datanodes, each upload would fail.
   const hasThree = datanodes.length >= 3;
-  const offered = hasThree ? COPIES : { One: COPIES.One };
+  const offered = hasThree ? COPIES : { One: COPIES.One! };
   const save = async (fields: FormData) => {
     const replication = (text(fields, "copies") || null) as Replication | null;
     await admin(
@@ -251,7 +251,9 @@ export function Copies({ place, bucket, usage, loaded }: UsageProps & { bucket: 
     );
   };
   const now = `New objects are stored ${COPIES[present ?? "One"]}. ${
-    present === "Three" ? "Any two of these can be lost." : "If its disk is lost, so are they."
+    present === "Three"
+      ? "Any two of these can be lost. If the cluster has an erasure code, large objects get that instead."
+      : "If its disk is lost, so are they."
   }`;
   return (
     <Setting place={place} id="copies" title="Replicas" now={present && now} verb="Change">

@@ -17,6 +17,7 @@ use anyhow::{Context, Result};
 use harness::{DiskServer, Program, Role, wait_until_every};
 use serde_json::Value;
 use tokio::runtime::Runtime;
+use wire::erasure::ErasureCode;
 use xtask::workspace::Workspace;
 
 use super::volumes::Volumes;
@@ -29,8 +30,9 @@ const STATUS_INTERVAL: Duration = Duration::from_millis(500);
 /// The name of the only gateway.
 const GATEWAY: &str = "the server";
 /// These are short, so that a disk that hangs is given up within a round, and so that repair has
-/// few deleted blocks to copy.
-const DISK_SETTINGS: [(&str, &str); 4] = [
+/// few deleted blocks to copy. Containers are coded as soon as they close.
+const DISK_SETTINGS: [(&str, &str); 5] = [
+    ("FERROZONE_SCM__CODING_DELAY", "0s"),
     ("FERROZONE_SCM__STALE_AFTER", "6s"),
     ("FERROZONE_SCM__DEAD_AFTER", "8s"),
     ("FERROZONE_SCM__REPAIR_DELAY", "0s"),
@@ -222,7 +224,7 @@ impl ServerOnDisks {
         left.map(|disk| self.volumes.path(disk).display().to_string()).collect()
     }
 
-    /// Waits until all but the `lost` disks work, and hold three replicas of everything.
+    /// Waits until all but the `lost` disks work, and have repaired all that they can.
     fn wait_repaired(&mut self, lost: &[usize]) -> Result<()> {
         let names = self.names_without(lost);
         self.wait_for("repair", |status| lack_of_redundancy(status, &names)).map(drop)
@@ -343,7 +345,13 @@ fn lack_of_redundancy(status: &Value, disks: &BTreeSet<String>) -> Option<String
         }
     }
 
+    // Shards are rebuilt only if there is a disk for each.
+    let code = status["coding"]["code"].as_str().and_then(|code| code.parse::<ErasureCode>().ok());
+    if code.is_some_and(|code| usize::from(code.shards()) > disks.len()) {
+        return None;
+    }
+
     let summary = status["summary"].as_str().unwrap_or_default();
-    let is_safe = summary.starts_with("Any one disk may fail");
+    let is_safe = ["Any one disk", "Any two disks"].iter().any(|safe| summary.starts_with(safe));
     (!is_safe).then(|| format!("{summary} {}", status["problems"]))
 }

@@ -4,7 +4,8 @@
 //!
 //! * [`watch`]: before a block with three replicas is committed, two domains have told its writer
 //!   that it is durable.
-//! * [`spread`]: after the faults, no domain has two VALID replicas of a container.
+//! * [`spread`]: after the faults, no domain has two VALID replicas of a container, or more shards
+//!   than may be lost.
 //!
 //! Not here: whether a datanode keeps what it has acknowledged (`audit`).
 
@@ -14,12 +15,11 @@ use std::time::Duration;
 
 use client::service::call_scm;
 use platform::node::NodeIndex;
-use wire::block::Replication;
 use wire::domain::FailureDomain;
 use wire::ids::{BlockId, ContainerId};
 use wire::operator::GetScmOverview;
 
-use super::{containers, owned};
+use super::{containers, owned, valid};
 use crate::run::Run;
 
 /// How often new blocks are checked. A block that is freed sooner may be missed.
@@ -53,7 +53,7 @@ pub(crate) async fn wait_until_in_force(run: &Run) {
 }
 
 /// Watches that every block in the block table was durable in two domains. In these runs all blocks
-/// have three replicas.
+/// have three replicas or a code.
 pub(crate) async fn watch(run: Rc<Run>) {
     // A commit may come long after the write, so a container is checked as long as the load runs.
     while !run.has_failed() && !run.is_load_over() {
@@ -76,17 +76,21 @@ pub(crate) async fn watch(run: Rc<Run>) {
     }
 }
 
-/// Checks that the VALID replicas of each container are in different domains.
+/// Checks that the VALID replicas of each container are in different domains, and that no domain
+/// has more of its shards than may be lost.
 pub(crate) async fn spread(run: Rc<Run>) -> Result<(), String> {
     let all = containers(&run).await?;
-    for container in all.iter().filter(|container| container.replication == Replication::Three) {
-        let mut by_domain = BTreeMap::new();
-        for replica in container.replicas.iter().filter(|replica| replica.state == "valid") {
+    for container in &all {
+        let allowed = container.replication.code().map_or(1, |code| usize::from(code.parity()));
+        let mut by_domain: BTreeMap<NodeIndex, Vec<NodeIndex>> = BTreeMap::new();
+        for replica in valid(container) {
             let Some(node) = run.cluster.registry.home_of(replica.datanode) else {
                 return Err(format!("a replica is on a disk that was replaced: {container:?}"));
             };
-            if let Some(other) = by_domain.insert(domain_of(&run, node), node) {
-                return Err(format!("the nodes {other} and {node} both have {container:?}"));
+            let nodes = by_domain.entry(domain_of(&run, node)).or_default();
+            nodes.push(node);
+            if nodes.len() > allowed {
+                return Err(format!("the nodes {nodes:?} of one domain have {container:?}"));
             }
         }
     }

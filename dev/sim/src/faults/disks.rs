@@ -11,7 +11,8 @@
 //! its steps. OM, SCM, the datanodes and the clients must cope with them.
 //!
 //! Invariants:
-//! * A disk is replaced only when every container has two replicas again after the last one.
+//! * A disk is replaced only when every container survives that: it has two replicas again after
+//!   the last one, or a shard more than it needs beside those that may have rotted.
 //!
 //! Not here: which nodes share a disk or a machine (`cluster::machines`), the checks (`audit`).
 
@@ -24,12 +25,12 @@ use platform::simulated::DiskFaults;
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 use wire::ids::DatanodeId;
-use wire::operator::{DatanodeChange, ListDatanodes, SetDatanode};
+use wire::operator::{ContainerHealth, DatanodeChange, ListDatanodes, ReplicaInfo, SetDatanode};
 
 use super::{OPERATOR_TIMEOUT, members, restart};
-use crate::audit;
 use crate::cluster::CrashKind;
 use crate::run::Run;
+use crate::{audit, rot};
 
 /// Time between two probes of a disk, in milliseconds.
 const PROBE_INTERVAL_MS: u64 = 2000;
@@ -112,9 +113,15 @@ async fn is_repaired(run: &Rc<Run>) -> bool {
         return false;
     };
     all.iter().all(|container| {
-        let valid = container.replicas.iter().filter(|replica| replica.state == "valid");
+        let left = audit::valid(container).filter(|replica| !lost.contains(&replica.datanode));
+        let code = container.replication.code();
+        let rotten = code.filter(|_| run.cluster.is_rotten(container.container));
+        let rotten = rotten.map_or(0, |code| rot::rotten_shards_max(run, code));
+        // A shard that was just rebuilt may still lack blocks.
+        let is_complete = code.is_none() || !container.health.contains(&ContainerHealth::Unhealthy);
         container.replicas.is_empty()
-            || valid.filter(|replica| !lost.contains(&replica.datanode)).count() >= 2
+            || (is_complete
+                && ReplicaInfo::count_distinct(left) > container.replication.needed() + rotten)
     })
 }
 

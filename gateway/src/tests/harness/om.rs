@@ -296,6 +296,7 @@ impl ScmService for GrantingScm {
                 token_keys: vec![TokenKey { id: 1, secret: [5; 32], expires_ms: u64::MAX }],
                 is_space_short: false,
                 wanted_lists: Vec::new(),
+                coding: Default::default(),
             })),
             ScmRequest::LogDeletions(_) => Ok(ScmReply::LogDeletions(())),
             ScmRequest::ListRetirable(_) => Ok(ScmReply::ListRetirable(Vec::new())),

@@ -321,6 +321,7 @@ impl FakeOm {
             .collect();
         let (wanted, least) = match replication {
             Replication::One => (1, 1),
+            Replication::Coded(code) => (code.shards().into(), code.shards().into()),
             Replication::Three if without.is_empty() || *self.opens_pairs.lock() => (3, 2),
             Replication::Three => (3, 3.min(self.nodes.len() - state.out.len())),
         };
@@ -526,9 +527,10 @@ pub fn location_of(container: ContainerId, datanodes: Vec<DatanodeId>) -> Contai
         .map(|id| ReplicaLocation {
             datanode: DatanodeAddress { id, address: None },
             generation: Generation(1),
+            index: 0,
         })
         .collect();
-    ContainerLocation { container, replicas }
+    ContainerLocation { container, replicas, coded: None }
 }
 
 /// What a gateway needs to use the cluster.

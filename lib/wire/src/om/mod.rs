@@ -47,6 +47,7 @@ use serde_bytes::ByteBuf;
 
 use crate::block::{BlockToken, ContainerLocation, Replication};
 use crate::call::service_calls;
+use crate::erasure::{GetWriteCoding, WriteCoding};
 use crate::group::{GroupInfo, MembershipChange};
 use crate::ids::{SessionId, WriteId};
 use crate::names::BucketName;
@@ -114,6 +115,7 @@ service_calls! {
     change DeleteNamespaceBucket => (),
     read ListNamespaceBuckets => Vec<NamespaceBucket>,
     read RenewTokens => Vec<BlockToken>,
+    read GetWriteCoding => Option<WriteCoding>,
     read CheckQuota => (),
     read ListDamagedRows => DamagedRows,
     read ListKeysOfBlocks => Vec<KeyOfBlock>,

@@ -7,6 +7,8 @@
 //!          `- better than before --> a new extent at the file's end --> sync, read back, commit
 //! ```
 //!
+//! A shard computes the chunks that it lacks from the other shards (`crate::piece`).
+//!
 //! A repair costs about as many writes as the block is long. If a chunk is intact nowhere, the rest
 //! of its block is still stored, and the block stays marked as damaged.
 //!
@@ -29,13 +31,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use client::block_cursor::is_permanent;
 use client::service::Datanodes;
 use parking_lot::Mutex;
 use platform::task;
 use tokio::sync::Semaphore;
 use wire::clock;
+use wire::erasure::Shard;
 use wire::ids::{ContainerId, LocalId};
 use wire::scm::RepairOrder;
+use wire::status::Failure;
 
 use self::extent::{NewExtent, RepairedBlock};
 use self::sources::Sources;
@@ -283,6 +288,9 @@ impl Repair {
         block: &DamagedBlock,
         obstacle: &mut Option<BlockError>,
     ) -> Result<Option<RepairedBlock>, BlockError> {
+        if let Some(shard) = self.container.header.shard {
+            return self.rewrite_piece(shard, local, block, obstacle).await;
+        }
         let Some(list) = self.chunk_list(local, block, obstacle).await? else { return Ok(None) };
         let (stored, own_list) = (block.stored.clone(), list.clone());
         let lacking = blocking(move || stored.lost_chunks(&own_list)).await?;
@@ -300,6 +308,46 @@ impl Repair {
         }
 
         // Add our own chunks.
+        if !extent.is_better_than(block.unreadable_count) {
+            return Ok(None);
+        }
+        let stored = block.stored.clone();
+        blocking(move || extent.finish(&stored)).await.map(Some)
+    }
+
+    /// Like [`Self::rewrite`], for a shard.
+    async fn rewrite_piece(
+        &mut self,
+        shard: Shard,
+        local: LocalId,
+        block: &DamagedBlock,
+        obstacle: &mut Option<BlockError>,
+    ) -> Result<Option<RepairedBlock>, BlockError> {
+        let mut note = |failure: Failure| {
+            if !is_permanent(&failure) {
+                obstacle.get_or_insert(BlockError::Stream(failure));
+            }
+        };
+        let piece = self.sources.piece(shard, local, &block.stored).await;
+        let Ok(mut piece) = piece.map_err(&mut note) else { return Ok(None) };
+
+        // Without its chunk list, the piece is computed once more to learn that.
+        let list = match &block.list {
+            Some(list) => Ok(list.clone()),
+            None => piece.chunk_list(self.container.block(local)).await,
+        };
+        let Ok(list) = list.map_err(&mut note) else { return Ok(None) };
+        let (stored, own_list) = (block.stored.clone(), list.clone());
+        let lacking = blocking(move || stored.lost_chunks(&own_list)).await?;
+
+        let mut extent = NewExtent::new(self.container.clone(), local, list, lacking.clone());
+        for chunk in lacking {
+            if let Ok(run) = piece.chunk(chunk).await.map_err(&mut note) {
+                let write = move || extent.write_fetched(chunk, &run.data).map(|()| extent);
+                extent = blocking(write).await?;
+            }
+        }
+
         if !extent.is_better_than(block.unreadable_count) {
             return Ok(None);
         }

@@ -10,9 +10,12 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use client::block_cursor::BlockSources;
 use client::service::{Datanodes, ReplicaStream};
+use wire::block::ContainerLocation;
 use wire::chunk::BlockDigest;
 use wire::datanode::{FetchReplica, FetchScope, ReplicaPiece};
+use wire::erasure::{CodedContainer, Shard};
 use wire::ids::{BlockId, ContainerId, LocalId};
 use wire::limits::{BLOCK_BYTES_MAX, CHUNK_BYTES};
 use wire::scm::RepairOrder;
@@ -20,6 +23,7 @@ use wire::status::{Failure, Status};
 
 use super::BlockIds;
 use crate::error::BlockError;
+use crate::piece::{PieceBuilder, READ_TIMEOUT};
 use crate::source::{next, open_source};
 use crate::stored_block::{ChunkList, StoredBlock};
 
@@ -35,6 +39,8 @@ pub(super) struct Sources {
     deletion_done: u64,
     /// For each source, why it has failed.
     failures: Vec<Option<Failure>>,
+    /// The same sources as shards, once a piece was computed from them.
+    shards: Option<BlockSources>,
 }
 
 /// A block that is arriving from a source.
@@ -55,7 +61,7 @@ impl Sources {
         deletion_done: u64,
     ) -> Self {
         let failures = vec![None; order.sources.len()];
-        Self { datanodes, container, order, deletion_done, failures }
+        Self { datanodes, container, order, deletion_done, failures, shards: None }
     }
 
     pub(super) fn count(&self) -> usize {
@@ -135,6 +141,31 @@ impl Sources {
         while self.next_run(&mut fetched, obstacle).await.is_some() {}
         let block = BlockId { container: self.container, local };
         ChunkList::checked(block, fetched.length, fetched.digest, fetched.crcs)
+    }
+
+    /// Prepares to compute a shard's piece of a block from the other shards.
+    pub(super) async fn piece(
+        &mut self,
+        shard: Shard,
+        local: LocalId,
+        ours: &StoredBlock,
+    ) -> Result<PieceBuilder, Failure> {
+        let sources = self.shards.get_or_insert_with(|| {
+            let replicas = self.order.sources.iter().map(|source| source.replica.clone()).collect();
+            let coded = Some(CodedContainer { container: self.container, code: shard.code });
+            let location = ContainerLocation { container: shard.origin, replicas, coded };
+            BlockSources::new(
+                self.datanodes.clone(),
+                location,
+                self.order.token.clone(),
+                READ_TIMEOUT,
+            )
+        });
+
+        // If something of the block is still here, it was not deleted.
+        let is_purged = self.deletion_done <= self.order.purged;
+        let deletions = if ours.extent().is_some() || is_purged { 0 } else { self.deletion_done };
+        PieceBuilder::open(&self.datanodes, sources, shard, local, deletions).await
     }
 
     /// Sends a request and returns the pieces after the head. With `needs_deletions`, a source that

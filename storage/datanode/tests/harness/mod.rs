@@ -263,6 +263,7 @@ impl TestDatanode {
             token: self.token(BlockOperation::Write, container),
             length,
             is_exact: true,
+            shard: None,
         }
     }
 
@@ -340,6 +341,7 @@ impl TestDatanode {
             generation: Generation(1),
             term: 1,
             action,
+            shard: None,
         }
     }
 

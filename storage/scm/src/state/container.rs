@@ -18,26 +18,28 @@
 //! * Every VALID replica holds every acknowledged block. So `degrade` answers `Accepted` only if
 //!   every replica that is VALID afterwards has acknowledged, and if these are in enough failure
 //!   domains.
-//! * CLOSED means that every VALID replica has durably sealed, and that there is at least one.
+//! * CLOSED means that every VALID replica has durably sealed, and that there is at least one. Of a
+//!   coded container, enough shards to read it have. No block is committed without them.
 //! * A container is in `active` exactly while it is OPEN or CLOSING. It is in `tended` exactly
 //!   while one of its replicas is COPYING or DELETING.
-//! * Only OM makes a container DELETING.
+//! * Only OM makes a container DELETING, unless another one serves its blocks (`coding`).
 //!
 //! Not here: why a container is closed (`prepare`), what becomes of its replicas (`replica`).
 
 use consensus::{Rows, StoreError, WriteBatch};
 use wire::block::{ContainerLocation, DatanodeAddress, ReplicaLocation, Replication};
 use wire::clock::UnixMs;
+use wire::erasure::CodedContainer;
 use wire::ids::{ContainerId, DatanodeId, Generation, LocalId};
 use wire::scm::{ContainerState, DegradeDecision};
 
-use super::{Reply, advance_clock, datanode, last_number, lease, next_number, pipeline};
+use super::{Reply, advance_clock, coding, datanode, last_number, lease, next_number, pipeline};
 use crate::command::{
     CloseContainers, DegradeContainer, MakeUpForLoss, RaiseContainers, SealContainer,
 };
 use crate::schema::{
-    ACTIVE, CONTAINER, ContainerRow, DATANODE, DatanodeRow, META, ReplicaRow, ReplicaState, TENDED,
-    active_containers, container, load, meta, save,
+    ACTIVE, CONTAINER, CodingLinks, ContainerRow, DATANODE, DatanodeRow, META, ReplicaRow,
+    ReplicaState, TENDED, active_containers, container, load, meta, save,
 };
 
 /// The generation of a new container's replicas. A copy made later has a higher one.
@@ -49,6 +51,7 @@ pub(crate) const fn replicas_min(replication: Replication) -> usize {
     match replication {
         Replication::One => 1,
         Replication::Three => 2,
+        Replication::Coded(code) => code.shards() as usize,
     }
 }
 
@@ -72,17 +75,18 @@ pub(super) fn new_row(
     generation: Generation,
     now_ms: UnixMs,
 ) -> Result<ContainerRow, StoreError> {
+    // Shards are numbered in the order of their pipeline, which is sorted.
+    let shard_of = |datanode| members.iter().filter(|other| *other < datanode).count() as u8;
     let replicas = members
         .iter()
         .map(|datanode| ReplicaRow {
             datanode: *datanode,
             generation,
-            index: 0,
+            index: replication.code().map_or(0, |_| shard_of(datanode)),
             state: ReplicaState::Valid,
             source: None,
         })
         .collect();
-
     Ok(ContainerRow {
         state: ContainerState::Open,
         replication,
@@ -95,6 +99,7 @@ pub(super) fn new_row(
         replicas,
         closing_ms: 0,
         last_generation: generation,
+        coding: CodingLinks::default(),
     })
 }
 
@@ -154,14 +159,14 @@ pub(super) fn degrade(
 ) -> Result<Reply, StoreError> {
     let refused = Ok(Reply::Degraded(DegradeDecision::Refused));
     let Some(mut row) = container(batch, command.container)? else { return refused };
-    if row.generation != command.generation {
+    if row.generation != command.generation || row.is_coded() {
         return refused;
     }
 
     let has_it = |replica: &ReplicaRow| command.acknowledged.contains(&replica.datanode);
     let holders: Vec<DatanodeId> =
         row.valid().filter(|replica| has_it(replica)).map(|replica| replica.datanode).collect();
-    if datanode::domains(batch, &holders)? < replicas_min(row.replication) {
+    if datanode::slots(batch, &holders, row.replication)? < replicas_min(row.replication) {
         return refused;
     }
 
@@ -183,7 +188,9 @@ pub(super) fn degrade(
                 return refused;
             }
         }
-        ContainerState::Deleting | ContainerState::Deleted => return refused,
+        ContainerState::Deleting | ContainerState::Deleted | ContainerState::Standby => {
+            return refused;
+        }
     }
     Ok(Reply::Degraded(DegradeDecision::Accepted))
 }
@@ -191,25 +198,27 @@ pub(super) fn degrade(
 /// Deletes a container that OM has declared empty. OM refuses grants and commits for it from now
 /// on.
 pub(super) fn retire(batch: &mut WriteBatch<'_>, id: ContainerId) -> Result<Reply, StoreError> {
-    let Some(mut row) = container(batch, id)? else {
+    let Some(row) = container(batch, id)? else {
         return Ok(Reply::Refused("this container was never opened"));
     };
     match row.state {
         ContainerState::Open => return Ok(Reply::Refused("the container is open")),
-        ContainerState::Closing | ContainerState::Closed if lease::is_leased(batch, id)? => {
+        ContainerState::Deleting | ContainerState::Deleted => return Ok(Reply::Done),
+        // OM has no blocks under this id, whatever the container holds.
+        _ if row.coding.origin.is_some() && !wire::planted::coded_container_retired() => {
+            return Ok(Reply::Refused("the container holds the blocks of another one"));
+        }
+        _ if lease::is_leased(batch, id)? => {
             return Ok(Reply::Refused("a lease of the container stands"));
         }
-        ContainerState::Deleting | ContainerState::Deleted => return Ok(Reply::Done),
-        ContainerState::Closing | ContainerState::Closed => {}
+        ContainerState::Closing | ContainerState::Closed | ContainerState::Standby => {}
     }
 
-    row.state = ContainerState::Deleting;
-    for replica in &mut row.replicas {
-        replica.state = ReplicaState::Deleting;
-        replica.source = None;
+    for (id, mut row) in coding::family(batch, id, &row)? {
+        row.state = ContainerState::Deleting;
+        row.delete_replicas();
+        save_container(batch, id, &row)?;
     }
-    row.finish_deleting();
-    save_container(batch, id, &row)?;
     Ok(Reply::Done)
 }
 
@@ -308,6 +317,14 @@ impl ContainerRow {
         self.closing_ms = now_ms;
     }
 
+    /// Marks all replicas for deletion.
+    pub(super) fn delete_replicas(&mut self) {
+        for replica in &mut self.replicas {
+            (replica.state, replica.source) = (ReplicaState::Deleting, None);
+        }
+        self.finish_deleting();
+    }
+
     /// DELETING -> DELETED once no replica is left.
     pub(super) fn finish_deleting(&mut self) {
         if self.state == ContainerState::Deleting && self.replicas.is_empty() {
@@ -321,27 +338,45 @@ impl ContainerRow {
         self.last_generation.max(self.generation).max(of_replicas.unwrap_or_default())
     }
 
-    /// Whether every VALID replica is in the list.
+    /// Whether every VALID replica is in the list, or enough shards to read the container.
     pub(crate) fn is_sealed_by(&self, sealed: &[(DatanodeId, Generation)]) -> bool {
-        self.valid().count() > 0
-            && self.valid().all(|replica| sealed.contains(&(replica.datanode, replica.generation)))
+        let is_sealed = |replica: &&ReplicaRow| sealed.contains(&replica.key());
+        let count = self.distinct(self.valid().filter(is_sealed));
+        count >= self.replication.needed() && (self.is_coded() || count == self.valid().count())
     }
 }
 
-/// Returns where a container can be read. None if it does not exist or has been deleted.
+/// Returns where the blocks of a container can be read. None if it does not exist or has been
+/// deleted.
 pub(crate) fn locate(
     rows: &impl Rows,
     id: ContainerId,
 ) -> Result<Option<ContainerLocation>, StoreError> {
-    let Some(row) = container(rows, id)?.filter(|row| row.state != ContainerState::Deleted) else {
-        return Ok(None);
-    };
-    let mut replicas = Vec::new();
-    for replica in row.valid() {
-        let datanode = address(rows, replica.datanode)?;
-        replicas.push(ReplicaLocation { datanode, generation: replica.generation });
+    match coding::find_serving(rows, id)? {
+        Some((id, row)) if row.state != ContainerState::Deleted => {
+            let valid = row.valid().map(|replica| (replica, replica.generation));
+            location(rows, id, &row, valid).map(Some)
+        }
+        _ => Ok(None),
     }
-    Ok(Some(ContainerLocation { container: id, replicas }))
+}
+
+/// Returns where these replicas of a container are. Each comes with the generation of its file.
+pub(crate) fn location<'a>(
+    rows: &impl Rows,
+    id: ContainerId,
+    row: &ContainerRow,
+    replicas: impl Iterator<Item = (&'a ReplicaRow, Generation)>,
+) -> Result<ContainerLocation, StoreError> {
+    let replicas = replicas.map(|(replica, generation)| {
+        let datanode = address(rows, replica.datanode)?;
+        Ok(ReplicaLocation { datanode, generation, index: replica.index })
+    });
+    Ok(ContainerLocation {
+        container: row.origin(id),
+        replicas: replicas.collect::<Result<_, StoreError>>()?,
+        coded: row.replication.code().map(|code| CodedContainer { container: id, code }),
+    })
 }
 
 /// Returns a datanode's current address.

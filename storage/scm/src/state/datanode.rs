@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use consensus::{Rows, StoreError, WriteBatch};
+use wire::block::Replication;
 use wire::domain::FailureDomain;
 use wire::ids::DatanodeId;
 
@@ -81,14 +82,18 @@ pub(super) fn set_domain(
     Ok(Reply::Done)
 }
 
-/// Counts the failure domains that contain these datanodes.
-pub(super) fn domains(rows: &impl Rows, datanodes: &[DatanodeId]) -> Result<usize, StoreError> {
+/// Returns how many replicas of a container fit on these datanodes (see [`Topology::slots`]).
+pub(super) fn slots(
+    rows: &impl Rows,
+    datanodes: &[DatanodeId],
+    replication: Replication,
+) -> Result<usize, StoreError> {
     let mut nodes = BTreeMap::new();
     for id in datanodes {
         nodes.extend(load(rows, DATANODE, id.0.as_bytes())?.map(|row| (*id, row)));
     }
     let domain = logged_domain(rows)?.unwrap_or_default();
-    Ok(Topology { domain, nodes: &nodes }.domains(datanodes.iter().copied()))
+    Ok(Topology { domain, nodes: &nodes }.slots(datanodes.iter().copied(), replication))
 }
 
 fn others_in_service(rows: &impl Rows, id: DatanodeId) -> Result<u64, StoreError> {
@@ -101,8 +106,9 @@ fn others_in_service(rows: &impl Rows, id: DatanodeId) -> Result<u64, StoreError
     Ok(count)
 }
 
-/// Removes a datanode's replicas, then the datanode. A container's last VALID replica stays in its
-/// row, so that the container is readable again if the datanode returns against all expectation.
+/// Removes a datanode's replicas, then the datanode. The last VALID replica of a container or of
+/// a shard stays in its row,
+/// so that the container is readable again if the datanode returns against all expectation.
 /// Until then the container counts as missing. It is deleted once OM has declared it empty.
 pub(super) fn forget(
     batch: &mut WriteBatch<'_>,
@@ -112,7 +118,8 @@ pub(super) fn forget(
     for id in &command.containers {
         let Some(mut row) = container(batch, *id)? else { continue };
         let before = row.replicas.len();
-        let has_other = row.valid().any(|replica| replica.datanode != command.datanode);
+        let index = row.kept_on(command.datanode).map_or(0, |replica| replica.index);
+        let has_other = row.valid_of(index).any(|replica| replica.datanode != command.datanode);
         row.replicas.retain(|replica| {
             replica.datanode != command.datanode || (row_is_valid(replica) && !has_other)
         });

@@ -16,9 +16,9 @@
 use std::ops::ControlFlow;
 
 use consensus::{Rows, StoreError, WriteBatch};
-use wire::scm::ContainerState;
 
 use super::Reply;
+use super::coding::family;
 use super::container::save_container;
 use crate::command::{LogDeletions, PassDeletions};
 use crate::schema::{
@@ -41,23 +41,17 @@ pub(super) fn log(batch: &mut WriteBatch<'_>, command: LogDeletions) -> Result<R
         return Ok(Reply::OutOfOrder);
     }
 
-    let mut changed = Vec::new();
     for part in command.deletions {
         // A container that never existed, or is deleted, holds no blocks.
-        let live = container(batch, part.container)?
-            .filter(|row| !matches!(row.state, ContainerState::Deleting | ContainerState::Deleted));
-        if let Some(row) = live {
-            changed.push((part, row));
+        let Some(row) = container(batch, part.container)? else { continue };
+        let deletion = DeletionRow { blocks: part.blocks };
+        for (id, mut row) in family(batch, part.container, &row)? {
+            if row.needs_deletions() {
+                row.last_deletion += 1;
+                save(batch, DELETION, &deletion_key(id, row.last_deletion), &deletion)?;
+                save_container(batch, id, &row)?;
+            }
         }
-    }
-
-    for (part, row) in changed {
-        // One container may have several parts, so continue from what the last one wrote.
-        let mut row = container(batch, part.container)?.unwrap_or(row);
-        row.last_deletion += 1;
-        let row_key = deletion_key(part.container, row.last_deletion);
-        save(batch, DELETION, &row_key, &DeletionRow { blocks: part.blocks })?;
-        save_container(batch, part.container, &row)?;
     }
 
     let progress = DeletionBatchRow {
@@ -100,6 +94,11 @@ pub(super) fn pass(
 }
 
 impl ContainerRow {
+    /// Whether it has replicas from which blocks must be deleted.
+    fn needs_deletions(&self) -> bool {
+        !self.is_retired() && (!self.is_standby() || self.has_kept_replicas())
+    }
+
     /// Returns the last transaction that every VALID and COPYING replica has made durable, or 0 if
     /// one of them has not reported. If the container is being deleted or is gone, no replica needs
     /// to do any.
@@ -107,7 +106,7 @@ impl ContainerRow {
         &self,
         done: &[(wire::ids::DatanodeId, wire::ids::Generation, u64)],
     ) -> u64 {
-        if matches!(self.state, ContainerState::Deleting | ContainerState::Deleted) {
+        if !self.needs_deletions() {
             return self.last_deletion;
         }
 

@@ -6,6 +6,7 @@
 //!
 //! Not here: liveness and reports (`prepare`), the calls (`server`).
 
+mod coding;
 mod container;
 mod datanode;
 mod deletion;
@@ -24,7 +25,8 @@ use wire::clock::UnixMs;
 use wire::scm::{DegradeDecision, Lease};
 use wire::worker::PauseWorker;
 
-pub(crate) use self::container::{FIRST_GENERATION, address, locate, replicas_min};
+pub(crate) use self::coding::{Member, family, find_serving, policy, serving};
+pub(crate) use self::container::{FIRST_GENERATION, address, locate, location, replicas_min};
 pub(crate) use self::datanode::logged_domain;
 pub(crate) use self::restore::{is_unconfirmed, last_restore};
 pub(crate) use self::token_key::live_keys;
@@ -101,6 +103,12 @@ pub(crate) fn apply(batch: &mut WriteBatch<'_>, command: Command) -> Result<Repl
         Command::AdoptReplicas(command) => restore::adopt(batch, &command),
         Command::ConfirmRestore => restore::confirm(batch),
         Command::SetFailureDomain(command) => datanode::set_domain(batch, &command),
+        Command::SetCoding(policy) => coding::set_policy(batch, &policy),
+        Command::BeginCoding(command) => coding::begin(batch, &command),
+        Command::EndCoding(command) => coding::end(batch, &command),
+        Command::ActivateContainer(id) => coding::activate(batch, id),
+        Command::DiscardStandby(id) => coding::discard(batch, id),
+        Command::RebuildShard(command) => coding::rebuild(batch, &command),
     }
 }
 

@@ -14,8 +14,8 @@
 //!   CLOSED containers are copied, and a copy becomes VALID only while its source is VALID. The
 //!   exceptions are damage, and a replica that was reinstated because of damage to all others. A
 //!   read-back finds what these lack.
-//! * No command removes a container's last VALID replica, unless OM has declared the container
-//!   empty.
+//! * No command removes the last VALID replica of a container or of one of its shards, unless OM has
+//!   declared the container empty. The exceptions are in `coding`.
 //! * A datanode has at most one replica of a container.
 //! * A generation is given only once.
 //! * A replica is dropped only after this was logged.
@@ -70,24 +70,17 @@ pub(super) fn begin_copy(
     if !is_copyable {
         return Ok(Reply::Refused("only sealed containers are copied"));
     }
-    if !row.is_valid(command.source) {
+    let source = row.valid().find(|replica| replica.key() == command.source);
+    let Some(index) = source.map(|source| source.index) else {
         return Ok(Reply::Refused("the source is not valid"));
-    }
+    };
     let there = row.replicas.iter().find(|replica| replica.datanode == command.target);
     if there.is_some_and(|replica| replica.state != ReplicaState::Invalid) {
         return Ok(Reply::Refused("the target has a replica"));
     }
 
     row.replicas.retain(|replica| replica.datanode != command.target);
-    let generation = Generation(row.last_generation().0 + 1);
-    row.last_generation = generation;
-    row.replicas.push(ReplicaRow {
-        datanode: command.target,
-        generation,
-        index: 0,
-        state: ReplicaState::Copying,
-        source: Some(command.source),
-    });
+    row.add_copy(command.target, index, Some(command.source));
     save_container(batch, command.container, &row)?;
     Ok(Reply::Done)
 }
@@ -100,11 +93,11 @@ pub(super) fn end_copy(batch: &mut WriteBatch<'_>, command: &EndCopy) -> Result<
     let Some(position) = row.replicas.iter().position(|replica| replica.key() == key) else {
         return Ok(Reply::Done);
     };
-    if row.replicas[position].state != ReplicaState::Copying {
+    if row.replicas[position].state != ReplicaState::Copying || row.is_standby() {
         return Ok(Reply::Done);
     }
 
-    let has_source = row.replicas[position].source.is_some_and(|source| row.is_valid(source));
+    let has_source = row.has_source(&row.replicas[position]);
     let is_good = has_source && command.deletion_done >= row.purged_deletion;
     let replica = &mut row.replicas[position];
     replica.state = if is_good { ReplicaState::Valid } else { ReplicaState::Deleting };
@@ -122,8 +115,9 @@ pub(super) fn keep(batch: &mut WriteBatch<'_>, command: &KeepReplica) -> Result<
         return Ok(Reply::Done);
     }
 
+    let index = command.index;
     let kept =
-        ReplicaRow { datanode, generation, index: 0, state: ReplicaState::Invalid, source: None };
+        ReplicaRow { datanode, generation, index, state: ReplicaState::Invalid, source: None };
     match row.replicas.iter_mut().find(|replica| replica.datanode == datanode) {
         None => row.replicas.push(kept),
         Some(copy) if copy.state == ReplicaState::Copying && copy.generation == generation => {
@@ -216,19 +210,43 @@ impl ContainerRow {
             .find(|replica| replica.datanode == datanode && replica.state != ReplicaState::Deleting)
     }
 
+    /// Adds a COPYING replica with a new generation.
+    pub(super) fn add_copy(
+        &mut self,
+        datanode: DatanodeId,
+        index: u8,
+        source: Option<(DatanodeId, Generation)>,
+    ) {
+        let (generation, state) = (Generation(self.last_generation().0 + 1), ReplicaState::Copying);
+        self.last_generation = generation;
+        self.replicas.push(ReplicaRow { datanode, generation, index, state, source });
+    }
+
+    /// Whether a copy's source is still VALID. A shard that is decoded has no single source.
+    pub(crate) fn has_source(&self, copy: &ReplicaRow) -> bool {
+        copy.source.map_or(self.is_coded(), |source| self.is_valid(source))
+    }
+
+    /// Returns the VALID replicas of one shard. All plain replicas are those of shard 0.
+    pub(crate) fn valid_of(&self, index: u8) -> impl Iterator<Item = &ReplicaRow> + Clone {
+        self.valid().filter(move |replica| replica.index == index)
+    }
+
     /// Whether this replica holds every acknowledged block.
     pub(crate) fn is_valid(&self, key: (DatanodeId, Generation)) -> bool {
         self.valid().any(|replica| replica.key() == key)
     }
 
-    /// Changes a VALID replica, unless it is the last one.
+    /// Changes a VALID replica, unless it is the last one of its shard.
     fn change_valid(
         &mut self,
         datanode: DatanodeId,
         generation: Generation,
         state: ReplicaState,
     ) -> bool {
-        let is_last = self.valid().count() <= 1 && !wire::planted::last_valid_marked_invalid();
+        let index = self.kept_on(datanode).map_or(0, |replica| replica.index);
+        let is_last =
+            self.valid_of(index).count() <= 1 && !wire::planted::last_valid_marked_invalid();
         let found = self.replicas.iter_mut().find(|replica| {
             replica.key() == (datanode, generation) && replica.state == ReplicaState::Valid
         });

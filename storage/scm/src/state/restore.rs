@@ -17,6 +17,7 @@
 use std::ops::ControlFlow;
 
 use consensus::{Rows, StoreError, WriteBatch};
+use wire::block::Replication;
 use wire::clock::UnixMs;
 use wire::ids::{ContainerId, DatanodeId, Generation};
 use wire::scm::ContainerState;
@@ -55,6 +56,10 @@ impl Command {
                 | Self::RetireContainer(_)
                 | Self::BeginCopy(_)
                 | Self::DeleteReplicas(_)
+                | Self::BeginCoding(_)
+                | Self::EndCoding(_)
+                | Self::DiscardStandby(_)
+                | Self::RebuildShard(_)
         )
     }
 }
@@ -159,24 +164,59 @@ pub(super) fn adopt(
 
         let mut row = match known {
             Some(row) => row,
-            None => {
-                let mut row =
-                    new_row(batch, found.replication, vec![datanode], FIRST_GENERATION, now_ms)?;
-                row.close(now_ms);
-                row.skip_to(restore.floor);
-                row
-            }
+            None => match adopt_container(batch, found, vec![datanode], restore.floor, now_ms)? {
+                Some(row) => row,
+                None => continue,
+            },
         };
+        if row.replication.code() != found.replication.code() && state == ReplicaState::Valid {
+            row.replication = found.replication;
+        }
 
-        let generation = found.generation;
+        let (generation, index) = (found.generation, found.shard.map_or(0, |shard| shard.index));
         row.replicas.retain(|replica| replica.datanode != datanode);
-        row.replicas.push(ReplicaRow { datanode, generation, index: 0, state, source: None });
+        row.replicas.push(ReplicaRow { datanode, generation, index, state, source: None });
         if state == ReplicaState::Valid {
             level_deletions(batch, id, &mut row)?;
         }
         save_container(batch, id, &row)?;
     }
     Ok(Reply::Done)
+}
+
+/// Returns the row of a container that the backup did not know, and enters it into its family. None
+/// if its origin is retired.
+fn adopt_container(
+    batch: &mut WriteBatch<'_>,
+    found: &FoundReplica,
+    members: Vec<DatanodeId>,
+    floor: u64,
+    now_ms: UnixMs,
+) -> Result<Option<ContainerRow>, StoreError> {
+    let mut row = new_row(batch, found.replication, members, FIRST_GENERATION, now_ms)?;
+    row.close(now_ms);
+    row.skip_to(floor);
+    let origin = found.shard.map(|shard| shard.origin).filter(|origin| *origin != found.container);
+    let Some(origin) = origin else { return Ok(Some(row)) };
+
+    // The leader lets the shards serve once it has enough of them. If the origin is unknown too,
+    // nothing else could.
+    let mut origin_row = match container(batch, origin)? {
+        Some(origin_row) if origin_row.is_retired() => return Ok(None),
+        Some(origin_row) => {
+            row.state = ContainerState::Standby;
+            origin_row
+        }
+        None => {
+            row.state = ContainerState::Closed;
+            let (state, replication) = (ContainerState::Standby, Replication::Three);
+            ContainerRow { state, replication, replicas: Vec::new(), ..row.clone() }
+        }
+    };
+    origin_row.coding.coded.push(found.container);
+    save_container(batch, origin, &origin_row)?;
+    row.coding.origin = Some(origin);
+    Ok(Some(row))
 }
 
 /// Lets deletions and copies go on.
@@ -211,6 +251,11 @@ impl RestoreRow {
             return listed.is_none().then_some(ReplicaState::Invalid);
         }
 
+        // An empty stand-in for a replica does not know how its container is coded.
+        if row.replication.code() != found.replication.code() && row.valid().count() > 0 {
+            return None;
+        }
+
         // A copy is made only of a sealed container, and it is reported only once it is verified.
         // The first replicas of a container may have missed writes, but that matters only if the
         // backup has keys in the container.
@@ -222,7 +267,7 @@ impl RestoreRow {
         } else {
             listed.is_none()
                 && found.container > self.last_container
-                && (found.is_sealed || row.state == ContainerState::Closing)
+                && (found.is_sealed || row.state == ContainerState::Closing || row.is_coded())
         };
         is_adoptable.then_some(ReplicaState::Valid)
     }

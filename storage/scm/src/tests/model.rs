@@ -282,6 +282,7 @@ impl ClusterModel {
                     needs_replacement: stored.is_damaged,
                     ..stored.repair
                 },
+                shard: None,
             })
             .collect()
     }
@@ -362,6 +363,7 @@ impl ClusterModel {
         let (container, generation) = (command.container, command.generation);
         let replica_id = (container, generation);
         match command.action {
+            DatanodeAction::BuildShard(_) => panic!("only the simulator has datanodes with shards"),
             DatanodeAction::Close => {
                 let has_tombstone =
                     machine.tombstones.get(&container).is_some_and(|dead| *dead >= generation);

@@ -203,6 +203,7 @@ pub(crate) fn replica(container: ContainerId) -> ReplicaReport {
         disk: String::new(),
         unreadable: Vec::new(),
         repair: Default::default(),
+        shard: None,
     }
 }
 
@@ -310,6 +311,9 @@ impl TestFleet {
                     ..replica(command.container)
                 });
                 match command.action {
+                    DatanodeAction::BuildShard(_) => {
+                        panic!("only the simulator has datanodes with shards")
+                    }
                     DatanodeAction::Close => report.is_sealed = true,
                     DatanodeAction::DeleteReplica => {
                         report.generation = command.generation;

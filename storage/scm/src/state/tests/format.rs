@@ -79,7 +79,7 @@ fn commands_of_the_third_version_decode() {
     let commands = [
         ("set_datanode", decommission(3, 4)),
         ("make_up_for_loss", make_up_for_loss(&[(4, &[3])], 9, 5)),
-        ("keep_replica", Command::KeepReplica(KeepReplica { container, replica })),
+        ("keep_replica", Command::KeepReplica(KeepReplica { container, replica, index: 0 })),
         (
             "reinstate_replica",
             Command::ReinstateReplica(ReinstateReplica {
@@ -173,6 +173,7 @@ fn rows_of_the_second_version_decode() {
         replicas: vec![replica],
         closing_ms: 1_700_000_000_001,
         last_generation: Generation(2),
+        coding: Default::default(),
     };
     check_v2("container", &container);
     check_v2("tended", &());
@@ -228,6 +229,7 @@ fn rows_of_the_first_version_decode() {
         replicas: vec![replica],
         closing_ms: 1_700_000_000_001,
         last_generation: Generation(0),
+        coding: Default::default(),
     };
     check("container", &container);
     check("active", &());

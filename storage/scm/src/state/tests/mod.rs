@@ -1,5 +1,6 @@
 //! Tests of the core on a store in memory: scripts, properties, and the bytes of commands and rows.
 
+mod coding;
 mod format;
 mod property;
 mod recorded;

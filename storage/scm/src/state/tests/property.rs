@@ -58,7 +58,7 @@ proptest! {
                 let rank = match row.state {
                     ContainerState::Open => 0,
                     ContainerState::Closing => 1,
-                    ContainerState::Closed => 2,
+                    ContainerState::Closed | ContainerState::Standby => 2,
                     ContainerState::Deleting | ContainerState::Deleted => 3,
                 };
                 let now = (rank, row.next_local.0, row.last_deletion);

@@ -46,7 +46,7 @@ fn the_commands_without_a_script_change_rows_once() {
 
     let (container, replica) = (ContainerId(1), replica_key(2, 1));
     for command in [
-        Command::KeepReplica(KeepReplica { container, replica }),
+        Command::KeepReplica(KeepReplica { container, replica, index: 0 }),
         Command::ReinstateReplica(ReinstateReplica { container, replica, stored: replica.1 }),
         Command::SetClockBack(500),
         Command::PauseWorker(PauseWorker { name: "repair".to_owned(), is_paused: true }),

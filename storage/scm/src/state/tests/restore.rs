@@ -43,6 +43,7 @@ fn found(container: u64, generation: u64) -> FoundReplica {
         is_readable: true,
         is_sealed: true,
         deletion_done: 40,
+        shard: None,
     }
 }
 

@@ -1,0 +1,116 @@
+//! `ferrozone admin coding status | set`: the cluster's erasure code, and the progress of coding.
+
+use std::time::Duration;
+
+use anyhow::bail;
+use clap::Subcommand;
+use wire::erasure::{CodeChoice, GetCoding, SetCoding};
+use wire::operator::CodingInfo;
+
+use super::CliContext;
+use crate::show::{count, fields, redundancy, size, table};
+
+/// How often `--wait` asks for the progress.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// `--wait` gives up after this many answers in a row that say that coding cannot go on.
+const HOLDS_MAX: u32 = 30;
+
+#[derive(Debug, Subcommand)]
+pub(super) enum CodingCommand {
+    /// Show the code, how data is stored, and what is still to be converted.
+    Status,
+    /// Choose the code, and convert all closed containers to it without delay.
+    Set {
+        /// A code such as rs-4-2 (four data shards, two parity shards), `auto` for one that suits the
+        /// disks, or `off` to code nothing more.
+        #[arg(value_name = "CODE")]
+        choice: CodeChoice,
+        /// Show the progress until all closed containers are converted.
+        #[arg(long)]
+        wait: bool,
+    },
+}
+
+pub(super) async fn run(context: &CliContext, command: CodingCommand) -> anyhow::Result<()> {
+    if let CodingCommand::Set { choice, wait } = command {
+        context.api.call(SetCoding { choice }).await?;
+        if matches!(choice, CodeChoice::Code(code) if code.parity() == 1) {
+            eprintln!("warning: with one parity shard, a bad sector during a rebuild loses data");
+        }
+        if wait {
+            wait_until_converted(context).await?;
+        }
+    }
+    context.show(GetCoding {}, text).await
+}
+
+async fn wait_until_converted(context: &CliContext) -> anyhow::Result<()> {
+    let (mut shown, mut holds) = (0, 0);
+    loop {
+        let info = context.api.call(GetCoding {}).await?;
+        if info.waiting_containers == 0 {
+            return Ok(());
+        }
+        holds = if info.hold.is_some() { holds + 1 } else { 0 };
+        if let Some(hold) = info.hold.as_ref().filter(|_| holds >= HOLDS_MAX) {
+            bail!("the code is chosen, but nothing is converted now: {hold}");
+        }
+
+        if std::mem::replace(&mut shown, info.waiting_containers) != shown {
+            eprintln!("{}", progress(&info));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Describes the code and what is left to convert in one line, if the cluster has a code.
+pub(super) fn line(info: &CodingInfo) -> Option<String> {
+    let rest =
+        if info.waiting_containers > 0 { format!("; {}", progress(info)) } else { String::new() };
+    let hold = info.hold.as_ref().map(|hold| format!("; on hold: {hold}")).unwrap_or_default();
+    Some(format!("{}{rest}{hold}", info.code?))
+}
+
+fn progress(info: &CodingInfo) -> String {
+    let (containers, bytes) =
+        (count(info.waiting_containers, "container"), size(info.waiting_bytes));
+    format!("{containers} ({bytes}) to convert, {} of them now", info.converting_containers)
+}
+
+fn text(info: &CodingInfo) -> String {
+    let code = match (info.choice, info.code) {
+        (CodeChoice::Auto, Some(code)) => format!("{code} (auto)"),
+        (CodeChoice::Auto, None) => "none (auto): the disks or the nodes are too few".to_owned(),
+        (choice, _) => choice.to_string(),
+    };
+    let mut lines = vec![("code", code)];
+    lines.extend(info.hold.clone().map(|hold| ("on hold", hold)));
+    if info.code.is_some() {
+        let is_done = info.waiting_containers == 0;
+        lines.push((
+            "progress",
+            if is_done { "nothing to convert".to_owned() } else { progress(info) },
+        ));
+    }
+    lines.push((
+        "raw space",
+        format!("{} of {} free", size(info.raw_free_bytes), size(info.raw_bytes)),
+    ));
+    if info.stored.is_empty() {
+        return fields(&lines);
+    }
+
+    let rows = info.stored.iter().map(|stored| {
+        vec![
+            redundancy(stored.replication),
+            stored.containers.to_string(),
+            size(stored.data_bytes),
+            size(stored.raw_bytes),
+            stored.disk_losses.to_string(),
+            stored.node_losses.to_string(),
+        ]
+    });
+    let header =
+        ["stored as", ">containers", ">data", ">raw", ">disks may fail", ">nodes may fail"];
+    format!("{}\n{}", fields(&lines), table(&header, rows))
+}

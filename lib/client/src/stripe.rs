@@ -1,0 +1,264 @@
+//! Cuts a block into the pieces of an erasure code (docs/formats/container.md).
+//!
+//! ```text
+//!   block of c chunks:  | piece 0 | piece 1 | .. | piece k-1 |    ceil(c / k) chunks each
+//!   parity:             | piece k | .. | piece k+m-1 |            as long as piece 0
+//!
+//!   what a shard stores:  | its piece | the block's chunk CRCs, 4 each | length 8 | digest 8 |
+//!                                     `------------------- descriptor ----------------------'
+//! ```
+//!
+//! The last data pieces may be short or empty, and count as padded with zeros. A shard stores the
+//! descriptor even for an empty piece. So every shard lists every block, and any one of them is
+//! enough to check what is read from the others.
+//!
+//! Not here: the arithmetic (`reed_solomon`), reading and writing (`block_cursor`, `coded_write`).
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use wire::chunk::{BlockDigest, ChunkRun, chunk_count, chunk_crc};
+use wire::erasure::ErasureCode;
+use wire::ids::{BlockId, LocalId};
+use wire::limits::{BLOCK_BYTES_MAX, CHUNK_BYTES};
+
+/// Size of a descriptor without its CRCs, in bytes.
+const DESCRIPTOR_END_BYTES: u64 = 16;
+/// Size of the longest block's descriptor in bytes.
+pub const DESCRIPTOR_BYTES_MAX: u64 = descriptor_bytes(BLOCK_BYTES_MAX);
+/// Size in bytes of the runs in which parity is sent.
+const PARITY_RUN_BYTES: usize = 4 * CHUNK_BYTES;
+
+/// Returns the size of the descriptor of a block of `length` bytes.
+pub const fn descriptor_bytes(length: u64) -> u64 {
+    4 * chunk_count(length) + DESCRIPTOR_END_BYTES
+}
+
+/// The sizes and places of one block's pieces.
+#[derive(Debug, Clone, Copy)]
+pub struct Stripe {
+    /// The code.
+    pub code: ErasureCode,
+    /// The block's local id.
+    pub local: LocalId,
+    /// The block's length in bytes, at least 1.
+    pub length: u64,
+}
+
+impl Stripe {
+    /// Returns the distance between the starts of two data pieces, in bytes.
+    fn span(&self) -> u64 {
+        chunk_count(self.length).div_ceil(u64::from(self.code.data())) * CHUNK_BYTES as u64
+    }
+
+    /// Returns which bytes of the block a data piece holds.
+    pub fn data_range(&self, piece: u8) -> Range<u64> {
+        let start = |piece: u8| (u64::from(piece) * self.span()).min(self.length);
+        start(piece)..start(piece + 1)
+    }
+
+    /// Returns the data piece that holds a byte of the block.
+    pub fn piece_at(&self, offset: u64) -> u8 {
+        (offset / self.span()) as u8
+    }
+
+    /// Returns the length of a data or parity piece in bytes.
+    pub fn piece_bytes(&self, piece: u8) -> u64 {
+        let range = self.data_range(if piece < self.code.data() { piece } else { 0 });
+        range.end - range.start
+    }
+
+    /// Returns the number of bytes that a shard stores for a piece.
+    pub fn stored_bytes(&self, piece: u8) -> u64 {
+        self.piece_bytes(piece) + descriptor_bytes(self.length)
+    }
+
+    /// Returns the piece that a shard holds. It depends on the block's id, so that all shards have
+    /// as much data to serve, and as much parity.
+    pub fn piece_in(&self, shard: u8) -> u8 {
+        let shards = u64::from(self.code.shards());
+        ((u64::from(shard) + shards - self.local.0 % shards) % shards) as u8
+    }
+
+    /// Returns what each shard stores of a block. Only the last of the block's `runs` may end in a
+    /// short chunk. Their data is not copied.
+    pub fn encode(&self, runs: &[ChunkRun], descriptor: &Descriptor) -> Vec<Vec<ChunkRun>> {
+        let data_pieces = self.code.data();
+        let data: Vec<_> =
+            (0..data_pieces).map(|piece| slice_runs(runs, self.data_range(piece))).collect();
+
+        let piece = |piece: u8| match data.get(usize::from(piece)) {
+            Some(runs) => runs.clone(),
+            None => self.parity(&data, piece),
+        };
+        let descriptor = descriptor.encode();
+        let stored = |shard| with_descriptor(piece(self.piece_in(shard)), &descriptor);
+        (0..self.code.shards()).map(stored).collect()
+    }
+
+    fn parity(&self, data: &[Vec<ChunkRun>], piece: u8) -> Vec<ChunkRun> {
+        let factors = reed_solomon::encoding_factors(self.code.data(), piece);
+        let length = self.piece_bytes(piece);
+
+        // One run at a time, so that the sum stays in the CPU's cache.
+        let parity_run = |start: u64| {
+            let end = length.min(start + PARITY_RUN_BYTES as u64);
+            let mut sum = vec![0; (end - start) as usize];
+            for (factor, runs) in factors.iter().zip(data) {
+                let mut at = 0;
+                for run in slice_runs(runs, start..end) {
+                    reed_solomon::multiply_add(&mut sum[at..], *factor, &run.data);
+                    at += run.data.len();
+                }
+            }
+            ChunkRun::new(sum.into())
+        };
+        (0..length).step_by(PARITY_RUN_BYTES).map(parity_run).collect()
+    }
+}
+
+/// Returns the bytes `range` of consecutive runs. The range must begin at the start of a chunk, and
+/// end at the end of one.
+pub(crate) fn slice_runs(runs: &[ChunkRun], range: Range<u64>) -> Vec<ChunkRun> {
+    let mut start = 0;
+    let part = |run: &ChunkRun| {
+        let within = |offset: u64| (offset.saturating_sub(start) as usize).min(run.data.len());
+        let (from, to) = (within(range.start), within(range.end));
+        start += run.data.len() as u64;
+        let crcs = || run.crcs[from / CHUNK_BYTES..to.div_ceil(CHUNK_BYTES)].to_vec();
+        (from < to).then(|| ChunkRun { data: run.data.slice(from..to), crcs: crcs() })
+    };
+    runs.iter().filter_map(part).collect()
+}
+
+/// Appends a descriptor to a piece. It shares a chunk with the end of the piece if that is short.
+fn with_descriptor(mut runs: Vec<ChunkRun>, descriptor: &[u8]) -> Vec<ChunkRun> {
+    let mut tail = Vec::new();
+    if let Some(last) = runs.last_mut().filter(|last| last.data.len() % CHUNK_BYTES != 0) {
+        tail = last.data.split_off(last.data.len() / CHUNK_BYTES * CHUNK_BYTES).to_vec();
+        last.crcs.pop();
+    }
+
+    tail.extend_from_slice(descriptor);
+    runs.retain(|run| !run.data.is_empty());
+    runs.push(ChunkRun::new(tail.into()));
+    runs
+}
+
+/// A block's length and digest, and the CRCs of its chunks, which match them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Descriptor {
+    /// The block's length in bytes.
+    pub length: u64,
+    /// The digest that OM knows.
+    pub digest: BlockDigest,
+    /// The CRC of each chunk, as the gateway computed it.
+    pub crcs: Arc<[u32]>,
+}
+
+impl Descriptor {
+    /// Returns the descriptor of a block with these chunks.
+    pub fn new(block: BlockId, length: u64, crcs: Vec<u32>) -> Self {
+        Self { length, digest: BlockDigest::new(block, length, &crcs), crcs: crcs.into() }
+    }
+
+    /// Returns the bytes that follow each piece.
+    pub fn encode(&self) -> Bytes {
+        let crcs = self.crcs.iter().flat_map(|crc| crc.to_le_bytes());
+        crcs.chain(self.length.to_le_bytes()).chain(self.digest.0.to_le_bytes()).collect()
+    }
+
+    /// Decodes the descriptor at the end of `bytes`. Returns None unless it is one of this block.
+    pub fn decode(block: BlockId, bytes: &[u8]) -> Option<Self> {
+        let (rest, digest) = bytes.split_last_chunk()?;
+        let (rest, length) = rest.split_last_chunk()?;
+        let length = Some(u64::from_le_bytes(*length))
+            .filter(|length| (1..=BLOCK_BYTES_MAX).contains(length))?;
+
+        let crcs = &rest[rest.len().checked_sub(4 * chunk_count(length) as usize)?..];
+        let crcs = crcs.as_chunks().0.iter().map(|crc| u32::from_le_bytes(*crc)).collect();
+        Some(Self::new(block, length, crcs)).filter(|it| it.digest.0.to_le_bytes() == *digest)
+    }
+
+    /// Returns whether `data` is the whole chunks of the block from the byte `offset` on.
+    pub fn matches(&self, offset: u64, data: &[u8]) -> bool {
+        let crcs: Vec<u32> = data.chunks(CHUNK_BYTES).map(chunk_crc).collect();
+        self.has_crcs(offset, &crcs)
+    }
+
+    /// Returns whether the chunks from the byte `offset` on have these CRCs.
+    pub(crate) fn has_crcs(&self, offset: u64, crcs: &[u32]) -> bool {
+        self.crcs.get(offset as usize / CHUNK_BYTES..).is_some_and(|ours| ours.starts_with(crcs))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use wire::ids::ContainerId;
+
+    use super::*;
+
+    const BLOCK: BlockId = BlockId { container: ContainerId(3), local: LocalId(7) };
+
+    fn stored(code: &str, data: &[u8], run_chunks: usize) -> (Stripe, Vec<Vec<u8>>) {
+        let runs: Vec<ChunkRun> = data
+            .chunks(run_chunks * CHUNK_BYTES)
+            .map(|run| ChunkRun::new(Bytes::copy_from_slice(run)))
+            .collect();
+        let length = data.len() as u64;
+        let crcs = runs.iter().flat_map(|run| run.crcs.clone()).collect();
+
+        let stripe = Stripe { code: code.parse().unwrap(), local: BLOCK.local, length };
+        let shards = stripe.encode(&runs, &Descriptor::new(BLOCK, length, crcs));
+        for runs in &shards {
+            assert!(runs.iter().all(ChunkRun::is_intact));
+            assert!(runs.iter().rev().skip(1).all(|run| run.data.len() % CHUNK_BYTES == 0));
+        }
+        let bytes = |runs: Vec<ChunkRun>| runs.into_iter().flat_map(|run| run.data).collect();
+        (stripe, shards.into_iter().map(bytes).collect())
+    }
+
+    /// These bytes are on people's disks, so they must never change.
+    #[test]
+    fn a_short_block_is_stored_like_this() {
+        let (_, shards) = stored("rs-2-2", b"ferrozone", 1);
+        let shards: Vec<String> = shards.iter().map(hex::encode).collect();
+        let descriptor = "c0b4528009000000000000008efb56435a01825d";
+        let pieces = ["", "33bc3939b93db937bc", "22232e2e25dd25d123", "666572726f7a6f6e65"];
+        assert_eq!(shards, pieces.map(|piece| format!("{piece}{descriptor}")));
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(24))]
+
+        #[test]
+        fn every_shard_has_its_piece_and_the_descriptor(
+            code in prop::sample::select(vec!["rs-2-2", "rs-4-2", "rs-5-4"]),
+            chunks in 0..14usize,
+            rest in prop::sample::select(vec![1, 4000, CHUNK_BYTES - 20, CHUNK_BYTES]),
+            run_chunks in 1..5usize,
+        ) {
+            let data: Vec<u8> = (0..chunks * CHUNK_BYTES + rest).map(|at| (at % 251) as u8).collect();
+            let (stripe, shards) = stored(code, &data, run_chunks);
+            let part = |range: Range<u64>| &data[range.start as usize..range.end as usize];
+            let pieces: Vec<&[u8]> =
+                (0..stripe.code.data()).map(|piece| part(stripe.data_range(piece))).collect();
+            prop_assert!(pieces.concat() == data);
+
+            for (shard, bytes) in (0..).zip(&shards) {
+                let piece = stripe.piece_in(shard);
+                let factors = reed_solomon::encoding_factors(stripe.code.data(), piece);
+                let expected =
+                    reed_solomon::combine(&factors, &pieces, stripe.piece_bytes(piece) as usize);
+                prop_assert_eq!(bytes.len() as u64, stripe.stored_bytes(piece));
+                prop_assert!(bytes.starts_with(&expected));
+
+                prop_assert!(Descriptor::decode(BLOCK, bytes).unwrap().matches(0, &data));
+                let other = BlockId { local: LocalId(8), ..BLOCK };
+                prop_assert_eq!(Descriptor::decode(other, bytes), None);
+            }
+        }
+    }
+}

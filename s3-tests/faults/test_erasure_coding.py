@@ -1,0 +1,537 @@
+"""Erasure-coded data takes half the space of replicas, and survives the loss of any two disks."""
+
+import concurrent.futures
+import ctypes
+import ctypes.util
+import http.client
+import io
+import itertools
+import json
+import pathlib
+import random
+import shutil
+import signal
+import struct
+import time
+import types
+import urllib.parse
+
+import pytest
+
+from harness.admin import admin, problems, run
+from harness.clients import body_of, client_of
+from harness.damage import flip, read_outcome
+from harness.disk_set import (
+    CLIENT_ERRORS,
+    DEADLINE_S,
+    QUICK_REPAIR,
+    DiskServer,
+    Writers,
+    check,
+    ferrozone,
+    lose,
+    unmounted,
+)
+from harness.disks import cut_power, mounted_disks, remount
+from harness.ports import free_ports
+from harness.server import merged
+from harness.waiting import wait_until
+
+KIB, MIB, GIB = 1 << 10, 1 << 20, 1 << 30
+CHUNK = 64 * KIB
+AT_ONCE = merged(QUICK_REPAIR, {"scm": {"coding_delay": "0s"}})
+# Bodies below 1 MiB are coded later, the others as they are written.
+SIZES = [1, 4000, CHUNK, CHUNK + 1, 5 * CHUNK - 7, 700_000, 900_000, MIB - 1, MIB, 2 * MIB + 5]
+
+
+def noise(length, seed):
+    return random.Random(seed).randbytes(length)
+
+
+def put(server, sizes, prefix="key", **options):
+    s3 = client_of(server)
+    s3.create_bucket(Bucket="box")
+    bodies = {f"{prefix}{at}": noise(size, f"{prefix}{at}") for at, size in enumerate(sizes)}
+    for key, body in bodies.items():
+        s3.put_object(Bucket="box", Key=key, Body=body, **options)
+    return bodies
+
+
+def put_all_kinds(server):
+    """Stores plain, encrypted, multipart and copied objects."""
+    s3 = client_of(server)
+    bodies = put(server, SIZES) | put(server, SIZES[4:], "secret", ServerSideEncryption="AES256")
+
+    target = {"Bucket": "box", "Key": "multipart"}
+    target["UploadId"] = s3.create_multipart_upload(**target)["UploadId"]
+    whole = noise(10 * MIB + 3, "multipart")
+    first = s3.upload_part(**target, PartNumber=1, Body=whole)
+    source = {"CopySource": "box/key9", "CopySourceRange": "bytes=70000-1700000"}
+    second = s3.upload_part_copy(**target, PartNumber=2, **source)["CopyPartResult"]
+    parts = [{"PartNumber": 1, "ETag": first["ETag"]}, {"PartNumber": 2, "ETag": second["ETag"]}]
+    s3.complete_multipart_upload(**target, MultipartUpload={"Parts": parts})
+    bodies["multipart"] = whole + bodies["key9"][70000:1700001]
+
+    s3.copy_object(Bucket="box", Key="copy", CopySource="box/key6")
+    return bodies | {"copy": bodies["key6"]}
+
+
+def check_with_ranges(server, bodies):
+    check(server, bodies)
+    s3, chance = client_of(server), random.Random(len(bodies))
+    for key, body in bodies.items():
+        first = chance.randrange(len(body))
+        last = chance.randrange(first, len(body))
+        assert body_of(s3, "box", key, Range=f"bytes={first}-{last}") == body[first : last + 1], key
+
+
+def ask(server, *words):
+    return json.loads(admin(server, *words, "--json"))
+
+
+def containers(server):
+    """Returns the containers that have blocks."""
+    listed = ask(server, "container", "list")["items"]
+    return [found for found in listed if any(it["block_count"] for it in found["replicas"])]
+
+
+def close_all(server):
+    for found in containers(server):
+        if found["state"] == "Open":
+            admin(server, "container", "close", str(found["container"]))
+
+
+def wait_for_code(server, code="rs-4-2"):
+    """Waits until all data is whole under this code, and no other replica is left."""
+
+    def is_coded():
+        found = containers(server)
+        is_whole = lambda it: (
+            (it["replication"], it["state"], it["health"]) == (code, "Closed", ["healthy"])
+            and [shard["shard"] for shard in it["replicas"] if shard["state"] == "valid"]
+            == list(range(len(it["replicas"])))
+        )
+        return found and all(map(is_whole, found)) and not ask(server, "repair")["deleting"]
+
+    wait_until(f"all data under {code}", is_coded, DEADLINE_S)
+
+
+def code_all(server, code="rs-4-2"):
+    close_all(server)
+    admin(server, "coding", "set", code)
+    wait_for_code(server, code)
+
+
+def shard_files(server, key):
+    """Returns the id of a key's first block, and the files of its container by shard."""
+    block = ask(server, "where", f"s3://box/{key}")["blocks"][0]
+    stored_as = ask(server, "container", "show", str(block["container"])).get("stored_as")
+    name = f"{stored_as or block['container']:016x}.container"
+    return block["local"], [pathlib.Path(shard["disk"]) / name for shard in block["replicas"]]
+
+
+def stored_bytes(server):
+    files = [path for disk in server.disks for path in disk.rglob("*.container")]
+    return sum(path.stat().st_blocks * 512 for path in files)
+
+
+def read_without(server, pairs, bodies):
+    server.stop()
+    for pair in pairs:
+        with unmounted(pair):
+            check_with_ranges(server.start(), bodies)
+            server.kill()
+    return server.start()
+
+
+def test_six_disks_code_long_bodies_at_once_and_the_rest_later(make_disk_server):
+    server = make_disk_server(6).start()
+    bodies = put_all_kinds(server)
+    code_of = lambda key: ask(server, "where", f"s3://box/{key}")["blocks"][0].get("code")
+    assert [code_of(key) for key in ("key7", "key8", "multipart")] == [None, "rs-4-2", "rs-4-2"]
+    check_with_ranges(server, bodies)
+
+    code_all(server)
+    check_with_ranges(server, bodies)
+    assert stored_bytes(server) < 1.6 * sum(map(len, bodies.values()))
+    assert "(shard 5)" in admin(server, "where", "s3://box/key7")
+    assert "That assumes rs-4-2" in server.status()["summary"]
+    [stored] = ask(server, "coding", "status")["stored"]
+    assert (stored["replication"], stored["disk_losses"]) == ("rs-4-2", 2)
+    server.check_log()
+    read_without(server, [server.disks[:2]], bodies)
+
+    # Space comes back, and empty containers go.
+    for key in bodies:
+        client_of(server).delete_object(Bucket="box", Key=key)
+    wait_until("the space", lambda: stored_bytes(server) < MIB, DEADLINE_S)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+def test_all_reads_without_each_pair_of_six_disks(make_disk_server):
+    server = make_disk_server(6, config={}).start()
+    bodies = put_all_kinds(server)
+    close_all(server)
+    admin(server, "coding", "set", "auto", "--wait")
+    wait_for_code(server)
+
+    pairs = list(itertools.combinations(server.disks, 2))
+    read_without(server, pairs, bodies)
+    print(f"{len(bodies)} objects read without each of {len(pairs)} pairs of disks")
+
+
+def pieces_in(path):
+    """Returns what a shard's file stores for each block, by docs/formats/container.md."""
+    data, offset, found = path.read_bytes(), 8192, {}
+    while offset < len(data):
+        if data[offset : offset + 8] == b"FzBlock1":
+            local, _, length = struct.unpack_from("<3Q", data, offset + 24)
+            found[local] = (offset + 64, data[offset + 64 : offset + 64 + length])
+        offset += 4096
+    return found
+
+
+def isa_l_parity(pieces, parity):
+    if not ctypes.util.find_library("isal"):
+        pytest.skip("this needs the package libisal2")
+    isal, count, length = ctypes.CDLL(ctypes.util.find_library("isal")), len(pieces), len(pieces[0])
+    matrix = ctypes.create_string_buffer((count + parity) * count)
+    tables = ctypes.create_string_buffer(32 * count * parity)
+    isal.gf_gen_cauchy1_matrix(matrix, count + parity, count)
+    isal.ec_init_tables(count, parity, ctypes.byref(matrix, count * count), tables)
+
+    inputs = (ctypes.c_char_p * count)(*(piece.ljust(length, b"\0") for piece in pieces))
+    outputs = [ctypes.create_string_buffer(length) for _ in range(parity)]
+    pointers = (ctypes.c_void_p * parity)(*map(ctypes.addressof, outputs))
+    isal.ec_encode_data(length, count, parity, tables, inputs, pointers)
+    return [output.raw for output in outputs]
+
+
+def test_parity_on_the_disks_is_that_of_isa_l(make_disk_server):
+    server = make_disk_server(6).start()
+    bodies = put(server, SIZES)
+
+    for data, parity in [(4, 2), (3, 3)]:
+        code_all(server, f"rs-{data}-{parity}")
+        for key, body in bodies.items():
+            chunks = -(-len(body) // CHUNK)
+            span = -(-chunks // data) * CHUNK
+            pieces = [body[at * span : (at + 1) * span] for at in range(data)]
+            local, files = shard_files(server, key)
+
+            for number, piece in enumerate(pieces + isa_l_parity(pieces, parity)):
+                _, stored = pieces_in(files[(number + local) % 6])[local]
+                assert stored[: -(4 * chunks + 16)] == piece, (key, number)
+
+
+def replace(server, disks):
+    lose(server, disks)
+    for disk in disks:
+        assert ferrozone("disk", "replace", disk).returncode == 0
+    wait_until("the new disks", lambda: not server.status()["disk_set"]["unused"], DEADLINE_S)
+    wait_until("the old ones' end", lambda: len(server.status()["datanodes"]) == 6, DEADLINE_S)
+
+
+def test_lost_disks_are_rebuilt_and_fail_no_upload(make_disk_server):
+    server = make_disk_server(6).start()
+    bodies = put_all_kinds(server)
+    code_all(server)
+
+    with Writers(server, clients=2, long_every=1) as writers:
+        writers.wait_for_more(3)
+        lose(server, server.disks[5:])
+        writers.wait_for_more(3)
+    assert writers.errors == []
+    assert "1 more disk" in ask(server, "coding", "status")["hold"]
+    assert ferrozone("disk", "replace", server.disks[5]).returncode == 0
+    server.wait_for_redundancy(server.disks, active=5)
+    code_all(server)
+
+    # Two at once. Afterwards only the three new disks and one old one are left to read from.
+    replace(server, server.disks[:2])
+    server.wait_for_redundancy(server.disks, active=5)
+    wait_for_code(server)
+    read_without(server, [server.disks[2:4]], bodies | writers.bodies)
+
+
+def damage(path, local, row=0):
+    offset, _ = pieces_in(path)[local]
+    flip(path, offset + row)
+
+
+def test_the_scrub_repairs_shards_from_each_other(make_disk_server):
+    server = make_disk_server(6).start()
+    bodies = put(server, [900_000, 2 * MIB])
+    code_all(server)
+
+    # Every shard is damaged, but no row of chunks more than twice.
+    intact = {}
+    for key in bodies:
+        local, files = shard_files(server, key)
+        for piece in range(6):
+            path = files[(piece + local) % 6]
+            intact[path] = (local, pieces_in(path)[local][1])
+            damage(path, local, [0, 1, 2, 0, 1, 2][piece] * CHUNK)
+    check_with_ranges(server, {"key0": bodies["key0"]})
+
+    admin(server, "scrub", "start")
+    is_repaired = lambda: all(pieces_in(at)[local][1] == it for at, (local, it) in intact.items())
+    wait_until("the repair", is_repaired, DEADLINE_S)
+    wait_for_code(server)
+    check(server, bodies)
+
+
+def test_too_many_losses_are_named_and_nothing_is_deleted(make_disk_server):
+    server = make_disk_server(6).start()
+    bodies = put(server, [2 * MIB, 2 * MIB])
+    code_all(server)
+    s3, (local, files) = client_of(server), shard_files(server, "key0")
+    named = lambda: " ".join(it["what"] for it in problems(server) if it["severity"] == "critical")
+
+    # The same row of three pieces is damaged.
+    hit = [files[(piece + local) % 6] for piece in (0, 1, 4)]
+    for path in hit:
+        damage(path, local)
+    assert read_outcome(s3, "key0") is None
+    assert read_outcome(s3, "key0", Range="bytes=1048576-") == bodies["key0"][MIB:]
+    wait_until("the key's name", lambda: "box/key0" in named(), DEADLINE_S)
+    assert "box/key1" not in named() and read_outcome(s3, "key1") == bodies["key1"]
+    for path in hit:
+        damage(path, local)
+    check(server, bodies)
+
+    # Three disks are away, of which one has no metadata.
+    voters = server.voters()[0]
+    away = sorted(server.disks, key=lambda disk: str(disk) in voters)[:3]
+    server.stop()
+    with unmounted(away):
+        s3 = client_of(server.start())
+        wait_until("the keys' names", lambda: "box/key0, box/key1" in named(), DEADLINE_S)
+        assert all(read_outcome(s3, key) in (None, body) for key, body in bodies.items())
+        server.stop()
+    check_with_ranges(server.start(), bodies)
+    wait_for_code(server)
+
+
+def test_a_code_is_refused_if_the_disks_cannot_hold_it(make_disk_server):
+    server = make_disk_server(4).start()
+    assert "rs-2-2 (auto)" in admin(server, "coding", "status")
+    refused = run(server, "coding", "set", "rs-6-3")
+    assert refused.returncode != 0 and "needs 9 disks, which is 5 more disks" in refused.stderr
+    assert "like rs-4-2" in run(server, "coding", "set", "rs-1-1").stderr
+
+    admin(server, "coding", "set", "off")
+    is_replicated = lambda: (
+        put(server, [MIB]) and "code" not in ask(server, "where", "s3://box/key0")["blocks"][0]
+    )
+    wait_until("replicas", is_replicated)
+
+
+@pytest.mark.slow
+def test_the_code_follows_a_store_that_grows_and_shrinks(make_disk_server):
+    server = make_disk_server(4).start()
+    bodies = put(server, SIZES)
+    code_all(server, "rs-2-2")
+    server.stop()
+
+    server.disks += [server.disks[0].with_name(f"d{number}") for number in (5, 6, 7)]
+    server.start().wait_for_redundancy(server.disks, active=5)
+    with Writers(server, clients=1, long_every=1) as writers:
+        writers.wait_for_more(2)
+        admin(server, "coding", "set", "auto", "--wait")
+        writers.wait_for_more(2)
+    bodies |= writers.bodies
+    assert writers.errors == []
+    code_all(server)
+
+    # Seven disks can spare one. Six cannot, unless the code is narrower.
+    admin(server, "datanode", "decommission", str(server.disks[0]), "--wait")
+    refused = run(server, "datanode", "decommission", str(server.disks[1]))
+    assert refused.returncode != 0 and "narrower code" in refused.stderr
+    code_all(server, "rs-3-2")
+    admin(server, "datanode", "decommission", str(server.disks[1]), "--wait")
+    wait_for_code(server, "rs-3-2")
+    check_with_ranges(server, bodies)
+    assert not [path for disk in server.disks[:2] for path in disk.rglob("*.container")]
+
+
+def test_a_download_goes_on_while_its_container_is_coded(make_disk_server):
+    server = make_disk_server(6).start()
+    admin(server, "coding", "set", "off")
+    body = put(server, [14 * MIB])["key0"]
+
+    download = client_of(server).get_object(Bucket="box", Key="key0")["Body"]
+    begun = download.read(CHUNK)
+    code_all(server)
+    begun += download.read(MIB)
+    code_all(server, "rs-3-3")
+    assert begun + download.read() == body
+
+
+@pytest.mark.parametrize("backup_has_container", [True, False])
+def test_a_restore_adopts_the_shards(make_disk_server, tmp_path, backup_has_container):
+    server = make_disk_server(6).start()
+    bodies = put(server, SIZES)
+    if backup_has_container:
+        close_all(server)
+    admin(server, "backup", str(tmp_path / "backup"))
+    put(server, SIZES[5:], "later")
+    code_all(server)
+    code_all(server, "rs-3-3")
+    server.stop()
+
+    words = ["cluster", "restore", tmp_path / "backup", "--data-dir", server.disks[1], "--replace"]
+    assert ferrozone(*words).returncode == 0
+    s3 = client_of(server.start())
+    is_read = lambda: all(read_outcome(s3, key) == body for key, body in bodies.items())
+    wait_until("the shards' adoption", is_read, DEADLINE_S)
+
+    admin(server, "confirm-restore")
+    wait_for_code(server, "rs-3-3")
+    is_reconciled = lambda: stored_bytes(server) < 2.3 * sum(map(len, bodies.values()))
+    admin(server, "reconcile", "start")
+    wait_until("the end of the later objects", is_reconciled, DEADLINE_S)
+    check_with_ranges(server, bodies)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+def test_three_nodes_survive_the_loss_of_a_node_and_a_disk(nodes):
+    ports = free_ports(3)
+    hosts = ",".join(f"127.0.0.1:{port + 2}" for port in ports)
+    words = ["--hosts", hosts, "--data-dir", "d{1...4}", "--out", nodes.out]
+    assert ferrozone("cluster", "init", *words).returncode == 0
+    a, b, c = (f"127.0.0.1-{port + 2}" for port in ports)
+    gateway = types.SimpleNamespace(endpoint=f"http://127.0.0.1:{ports[0]}")
+    nodes.start(a, b, c)
+    nodes.wait_for_one_voter_each()
+    wait_until("the code", lambda: ask(nodes, "coding", "status")["code"] == "rs-5-4")
+
+    bodies = put_all_kinds(gateway)
+    code_all(nodes, "rs-5-4")
+    [stored] = ask(nodes, "coding", "status")["stored"]
+    assert (stored["disk_losses"], stored["node_losses"]) == (4, 1)
+    admin(nodes, "workers", "pause", "repair")
+
+    nodes.kill(c)
+    spare = [disk for disk in (nodes.out / b).glob("d?") if not list(disk.glob("om*"))]
+    disk = max(spare, key=lambda disk: len(list(disk.rglob("*.container"))))
+    nodes.kill(b)
+    shutil.rmtree(disk)
+    nodes.start(b)
+    wait_until("a leader", lambda: read_outcome(client_of(gateway), "key0"), DEADLINE_S)
+    check_with_ranges(gateway, bodies)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+def test_a_gibibyte_takes_one_and_a_half(make_disk_server):
+    config = {"om": {"delete_grace": "0s", "deletion_interval": "1s"}}
+    server = make_disk_server(6, config=config).start()
+    s3, body = client_of(server), noise(8 * MIB, 1)
+    s3.create_bucket(Bucket="box")
+    for number in range(128):
+        s3.put_object(Bucket="box", Key=str(number), Body=body)
+    code_all(server)
+    whole = stored_bytes(server) / GIB
+    assert whole <= 1.55
+
+    for number in range(0, 128, 2):
+        s3.delete_object(Bucket="box", Key=str(number))
+    wait_until("the space", lambda: stored_bytes(server) <= 0.76 * GIB, DEADLINE_S)
+    print(f"1 GiB takes {whole:.3f} GiB, and half of it {stored_bytes(server) / GIB:.3f} GiB")
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(1800)
+@pytest.mark.parametrize("size", [MIB - 1, 8 * MIB])
+def test_six_disks_of_a_gibibyte_take_three(tmp_path, size):
+    with mounted_disks(tmp_path / "disks", 6, 1000, "1G") as disks:
+        config = {"metadata_dirs": [str(tmp_path / f"meta{number}") for number in range(3)]}
+        server = DiskServer(tmp_path / "server", disks, config)
+        try:
+            s3, body, retries = client_of(server.start()), noise(size, 1), []
+            s3.create_bucket(Bucket="box")
+
+            def is_stored(key):
+                try:
+                    return s3.put_object(Bucket="box", Key=key, Body=io.BytesIO(body))
+                except CLIENT_ERRORS as error:
+                    retries.append(error)
+
+            keys = [str(number) for number in range(-(-3 * GIB // size))]
+            store = lambda key: wait_until(f"room for {key}", lambda: is_stored(key), 120, 1)
+            with concurrent.futures.ThreadPoolExecutor(4) as pool:
+                list(pool.map(store, keys))
+            check(server, dict.fromkeys(keys[::7], body))
+            print(f"3 GiB in objects of {size} bytes, {len(retries)} retries")
+        finally:
+            server.end()
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(2400)
+def test_power_cuts_during_coding_lose_nothing(tmp_path):
+    chance, bodies = random.Random(1), {}
+    with mounted_disks(tmp_path / "disks", 6, 200, "4G") as disks:
+        server = DiskServer(tmp_path / "server", disks, AT_ONCE)
+        try:
+            client_of(server.start()).create_bucket(Bucket="box")
+            for cut in range(50):
+                # Each start closes the containers, so that those with replicas are converted.
+                bodies |= put(server, [chance.randrange(300_000, MIB)] * 3, f"cut{cut}-")
+                with Writers(server, clients=2, long_every=1) as writers:
+                    close_all(server)
+                    writers.wait_for_more(chance.randrange(1, 8))
+                    server.process.send_signal(signal.SIGSTOP)
+                    for disk in disks:
+                        cut_power(disk)
+                    server.kill()
+                for disk in disks:
+                    remount(disk)
+                bodies |= writers.bodies
+
+                # Shards of the last disk are lost now and then, and must be rebuilt.
+                if cut % 5 == 0:
+                    for path in sorted(disks[5].rglob("*.container"))[-12:]:
+                        path.unlink()
+                check(server.start(), writers.bodies)
+
+            close_all(server)
+            wait_for_code(server)
+            for disk in disks[:2]:
+                cut_power(disk)
+            check_with_ranges(server, bodies)
+            done = [server.log().count(it) for it in ("coded a container", "began to rebuild")]
+            assert all(done)
+            print(f"50 power cuts, {len(bodies)} objects, {done} conversions and rebuilds")
+        finally:
+            server.end()
+
+
+@pytest.mark.slow
+def test_slow_clients_do_not_keep_others_from_coding(make_disk_server):
+    # This memory holds one block with its parity.
+    config = merged(QUICK_REPAIR, {"s3": {"body_memory": "16MiB"}})
+    server = make_disk_server(6, config=config).start()
+    put(server, [MIB])
+    s3, body = client_of(server), noise(8 * MIB, 1)
+    url = urllib.parse.urlsplit(
+        s3.generate_presigned_url("put_object", {"Bucket": "box", "Key": "slow"})
+    )
+    slow = http.client.HTTPConnection(url.netloc)
+    slow.putrequest("PUT", f"{url.path}?{url.query}")
+    slow.putheader("Content-Length", len(body))
+    slow.endheaders(body[: 2 * MIB])
+    code_of = lambda key: ask(server, "where", f"s3://box/{key}")["blocks"][0].get("code")
+
+    # Others get replicas at first, and the memory once the client has proved slow.
+    bodies = put(server, [8 * MIB], "first")
+    time.sleep(2)
+    is_coded = lambda: bodies.update(put(server, [8 * MIB], "next")) or code_of("next0")
+    wait_until("a coded upload", is_coded, DEADLINE_S)
+    slow.send(body[2 * MIB :])
+    assert slow.getresponse().status == 200
+    check(server, bodies | {"slow": body})
+    assert code_of("slow") is None

@@ -418,6 +418,7 @@ def test_generated_credentials_survive_two_disks(make_disk_server):
 
 def test_five_disks_lose_two_at_once_and_then_a_third(make_disk_server):
     server = make_disk_server(5).start()
+    admin(server, "coding", "set", "off")
     bodies = fill(server, ServerSideEncryption="AES256")
 
     lose(server, server.disks[:2])
@@ -436,6 +437,7 @@ def test_five_disks_lose_two_at_once_and_then_a_third(make_disk_server):
 
 def test_a_spare_disk_takes_a_lost_voter(make_disk_server):
     server = make_disk_server(6).start()
+    admin(server, "coding", "set", "off")
     bodies = fill(server)
     assert not list(server.disks[5].glob("om*"))
 
@@ -452,6 +454,7 @@ def test_a_spare_disk_takes_a_lost_voter(make_disk_server):
 
 def test_voters_rise_with_a_fifth_disk_and_fall_without_it(make_disk_server):
     server = make_disk_server(4).start()
+    admin(server, "coding", "set", "off")
     bodies = fill(server)
     server.stop()
     first = server.disks[0]

@@ -146,8 +146,11 @@ def read_without(server, pairs, bodies):
 
 def test_six_disks_code_long_bodies_at_once_and_the_rest_later(make_disk_server):
     server = make_disk_server(6).start()
-    bodies = put_all_kinds(server)
     code_of = lambda key: ask(server, "where", f"s3://box/{key}")["blocks"][0].get("code")
+    # Uploads get replicas until all disks have registered.
+    is_coding = lambda: put(server, [MIB], "first") and code_of("first0") == "rs-4-2"
+    wait_until("a coded upload", is_coding, DEADLINE_S)
+    bodies = put_all_kinds(server) | {"first0": noise(MIB, "first0")}
     assert [code_of(key) for key in ("key7", "key8", "multipart")] == [None, "rs-4-2", "rs-4-2"]
     check_with_ranges(server, bodies)
 

@@ -524,7 +524,7 @@ def test_any_disk_may_fail_under_load_and_a_second_after_repair(server_on_volume
 @pytest.mark.parametrize("fault", FAULTS)
 def test_two_of_five_disks_may_fail_at_once_under_load(server_on_volumes, fault):
     server = server_on_volumes
-    assert "survives the loss of any two disks" in server.status()["summary"]
+    assert server.status()["summary"].startswith("Any two disks may fail")
     with Writers(server) as writers:
         writers.wait_for_more(60)
         for disk in server.disks[:2]:

@@ -172,6 +172,8 @@ def test_a_pause_survives_the_death_of_the_leader(cluster):
 
 @pytest.mark.slow
 def test_paused_repair_copies_nothing_and_a_dead_node_is_unknown(cluster):
+    # With shards on all four datanodes, none would be left to rebuild on.
+    admin(cluster, "coding", "set", "off")
     admin(cluster, "workers", "pause", "repair")
     free_a_block(cluster)
     holder = next(each["node"] for each in status(cluster)["datanodes"] if each["containers"])

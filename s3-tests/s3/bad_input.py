@@ -220,7 +220,8 @@ SIGNATURES = [
     ),
     Row(
         "scope of another day",
-        changed_authorization(f"/{now():%Y%m%d}/", "/20010101/"),
+        # The day can change while the tests run.
+        lambda t: changed_authorization(f"/{now():%Y%m%d}/", "/20010101/")(t),
         [MALFORMED_AUTHORIZATION, MISMATCH, DENIED],
     ),
     Row(

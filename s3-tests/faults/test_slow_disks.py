@@ -20,7 +20,7 @@ import pytest
 from harness.admin import admin, is_healthy
 from harness.clients import body_of, client_of, pattern
 from harness.cluster import Cluster
-from harness.disks import mounted_disks, signal_disk
+from harness.disks import cut_power, mounted_disks, signal_disk
 from harness.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
@@ -180,6 +180,31 @@ def test_a_sick_disk_is_avoided(make_cluster, datanodes, fault):
     is_tried_again = datanodes == 3 and fault == signal.SIGUSR1
     assert set(uploads.errors) <= ({"SlowDown"} if is_tried_again else set())
     check_all(cluster, uploads.keys[-8:])
+
+
+@pytest.mark.parametrize("fault", ["dies", "hangs", "slows"])
+def test_a_sick_disk_fails_no_coded_upload(make_cluster, fault):
+    cluster = make_cluster(6, 16)
+    admin(cluster, "coding", "set", "rs-4-2")
+
+    def is_coded():
+        where = admin(cluster, "where", f"s3://box/{uploads.keys[-1]}", "--json")
+        return json.loads(where)["blocks"][0].get("code") == "rs-4-2"
+
+    with Uploads(cluster, 16) as uploads:
+        wait_until("a coded upload", lambda: uploads.keys and is_coded(), 60, pause_s=1)
+        uploads.wait_for_more(16)
+
+        began, before = time.monotonic(), len(uploads.keys)
+        if fault == "dies":
+            cut_power(cluster.disks[0])
+        else:
+            signal_disk(cluster.disks[0], signal.SIGSTOP if fault == "hangs" else signal.SIGUSR1)
+        uploads.wait_for_more(48)
+        print(f"{48 * 8 / (time.monotonic() - began):.1f} MiB/s after the fault")
+
+    assert not uploads.errors
+    check_all(cluster, uploads.keys[before - 4 : before + 20])
 
 
 def test_writes_use_all_disks_equally(make_cluster):

@@ -27,6 +27,11 @@ impl S3Address {
         Self { bucket: bucket.to_owned(), key: key.to_owned() }
     }
 
+    /// Returns it as the crate `mirror` takes it.
+    pub(crate) fn location(&self) -> mirror::Location<'_> {
+        mirror::Location { bucket: &self.bucket, key: &self.key }
+    }
+
     /// Returns the bucket, or an error if a key is named.
     pub(crate) fn require_bucket(&self) -> anyhow::Result<&str> {
         if !self.key.is_empty() {

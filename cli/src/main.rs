@@ -67,6 +67,8 @@ enum Command {
     Sync(s3::SyncArgs),
     /// Bring buckets over from another S3 server, with all versions.
     Mirror(s3::MirrorArgs),
+    /// Print the changes of a bucket as they happen.
+    Watch(s3::WatchArgs),
     /// Print an object.
     Cat(s3::CatArgs),
     /// Delete an object, or a folder with all objects in it.
@@ -123,6 +125,7 @@ fn main() -> ExitCode {
         Command::Mv(args) => run_async(s3::mv(args)),
         Command::Sync(args) => run_async(s3::sync(args)),
         Command::Mirror(args) => run_async(s3::mirror(args)),
+        Command::Watch(args) => run_async(s3::watch(args)),
         Command::Cat(args) => run_async(s3::cat(args)),
         Command::Rm(args) => run_async(s3::rm(args)),
         Command::Undelete(args) => run_async(s3::undelete(args)),

@@ -147,8 +147,10 @@ fn start_logging(config: &Config) -> anyhow::Result<()> {
     let given = std::env::var("RUST_LOG").or_else(|_| std::env::var("FERROZONE_LOG"));
     let filter = given.unwrap_or_else(|_| config.log.clone());
     // rustls warns of every client that names the server by its address, which is no fault. A
-    // filter for it that is given counts.
-    let filter = tracing_subscriber::EnvFilter::try_new(format!("rustls=error,{filter}"))
+    // broker's client logs each failed attempt, which status shows. A filter for them that is given
+    // counts.
+    let quiet = "rustls=error,async_nats=off,rskafka=off";
+    let filter = tracing_subscriber::EnvFilter::try_new(format!("{quiet},{filter}"))
         .with_context(|| format!("log filter {filter:?}"))
         .context(SetupError)?;
 

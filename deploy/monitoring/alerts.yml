@@ -200,6 +200,40 @@ groups:
             "ferrozone admin scrub status" shows whether the scrub is paused or too slow.
           runbook: docs/operations.md#scrub
 
+      - alert: FerrozoneTargetFailing
+        expr: max by (job, namespace, target) (ferrozone_target_failing) == 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: Deliveries to the target {{ $labels.target }} fail.
+          description: >-
+            "ferrozone admin target list" shows the last error. Changes wait until it works again.
+          runbook: docs/events.md#when-a-target-fails
+
+      - alert: FerrozoneTargetBehind
+        expr: max by (job, namespace, target) (ferrozone_target_lag_seconds) > 900
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A change has waited for the target {{ $labels.target }} for over 15 minutes.
+          description: Look at the target's speed and its limit of bandwidth.
+          runbook: docs/events.md#when-a-target-fails
+
+      - alert: FerrozoneTargetIncomplete
+        expr: |
+          max by (job, namespace, target)
+            (ferrozone_target_failures + ferrozone_target_dropped_events) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Events or replicas for the target {{ $labels.target }} were given up or dropped.
+          description: >-
+            "ferrozone admin target failures" lists them, and "retry" sends them again.
+          runbook: docs/events.md#when-a-target-fails
+
       - alert: FerrozoneCertificateExpiring
         expr: ferrozone_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         for: 15m

@@ -31,9 +31,9 @@ use crate::bucket::config::tagging::TAGGING;
 use crate::bucket::config::website::WEBSITE;
 use crate::bucket::config::{
     self, cors, lifecycle, logging, object_lock, ownership_controls, policy, public_access_block,
-    versioning,
+    subscriptions, versioning,
 };
-use crate::bucket::{acl, basics, list_buckets, list_objects, list_uploads, list_versions};
+use crate::bucket::{acl, basics, list_buckets, list_objects, list_uploads, list_versions, watch};
 use crate::config::GatewayConfig;
 use crate::identity;
 use crate::object::{copy, delete, get, list_parts, parts, post, put, settings, uploads};
@@ -265,8 +265,8 @@ const ROUTES: &[Route] = routes! {
         PUT => PutObject
             [PutObject (GetObject if ComparesEtag) (PutObjectAcl if SetsAcl)
              (PutObjectTagging if SetsTags) (PutObjectRetention if SetsRetention)
-             (PutObjectLegalHold if SetsLegalHold)]
-            {Condition Class Redirect Lock Tags Acl Encryption Modified}
+             (PutObjectLegalHold if SetsLegalHold) (ReplicateObject if Replicates)]
+            {Condition Class Redirect Lock Tags Acl Encryption Modified Replica}
             put::put_object;
         DELETE => DeleteObject
             [DeleteObject (GetObject if ComparesEtag) (BypassGovernanceRetention if Bypasses)]
@@ -298,6 +298,10 @@ const ROUTES: &[Route] = routes! {
             );
         PUT => PutBucketAnalyticsConfiguration [PutAnalyticsConfiguration] not_built;
         DELETE => DeleteBucketAnalyticsConfiguration [PutAnalyticsConfiguration] not_built;
+    }
+    // S3 does not have this operation.
+    Bucket "changes" {
+        GET => WatchChanges [ListBucket] {Listing} watch::watch_changes;
     }
     Bucket "cors" {
         GET => GetBucketCors [GetBucketCORS] config::get(&CORS);
@@ -392,8 +396,9 @@ const ROUTES: &[Route] = routes! {
     }
     Bucket "notification" {
         GET => GetBucketNotificationConfiguration [GetBucketNotification]
-            config::default("NotificationConfiguration", "");
-        PUT => PutBucketNotificationConfiguration [PutBucketNotification] not_built;
+            subscriptions::get_notification;
+        PUT => PutBucketNotificationConfiguration [PutBucketNotification]
+            subscriptions::put_notification;
     }
     Bucket "object-lock" {
         GET => GetObjectLockConfiguration [GetBucketObjectLockConfiguration] object_lock::get;
@@ -419,13 +424,10 @@ const ROUTES: &[Route] = routes! {
         DELETE => DeletePublicAccessBlock [PutBucketPublicAccessBlock] public_access_block::delete;
     }
     Bucket "replication" {
-        GET => GetBucketReplication [GetReplicationConfiguration]
-            config::missing(
-                "ReplicationConfigurationNotFoundError",
-                "The replication configuration was not found"
-            );
-        PUT => PutBucketReplication [PutReplicationConfiguration] not_built;
-        DELETE => DeleteBucketReplication [PutReplicationConfiguration] not_built;
+        GET => GetBucketReplication [GetReplicationConfiguration] subscriptions::get_replication;
+        PUT => PutBucketReplication [PutReplicationConfiguration] subscriptions::put_replication;
+        DELETE => DeleteBucketReplication [PutReplicationConfiguration]
+            subscriptions::delete_replication;
     }
     Bucket "requestPayment" {
         GET => GetBucketRequestPayment [GetBucketRequestPayment]
@@ -521,8 +523,9 @@ const ROUTES: &[Route] = routes! {
     Object "uploads" {
         POST => CreateMultipartUpload
             [PutObject (PutObjectAcl if SetsAcl) (PutObjectTagging if SetsTags)
-             (PutObjectRetention if SetsRetention) (PutObjectLegalHold if SetsLegalHold)]
-            {Class Redirect Lock Tags Acl Encryption}
+             (PutObjectRetention if SetsRetention) (PutObjectLegalHold if SetsLegalHold)
+                (ReplicateObject if Replicates)]
+            {Class Redirect Lock Tags Acl Encryption Replica}
             uploads::create_multipart_upload, partial;
     }
 };

@@ -54,7 +54,10 @@ pub struct OmConfig {
     pub retire_interval_ms: u64,
     /// The pause between two passes of reconciliation.
     pub reconciliation_interval_ms: u64,
-    /// The length of a day in lifecycle rules. Only tests shorten it.
+    /// Maximum number of changes in the journal of a bucket. A journal gets it when its rules are
+    /// set or its watch is renewed.
+    pub journal_changes_max: u64,
+    /// The length of a day in lifecycle rules and watches. Only tests shorten it.
     pub lifecycle_day: Day,
     /// The storage classes whose objects have one replica, as gateways know them. Lifecycle rules
     /// move objects from one of them only to another, because nothing would make the replicas that
@@ -97,6 +100,7 @@ impl OmConfig {
             // An empty container costs little, because the space of its blocks is already freed.
             retire_interval_ms: 30_000,
             reconciliation_interval_ms: 24 * HOUR_MS,
+            journal_changes_max: 1_000_000,
             lifecycle_day: Day::REAL,
             single_replica_classes: vec![StorageClass::ReducedRedundancy],
             default_replication: Replication::One,

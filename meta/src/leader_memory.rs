@@ -26,6 +26,7 @@ use wire::limits::BLOCK_TOKEN_LIFE_MS;
 use wire::scm::{BlockListRequest, LocateContainers};
 use wire::status::{Failure, Status};
 
+use crate::claims::TargetClaims;
 use crate::locations::LocationCache;
 use crate::state::Lent;
 use crate::state::schema::LeaseRow;
@@ -74,6 +75,8 @@ pub(crate) struct LeaderMemory {
     damaged: Mutex<BTreeSet<(&'static str, Vec<u8>)>>,
     /// What the lifecycle worker remembers.
     pub(crate) lifecycle: Mutex<LifecycleMemory>,
+    /// Which gateway delivers to which target.
+    pub(crate) claims: Mutex<TargetClaims>,
     /// What the reconciliation shares with operators.
     pub(crate) reconciliation: ReconciliationMemory,
     /// Whether a datanode is short of space, as SCM last reported.
@@ -143,6 +146,7 @@ impl LeaderMemory {
             leasing: tokio::sync::Mutex::default(),
             damaged: Mutex::default(),
             lifecycle: Mutex::default(),
+            claims: Mutex::default(),
             reconciliation: ReconciliationMemory::default(),
             is_space_short: AtomicBool::new(false),
             coding: Mutex::default(),

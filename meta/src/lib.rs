@@ -30,6 +30,7 @@
 //! them; OM refuses decisions that are based on outdated configuration).
 
 mod calls;
+mod claims;
 mod config;
 mod error;
 pub mod inspect;

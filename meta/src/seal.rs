@@ -5,7 +5,8 @@
 //! is bound to the name of its access key, so it cannot be decrypted if it is moved to another row.
 //! The nonce is chosen before the command is logged, and is part of the command.
 //!
-//! A session token is encrypted in the same way, and bound to its temporary access key.
+//! A session token is encrypted in the same way, and bound to its temporary access key. So is the
+//! secret of a target, which gateways get because they call it.
 //!
 //! Not here: verifying requests (gateway and `auth`).
 
@@ -33,6 +34,9 @@ const MATERIAL_PURPOSE: &[u8] = b"ferrozone om seal of encryption keys 1";
 /// The same for session tokens.
 const TOKEN_PURPOSE: &[u8] = b"ferrozone om seal of session tokens 1";
 
+/// The same for the secrets of targets.
+const TARGET_PURPOSE: &[u8] = b"ferrozone om seal of targets 1";
+
 /// Encrypts and decrypts secrets.
 pub(crate) struct Sealer {
     cipher: ChaCha20Poly1305,
@@ -40,6 +44,8 @@ pub(crate) struct Sealer {
     material: XChaCha20Poly1305,
     /// Encrypts session tokens.
     tokens: XChaCha20Poly1305,
+    /// Encrypts the secrets of targets.
+    targets: XChaCha20Poly1305,
 }
 
 /// A nonce that is long enough to be drawn at random any number of times.
@@ -53,7 +59,20 @@ impl Sealer {
             cipher: chacha20poly1305::KeyInit::new(&key.into()),
             material: chacha20poly1305::KeyInit::new(&material.into()),
             tokens: chacha20poly1305::KeyInit::new(&hmac_sha256(cluster_key, TOKEN_PURPOSE).into()),
+            targets: chacha20poly1305::KeyInit::new(
+                &hmac_sha256(cluster_key, TARGET_PURPOSE).into(),
+            ),
         }
+    }
+
+    /// Encrypts the secret of the target with this name.
+    pub(crate) fn seal_target_secret(&self, name: &str, secret: &Secret) -> ByteBuf {
+        encrypt(&self.targets, name, secret.0.as_bytes(), wire::random::array()).into()
+    }
+
+    /// Returns the secret of a target. None if it was encrypted under another cluster key.
+    pub(crate) fn open_target_secret(&self, name: &str, sealed: &ByteBuf) -> Option<Secret> {
+        String::from_utf8(decrypt_bytes(&self.targets, name, sealed)?.to_vec()).ok().map(Secret)
     }
 
     /// Returns the session token for a temporary access key.

@@ -27,10 +27,12 @@ use platform::watch;
 use wire::clock;
 use wire::group::MemberRole;
 use wire::host::HostPort;
+use wire::ids::BucketId;
 use wire::limits::{BLOCK_TOKEN_LIFE_MS, CLOCK_SKEW_MS};
 use wire::status::{Failure, Status};
 use wire::worker::{OM_STATE_WORKER, WorkerStatus};
 
+use crate::claims::ChangeSignals;
 use crate::config::{DELETE_GRACE_DEFAULT_MS, OmConfig};
 use crate::error::{self, OmError};
 use crate::leader;
@@ -65,6 +67,7 @@ pub struct Om {
     leader_task: LeaderTask,
     lock_clock: Arc<LockClock>,
     clock_keeper: lock_clock::ClockFileKeeper,
+    change_signals: ChangeSignals,
 }
 
 /// The status of OM, for operators.
@@ -95,6 +98,8 @@ struct EncodedCommand {
     bytes: Bytes,
     priority: Priority,
     started_ns: u64,
+    /// The bucket to whose journal it may add changes.
+    journal: Option<BucketId>,
 }
 
 pub(crate) fn group_config(config: &OmConfig) -> GroupConfig {
@@ -151,6 +156,7 @@ impl Om {
             leader_task: LeaderTask::default(),
             lock_clock,
             clock_keeper: lock_clock::ClockFileKeeper::default(),
+            change_signals: ChangeSignals::default(),
             group,
             config,
         });
@@ -222,6 +228,10 @@ impl Om {
 
     pub(crate) fn config(&self) -> &OmConfig {
         &self.config
+    }
+
+    pub(crate) fn change_signals(&self) -> &ChangeSignals {
+        &self.change_signals
     }
 
     pub(crate) fn sealer(&self) -> &Sealer {
@@ -385,13 +395,19 @@ impl Om {
         let started_ns = clock::steady_ns();
         let stamp =
             self.lock_clock.stamp(started_ns, command.commits_key(), || self.has_peer_clocks());
-        EncodedCommand { bytes: command.encode(stamp), priority, started_ns }
+        EncodedCommand {
+            bytes: command.encode(stamp),
+            priority,
+            started_ns,
+            journal: command.journal(),
+        }
     }
 
     async fn replicate<O: Output>(&self, proposal: EncodedCommand) -> Result<O, CallError> {
-        let EncodedCommand { bytes, priority, started_ns } = proposal;
+        let EncodedCommand { bytes, priority, started_ns, journal } = proposal;
         let reply = self.group.propose_with(bytes, priority).await;
         let reply = reply.map_err(|error| self.propose_error(error))?;
+        journal.inspect(|bucket| self.change_signals.wake(*bucket));
         self.metrics.command_seconds.record((clock::steady_ns() - started_ns) as f64 / 1e9);
 
         match reply {

@@ -171,6 +171,7 @@ pub(crate) fn om_config(
         open_key_expire_after_ms: config.om.open_key_expire_after.as_ms(),
         open_key_scan_interval_ms: config.om.open_key_scan_interval.as_ms(),
         deletion_interval_ms: config.om.deletion_interval.as_ms(),
+        journal_changes_max: config.om.journal_changes_max,
         lifecycle_day,
         single_replica_classes: config.single_replica_classes()?,
         block_bytes_max: block_bytes_max(config),

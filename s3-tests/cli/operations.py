@@ -37,6 +37,8 @@ RUNS = [
     ["operations.md"],
     ["disks.md"],
     ["erasure-coding.md"],
+    ["events.md"],
+    ["replication.md", "first-site-is-gone.md"],
     ["cli.md"],
     ["tutorial.md", "clients.md", "access.md"],
 ]

@@ -58,6 +58,7 @@ ARGUMENTS = {
     "sh bucket setquota": ["s3://photos", "--space-quota", "1GiB"],
     "admin account quota": ["a", "--clear"],
     "admin coding set": ["off"],
+    "admin target set": ["t", "nats://host/subject"],
     "bench": ["--bucket", "s3://photos"],
 }
 

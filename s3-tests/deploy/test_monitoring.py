@@ -59,6 +59,12 @@ CASES = {
     "OutOfSpace": ("ferrozone_out_of_space{}", 1, 0),
     "MetadataDiskFull": (f"ferrozone_voter_disk_full{{{VOTER}}}", 1, 0),
     "ScrubOverdue": (f"ferrozone_disk_scrub_overdue{{{DISK}}}", 1, 0),
+    "TargetFailing": ('ferrozone_target_failing{target="t"}', 1, 0),
+    "TargetBehind": ('ferrozone_target_lag_seconds{target="t"}', 901, 899),
+    "TargetIncomplete": (
+        'ferrozone_target_failures{target="t"}',
+        *(1, 0, ('ferrozone_target_dropped_events{target="t"}', 0)),
+    ),
     "CertificateExpiring": (
         'ferrozone_certificate_expiry_timestamp_seconds{port="s3"}',
         *(13 * 86400, 15 * 86400),

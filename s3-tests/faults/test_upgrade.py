@@ -25,7 +25,7 @@ from harness.waiting import wait_until
 
 DIRECTORIES = pathlib.Path(__file__).with_name("directories")
 # The feature level of each directory.
-RELEASES = {"0.0.0": 1, "0.1.0": 2, "0.2.0": 3}
+RELEASES = {"0.0.0": 1, "0.1.0": 2, "0.2.0": 3, "0.3.0": 4}
 NEWEST_LEVEL = max(RELEASES.values())
 KEPT_CONFIG = merged(SMALL_SIZES, {"node": {"name": "kept"}})
 PREVIOUS = os.environ.get("FERROZONE_PREVIOUS_BIN")

@@ -354,6 +354,7 @@ def admin_requests(root):
         "SetDefaultReplication": {"bucket": bucket, "replication": "One"},
         "SetFailureDomain": {"domain": "rack"},
         "SetCoding": {"choice": "auto"},
+        "SetTarget": {"name": fresh_name(), "settings": {"kind": "nats", "url": "nats://host/s"}},
     }
 
     requests = {}

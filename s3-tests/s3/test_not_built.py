@@ -37,28 +37,7 @@ def test_requester_pays_is_off(raw, bucket):
     assert (answer.status, b"<Payer>BucketOwner</Payer>" in answer.body) == (200, True)
 
 
-@pytest.mark.parametrize(
-    "name",
-    [
-        *(
-            name
-            for name in UNSET
-            if name
-            not in (
-                "policy",
-                "tagging",
-                "object-lock",
-                "cors",
-                "website",
-                "lifecycle",
-                "encryption",
-            )
-        ),
-        "accelerate",
-        "notification",
-        "requestPayment",
-    ],
-)
+@pytest.mark.parametrize("name", ["accelerate", "requestPayment"])
 def test_settings_cannot_be_put_yet(raw, s3, bucket, name):
     body = b"<x/>"
     answer = raw.request("PUT", f"/{bucket}?{name}=", [("Content-MD5", md5(body))], body)

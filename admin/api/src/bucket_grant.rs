@@ -24,6 +24,8 @@ pub enum BucketRight {
     Write,
     /// Delete them. In a versioned bucket their versions stay.
     Delete,
+    /// All that replication needs at its target. It cannot remove a version.
+    Replicate,
 }
 
 /// What an app may do in a bucket.
@@ -48,7 +50,7 @@ impl BucketGrant {
             serde_json::from_value(statement["Sid"].as_str()?.to_lowercase().into()).ok()
         };
         let mut allow: Vec<BucketRight> = statements.iter().filter_map(right).collect();
-        if allow.contains(&BucketRight::Read) {
+        if allow.contains(&BucketRight::Read) || allow.contains(&BucketRight::Replicate) {
             allow.retain(|right| *right != BucketRight::List);
         }
 
@@ -109,11 +111,14 @@ impl BucketGrant {
         if has(BucketRight::Write) && self.prefix.is_empty() {
             on_bucket.push("s3:ListBucketMultipartUploads");
         }
+        if has(BucketRight::Replicate) {
+            on_bucket.extend(["s3:GetBucketVersioning", "s3:GetBucketObjectLockConfiguration"]);
+        }
         let mut statements = vec![
             json!({"Sid": "Bucket", "Effect": "Allow", "Action": on_bucket, "Resource": bucket}),
         ];
 
-        if has(BucketRight::List) || has(BucketRight::Read) {
+        if has(BucketRight::List) || has(BucketRight::Read) || has(BucketRight::Replicate) {
             let mut statement = json!({
                 "Sid": "List",
                 "Effect": "Allow",
@@ -126,7 +131,7 @@ impl BucketGrant {
             statements.push(statement);
         }
 
-        let on_objects: [(_, _, &[&str]); 3] = [
+        let on_objects: [(_, _, &[&str]); 4] = [
             (
                 BucketRight::Read,
                 "Read",
@@ -150,6 +155,25 @@ impl BucketGrant {
                 ],
             ),
             (BucketRight::Delete, "Delete", &["s3:DeleteObject"]),
+            (
+                BucketRight::Replicate,
+                "Replicate",
+                &[
+                    "s3:AbortMultipartUpload",
+                    "s3:DeleteObject",
+                    "s3:GetObject",
+                    "s3:GetObjectLegalHold",
+                    "s3:GetObjectRetention",
+                    "s3:GetObjectVersion",
+                    "s3:GetObjectVersionTagging",
+                    "s3:PutObject",
+                    "s3:PutObjectLegalHold",
+                    "s3:PutObjectRetention",
+                    "s3:PutObjectTagging",
+                    "s3:PutObjectVersionTagging",
+                    "s3:ReplicateObject",
+                ],
+            ),
         ];
         let objects = format!("{bucket}/{keys}");
         for (_, sid, actions) in on_objects.into_iter().filter(|(right, ..)| has(*right)) {
@@ -170,6 +194,7 @@ impl fmt::Display for BucketGrant {
             ("read", has(BucketRight::Read)),
             ("write", has(BucketRight::Write)),
             ("delete", has(BucketRight::Delete)),
+            ("replicate to", has(BucketRight::Replicate)),
         ];
         let verbs: Vec<_> = verbs.iter().filter(|(_, has)| *has).map(|(verb, _)| *verb).collect();
         match verbs.as_slice() {

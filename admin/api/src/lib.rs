@@ -20,6 +20,7 @@ mod scm;
 mod scrub;
 pub mod signature;
 mod status;
+mod target;
 mod upgrade;
 mod workers;
 
@@ -35,5 +36,6 @@ pub use om::*;
 pub use scm::*;
 pub use scrub::*;
 pub use status::*;
+pub use target::*;
 pub use upgrade::*;
 pub use workers::*;

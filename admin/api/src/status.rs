@@ -6,6 +6,7 @@ use http::Method;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wire::group::GroupInfo;
+use wire::om::TargetInfo;
 use wire::operator::{
     CodingInfo, DamagedKeyDeleted, DamagedRows, DatanodeInfo, DeleteDamagedKey, OmOverview,
     RepairInfo, ScmOverview,
@@ -89,6 +90,9 @@ pub struct ClusterStatus {
     /// The erasure code, and how data is stored.
     #[serde(default)]
     pub coding: Option<CodingInfo>,
+    /// The targets of events and replication.
+    #[serde(default)]
+    pub targets: Vec<TargetInfo>,
 }
 
 /// What a server with several disks knows about them.

@@ -54,7 +54,10 @@ pub(crate) fn routes() -> Vec<Route> {
 }
 
 /// Finds an account by one of its ids or by its name. None: the first account.
-async fn find_account(context: &AdminContext, name: Option<&str>) -> ApiResult<UserInfo> {
+pub(crate) async fn find_account(
+    context: &AdminContext,
+    name: Option<&str>,
+) -> ApiResult<UserInfo> {
     let name = name.unwrap_or(&context.root_user.0);
     let names = vec![UserName::Principal(name.to_owned()), UserName::DisplayName(name.to_owned())];
     let found = context.om(om::FindUsers { names }).await?.into_iter().flatten().next();

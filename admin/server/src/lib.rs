@@ -16,6 +16,7 @@
 //! * `restore`: reconciliation, the confirmation of a restore, and warnings about backups.
 //! * `scrub`: starts a scrub, and shows when each disk was last verified.
 //! * `status`: lists the cluster's problems first, with advice.
+//! * `target`: the targets of events and replication, and the warnings about them.
 //! * `tolerance`: what may fail, how much space is usable, and the problems of a server's disks.
 //! * `upgrade`: the programs of all nodes, and the finalization of an upgrade.
 //! * `workers`: lists, pauses and resumes the background workers of all nodes.
@@ -56,6 +57,7 @@ mod scm;
 mod scrub;
 mod signature;
 mod status;
+mod target;
 mod tolerance;
 mod upgrade;
 mod wording;
@@ -90,6 +92,7 @@ fn all_routes() -> impl Iterator<Item = routes::Route> {
         scm::routes(),
         scrub::routes(),
         status::routes(),
+        target::routes(),
         workers::routes(),
         upgrade::routes(),
     ]

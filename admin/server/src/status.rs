@@ -19,6 +19,7 @@ use wire::block::Replication;
 use wire::clock::{self, UnixMs};
 use wire::erasure::GetCoding;
 use wire::group::{GroupInfo, MemberRole};
+use wire::om::{ListTargets, TargetInfo};
 use wire::operator::{
     DamagedRow, DatanodeInfo, GetLifecyclePaused, GetOmOverview, GetRepair, GetScmOverview,
     ListDatanodes, LivenessInfo, OmOverview, OperationalInfo, Redundancy, RepairInfo,
@@ -34,6 +35,7 @@ use crate::group;
 use crate::protection;
 use crate::restore;
 use crate::routes::Route;
+use crate::target;
 use crate::tolerance;
 use crate::upgrade;
 use crate::wording::{size, warning};
@@ -69,6 +71,7 @@ pub(crate) async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<Clust
     let scm_group = with_timeout(group::info(context, Service::Scm));
     let scm_group = join(scm_group, with_timeout(context.scm(ListWorkers {})));
     let om = with_timeout(context.om(GetOmOverview {}));
+    let om = join(with_timeout(list_targets(context)), om);
     let scm = with_timeout(context.scm(GetScmOverview {}));
     // An SCM from before 0.2.0 does not know this call.
     let scm = join(with_timeout(context.scm(GetCoding {})), scm);
@@ -83,9 +86,12 @@ pub(crate) async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<Clust
         join!(join(om_group, scm_group), om, scm, datanodes, repair, paused, lifecycle, damage);
     let ((lifecycle, restore), (paused, upgrade), (coding, scm)) = (lifecycle, paused, scm);
 
+    let (targets, om) = om;
+
     let mut problems = unresponsive_services(&[
         ("om", om_group.as_ref().err()),
         ("om", om.as_ref().err()),
+        ("om", targets.as_ref().err()),
         ("scm", scm_group.as_ref().err()),
         ("scm", scm.as_ref().err()),
         ("scm", datanodes.as_ref().err()),
@@ -131,6 +137,9 @@ pub(crate) async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<Clust
     let groups = om_group.iter().chain(&scm_group);
     problems.extend(protection::problems(groups, &workers.unwrap_or_default()));
 
+    let targets = targets.unwrap_or_default();
+    problems.extend(target::problems(&targets));
+
     let paused = paused.unwrap_or_default();
     problems.extend(paused.iter().map(|name| paused_worker(name)));
     if lifecycle == Ok(true) {
@@ -149,8 +158,14 @@ pub(crate) async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<Clust
         summary: String::new(),
         disk_set: context.disk_set(),
         coding: coding.ok(),
+        targets,
     };
     Ok(diagnose(status, &paused, clock::now_ms(), context.disk_full_percent))
+}
+
+/// An OM from before 0.3.0 does not know the call, and has no targets.
+async fn list_targets(context: &AdminContext) -> ApiResult<Vec<TargetInfo>> {
+    Ok(upgrade::unless_unknown(context.om(ListTargets {}).await)?.unwrap_or_default())
 }
 
 async fn with_timeout<T>(call: impl Future<Output = Result<T, ApiError>>) -> Result<T, String> {
@@ -782,6 +797,7 @@ pub(crate) mod tests {
             summary: String::new(),
             disk_set: None,
             coding: Default::default(),
+            targets: Vec::new(),
         }
     }
 

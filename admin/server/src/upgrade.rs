@@ -1,8 +1,8 @@
 //! Routes for upgrades without a stop. They compare the nodes that the cluster should have with the
 //! processes that report to SCM.
 //!
-//! Invariant: a level is raised only if every voter, learner, datanode and gateway has just reported
-//! that it supports it.
+//! Invariant: a level is raised only if every voter, learner, datanode and gateway has just
+//! reported that it supports it.
 //!
 //! Not here: the reasons (docs/design/0041).
 
@@ -79,8 +79,8 @@ async fn levels(context: &AdminContext) -> ApiResult<(FeatureLevel, FeatureLevel
     Ok((om.unwrap_or_default(), scm.unwrap_or_default()))
 }
 
-/// Returns `None` if a program from before 0.1.0 has refused a read that it does not know.
-fn unless_unknown<T>(outcome: ApiResult<T>) -> ApiResult<Option<T>> {
+/// Returns `None` if an older program has refused a read that it does not know.
+pub(crate) fn unless_unknown<T>(outcome: ApiResult<T>) -> ApiResult<Option<T>> {
     match outcome {
         Err(ApiError::Conflict(_)) => Ok(None),
         outcome => outcome.map(Some),

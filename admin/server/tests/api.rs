@@ -184,6 +184,15 @@ impl OmService for FakeServices {
         use OmRequest as Q;
 
         Ok(match request {
+            Q::ListTargets(_) => {
+                let settings = serde_json::json!({"kind": "nats", "url": "nats://host/s"});
+                let target =
+                    serde_json::json!({"name": "t", "settings": settings, "subscriptions": []});
+                OmReply::ListTargets(vec![serde_json::from_value(target).unwrap()])
+            }
+            Q::GetTarget(_) => OmReply::GetTarget(None),
+            Q::PutTarget(_) => OmReply::PutTarget(()),
+            Q::ChangeTarget(_) => OmReply::ChangeTarget(()),
             Q::GetGroup(_) => OmReply::GetGroup(group("om")),
             Q::MembershipChange(_) => OmReply::MembershipChange(()),
             Q::TransferLeadership(_) => OmReply::TransferLeadership(()),
@@ -665,6 +674,22 @@ const CALLS: &[(&str, &str, &str, &str, &str)] = &[
         r#"{"change":"rotate"}"#,
         "om ChangeEncryptionKey",
     ),
+    ("GET", "/api/v1/targets", "/api/v1/targets", "", "om ListTargets"),
+    (
+        "PUT",
+        "/api/v1/targets/{name}",
+        "/api/v1/targets/t",
+        r#"{"settings":{"kind":"nats","url":"nats://host/s","accounts":["*"]}}"#,
+        "om PutTarget",
+    ),
+    (
+        "POST",
+        "/api/v1/targets/{name}",
+        "/api/v1/targets/t",
+        r#"{"action":"retry"}"#,
+        "om ChangeTarget",
+    ),
+    ("GET", "/api/v1/targets/{name}/failures", "/api/v1/targets/t/failures", "", "om ListTargets"),
     ("GET", "/api/v1/where", "/api/v1/where?bucket=abc&key=a%2Fb", "", "scm GetContainers"),
     ("GET", "/api/v1/lifecycle", "/api/v1/lifecycle", "", "om GetLifecycle"),
     (

@@ -6,7 +6,8 @@
 //!   `membership`: adding and removing members. `datanode`, `container`, `repair`, `locate`
 //!   (`where`), `damage`: one resource each. `access`: who may do what. `encryption_key`: keys of
 //!   the built-in key service. `workers`: background jobs. `reconcile`: orphans and restores.
-//!   `upgrade`: versions and the feature level. `coding`: the erasure code.
+//!   `upgrade`: versions and the feature level. `coding`: the erasure code. `target`: where events
+//!   and replicas go.
 //!   `scrub`: verifying disks. `failure_domain`: what holds at most one replica. `iam`: accounts,
 //!   users, groups, policies and access keys.
 //!
@@ -38,6 +39,7 @@ mod reconcile;
 mod repair;
 mod scrub;
 mod status;
+pub(crate) mod target;
 mod upgrade;
 mod workers;
 
@@ -152,6 +154,9 @@ enum AdminCommand {
     /// Show what lifecycle rules removed, and try rules before they remove anything.
     #[command(subcommand)]
     Lifecycle(lifecycle::LifecycleCommand),
+    /// Define where events and replicas may be sent, and show how far they have come.
+    #[command(subcommand)]
+    Target(target::TargetCommand),
     /// List, pause and resume background jobs, such as deletion and repair.
     #[command(subcommand)]
     Workers(workers::WorkersCommand),
@@ -228,6 +233,7 @@ pub(crate) async fn run(args: AdminArgs) -> anyhow::Result<ExitCode> {
             locate::run(&context, object, version_id).await?;
         }
         AdminCommand::Lifecycle(command) => lifecycle::run(&context, command).await?,
+        AdminCommand::Target(command) => target::run(&context, command).await?,
         AdminCommand::Upgrade(command) => upgrade::run(&context, command).await?,
         AdminCommand::Workers(command) => workers::run(&context, command).await?,
         AdminCommand::Access(command) => access::run(&context, command).await?,

@@ -122,6 +122,7 @@ fn overview(status: &ClusterStatus) -> Vec<(&'static str, String)> {
         lines.push(("repair", joined(&parts)));
     }
 
+    lines.extend(super::target::lines(&status.targets).map(|line| ("target", line)));
     lines.extend(super::scrub::summary(&status.datanodes).map(|text| ("scrub", text)));
     for datanode in &status.datanodes {
         for disk in &datanode.disks {
@@ -261,6 +262,7 @@ pub(super) mod tests {
             summary: String::new(),
             disk_set: None,
             coding: Default::default(),
+            targets: Vec::new(),
         };
 
         assert_eq!(

@@ -5,12 +5,14 @@
 //! in which the verb shows them. Documents pass the same checks as in a provisioning file, before
 //! anything is sent.
 //!
-//! Code map: `document` reads files; `public` makes a bucket public or private.
+//! Code map: `document` reads files; `public` makes a bucket public or private; `replication`
+//! prepares a target.
 //!
 //! Not here: the requests for each setting (`provision::setting`), buckets of other volumes (`sh`).
 
 mod document;
 mod public;
+mod replication;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -22,14 +24,17 @@ use node::config::Size;
 use s3_client::S3Client;
 use serde_json::{Map, Value, json};
 use wire::names::BucketName;
+use wire::om::TargetKind;
 use wire::operator::{NamespaceBucket, Quota};
 
 use crate::address::{S3Address, parse_bucket};
 use crate::admin::iam::bucket::s3_volume;
+use crate::admin::target::arn_of;
 use crate::connection::ConnectionArgs;
 use crate::output::{print_result, usage};
 use crate::provision::setting::{
-    OBJECT_LOCK, OWNERSHIP, POLICY, PUBLIC_ACCESS_BLOCK, SETTINGS, Setting, TAGS, VERSIONING,
+    NOTIFICATION, OBJECT_LOCK, OWNERSHIP, POLICY, PUBLIC_ACCESS_BLOCK, REPLICATION, SETTINGS,
+    Setting, TAGS, VERSIONING,
 };
 use crate::show::{fields, printable, size, used};
 
@@ -39,6 +44,8 @@ Examples:
   ferrozone bucket lifecycle s3://photos --expire-days 30 --prefix tmp/
   ferrozone bucket public s3://photos/shared/ on
   ferrozone bucket quota s3://photos --bytes 10GiB
+  ferrozone bucket notification s3://photos --target hook --suffix .jpg
+  ferrozone bucket replication s3://photos --to https://s3.example.com/photos
   ferrozone bucket cors s3://photos > cors.json        # edit it, and then:
   ferrozone bucket cors s3://photos --file cors.json
 
@@ -144,6 +151,34 @@ enum BucketCommand {
         #[arg(long, group = "change")]
         origin: Option<String>,
     },
+    /// Send events to a target that the operator has defined. The flags replace the rule that they
+    /// made for the same target, prefix and suffix, and leave all others.
+    Notification {
+        #[command(flatten)]
+        document: DocumentArgs,
+        /// The name of the target.
+        #[arg(long, value_name = "NAME", group = "change")]
+        target: Option<String>,
+        /// The events, such as ObjectCreated:Put or ObjectTagging:*.
+        #[arg(long = "event", value_name = "NAME", value_delimiter = ',', requires = "target")]
+        #[arg(default_value = "ObjectCreated:*,ObjectRemoved:*")]
+        events: Vec<String>,
+        /// Only for keys that begin with this, such as uploads/.
+        #[arg(long, requires = "target")]
+        prefix: Option<String>,
+        /// Only for keys that end with this, such as .jpg.
+        #[arg(long, requires = "target")]
+        suffix: Option<String>,
+    },
+    /// Keep a copy of all versions on another S3 server. The flags replace the rule that they made
+    /// for the same target and prefix, and leave all others.
+    #[command(group = ArgGroup::new("rule").multiple(true).conflicts_with("change"))]
+    Replication {
+        #[command(flatten)]
+        document: DocumentArgs,
+        #[command(flatten)]
+        rule: replication::ReplicationArgs,
+    },
     /// Say who may do what in the bucket.
     Policy(DocumentArgs),
     /// Show the bucket as a website.
@@ -240,10 +275,12 @@ impl<'a> BucketSetting<'a> {
 
     /// Returns the document with one more rule. It replaces a rule with the same id.
     async fn with_rule(&self, element: &str, rule: Value) -> anyhow::Result<Value> {
-        let mut rules = items(self.read().await?[element].take());
-        rules.retain(|other| other["ID"] != rule["ID"]);
+        let mut document = self.read().await?;
+        let mut rules = items(document[element].take());
+        rules.retain(|other| ["ID", "Id"].iter().any(|id| other[id] != rule[id]));
         rules.push(rule);
-        Ok(json!({ element: rules }))
+        document[element] = rules.into();
+        Ok(document)
     }
 
     fn name(&self) -> String {
@@ -275,12 +312,13 @@ pub(crate) async fn run(args: BucketArgs) -> anyhow::Result<ExitCode> {
             let given = Quota { bytes: bytes.map(|size| size.0), count: objects };
             quota(&args.server, bucket, given, clear).await?;
         }
-        command => run_in_s3(&args.server.s3_client()?, command, args.server.json).await?,
+        command => run_in_s3(&args.server, command).await?,
     }
     Ok(ExitCode::SUCCESS)
 }
 
-async fn run_in_s3(s3: &S3Client, command: BucketCommand, is_json: bool) -> anyhow::Result<()> {
+async fn run_in_s3(server: &ConnectionArgs, command: BucketCommand) -> anyhow::Result<()> {
+    let (s3, is_json) = (&server.s3_client()?, server.json);
     let (field, document, of_flags) = match command {
         BucketCommand::Quota { .. } => unreachable!("a quota goes through the admin API"),
         BucketCommand::Public { place, state } => {
@@ -336,6 +374,23 @@ async fn run_in_s3(s3: &S3Client, command: BucketCommand, is_json: bool) -> anyh
             });
             (OBJECT_LOCK, document, lock)
         }
+        BucketCommand::Notification { document, target, events, prefix, suffix } => {
+            let mut rules = None;
+            if let Some(target) = target {
+                let rule = notification_rule(&target, &events, prefix, suffix);
+                let setting = BucketSetting::new(s3, &document.bucket, NOTIFICATION);
+                rules = Some(setting.with_rule("QueueConfiguration", rule).await?);
+            }
+            (NOTIFICATION, document, rules)
+        }
+        BucketCommand::Replication { document, rule } => {
+            let mut rules = None;
+            if let Some(rule) = rule.prepare(server, s3, &document.bucket).await? {
+                let setting = BucketSetting::new(s3, &document.bucket, REPLICATION);
+                rules = Some(setting.with_rule("Rule", rule).await?);
+            }
+            (REPLICATION, document, rules)
+        }
         BucketCommand::Policy(document) => (POLICY, document, None),
         BucketCommand::Website(document) => ("website", document, None),
         BucketCommand::PublicAccessBlock(document) => (PUBLIC_ACCESS_BLOCK, document, None),
@@ -365,6 +420,28 @@ fn lifecycle_rule(
         rule["NoncurrentVersionExpiration"] = json!({ "NoncurrentDays": days });
     }
     Some(rule)
+}
+
+/// Returns the notification rule that the flags ask for.
+fn notification_rule(
+    target: &str,
+    events: &[String],
+    prefix: Option<String>,
+    suffix: Option<String>,
+) -> Value {
+    let [prefix, suffix] = [prefix, suffix].map(Option::unwrap_or_default);
+    let full_name = |event: &String| format!("s3:{}", event.strip_prefix("s3:").unwrap_or(event));
+    let filters = [("Prefix", &prefix), ("Suffix", &suffix)]
+        .into_iter()
+        .filter(|(_, value)| !value.is_empty());
+    let filters: Vec<_> =
+        filters.map(|(name, value)| json!({"Name": name, "Value": value})).collect();
+    json!({
+        "Id": format!("{prefix}*{suffix} to {target}"),
+        "Queue": arn_of(target, TargetKind::Webhook),
+        "Event": events.iter().map(full_name).collect::<Vec<_>>(),
+        "Filter": {"S3Key": {"FilterRule": filters}},
+    })
 }
 
 /// Returns the items of a list. A document writes a list of one item as that item.

@@ -4,7 +4,7 @@ use admin_api::BucketGrant;
 use jiff::Timestamp;
 use node::config::Size;
 use toml::{Table, Value};
-use wire::om::{Entity, EntityKind, PolicyDocument, SESSION_DEFAULT_S};
+use wire::om::{Entity, EntityKind, PolicyDocument, SESSION_DEFAULT_S, TargetSettings};
 
 use super::file::{ACCOUNT_VARIABLE, SECTIONS};
 use super::setting::{POLICY, SETTINGS};
@@ -27,6 +27,11 @@ pub(super) async fn export(store: &Store<'_>) -> anyhow::Result<String> {
             text += &heading("accounts", if has_twin { &account.id } else { &account.name });
             text += &format!("{line}\n");
         }
+    }
+
+    for target in &inventory.targets {
+        text += &heading("targets", &target.name);
+        text += &target_lines(&target.settings, &store.account.id);
     }
 
     for bucket in inventory.buckets.values().filter(|bucket| store.manages(bucket)) {
@@ -58,6 +63,29 @@ pub(super) async fn export(store: &Store<'_>) -> anyhow::Result<String> {
         }
     }
     Ok(text)
+}
+
+/// Returns the fields of a target. `first_account` is the default of its accounts.
+fn target_lines(settings: &TargetSettings, first_account: &str) -> String {
+    let buckets: Vec<_> = settings.buckets.iter().map(ToString::to_string).collect();
+    let fields: [(_, Option<Value>); 6] = [
+        ("url", Some(settings.url.clone().into())),
+        ("user", settings.user.clone().map(Into::into)),
+        ("region", settings.region.clone().map(Into::into)),
+        ("bandwidth", settings.bandwidth.map(|bytes| (bytes as i64).into())),
+        (
+            "accounts",
+            (settings.accounts != [first_account]).then(|| settings.accounts.clone().into()),
+        ),
+        ("buckets", (!buckets.is_empty()).then(|| buckets.into())),
+    ];
+    let lines =
+        fields.into_iter().filter_map(|(field, value)| Some(format!("{field} = {}\n", value?)));
+    let ca = settings
+        .authorities
+        .as_ref()
+        .map(|_| "# It has its own authorities: add ca = \"PATH\".\n".to_owned());
+    lines.chain(ca).collect()
 }
 
 fn heading(section: &str, name: &str) -> String {

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use admin_api::BucketGrant;
+use admin_api::{BucketGrant, SetTarget};
 use anyhow::{Context, anyhow, bail, ensure};
 use auth::Policy;
 use jiff::Timestamp;
@@ -24,8 +24,9 @@ use wire::om::{
 };
 use wire::operator::Quota;
 
-use super::setting::{OBJECT_LOCK, POLICY, SETTINGS, VERSIONING, policy_text};
+use super::setting::{OBJECT_LOCK, POLICY, REPLICATION, SETTINGS, VERSIONING, policy_text};
 use crate::admin::iam::key::{secret_of_file, secret_of_variable};
+use crate::admin::target::TargetArgs;
 
 /// Stands in policies for the id of the first account, which a new server draws by itself.
 pub(super) const ACCOUNT_VARIABLE: &str = "${account}";
@@ -47,6 +48,7 @@ pub(super) struct Declaration {
     /// The keys of all users, by their ids.
     pub(super) keys: BTreeMap<String, DeclaredKey>,
     pub(super) buckets: BTreeMap<BucketName, BucketSettings>,
+    pub(super) targets: Vec<SetTarget>,
     /// The buckets that grants name.
     pub(super) granted_buckets: BTreeSet<BucketName>,
     /// The quotas of accounts, by their names or ids.
@@ -153,12 +155,19 @@ impl FileReader<'_> {
             let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or("");
             anyhow!("line {}: {}", before.matches('\n').count() + 1, error.message())
         })?;
-        check_fields(&root, "buckets, users, groups, roles, policies, providers, accounts")?;
+        check_fields(
+            &root,
+            "buckets, users, groups, roles, policies, providers, accounts, targets",
+        )?;
 
         for (kind, section) in SECTIONS {
             for (name, table) in take_section(&mut root, section)? {
                 self.add_entity(kind, &name, table).with_context(|| format!("{section}.{name}"))?;
             }
+        }
+        for (name, table) in take_section(&mut root, "targets")? {
+            let target = parse(table).and_then(|it: TargetArgs| it.request(&name, self.directory));
+            self.declaration.targets.push(target.with_context(|| format!("targets.{name}"))?);
         }
         for (name, table) in take_section(&mut root, "buckets")? {
             self.add_bucket(&name, table).with_context(|| format!("buckets.{name}"))?;
@@ -302,6 +311,8 @@ impl FileReader<'_> {
         let is_versioned = settings.values.get(VERSIONING) == Some(&Value::Boolean(true));
         let is_locked = settings.values.contains_key(OBJECT_LOCK);
         ensure!(is_versioned || !is_locked, "object_lock needs versioning = true");
+        let is_replicated = settings.values.contains_key(REPLICATION);
+        ensure!(is_versioned || !is_replicated, "replication needs versioning = true");
         self.declaration.buckets.insert(name, settings);
         Ok(())
     }

@@ -9,13 +9,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use admin_api::{CompareAccessKey, GetEntity, KeyComparison, Refusal};
+use admin_api::{CompareAccessKey, GetEntity, KeyComparison, Refusal, SetTarget};
 use auth::Policy;
 use serde::Serialize;
 use toml::Value;
 use wire::clock;
 use wire::names::BucketName;
-use wire::om::{Account, Edit, Entity, EntityKind};
+use wire::om::{Account, Edit, Entity, EntityKind, TargetInfo};
 use wire::operator::{HiddenUsage, Quota};
 
 use super::entity;
@@ -92,6 +92,7 @@ pub(super) async fn make(
     };
 
     planner.accounts();
+    planner.targets().await?;
     let mut existing: BTreeMap<_, _> =
         inventory.entities.iter().map(|entity| (identity(entity), entity)).collect();
     for declared in &declaration.entities {
@@ -106,6 +107,9 @@ pub(super) async fn make(
         planner.bucket(name, declared).await?;
     }
     planner.check_bucket_count();
+    if prune {
+        planner.prune_targets();
+    }
 
     // An entity is deleted before the groups and policies to which it refers.
     let undeclared = |entity: &&Entity| prune && existing.contains_key(&identity(entity));
@@ -272,6 +276,47 @@ impl Planner<'_> {
         };
         list.push(format!("The key {id} of user {user} {finding}."));
         Ok(None)
+    }
+
+    /// The server compares each target, because nobody else can read its secret.
+    async fn targets(&mut self) -> anyhow::Result<()> {
+        for declared in &self.declaration.targets {
+            let subject = format!("target {}", declared.name);
+            match self.store.api.call(SetTarget { dry_run: true, ..declared.clone() }).await {
+                Ok(false) => continue,
+                Ok(true) => {}
+                Err(refusal) if matches!(&*refusal.code, "bad_request" | "not_found") => {
+                    self.conflicts.push(format!("The {subject} cannot be set: {refusal}."));
+                }
+                Err(refusal) => return Err(refusal.into()),
+            }
+
+            let old = self.inventory.targets.iter().find(|old| old.name == declared.name);
+            let line = |url: &str| format!("url = {url:?}");
+            let details = changed_lines(
+                old.map(|old| line(&old.settings.url)),
+                Some(line(&declared.settings.url)),
+            );
+            let action = if old.is_some() { Action::Update } else { Action::Create };
+            self.add(action, subject, details, vec![Step::SetTarget(Box::new(declared.clone()))]);
+        }
+        Ok(())
+    }
+
+    fn prune_targets(&mut self) {
+        for TargetInfo { name, subscriptions, .. } in &self.inventory.targets {
+            if self.declaration.targets.iter().any(|declared| declared.name == *name) {
+                continue;
+            }
+            if subscriptions.is_empty() {
+                let step = Step::DeleteTarget(name.clone());
+                self.add(Action::Delete, format!("target {name}"), Vec::new(), vec![step]);
+            } else {
+                self.plan.notes.push(format!(
+                    "The target {name} is not in the file. A bucket uses it now, so it stays."
+                ));
+            }
+        }
     }
 
     fn prune_buckets(&mut self) {

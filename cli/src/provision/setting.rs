@@ -43,10 +43,12 @@ pub(crate) const PUBLIC_ACCESS_BLOCK: &str = "public_access_block";
 pub(crate) const POLICY: &str = "policy";
 pub(crate) const OWNERSHIP: &str = "ownership_controls";
 pub(crate) const TAGS: &str = "tags";
+pub(crate) const NOTIFICATION: &str = "notification";
+pub(crate) const REPLICATION: &str = "replication";
 
 /// All settings, in the order in which they are written. A lock needs versioning, and a policy can
 /// forbid the other writes.
-pub(crate) static SETTINGS: [Setting; 10] = [
+pub(crate) static SETTINGS: [Setting; 12] = [
     kept(VERSIONING, "versioning", "VersioningConfiguration"),
     kept(OBJECT_LOCK, "object-lock", "ObjectLockConfiguration"),
     kept("encryption", "encryption", "ServerSideEncryptionConfiguration"),
@@ -56,6 +58,8 @@ pub(crate) static SETTINGS: [Setting; 10] = [
     pruned("lifecycle", "lifecycle", "LifecycleConfiguration"),
     pruned("cors", "cors", "CORSConfiguration"),
     pruned("website", "website", "WebsiteConfiguration"),
+    pruned(NOTIFICATION, "notification", "NotificationConfiguration"),
+    kept(REPLICATION, "replication", "ReplicationConfiguration"),
     pruned(POLICY, "policy", ""),
 ];
 
@@ -115,6 +119,7 @@ impl Setting {
                 };
                 Some(Value::Table(tags.into_iter().flatten().filter_map(pair).collect()))
             }
+            NOTIFICATION => Some(of_xml(&text)?).filter(|rules| !Self::is_unset(rules)),
             _ => Some(of_xml(&text)?),
         })
     }
@@ -132,7 +137,9 @@ impl Setting {
         value: Option<&Value>,
     ) -> anyhow::Result<()> {
         let (bucket, query) = (bucket.as_str(), self.query);
-        let written = match value {
+        // S3 removes notification rules by an empty document.
+        let empty = (self.field == NOTIFICATION).then(|| Table::new().into());
+        let written = match value.or(empty.as_ref()) {
             Some(value) => s3.put_document(bucket, "", &[(query, "")], self.document(value)).await,
             None => s3.delete_document(bucket, query).await,
         };

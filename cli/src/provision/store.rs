@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use admin_api::{
     Client, DeleteBucket, GetAccount, ImportAccessKey, ListAccessKeys, ListAccounts, SetAccount,
-    SetBucketQuota,
+    SetBucketQuota, SetTarget,
 };
 use anyhow::Context;
 use futures_util::future::try_join_all;
@@ -12,7 +12,10 @@ use s3_client::S3Client;
 use toml::Value;
 use wire::clock::UnixMs;
 use wire::names::BucketName;
-use wire::om::{AccessKeyInfo, Account, AccountQuota, Edit, Entity, EntityKind, Secret};
+use wire::om::{
+    AccessKeyInfo, Account, AccountQuota, ChangeTarget, Edit, Entity, EntityKind, ListTargets,
+    Secret, TargetAction, TargetInfo,
+};
 use wire::operator::{NamespaceBucket, Quota};
 
 use super::file::{BucketSettings, SECTIONS};
@@ -37,6 +40,7 @@ pub(super) struct Inventory {
     pub(super) keys: BTreeMap<String, (String, AccessKeyInfo)>,
     /// The buckets of all accounts.
     pub(super) buckets: BTreeMap<BucketName, NamespaceBucket>,
+    pub(super) targets: Vec<TargetInfo>,
 }
 
 /// One call that changes a server.
@@ -54,6 +58,8 @@ pub(super) enum Step {
     SetBucketQuota(BucketName, Quota),
     DeleteBucket(BucketName),
     SetAccountQuota(String, AccountQuota),
+    SetTarget(Box<SetTarget>),
+    DeleteTarget(String),
 }
 
 impl<'a> Store<'a> {
@@ -86,7 +92,12 @@ impl<'a> Store<'a> {
 
         let buckets = all_buckets(self.api).await?;
         let buckets = buckets.into_iter().map(|bucket| (bucket.name.clone(), bucket)).collect();
-        Ok(Inventory { accounts, entities, keys, buckets })
+        // A node from before 0.3.0 has none.
+        let targets = match self.api.call(ListTargets {}).await {
+            Err(refusal) if refusal.is_conflict() || refusal.code == "no_route" => Vec::new(),
+            targets => targets?,
+        };
+        Ok(Inventory { accounts, entities, keys, buckets, targets })
     }
 
     /// Returns whether a bucket belongs to the first account and is not a link.
@@ -114,6 +125,10 @@ impl<'a> Store<'a> {
                 let account = None;
                 api.call(ImportAccessKey { account, user, access_key, secret_key, expires_ms })
                     .await?;
+            }
+            Step::SetTarget(request) => drop(api.call(*request).await?),
+            Step::DeleteTarget(name) => {
+                api.call(ChangeTarget { name, action: TargetAction::Delete }).await?
             }
             Step::CreateBucket(bucket) => self.s3.create_bucket(bucket.as_str(), None).await?,
             Step::WriteSetting(bucket, setting, value) => {

@@ -6,7 +6,8 @@
 //!   places;
 //! * `steps`: copies and moves several files or objects at once; `transfer`: one of them;
 //! * `mirror`: copies from another server, with versions; `restore`: makes older versions current;
-//! * `share`: presigned URLs; `du`: sums of a listing; `stat`: the properties of an object.
+//! * `share`: presigned URLs; `du`: sums of a listing; `stat`: the properties of an object;
+//! * `watch`: the changes of a bucket, which only Ferrozone tells.
 //!
 //! Not here: the settings of buckets (`bucket`), volumes and links (`sh`).
 
@@ -21,6 +22,7 @@ mod stat;
 mod steps;
 mod sync;
 mod transfer;
+mod watch;
 
 use std::process::ExitCode;
 
@@ -42,6 +44,7 @@ pub(crate) use self::restore::{RestoreArgs, UndeleteArgs, restore, undelete};
 pub(crate) use self::share::ShareArgs;
 pub(crate) use self::stat::{StatArgs, stat};
 pub(crate) use self::sync::SyncArgs;
+pub(crate) use self::watch::{WatchArgs, watch};
 
 const MB_EXAMPLES: &str = "\
 Examples:

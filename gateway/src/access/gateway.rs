@@ -10,6 +10,7 @@ use client::key_reader::KeyReader;
 use client::key_writer::{CodingLimits, KeyWriter};
 use client::service::{CallError, Datanodes, OmService};
 use client::session::Session;
+use tokio::sync::Notify;
 use wire::gateway::ClusterSpace;
 
 use crate::access::authentication::SigningKeyCache;
@@ -26,8 +27,8 @@ use crate::logs::bucket_log::BucketLogs;
 use crate::metrics::RequestMetrics;
 use crate::protocol::response::RequestId;
 
-/// Minimum length in bytes of a body that is erasure-coded as it is written. A shorter one would take
-/// more syncs and seeks than its replicas, and save little.
+/// Minimum length in bytes of a body that is erasure-coded as it is written. A shorter one would
+/// take more syncs and seeks than its replicas, and save little.
 const CODED_BODY_BYTES_MIN: u64 = 1 << 20;
 
 /// Maximum number of slow downloads that hold a piece at once. This also limits the calls to
@@ -62,6 +63,8 @@ pub struct Gateway {
     /// The second of the steady clock in which SlowDown was last logged.
     pub(crate) slow_down_logged_s: AtomicU64,
     pub(crate) metrics: RequestMetrics,
+    /// Wakes the delivery to targets when a client has changed a bucket's rules.
+    pub(crate) rules_changed: Arc<Notify>,
     next_request: AtomicU64,
 }
 
@@ -111,6 +114,7 @@ impl Gateway {
             document_memory,
             slow_down_logged_s: AtomicU64::new(u64::MAX),
             metrics: RequestMetrics::default(),
+            rules_changed: Arc::default(),
             next_request,
         }))
     }

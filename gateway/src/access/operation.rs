@@ -45,6 +45,8 @@ pub(crate) enum RequestEffect {
     SetsRetention,
     SetsLegalHold,
     Bypasses,
+    /// It marks the new object as a replica.
+    Replicates,
     /// Its condition tells the caller something about the existing object.
     ComparesEtag,
 }
@@ -113,6 +115,7 @@ impl RequiredAction {
             RequestEffect::SetsTags => !settings.tags.is_empty(),
             RequestEffect::SetsRetention => settings.retention.is_some(),
             RequestEffect::SetsLegalHold => settings.legal_hold.is_some(),
+            RequestEffect::Replicates => arguments.is_replica,
             RequestEffect::Bypasses => arguments.bypasses_governance,
             RequestEffect::ComparesEtag => {
                 !matches!(condition, WriteCondition::None | WriteCondition::IfAbsent)

@@ -28,8 +28,9 @@ use std::future::Future;
 use std::sync::Arc;
 
 use auth::{
-    AccessQuery, AccessRules, AccessVerdict, Action, ListingArguments, ObjectAccessInfo, Ownership,
-    Permissions, Requester, ServiceCall, VerdictReason, WriteArguments,
+    AccessQuery, AccessRules, AccessVerdict, Action, ActionScope, ListingArguments,
+    ObjectAccessInfo, Ownership, Permissions, Requester, ServiceCall, VerdictReason,
+    WriteArguments,
 };
 use client::service::CallError;
 use quick_cache::sync::Cache;
@@ -504,7 +505,10 @@ impl RequestContext {
         is_final: bool,
     ) -> Result<AuthorizedBucket, S3Error> {
         // This comes first, so that the call never names newer policies than those that decided.
-        let reference = info.reference(self.caller.authority());
+        let mut reference = info.reference(self.caller.authority());
+        if !self.parts.method.is_safe() && info.settings.has_journal() {
+            reference.changed_by = Some(Box::new(self.change_source()));
+        }
         let owner = info.owner.id.0.as_str();
         let needs_object = self.evaluate(subject, object, is_final, &rules.of_owner(owner))?;
 
@@ -771,6 +775,38 @@ impl RequestContext {
             true,
             &rules,
         )?)
+    }
+
+    /// Checks an action for the keys below a prefix, or for the listing of that prefix. It stands
+    /// for what rules or a watch will read.
+    pub(crate) fn authorize_prefix(
+        &self,
+        action: Action,
+        prefix: &str,
+        bucket: &AuthorizedBucket,
+    ) -> Result<(), S3Error> {
+        let signer = self.caller.signer();
+        let requester = self.caller.requester(signer.as_deref());
+        let is_of_object = action.scope() == ActionScope::Object;
+        // Only a pattern that ends at the prefix matches this key.
+        let any_key = format!("{prefix}\u{10ffff}");
+        let query = AccessQuery {
+            bucket: Some(bucket.info.name.as_str()),
+            key: is_of_object.then_some(&any_key),
+            object: is_of_object.then_some(ObjectAccessInfo::MISSING),
+            settings: Some(&self.arguments.settings),
+            listing: ListingArguments {
+                prefix: (!is_of_object).then_some(prefix),
+                ..ListingArguments::default()
+            },
+            ..AccessQuery::of_service(requester, action, self.conditions())
+        };
+        let rules = bucket.rules.of_owner(&bucket.info.owner.id.0);
+        let rules = AccessRules { permissions: permissions_of(&signer), ..rules };
+        match auth::authorize(&query, &rules) {
+            AccessVerdict::Allowed(_) => Ok(()),
+            verdict => Err(S3Error::access_denied(auth::explain(&query, &rules, verdict))),
+        }
     }
 
     /// Whether the caller may also learn this of an object.

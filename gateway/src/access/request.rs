@@ -19,7 +19,8 @@ use tracing::Instrument;
 use wire::clock::UnixMs;
 use wire::names::{BucketName, KeyName};
 use wire::om::{
-    BucketInfo, DataKeyHolder, KeySettings, StorageClass, UploadInfo, UserId, UserInfo,
+    BucketInfo, ChangeSource, DataKeyHolder, KeySettings, RequestInfo, StorageClass, UploadInfo,
+    UserId, UserInfo,
 };
 
 use crate::access::authentication::{Caller, VerifiedUser};
@@ -32,6 +33,7 @@ use crate::logs::bucket_log::DeletedKey;
 use crate::protocol::arguments::{Argument, Arguments};
 use crate::protocol::error::S3Error;
 use crate::protocol::query::Query;
+use crate::protocol::response::RequestId;
 use crate::protocol::target::RequestTarget;
 
 /// Memory in bytes that an entry of a listing usually takes, in OM's page and in the response
@@ -124,6 +126,8 @@ pub(crate) struct RequestContext {
     pub(crate) gateway: Arc<Gateway>,
     /// When the request's head arrived.
     pub(crate) received_ms: UnixMs,
+    /// Its id. None if the gateway has made the request itself.
+    pub(crate) id: Option<RequestId>,
     /// The connection it came over.
     pub(crate) connection: ConnectionInfo,
     /// The operation that it asks for.
@@ -166,6 +170,7 @@ impl RequestContext {
         Self {
             gateway,
             received_ms: wire::clock::now_ms(),
+            id: None,
             connection,
             operation,
             parts,
@@ -203,6 +208,7 @@ impl RequestContext {
         Self {
             gateway: self.gateway.clone(),
             received_ms: self.received_ms,
+            id: self.id,
             connection: self.connection.clone(),
             operation: self.operation,
             parts: self.parts.clone(),
@@ -331,6 +337,17 @@ impl RequestContext {
     /// Returns what [`Self::resolve_settings`] was last called with.
     pub(super) fn resolved_settings(&self) -> Option<Arc<KeySettings>> {
         self.resolved.settings.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Describes the request for the journal of a bucket that it changes.
+    pub(super) fn change_source(&self) -> ChangeSource {
+        let principal = self.caller.identity().map(|identity| identity.unique_id());
+        ChangeSource::Request(RequestInfo {
+            principal: principal.unwrap_or_else(|| "Anonymous".to_owned()),
+            address: self.connection.address.map(|address| address.to_string()).unwrap_or_default(),
+            id: self.id.as_ref().map_or("", RequestId::as_str).to_owned(),
+            is_post: self.parts.method == Method::POST,
+        })
     }
 
     /// Notes something for the access log.

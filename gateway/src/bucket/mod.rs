@@ -10,3 +10,4 @@ pub(crate) mod list_buckets;
 pub(crate) mod list_objects;
 pub(crate) mod list_uploads;
 pub(crate) mod list_versions;
+pub(crate) mod watch;

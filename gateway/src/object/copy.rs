@@ -277,7 +277,7 @@ struct CopyParameters {
 impl CopyParameters {
     fn of(context: &RequestContext) -> Result<Self, S3Error> {
         let arguments = &context.arguments;
-        let given = headers::attributes(context.headers(), arguments.redirect.as_deref())?;
+        let given = headers::attributes(context.headers(), arguments.redirect.as_deref(), false)?;
         let redirect = given.website_redirect.clone();
         let attributes = (arguments.replaces_metadata == Some(true)).then_some(given);
         let tags = arguments.replaces_tags.then(|| arguments.settings.tags.clone());
@@ -338,9 +338,15 @@ impl CopyParameters {
 
     /// Returns the attributes of the copy. None: those of the source.
     fn changed_attributes(&self, source: &KeyInfo) -> Option<KeyAttributes> {
-        let is_changed = source.attributes.website_redirect != self.redirect;
+        let is_changed =
+            source.attributes.website_redirect != self.redirect || source.attributes.is_replica();
         self.attributes.clone().or_else(|| {
-            let kept = || source.attributes.clone();
+            // The copy of a replica is an original.
+            let kept = || {
+                let mut kept = source.attributes.clone();
+                kept.user_metadata.retain(|(name, _)| name != wire::om::REPLICA_METADATA);
+                kept
+            };
             is_changed.then(|| KeyAttributes { website_redirect: self.redirect.clone(), ..kept() })
         })
     }

@@ -21,7 +21,8 @@ use wire::checksum::{Checksum, ChecksumAlgorithm};
 use wire::limits::LIST_ENTRIES_MAX;
 use wire::names::KeyName;
 use wire::om::{
-    KeyFound, KeyInfo, KeySettings, ListItem, ListKeys, LookupKey, PartRun, Rejection, StorageClass,
+    KeyFound, KeyInfo, KeySettings, ListItem, ListKeys, LookupKey, PartRun, Rejection,
+    ReplicationStatus, StorageClass,
 };
 
 use crate::access::authentication::Caller;
@@ -91,6 +92,10 @@ pub(crate) async fn read(
 
     let resolved = requested.resolve(info)?;
     let mut response = describe(context, &bucket, info, &resolved)?;
+    let replica = info.attributes.is_replica().then_some("REPLICA");
+    if let Some(status) = replica.or(found.replication_status.map(ReplicationStatus::name)) {
+        response.headers_mut().insert("x-amz-replication-status", HeaderValue::from_static(status));
+    }
     // As on AWS, only a response about the current version says when it expires.
     if context.arguments.version_id.is_none() {
         let (key, gateway) = (context.key()?, &context.gateway);

@@ -78,8 +78,11 @@ pub(crate) async fn store_object(
     acl: Option<NewAcl>,
 ) -> Result<CommittedObject, S3Error> {
     let declared = DeclaredDigests::of(context.headers())?;
-    let mut attributes =
-        headers::attributes(context.headers(), context.arguments.redirect.as_deref())?;
+    let mut attributes = headers::attributes(
+        context.headers(),
+        context.arguments.redirect.as_deref(),
+        context.arguments.is_replica,
+    )?;
     let storage_class = context.arguments.storage_class.unwrap_or_default();
     let settings = new_object_settings(context).await?;
     let acl = match acl {

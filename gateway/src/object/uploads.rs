@@ -50,7 +50,11 @@ pub(crate) async fn create_multipart_upload(
         S3Error { message: why.to_owned(), ..S3Error::access_denied(why) }
     })?;
     let storage_class = context.arguments.storage_class.unwrap_or_default();
-    let mut attributes = attributes(context.headers(), context.arguments.redirect.as_deref())?;
+    let mut attributes = attributes(
+        context.headers(),
+        context.arguments.redirect.as_deref(),
+        context.arguments.is_replica,
+    )?;
     let settings = new_object_settings(context).await?;
     let acl = context.acl_of_headers().await?;
     context.check_acl(acl.as_ref()).await?;

@@ -19,7 +19,9 @@ use auth::{ListingArguments, WriteArguments};
 use http::HeaderMap;
 use wire::clock::UnixMs;
 use wire::ids::WriteId;
-use wire::om::{DataKeyHolder, KeySettings, Permission, StorageClass, WriteCondition};
+use wire::om::{
+    DataKeyHolder, KeySettings, Permission, REPLICA_HEADER, StorageClass, WriteCondition,
+};
 
 use crate::protocol::acl::{self, UnresolvedAcl};
 use crate::protocol::conditions::write_condition;
@@ -67,6 +69,8 @@ pub(crate) enum Argument {
     Directives,
     /// [`LAST_MODIFIED`].
     Modified,
+    /// [`REPLICA_HEADER`].
+    Replica,
 }
 
 /// The arguments of a request. Those that it or its operation does not have are empty.
@@ -91,6 +95,7 @@ pub(crate) struct Arguments {
     pub(crate) replaces_metadata: Option<bool>,
     pub(crate) replaces_tags: bool,
     pub(crate) modified_ms: Option<UnixMs>,
+    pub(crate) is_replica: bool,
     /// Derived from `acl` for the authorizer.
     grants: Vec<(Permission, String)>,
     /// Derived from `encryption` for the authorizer.
@@ -172,6 +177,7 @@ impl Arguments {
                     self.read(Argument::Tags, headers, query, now_ms)?;
                 }
             }
+            Argument::Replica => self.is_replica = headers.contains_key(REPLICA_HEADER),
             Argument::Modified => {
                 self.modified_ms = text(headers, LAST_MODIFIED).map(modified_ms).transpose()?;
             }

@@ -15,12 +15,14 @@ use http::header::{
 };
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use wire::limits::USER_METADATA_BYTES_MAX;
-use wire::om::{KeyAttributes, StorageClass};
+use wire::om::{KeyAttributes, REPLICA_METADATA, StorageClass};
 
 use crate::protocol::encoded_word;
 use crate::protocol::error::S3Error;
 
 const META_PREFIX: &str = "x-amz-meta-";
+/// Maximum length in bytes of the mark of a replica that does not count as user metadata.
+const REPLICA_METADATA_BYTES_MAX: usize = 128;
 /// Where a website sends visitors who ask for the object.
 pub(crate) const WEBSITE_REDIRECT: HeaderName =
     HeaderName::from_static("x-amz-website-redirect-location");
@@ -87,10 +89,12 @@ pub(super) fn storage_class(headers: &HeaderMap) -> Result<Option<StorageClass>,
     text.map(parse_storage_class).transpose()
 }
 
-/// Returns the content headers and user metadata of a new key.
+/// Returns the content headers and user metadata of a new key. Only a replica keeps the metadata
+/// that marks it as one.
 pub(crate) fn attributes(
     headers: &HeaderMap,
     redirect: Option<&[u8]>,
+    is_replica: bool,
 ) -> Result<KeyAttributes, S3Error> {
     let text = |name: HeaderName| Some(joined(headers, &name)).filter(|text| !text.is_empty());
 
@@ -99,8 +103,13 @@ pub(crate) fn attributes(
     for name in headers.keys() {
         let Some(short) = name.as_str().strip_prefix(META_PREFIX) else { continue };
         let value = decode_metadata(joined(headers, name));
-        // The stored text has one character for each byte.
-        bytes += short.len() + value.chars().count();
+        match short {
+            REPLICA_METADATA if !is_replica => continue,
+            // An object with the largest metadata must still fit as a replica.
+            REPLICA_METADATA if value.len() <= REPLICA_METADATA_BYTES_MAX => {}
+            // The stored text has one character for each byte.
+            _ => bytes += short.len() + value.chars().count(),
+        }
         user_metadata.push((short.to_owned(), value));
     }
     if bytes > USER_METADATA_BYTES_MAX {
@@ -264,7 +273,7 @@ mod tests {
             ("x-amz-meta-b", "2"),
         ]);
 
-        let attributes = attributes(&headers, None).unwrap();
+        let attributes = attributes(&headers, None, false).unwrap();
         assert_eq!(attributes.content_type.as_deref(), Some("text/plain"));
         assert_eq!(attributes.content_encoding.as_deref(), Some("gzip, br"));
         assert_eq!(attributes.cache_control, None);
@@ -285,10 +294,10 @@ mod tests {
     #[test]
     fn metadata_has_a_limit() {
         let at_limit = "x".repeat(USER_METADATA_BYTES_MAX - 1);
-        assert!(attributes(&map(&[("x-amz-meta-a", &at_limit)]), None).is_ok());
+        assert!(attributes(&map(&[("x-amz-meta-a", &at_limit)]), None, false).is_ok());
         let above = at_limit + "x";
         assert_eq!(
-            attributes(&map(&[("x-amz-meta-a", &above)]), None).unwrap_err().code,
+            attributes(&map(&[("x-amz-meta-a", &above)]), None, false).unwrap_err().code,
             "MetadataTooLarge"
         );
     }

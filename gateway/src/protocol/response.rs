@@ -37,7 +37,7 @@ pub(crate) const X_AMZ_BUCKET_REGION: HeaderName = HeaderName::from_static("x-am
 
 /// The value of `x-amz-id-2`. Clients only print it, and a constant reveals nothing about the
 /// machine.
-pub(crate) const HOST_ID: &str = "ZmVycm96b25l";
+pub(crate) const HOST_ID: &str = wire::HOST_ID;
 const SERVER_NAME: HeaderValue = HeaderValue::from_static("ferrozone");
 pub(crate) const APPLICATION_XML: HeaderValue = HeaderValue::from_static("application/xml");
 

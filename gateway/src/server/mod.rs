@@ -14,6 +14,7 @@
 //! Not here: what a request does (see `service`), the minimum speed of bodies (see
 //! `request_body`).
 
+mod in_process;
 mod timeouts;
 
 use std::io;
@@ -29,6 +30,7 @@ use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
 use client::http::tls::{MaybeTlsStream, Tls};
 use client::http::{ClientOrigin, PendingConnections, PendingSlot};
+use delivery::{Delivery, DeliveryContext};
 use futures_util::TryFutureExt;
 use futures_util::future::BoxFuture;
 use hyper::server::conn::http1;
@@ -49,6 +51,7 @@ use crate::limits::connection_slot::ConnectionSlot;
 use crate::log_delivery;
 use crate::metrics;
 use crate::protocol::response::on_body_end;
+use crate::server::in_process::InProcessDial;
 use crate::server::timeouts::{CHUNKED_REQUEST, IDLE, REQUEST, TimeoutStream};
 use crate::service;
 use crate::service::layers::HttpService;
@@ -96,9 +99,16 @@ impl Gateway {
             let stop = CancellationToken::new();
             let logs = platform::task::spawn(log_delivery::deliver(self.clone(), stop.clone()));
             let key_use = self.config.workers.start(&self, KeyUse);
+            let targets = Arc::new(DeliveryContext {
+                session: self.session.clone(),
+                own_s3: Arc::new(InProcessDial(Arc::downgrade(&self))),
+                region: self.config.region.clone(),
+                rules_changed: self.rules_changed.clone(),
+            });
+            let delivery = self.config.workers.start(&targets, Delivery::new(&targets));
             let outcome = serve(self.clone(), listener, tls, shutdown).await;
 
-            platform::worker::stop(vec![key_use]).await;
+            platform::worker::stop(vec![key_use, delivery]).await;
             stop.cancel();
             if tokio::time::timeout(LOG_FLUSH_TIMEOUT, logs).await.is_err() {
                 tracing::warn!(

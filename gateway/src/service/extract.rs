@@ -111,6 +111,7 @@ impl FromRequestParts<Arc<Gateway>> for AuthenticatedRequest {
         let head = take_head(parts);
         let context = Arc::new(RequestContext {
             received_ms,
+            id: Some(exchange.id),
             merged_headers,
             query,
             arguments,

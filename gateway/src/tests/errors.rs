@@ -10,7 +10,7 @@ use crate::tests::harness::{TestRequest, gateway, put, verdict, with_bucket};
 async fn unbuilt_things_are_refused_by_name() {
     let (gateway, om) = with_bucket().await;
     for (method, uri, name) in [
-        ("PUT", "/bucket?replication", "PutBucketReplication"),
+        ("PUT", "/bucket?accelerate", "PutBucketAccelerateConfiguration"),
         ("POST", "/bucket/key?restore", "RestoreObject"),
         ("PUT", "/bucket?new-thing", "new-thing"),
     ] {

@@ -104,8 +104,9 @@ async fn every_operation_is_open_to_those_who_have_its_permission() {
             set_rules(&om, &[allow(&principal, &actions)], PublicAccessBlock::default()).await;
             let response =
                 TestRequest::new(method, &uri).by(ALT).signing(signing).send(&gateway).await;
-            let needs_signature =
-                uri.ends_with("?ownershipControls") || (method == "PUT" && uri.ends_with("?acl"));
+            let needs_signature = uri.ends_with("?ownershipControls")
+                || uri.ends_with("?changes")
+                || (method == "PUT" && uri.ends_with("?acl"));
             let is_refused = needs_signature && signing == Signing::None;
             assert_eq!(
                 response.status == 403,

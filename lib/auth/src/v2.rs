@@ -69,8 +69,9 @@ const SIGNED_SUBRESOURCES: [&str; 35] = [
 ];
 
 /// Sub-resources that are newer than SigV2, so no client signs them with it.
-const UNCOVERED_SUBRESOURCES: [&str; 19] = [
+const UNCOVERED_SUBRESOURCES: [&str; 20] = [
     "attributes",
+    "changes",
     "encryption",
     "intelligent-tiering",
     "legal-hold",

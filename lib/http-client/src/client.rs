@@ -17,7 +17,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 use crate::error::io_cause;
-use crate::{Body, ClientTls, Endpoint, Error, Pool, PoolConfig};
+use crate::{Body, ClientTls, Dial, Endpoint, Error, Pool, PoolConfig};
 
 /// A body with more bytes than this may still be in transit when an error response arrives. The
 /// server may not read the rest, so the connection is not used again.
@@ -28,6 +28,8 @@ const EARLY_ERROR_BYTES: u64 = 64 << 10;
 pub struct Config {
     /// TLS for an `https` endpoint, which is refused without it.
     pub tls: Option<Arc<dyn ClientTls>>,
+    /// Opens the connections instead of TCP.
+    pub dial: Option<Arc<dyn Dial>>,
     /// Maximum number of concurrent requests. Further ones wait.
     pub requests_max: usize,
     /// Maximum time to open a TCP connection.
@@ -41,6 +43,7 @@ impl Default for Config {
     fn default() -> Self {
         Self {
             tls: None,
+            dial: None,
             requests_max: 16,
             connect_timeout: Duration::from_secs(10),
             response_timeout: Duration::from_secs(60),
@@ -61,7 +64,7 @@ impl Client {
     /// Creates a client. It does not connect yet.
     pub fn new(endpoint: Endpoint, config: Config) -> Self {
         let requests_max = config.requests_max.clamp(1, Semaphore::MAX_PERMITS);
-        let pool = Pool::new(PoolConfig {
+        let settings = PoolConfig {
             tls: config.tls.clone(),
             connect_timeout: config.connect_timeout,
             tcp_timeout: None,
@@ -69,7 +72,8 @@ impl Client {
             // A connection returns to the pool a moment after its response has ended, and the next
             // request may open another meanwhile. Both are kept, so that this does not repeat.
             idle_per_host_max: 2 * requests_max,
-        });
+        };
+        let pool = Pool::with_dial(settings, config.dial.clone());
         Self { endpoint, config, pool, permits: Arc::new(Semaphore::new(requests_max)) }
     }
 

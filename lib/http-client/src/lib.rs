@@ -26,8 +26,8 @@ use http_body_util::{BodyExt, Full};
 pub use self::client::{Client, Config, Response};
 pub use endpoint::{Endpoint, InvalidEndpoint};
 pub use error::{Error, TransportError};
-pub use pool::{Pool, PoolConfig};
-pub use tls::{ClientTls, TrustStore, TrustStoreError, system_authorities};
+pub use pool::{Dial, Pool, PoolConfig};
+pub use tls::{ClientTls, TrustStore, TrustStoreError, handshake, system_authorities};
 
 /// An error of any type.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;

@@ -13,7 +13,7 @@ use http::{Request, Uri};
 use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
 use hyper_util::client::legacy::{self, ResponseFuture};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, DuplexStream};
 use tokio::time::timeout;
 use tower::Service;
 
@@ -26,6 +26,12 @@ use crate::tls::{self, ClientTls};
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(3);
 /// Number of unanswered probes after which a connection counts as broken.
 const KEEPALIVE_RETRIES: u32 = 3;
+
+/// Opens connections to a server in this process.
+pub trait Dial: std::fmt::Debug + Send + Sync {
+    /// Returns the client's end of a new connection.
+    fn dial(&self) -> io::Result<DuplexStream>;
+}
 
 /// The settings of a [`Pool`].
 #[derive(Debug)]
@@ -50,6 +56,11 @@ pub struct Pool(legacy::Client<Connector, Body>);
 impl Pool {
     /// Creates a pool. It does not connect yet.
     pub fn new(config: PoolConfig) -> Self {
+        Self::with_dial(config, None)
+    }
+
+    /// Creates a pool that uses `dial` instead of TCP, if it is given.
+    pub(crate) fn with_dial(config: PoolConfig, dial: Option<Arc<dyn Dial>>) -> Self {
         let mut tcp = HttpConnector::new_with_resolver(Resolver::default());
         tcp.enforce_http(false);
         // The last piece of a request must not wait for an acknowledgement of the one before.
@@ -67,7 +78,12 @@ impl Pool {
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(config.idle_timeout)
             .pool_max_idle_per_host(config.idle_per_host_max)
-            .build(Connector { tcp, tls: config.tls, connect_timeout: config.connect_timeout });
+            .build(Connector {
+                tcp,
+                dial,
+                tls: config.tls,
+                connect_timeout: config.connect_timeout,
+            });
         Self(client)
     }
 
@@ -91,12 +107,16 @@ impl Connection for Box<dyn Stream> {
 #[derive(Clone)]
 struct Connector {
     tcp: HttpConnector<Resolver>,
+    dial: Option<Arc<dyn Dial>>,
     tls: Option<Arc<dyn ClientTls>>,
     connect_timeout: Duration,
 }
 
 impl Connector {
     async fn connect(mut self, uri: Uri) -> io::Result<TokioIo<Box<dyn Stream>>> {
+        if let Some(dial) = &self.dial {
+            return Ok(TokioIo::new(Box::new(dial.dial()?)));
+        }
         let stream = timeout(self.connect_timeout, self.tcp.call(uri.clone())).await?;
         let stream = stream.map_err(|error| io_cause(&error))?.into_inner();
         if uri.scheme() != Some(&Scheme::HTTPS) {

@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
-use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto};
 
@@ -45,7 +45,8 @@ pub trait ClientTls: fmt::Debug + Send + Sync {
     }
 }
 
-pub(crate) async fn handshake(
+/// Begins TLS on a connection to `host`.
+pub async fn handshake(
     tls: &dyn ClientTls,
     host: &str,
     stream: TcpStream,
@@ -82,8 +83,21 @@ impl TrustStore {
         authority: &Path,
         server_name: Option<String>,
     ) -> Result<Arc<Self>, TrustStoreError> {
-        let authority = authority.to_owned();
-        match load(&authority) {
+        let read = CertificateDer::pem_file_iter(authority).and_then(Iterator::collect);
+        Self::new(read, authority.to_owned(), server_name)
+    }
+
+    /// Trusts the authorities in a text of PEM. Messages call it `name`.
+    pub fn of_pem(pem: &str, name: &str) -> Result<Arc<Self>, TrustStoreError> {
+        Self::new(CertificateDer::pem_slice_iter(pem.as_bytes()).collect(), name.into(), None)
+    }
+
+    fn new(
+        read: Certificates,
+        authority: PathBuf,
+        server_name: Option<String>,
+    ) -> Result<Arc<Self>, TrustStoreError> {
+        match load(read, &authority) {
             Ok(config) => Ok(Arc::new(Self { config: Arc::new(config), authority, server_name })),
             Err(source) => Err(TrustStoreError { path: authority, source }),
         }
@@ -108,10 +122,11 @@ impl ClientTls for TrustStore {
     }
 }
 
-fn load(authority: &Path) -> Result<ClientConfig, BoxError> {
-    let certificates: Vec<_> = CertificateDer::pem_file_iter(authority)
-        .and_then(Iterator::collect)
-        .map_err(|error| format!("cannot read {}: {error}", authority.display()))?;
+type Certificates = Result<Vec<CertificateDer<'static>>, pem::Error>;
+
+fn load(read: Certificates, authority: &Path) -> Result<ClientConfig, BoxError> {
+    let certificates =
+        read.map_err(|error| format!("cannot read {}: {error}", authority.display()))?;
 
     let mut roots = RootCertStore::empty();
     match roots.add_parsable_certificates(certificates) {

@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 use http::header::{CONTENT_LENGTH, HOST};
 use http::{HeaderMap, HeaderValue, Method, Request};
 use http_body_util::BodyExt;
-use http_client::{Body, ClientTls, Endpoint, Response};
+use http_client::{Body, ClientTls, Dial, Endpoint, Response};
 
 use crate::body::Payload;
 use crate::encode;
@@ -62,6 +62,8 @@ pub struct Config {
     pub region: String,
     /// TLS for an `https` endpoint, which is refused without it.
     pub tls: Option<Arc<dyn ClientTls>>,
+    /// Opens the connections instead of TCP.
+    pub dial: Option<Arc<dyn Dial>>,
     /// Maximum number of connections in use at once.
     pub connections: usize,
     /// Whether bodies are signed.
@@ -83,6 +85,7 @@ impl Config {
             credentials: None,
             region: REGION_DEFAULT.into(),
             tls: None,
+            dial: None,
             connections: CONNECTIONS_DEFAULT,
             payload: PayloadMode::Signed,
             attempts: ATTEMPTS_DEFAULT,
@@ -154,6 +157,7 @@ impl S3Client {
             config;
         let settings = http_client::Config {
             tls,
+            dial: config.dial,
             requests_max: connections,
             connect_timeout: config.connect_timeout,
             response_timeout: config.response_timeout,

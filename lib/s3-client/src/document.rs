@@ -111,6 +111,19 @@ impl S3Client {
         Ok(String::from_utf8_lossy(&document).into_owned())
     }
 
+    /// Returns the JSON with the next changes of a Ferrozone bucket below a prefix. Without a
+    /// cursor it has only the present one.
+    pub async fn watch_changes(
+        &self,
+        bucket: &str,
+        prefix: &str,
+        cursor: Option<&str>,
+    ) -> Result<bytes::Bytes, Error> {
+        let mut query = vec![("changes", ""), ("prefix", prefix)];
+        query.extend(cursor.map(|cursor| ("cursor", cursor)));
+        self.call(S3Call::bucket(Method::GET, bucket)?.query(&query)).await
+    }
+
     /// Deletes a document about a bucket. `name` says which one, such as `cors`.
     pub async fn delete_document(&self, bucket: &str, name: &str) -> Result<(), Error> {
         self.call(S3Call::bucket(Method::DELETE, bucket)?.query(&[(name, "")])).await.map(drop)

@@ -66,6 +66,10 @@ number_id!(
     BucketId
 );
 number_id!(
+    /// A bucket's subscription to a target.
+    SubscriptionId
+);
+number_id!(
     /// The number of one copy of a container. Each new copy gets a higher one.
     Generation
 );

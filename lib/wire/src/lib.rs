@@ -35,3 +35,6 @@ pub mod upgrade;
 pub mod version_id;
 pub mod worker;
 pub mod world;
+
+/// The value of `x-amz-id-2` in every response and event of Ferrozone.
+pub const HOST_ID: &str = "ZmVycm96b25l";

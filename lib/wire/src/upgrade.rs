@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 use crate::host::HostPort;
 use crate::worker::ReportWorkers;
 
-/// Says which formats and which rules of `apply` are in use. A release that changes one of them adds
-/// a level.
+/// Says which formats and which rules of `apply` are in use. A release that changes one of them
+/// adds a level.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
 )]
@@ -28,8 +28,10 @@ impl FeatureLevel {
     pub const REJECTION_CODES: Self = Self(2);
     /// The level of 0.2.0. Containers can be erasure-coded.
     pub const ERASURE_CODING: Self = Self(3);
+    /// The level of 0.3.0. Buckets can have a journal, for events and replication.
+    pub const JOURNAL: Self = Self(4);
     /// The highest level that this program supports.
-    pub const NEWEST: Self = Self::ERASURE_CODING;
+    pub const NEWEST: Self = Self::JOURNAL;
 
     /// Returns whether this program can run at this level.
     pub fn is_supported(self) -> bool {

@@ -13,6 +13,7 @@ mod clock;
 mod encryption_key;
 mod group;
 pub(crate) mod iam;
+mod journal;
 mod key;
 mod listing;
 mod loan;

@@ -10,8 +10,8 @@ use wire::limits::{
     BUCKET_DOCUMENT_BYTES_MAX, COMMIT_BLOCKS_MAX, LIST_ENTRIES_MAX, LOAN_IDS_MAX, PARTS_MAX,
 };
 use wire::om::{
-    DELETE_KEYS_PER_COMMAND, EncryptionKeyChange, KEY_USES_PER_COMMAND, LAYOUT_PAGE_ENTRIES_MAX,
-    OmRequest, Rejection,
+    CHANGES_PER_PAGE, DELETE_KEYS_PER_COMMAND, EncryptionKeyChange, KEY_USES_PER_COMMAND,
+    LAYOUT_PAGE_ENTRIES_MAX, OmRequest, Rejection, TARGETS_PER_BUCKET_MAX,
 };
 
 /// Maximum length of user ids, access keys, secrets and locations, in bytes.
@@ -70,6 +70,14 @@ pub(super) fn validate(request: &mut OmRequest) -> Result<(), Rejection> {
         }
         OmRequest::PutBucketConfig(put) => {
             at_most(put.document.len(), BUCKET_DOCUMENT_BYTES_MAX, "bytes in one document")?;
+        }
+        OmRequest::SetBucketRules(set) => {
+            let bytes = set.document.as_ref().map_or(0, |document| document.len());
+            at_most(bytes, BUCKET_DOCUMENT_BYTES_MAX, "bytes in one document")?;
+            at_most(set.targets.len(), TARGETS_PER_BUCKET_MAX, "targets of one bucket")?;
+        }
+        OmRequest::AdvanceCursor(advance) => {
+            at_most(advance.outcomes.len(), CHANGES_PER_PAGE, "failures in one command")?;
         }
         OmRequest::CompleteUpload(complete) => {
             at_most(complete.parts.len(), PARTS_MAX as usize, "parts")?;

@@ -22,8 +22,8 @@ use wire::limits::BUCKETS_PER_OWNER_MAX;
 use wire::names::{BucketName, S3_VOLUME, VolumeName};
 use wire::om::{
     BucketInfo, BucketPage, BucketRef, BucketSettings, CreateBucket, DeleteBucket, GetBucket,
-    ListBuckets, NewBucketOptions, ObjectLock, QuotaUnit, Rejection, SetBucketVersioning,
-    SetObjectLock, UserId, Versioning, WriteContext,
+    ListBuckets, NewBucketOptions, ObjectLock, QuotaUnit, REPLICATION, Rejection,
+    SetBucketVersioning, SetObjectLock, UserId, Versioning, WriteContext,
 };
 use wire::operator::{Quota, SetDefaultReplication};
 use wire::version_id::VersionIdKey;
@@ -35,7 +35,7 @@ use crate::state::schema::{
 };
 use crate::state::{
     Bucket, ClusterSettings, RowsExt, StateError, Txn, access, after, bucket_config, end_of,
-    upload_usage, usage, volume, work,
+    subscription, upload_usage, usage, volume, work_queue,
 };
 
 /// Maximum number of links that are followed one after the other.
@@ -68,7 +68,19 @@ pub(crate) fn resolve(
             None => {
                 let BucketSettings { versioning, lock, .. } = row.settings;
                 let (id, owner, quota) = (row.id, row.owner.id.clone(), row.quota);
-                return Ok((Bucket { id, volume, name, owner, quota, versioning, lock }, row));
+                let bucket = Bucket {
+                    id,
+                    volume,
+                    name,
+                    owner,
+                    quota,
+                    versioning,
+                    lock,
+                    has_journal: row.settings.has_journal(),
+                    is_replicated: row.settings.documents.contains(&REPLICATION),
+                    changed_by: None,
+                };
+                return Ok((bucket, row));
             }
             Some(source) => (volume, name) = source,
         }
@@ -78,11 +90,19 @@ pub(crate) fn resolve(
 
 /// Returns the bucket with this id, unless it was deleted.
 pub(crate) fn by_id(rows: &impl Rows, id: BucketId) -> Result<Option<Bucket>, StateError> {
+    Ok(row_by_id(rows, id)?.map(|(bucket, _)| bucket))
+}
+
+/// Like [`by_id`], but also returns the bucket's row.
+pub(crate) fn row_by_id(
+    rows: &impl Rows,
+    id: BucketId,
+) -> Result<Option<(Bucket, BucketRow)>, StateError> {
     let Some(row_key) = rows.get(BUCKET_ID, &id.to_be_bytes())? else { return Ok(None) };
     let (volume, name) = bucket_of_row_key(&row_key)
         .and_then(|(volume, name)| Some((VolumeName::new(volume).ok()?, name)))
         .ok_or_else(|| corrupt(BUCKET_ID, &id.to_be_bytes()))?;
-    Ok(Some(resolve(rows, volume, name)?.0))
+    resolve(rows, volume, name).map(Some)
 }
 
 /// Refuses a link at (volume, name) to `source` that would lead to itself, or through too many
@@ -132,7 +152,7 @@ pub(crate) fn check_row(
         ))
         .into());
     }
-    Ok((found, row))
+    Ok((Bucket { changed_by: bucket.changed_by.clone(), ..found }, row))
 }
 
 /// Returns a bucket of volume `s3v` by its name.
@@ -199,7 +219,7 @@ fn version_id_key(txn: &mut Txn<'_, '_>, drawn: VersionIdKey) -> Result<VersionI
     Ok(drawn)
 }
 
-/// A bucket with an object lock stays versioned.
+/// A bucket with an object lock or with replication rules stays versioned.
 impl Apply for SetBucketVersioning {
     type Output = ();
 
@@ -210,7 +230,7 @@ impl Apply for SetBucketVersioning {
     fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
         let (bucket, mut row) = check_row(txn, txn.current, &self.bucket)?;
         let Self { is_enabled, id_key, .. } = self;
-        if !is_enabled && bucket.lock.is_some() {
+        if !is_enabled && (bucket.lock.is_some() || bucket.is_replicated) {
             return Err(Rejection::WrongVersioning.into());
         }
 
@@ -315,10 +335,13 @@ pub(crate) fn remove(
         }
         txn.delete(BUCKET_ID, &prefix)?;
         bucket_config::delete_all(txn, row)?;
+        if row.settings.has_journal() {
+            subscription::end_all(txn, row.id)?;
+        }
         if !is_empty_range(txn, UPLOAD, &prefix)? {
             let (bucket, _) = resolve(txn, volume.clone(), name.clone())?;
             upload_usage::end_all(txn, &bucket)?;
-            work::queue(txn, Work::Uploads { bucket: row.id })?;
+            work_queue::queue(txn, Work::Uploads { bucket: row.id })?;
         }
     }
 

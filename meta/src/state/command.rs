@@ -22,11 +22,12 @@ use wire::ids::{
 use wire::message_pack::{self, Decoder};
 use wire::names::{BucketName, KeyName};
 use wire::om::{
-    AbortUpload, BucketRef, ChangeAccount, ChangeEntities, ChangeSettings, CommitKey, CommitPart,
-    CompleteUpload, CopyKey, CreateBucket, CreateUpload, DeleteBucket, DeleteBucketConfig,
-    DeleteKeys, DeletedVersion, EncryptionKeyChange, InterveneInBucket, KeyOrigin, NoteKeyUse,
-    OmCall, PutBucketConfig, ReleaseBlocks, SetBucketVersioning, SetObjectLock, StorageClass,
-    UserInfo, VersionName, WriteCondition, WriteContext,
+    AbortUpload, AdvanceCursor, BucketRef, ChangeAccount, ChangeEntities, ChangeSettings,
+    ChangeTarget, CommitKey, CommitPart, CompleteUpload, CopyKey, CreateBucket, CreateUpload,
+    DeleteBucket, DeleteBucketConfig, DeleteKeys, DeletedVersion, EncryptionKeyChange,
+    InterveneInBucket, KeyOrigin, NoteKeyUse, OmCall, PutBucketConfig, ReleaseBlocks,
+    SetBucketRules, SetBucketVersioning, SetObjectLock, StorageClass, TargetSettings, UserInfo,
+    VersionName, WriteCondition, WriteContext,
 };
 use wire::operator::{
     ConfirmTime, CreateNamespaceBucket, CreateVolume, DeleteNamespaceBucket, DeleteVolume,
@@ -317,6 +318,33 @@ pub(crate) struct SetEncryptionKey {
     pub(crate) sealed: ByteBuf,
 }
 
+/// Create or replace a target.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SetTarget {
+    pub(crate) name: String,
+    pub(crate) settings: TargetSettings,
+    /// Its secret, sealed under the cluster key.
+    pub(crate) sealed: Option<ByteBuf>,
+}
+
+/// Begin to watch a bucket, or note that its watch is still used.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct KeepWatch {
+    pub(crate) bucket: BucketId,
+    /// Maximum number of changes in the bucket's journal.
+    pub(crate) changes_max: u64,
+}
+
+/// Drop the old changes of a watch, or end it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct TrimWatch {
+    pub(crate) bucket: BucketId,
+    /// The first sequence number that it keeps.
+    pub(crate) first: u64,
+    /// It ends if it was last used before this time.
+    pub(crate) used_before_ms: UnixMs,
+}
+
 /// Declares [`Command`] from the number and type of each kind. Each type must implement [`Apply`].
 macro_rules! commands {
     ($($kind:literal => $name:ident,)+) => {
@@ -418,6 +446,12 @@ commands! {
     49 => ChangeAccount,
     50 => InterveneInBucket,
     51 => NoteKeyUse,
+    52 => SetTarget,
+    53 => ChangeTarget,
+    54 => SetBucketRules,
+    55 => AdvanceCursor,
+    56 => KeepWatch,
+    57 => TrimWatch,
 }
 
 /// MessagePack's markers of arrays with two and three elements. The array around a body is written
@@ -472,6 +506,20 @@ impl Command {
             Self::CommitPart(body) => Some((body.upload, body.blocks.first()?.block)),
             _ => None,
         }
+    }
+
+    /// Returns the bucket to whose journal it may add changes.
+    pub(crate) fn journal(&self) -> Option<BucketId> {
+        let bucket = match self {
+            Self::CommitKey(body) => &body.bucket,
+            Self::CopyKey(body) => &body.bucket,
+            Self::CompleteUpload(body) => &body.bucket,
+            Self::DeleteKeys(body) => &body.bucket,
+            Self::ChangeSettings(body) => &body.bucket,
+            Self::MoveVersions(body) => &body.bucket,
+            _ => return None,
+        };
+        bucket.changed_by.as_ref().map(|_| bucket.id)
     }
 
     /// Whether it makes an object.

@@ -41,7 +41,7 @@ use crate::state::schema::{
     corrupt, decode, key_row_key, upload_row_key, version_order_of, versions_prefix,
 };
 use crate::state::usage::bucket_usage_key;
-use crate::state::{Bucket, RowsExt, StateError, Txn, block, bucket, end_of, version, work};
+use crate::state::{Bucket, RowsExt, StateError, Txn, block, bucket, end_of, version, work_queue};
 
 /// Maximum number of blocks that one command releases. Each takes two rows.
 const RELEASED_MAX: usize = 100;
@@ -283,7 +283,12 @@ fn find_blocks(
             Work::Parts { upload, .. } => {
                 kept += by_write.remove(&upload).map_or(0, |blocks| blocks.own.len() as u64);
             }
-            Work::Free { .. } | Work::Uploads { .. } | Work::Session { .. } => {}
+            Work::Free { .. }
+            | Work::Uploads { .. }
+            | Work::Session { .. }
+            | Work::Changes { .. }
+            | Work::Failures { .. }
+            | Work::Journal { .. } => {}
         }
         Ok(ControlFlow::Continue(()))
     })?;
@@ -442,7 +447,7 @@ fn drop_unreadable(
     }
 
     for write_id in &command.layouts {
-        work::queue_after_grace(txn, Work::Layout { write_id: *write_id })?;
+        work_queue::queue_after_grace(txn, Work::Layout { write_id: *write_id })?;
     }
     Ok(released)
 }

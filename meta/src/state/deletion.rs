@@ -32,7 +32,7 @@ use crate::state::schema::{
     META_HANDOVER_BATCH, Work, decode,
 };
 use crate::state::time::Cutoff;
-use crate::state::{RowsExt, StateError, Txn, after, block, hold, work};
+use crate::state::{RowsExt, StateError, Txn, after, block, hold, work_queue};
 
 /// Maximum number of blocks in a batch. The command that finishes it writes two rows for each.
 pub(crate) const HANDOVER_BLOCKS_MAX: u32 = 240;
@@ -53,7 +53,7 @@ pub(crate) fn retire_version(
         Data::Blocks(entries) => release_blocks(txn, write_id, entries),
         // Readers page through the rows of a long list, so these are kept for the delete grace,
         // like blocks.
-        Data::Layout { .. } => work::queue_after_grace(txn, Work::Layout { write_id }),
+        Data::Layout { .. } => work_queue::queue_after_grace(txn, Work::Layout { write_id }),
     }
 }
 
@@ -68,7 +68,7 @@ pub(crate) fn release_blocks(
     }
     if entries.len() > RELEASED_AT_ONCE_MAX || txn.rows_written() > ROWS_BEFORE_QUEUE {
         let blocks = entries.iter().map(|entry| entry.block).collect();
-        return work::queue(txn, Work::Release { write_id, blocks });
+        return work_queue::queue(txn, Work::Release { write_id, blocks });
     }
 
     for entry in entries {

@@ -23,7 +23,8 @@ use wire::ids::{BucketId, VersionOrder, WriteId};
 use wire::lifecycle::{Day, Expiration, Lifecycle, LifecycleSubject, RuleDue, VersionAge};
 use wire::names::KeyName;
 use wire::om::{
-    DeleteMarker, KeySettings, ObservedVersion, StorageClass, VersionName, WriteCondition,
+    DeleteMarker, EventType, KeySettings, ObservedVersion, StorageClass, VersionName,
+    WriteCondition,
 };
 use wire::operator::PauseLifecycle;
 
@@ -526,6 +527,6 @@ fn move_version(
     let Some((location, VersionRow::Object(mut row))) = found else { return Ok(false) };
     row.head.storage_class = *class;
     row.rest.state.changed_index = txn.index;
-    version::put_back(txn, bucket.id, key, location, row)?;
+    version::put_back(txn, bucket, key, EventType::LifecycleTransition, location, row)?;
     Ok(true)
 }

@@ -20,7 +20,7 @@ use wire::om::{Rejection, ReleaseBlocks, WriteContext};
 
 use crate::state::command::{Apply, DirectCall, ExpireLoans, TakeLoan};
 use crate::state::schema::{LEASE, LOAN, LOAN_SESSION, LeaseRow, LoanRow, Work, decode, pair};
-use crate::state::{Lent, RowsExt, StateError, Txn, block, work};
+use crate::state::{Lent, RowsExt, StateError, Txn, block, work_queue};
 
 /// Up to this many released ids are freed by the command itself. More are queued.
 const FREED_AT_ONCE_MAX: usize = 32;
@@ -207,7 +207,7 @@ impl Apply for ReleaseBlocks {
             by_container.entry(block.container).or_default().push(block.local);
         }
         for (container, locals) in by_container {
-            work::queue(txn, Work::Free { container, runs: runs_of(locals) })?;
+            work_queue::queue(txn, Work::Free { container, runs: runs_of(locals) })?;
         }
         Ok(())
     }
@@ -248,7 +248,7 @@ pub(crate) fn end(
         .filter(|distance| row.left[usize::from(*distance) / 8] & (1 << (distance % 8)) != 0)
         .map(|distance| LocalId(first.0 + u64::from(distance)))
         .collect();
-    work::queue(txn, Work::Free { container, runs: runs_of(locals) })
+    work_queue::queue(txn, Work::Free { container, runs: runs_of(locals) })
 }
 
 fn drop_rows(

@@ -31,6 +31,7 @@ pub(crate) mod deletion;
 pub(crate) mod encryption_key;
 pub(crate) mod hold;
 pub(crate) mod iam;
+pub(crate) mod journal;
 pub(crate) mod key;
 pub(crate) mod layout;
 pub(crate) mod lease;
@@ -47,6 +48,7 @@ pub(crate) mod restored;
 pub(crate) mod schema;
 pub(crate) mod session;
 pub(crate) mod settings;
+pub(crate) mod subscription;
 pub(crate) mod time;
 pub(crate) mod upload_usage;
 pub(crate) mod usage;
@@ -54,6 +56,7 @@ pub(crate) mod version;
 pub(crate) mod version_listing;
 pub(crate) mod volume;
 pub(crate) mod work;
+mod work_queue;
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -66,7 +69,7 @@ use serde::de::DeserializeOwned;
 use wire::clock::UnixMs;
 use wire::ids::{BucketId, VersionId};
 use wire::names::{BucketName, VolumeName};
-use wire::om::{ObjectLock, Rejection, UserId, Versioning};
+use wire::om::{ChangeSource, ObjectLock, Rejection, UserId, Versioning};
 use wire::operator::Quota;
 
 pub(crate) use self::machine::OmState;
@@ -130,6 +133,12 @@ pub(crate) struct Bucket {
     /// Its versioning. None if it was never set: then each key has one version.
     pub(crate) versioning: Option<Versioning>,
     pub(crate) lock: Option<ObjectLock>,
+    /// Whether the changes of its keys are written to a journal.
+    pub(crate) has_journal: bool,
+    /// Whether it has replication rules.
+    pub(crate) is_replicated: bool,
+    /// Who causes the changes of this call, for the journal.
+    pub(crate) changed_by: Option<Box<ChangeSource>>,
 }
 
 impl Bucket {

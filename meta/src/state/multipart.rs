@@ -41,7 +41,7 @@ use crate::state::schema::{
 use crate::state::version::{self, ChangeCause};
 use crate::state::{
     Bucket, RowsExt, StateError, Txn, block, bucket, deletion, end_of, key, layout, lock,
-    upload_usage, work,
+    upload_usage, work_queue,
 };
 
 /// Maximum number of completed uploads that one command forgets. Each takes two rows.
@@ -269,7 +269,7 @@ impl Apply for CompleteUpload {
         )?;
 
         let used = number_runs(parts.iter().map(|(part, _)| *part));
-        work::queue(txn, Work::Parts { upload: self.upload, used })?;
+        work_queue::queue(txn, Work::Parts { upload: self.upload, used })?;
         finish(txn, bucket.id, self.upload, upload, completed.clone())?;
         Ok(completed)
     }
@@ -519,7 +519,7 @@ pub(crate) fn drop_upload(
         return Ok(());
     }
     txn.delete(UPLOAD_ORDER, &upload_order_row_key(bucket, row.key.as_bytes(), row.created_index))?;
-    work::queue(txn, Work::Parts { upload, used: Vec::new() })
+    work_queue::queue(txn, Work::Parts { upload, used: Vec::new() })
 }
 
 /// Forgets completed uploads that are older than the leader's setting allows.

@@ -22,7 +22,7 @@ use crate::state::schema::{
     META_SALVAGED, SESSION, SessionRow, UserRow, WORK, WORK_NOW, Work, WorkRow, access_row_key,
     encode, work_row_key,
 };
-use crate::state::{ClusterSettings, RowsExt, StateError, Txn, end_of, session};
+use crate::state::{ClusterSettings, RowsExt, StateError, Txn, end_of, session, subscription};
 
 /// Prepares the rows of a restored backup.
 pub(super) fn begin(batch: &mut WriteBatch<'_>, now_ms: UnixMs) -> Result<(), StoreError> {
@@ -31,6 +31,7 @@ pub(super) fn begin(batch: &mut WriteBatch<'_>, now_ms: UnixMs) -> Result<(), St
 
     // A batch that was on its way to SCM is chosen again, under a new number.
     batch.delete(META, META_HANDOVER)?;
+    subscription::restart_all(batch, now_ms)?;
     raise_counts(batch, now_ms)
 }
 

@@ -19,17 +19,19 @@ use wire::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag};
 use wire::clock::UnixMs;
 use wire::host::HostPort;
 use wire::ids::{
-    BlockId, BucketId, ContainerId, Generation, LeaseId, LoanId, LocalId, SessionId, VersionId,
-    VersionOrder, WriteId,
+    BlockId, BucketId, ContainerId, Generation, LeaseId, LoanId, LocalId, SessionId,
+    SubscriptionId, VersionId, VersionOrder, WriteId,
 };
 use wire::message_pack;
 use wire::names::{BucketName, KeyName, VolumeName};
 use wire::om::{
     AccountQuota, BucketInfo, BucketSettings, ConfigKind, DeleteMarker, Entity, EntityCounts,
     KeyAttributes, KeyHead, KeyInfo, KeyOrigin, KeySettings, ObservedVersion, PartInfo, PartRun,
-    StorageClass, UploadCompleted, UploadInfo, UploadOptions, UserId, UserInfo, VersionName,
+    StorageClass, Subscription, SubscriptionRules, TargetSettings, UploadCompleted, UploadInfo,
+    UploadOptions, UserId, UserInfo, VersionName,
 };
 use wire::operator::{LifecycleCounts, Quota};
+use wire::upgrade::FeatureLevel;
 
 /// name -> a single value: clock, access version, defaults, handover in progress.
 pub(crate) const META: Table = Table::new(0, "meta");
@@ -92,6 +94,17 @@ pub(crate) const NULL_VERSION: Table = Table::new(27, "null_version");
 /// write id -> how many versions of a key have the data of this write, if there are several.
 pub(crate) const SHARED_WRITE: Table = Table::new(28, "shared_write");
 
+/// bucket id -> [`JournalRow`].
+pub(crate) const JOURNAL: Table = Table::new(29, "journal").since(FeatureLevel::JOURNAL);
+/// bucket id, sequence number -> [`Change`](wire::om::Change).
+pub(crate) const CHANGE: Table = Table::new(30, "change").since(FeatureLevel::JOURNAL);
+/// name -> [`TargetRow`].
+pub(crate) const TARGET: Table = Table::new(31, "target").since(FeatureLevel::JOURNAL);
+/// bucket id, subscription id -> [`SubscriptionRow`].
+pub(crate) const SUBSCRIPTION: Table = Table::new(32, "subscription").since(FeatureLevel::JOURNAL);
+/// subscription id, escaped key, sequence number -> [`FailedDelivery`](wire::om::FailedDelivery).
+pub(crate) const FAILURE: Table = Table::new(33, "failure").since(FeatureLevel::JOURNAL);
+
 /// All tables, each at its index. Append only.
 pub(crate) const TABLES: &[Table] = &[
     META,
@@ -123,6 +136,11 @@ pub(crate) const TABLES: &[Table] = &[
     VERSION,
     NULL_VERSION,
     SHARED_WRITE,
+    JOURNAL,
+    CHANGE,
+    TARGET,
+    SUBSCRIPTION,
+    FAILURE,
 ];
 
 /// [`ClockRow`].
@@ -783,6 +801,61 @@ pub(crate) enum Work {
         /// The session.
         session: SessionId,
     },
+    /// Drop the changes that a journal no longer has.
+    Changes {
+        /// The bucket.
+        bucket: BucketId,
+        /// The first sequence number that stays.
+        before: u64,
+    },
+    /// Drop the failures of a subscription that is gone.
+    Failures {
+        /// The subscription.
+        subscription: SubscriptionId,
+    },
+    /// Trim a journal that has lost a subscription.
+    Journal {
+        /// The bucket.
+        bucket: BucketId,
+    },
+}
+
+/// The journal of a bucket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct JournalRow {
+    /// The sequence number of its oldest change.
+    pub(crate) first: u64,
+    /// The sequence number of the next change.
+    pub(crate) next: u64,
+    /// Maximum number of its changes, and of the failed events of each subscription.
+    pub(crate) changes_max: u64,
+    pub(crate) watch: Option<WatchRow>,
+}
+
+/// What a journal keeps for the clients that watch it. They hold their cursors themselves.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct WatchRow {
+    /// The first sequence number that they may read.
+    pub(crate) first: u64,
+    /// When one of them has last read, to about an hour.
+    pub(crate) used_ms: UnixMs,
+}
+
+/// A target.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct TargetRow {
+    pub(crate) settings: TargetSettings,
+    /// Its secret, encrypted under the cluster key.
+    pub(crate) sealed: Option<ByteBuf>,
+    /// The Raft index of its last change.
+    pub(crate) revision: u64,
+}
+
+/// A bucket's subscription to a target.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SubscriptionRow {
+    pub(crate) state: Subscription,
+    pub(crate) rules: SubscriptionRules,
 }
 
 /// The names of an account: the fields of [`UserInfo`], then its own.

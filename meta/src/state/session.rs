@@ -22,7 +22,7 @@ use crate::state::command::{Apply, Command, EndSession, OpenSession};
 use crate::state::schema::{
     BLOCK, BlockRow, REQUEST, SESSION, SESSION_NONCE, SessionRow, Work, pair,
 };
-use crate::state::{Reply, RowsExt, StateError, Txn, work};
+use crate::state::{Reply, RowsExt, StateError, Txn, work_queue};
 
 /// Replies are dropped when this many are acknowledged, so that the session's row is written only
 /// once per step.
@@ -91,7 +91,7 @@ impl Apply for EndSession {
             && !row.is_ended
         {
             txn.put(SESSION, &session.to_be_bytes(), &SessionRow { is_ended: true, ..row })?;
-            work::queue(txn, Work::Session { session })?;
+            work_queue::queue(txn, Work::Session { session })?;
         }
         Ok(())
     }

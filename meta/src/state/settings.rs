@@ -2,7 +2,9 @@
 //!
 //! Not here: which locks may change (see `lock`).
 
-use wire::om::{ChangeSettings, Rejection, SettingsChange, SettingsChanged, WriteContext};
+use wire::om::{
+    ChangeSettings, EventType, Rejection, SettingsChange, SettingsChanged, WriteContext,
+};
 
 use crate::state::command::Apply;
 use crate::state::{StateError, Txn, bucket, lock, version};
@@ -28,6 +30,13 @@ impl Apply for ChangeSettings {
             return Err(Rejection::NoObjectLock.into());
         }
 
+        let event = match &self.change {
+            SettingsChange::Tags(tags) if tags.is_empty() => EventType::DeleteTags,
+            SettingsChange::Tags(_) => EventType::PutTags,
+            SettingsChange::Retention { .. } => EventType::PutRetention,
+            SettingsChange::LegalHold(_) => EventType::PutLegalHold,
+            SettingsChange::Acl(_) => EventType::PutAcl,
+        };
         match self.change {
             SettingsChange::Tags(tags) => settings.tags = tags,
             SettingsChange::Retention { retention, bypasses_governance } => {
@@ -41,7 +50,7 @@ impl Apply for ChangeSettings {
 
         row.rest.state.changed_index = txn.index;
         let version = row.head.name();
-        version::put_back(txn, bucket.id, &self.key, location, row)?;
+        version::put_back(txn, &bucket, &self.key, event, location, row)?;
         Ok(SettingsChanged { version })
     }
 }

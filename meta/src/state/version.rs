@@ -17,6 +17,7 @@
 //!   where.
 //! * A readable object version disappears only through [`RemovableVersion`], which asks the object
 //!   lock.
+//! * Every change of a version is written to the bucket's journal here, if it has one.
 //! * Several versions of one key may have the data of one write. `shared_write` counts them, and
 //!   the last one releases it.
 //!
@@ -30,14 +31,18 @@ use wire::clock::UnixMs;
 use wire::ids::{BlockId, BucketId, VersionId, VersionOrder, WriteId};
 use wire::names::KeyName;
 use wire::om::{
-    DeleteMarker, DeletedVersion, Rejection, UserId, VersionName, Versioning, WriteCondition,
+    DeleteMarker, DeletedVersion, EventType, Rejection, ReplicationStatus, UserId, VersionName,
+    Versioning, WriteCondition,
 };
 
 use crate::state::schema::{
     Data, KEY, KeyRow, NULL_VERSION, SHARED_WRITE, UsageRow, VERSION, VersionRow, VersionUsage,
     corrupt, key_row_key, version_order_of, version_row_key, versions_prefix,
 };
-use crate::state::{Bucket, RowsExt, StateError, Txn, condition, deletion, end_of, lock, usage};
+use crate::state::{
+    Bucket, RowsExt, StateError, Txn, condition, deletion, end_of, journal, lock, subscription,
+    usage,
+};
 
 /// Why the current version of a key changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -234,17 +239,28 @@ pub(crate) fn replace_current(
     condition::check(&condition, old.as_ref())?;
 
     let new = build(txn)?;
-    match (bucket.versioning, new) {
-        (None, new) => replace_only(txn, bucket, key, old, new).map(|()| None),
+    let head = new.as_ref().filter(|_| bucket.has_journal).map(|new| new.head.clone());
+    let (event, by) = match cause {
+        ChangeCause::Put => (EventType::Put, None),
+        ChangeCause::Copy => (EventType::Copy, None),
+        ChangeCause::Complete => (EventType::CompleteUpload, None),
+        ChangeCause::Delete { by } if bucket.versioning.is_none() => (EventType::Delete, Some(by)),
+        ChangeCause::Delete { by } => (EventType::DeleteMarkerCreated, Some(by)),
+    };
+
+    let name = match (bucket.versioning, new) {
+        (None, None) if old.is_none() => return Ok(None),
+        (None, new) => replace_only(txn, bucket, key, old, new).map(|()| VersionName::Null)?,
         (Some(versioning), Some(new)) => {
-            add_version(txn, bucket, key, versioning, old, NewVersion::Object(new)).map(|_| None)
+            add_version(txn, bucket, key, versioning, old, NewVersion::Object(new))?
         }
         (Some(versioning), None) => {
-            let by =
-                if let ChangeCause::Delete { by } = cause { by } else { UserId(String::new()) };
-            add_version(txn, bucket, key, versioning, old, NewVersion::Marker { by }).map(Some)
+            let by = by.unwrap_or(UserId(String::new()));
+            add_version(txn, bucket, key, versioning, old, NewVersion::Marker { by })?
         }
-    }
+    };
+    journal::record(txn, bucket, key, event, (name, head.as_ref()))?;
+    Ok((event == EventType::DeleteMarkerCreated).then_some(name))
 }
 
 /// Replaces or removes the only version of a key.
@@ -408,9 +424,19 @@ pub(crate) fn remove(
     condition: WriteCondition,
     kept: &[BlockId],
 ) -> Result<Option<VersionName>, StateError> {
-    let Some((location, row)) = find_if(txn, bucket, key, version.name, condition)? else {
+    let Some((location, row)) = find_if(txn, bucket, key, version.name, condition.clone())? else {
         return Ok(None);
     };
+
+    // A rule must not remove a version before it is replicated, and with it the change that made it
+    // noncurrent. The next scan finds it again.
+    if let (WriteCondition::IfNoncurrent { .. }, VersionRow::Object(row)) = (&condition, &row)
+        && !row.rest.attributes.is_replica()
+        && subscription::replication_status(txn, bucket, key, row, row.rest.state.noncurrent_ms)?
+            .is_some_and(|status| status != ReplicationStatus::Completed)
+    {
+        return Err(Rejection::ObjectChanged.into());
+    }
 
     let (delta, removable, marker) = match row {
         VersionRow::Marker(marker) => (marker_usage(-1), None, Some(marker.name())),
@@ -437,10 +463,11 @@ pub(crate) fn remove(
     }
 
     count(txn, bucket, delta)?;
+    let head = removable.as_ref().map(|RemovableVersion(row)| &row.head);
+    journal::record(txn, bucket, key, EventType::Delete, (version.name, head))?;
     if let Some(removable) = removable {
         removable.release(txn, bucket)?;
     }
-
     if location == VersionLocation::Current || marker.is_some() {
         promote_newest(txn, bucket, key)?;
     }
@@ -519,6 +546,7 @@ pub(crate) fn drop_unreadable(
     count(txn, bucket, delta)?;
     if has_current {
         txn.discard(KEY, &key_row_key(bucket.id, key.as_bytes()))?;
+        journal::record(txn, bucket, key, EventType::Delete, (VersionName::Null, None))?;
     }
     for order in noncurrent {
         txn.discard(VERSION, &version_row_key(bucket.id, key.as_bytes(), *order))?;
@@ -529,11 +557,14 @@ pub(crate) fn drop_unreadable(
 /// Writes back a version whose settings were changed.
 pub(crate) fn put_back(
     txn: &mut Txn<'_, '_>,
-    bucket: BucketId,
+    bucket: &Bucket,
     key: &KeyName,
+    event: EventType,
     location: VersionLocation,
     row: KeyRow,
 ) -> Result<(), StoreError> {
+    journal::record(txn, bucket, key, event, (row.head.name(), Some(&row.head)))?;
+    let bucket = bucket.id;
     match location {
         VersionLocation::Current => {
             txn.put_bytes(KEY, &key_row_key(bucket, key.as_bytes()), &row.encode())

@@ -9,22 +9,22 @@
 //!
 //! Not here: when steps run (see `workers`).
 
-use consensus::{Priority, Row, Rows, StoreError};
+use consensus::{Priority, Row, Rows, StoreError, Table};
+use serde::de::IgnoredAny;
 use wire::block::BlockEntry;
 use wire::ids::{BlockId, BucketId, ContainerId, LocalId, SessionId, WriteId};
 
 use crate::state::command::{Apply, WorkOff};
 use crate::state::loan::LOANS_ENDED_MAX;
 use crate::state::schema::{
-    LAYOUT, LOAN, LOAN_SESSION, LoanRow, PART, PartRow, UPLOAD, USAGE, UploadRow, WORK,
-    WORK_AFTER_GRACE, WORK_NOW, Work, WorkRow, corrupt, decode, encode, layout_row_key, pair,
-    work_row_key,
+    CHANGE, FAILURE, LAYOUT, LOAN, LOAN_SESSION, LoanRow, PART, PartRow, UPLOAD, USAGE, UploadRow,
+    WORK, WORK_AFTER_GRACE, WORK_NOW, Work, WorkRow, corrupt, decode, encode, layout_row_key, pair,
 };
 use crate::state::time::Cutoff;
 use crate::state::upload_usage::upload_usage_key;
 use crate::state::{
-    RowsExt, StateError, Txn, after, block, deletion, end_of, layout, lease, loan, multipart,
-    session,
+    RowsExt, StateError, Txn, after, block, deletion, end_of, journal, layout, lease, loan,
+    multipart, session,
 };
 
 /// Maximum number of blocks that one step frees. Each takes two rows.
@@ -35,22 +35,6 @@ const STEP_ROWS_MAX: usize = 300;
 const STEP_PART_ROWS_MAX: usize = 440;
 /// Maximum number of uploads that one step drops. Each takes four rows.
 const STEP_UPLOADS_MAX: usize = 100;
-
-/// Queues work that can be done at once.
-pub(crate) fn queue(txn: &mut Txn<'_, '_>, work: Work) -> Result<(), StoreError> {
-    queue_in(txn, WORK_NOW, work)
-}
-
-/// Queues work that must wait for the delete grace.
-pub(crate) fn queue_after_grace(txn: &mut Txn<'_, '_>, work: Work) -> Result<(), StoreError> {
-    queue_in(txn, WORK_AFTER_GRACE, work)
-}
-
-fn queue_in(txn: &mut Txn<'_, '_>, queue: u8, work: Work) -> Result<(), StoreError> {
-    let row_key = work_row_key(queue, txn.index, txn.next_ordinal());
-    let row = WorkRow { queued_ms: txn.now_ms, work };
-    txn.put(WORK, &row_key, &row)
-}
 
 /// Returns the row key of the next work that is due and is not marked as damaged.
 pub(crate) fn next_due(
@@ -104,6 +88,21 @@ impl Apply for WorkOff {
             Work::Parts { upload, used } => drop_parts(txn, upload, used)?,
             Work::Uploads { bucket } => drop_uploads(txn, bucket)?,
             Work::Session { session } => reclaim_session(txn, session)?,
+            Work::Changes { bucket, before } => {
+                drop_rows(txn, CHANGE, &pair(bucket.0, 0), &pair(bucket.0, before))?
+                    .then_some(Work::Changes { bucket, before })
+            }
+            Work::Failures { subscription } => {
+                let prefix = subscription.to_be_bytes();
+                drop_rows(txn, FAILURE, &prefix, &end_of(&prefix))?
+                    .then_some(Work::Failures { subscription })
+            }
+            Work::Journal { bucket } => {
+                journal::get(txn, bucket)?
+                    .map(|row| journal::trim(txn, bucket, row))
+                    .transpose()?;
+                None
+            }
         };
 
         match left {
@@ -116,6 +115,20 @@ impl Apply for WorkOff {
         }
         Ok(1)
     }
+}
+
+/// Deletes the first rows of `[from, to)`. Returns whether more may be left.
+fn drop_rows(
+    txn: &mut Txn<'_, '_>,
+    table: Table,
+    from: &[u8],
+    to: &[u8],
+) -> Result<bool, StoreError> {
+    let rows = txn.rows::<IgnoredAny>(table, from, Some(to), STEP_ROWS_MAX)?;
+    for (row_key, _) in &rows {
+        txn.delete(table, row_key)?;
+    }
+    Ok(rows.len() == STEP_ROWS_MAX)
 }
 
 fn release(

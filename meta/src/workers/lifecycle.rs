@@ -40,8 +40,9 @@ use wire::ids::{BucketId, SessionId};
 use wire::lifecycle::{Day, Lifecycle};
 use wire::names::S3_VOLUME;
 use wire::om::{
-    AbortUpload, Authority, BucketInfo, DELETE_KEYS_PER_COMMAND, DELETE_VERSIONS_PER_COMMAND,
-    DeleteKeys, DeletedVersion, KeysDeleted, LIFECYCLE, Rejection, WriteContext,
+    AbortUpload, Authority, BucketInfo, BucketRef, ChangeSource, DELETE_KEYS_PER_COMMAND,
+    DELETE_VERSIONS_PER_COMMAND, DeleteKeys, DeletedVersion, KeysDeleted, LIFECYCLE, Rejection,
+    WriteContext,
 };
 use wire::operator::{
     LifecycleCounts, LifecycleExample, LifecyclePreview, LifecycleStatus, PreviewLifecycle,
@@ -460,7 +461,8 @@ async fn take_step<'f>(
     info: &BucketInfo,
     step: &'f [LifecycleAction],
 ) -> Result<Vec<&'f LifecycleAction>, CallError> {
-    let bucket = info.reference(Authority::default());
+    let changed_by = info.settings.has_journal().then(|| Box::new(ChangeSource::Lifecycle));
+    let bucket = BucketRef { changed_by, ..info.reference(Authority::default()) };
     let moves: Vec<VersionMove> = step.iter().filter_map(LifecycleAction::to_move).collect();
     if !moves.is_empty() {
         let moved = om.propose(MoveVersions { bucket, moves }).await?;

@@ -22,6 +22,7 @@ mod reclaim;
 mod reconciliation;
 mod retire;
 mod upload_count;
+mod watch_expiry;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -60,6 +61,7 @@ pub(crate) fn start(om: &Arc<Om>, memory: Arc<LeaderMemory>) -> Vec<JoinHandle<(
         workers.start(om, upload_count::UploadCount::default()),
         workers.start(om, retire::ContainerRetirement::default()),
         workers.start(om, lifecycle::LifecycleWorker),
+        workers.start(om, watch_expiry::WatchExpiry),
         workers.start(om, inspection::BlockLists::default()),
         workers.start(om, inspection::Inspection::default()),
         workers.start(om, reconciliation::Reconciliation::new(memory)),

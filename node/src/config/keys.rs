@@ -224,6 +224,11 @@ pub(super) const KEYS: &[(&str, &str)] = &[
     ("om.open_key_scan_interval", "how often unfinished writes are looked through"),
     ("om.deletion_interval", "how often freed blocks are handed to SCM"),
     (
+        "om.journal_changes_max",
+        "maximum number of changes that wait in the journal of one bucket; beyond it the oldest \
+         are dropped",
+    ),
+    (
         "om.lifecycle_day",
         "length of a day in lifecycle rules: shorter only for tests, because objects are then \
          deleted that much earlier",

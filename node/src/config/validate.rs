@@ -33,6 +33,9 @@ impl Config {
                  workers pause scrub"
             );
         }
+        if self.om.journal_changes_max == 0 {
+            bail!("om.journal_changes_max must be at least 1");
+        }
         if self.scm.copies_max == 0 {
             bail!("scm.copies_max must be at least 1, or nothing is ever repaired");
         }

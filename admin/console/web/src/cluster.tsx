@@ -10,6 +10,7 @@ import { Command, Confirm, Name, Problem, Size, Time } from "./components";
 import { Problems } from "./problems";
 import { DamagedKeys, namesKeys, Repaired, StartScrub, Verified } from "./scrub";
 import { liveness, useStatus } from "./status";
+import { Targets } from "./targets";
 import { Workers } from "./workers";
 
 /** What each state means for people. */
@@ -213,6 +214,7 @@ export function Cluster({ section, mayChange }: { section?: string; mayChange: b
       </div>
       {mayChange && <StartScrub />}
       {status.coding && <Coding of={status.coding} />}
+      {!!status.targets?.length && <Targets of={status.targets} />}
       <h2 id="containers">Containers</h2>
       {scm && (
         <p>

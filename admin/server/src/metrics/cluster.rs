@@ -5,6 +5,7 @@
 use admin_api::{ClusterStatus, GetStatus, Severity};
 use wire::domain::FailureDomain;
 use wire::group::{GroupInfo, MemberRole};
+use wire::om::TargetInfo;
 use wire::operator::{DatanodeInfo, LivenessInfo};
 
 use super::text::Samples;
@@ -24,7 +25,23 @@ pub(super) async fn collect(context: &AdminContext) -> Samples {
     for datanode in &status.datanodes {
         add_datanode(&mut samples, datanode, context.disk_full_percent);
     }
+    for target in &status.targets {
+        add_target(&mut samples, target);
+    }
     samples
+}
+
+/// Sums the buckets of a target, whose names stay out.
+fn add_target(samples: &mut Samples, target: &TargetInfo) {
+    let labels = [("target", target.name.as_str())];
+    let all = || target.subscriptions.iter();
+    let lag_ms = all().map(|it| it.lag_ms).max().unwrap_or(0);
+    samples.set("target_lag_seconds", &labels, lag_ms as f64 / 1000.0);
+    samples.set("target_pending_changes", &labels, all().map(|it| it.pending).sum::<u64>());
+    samples.set("target_failing", &labels, all().any(|it| it.last_error.is_some()));
+    samples.set("target_comparing", &labels, all().any(|it| it.is_comparing));
+    samples.set("target_failures", &labels, all().map(|it| it.failures).sum::<u64>());
+    samples.set("target_dropped_events", &labels, all().map(|it| it.dropped).sum::<u64>());
 }
 
 fn add_health(samples: &mut Samples, status: &ClusterStatus) {

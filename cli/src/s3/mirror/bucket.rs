@@ -14,6 +14,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
+use std::sync::atomic::AtomicBool;
 
 use anyhow::{Context, bail, ensure};
 use futures_util::stream::{self, Stream, StreamExt};
@@ -21,27 +22,26 @@ use http::{HeaderMap, StatusCode};
 use s3_client::{Element, Error, ListRequest, S3Client, VersionEntry, Versioning};
 
 use super::MirrorArgs;
-use super::copy::{NeedsCustomerKey, VersionCopier};
 use super::delete::remaining;
-use super::history::{
-    HistoryPairs, HistoryReader, KeyHistory, MirrorPlan, ORIGIN, SOURCE_LOCATION, TargetVersion,
-    copies, id_of, location_digest, plan, surplus, time_of,
-};
-use super::lock::VersionLock;
 use super::properties::Property;
-use super::remote::RemoteBucket;
 use super::report::MirrorReport;
-use super::settings::expiring_prefixes;
+use super::settings::{BucketSettings, expiring_prefixes};
 use crate::address::S3Address;
 use crate::s3::steps::{is_fatal, run_concurrently};
 use crate::show::count;
+use mirror::bandwidth::Transfer;
+use mirror::copy::{NeedsCustomerKey, VersionCopier};
+use mirror::history::{
+    HistoryPairs, HistoryReader, KeyHistory, MirrorPlan, ORIGIN, SOURCE_LOCATION, TargetVersion,
+    copies, id_of, location_digest, plan, surplus, time_of,
+};
+use mirror::lock::VersionLock;
+use mirror::remote::RemoteBucket;
 
 /// Maximum number of times that a key is looked at again because a copy failed.
 const RETRIES_MAX: u32 = 3;
 /// Maximum number of errors that are kept for the report. Others are printed at once.
 const ERRORS_MAX: usize = 1000;
-/// The value of `x-amz-id-2` in every response of Ferrozone.
-const FERROZONE_HOST_ID: &str = "ZmVycm96b25l";
 
 /// What all buckets of a run share.
 pub(super) struct MirrorRun<'a> {
@@ -148,6 +148,7 @@ impl MirrorRun<'_> {
             }
         }
 
+        let copies_times = AtomicBool::new(args.wants(Property::Times));
         let mirror = BucketMirror {
             args,
             report,
@@ -161,7 +162,9 @@ impl MirrorRun<'_> {
                 target: target.client,
                 copies_locks: args.wants(Property::Locks),
                 locks_for_good,
-                copies_times: Cell::new(args.wants(Property::Times)),
+                copies_times: &copies_times,
+                replica_headers: None,
+                transfer: Transfer::new(None),
             },
             lists_versions: (
                 is_versioned,
@@ -230,7 +233,7 @@ async fn is_minio(
     match anonymous.head_object("minio", "health/live").await {
         Ok(head) => Ok(head.headers.contains_key("x-amz-request-id")
             && head.etag().is_none()
-            && head.headers.get("x-amz-id-2").is_none_or(|id| id != FERROZONE_HOST_ID)),
+            && head.headers.get("x-amz-id-2").is_none_or(|id| id != wire::HOST_ID)),
         Err(Error::S3(_)) => Ok(false),
         Err(error) => Err(error),
     }
@@ -348,10 +351,13 @@ impl BucketMirror<'_> {
 
     /// Lists both locations and matches their keys. Ends after an error.
     fn pairs(&self) -> impl Stream<Item = anyhow::Result<(KeyHistory, KeyHistory)>> {
-        let source = HistoryReader::of(self.source.client, self.from, self.lists_versions.0);
+        let source =
+            HistoryReader::of(self.source.client, self.from.location(), self.lists_versions.0);
         let target = match self.is_absent {
-            true => HistoryReader::empty(self.to),
-            false => HistoryReader::of(self.target.client, self.to, self.lists_versions.1),
+            true => HistoryReader::empty(self.to.location()),
+            false => {
+                HistoryReader::of(self.target.client, self.to.location(), self.lists_versions.1)
+            }
         };
         stream::unfold(Some(HistoryPairs::new(source, target)), async |pairs| {
             let mut pairs = pairs?;
@@ -438,7 +444,7 @@ impl BucketMirror<'_> {
         for version in missing {
             if !self.args.dry_run {
                 self.report.bar.inc_length(version.size_bytes);
-                current = self.copier.add(version, to, current.as_deref()).await?;
+                current = self.copier.add(version, to.location(), current.as_deref()).await?;
                 self.report.bar.inc(version.size_bytes);
             }
 
@@ -569,7 +575,8 @@ impl BucketMirror<'_> {
 
     /// Returns the versions that the target has of one key now.
     pub(super) async fn versions_of(&self, to: &S3Address) -> anyhow::Result<Vec<VersionEntry>> {
-        let mut histories = HistoryReader::of(self.target.client, to, self.lists_versions.1);
+        let mut histories =
+            HistoryReader::of(self.target.client, to.location(), self.lists_versions.1);
         // Longer keys come after the key itself.
         let first = histories.next().await?.filter(|history| history.name.is_empty());
         Ok(first.map(|history| history.versions).unwrap_or_default())

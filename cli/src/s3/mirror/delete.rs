@@ -13,9 +13,9 @@ use http::{HeaderMap, HeaderValue};
 use s3_client::VersionEntry;
 
 use super::bucket::BucketMirror;
-use super::history::{KeyHistory, SOURCE_ID, TargetVersion, id_of, surplus};
-use super::lock::VersionLock;
 use super::overlaps;
+use mirror::history::{KeyHistory, SOURCE_ID, TargetVersion, id_of, surplus};
+use mirror::lock::VersionLock;
 
 impl BucketMirror<'_> {
     /// Fails if nothing may be deleted in this bucket. `failed` counts the keys that were not

@@ -3,21 +3,17 @@
 //! The target itself says how far an earlier run came, so there is no other state, and a killed run
 //! is continued by the same command.
 //!
-//! Code map: `bucket` has the passes over one bucket. They use `history` (which versions are
-//! missing), `copy`, `delete`, `properties` and `lock` (what a listing does not show) and
-//! `settings`. `minio` imports users and translates policies. `source` finds the other server.
+//! Code map: `bucket` has the passes over one bucket. They use the crate `mirror` (which
+//! versions are missing, and copying them), `delete`, `properties` (what a listing does not show)
+//! and `settings`. `minio` imports users and translates policies. `source` finds the other server.
 //!
 //! Invariant: whatever is not copied or cannot be compared counts as a difference, unless the user
 //! chose to ignore it.
 
 mod bucket;
-mod copy;
 mod delete;
-mod history;
-mod lock;
 mod minio;
 mod properties;
-mod remote;
 mod report;
 mod settings;
 mod source;

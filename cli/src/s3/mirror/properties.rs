@@ -8,13 +8,12 @@ use anyhow::Context;
 use clap::ValueEnum;
 use http::HeaderMap;
 use http::header::CONTENT_TYPE;
-use quick_xml::escape::escape;
 use s3_client::VersionEntry;
 
 use super::bucket::BucketMirror;
-use super::copy::{ENCRYPTION, KMS_KEY, WOULD_BE_LOCKED, is_kept, key_name, unreadable};
-use super::history::{ORIGIN, TargetVersion};
-use super::lock::VersionLock;
+use mirror::copy::{ENCRYPTION, KMS_KEY, WOULD_BE_LOCKED, is_kept, key_name, unreadable};
+use mirror::history::{ORIGIN, TargetVersion};
+use mirror::lock::VersionLock;
 
 const NOT_A_COPY: &str = "somebody else has written the target's object, so it stays as it is";
 
@@ -104,15 +103,7 @@ impl BucketMirror<'_> {
         }
 
         if !self.args.dry_run {
-            let tag = |(key, value): (String, String)| {
-                format!("<Tag><Key>{}</Key><Value>{}</Value></Tag>", escape(key), escape(value))
-            };
-            let tags: String = tags.into_iter().map(tag).collect();
-            let document = format!("<Tagging><TagSet>{tags}</TagSet></Tagging>");
-            let (client, bucket) = (self.target.client, self.target.name);
-            let written =
-                client.put_version_document(bucket, copy, "tagging", document, HeaderMap::new());
-            written.await.context("the tags differ")?;
+            self.target.put_tags(copy, tags).await.context("the tags differ")?;
         }
         self.report.updated(format!("the tags of {}", self.shown(copy)))?;
         Ok(None)

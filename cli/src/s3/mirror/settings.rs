@@ -12,11 +12,11 @@ use auth::Policy;
 use s3_client::Element;
 
 use super::bucket::BucketMirror;
-use super::lock::COMPLIANCE;
 use super::minio;
 use super::properties::Property;
-use super::remote::RemoteBucket;
 use crate::show::size;
+use mirror::lock::COMPLIANCE;
+use mirror::remote::RemoteBucket;
 
 /// A kind of setting.
 struct BucketSetting {
@@ -131,8 +131,24 @@ pub(super) async fn expiring_prefixes(
     Ok(own.collect())
 }
 
-impl RemoteBucket<'_> {
+/// The settings of a bucket on either server.
+pub(super) trait BucketSettings {
     /// Returns the enabled lifecycle rules that delete by age, without their ids.
+    async fn expiration_rules(&self) -> anyhow::Result<Vec<Element>>;
+
+    async fn has_compliance_default(&self) -> anyhow::Result<bool>;
+
+    /// Returns a setting, or `None` if it sets nothing.
+    async fn setting(&self, name: &str) -> anyhow::Result<Option<String>>;
+
+    async fn has_object_lock(&self) -> anyhow::Result<bool>;
+
+    async fn enable_object_lock(&self) -> anyhow::Result<()>;
+
+    async fn write(&self, name: &str, document: String) -> anyhow::Result<()>;
+}
+
+impl BucketSettings for RemoteBucket<'_> {
     async fn expiration_rules(&self) -> anyhow::Result<Vec<Element>> {
         let root = self.setting(LIFECYCLE).await?.and_then(|text| Element::parse(&text));
         let mut rules = root.unwrap_or_default().children;
@@ -147,13 +163,12 @@ impl RemoteBucket<'_> {
         Ok(rules)
     }
 
-    pub(super) async fn has_compliance_default(&self) -> anyhow::Result<bool> {
+    async fn has_compliance_default(&self) -> anyhow::Result<bool> {
         let root = self.xml(None, OBJECT_LOCK).await?;
         let mode = root.find(&["Rule", "DefaultRetention", "Mode"]);
         Ok(mode.is_some_and(|mode| mode.text == COMPLIANCE))
     }
 
-    /// Returns a setting, or `None` if it sets nothing.
     async fn setting(&self, name: &str) -> anyhow::Result<Option<String>> {
         let text = match name {
             "encryption" => self.default_encryption().await?,
@@ -168,11 +183,11 @@ impl RemoteBucket<'_> {
         }
     }
 
-    pub(super) async fn has_object_lock(&self) -> anyhow::Result<bool> {
+    async fn has_object_lock(&self) -> anyhow::Result<bool> {
         Ok(self.setting(OBJECT_LOCK).await?.is_some())
     }
 
-    pub(super) async fn enable_object_lock(&self) -> anyhow::Result<()> {
+    async fn enable_object_lock(&self) -> anyhow::Result<()> {
         match self.has_object_lock().await? {
             true => Ok(()),
             false => self.write(OBJECT_LOCK, LOCK_ENABLED.to_owned()).await,

@@ -25,12 +25,14 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("meta", &["wire", "platform", "client", "consensus"]),
     ("datanode", &["wire", "platform", "client", "reed-solomon"]),
     ("md5-lanes", &[]),
-    ("gateway", &["wire", "platform", "client", "auth", "md5-lanes"]),
+    ("gateway", &["wire", "platform", "client", "auth", "md5-lanes", "delivery", "http-client"]),
     ("admin-api", &["wire", "http-client"]),
     ("admin", &["wire", "platform", "client", "auth", "admin-api"]),
     ("oidc", &["wire", "http-client"]),
     ("web-console", &["wire", "client", "oidc"]),
     ("s3-client", &["wire", "http-client"]),
+    ("mirror", &["wire", "s3-client"]),
+    ("delivery", &["wire", "platform", "client", "http-client", "s3-client", "mirror"]),
     (
         "node",
         &[
@@ -64,6 +66,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "node",
             "http-client",
             "s3-client",
+            "mirror",
         ],
     ),
     ("checker", &["wire"]),

@@ -18,6 +18,7 @@ pub(crate) mod offline;
 pub(crate) mod ownership_controls;
 pub(crate) mod policy;
 pub(crate) mod public_access_block;
+pub(crate) mod subscriptions;
 pub(crate) mod tagging;
 pub(crate) mod versioning;
 pub(crate) mod website;

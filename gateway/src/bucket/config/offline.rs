@@ -8,7 +8,7 @@ use crate::bucket::config::{
 };
 use crate::protocol::error::S3Error;
 use crate::protocol::xml::{self, ELEMENTS_MAX, XML_BYTES_MAX, XmlWriter};
-use crate::protocol::{lifecycle, lock};
+use crate::protocol::{lifecycle, lock, notification, replication};
 
 /// Checks a document with this root element as its PUT would, and returns it as a GET then does.
 /// Lifecycle rules without an id get `rule-1`, `rule-2` and so on. The result is empty if the
@@ -36,6 +36,12 @@ fn normalize(root: &str, text: &[u8]) -> Result<Vec<u8>, S3Error> {
     }
 
     let writer = match root {
+        notification::ROOT => {
+            return Ok(notification::read(&read(notification::ELEMENTS_MAX)?)?.document.into());
+        }
+        replication::ROOT => {
+            return Ok(replication::read(&read(replication::ELEMENTS_MAX)?)?.document.into());
+        }
         "LifecycleConfiguration" => {
             let count = Cell::new(0);
             let new_id = || format!("rule-{}", count.replace(count.get() + 1) + 1);

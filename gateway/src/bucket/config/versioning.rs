@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use client::service::CallError;
 use http::StatusCode;
-use wire::om::SetBucketVersioning;
+use wire::om::{REPLICATION, SetBucketVersioning};
 use wire::version_id::VersionIdKey;
 
 use crate::access::permission::AuthorizedBucket;
@@ -29,7 +29,7 @@ pub(crate) async fn get(context: &Arc<RequestContext>, _: BodySource) -> Handler
 
 /// Enables or suspends versioning.
 pub(crate) async fn put(context: &Arc<RequestContext>, body: BodySource) -> HandlerResult {
-    context.bucket().await?;
+    let is_replicated = context.bucket().await?.info.settings.documents.contains(&REPLICATION);
     let body = read_whole(context, body, XML_BYTES_MAX).await?;
     let is_enabled = read_status(&body)?;
 
@@ -55,8 +55,14 @@ pub(crate) async fn put(context: &Arc<RequestContext>, body: BodySource) -> Hand
         "InvalidBucketState" => S3Error::new(
             error.code,
             error.status,
-            "An Object Lock configuration is present on this bucket, so the versioning state \
-             cannot be changed.",
+            if is_replicated {
+                "A replication configuration is present on this bucket, so you cannot change the \
+                 versioning state. To change the versioning state, first delete the replication \
+                 configuration."
+            } else {
+                "An Object Lock configuration is present on this bucket, so the versioning state \
+                 cannot be changed."
+            },
         ),
         _ => error,
     })?;

@@ -518,6 +518,7 @@ pub fn bucket() -> BucketRef {
         config_version: 1,
         access_version: 0,
         access_key: String::new(),
+        changed_by: None,
     }
 }
 

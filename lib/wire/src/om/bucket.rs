@@ -5,7 +5,10 @@
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-use super::{Authority, ConfigKind, ObjectLock, UserId, UserInfo, Versioning, WriteContext};
+use super::{
+    Authority, ChangeSource, ConfigKind, NOTIFICATION, ObjectLock, REPLICATION, UserId, UserInfo,
+    Versioning, WATCHED, WriteContext,
+};
 use crate::block::Replication;
 use crate::clock::UnixMs;
 use crate::ids::BucketId;
@@ -27,6 +30,10 @@ pub struct BucketRef {
     /// even if `access_version` is set.
     #[serde(default)]
     pub access_key: String,
+    /// Who causes the changes of this call. Only buckets with a journal get it, so it is not
+    /// encoded below that feature level.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub changed_by: Option<Box<ChangeSource>>,
 }
 
 /// A bucket.
@@ -74,6 +81,7 @@ impl BucketInfo {
             config_version: self.config_version,
             access_version,
             access_key,
+            changed_by: None,
         }
     }
 }
@@ -95,6 +103,11 @@ impl BucketSettings {
     /// Whether nothing was set.
     pub fn is_default(&self) -> bool {
         *self == Self::default()
+    }
+
+    /// Whether the changes of its keys are written to a journal.
+    pub fn has_journal(&self) -> bool {
+        self.documents.iter().any(|kind| [&NOTIFICATION, &REPLICATION, &WATCHED].contains(&kind))
     }
 
     /// Whether each write of a key adds a version.

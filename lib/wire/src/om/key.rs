@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
 use super::{
-    Acl, BucketRef, Encryption, KeySettings, ObservedVersion, Rejection, Retention, UserId,
-    VersionName, WriteContext,
+    Acl, BucketRef, Encryption, KeySettings, ObservedVersion, REPLICA_METADATA, Rejection,
+    ReplicationStatus, Retention, UserId, VersionName, WriteContext,
 };
 use crate::block::{BlockEntry, BlockToken, ContainerLocation, Replication};
 use crate::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag};
@@ -69,6 +69,13 @@ pub struct KeyAttributes {
     /// earlier versions of the program.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encryption: Option<Encryption>,
+}
+
+impl KeyAttributes {
+    /// Whether replication has written the version.
+    pub fn is_replica(&self) -> bool {
+        self.user_metadata.iter().any(|(name, _)| name == REPLICA_METADATA)
+    }
 }
 
 /// Consecutive parts of equal size, so that 10,000 equal parts need only one entry.
@@ -257,6 +264,9 @@ pub struct KeyFound {
     /// order of requests. 0 if unknown.
     #[serde(default)]
     pub read_index: u64,
+    /// How far the version is replicated. None if no rule asks for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replication_status: Option<ReplicationStatus>,
 }
 
 /// Reads the next page of a long block list. This works until the blocks are

@@ -14,11 +14,13 @@ mod bucket_config;
 mod built_in;
 mod encryption;
 mod iam;
+mod journal;
 mod key;
 mod listing;
 mod multipart;
 mod rejection;
 mod session;
+mod target;
 mod token;
 mod user;
 mod version;
@@ -30,11 +32,13 @@ pub use bucket_config::*;
 pub use built_in::*;
 pub use encryption::*;
 pub use iam::*;
+pub use journal::*;
 pub use key::*;
 pub use listing::*;
 pub use multipart::*;
 pub use rejection::*;
 pub use session::*;
+pub use target::*;
 pub use token::*;
 pub use user::*;
 pub use version::*;
@@ -153,6 +157,18 @@ service_calls! {
     read IssueToken => TemporaryCredentials,
     read GetFeatureLevel => FeatureLevel,
     once RaiseFeatureLevel => (),
+
+    change PutTarget => (),
+    change ChangeTarget => (),
+    read GetTarget => Option<Target>,
+    read ListTargets => Vec<TargetInfo>,
+    once ClaimTargets => Vec<ClaimedTarget>,
+    write SetBucketRules => (),
+    read GetSubscription => Box<(Subscription, SubscriptionRules)>,
+    read ReadChanges => ChangePage,
+    once AdvanceCursor => (),
+    read ListFailures => Vec<FailedDelivery>,
+    once WatchChanges => ChangePage,
 }
 
 // Operators' requests that OM logs as commands. Their fields are a stored format.

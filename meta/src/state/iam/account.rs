@@ -10,7 +10,7 @@ use wire::names::BucketName;
 use wire::om::{
     ACCESS_DOCUMENTS, Account, AccountEdit, AccountQuota, BLOCKED, BucketIntervention,
     ChangeAccount, EntityCounts, IamErrorKind, InterveneInBucket, KEYS_PER_USER_MAX, ListAccounts,
-    Rejection, UserId, UserInfo, account_id,
+    NOTIFICATION, REPLICATION, Rejection, UserId, UserInfo, WATCHED, account_id,
 };
 
 use super::keys;
@@ -22,7 +22,9 @@ use crate::state::schema::{
     UserRow, access_row_key, owner_row_key,
 };
 use crate::state::usage::{self, account_usage_key, bucket_usage_key};
-use crate::state::{RowsExt, StateError, Txn, access, after, bucket, bucket_config, end_of};
+use crate::state::{
+    RowsExt, StateError, Txn, access, after, bucket, bucket_config, end_of, subscription,
+};
 
 /// Returns the names of an account, or refuses the call.
 pub(crate) fn existing(rows: &impl Rows, account: &UserId) -> Result<UserRow, StateError> {
@@ -214,7 +216,11 @@ impl Apply for InterveneInBucket {
                     return Err(Rejection::Invalid(message).into());
                 }
                 existing(txn, &owner.id)?;
-                for kind in &ACCESS_DOCUMENTS {
+                // The former owner's targets must not get what the new one writes.
+                if found.has_journal {
+                    subscription::end_all(txn, row.id)?;
+                }
+                for kind in ACCESS_DOCUMENTS.iter().chain([&NOTIFICATION, &REPLICATION, &WATCHED]) {
                     bucket_config::remove(txn, row.id, &mut row.settings, kind)?;
                 }
 

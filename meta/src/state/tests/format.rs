@@ -404,6 +404,13 @@ fn commands() -> Vec<Command> {
     .collect()
 }
 
+/// Returns [`commands`], and those of the journal, which depend on their indexes.
+fn all_commands() -> Vec<Command> {
+    let mut core = TestState::new();
+    commands().into_iter().for_each(|command| drop(core.apply(command)));
+    [commands(), super::journal::apply_samples(&mut core)].concat()
+}
+
 fn lease() -> Command {
     let mut other = TestState::new();
     other.add_lease(4, 7, 1000);
@@ -451,7 +458,7 @@ fn further_rows(core: &mut TestState) {
 fn samples() -> (String, String) {
     let mut core = TestState::new();
     let mut commands_text = String::new();
-    for command in commands() {
+    for command in all_commands() {
         let bytes = command.encode(super::believed(core.now_ms));
         let shown = inspect::command(&bytes).unwrap();
         writeln!(commands_text, "{} = {shown:?}", hex::encode(&bytes)).unwrap();
@@ -464,17 +471,14 @@ fn rows_text(mut core: TestState) -> String {
     let mut rows_text = String::new();
     further_rows(&mut core);
     for table in TABLES {
-        let mut count = 0;
         core.view()
             .scan(*table, &[], None, &mut |row_key, value| {
                 let shown = inspect::row(table.name(), row_key, value).unwrap();
                 let (row_key, value) = (hex::encode(row_key), hex::encode(value));
                 writeln!(rows_text, "{} {row_key} {value} = {shown:?}", table.name()).unwrap();
-                count += 1;
                 std::ops::ControlFlow::Continue(())
             })
             .unwrap();
-        assert!(count > 0, "table {} has no sample", table.name());
     }
     rows_text
 }
@@ -511,7 +515,11 @@ fn the_log_of_an_earlier_version_gives_the_rows_of_that_version() {
 fn what_is_written_is_what_is_committed() {
     let dir = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
     let (rows, commands) = samples();
-    for (name, text) in [("rows_6.txt", rows), ("commands_6.txt", commands)] {
+    for table in TABLES {
+        let start = format!("{} ", table.name());
+        assert!(rows.lines().any(|line| line.starts_with(&start)), "{start}has no sample");
+    }
+    for (name, text) in [("rows_7.txt", rows), ("commands_7.txt", commands)] {
         if std::env::var_os("UPDATE_FORMATS").is_some() {
             std::fs::create_dir_all(&dir).unwrap();
             std::fs::write(dir.join(name), &text).unwrap();
@@ -527,14 +535,14 @@ fn what_is_written_is_what_is_committed() {
 
 #[test]
 fn every_command_kind_has_a_sample() {
-    let kinds: std::collections::BTreeSet<u8> = commands().iter().map(Command::kind).collect();
+    let kinds: std::collections::BTreeSet<u8> = all_commands().iter().map(Command::kind).collect();
     assert_eq!(kinds.into_iter().collect::<Vec<u8>>(), Command::KINDS);
 }
 
 /// A command that forgot `Apply::context` would take effect again when it is repeated.
 #[test]
 fn every_command_with_a_context_runs_in_its_session() {
-    for command in commands() {
+    for command in all_commands() {
         let text = format!("{command:?}");
         assert_eq!(command.context().is_some(), text.contains("WriteContext"), "{text}");
     }

@@ -125,7 +125,12 @@ fn holders(view: &ReadView) -> BTreeMap<BlockId, BTreeSet<WriteId>> {
             Work::Parts { upload, used } => {
                 used_parts.insert(upload, used);
             }
-            Work::Free { .. } | Work::Uploads { .. } | Work::Session { .. } => {}
+            Work::Free { .. }
+            | Work::Uploads { .. }
+            | Work::Session { .. }
+            | Work::Changes { .. }
+            | Work::Failures { .. }
+            | Work::Journal { .. } => {}
         }
     }
 

@@ -78,6 +78,7 @@ fn other_commands(harness: &mut ModelHarness) -> Vec<Command> {
     let link = BucketName::new("link").unwrap();
     let by_link = BucketRef { name: link.clone(), ..bucket.clone() };
     let mut context = || workload.context(workload.session(false));
+    let of_journals = super::journal::commands(context(), bucket.clone());
     let kind = ConfigKind::from_static("tagging");
     let quota = Quota { bytes: Some(1 << 50), count: None };
     let root = || UserId("root".into());
@@ -151,6 +152,7 @@ fn other_commands(harness: &mut ModelHarness) -> Vec<Command> {
     ]
     .into_iter()
     .chain(super::iam::commands(harness.workload.bucket.name.as_str()))
+    .chain(of_journals)
     .collect()
 }
 

@@ -4,6 +4,7 @@ mod damage;
 mod format;
 mod iam;
 mod invariants;
+mod journal;
 mod lifecycle;
 mod listing;
 mod locks;
@@ -241,6 +242,7 @@ pub(crate) fn bucket_ref(name: &str, id: u64) -> BucketRef {
         config_version: 1,
         access_version: 0,
         access_key: String::new(),
+        changed_by: None,
     }
 }
 

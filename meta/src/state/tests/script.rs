@@ -957,6 +957,9 @@ fn work_text(work: &schema::Work) -> String {
         }
         schema::Work::Uploads { bucket } => format!("drop the uploads of bucket {bucket}"),
         schema::Work::Session { session } => format!("reclaim session {session}"),
+        schema::Work::Changes { .. }
+        | schema::Work::Failures { .. }
+        | schema::Work::Journal { .. } => format!("{work:?}"),
     }
 }
 

@@ -8,16 +8,17 @@ use http::{HeaderMap, HeaderValue};
 use jiff::Timestamp;
 use s3_client::VersionEntry;
 
-use super::remote::RemoteBucket;
+use crate::remote::RemoteBucket;
 
 const MODE: &str = "x-amz-object-lock-mode";
 const UNTIL: &str = "x-amz-object-lock-retain-until-date";
 const LEGAL_HOLD: &str = "x-amz-object-lock-legal-hold";
-pub(super) const COMPLIANCE: &str = "COMPLIANCE";
+/// The mode of a retention that nobody can shorten.
+pub const COMPLIANCE: &str = "COMPLIANCE";
 
 /// What protects a version from deletion.
 #[derive(Default)]
-pub(super) struct VersionLock {
+pub struct VersionLock {
     /// `None` also if it has ended.
     retention: Option<Retention>,
     has_legal_hold: bool,
@@ -32,17 +33,17 @@ struct Retention {
 }
 
 /// One request that makes the lock of a copy more like that of its source.
-pub(super) struct LockChange {
+pub struct LockChange {
     name: &'static str,
     document: String,
     /// Whether the copy is less protected afterwards.
-    pub(super) is_weakening: bool,
+    pub is_weakening: bool,
     /// Whether no server allows it, because the copy is retained in compliance mode.
-    pub(super) is_impossible: bool,
+    pub is_impossible: bool,
     /// Whether it needs the right to bypass governance.
     bypasses: bool,
     /// What differs until it is made.
-    pub(super) difference: String,
+    pub difference: String,
 }
 
 impl Retention {
@@ -62,7 +63,7 @@ impl Retention {
 
 impl VersionLock {
     /// Returns the lock in the headers of an object. They omit what the user may not see.
-    pub(super) fn of_headers(headers: &HeaderMap) -> Self {
+    pub fn of_headers(headers: &HeaderMap) -> Self {
         let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
         let retention = text(MODE).zip(text(UNTIL));
         Self {
@@ -72,10 +73,7 @@ impl VersionLock {
     }
 
     /// Asks for the lock of a version. Fails if the user may not see it.
-    pub(super) async fn read(
-        bucket: RemoteBucket<'_>,
-        version: &VersionEntry,
-    ) -> anyhow::Result<Self> {
+    pub async fn read(bucket: RemoteBucket<'_>, version: &VersionEntry) -> anyhow::Result<Self> {
         let (retention, hold) = tokio::try_join!(
             bucket.xml(Some(version), "retention"),
             bucket.xml(Some(version), "legal-hold")
@@ -88,16 +86,18 @@ impl VersionLock {
         })
     }
 
-    pub(super) fn is_retained(&self) -> bool {
+    /// Returns whether it has a retention.
+    pub fn is_retained(&self) -> bool {
         self.retention.is_some()
     }
 
-    pub(super) fn is_locked(&self) -> bool {
+    /// Returns whether it has a retention or a legal hold.
+    pub fn is_locked(&self) -> bool {
         self.is_retained() || self.has_legal_hold
     }
 
     /// Adds the headers that give a new object this lock.
-    pub(super) fn add_headers(&self, headers: &mut HeaderMap) -> anyhow::Result<()> {
+    pub fn add_headers(&self, headers: &mut HeaderMap) -> anyhow::Result<()> {
         if let Some(Retention { mode, until, .. }) = &self.retention {
             headers.insert(MODE, HeaderValue::from_str(mode)?);
             headers.insert(UNTIL, HeaderValue::from_str(until)?);
@@ -109,7 +109,7 @@ impl VersionLock {
     }
 
     /// Returns the changes that turn the lock of a copy into this one.
-    pub(super) fn changes_of(&self, copy: &Self) -> impl Iterator<Item = LockChange> + use<> {
+    pub fn changes_of(&self, copy: &Self) -> impl Iterator<Item = LockChange> + use<> {
         [self.retention_change(copy), self.hold_change(copy)].into_iter().flatten()
     }
 
@@ -159,11 +159,8 @@ impl VersionLock {
 }
 
 impl LockChange {
-    pub(super) async fn apply(
-        self,
-        bucket: RemoteBucket<'_>,
-        copy: &VersionEntry,
-    ) -> anyhow::Result<()> {
+    /// Makes this change to a version.
+    pub async fn apply(self, bucket: RemoteBucket<'_>, copy: &VersionEntry) -> anyhow::Result<()> {
         let mut headers = HeaderMap::new();
         if self.bypasses {
             headers.insert("x-amz-bypass-governance-retention", HeaderValue::from_static("true"));

@@ -10,7 +10,8 @@
 //! * The request that creates a copy also names its encryption and its lock. A target that cannot
 //!   give it these refuses the copy, so nothing is ever stored plain or unlocked.
 
-use std::cell::Cell;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fmt, io};
 
 use anyhow::{Context, anyhow, ensure};
@@ -25,11 +26,12 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use s3_client::{Error, GetObject, Payload, S3Client, UploadedPart, VersionEntry, etag_of_parts};
 
-use super::history::{
+use crate::Location;
+use crate::bandwidth::Transfer;
+use crate::history::{
     ORIGIN, SOURCE_ETAG, SOURCE_ID, SOURCE_LOCATION, SOURCE_TIME, id_of, location_digest, time_of,
 };
-use super::lock::VersionLock;
-use crate::address::S3Address;
+use crate::lock::VersionLock;
 
 /// Objects up to this length in bytes are held in memory, so that a request can be sent again.
 const SHORT_BYTES: u64 = 1 << 20;
@@ -38,9 +40,12 @@ const PARTS_AT_ONCE: usize = 4;
 /// Maximum length of an object's own metadata in S3, in bytes.
 const METADATA_BYTES_MAX: usize = 2048;
 const METADATA: &str = "x-amz-meta-";
+/// The header of [`wire::om::REPLICA_METADATA`].
+pub(crate) const REPLICA_OF: &str = "x-amz-meta-ferrozone-replica-of";
 /// The headers that name the method of encryption and its key.
-pub(super) const ENCRYPTION: &str = "x-amz-server-side-encryption";
-pub(super) const KMS_KEY: &str = "x-amz-server-side-encryption-aws-kms-key-id";
+pub const ENCRYPTION: &str = "x-amz-server-side-encryption";
+/// The header that names the key of SSE-KMS.
+pub const KMS_KEY: &str = "x-amz-server-side-encryption-aws-kms-key-id";
 /// The header by which Ferrozone lets an admin set the time of a version. Other servers ignore it.
 const LAST_MODIFIED: &str = "x-amz-ferrozone-last-modified";
 
@@ -64,12 +69,12 @@ const CHECKSUMS: [&str; 5] = [
 ];
 
 /// Why a version without a retention is not copied.
-pub(super) const WOULD_BE_LOCKED: &str = "the target's default retention in compliance mode would \
+pub const WOULD_BE_LOCKED: &str = "the target's default retention in compliance mode would \
     lock what is free in the source: remove that default until the last run";
 
 /// The context of an error that says that an object has SSE-C encryption.
 #[derive(Debug)]
-pub(super) struct NeedsCustomerKey;
+pub struct NeedsCustomerKey;
 
 impl fmt::Display for NeedsCustomerKey {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -81,30 +86,39 @@ impl fmt::Display for NeedsCustomerKey {
 }
 
 /// Copies versions from a bucket to another one.
-pub(super) struct VersionCopier<'a> {
-    pub(super) source: &'a S3Client,
-    pub(super) bucket: &'a str,
-    pub(super) target: &'a S3Client,
-    pub(super) copies_locks: bool,
+pub struct VersionCopier<'a> {
+    /// The server that has the versions.
+    pub source: &'a S3Client,
+    /// Their bucket.
+    pub bucket: &'a str,
+    /// The server that gets the copies.
+    pub target: &'a S3Client,
+    /// Whether copies get the locks of their sources.
+    pub copies_locks: bool,
     /// Whether the target retains a copy in compliance mode unless that has its own retention.
-    pub(super) locks_for_good: bool,
+    pub locks_for_good: bool,
     /// Whether copies get the times of their sources. It ends when the target refuses that.
-    pub(super) copies_times: Cell<bool>,
+    pub copies_times: &'a AtomicBool,
+    /// The headers of a replica. They take the place of the metadata by which `mirror` knows its
+    /// copies.
+    pub replica_headers: Option<HeaderMap>,
+    /// Limits the speed, and sees the progress.
+    pub transfer: Arc<Transfer>,
 }
 
 impl VersionCopier<'_> {
     /// Returns whether the copy of an object with these headers would get a retention that its
     /// source lacks and that nobody can lift.
-    pub(super) fn would_lock(&self, headers: &HeaderMap) -> bool {
+    pub fn would_lock(&self, headers: &HeaderMap) -> bool {
         self.locks_for_good && !VersionLock::of_headers(headers).is_retained()
     }
 
     /// Adds a version or a delete marker to a key whose current object has the entity tag
     /// `current`. Returns the new one.
-    pub(super) async fn add(
+    pub async fn add(
         &self,
         version: &VersionEntry,
-        to: &S3Address,
+        to: Location<'_>,
         current: Option<&str>,
     ) -> anyhow::Result<Option<String>> {
         let refuses_time = |error: &Error| {
@@ -114,7 +128,7 @@ impl VersionCopier<'_> {
         };
         match self.add_once(version, to, current).await {
             Err(error) if error.downcast_ref().is_some_and(refuses_time) => {
-                self.copies_times.set(false);
+                self.copies_times.store(false, Ordering::Relaxed);
                 self.add_once(version, to, current).await
             }
             added => added,
@@ -124,13 +138,13 @@ impl VersionCopier<'_> {
     async fn add_once(
         &self,
         version: &VersionEntry,
-        to: &S3Address,
+        to: Location<'_>,
         current: Option<&str>,
     ) -> anyhow::Result<Option<String>> {
         // These headers go with the request that makes the version visible.
         let mut condition = HeaderMap::new();
         if let Some(time) = time_of(version).filter(|time| time.as_second() >= 0)
-            && self.copies_times.get()
+            && self.copies_times.load(Ordering::Relaxed)
         {
             condition.insert(LAST_MODIFIED, HeaderValue::from_str(&time.to_string())?);
         }
@@ -141,7 +155,7 @@ impl VersionCopier<'_> {
         };
 
         if version.is_delete_marker {
-            self.target.delete_object_with(&to.bucket, &to.key, condition).await?;
+            self.target.delete_object_with(to.bucket, to.key, condition).await?;
             return Ok(None);
         }
 
@@ -196,7 +210,7 @@ impl VersionCopier<'_> {
         &self,
         version: &VersionEntry,
         object: GetObject,
-        to: &S3Address,
+        to: Location<'_>,
         mut headers: HeaderMap,
         condition: HeaderMap,
     ) -> anyhow::Result<String> {
@@ -223,7 +237,7 @@ impl VersionCopier<'_> {
         headers.extend(condition);
         let stored = self
             .target
-            .put_object_with(&to.bucket, &to.key, payload(object).await?, headers)
+            .put_object_with(to.bucket, to.key, self.payload(object).await?, headers)
             .await?;
         stored.etag().map(str::to_owned).context("the target stored an object without an ETag")
     }
@@ -234,26 +248,20 @@ impl VersionCopier<'_> {
         version: &VersionEntry,
         parts: u16,
         first: GetObject,
-        to: &S3Address,
+        to: Location<'_>,
         headers: HeaderMap,
         condition: HeaderMap,
     ) -> anyhow::Result<String> {
-        let (bucket, key) = (to.bucket.as_str(), to.key.as_str());
+        let (bucket, key) = (to.bucket, to.key);
         let is_encrypted = is_encrypted(&first.head.headers);
         // An upload that is there already may be another client's, with other metadata.
         let id = self.target.create_multipart_upload(bucket, key, headers).await?;
 
-        let first = Cell::new(Some(first));
-        let sent = stream::iter(1..=parts).map(async |number| {
-            let first = first.take();
-            let part = match first.filter(|_| number == 1) {
-                Some(first) => first,
-                None => self.read(version, Some(number)).await?,
-            };
-            anyhow::Ok(
-                self.target.upload_part(bucket, key, &id, number, payload(part).await?).await?,
-            )
-        });
+        let mut first = Some(first);
+        let parts: Vec<_> = (1..=parts)
+            .map(|number| self.add_part(version, number, first.take(), to, &id))
+            .collect();
+        let sent = stream::iter(parts);
         let sent: anyhow::Result<Vec<UploadedPart>> =
             sent.buffered(PARTS_AT_ONCE).try_collect().await;
 
@@ -283,6 +291,43 @@ impl VersionCopier<'_> {
         Ok(completed?)
     }
 
+    /// Copies one part. `read` is its content if that was asked for already.
+    async fn add_part(
+        &self,
+        version: &VersionEntry,
+        number: u16,
+        read: Option<GetObject>,
+        to: Location<'_>,
+        upload: &str,
+    ) -> anyhow::Result<UploadedPart> {
+        let part = match read {
+            Some(part) => part,
+            None => self.read(version, Some(number)).await?,
+        };
+        let payload = self.payload(part).await?;
+        Ok(self.target.upload_part(to.bucket, to.key, upload, number, payload).await?)
+    }
+
+    /// Returns the body of an object as that of a request.
+    async fn payload(&self, object: GetObject) -> anyhow::Result<Payload> {
+        let length =
+            object.head.length().context("the source does not say how long the object is")?;
+        if length <= SHORT_BYTES {
+            let bytes = object.bytes(SHORT_BYTES as usize).await?;
+            self.transfer.pass(bytes.len()).await;
+            return Ok(Payload::from(bytes));
+        }
+        let pieces =
+            stream::try_unfold((object, self.transfer.clone()), |(mut object, transfer)| async {
+                let Some(piece) = object.chunk().await.map_err(io::Error::other)? else {
+                    return Ok(None);
+                };
+                transfer.pass(piece.len()).await;
+                Ok(Some((piece, (object, transfer))))
+            });
+        Ok(Payload::stream(length, pieces))
+    }
+
     /// Returns the headers that describe the copy: those of the object, its encryption, lock and
     /// tags, and where it is from.
     async fn headers(
@@ -298,22 +343,8 @@ impl VersionCopier<'_> {
             .filter(|(name, _)| is_kept(name))
             .map(|(name, value)| (name.clone(), value.clone()))
             .collect();
-        headers.insert(SOURCE_ID, HeaderValue::from_str(id_of(version))?);
-        headers.insert(SOURCE_ETAG, HeaderValue::from_str(&version.etag)?);
-        headers.insert(SOURCE_TIME, HeaderValue::from_str(&version.last_modified)?);
-        headers.insert(SOURCE_LOCATION, location_digest(self.bucket, &version.key).try_into()?);
-
-        // Omit the origin if the metadata would exceed S3's limit with it.
-        let length =
-            |(name, value): (&HeaderName, &HeaderValue)| match name.as_str().strip_prefix(METADATA)
-            {
-                Some(name) => name.len() + value.len(),
-                None => 0,
-            };
-        if headers.iter().map(length).sum::<usize>() > METADATA_BYTES_MAX {
-            for name in ORIGIN {
-                headers.remove(name);
-            }
+        if self.replica_headers.is_none() {
+            self.add_origin(version, &mut headers)?;
         }
 
         if self.copies_locks {
@@ -335,24 +366,48 @@ impl VersionCopier<'_> {
                 .collect();
             headers.insert("x-amz-tagging", HeaderValue::from_str(&tags.join("&"))?);
         }
+        headers.extend(self.replica_headers.clone().unwrap_or_default());
         Ok(headers)
+    }
+
+    /// Adds the metadata by which `mirror` knows its copies.
+    fn add_origin(&self, version: &VersionEntry, headers: &mut HeaderMap) -> anyhow::Result<()> {
+        headers.insert(SOURCE_ID, HeaderValue::from_str(id_of(version))?);
+        headers.insert(SOURCE_ETAG, HeaderValue::from_str(&version.etag)?);
+        headers.insert(SOURCE_TIME, HeaderValue::from_str(&version.last_modified)?);
+        headers.insert(SOURCE_LOCATION, location_digest(self.bucket, &version.key).try_into()?);
+
+        // Omit the origin if the metadata would exceed S3's limit with it.
+        let length =
+            |(name, value): (&HeaderName, &HeaderValue)| match name.as_str().strip_prefix(METADATA)
+            {
+                Some(name) => name.len() + value.len(),
+                None => 0,
+            };
+        if headers.iter().map(length).sum::<usize>() > METADATA_BYTES_MAX {
+            for name in ORIGIN {
+                headers.remove(name);
+            }
+        }
+
+        Ok(())
     }
 }
 
 /// Returns whether a copy gets this header of its source unchanged.
-pub(super) fn is_kept(name: &HeaderName) -> bool {
-    COPIED_HEADERS.contains(name) || name.as_str().starts_with(METADATA)
+pub fn is_kept(name: &HeaderName) -> bool {
+    COPIED_HEADERS.contains(name) || (name.as_str().starts_with(METADATA) && name != REPLICA_OF)
 }
 
 /// Returns the name of a key for SSE-KMS. MinIO writes `arn:aws:kms:NAME`, and AWS
 /// `arn:aws:kms:REGION:ACCOUNT:key/NAME`.
-pub(super) fn key_name(id: &str) -> &str {
+pub fn key_name(id: &str) -> &str {
     let Some(rest) = id.strip_prefix("arn:aws:kms:") else { return id };
     rest.split_once(":key/").map_or(rest, |(_, name)| name)
 }
 
 /// Explains why the source did not return a version.
-pub(super) fn unreadable(error: Error) -> anyhow::Error {
+pub fn unreadable(error: Error) -> anyhow::Error {
     match error.s3().is_some_and(|error| error.status == http::StatusCode::BAD_REQUEST) {
         true => anyhow::Error::new(error).context(NeedsCustomerKey),
         false => anyhow::Error::new(error).context("read the source"),
@@ -364,19 +419,6 @@ fn is_encrypted(headers: &HeaderMap) -> bool {
     let is_kms = |value: &HeaderValue| value.as_bytes().starts_with(b"aws:kms");
     headers.get(ENCRYPTION).is_some_and(is_kms)
         || headers.contains_key("x-amz-server-side-encryption-customer-algorithm")
-}
-
-/// Returns the body of an object as that of a request.
-async fn payload(object: GetObject) -> anyhow::Result<Payload> {
-    let length = object.head.length().context("the source does not say how long the object is")?;
-    if length <= SHORT_BYTES {
-        return Ok(Payload::from(object.bytes(SHORT_BYTES as usize).await?));
-    }
-    let pieces = stream::try_unfold(object, async |mut object| {
-        let piece = object.chunk().await.map_err(io::Error::other)?;
-        Ok(piece.map(|piece| (piece, object)))
-    });
-    Ok(Payload::stream(length, pieces))
 }
 
 #[cfg(test)]

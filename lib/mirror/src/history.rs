@@ -12,40 +12,45 @@ use jiff::Timestamp;
 use s3_client::{ListPages, ListRequest, S3Client, VersionEntry, VersionPages};
 use sha2::{Digest, Sha256};
 
-use crate::address::S3Address;
+use crate::Location;
 
 /// Metadata of a copy: the id, time and entity tag of the version that it was made from. They tell
 /// a later run which versions are copies, and of what.
-pub(super) const SOURCE_ID: &str = "x-amz-meta-source-version-id";
-pub(super) const SOURCE_ETAG: &str = "x-amz-meta-source-etag";
-pub(super) const SOURCE_TIME: &str = "x-amz-meta-source-last-modified";
+pub const SOURCE_ID: &str = "x-amz-meta-source-version-id";
+/// The metadata of a copy with the ETag of its source.
+pub const SOURCE_ETAG: &str = "x-amz-meta-source-etag";
+/// The metadata of a copy with the modification time of its source.
+pub const SOURCE_TIME: &str = "x-amz-meta-source-last-modified";
 /// Metadata of a copy: the [`location_digest`] of the key that it was made from.
-pub(super) const SOURCE_LOCATION: &str = "x-amz-meta-source-location";
+pub const SOURCE_LOCATION: &str = "x-amz-meta-source-location";
 /// All metadata that says where a copy is from.
-pub(super) const ORIGIN: [&str; 4] = [SOURCE_ID, SOURCE_ETAG, SOURCE_TIME, SOURCE_LOCATION];
+pub const ORIGIN: [&str; 4] = [SOURCE_ID, SOURCE_ETAG, SOURCE_TIME, SOURCE_LOCATION];
 
 /// All versions and delete markers of one key, the oldest first.
 #[derive(Debug, Default)]
-pub(super) struct KeyHistory {
+pub struct KeyHistory {
     /// The key below the location that is mirrored.
-    pub(super) name: String,
-    pub(super) versions: Vec<VersionEntry>,
+    pub name: String,
+    /// Its versions and delete markers.
+    pub versions: Vec<VersionEntry>,
 }
 
 /// A version in the target, and the headers that say where it is from. A delete marker has none.
 #[derive(Debug, Clone)]
-pub(super) struct TargetVersion {
-    pub(super) entry: VersionEntry,
-    pub(super) headers: HeaderMap,
+pub struct TargetVersion {
+    /// The version as it is listed.
+    pub entry: VersionEntry,
+    /// Its headers.
+    pub headers: HeaderMap,
 }
 
 /// What to do about a key.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct MirrorPlan {
+pub struct MirrorPlan {
     /// How many of the source's versions, from the oldest on, need no copy.
-    pub(super) done: usize,
+    pub done: usize,
     /// Why the two differ even after the others were copied.
-    pub(super) difference: Option<&'static str>,
+    pub difference: Option<&'static str>,
 }
 
 const NEWER_IN_TARGET: &str =
@@ -86,33 +91,34 @@ impl TargetVersion {
     }
 
     /// Returns whether this command has written it.
-    pub(super) fn is_from_mirror(&self) -> bool {
+    pub fn is_from_mirror(&self) -> bool {
         self.headers.contains_key(SOURCE_ID)
     }
 
     /// Returns whether it is an object that somebody else has written.
-    pub(super) fn is_foreign(&self) -> bool {
+    pub fn is_foreign(&self) -> bool {
         !self.entry.is_delete_marker && !self.is_from_mirror()
     }
 
-    pub(super) fn header(&self, name: &str) -> Option<&str> {
+    /// Returns a header, if it is there and is text.
+    pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name)?.to_str().ok()
     }
 }
 
 /// Returns 12 hexadecimal digits that stand for a key. The key itself could exceed the limit of
 /// metadata.
-pub(super) fn location_digest(bucket: &str, key: &str) -> String {
+pub fn location_digest(bucket: &str, key: &str) -> String {
     hex::encode(&Sha256::digest(format!("{bucket}/{key}"))[..6])
 }
 
 /// Returns when a version was written, if its server says so in ISO 8601.
-pub(super) fn time_of(version: &VersionEntry) -> Option<Timestamp> {
+pub fn time_of(version: &VersionEntry) -> Option<Timestamp> {
     version.last_modified.parse().ok()
 }
 
 /// Returns the id of a version. Without versions, an object has the id `null`.
-pub(super) fn id_of(version: &VersionEntry) -> &str {
+pub fn id_of(version: &VersionEntry) -> &str {
     if version.version_id.is_empty() { "null" } else { &version.version_id }
 }
 
@@ -135,7 +141,7 @@ fn common_length(source: &[VersionEntry], target: &[TargetVersion]) -> usize {
 }
 
 /// Returns what to do about a key with these versions.
-pub(super) fn plan(source: &[VersionEntry], target: &[TargetVersion]) -> MirrorPlan {
+pub fn plan(source: &[VersionEntry], target: &[TargetVersion]) -> MirrorPlan {
     let (common, newer) = target.split_at(common_length(source, target));
     if newer.iter().any(|stored| !stored.is_from_mirror()) {
         return MirrorPlan { done: source.len(), difference: Some(NEWER_IN_TARGET) };
@@ -157,7 +163,7 @@ pub(super) fn plan(source: &[VersionEntry], target: &[TargetVersion]) -> MirrorP
 }
 
 /// Returns each version with its copy if it has one, the newest first.
-pub(super) fn copies<'a>(
+pub fn copies<'a>(
     source: &'a [VersionEntry],
     mut target: &'a [TargetVersion],
 ) -> Vec<(&'a VersionEntry, Option<&'a TargetVersion>)> {
@@ -178,7 +184,7 @@ pub(super) fn copies<'a>(
 }
 
 /// Returns the versions of the target that are no copy of one in the source, the oldest first.
-pub(super) fn surplus<'a>(
+pub fn surplus<'a>(
     source: &'a [VersionEntry],
     target: &'a [TargetVersion],
 ) -> Vec<&'a TargetVersion> {
@@ -190,8 +196,8 @@ pub(super) fn surplus<'a>(
 }
 
 /// The keys below a location with their versions, in the order of keys.
-pub(super) struct HistoryReader<'a> {
-    location: &'a S3Address,
+pub struct HistoryReader<'a> {
+    location: Location<'a>,
     pages: ListingPages<'a>,
     page: std::vec::IntoIter<VersionEntry>,
     /// The key whose versions are being read.
@@ -226,25 +232,25 @@ impl ListingPages<'_> {
 
 impl<'a> HistoryReader<'a> {
     /// Lists a location. `lists_versions` tells whether the server can list versions.
-    pub(super) fn of(client: &'a S3Client, location: &'a S3Address, lists_versions: bool) -> Self {
+    pub fn of(client: &'a S3Client, location: Location<'a>, lists_versions: bool) -> Self {
         let pages = match lists_versions {
-            true => ListingPages::Versions(client.version_pages(&location.bucket, &location.key)),
+            true => ListingPages::Versions(client.version_pages(location.bucket, location.key)),
             false => {
                 let request =
-                    ListRequest { prefix: location.key.clone(), ..ListRequest::default() };
-                ListingPages::Objects(client.list_pages(&location.bucket, request))
+                    ListRequest { prefix: location.key.to_owned(), ..ListRequest::default() };
+                ListingPages::Objects(client.list_pages(location.bucket, request))
             }
         };
         Self { pages, ..Self::empty(location) }
     }
 
     /// Returns the content of a bucket that does not exist yet.
-    pub(super) fn empty(location: &'a S3Address) -> Self {
+    pub fn empty(location: Location<'a>) -> Self {
         Self { location, pages: ListingPages::None, page: Vec::new().into_iter(), open: None }
     }
 
     /// Returns the next key, or `None` after the last one.
-    pub(super) async fn next(&mut self) -> anyhow::Result<Option<KeyHistory>> {
+    pub async fn next(&mut self) -> anyhow::Result<Option<KeyHistory>> {
         loop {
             let Some(version) = self.page.next() else {
                 match self.pages.next().await? {
@@ -258,7 +264,8 @@ impl<'a> HistoryReader<'a> {
             match &mut self.open {
                 Some(open) if open.name == name => open.versions.push(version),
                 Some(open) if open.name.as_str() > name => {
-                    bail!("the server does not list {} in the order of keys", self.location)
+                    let Location { bucket, key } = self.location;
+                    bail!("the server does not list s3://{bucket}/{key} in the order of keys")
                 }
                 _ => {
                     let next = KeyHistory { name: name.to_owned(), versions: vec![version] };
@@ -280,7 +287,7 @@ impl KeyHistory {
 }
 
 /// The keys of two locations, matched by their names.
-pub(super) struct HistoryPairs<'a> {
+pub struct HistoryPairs<'a> {
     source: HistoryReader<'a>,
     target: HistoryReader<'a>,
     /// The next keys of both, if they were read.
@@ -288,13 +295,14 @@ pub(super) struct HistoryPairs<'a> {
 }
 
 impl<'a> HistoryPairs<'a> {
-    pub(super) fn new(source: HistoryReader<'a>, target: HistoryReader<'a>) -> Self {
+    /// Creates it from the listings of both sides.
+    pub fn new(source: HistoryReader<'a>, target: HistoryReader<'a>) -> Self {
         Self { source, target, next: (None, None) }
     }
 
     /// Returns the next key with its versions in the source and in the target. One of them may have
     /// none.
-    pub(super) async fn next(&mut self) -> anyhow::Result<Option<(KeyHistory, KeyHistory)>> {
+    pub async fn next(&mut self) -> anyhow::Result<Option<(KeyHistory, KeyHistory)>> {
         if self.next.0.is_none() {
             self.next.0 = self.source.next().await?;
         }

@@ -5,20 +5,24 @@
 use std::collections::BTreeMap;
 
 use anyhow::Context;
+use http::HeaderMap;
+use quick_xml::escape::escape;
 use s3_client::{Element, Error, S3Client, VersionEntry};
 
-use super::copy::key_name;
+use crate::copy::key_name;
 
 /// A bucket on one of the two servers.
 #[derive(Clone, Copy)]
-pub(super) struct RemoteBucket<'a> {
-    pub(super) client: &'a S3Client,
-    pub(super) name: &'a str,
+pub struct RemoteBucket<'a> {
+    /// Its server.
+    pub client: &'a S3Client,
+    /// Its name.
+    pub name: &'a str,
 }
 
 impl RemoteBucket<'_> {
     /// Returns a document about a version or the bucket, or `None` if none is set.
-    pub(super) async fn document(
+    pub async fn document(
         &self,
         version: Option<&VersionEntry>,
         name: &str,
@@ -31,11 +35,7 @@ impl RemoteBucket<'_> {
     }
 
     /// Returns the root of an XML document. It is empty if none is set.
-    pub(super) async fn xml(
-        &self,
-        version: Option<&VersionEntry>,
-        name: &str,
-    ) -> anyhow::Result<Element> {
+    pub async fn xml(&self, version: Option<&VersionEntry>, name: &str) -> anyhow::Result<Element> {
         let Some(text) = self.document(version, name).await? else { return Ok(Element::default()) };
         Element::parse(&text)
             .with_context(|| format!("?{name} at {} is not XML", self.client.endpoint()))
@@ -43,7 +43,7 @@ impl RemoteBucket<'_> {
 
     /// Returns a document with the method and the key's name of the default encryption. Other
     /// elements are left out, because not every server accepts them.
-    pub(super) async fn default_encryption(&self) -> anyhow::Result<Option<String>> {
+    pub async fn default_encryption(&self) -> anyhow::Result<Option<String>> {
         const DEFAULT: &str = "ApplyServerSideEncryptionByDefault";
         let root = self.xml(None, "encryption").await?;
         let Some(default) = root.find(&["Rule", DEFAULT]) else { return Ok(None) };
@@ -63,10 +63,7 @@ impl RemoteBucket<'_> {
 
     /// Returns the grants of an ACL, without those for the owner, who is another user on each
     /// server.
-    pub(super) async fn grants(
-        &self,
-        version: Option<&VersionEntry>,
-    ) -> anyhow::Result<Vec<Element>> {
+    pub async fn grants(&self, version: Option<&VersionEntry>) -> anyhow::Result<Vec<Element>> {
         let acl = self.xml(version, "acl").await?;
         let owner = acl.find(&["Owner", "ID"]);
         let grants = acl.find(&["AccessControlList"]).into_iter().flat_map(|list| &list.children);
@@ -83,13 +80,27 @@ impl RemoteBucket<'_> {
         Ok(grants)
     }
 
-    pub(super) async fn tags(
-        &self,
-        version: &VersionEntry,
-    ) -> anyhow::Result<BTreeMap<String, String>> {
+    /// Returns the tags of a version.
+    pub async fn tags(&self, version: &VersionEntry) -> anyhow::Result<BTreeMap<String, String>> {
         let tags = if_set(self.client.version_tags(self.name, version).await);
         let tags = tags.with_context(|| format!("read the tags at {}", self.client.endpoint()))?;
         Ok(tags.into_iter().flatten().collect())
+    }
+
+    /// Replaces the tags of a version.
+    pub async fn put_tags(
+        &self,
+        version: &VersionEntry,
+        tags: BTreeMap<String, String>,
+    ) -> Result<(), Error> {
+        let tag = |(key, value): (String, String)| {
+            format!("<Tag><Key>{}</Key><Value>{}</Value></Tag>", escape(key), escape(value))
+        };
+        let tags: String = tags.into_iter().map(tag).collect();
+        let document = format!("<Tagging><TagSet>{tags}</TagSet></Tagging>");
+        self.client
+            .put_version_document(self.name, version, "tagging", document, HeaderMap::new())
+            .await
     }
 }
 

@@ -1,0 +1,73 @@
+//! Endpoints for targets, which get the events and the replicas of buckets.
+
+use http::Method;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use wire::clock::UnixMs;
+use wire::names::BucketName;
+use wire::om::{ChangeTarget, ListTargets, Secret, TargetInfo, TargetSettings};
+
+use crate::Endpoint;
+
+impl Endpoint for ListTargets {
+    const ROUTE: (Method, &str) = (Method::GET, "/api/v1/targets");
+    type Response = Vec<TargetInfo>;
+}
+
+/// Creates or replaces a target. The response says whether that changes anything.
+#[derive(Clone, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SetTarget {
+    /// Its name.
+    pub name: String,
+    /// Its settings. Accounts may be given by their names. Without any, the first account may use
+    /// it.
+    pub settings: TargetSettings,
+    /// Its secret. Without one, the stored secret stays if the URL, the user and the authorities
+    /// stay.
+    pub secret: Option<Secret>,
+    /// Only checks and compares it.
+    #[serde(default)]
+    pub dry_run: bool,
+}
+
+impl Endpoint for SetTarget {
+    const ROUTE: (Method, &str) = (Method::PUT, "/api/v1/targets/{name}");
+    type Response = bool;
+}
+
+impl Endpoint for ChangeTarget {
+    const ROUTE: (Method, &str) = (Method::POST, "/api/v1/targets/{name}");
+    type Response = ();
+}
+
+/// Lists what could not be delivered to a target, by bucket and key.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct ListTargetFailures {
+    /// The target.
+    pub name: String,
+    /// Where to continue: `next` of the last page.
+    pub after: Option<String>,
+}
+
+impl Endpoint for ListTargetFailures {
+    const ROUTE: (Method, &str) = (Method::GET, "/api/v1/targets/{name}/failures");
+    type Response = crate::Page<TargetFailure>;
+}
+
+/// An event or a key that was given up.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct TargetFailure {
+    /// The bucket.
+    pub bucket: BucketName,
+    /// The key.
+    pub key: String,
+    /// The name of the event. None in replication.
+    pub event: Option<String>,
+    /// The sequencer of the event. None in replication.
+    pub sequencer: Option<String>,
+    /// Why its last attempt has failed.
+    pub error: String,
+    /// When that was.
+    pub time_ms: UnixMs,
+}

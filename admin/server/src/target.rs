@@ -1,0 +1,158 @@
+//! Routes for targets, and the warnings about them. No answer has a target's secret.
+
+use admin_api::{ListTargetFailures, Page, Problem, SetTarget, TargetFailure};
+use wire::ids::SubscriptionId;
+use wire::names::KeyName;
+use wire::om::{
+    CHANGES_PER_PAGE, ChangeTarget, FailedDelivery, FailureId, GetTarget, ListFailures,
+    ListTargets, PutTarget, SubscriptionStatus, TargetAction, TargetInfo, TargetKind, account_id,
+    sequence_text,
+};
+
+use crate::api::AdminContext;
+use crate::error::{ApiError, ApiResult};
+use crate::iam::find_account;
+use crate::routes::Route;
+use crate::wording::warning;
+
+/// A target that fails is a problem once a change has waited this long, in milliseconds.
+const FAILING_LAG_MS: u64 = 10_000;
+/// A target that works is a problem once a change has waited this long, in milliseconds.
+const SLOW_LAG_MS: u64 = 15 * 60_000;
+
+pub(crate) fn routes() -> Vec<Route> {
+    vec![
+        Route::new(AdminContext::om::<ListTargets>),
+        Route::new(set),
+        Route::new(change),
+        Route::new(failures),
+    ]
+}
+
+async fn set(context: &AdminContext, request: SetTarget) -> ApiResult<bool> {
+    let SetTarget { name, mut settings, mut secret, dry_run } = request;
+    if settings.accounts.is_empty() {
+        settings.accounts.push(context.root_user.0.clone());
+    }
+    for account in settings.accounts.iter_mut().filter(|account| *account != "*") {
+        *account = account_id(&find_account(context, Some(account)).await?.id.0);
+    }
+
+    // A stored secret is never sent to another address. One that cannot be opened can be replaced.
+    let old = match context.om(GetTarget { name: name.clone() }).await {
+        Err(_) if secret.is_some() && !dry_run => None,
+        old => old?,
+    };
+    if let Some(old) = old.as_ref().filter(|old| {
+        (&old.settings.url, &old.settings.user, &old.settings.authorities)
+            == (&settings.url, &settings.user, &settings.authorities)
+    }) {
+        secret = secret.or(old.secret.clone());
+    }
+    settings.check(&name, secret.as_ref()).map_err(ApiError::BadRequest)?;
+
+    let is_changed = old.is_none_or(|old| (&old.settings, &old.secret) != (&settings, &secret));
+    if is_changed && !dry_run {
+        context.om(PutTarget { name, settings, secret }).await?;
+    }
+    Ok(is_changed)
+}
+
+async fn find(context: &AdminContext, name: &str) -> ApiResult<TargetInfo> {
+    let found = context.om(ListTargets {}).await?.into_iter().find(|target| target.name == name);
+    found.ok_or_else(|| ApiError::NotFound(format!("target {name}")))
+}
+
+async fn change(context: &AdminContext, request: ChangeTarget) -> ApiResult<()> {
+    find(context, &request.name).await?;
+    let is_deletion = request.action == TargetAction::Delete;
+    context.om(request).await.map_err(|error| match error {
+        ApiError::BadRequest(message) if is_deletion => ApiError::Conflict(message),
+        error => error,
+    })
+}
+
+/// A page ends at `SUBSCRIPTION SEQUENCE KEY`.
+async fn failures(
+    context: &AdminContext,
+    request: ListTargetFailures,
+) -> ApiResult<Page<TargetFailure>> {
+    let parse = |text: &str| {
+        let mut parts = text.splitn(3, ' ');
+        let (id, sequence) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
+        Some((SubscriptionId(id), FailureId { key: KeyName::new(parts.next()?).ok()?, sequence }))
+    };
+    let wrong = || ApiError::BadRequest("no page begins there".to_owned());
+    let start = request.after.as_deref().map(|text| parse(text).ok_or_else(wrong)).transpose()?;
+
+    let mut subscriptions = find(context, &request.name).await?.subscriptions;
+    subscriptions.retain(|it| it.failures > 0 && start.as_ref().is_none_or(|(id, _)| it.id >= *id));
+    subscriptions.sort_by_key(|subscription| subscription.id);
+
+    let mut page = Page { items: Vec::new(), next: None };
+    for SubscriptionStatus { id, bucket, .. } in subscriptions {
+        let after = start.clone().filter(|(of, _)| *of == id).map(|(_, after)| after);
+        let found = context.om(ListFailures { id, after }).await?;
+        let last = found.last().map(|it| format!("{id} {} {}", it.id.sequence, it.id.key.as_str()));
+        page.items.extend(found.into_iter().map(
+            |FailedDelivery { id, change, error, time_ms }| TargetFailure {
+                bucket: bucket.clone(),
+                key: id.key.as_str().to_owned(),
+                sequencer: change.as_ref().map(|_| sequence_text(id.sequence)),
+                event: change.map(|change| change.event.name().to_owned()),
+                error,
+                time_ms,
+            },
+        ));
+        if page.items.len() >= CHANGES_PER_PAGE {
+            page.next = last;
+            break;
+        }
+    }
+    Ok(page)
+}
+
+/// Returns what is wrong with the deliveries to targets.
+pub(crate) fn problems(targets: &[TargetInfo]) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    for TargetInfo { name, settings, subscriptions } in targets {
+        let is_replication = settings.kind == TargetKind::S3;
+        let holds =
+            if is_replication { ", and lifecycle rules remove no version that waits" } else { "" };
+
+        for subscription in subscriptions {
+            let SubscriptionStatus { bucket, pending, lag_ms, failures, dropped, .. } =
+                subscription;
+            let waiting = format!("{pending} changes wait since {} s{holds}", lag_ms / 1000);
+            let deliveries = format!("deliveries of {bucket} to the target {name}");
+            let is_late = *lag_ms > FAILING_LAG_MS || subscription.is_comparing;
+            if let Some(error) = subscription.last_error.as_ref().filter(|_| is_late) {
+                problems.push(warning(
+                    format!("{deliveries} fail: {error}"),
+                    format!("mend that, and they go on by themselves; {waiting}"),
+                ));
+            } else if *lag_ms > SLOW_LAG_MS {
+                problems.push(warning(
+                    format!("{deliveries} are behind: {waiting}"),
+                    "look at the target's speed and its limit of bandwidth",
+                ));
+            }
+
+            let command = |verb| format!("ferrozone admin target {verb} {name}");
+            if *failures > 0 {
+                let what = if is_replication { "keys" } else { "events" };
+                problems.push(warning(
+                    format!("{failures} {what} of {bucket} have not reached {name}{holds}"),
+                    format!("{} says why, and \"retry\" sends them again", command("failures")),
+                ));
+            }
+            if *dropped > 0 {
+                problems.push(warning(
+                    format!("{dropped} events of {bucket} for the target {name} were dropped"),
+                    format!("let the consumer list the bucket, then: {}", command("discard")),
+                ));
+            }
+        }
+    }
+    problems
+}

@@ -1,0 +1,269 @@
+//! `ferrozone admin target`: defines where events and replicas may be sent, and shows how far they
+//! have come.
+
+use std::path::PathBuf;
+
+use admin_api::{ListTargetFailures, SetTarget, TargetFailure};
+use anyhow::Context;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use clap::{Args, Subcommand};
+use node::config::Size;
+use serde::Deserialize;
+use serde_json::json;
+use wire::names::BucketName;
+use wire::om::{
+    ChangeTarget, ListTargets, Secret, SubscriptionStatus, TargetAction, TargetInfo, TargetKind,
+    TargetSettings,
+};
+
+use super::iam::key::{secret_of_file, secret_of_variable};
+use super::{CliContext, word};
+use crate::output::usage;
+use crate::show::{count, printable, span, table, time};
+
+const SET_EXAMPLES: &str = "\
+Examples:
+  ferrozone admin target set hook https://example.com/s3-events
+  ferrozone admin target set jobs nats://nats:4222/s3.events
+  ferrozone admin target set jobs redis://redis:6379/events --secret-env REDIS_PASSWORD
+  ferrozone admin target set jobs kafka://kafka:9092/events --account '*'
+  ferrozone admin target set site2 https://s3.example.com/backup --user KEY --secret-file secret
+
+An http or https URL is a webhook, or with --user the bucket of an S3 server. The schemes with TLS
+are https, tls (NATS), rediss and kafkas. A new webhook without a secret gets one, which is printed
+once.";
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum TargetCommand {
+    /// List all targets, with the lag and the last error of each bucket that uses them.
+    List,
+    /// Create or replace a target.
+    #[command(after_help = SET_EXAMPLES)]
+    Set {
+        /// Its name, by which the rules of buckets refer to it.
+        name: String,
+        #[command(flatten)]
+        target: Box<TargetArgs>,
+    },
+    /// List the events or keys that were given up.
+    Failures {
+        /// Its name.
+        name: String,
+    },
+    /// Send the failures again.
+    Retry {
+        /// Its name.
+        name: String,
+    },
+    /// Compare all keys with an S3 target again, and send what it lacks.
+    Resync {
+        /// Its name.
+        name: String,
+    },
+    /// Forget failed and dropped events, and those that still wait for rules that are gone.
+    Discard {
+        /// Its name.
+        name: String,
+    },
+    /// Delete a target that no bucket uses.
+    Delete {
+        /// Its name.
+        name: String,
+    },
+}
+
+/// A target as the command line or a provisioning file gives it.
+#[derive(Debug, Args, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct TargetArgs {
+    /// The URL of a webhook, or that of a server with its subject, stream, topic or bucket.
+    url: String,
+    /// The access key of an S3 server, or the user of a broker.
+    #[arg(long)]
+    user: Option<String>,
+    /// A file with the secret [default: the stored one, if the URL and the user stay].
+    #[arg(long, value_name = "FILE")]
+    secret_file: Option<PathBuf>,
+    /// An environment variable with the secret.
+    #[arg(long, value_name = "NAME", conflicts_with = "secret_file")]
+    secret_env: Option<String>,
+    /// The region of an S3 server [default: us-east-1].
+    #[arg(id = "target_region", long = "target-region", value_name = "REGION")]
+    region: Option<String>,
+    /// Authorities that signed the target's certificate [default: those of each gateway's machine].
+    #[arg(id = "target_ca", long = "target-ca", value_name = "PEM")]
+    ca: Option<PathBuf>,
+    /// The limit for replicas in each second, such as 10MiB.
+    #[arg(long, value_name = "SIZE")]
+    bandwidth: Option<Size>,
+    /// An account whose buckets may use it, or '*' [default: the first account].
+    #[arg(long = "account", value_name = "NAME")]
+    #[serde(default)]
+    accounts: Vec<String>,
+    /// Only this bucket of those accounts may use it. Can be repeated.
+    #[arg(long = "bucket", value_name = "s3://BUCKET", value_parser = crate::address::parse_bucket)]
+    #[serde(default)]
+    buckets: Vec<BucketName>,
+}
+
+impl TargetArgs {
+    /// Reads its files, whose relative paths begin in `directory`.
+    pub(crate) fn request(
+        self,
+        name: &str,
+        directory: &std::path::Path,
+    ) -> anyhow::Result<SetTarget> {
+        let Self { url, user, secret_file, secret_env, region, ca, bandwidth, accounts, buckets } =
+            self;
+        let by_http = if user.is_some() { TargetKind::S3 } else { TargetKind::Webhook };
+        let has_scheme = |kind: &TargetKind| {
+            url.split_once("://").is_some_and(|(scheme, _)| kind.schemes().contains(&scheme))
+        };
+        let kind = [by_http, TargetKind::Nats, TargetKind::Redis, TargetKind::Kafka]
+            .into_iter()
+            .find(has_scheme);
+        let schemes =
+            "the URL must begin with http, https, nats, tls, redis, rediss, kafka or kafkas";
+        let kind = kind.ok_or_else(|| usage(schemes))?;
+
+        let secret = match (secret_file, secret_env) {
+            (Some(file), None) => Some(secret_of_file(&directory.join(file))?),
+            (None, Some(variable)) => Some(secret_of_variable(&variable)?),
+            (None, None) => None,
+            (Some(_), Some(_)) => return Err(usage("give either secret_file or secret_env")),
+        };
+        let read = |file: PathBuf| {
+            std::fs::read_to_string(directory.join(&file))
+                .with_context(|| format!("read {}", file.display()))
+        };
+        let (authorities, bandwidth) = (ca.map(read).transpose()?, bandwidth.map(|size| size.0));
+        let settings =
+            TargetSettings { kind, url, user, region, authorities, bandwidth, accounts, buckets };
+
+        // Whether it needs a secret depends on the one that is stored.
+        let stand_in = Secret("stored".to_owned());
+        let needs_secret = kind == TargetKind::Webhook || settings.user.is_some();
+        settings
+            .check(name, secret.as_ref().or(needs_secret.then_some(&stand_in)))
+            .map_err(usage)?;
+        Ok(SetTarget { name: name.to_owned(), settings, secret, dry_run: false })
+    }
+}
+
+pub(super) async fn run(context: &CliContext, command: TargetCommand) -> anyhow::Result<()> {
+    let (name, action, done) = match command {
+        TargetCommand::List => return context.show(ListTargets {}, |all| list_text(all)).await,
+        TargetCommand::Set { name, target } => {
+            return set(context, target.request(&name, "".as_ref())?).await;
+        }
+        TargetCommand::Failures { name } => {
+            let all = context
+                .api
+                .call_all(|after, _| ListTargetFailures { name: name.clone(), after })
+                .await?;
+            return context.print(&all, &failures_text(&all));
+        }
+        TargetCommand::Retry { name } => (name, TargetAction::Retry, "gets its failures again"),
+        TargetCommand::Resync { name } => (name, TargetAction::Resync, "is being compared"),
+        TargetCommand::Discard { name } => {
+            (name, TargetAction::Discard, "has no failures any more")
+        }
+        TargetCommand::Delete { name } => (name, TargetAction::Delete, "deleted"),
+    };
+    context.api.call(ChangeTarget { name: name.clone(), action }).await?;
+    context.done(&(), &format!("{} {done}", printable(&name)))
+}
+
+async fn set(context: &CliContext, mut request: SetTarget) -> anyhow::Result<()> {
+    let SetTarget { name, settings, .. } = request.clone();
+    let mut drawn = None;
+    if settings.kind == TargetKind::Webhook && request.secret.is_none() {
+        let is_same = |old: &TargetInfo| {
+            (&old.name, &old.settings.url, &old.settings.authorities)
+                == (&name, &settings.url, &settings.authorities)
+        };
+        if !context.api.call(ListTargets {}).await?.iter().any(is_same) {
+            drawn = Some(format!("whsec_{}", STANDARD.encode(wire::random::array::<32>())));
+            request.secret = drawn.clone().map(Secret);
+        }
+    }
+    context.api.call(request).await?;
+
+    let arn = arn_of(&name, settings.kind);
+    let mut text = format!("The rules of buckets name the target as {arn}");
+    if let Some(secret) = &drawn {
+        text += &format!(
+            "\nIts requests are signed with this secret, which is not shown again: {secret}"
+        );
+    }
+    context.done(&json!({"name": name, "arn": arn, "secret": drawn}), &text)
+}
+
+/// Returns an ARN by which rules can name a target.
+pub(crate) fn arn_of(name: &str, kind: TargetKind) -> String {
+    match kind {
+        TargetKind::S3 => format!("arn:aws:s3:::{name}"),
+        _ => format!("arn:aws:sqs:::{name}"),
+    }
+}
+
+/// Returns how far a bucket has come, in a few words.
+fn state_text(status: &SubscriptionStatus) -> String {
+    let mut parts = Vec::new();
+    if status.pending > 0 {
+        parts.push(format!(
+            "{} since {}",
+            count(status.pending, "waiting change"),
+            span(status.lag_ms)
+        ));
+    }
+    parts.extend(status.is_comparing.then(|| "comparing all keys".to_owned()));
+    parts.extend((status.failures > 0).then(|| format!("{} failed", status.failures)));
+    parts.extend((status.dropped > 0).then(|| format!("{} dropped", status.dropped)));
+    if parts.is_empty() { "up to date".to_owned() } else { parts.join(", ") }
+}
+
+/// Returns a line of `status` for each bucket and target.
+pub(super) fn lines(targets: &[TargetInfo]) -> impl Iterator<Item = String> {
+    targets.iter().flat_map(|target| {
+        target.subscriptions.iter().map(|status| {
+            let error = status
+                .last_error
+                .as_ref()
+                .map(|it| format!("; {}", printable(it)))
+                .unwrap_or_default();
+            format!("{} to {}: {}{error}", status.bucket, target.name, state_text(status))
+        })
+    })
+}
+
+fn list_text(targets: &[TargetInfo]) -> String {
+    let mut rows = Vec::new();
+    for TargetInfo { name, settings, subscriptions } in targets {
+        let row = |rest: [String; 3]| {
+            [[name.clone(), word(&settings.kind), settings.url.clone()], rest].concat()
+        };
+        for status in subscriptions {
+            let error = status.last_error.clone().unwrap_or_default();
+            rows.push(row([status.bucket.to_string(), state_text(status), error]));
+        }
+        if subscriptions.is_empty() {
+            rows.push(row(["-", "not used", ""].map(str::to_owned)));
+        }
+    }
+    table(&["target", "kind", "url", "bucket", "state", "last error"], rows)
+}
+
+fn failures_text(failures: &[TargetFailure]) -> String {
+    let row = |failure: &TargetFailure| {
+        let TargetFailure { bucket, key, event, error, time_ms, .. } = failure.clone();
+        vec![
+            time(time_ms),
+            format!("s3://{bucket}/{key}"),
+            event.unwrap_or("replica".to_owned()),
+            error,
+        ]
+    };
+    table(&["failed at", "key", "what", "error"], failures.iter().map(row))
+}

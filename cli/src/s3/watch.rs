@@ -1,0 +1,144 @@
+//! `ferrozone watch`: prints the changes of a bucket as they happen.
+//!
+//! Invariant: a cursor is saved only after all changes before it were printed. So a watch that
+//! continues misses nothing, or it ends with an error.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Context;
+use clap::Args;
+use s3_client::Error;
+use serde::{Deserialize, Serialize};
+
+use crate::address::S3Address;
+use crate::atomic_file::AtomicFile;
+use crate::connection::ConnectionArgs;
+use crate::output::{self, write_out};
+use crate::show::{printable, size};
+
+const EXAMPLES: &str = "\
+Examples:
+  ferrozone watch s3://photos/uploads/
+  ferrozone watch s3://photos --cursor-file photos.cursor --json | ./make-thumbnails
+  ferrozone watch s3://photos --cursor-file photos.cursor --once     # for cron
+
+The server keeps changes for a day, as long as the bucket is watched at least once a day. If changes
+since the cursor are gone, the command fails with ExpiredCursor.";
+
+/// The pause before a server that did not answer is asked again.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// Arguments of `ferrozone watch`.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct WatchArgs {
+    /// s3://BUCKET or s3://BUCKET/PREFIX
+    place: S3Address,
+    /// Continue at this cursor, which --json prints with each change [default: now].
+    #[arg(long, conflicts_with = "cursor_file")]
+    cursor: Option<String>,
+    /// Continue at the cursor in this file if it exists, and keep the cursor there.
+    #[arg(long, value_name = "FILE")]
+    cursor_file: Option<PathBuf>,
+    /// End after the changes that wait now.
+    #[arg(long)]
+    once: bool,
+    #[command(flatten)]
+    server: ConnectionArgs,
+}
+
+#[derive(Deserialize)]
+struct ChangePage {
+    changes: Vec<WatchedChange>,
+    cursor: String,
+}
+
+#[derive(Serialize, Deserialize)]
+struct WatchedChange {
+    event: String,
+    key: String,
+    version_id: Option<String>,
+    size_bytes: Option<u64>,
+    etag: Option<String>,
+    time: String,
+    /// The cursor that follows this change.
+    cursor: String,
+}
+
+/// Prints changes until it is interrupted.
+pub(crate) async fn watch(args: WatchArgs) -> anyhow::Result<ExitCode> {
+    let (client, S3Address { bucket, key }) = (args.server.s3_client()?, &args.place);
+    let mut cursor = match &args.cursor_file {
+        Some(file) => read_cursor(file)?,
+        None => args.cursor.clone(),
+    };
+
+    let read = async |cursor: Option<&str>| {
+        let body = client.watch_changes(bucket, key, cursor).await;
+        let body = body.with_context(|| format!("watch {}", args.place))?;
+        serde_json::from_slice::<ChangePage>(&body)
+            .context("the server is no Ferrozone that can watch")
+    };
+    // Cursors sort as their changes do.
+    let end = if args.once { Some(read(None).await?.cursor) } else { None };
+
+    let (mut has_begun, mut is_away) = (false, false);
+    loop {
+        let page = match read(cursor.as_deref()).await {
+            Err(error)
+                if has_begun && !args.once && error.downcast_ref().is_some_and(is_passing) =>
+            {
+                if !std::mem::replace(&mut is_away, true) {
+                    eprintln!("ferrozone: {error:#}; the watch continues when the server answers");
+                }
+                tokio::time::sleep(RETRY_PAUSE).await;
+                continue;
+            }
+            page => page?,
+        };
+        (has_begun, is_away) = (true, false);
+
+        for change in &page.changes {
+            let line = || {
+                let (time, bytes) =
+                    (super::when(&change.time), change.size_bytes.map(size).unwrap_or_default());
+                format!(
+                    "{time}  {:39}  {bytes:>10}  {}\n",
+                    printable(&change.event),
+                    printable(&change.key)
+                )
+            };
+            write_out(output::format(args.server.json, change, line)?.as_bytes())?;
+        }
+
+        if let Some(file) =
+            args.cursor_file.as_ref().filter(|_| cursor.as_ref() != Some(&page.cursor))
+        {
+            let mut saved = AtomicFile::begin_replacing(file, 0o666)?;
+            saved.write(format!("{}\n", page.cursor).as_bytes())?;
+            saved.commit()?;
+        }
+        if end.as_ref().is_some_and(|end| page.cursor >= *end) {
+            return Ok(ExitCode::SUCCESS);
+        }
+        cursor = Some(page.cursor);
+    }
+}
+
+fn read_cursor(file: &Path) -> anyhow::Result<Option<String>> {
+    match std::fs::read_to_string(file) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        text => {
+            Ok(Some(text.with_context(|| format!("read {}", file.display()))?.trim().to_owned()))
+        }
+    }
+}
+
+/// Returns whether the server may answer later.
+fn is_passing(error: &Error) -> bool {
+    matches!(error, Error::Connect { .. } | Error::Transport(_) | Error::Timeout(_))
+        || error.s3().is_some_and(|error| matches!(error.status.as_u16(), 500 | 502..=504))
+}

@@ -1,0 +1,219 @@
+//! Reads and writes a bucket's notification rules and its replication rules.
+//!
+//! Invariants:
+//! * A rule can name only a target that the operator has allowed for the bucket. Others look as if
+//!   they did not exist.
+//! * The caller must be allowed to read what the rules send: the names of keys for events, and
+//!   versions with their tags and locks for replicas.
+//!
+//! Not here: the rules as XML (`protocol`), sending (the crate `delivery`).
+
+use std::sync::Arc;
+
+use auth::Action;
+use bytes::Bytes;
+use client::service::CallError;
+use http::StatusCode;
+use http::header::CONTENT_TYPE;
+use serde_bytes::ByteBuf;
+use wire::om::{
+    ConfigKind, GetTarget, NOTIFICATION, REPLICATION, SetBucketRules, SubscriptionRules, Target,
+    TargetKind,
+};
+use wire::status::Status;
+
+use crate::access::permission::{AttemptError, AuthorizedBucket};
+use crate::access::request::{RequestContext, detached};
+use crate::body::request_body::{BodySource, read_whole};
+use crate::bucket::config::{self, DOCUMENT_BYTES_MAX};
+use crate::protocol::error::S3Error;
+use crate::protocol::response::{self, APPLICATION_XML, HandlerResult, Response};
+use crate::protocol::xml::{self, XML_BYTES_MAX};
+use crate::protocol::{notification, replication};
+
+const NO_REPLICATION: (&str, &str) =
+    ("ReplicationConfigurationNotFoundError", "The replication configuration was not found");
+/// What replication does with the versions of a key.
+const REPLICATION_ACTIONS: [Action; 5] = [
+    Action::ListBucketVersions,
+    Action::GetObjectVersion,
+    Action::GetObjectVersionTagging,
+    Action::GetObjectRetention,
+    Action::GetObjectLegalHold,
+];
+
+fn xml_response(document: Bytes) -> Response {
+    let mut response = Response::new(document.into());
+    response.headers_mut().insert(CONTENT_TYPE, APPLICATION_XML);
+    response
+}
+
+/// GetBucketNotificationConfiguration. The document is empty if there are no rules.
+pub(crate) async fn get_notification(
+    context: &Arc<RequestContext>,
+    body: BodySource,
+) -> HandlerResult {
+    match config::load(context, &NOTIFICATION, ("", "")).await {
+        Err(error) if error.code.is_empty() => {
+            config::default(context, body, notification::ROOT, "").await
+        }
+        document => document.map(xml_response),
+    }
+}
+
+/// PutBucketNotificationConfiguration. An empty document removes the rules.
+pub(crate) async fn put_notification(
+    context: &Arc<RequestContext>,
+    body: BodySource,
+) -> HandlerResult {
+    let bucket = context.fresh_bucket().await?;
+    let body = read_whole(context, body, XML_BYTES_MAX).await?;
+    let rules =
+        notification::read(&xml::read(&body, notification::ROOT, notification::ELEMENTS_MAX)?)?;
+    check_size(&rules.document, rules.targets.len())?;
+
+    let (mut targets, mut needed) = (Vec::new(), Vec::new());
+    for (name, (arn, rules)) in rules.targets {
+        let target = usable_target(context, &bucket, &name).await?;
+        if target.is_none_or(|target| target.settings.kind == TargetKind::S3) {
+            let message = "Unable to validate the following destination configurations";
+            let refusal =
+                S3Error::bad_request("InvalidArgument", message).with("ArgumentName1", arn);
+            return Err(refusal.with("ArgumentValue1", "The destination queue does not exist"));
+        }
+        needed.extend(rules.iter().map(|rule| (Action::ListBucket, rule.prefix.clone())));
+        targets.push((name, SubscriptionRules::Notification(rules)));
+    }
+
+    let document = (!targets.is_empty()).then_some(rules.document);
+    store(context, &NOTIFICATION, document, targets, needed).await?;
+    Ok(response::empty(StatusCode::OK))
+}
+
+/// GetBucketReplication.
+pub(crate) async fn get_replication(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
+    config::load(context, &REPLICATION, NO_REPLICATION).await.map(xml_response)
+}
+
+/// PutBucketReplication.
+pub(crate) async fn put_replication(
+    context: &Arc<RequestContext>,
+    body: BodySource,
+) -> HandlerResult {
+    let bucket = context.fresh_bucket().await?;
+    let body = read_whole(context, body, XML_BYTES_MAX).await?;
+    let rules =
+        replication::read(&xml::read(&body, replication::ROOT, replication::ELEMENTS_MAX)?)?;
+    check_size(&rules.document, rules.targets.len())?;
+    if !bucket.info.settings.is_versioning_enabled() {
+        let message =
+            "Versioning must be 'Enabled' on the bucket to apply a replication configuration";
+        return Err(S3Error::invalid_request(message));
+    }
+    let identity = &context.user()?.identity;
+    if identity.is_temporary() {
+        return Err(S3Error::invalid_request(
+            "Replication reads with the access key that sets its rules, so temporary credentials \
+             cannot set them.",
+        ));
+    }
+
+    let (mut targets, mut needed) = (Vec::new(), Vec::new());
+    for (name, rules) in rules.targets {
+        let target = usable_target(context, &bucket, &name).await?;
+        let Some(target) = target.filter(|target| target.settings.kind == TargetKind::S3) else {
+            return Err(S3Error::invalid_request(format!(
+                "The destination {name:.80} is no S3 target that the operator has allowed for this \
+                 bucket."
+            )));
+        };
+        if delivery::is_unfit_for_replicas(&target).await {
+            return Err(S3Error::invalid_request(
+                "Destination bucket must have versioning enabled.",
+            ));
+        }
+        for rule in &rules {
+            needed.extend(REPLICATION_ACTIONS.map(|action| (action, rule.prefix.clone())));
+        }
+        let access_key = identity.access_key.clone();
+        targets.push((name, SubscriptionRules::Replication { rules, access_key }));
+    }
+
+    store(context, &REPLICATION, Some(rules.document), targets, needed).await?;
+    Ok(response::empty(StatusCode::OK))
+}
+
+/// DeleteBucketReplication. Succeeds also if there are no rules.
+pub(crate) async fn delete_replication(
+    context: &Arc<RequestContext>,
+    _: BodySource,
+) -> HandlerResult {
+    store(context, &REPLICATION, None, Vec::new(), Vec::new()).await?;
+    Ok(response::empty(StatusCode::NO_CONTENT))
+}
+
+fn check_size(document: &[u8], targets: usize) -> Result<(), S3Error> {
+    if document.len() <= DOCUMENT_BYTES_MAX && targets <= wire::om::TARGETS_PER_BUCKET_MAX {
+        return Ok(());
+    }
+    Err(S3Error::invalid_request(format!(
+        "The rules may have at most {} KiB and {} destinations.",
+        DOCUMENT_BYTES_MAX >> 10,
+        wire::om::TARGETS_PER_BUCKET_MAX
+    )))
+}
+
+/// Returns a target if it exists and the bucket may use it.
+async fn usable_target(
+    context: &RequestContext,
+    bucket: &AuthorizedBucket,
+    name: &str,
+) -> Result<Option<Target>, S3Error> {
+    let target = match context.gateway.session.call(GetTarget { name: name.to_owned() }).await {
+        // An OM from before 0.3.0 does not know the call.
+        Err(CallError::Failed(failure)) if failure.status == Status::Invalid => None,
+        target => target?,
+    };
+    Ok(target.filter(|target| target.settings.allows(&bucket.info.owner.id, &bucket.info.name)))
+}
+
+/// Stores rules, or removes them, if the caller may do each of `needed` below its prefix.
+async fn store(
+    context: &Arc<RequestContext>,
+    kind: &'static ConfigKind,
+    document: Option<Bytes>,
+    targets: Vec<(String, SubscriptionRules)>,
+    mut needed: Vec<(Action, String)>,
+) -> Result<(), S3Error> {
+    needed.sort();
+    needed.dedup();
+    context.fresh_bucket().await?;
+    let context = context.clone();
+    detached(async move {
+        let (context, document, targets, needed) = (&context, &document, &targets, &needed);
+        let command = |bucket: AuthorizedBucket| async move {
+            for (action, prefix) in needed {
+                context.authorize_prefix(*action, prefix, &bucket)?;
+                tokio::task::yield_now().await;
+            }
+            // This also works before an upgrade is finalized.
+            if document.is_none() && !bucket.info.settings.documents.contains(kind) {
+                return Ok(());
+            }
+            let make = |context| SetBucketRules {
+                context,
+                bucket: bucket.reference.clone(),
+                kind: kind.clone(),
+                document: document.as_ref().map(|document| ByteBuf::from(document.to_vec())),
+                targets: targets.clone(),
+                changes_max: 0,
+            };
+            Ok::<_, AttemptError>(context.gateway.session.command(make).await?)
+        };
+        let stored = context.with_bucket(command).await;
+        context.gateway.buckets.forget(context.bucket_name()?);
+        context.gateway.rules_changed.notify_one();
+        stored
+    })
+    .await
+}

@@ -1,0 +1,40 @@
+//! Serves S3 to replication, which reads its source like any client but needs no port.
+
+use std::io;
+use std::sync::{Arc, Weak};
+
+use axum::body::Body;
+use axum::extract::Request;
+use http_client::Dial;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use tokio::io::DuplexStream;
+
+use crate::access::gateway::Gateway;
+use crate::access::request::ConnectionInfo;
+use crate::service;
+use crate::service::layers::HttpService;
+
+/// Opens connections in memory. Their requests are authenticated like all others.
+#[derive(Debug)]
+pub(super) struct InProcessDial(pub(super) Weak<Gateway>);
+
+impl Dial for InProcessDial {
+    fn dial(&self) -> io::Result<DuplexStream> {
+        let gateway: Arc<Gateway> = self.0.upgrade().ok_or(io::ErrorKind::ConnectionRefused)?;
+        let (client, server) = tokio::io::duplex(gateway.config.connection_buffer_bytes);
+
+        let service = service::new(gateway);
+        let service = service_fn(move |mut request: Request<hyper::body::Incoming>| {
+            // Many policies refuse requests without TLS. This one does not leave the process.
+            let info = ConnectionInfo { is_secure: true, ..ConnectionInfo::default() };
+            request.extensions_mut().insert(info);
+            service.handle(request.map(Body::new))
+        });
+        platform::task::spawn(
+            http1::Builder::new().serve_connection(TokioIo::new(server), service),
+        );
+        Ok(client)
+    }
+}

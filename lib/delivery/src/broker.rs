@@ -1,0 +1,219 @@
+//! Publishes events to NATS, Redis and Kafka.
+//!
+//! An event counts as delivered only when the broker has said that it stores it. After any error
+//! the connection is opened anew, so the libraries' own retries are not needed.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use http_client::ClientTls;
+use redis::aio::MultiplexedConnection;
+use rskafka::client::partition::{Compression, PartitionClient, UnknownTopicHandling};
+use rskafka::client::{ClientBuilder, Credentials, SaslConfig};
+use sha2::{Digest, Sha256};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::sync::OnceCell;
+use tokio_util::task::AbortOnDropHandle;
+use wire::om::{Target, TargetKind};
+
+use crate::events::Message;
+use crate::tls::url_and_tls;
+
+/// Maximum number of bytes that are read from one connection to Redis, or in one message of Kafka.
+/// An answer without end would otherwise fill the memory.
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
+/// How long Kafka's client may retry by itself.
+const KAFKA_RETRY_TIME: Duration = Duration::from_secs(1);
+
+/// A broker, and the connection to it.
+pub(crate) struct Broker {
+    kind: TargetKind,
+    host: String,
+    port: u16,
+    /// The subject, stream or topic.
+    channel: String,
+    user: Option<String>,
+    secret: Option<String>,
+    tls: Option<Arc<dyn ClientTls>>,
+    /// It is replaced by an empty cell after an error.
+    connection: parking_lot::Mutex<Arc<OnceCell<Connection>>>,
+}
+
+enum Connection {
+    Nats(async_nats::Client),
+    Redis { client: MultiplexedConnection, _driver: AbortOnDropHandle<()> },
+    Kafka(Vec<PartitionClient>),
+}
+
+/// Drops a connection unless it is told that all went well. A timeout drops it too.
+struct ConnectionGuard<'a>(&'a Broker, Option<Arc<OnceCell<Connection>>>);
+
+impl Drop for ConnectionGuard<'_> {
+    fn drop(&mut self) {
+        let mut current = self.0.connection.lock();
+        if self.1.as_ref().is_some_and(|failed| Arc::ptr_eq(failed, &current)) {
+            *current = Arc::default();
+        }
+    }
+}
+
+impl Broker {
+    pub(crate) fn new(Target { settings, secret }: Target) -> anyhow::Result<Self> {
+        let (url, tls) = url_and_tls(&settings)?;
+        let address: http::uri::Authority = url.authority.parse()?;
+        let default_port = match settings.kind {
+            TargetKind::Nats => 4222,
+            TargetKind::Redis => 6379,
+            _ => 9092,
+        };
+        Ok(Self {
+            kind: settings.kind,
+            host: address.host().to_owned(),
+            port: address.port_u16().unwrap_or(default_port),
+            channel: url.path.to_owned(),
+            user: settings.user.clone(),
+            secret: secret.map(|secret| secret.0),
+            tls,
+            connection: parking_lot::Mutex::default(),
+        })
+    }
+
+    pub(crate) async fn send(&self, message: Message) -> anyhow::Result<()> {
+        let cell = self.connection.lock().clone();
+        let mut guard = ConnectionGuard(self, Some(cell.clone()));
+        let connection = cell.get_or_try_init(|| self.connect()).await;
+        match connection.with_context(|| format!("connect to {}", self.address()))? {
+            Connection::Nats(client) => self.publish_to_nats(client, message).await?,
+            Connection::Redis { client, .. } => {
+                let mut command = redis::cmd("XADD");
+                command.arg(&self.channel).arg("*").arg("id").arg(message.id);
+                command.arg("event").arg(&message.body[..]);
+                command.query_async::<String>(&mut client.clone()).await?;
+            }
+            Connection::Kafka(partitions) => publish_to_kafka(partitions, message).await?,
+        }
+        guard.1 = None;
+        Ok(())
+    }
+
+    fn address(&self) -> String {
+        format!("{}:{}", self.host, self.port)
+    }
+
+    async fn connect(&self) -> anyhow::Result<Connection> {
+        match self.kind {
+            TargetKind::Nats => self.connect_to_nats().await,
+            TargetKind::Redis => {
+                let stream = TcpStream::connect(self.address()).await?;
+                stream.set_nodelay(true)?;
+                let Some(tls) = &self.tls else { return self.connect_to_redis(stream).await };
+                let host = self.host.trim_matches(['[', ']']);
+                self.connect_to_redis(http_client::handshake(&**tls, host, stream).await?).await
+            }
+            _ => self.connect_to_kafka().await,
+        }
+    }
+
+    async fn connect_to_nats(&self) -> anyhow::Result<Connection> {
+        let mut options =
+            async_nats::ConnectOptions::new().name("ferrozone").ignore_discovered_servers();
+        options = match (self.user.clone(), self.secret.clone()) {
+            (Some(user), Some(password)) => options.user_and_password(user, password),
+            (None, Some(token)) => options.token(token),
+            _ => options,
+        };
+        if let Some(tls) = &self.tls {
+            options = options.require_tls(true).tls_client_config((*tls.config()?).clone());
+        }
+        Ok(Connection::Nats(options.connect(self.address()).await?))
+    }
+
+    /// Plain NATS drops what nobody listens to. So this is a request, which JetStream answers when
+    /// it has stored the message. The id lets it drop repeats.
+    async fn publish_to_nats(
+        &self,
+        client: &async_nats::Client,
+        message: Message,
+    ) -> anyhow::Result<()> {
+        let mut headers = async_nats::HeaderMap::new();
+        headers.insert("Nats-Msg-Id", message.id.as_str());
+        let reply =
+            match client.request_with_headers(self.channel.clone(), headers, message.body).await {
+                Err(error) if error.kind() == async_nats::RequestErrorKind::NoResponders => {
+                    bail!("no stream of JetStream stores the subject {}", self.channel)
+                }
+                reply => reply?,
+            };
+        let ack: serde_json::Value = serde_json::from_slice(&reply.payload).unwrap_or_default();
+        ensure!(
+            ack["error"].is_null() && ack["seq"].is_u64(),
+            "JetStream has not stored the event: {}",
+            ack["error"]["description"].as_str().unwrap_or("its answer is not an acknowledgement")
+        );
+        Ok(())
+    }
+
+    async fn connect_to_redis(
+        &self,
+        stream: impl AsyncRead + AsyncWrite + Send + 'static,
+    ) -> anyhow::Result<Connection> {
+        let mut info = redis::RedisConnectionInfo::default().set_skip_set_lib_name();
+        if let Some(user) = &self.user {
+            info = info.set_username(user);
+        }
+        if let Some(password) = &self.secret {
+            info = info.set_password(password);
+        }
+        let (reader, writer) = tokio::io::split(stream);
+        let stream = tokio::io::join(reader.take(RESPONSE_BYTES_MAX as u64), writer);
+        let config = redis::AsyncConnectionConfig::new().set_response_timeout(None);
+        let (client, driver) =
+            MultiplexedConnection::new_with_config(&info, stream, config).await?;
+        let _driver = AbortOnDropHandle::new(platform::task::spawn(driver));
+        Ok(Connection::Redis { client, _driver })
+    }
+
+    async fn connect_to_kafka(&self) -> anyhow::Result<Connection> {
+        let backoff =
+            rskafka::BackoffConfig { deadline: Some(KAFKA_RETRY_TIME), ..Default::default() };
+        let mut builder = ClientBuilder::new(vec![self.address()])
+            .client_id("ferrozone")
+            .max_message_size(RESPONSE_BYTES_MAX)
+            .backoff_config(backoff);
+        if let Some((user, password)) = self.user.clone().zip(self.secret.clone()) {
+            builder = builder.sasl_config(SaslConfig::Plain(Credentials::new(user, password)));
+        }
+        if let Some(tls) = &self.tls {
+            builder = builder.tls_config(tls.config()?);
+        }
+        let client = builder.build().await?;
+
+        let topic =
+            client.list_topics().await?.into_iter().find(|topic| topic.name == self.channel);
+        let mut partitions = Vec::new();
+        for number in topic.map(|topic| topic.partitions).unwrap_or_default() {
+            let handling = UnknownTopicHandling::Error;
+            partitions.push(client.partition_client(&self.channel, number, handling).await?);
+        }
+        ensure!(!partitions.is_empty(), "there is no topic {}", self.channel);
+        Ok(Connection::Kafka(partitions))
+    }
+}
+
+/// All events of a key go to one partition, so they keep their order. The broker answers when all
+/// its replicas in sync have the record.
+async fn publish_to_kafka(partitions: &[PartitionClient], message: Message) -> anyhow::Result<()> {
+    let digest = Sha256::digest(&message.key);
+    let partition = usize::from(u16::from_be_bytes([digest[0], digest[1]])) % partitions.len();
+    let now = rskafka::chrono::DateTime::from_timestamp_millis(wire::clock::now_ms() as i64);
+    let record = rskafka::record::Record {
+        key: Some(message.key.into_bytes()),
+        value: Some(message.body.to_vec()),
+        headers: [("id".to_owned(), message.id.into_bytes())].into(),
+        timestamp: now.unwrap_or_default(),
+    };
+    partitions[partition].produce(vec![record], Compression::NoCompression).await?;
+    Ok(())
+}

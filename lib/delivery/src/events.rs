@@ -1,0 +1,166 @@
+//! Turns a change into the message that AWS would send for it, and hands it to its target.
+//!
+//! The members of a record, and which events have them, are those that AWS was seen to send.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::anyhow;
+use bytes::Bytes;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::{Value, json};
+use tokio::sync::Semaphore;
+use wire::om::{
+    Change, EventType, NotificationRule, RequestInfo, Subscription, Target, TargetKind, account_id,
+    sequence_text,
+};
+
+use crate::broker::Broker;
+use crate::retry::AttemptError;
+use crate::webhook::Webhook;
+
+/// How long a target may take to accept an event, including the time to connect.
+const SEND_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum number of events that are on their way to one target.
+pub(crate) const EVENTS_AT_ONCE: usize = 64;
+/// The characters of a key that a record encodes. A space becomes `+`.
+const ENCODED: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.').remove(b'*').remove(b' ');
+/// The ETag that AWS gives a delete marker, which is that of no bytes.
+const MARKER_ETAG: &str = "d41d8cd98f00b204e9800998ecf8427e";
+/// Whom AWS names as the principal and the address of a lifecycle rule.
+const SERVICE: &str = "s3.amazonaws.com";
+
+/// An event that is ready to be sent.
+pub(crate) struct Message {
+    /// Identifies the change. A repeat has the same id.
+    pub(crate) id: String,
+    /// `BUCKET/KEY`.
+    pub(crate) key: String,
+    /// JSON with one record.
+    pub(crate) body: Bytes,
+}
+
+/// The connection to a target for events.
+pub(crate) struct EventTarget {
+    transport: Transport,
+    turns: Semaphore,
+}
+
+enum Transport {
+    Webhook(Box<Webhook>),
+    Broker(Box<Broker>),
+}
+
+impl EventTarget {
+    /// Prepares it. It does not connect yet.
+    pub(crate) fn new(target: Target) -> anyhow::Result<Self> {
+        let transport = match target.settings.kind {
+            TargetKind::Webhook => Transport::Webhook(Box::new(Webhook::new(&target)?)),
+            _ => Transport::Broker(Box::new(Broker::new(target)?)),
+        };
+        Ok(Self { transport, turns: Semaphore::new(EVENTS_AT_ONCE) })
+    }
+
+    async fn send(&self, message: Message) -> Result<(), AttemptError> {
+        let _turn = self.turns.acquire().await;
+        let send = async {
+            match &self.transport {
+                Transport::Webhook(webhook) => webhook.send(message).await,
+                Transport::Broker(broker) => Ok(broker.send(message).await?),
+            }
+        };
+        let sent = tokio::time::timeout(SEND_TIMEOUT, send).await;
+        sent.map_err(|_| anyhow!("no answer within {SEND_TIMEOUT:?}"))?
+    }
+}
+
+/// Sends the events of one bucket to one target.
+pub(crate) struct Notifier {
+    target: Arc<EventTarget>,
+    rules: Vec<NotificationRule>,
+    bucket: String,
+    owner: String,
+    region: String,
+}
+
+impl Notifier {
+    pub(crate) fn new(
+        target: Arc<EventTarget>,
+        state: &Subscription,
+        rules: Vec<NotificationRule>,
+        region: &str,
+    ) -> Self {
+        let (bucket, owner) = (state.bucket.to_string(), account_id(&state.owner.0));
+        Self { target, rules, bucket, owner, region: region.to_owned() }
+    }
+
+    pub(crate) fn rule_for(&self, change: &Change) -> Option<&NotificationRule> {
+        self.rules.iter().find(|rule| rule.matches(change))
+    }
+
+    /// Sends a change. Returns false if no rule asks for it.
+    pub(crate) async fn send(&self, sequence: u64, change: &Change) -> Result<bool, AttemptError> {
+        let Some(rule) = self.rule_for(change) else {
+            return Ok(false);
+        };
+        let sequencer = sequence_text(sequence);
+        let message = Message {
+            // The signature of a webhook separates its parts by dots.
+            id: format!("{}-{sequencer}", self.bucket.replace('.', "_")),
+            key: format!("{}/{}", self.bucket, change.key.as_str()),
+            body: json!({"Records": [self.record(rule, &sequencer, change)]}).to_string().into(),
+        };
+        self.target.send(message).await.map(|()| true)
+    }
+
+    fn record(&self, rule: &NotificationRule, sequencer: &str, change: &Change) -> Value {
+        use EventType::{Delete, LifecycleDelete, LifecycleTransition};
+        let name = change.event.name();
+        let is_created = name.starts_with("ObjectCreated");
+
+        let key = utf8_percent_encode(change.key.as_str(), ENCODED).to_string().replace(' ', "+");
+        // AWS leaves the sequencer out if only a setting changes. Without it, a consumer could not
+        // recognize a repeat.
+        let mut object = json!({"key": key, "sequencer": sequencer});
+        if !matches!(change.event, Delete | LifecycleDelete) {
+            let etag = change.content.map(|(_, etag)| etag.to_string());
+            object["eTag"] = etag.as_deref().unwrap_or(MARKER_ETAG).into();
+        }
+        if let Some((size, _)) = change.content
+            && (is_created || change.event == LifecycleTransition)
+        {
+            object["size"] = size.into();
+        }
+        if let Some(id) = &change.version_id {
+            object["versionId"] = id.as_str().into();
+        }
+
+        let (principal, address, request_id) = match &change.request {
+            Some(RequestInfo { principal, address, id, .. }) => (&**principal, &**address, &**id),
+            None => (SERVICE, SERVICE, sequencer),
+        };
+        let time = jiff::Timestamp::from_millisecond(change.time_ms as i64).unwrap_or_default();
+        let version = if is_created || name.starts_with("ObjectRemoved") { "2.1" } else { "2.3" };
+        json!({
+            "eventVersion": version,
+            "eventSource": "aws:s3",
+            "awsRegion": self.region,
+            "eventTime": format!("{time:.3}"),
+            "eventName": name,
+            "userIdentity": {"principalId": principal},
+            "requestParameters": {"sourceIPAddress": address},
+            "responseElements": {"x-amz-request-id": request_id, "x-amz-id-2": wire::HOST_ID},
+            "s3": {
+                "s3SchemaVersion": "1.0",
+                "configurationId": rule.id,
+                "bucket": {
+                    "name": self.bucket,
+                    "ownerIdentity": {"principalId": self.owner},
+                    "arn": format!("arn:aws:s3:::{}", self.bucket),
+                },
+                "object": object,
+            },
+        })
+    }
+}

@@ -1,0 +1,29 @@
+//! Delivers the changes of buckets to their targets. It runs in every gateway.
+//!
+//! ```text
+//!   worker       claims targets from OM every second, and runs a follower for each subscription
+//!   follower     reads the journal, delivers different keys in parallel, advances the cursor
+//!   retry        when to try again, and when to give a key up
+//!   events       a change as AWS's record; `webhook` and `broker` send it
+//!   replication  a change as "compare this key", which the crate `mirror` does
+//! ```
+//!
+//! Invariants:
+//! * A cursor passes a change only if the target has accepted it, or together with its failure.
+//! * A change of a key is sent only after the earlier ones were accepted or given up.
+//! * Each target has its own connections, and every wait for it has a limit. No request of a client
+//!   waits for anything here.
+//!
+//! Not here: the journal (meta), the rules as XML (gateway), the reasons (docs/design/0043).
+
+mod broker;
+mod events;
+mod follower;
+mod replication;
+mod retry;
+mod tls;
+mod webhook;
+mod worker;
+
+pub use replication::is_unfit_for_replicas;
+pub use worker::{Delivery, DeliveryContext};

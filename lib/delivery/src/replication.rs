@@ -1,0 +1,238 @@
+//! Replicates the keys of one bucket to one S3 target.
+//!
+//! The source is read through the gateway's own S3 service, with temporary credentials of the
+//! access key that has set the rules. So nothing is replicated that this key could not read now.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use client::service::CallError;
+use mirror::copy::NeedsCustomerKey;
+use mirror::remote::RemoteBucket;
+use mirror::replica::{KeyReplication, ReplicaTarget, within_timeout};
+use s3_client::{Config, Credentials, S3Client, Versioning};
+use tokio::sync::Semaphore;
+use wire::clock::{self, UnixMs};
+use wire::ids::BucketId;
+use wire::names::{BucketName, KeyName};
+use wire::om::{
+    Authority, BucketInfo, CHANGES_PER_PAGE, Change, GetBucket, IssueToken, ListVersions,
+    Rejection, ReplicationRule, Target, TokenSource, VersionItem,
+};
+
+use crate::retry::{AttemptError, Blame};
+use crate::tls::url_and_tls;
+use crate::worker::DeliveryContext;
+
+/// Maximum number of keys that are replicated to one target at once.
+const KEYS_AT_ONCE: usize = 32;
+/// Maximum number of connections of a client. Each key may copy four parts, and read them from the
+/// target too.
+const CONNECTIONS_MAX: usize = 8 * KEYS_AT_ONCE;
+/// The clients' own limit for a request. It is never reached, because `mirror` ends a request that
+/// makes no progress.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30 * 86_400);
+/// How long the credentials for the source are valid, in milliseconds. They are renewed hourly, so
+/// a copy has most of this time.
+const TOKEN_LIFE_MS: u64 = 36 * 3_600_000;
+/// See [`TOKEN_LIFE_MS`].
+const TOKEN_RENEWAL_MS: u64 = 3_600_000;
+/// How long a client that sets rules waits for the target.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The connection to an S3 target.
+pub(crate) struct RemoteTarget {
+    client: S3Client,
+    bucket: String,
+    shared: ReplicaTarget,
+    turns: Semaphore,
+}
+
+fn client_config(endpoint: &str) -> anyhow::Result<Config> {
+    let (attempts, connections, response_timeout) = (1, CONNECTIONS_MAX, REQUEST_TIMEOUT);
+    Ok(Config { attempts, connections, response_timeout, ..Config::new(endpoint.parse()?) })
+}
+
+impl RemoteTarget {
+    /// Prepares it. It does not connect yet.
+    pub(crate) fn new(Target { settings, secret }: &Target) -> anyhow::Result<Self> {
+        let (url, tls) = url_and_tls(settings)?;
+        let scheme = if url.has_tls { "https" } else { "http" };
+        let mut config = client_config(&format!("{scheme}://{}", url.authority))?;
+        let keys = settings.user.as_ref().zip(secret.as_ref());
+        config.credentials =
+            keys.map(|(access_key, secret)| Credentials::new(access_key, &secret.0));
+        config.region = settings.region.clone().unwrap_or(config.region);
+        config.tls = tls;
+
+        Ok(Self {
+            client: S3Client::new(config),
+            bucket: url.path.to_owned(),
+            shared: ReplicaTarget::new(settings.bandwidth),
+            turns: Semaphore::new(KEYS_AT_ONCE),
+        })
+    }
+}
+
+/// Returns whether an S3 target says that its bucket is missing or keeps no versions. One that does
+/// not answer is not refused, because rules must also be set during an outage.
+pub async fn is_unfit_for_replicas(target: &Target) -> bool {
+    let Ok(RemoteTarget { client, bucket, .. }) = RemoteTarget::new(target) else { return false };
+    match tokio::time::timeout(PROBE_TIMEOUT, client.bucket_versioning(&bucket)).await {
+        Ok(Ok(versioning)) => versioning != Versioning::Enabled,
+        Ok(Err(error)) => error.is_not_found(),
+        Err(_) => false,
+    }
+}
+
+/// Replicates one bucket to one target.
+pub(crate) struct Replicator {
+    context: Arc<DeliveryContext>,
+    target: Arc<RemoteTarget>,
+    bucket: (BucketName, BucketId),
+    rules: Vec<ReplicationRule>,
+    access_key: String,
+    /// Whether the bucket had an object lock when the round began.
+    has_locks: bool,
+    /// The client of the source, and when its credentials were issued.
+    source: Option<(S3Client, UnixMs)>,
+}
+
+impl Replicator {
+    pub(crate) fn new(
+        context: Arc<DeliveryContext>,
+        target: Arc<RemoteTarget>,
+        bucket: (BucketName, BucketId),
+        rules: Vec<ReplicationRule>,
+        access_key: String,
+    ) -> Self {
+        Self { context, target, bucket, rules, access_key, has_locks: false, source: None }
+    }
+
+    /// Makes the checks that come before each round.
+    pub(crate) async fn prepare(&mut self) -> anyhow::Result<()> {
+        self.has_locks = self.info().await?.settings.lock.is_some();
+        let now_ms = clock::now_ms();
+        if self.source.as_ref().is_none_or(|(_, at_ms)| now_ms.abs_diff(*at_ms) > TOKEN_RENEWAL_MS)
+        {
+            self.source = Some((self.source_client(now_ms).await?, now_ms));
+        }
+
+        // Without versioning, a copy would replace an object and a delete marker would remove one.
+        let RemoteTarget { client, bucket, .. } = &*self.target;
+        let versioning = within_timeout(client.bucket_versioning(bucket)).await;
+        ensure!(
+            versioning.context("ask the target for its versioning")? == Versioning::Enabled,
+            "the versioning of the target's bucket is not enabled"
+        );
+        Ok(())
+    }
+
+    /// Drops the credentials for the source. If their key was revoked, the next round says so.
+    pub(crate) fn forget_credentials(&mut self) {
+        self.source = None;
+    }
+
+    async fn source_client(&self, now_ms: UnixMs) -> anyhow::Result<S3Client> {
+        let access_key = self.access_key.clone();
+        let request = IssueToken {
+            source: TokenSource::Credentials {
+                access_key,
+                token: None,
+                authority: Authority::default(),
+            },
+            role_id: None,
+            session_name: String::new(),
+            issued_ms: now_ms,
+            expires_ms: now_ms + TOKEN_LIFE_MS,
+            policy: None,
+            managed_policies: Vec::new(),
+        };
+        let issued = match self.context.session.call(request).await {
+            Err(CallError::Rejected(Rejection::NoSuchAccessKey)) => None,
+            issued => Some(issued?).filter(|issued| issued.expires_ms > now_ms),
+        };
+        let issued = issued.with_context(|| {
+            format!(
+                "the access key {} has set the rules and is no longer valid: set them again with \
+                 another one",
+                self.access_key
+            )
+        })?;
+
+        let credentials = Credentials::new(&issued.access_key, issued.secret.0);
+        Ok(S3Client::new(Config {
+            credentials: Some(credentials.with_session_token(issued.token.0)),
+            region: self.context.region.clone(),
+            dial: Some(self.context.own_s3.clone()),
+            ..client_config("http://127.0.0.1")?
+        }))
+    }
+
+    /// Returns the source. Fails if its name was a link that leads elsewhere now.
+    async fn info(&self) -> anyhow::Result<BucketInfo> {
+        let (name, id) = self.bucket.clone();
+        let info =
+            self.context.session.call(GetBucket { name, authority: Authority::default() }).await?;
+        ensure!(info.id == id, "the name {} belongs to another bucket now", info.name);
+        Ok(info)
+    }
+
+    /// Returns the next keys of the bucket that have a version. It is empty at the end.
+    pub(crate) async fn keys_after(&self, key: &str) -> anyhow::Result<Vec<KeyName>> {
+        let request = ListVersions {
+            bucket: self.info().await?.reference(Authority::default()),
+            prefix: if let [rule] = &self.rules[..] { rule.prefix.clone() } else { String::new() },
+            delimiter: String::new(),
+            key_after: key.to_owned(),
+            version_after: None,
+            max: CHANGES_PER_PAGE as u32,
+        };
+        let items = self.context.session.call(request).await?.items.into_iter();
+        let keys = items.filter_map(|item| match item {
+            VersionItem::Object { key, .. } | VersionItem::Marker { key, .. } => Some(key),
+            VersionItem::Prefix(_) => None,
+        });
+        let mut keys: Vec<_> = keys.collect();
+        keys.dedup();
+        Ok(keys)
+    }
+
+    /// Returns whether a rule may ask for versions of a key.
+    pub(crate) fn wants(&self, key: &KeyName) -> bool {
+        self.rules.iter().any(|rule| key.as_str().starts_with(&rule.prefix))
+    }
+
+    /// Compares a key because of these changes. None compares the tags and locks of all its
+    /// versions. Returns false if no rule asks for the key.
+    pub(crate) async fn replicate(
+        &self,
+        key: &KeyName,
+        changes: Vec<Option<&Change>>,
+    ) -> Result<bool, AttemptError> {
+        if !self.wants(key) {
+            return Ok(false);
+        }
+        let (source, _) = self.source.as_ref().context("the source has no credentials")?;
+
+        let replication = KeyReplication {
+            source: RemoteBucket { client: source, name: self.bucket.0.as_str() },
+            target: RemoteBucket { client: &self.target.client, name: &self.target.bucket },
+            shared: &self.target.shared,
+            rules: &self.rules,
+            key: key.as_str(),
+            changes: changes.into_iter().collect(),
+            has_locks: self.has_locks,
+        };
+        let _turn = self.target.turns.acquire().await;
+        match replication.run().await {
+            Ok(()) => Ok(true),
+            Err(error) if error.downcast_ref::<NeedsCustomerKey>().is_some() => {
+                let message = "a version has SSE-C encryption, and only its client has the key";
+                Err(AttemptError::new(Blame::Permanent, message))
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+}

@@ -1,0 +1,23 @@
+//! Which authorities a target's certificate may have.
+
+use std::sync::Arc;
+
+use anyhow::Context;
+use http_client::{ClientTls, TrustStore, system_authorities};
+use wire::om::{TargetSettings, TargetUrl};
+
+/// Returns the parts of a target's URL, and its TLS if the URL asks for that.
+pub(crate) fn url_and_tls(
+    settings: &TargetSettings,
+) -> anyhow::Result<(TargetUrl<'_>, Option<Arc<dyn ClientTls>>)> {
+    let url = settings.split_url().context("the target's URL is not understood")?;
+    let store = match &settings.authorities {
+        _ if !url.has_tls => return Ok((url, None)),
+        Some(pem) => TrustStore::of_pem(pem, "the target's authorities")?,
+        None => {
+            let file = system_authorities();
+            TrustStore::open(&file.context("this machine has no trusted authorities")?, None)?
+        }
+    };
+    Ok((url, Some(store)))
+}

@@ -1,0 +1,361 @@
+//! The journal of a bucket's changes, and the subscriptions by which targets follow it.
+//!
+//! OM writes a [`Change`] in the transaction that changes the key, but only in buckets that have
+//! notification rules, replication rules or a watch. The changes of a bucket have consecutive
+//! *sequence numbers*. A *cursor* is the number of the first change that is not done yet.
+//!
+//! Not here: targets (`target`), the reasons (docs/design/0043).
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+
+use super::{BucketRef, ConfigKind, StorageClass, UserId, WriteContext};
+use crate::checksum::Etag;
+use crate::clock::UnixMs;
+use crate::ids::{BucketId, SubscriptionId};
+use crate::names::{BucketName, KeyName};
+
+/// The kind of the document with a bucket's notification rules, as XML.
+pub static NOTIFICATION: ConfigKind = ConfigKind::from_static("notification");
+/// The kind of the document with a bucket's replication rules, as XML.
+pub static REPLICATION: ConfigKind = ConfigKind::from_static("replication");
+/// The kind of the document that a bucket has while it is watched. It is empty.
+pub static WATCHED: ConfigKind = ConfigKind::from_static("watched");
+
+/// The name of the user metadata that marks a version as a replica, and says what it is a copy of.
+pub const REPLICA_METADATA: &str = "ferrozone-replica-of";
+/// The header without which Ferrozone drops [`REPLICA_METADATA`]. So a client that copies a replica
+/// with all its metadata makes an original, which is replicated.
+pub const REPLICA_HEADER: &str = "x-amz-ferrozone-replica";
+
+/// Maximum number of changes in a page, and of failures in a command.
+pub const CHANGES_PER_PAGE: usize = 128;
+/// Maximum number of targets in the notification rules, or the replication rules, of one bucket.
+pub const TARGETS_PER_BUCKET_MAX: usize = 16;
+
+/// Declares [`EventType`] from the name of each variant in S3 and in the log.
+macro_rules! event_types {
+    ($($variant:ident $name:literal $code:literal,)+) => {
+        /// What happened to a key.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+        pub enum EventType {
+            $(#[doc = concat!("`s3:", $name, "`")] #[serde(rename = $code)] $variant,)+
+        }
+
+        impl EventType {
+            /// All types.
+            pub const ALL: &[Self] = &[$(Self::$variant),+];
+
+            /// Returns its name in a record, such as `ObjectCreated:Put`.
+            pub const fn name(self) -> &'static str {
+                match self { $(Self::$variant => $name,)+ }
+            }
+        }
+    };
+}
+
+event_types! {
+    Put "ObjectCreated:Put" "p",
+    Post "ObjectCreated:Post" "f",
+    Copy "ObjectCreated:Copy" "c",
+    CompleteUpload "ObjectCreated:CompleteMultipartUpload" "u",
+    Delete "ObjectRemoved:Delete" "d",
+    DeleteMarkerCreated "ObjectRemoved:DeleteMarkerCreated" "m",
+    LifecycleDelete "LifecycleExpiration:Delete" "ld",
+    LifecycleDeleteMarkerCreated "LifecycleExpiration:DeleteMarkerCreated" "lm",
+    LifecycleTransition "LifecycleTransition" "lt",
+    PutTags "ObjectTagging:Put" "t",
+    DeleteTags "ObjectTagging:Delete" "td",
+    PutAcl "ObjectAcl:Put" "a",
+    PutRetention "ObjectRetention:Put" "r",
+    PutLegalHold "ObjectLegalHold:Put" "h",
+}
+
+impl EventType {
+    /// Returns whether a name in a rule covers it, such as `s3:ObjectCreated:*`.
+    pub fn is_named_by(self, pattern: &str) -> bool {
+        let Some(pattern) = pattern.strip_prefix("s3:") else { return false };
+        match pattern.strip_suffix(":*") {
+            Some(family) => self.name().split_once(':').is_some_and(|(own, _)| own == family),
+            None => self.name() == pattern,
+        }
+    }
+}
+
+/// Who causes a change.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ChangeSource {
+    /// A lifecycle rule.
+    Lifecycle,
+    /// An S3 request.
+    Request(RequestInfo),
+}
+
+/// What a record says about the request that made a change.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RequestInfo {
+    /// The unique id of whoever signed it, or `Anonymous`.
+    pub principal: String,
+    /// The client's address. Empty if it is not known.
+    pub address: String,
+    /// Its `x-amz-request-id`.
+    pub id: String,
+    /// Whether its method is POST.
+    pub is_post: bool,
+}
+
+/// One change of a key. It is a row of the journal, so this is a stored format.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Change {
+    /// What happened.
+    pub event: EventType,
+    /// The key.
+    pub key: KeyName,
+    /// The id of the version as clients see it. None for the version `null`.
+    pub version_id: Option<String>,
+    /// The size in bytes and the ETag of the version. None for a delete marker.
+    pub content: Option<(u64, Etag)>,
+    /// The time of the command.
+    pub time_ms: UnixMs,
+    /// The Raft index of the command.
+    pub index: u64,
+    /// None if a lifecycle rule or an operator made the change.
+    pub request: Option<RequestInfo>,
+}
+
+/// Returns a sequence number as clients see it: 16 hexadecimal digits, which sort as the changes
+/// do.
+pub fn sequence_text(sequence: u64) -> String {
+    format!("{sequence:016X}")
+}
+
+/// A notification rule, as its target's subscription has it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NotificationRule {
+    /// The id that its records name.
+    pub id: String,
+    /// The events that it asks for.
+    pub events: Vec<EventType>,
+    /// Only keys that begin with this.
+    pub prefix: String,
+    /// Only keys that end with this.
+    pub suffix: String,
+}
+
+impl NotificationRule {
+    /// Returns whether it asks for a change.
+    pub fn matches(&self, change: &Change) -> bool {
+        let key = change.key.as_str();
+        self.events.contains(&change.event)
+            && key.starts_with(&self.prefix)
+            && key.ends_with(&self.suffix)
+    }
+}
+
+/// An enabled replication rule, as its target's subscription has it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicationRule {
+    /// Only keys that begin with this.
+    pub prefix: String,
+    /// Only versions that have all these tags.
+    pub tags: Vec<(String, String)>,
+    /// Whether delete markers are replicated.
+    pub has_delete_markers: bool,
+    /// The storage class of replicas. None: the target's default.
+    pub storage_class: Option<StorageClass>,
+    /// The key of SSE-KMS at the target. None: the name that the source has.
+    pub kms_key: Option<String>,
+}
+
+impl ReplicationRule {
+    /// Returns whether it asks for a version with this key and these tags.
+    pub fn matches(&self, key: &str, tags: &[(String, String)]) -> bool {
+        key.starts_with(&self.prefix) && self.tags.iter().all(|tag| tags.contains(tag))
+    }
+}
+
+/// What a bucket sends to one target.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SubscriptionRules {
+    /// Events.
+    Notification(Vec<NotificationRule>),
+    /// Replicas.
+    Replication {
+        /// The rules, the one with the highest priority first.
+        rules: Vec<ReplicationRule>,
+        /// The access key that has set the rules. Versions are read with its rights.
+        access_key: String,
+    },
+}
+
+/// Replaces the notification rules or the replication rules of a bucket, and its subscriptions with
+/// them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetBucketRules {
+    /// The session and number of this command.
+    pub context: WriteContext,
+    /// The bucket.
+    pub bucket: BucketRef,
+    /// [`NOTIFICATION`] or [`REPLICATION`].
+    pub kind: ConfigKind,
+    /// The document that clients get back. None removes the rules.
+    pub document: Option<ByteBuf>,
+    /// The rules by the names of their targets.
+    pub targets: Vec<(String, SubscriptionRules)>,
+    /// Maximum number of changes in the bucket's journal. OM's leader sets it.
+    pub changes_max: u64,
+}
+
+/// A bucket's subscription to a target, without its rules. It is a stored format.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Subscription {
+    /// The name of the target.
+    pub target: String,
+    /// The name by which the bucket was called when the rules were set.
+    pub bucket: BucketName,
+    /// The owner of the bucket.
+    pub owner: UserId,
+    /// Whether it is for replication, and not for events.
+    pub is_replication: bool,
+    /// Changes whenever its delivery must begin again: with new rules, after a gap, or for a retry.
+    pub revision: u64,
+    /// All earlier changes are delivered, have failed, or are in a gap.
+    pub cursor: u64,
+    /// The cursor at which it ends, once its rules or its bucket are gone.
+    pub end: Option<u64>,
+    /// The last key that the running comparison of all keys has covered, at first an empty one.
+    /// None if no comparison runs.
+    pub compared_until: Option<String>,
+    /// Whether an operator has asked for the failures to be sent again.
+    pub is_retrying: bool,
+    /// The number of its failures.
+    pub failures: u64,
+    /// The number of events that were dropped, because the journal or the failures reached their
+    /// limit.
+    pub dropped: u64,
+}
+
+/// Names a subscription as a gateway knows it. A call with an outdated revision fails with
+/// `ObjectChanged`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct SubscriptionRef {
+    /// The bucket.
+    pub bucket: BucketId,
+    /// The subscription.
+    pub id: SubscriptionId,
+    /// See [`Subscription::revision`].
+    pub revision: u64,
+}
+
+/// Reads a subscription and its rules. Fails if the bucket may not use the target any more.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GetSubscription {
+    /// The subscription.
+    pub subscription: SubscriptionRef,
+}
+
+/// Reads a page of the journal for a subscription.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadChanges {
+    /// The subscription.
+    pub subscription: SubscriptionRef,
+    /// The cursor at which the page begins.
+    pub from: u64,
+    /// Whether to wait a moment if there are no changes.
+    pub waits: bool,
+}
+
+/// Reads a page of the journal for a client, and keeps the journal for another day. Waits a moment
+/// if there are no changes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WatchChanges {
+    /// The bucket.
+    pub bucket: BucketRef,
+    /// The cursor at which the page begins. None: the end of the journal.
+    pub from: Option<u64>,
+}
+
+/// A page of a journal.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangePage {
+    /// At most [`CHANGES_PER_PAGE`] changes with their sequence numbers.
+    pub changes: Vec<(u64, Change)>,
+    /// The cursor of the next page.
+    pub next: u64,
+    /// Whether the journal lacks changes at the cursor. The page then begins at its oldest one.
+    pub has_gap: bool,
+}
+
+/// Names a failure of a subscription.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailureId {
+    /// The key.
+    pub key: KeyName,
+    /// The sequence number of the event. It is 0 in replication, which has one failure for each
+    /// key.
+    pub sequence: u64,
+}
+
+/// An event or a key that a gateway has given up. It is a stored format.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailedDelivery {
+    /// What has failed.
+    pub id: FailureId,
+    /// The event. None in replication.
+    pub change: Option<Change>,
+    /// The reason, for people.
+    pub error: String,
+    /// When it was given up.
+    pub time_ms: UnixMs,
+}
+
+/// Reads at most [`CHANGES_PER_PAGE`] failures of a subscription, by key and sequence number.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListFailures {
+    /// The subscription.
+    pub id: SubscriptionId,
+    /// The last failure of the previous page.
+    pub after: Option<FailureId>,
+}
+
+/// Records what a gateway has done for a subscription. If the journal has a gap at the new cursor,
+/// this records the gap and begins a new revision.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AdvanceCursor {
+    /// The subscription.
+    pub subscription: SubscriptionRef,
+    /// The new cursor. An earlier one than the stored one is ignored.
+    pub cursor: u64,
+    /// New failures, and former ones that are delivered now, in order. None stands for the latter.
+    /// There are at most [`CHANGES_PER_PAGE`].
+    pub outcomes: Vec<(FailureId, Option<FailedDelivery>)>,
+    /// See [`Subscription::compared_until`].
+    pub compared_until: Option<String>,
+    /// Whether failures are still being sent again.
+    pub is_retrying: bool,
+}
+
+/// How far a version is replicated to one target.
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
+pub enum ReplicationStatus {
+    /// The target has it.
+    Completed,
+    /// It waits.
+    Pending,
+    /// A version of its key could not be replicated.
+    Failed,
+}
+
+impl ReplicationStatus {
+    /// Returns its name in `x-amz-replication-status`.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Completed => "COMPLETED",
+            Self::Pending => "PENDING",
+            Self::Failed => "FAILED",
+        }
+    }
+}

@@ -1,0 +1,348 @@
+//! Targets: the places outside the cluster to which events and replicas are sent.
+//!
+//! Only operators define them, so users cannot make a server call an address of their choice. OM
+//! stores them and never calls them. One gateway at a time *claims* a target and delivers to it.
+//!
+//! Not here: what is sent to them (`journal`).
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{Secret, SubscriptionRef, UserId, account_id};
+use crate::clock::UnixMs;
+use crate::ids::SubscriptionId;
+use crate::names::BucketName;
+
+/// Maximum length of a target's name in bytes.
+const NAME_BYTES_MAX: usize = 63;
+/// Maximum length of a URL, a secret and the other short texts of a target, in bytes.
+const TEXT_BYTES_MAX: usize = 1024;
+/// Maximum length of a target's authorities in bytes.
+const AUTHORITIES_BYTES_MAX: usize = 32 << 10;
+/// Maximum number of accounts, and of buckets, that a target names.
+const ALLOWED_MAX: usize = 100;
+/// The lowest limit of bandwidth in bytes per second. Servers cut slower uploads off.
+const BANDWIDTH_MIN: u64 = 64 << 10;
+
+/// The protocol of a target.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum TargetKind {
+    /// A URL that gets a signed POST for each event.
+    Webhook,
+    /// A subject of NATS that a JetStream stream stores.
+    Nats,
+    /// A stream of Redis or Valkey.
+    Redis,
+    /// A topic of Kafka.
+    Kafka,
+    /// A bucket of an S3 server, which gets replicas.
+    S3,
+}
+
+impl TargetKind {
+    /// Returns the schemes of its URLs, without and with TLS.
+    pub const fn schemes(self) -> [&'static str; 2] {
+        match self {
+            Self::Webhook | Self::S3 => ["http", "https"],
+            Self::Nats => ["nats", "tls"],
+            Self::Redis => ["redis", "rediss"],
+            Self::Kafka => ["kafka", "kafkas"],
+        }
+    }
+}
+
+/// A target without its secret. It is a stored format.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct TargetSettings {
+    /// Its protocol.
+    pub kind: TargetKind,
+    /// The URL of a webhook. For the other kinds, the server's URL followed by the subject, stream,
+    /// topic or bucket, such as `nats://host:4222/events`.
+    pub url: String,
+    /// The access key of an S3 server, or the user of a broker.
+    #[serde(default)]
+    pub user: Option<String>,
+    /// The region of an S3 server. The default is us-east-1.
+    #[serde(default)]
+    pub region: Option<String>,
+    /// The authorities that may sign its certificate, as PEM. The default is those of the gateway's
+    /// machine.
+    #[serde(default)]
+    pub authorities: Option<String>,
+    /// The limit for replicas in bytes per second.
+    #[serde(default)]
+    pub bandwidth: Option<u64>,
+    /// The twelve-digit ids of the accounts whose buckets may use it. `*` stands for all.
+    #[serde(default)]
+    pub accounts: Vec<String>,
+    /// If this is not empty, only these buckets of those accounts may use it.
+    #[serde(default)]
+    pub buckets: Vec<BucketName>,
+}
+
+/// The parts of a target's URL.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TargetUrl<'a> {
+    /// Whether its scheme asks for TLS.
+    pub has_tls: bool,
+    /// The host and the port.
+    pub authority: &'a str,
+    /// What follows the first slash.
+    pub path: &'a str,
+}
+
+impl TargetSettings {
+    /// Splits its URL. Returns None if the scheme is not one of its kind.
+    pub fn split_url(&self) -> Option<TargetUrl<'_>> {
+        let (scheme, rest) = self.url.split_once("://")?;
+        let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
+        let has_tls = self.kind.schemes().iter().position(|known| *known == scheme)? == 1;
+        Some(TargetUrl { has_tls, authority, path })
+    }
+
+    /// Returns whether a bucket may use it.
+    pub fn allows(&self, owner: &UserId, bucket: &BucketName) -> bool {
+        let id = account_id(&owner.0);
+        self.accounts.iter().any(|account| account == "*" || *account == id)
+            && (self.buckets.is_empty() || self.buckets.contains(bucket))
+    }
+
+    /// Checks a target with this name and secret.
+    ///
+    /// # Errors
+    /// A phrase that says what is wrong. It does not quote the URL, which may hold a password.
+    pub fn check(&self, name: &str, secret: Option<&Secret>) -> Result<(), String> {
+        let require = |holds: bool, rule: &str| if holds { Ok(()) } else { Err(rule.to_owned()) };
+        let is_word = |text: &str, others: &[u8]| {
+            let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || others.contains(&byte);
+            !text.is_empty() && text.bytes().all(is_allowed)
+        };
+
+        require(
+            is_word(name, b"-_.") && name.len() <= NAME_BYTES_MAX,
+            "the name of a target has 1 to 63 letters, digits, hyphens, dots and underscores",
+        )?;
+        let secret = secret.map(|secret| &secret.0);
+        let mut texts = [Some(&self.url), self.user.as_ref(), self.region.as_ref(), secret];
+        require(
+            texts.iter_mut().flatten().all(|text| (1..=TEXT_BYTES_MAX).contains(&text.len())),
+            "the URL, the user, the region and the secret have 1 to 1024 bytes each",
+        )?;
+        require(
+            self.authorities.as_ref().is_none_or(|pem| {
+                pem.len() <= AUTHORITIES_BYTES_MAX
+                    && pem.contains("BEGIN CERTIFICATE")
+                    && !pem.contains("PRIVATE KEY")
+            }),
+            "the authorities are certificates in PEM, without keys, of at most 32 KiB",
+        )?;
+        require(
+            self.accounts.len().max(self.buckets.len()) <= ALLOWED_MAX,
+            "a target names at most 100 accounts and 100 buckets",
+        )?;
+
+        // Check the URL.
+        let [plain, secure] = self.kind.schemes();
+        let url = self.split_url();
+        let TargetUrl { has_tls, authority, path } =
+            url.ok_or_else(|| format!("the URL must begin with {plain}:// or {secure}://"))?;
+        require(!authority.contains('@'), "give the user and the secret apart from the URL")?;
+        let port = authority.rsplit_once(':').filter(|_| !authority.ends_with(']'));
+        require(
+            is_word(authority, b"-_.:[]")
+                && port.is_none_or(|(host, port)| {
+                    !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0)
+                }),
+            "the URL needs a host, and a port from 1 to 65535 if it has one",
+        )?;
+        require(has_tls || self.authorities.is_none(), "only a URL with TLS has authorities")?;
+
+        // Check what only some kinds have.
+        let (has_user, has_secret) = (self.user.is_some(), secret.is_some());
+        match self.kind {
+            TargetKind::Webhook => {
+                let is_path = path.is_empty() || is_word(path, b"-._~%!$&'()*+,;=:@/?");
+                require(is_path, "the path of the URL must be percent-encoded")?;
+                require(has_secret && !has_user, "a webhook has a secret and no user")?;
+            }
+            TargetKind::S3 => {
+                require(BucketName::new(path).is_ok(), "the URL must end with /BUCKET")?;
+                require(has_secret && has_user, "an S3 target needs an access key and its secret")?;
+            }
+            TargetKind::Nats | TargetKind::Redis | TargetKind::Kafka => {
+                require(
+                    is_word(path, b"-_.:"),
+                    "the URL must end with /SUBJECT, /STREAM or /TOPIC",
+                )?;
+                require(has_secret || !has_user, "a user needs a secret")?;
+                let needs_user = self.kind == TargetKind::Kafka && has_secret;
+                require(has_user || !needs_user, "a secret for Kafka needs a user")?;
+            }
+        }
+        require(
+            self.kind == TargetKind::S3 || (self.region.is_none() && self.bandwidth.is_none()),
+            "only an S3 target has a region and a limit of bandwidth",
+        )?;
+        require(
+            self.bandwidth.is_none_or(|limit| limit >= BANDWIDTH_MIN),
+            "the limit of bandwidth is at least 64 KiB per second",
+        )
+    }
+}
+
+/// Creates or replaces a target.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PutTarget {
+    /// Its name.
+    pub name: String,
+    /// Its settings.
+    pub settings: TargetSettings,
+    /// Its secret.
+    pub secret: Option<Secret>,
+}
+
+/// Changes a target or its subscriptions. It is logged, so this is a stored format.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ChangeTarget {
+    /// Its name.
+    pub name: String,
+    /// What to do.
+    pub action: TargetAction,
+}
+
+/// See [`ChangeTarget`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum TargetAction {
+    /// Deletes it. This is refused while a bucket uses it.
+    Delete,
+    /// Sends its failures again.
+    Retry,
+    /// Compares all keys of the buckets that are replicated to it.
+    Resync,
+    /// Forgets its failed and dropped events, and those that wait although their rules are gone.
+    Discard,
+}
+
+/// Reads a target with its secret. The answer is None if there is none with this name.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GetTarget {
+    /// Its name.
+    pub name: String,
+}
+
+/// A target with its secret.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Target {
+    /// Its settings.
+    pub settings: TargetSettings,
+    /// Its secret.
+    pub secret: Option<Secret>,
+}
+
+/// Renews a gateway's claims, and gives it its share of the targets that nobody has.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClaimTargets {
+    /// A number that the gateway has drawn at its start.
+    pub gateway: u64,
+    /// The targets that it delivers to now. A new leader lets it keep them.
+    pub held: Vec<String>,
+    /// The last errors of those of its subscriptions that fail now.
+    pub errors: Vec<(SubscriptionId, String)>,
+}
+
+/// A target that a gateway has claimed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClaimedTarget {
+    /// Its name.
+    pub name: String,
+    /// Changes with its settings or its secret.
+    pub revision: u64,
+    /// Its subscriptions.
+    pub subscriptions: Vec<SubscriptionRef>,
+}
+
+/// Lists all targets, and how far each bucket that uses them has come.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ListTargets {}
+
+/// A target as operators see it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct TargetInfo {
+    /// Its name.
+    pub name: String,
+    /// Its settings.
+    pub settings: TargetSettings,
+    /// The buckets that use it.
+    pub subscriptions: Vec<SubscriptionStatus>,
+}
+
+/// How far a bucket's changes have reached a target.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SubscriptionStatus {
+    /// The subscription.
+    pub id: SubscriptionId,
+    /// The bucket.
+    pub bucket: BucketName,
+    /// The number of changes that wait.
+    pub pending: u64,
+    /// How long the oldest of them has waited, in milliseconds.
+    pub lag_ms: UnixMs,
+    /// The number of events or keys that were given up.
+    pub failures: u64,
+    /// The number of events that were dropped and cannot be sent any more.
+    pub dropped: u64,
+    /// Whether all keys are being compared, because the rules are new or the journal had a gap.
+    pub is_comparing: bool,
+    /// Whether failures are being sent again.
+    pub is_retrying: bool,
+    /// Why the last attempt has failed. None if it succeeded.
+    pub last_error: Option<String>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_url_that_cannot_work_is_refused_without_being_quoted() {
+        let check = |kind, url: &str| {
+            let user = (kind == TargetKind::S3).then(|| "user".to_owned());
+            let (region, authorities, bandwidth, accounts, buckets) = Default::default();
+            let url = url.to_owned();
+            let settings = TargetSettings {
+                kind,
+                url,
+                user,
+                region,
+                authorities,
+                bandwidth,
+                accounts,
+                buckets,
+            };
+            settings.check("name", Some(&Secret("secret".to_owned())))
+        };
+        for (kind, url) in [
+            (TargetKind::Webhook, "https://[::1]/a?b=c%20d"),
+            (TargetKind::Webhook, "http://example.com:8080"),
+            (TargetKind::Redis, "rediss://cache/s3:events"),
+            (TargetKind::S3, "https://example.com/backup"),
+        ] {
+            assert_eq!(check(kind, url), Ok(()), "{url}");
+        }
+        for (kind, url) in [
+            (TargetKind::Webhook, "file:///etc/passwd"),
+            (TargetKind::Webhook, "http://me:hunter2@example.com/"),
+            (TargetKind::Webhook, "http://example.com:0/"),
+            (TargetKind::Webhook, "http:///path"),
+            (TargetKind::Webhook, "http://example.com/a b"),
+            (TargetKind::Nats, "nats://broker:4222"),
+            (TargetKind::Nats, "nats://broker/events.>"),
+            (TargetKind::S3, "https://example.com/backup/folder"),
+        ] {
+            assert!(check(kind, url).is_err_and(|rule| !rule.contains("hunter2")), "{url}");
+        }
+    }
+}

@@ -1,0 +1,483 @@
+//! Targets, and the subscriptions by which they follow the journals of buckets.
+//!
+//! A bucket has one subscription for each target in its rules. It holds these rules, the cursor,
+//! and the count of its rows in `failure`.
+//!
+//! Invariants:
+//! * Each change before a cursor was delivered, has a row in `failure`, or is counted as dropped.
+//!   In replication a comparison of all keys takes the place of that count.
+//! * The events of a bucket are still delivered after its rules or the bucket itself are gone.
+//! * A target with a subscription exists.
+//!
+//! Not here: the changes themselves (see `journal`), which gateway delivers (see `claims`).
+
+use consensus::{Priority, Rows, StoreError, WriteBatch};
+use wire::clock::UnixMs;
+use wire::ids::{BucketId, SubscriptionId};
+use wire::names::KeyName;
+use wire::om::{
+    AdvanceCursor, CHANGES_PER_PAGE, Change, ChangeTarget, FailedDelivery, FailureId, ListFailures,
+    REPLICATION, Rejection, ReplicationStatus, SetBucketRules, Subscription, SubscriptionRef,
+    SubscriptionRules, TargetAction, TargetKind, WriteContext,
+};
+
+use crate::state::command::{Apply, SetTarget};
+use crate::state::schema::{
+    BUCKET, BucketRow, CHANGE, ESCAPE_END, FAILURE, JOURNAL, JournalRow, KeyRow, SUBSCRIPTION,
+    SubscriptionRow, TARGET, TargetRow, Work, encode, escape, pair,
+};
+use crate::state::{
+    Bucket, RowsExt, StateError, Txn, after, bucket, bucket_config, end_of, journal, work_queue,
+};
+
+/// Maximum number of targets.
+const TARGETS_MAX: usize = 256;
+/// Maximum number of subscriptions of all targets. Each one keeps a call to OM open.
+const SUBSCRIPTIONS_MAX: usize = 1024;
+/// Maximum number of subscriptions of one target. One command changes them all.
+const SUBSCRIPTIONS_PER_TARGET_MAX: usize = 100;
+
+fn invalid(message: impl Into<String>) -> StateError {
+    Rejection::Invalid(message.into()).into()
+}
+
+/// A subscription with the ids from its row key.
+pub(crate) struct StoredSubscription {
+    pub(crate) bucket: BucketId,
+    pub(crate) id: SubscriptionId,
+    pub(crate) row: SubscriptionRow,
+}
+
+impl StoredSubscription {
+    pub(crate) fn reference(&self) -> SubscriptionRef {
+        SubscriptionRef { bucket: self.bucket, id: self.id, revision: self.row.state.revision }
+    }
+
+    /// Stores it, or deletes it if it has ended and has nothing to report.
+    fn store(&self, txn: &mut Txn<'_, '_>) -> Result<(), StoreError> {
+        let Subscription { cursor, end, failures, dropped, .. } = self.row.state;
+        let row_key = pair(self.bucket.0, self.id.0);
+        if end.is_some_and(|end| cursor >= end) && failures == 0 && dropped == 0 {
+            return txn.delete(SUBSCRIPTION, &row_key).map(drop);
+        }
+        txn.put(SUBSCRIPTION, &row_key, &self.row)
+    }
+
+    /// Deletes it with its failures.
+    fn delete(&self, txn: &mut Txn<'_, '_>) -> Result<(), StoreError> {
+        if self.row.state.failures > 0 {
+            work_queue::queue(txn, Work::Failures { subscription: self.id })?;
+        }
+        txn.delete(SUBSCRIPTION, &pair(self.bucket.0, self.id.0)).map(drop)
+    }
+
+    /// Ends it because its rules are gone. Events that wait are still delivered.
+    fn end(mut self, txn: &mut Txn<'_, '_>, journal: &JournalRow) -> Result<(), StoreError> {
+        if self.row.state.is_replication {
+            return self.delete(txn);
+        }
+        self.row.state.end.get_or_insert(journal.next);
+        self.store(txn)
+    }
+}
+
+/// Returns the subscriptions of one bucket, or of all.
+pub(crate) fn list(
+    rows: &impl Rows,
+    bucket: Option<BucketId>,
+) -> Result<Vec<StoredSubscription>, StoreError> {
+    let from = bucket.map_or_else(Vec::new, |bucket| bucket.to_be_bytes().to_vec());
+    let to = bucket.map(|_| end_of(&from));
+    let found = rows.rows::<SubscriptionRow>(SUBSCRIPTION, &from, to.as_deref(), usize::MAX)?;
+    let with_ids = |(row_key, row): (Vec<u8>, _)| {
+        let ids = row_key.first_chunk().map_or(0, |bytes| u128::from_be_bytes(*bytes));
+        let (bucket, id) = (BucketId((ids >> 64) as u64), SubscriptionId(ids as u64));
+        StoredSubscription { bucket, id, row }
+    };
+    Ok(found.into_iter().map(with_ids).collect())
+}
+
+/// Returns a subscription. Fails with `ObjectChanged` if it is gone or has another revision.
+pub(crate) fn get(
+    rows: &impl Rows,
+    SubscriptionRef { bucket, id, revision }: SubscriptionRef,
+) -> Result<StoredSubscription, StateError> {
+    let row = rows.row::<SubscriptionRow>(SUBSCRIPTION, &pair(bucket.0, id.0))?;
+    let row = row.filter(|row| row.state.revision == revision).ok_or(Rejection::ObjectChanged)?;
+    Ok(StoredSubscription { bucket, id, row })
+}
+
+/// Returns a target.
+pub(crate) fn target(rows: &impl Rows, name: &str) -> Result<Option<TargetRow>, StoreError> {
+    rows.row(TARGET, name.as_bytes())
+}
+
+/// Returns all targets by their names.
+pub(crate) fn targets(rows: &impl Rows) -> Result<Vec<(String, TargetRow)>, StoreError> {
+    let found = rows.rows::<TargetRow>(TARGET, &[], None, usize::MAX)?.into_iter();
+    Ok(found.map(|(name, row)| (String::from_utf8_lossy(&name).into_owned(), row)).collect())
+}
+
+/// Returns the id of the `position`th subscription that this command creates.
+fn new_id(txn: &Txn<'_, '_>, position: usize) -> SubscriptionId {
+    SubscriptionId(txn.index << 8 | position as u64)
+}
+
+impl Apply for SetTarget {
+    type Output = ();
+
+    fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
+        let Self { name, settings, sealed } = self;
+        let old = target(txn, &name)?;
+        if old.is_none() && txn.count_rows(TARGET)? >= TARGETS_MAX as u64 {
+            return Err(invalid(format!("there are {TARGETS_MAX} targets already")));
+        }
+
+        // A bucket at another place may lack everything.
+        if let Some(old) =
+            old.filter(|old| old.settings.url != settings.url || old.settings.kind != settings.kind)
+        {
+            let [was_s3, is_s3] = [&old.settings, &settings].map(|it| it.kind == TargetKind::S3);
+            if was_s3 != is_s3 {
+                return Err(invalid(format!(
+                    "the target {name} cannot change between events and replication"
+                )));
+            }
+            if is_s3 {
+                ChangeTarget { name: name.clone(), action: TargetAction::Resync }.apply(txn)?;
+            }
+        }
+        let row = TargetRow { settings, sealed, revision: txn.index };
+        Ok(txn.put(TARGET, name.as_bytes(), &row)?)
+    }
+}
+
+impl Apply for ChangeTarget {
+    type Output = ();
+    const PRIORITY: Priority = Priority::Freeing;
+
+    fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
+        let Self { name, action } = self;
+        let row = target(txn, &name)?;
+        let row = row.ok_or_else(|| invalid(format!("there is no target {name}")))?;
+        let mut subscriptions = list(txn, None)?;
+        subscriptions.retain(|subscription| subscription.row.state.target == name);
+
+        match (action, row.settings.kind == TargetKind::S3, subscriptions.first()) {
+            (TargetAction::Delete, _, None) => {
+                return Ok(txn.delete(TARGET, name.as_bytes()).map(drop)?);
+            }
+            (TargetAction::Delete, _, Some(StoredSubscription { row, .. })) => {
+                let advice = match row.state.end {
+                    None => "remove its rules first",
+                    Some(_) => "deliver or discard its last events first",
+                };
+                let bucket = &row.state.bucket;
+                return Err(invalid(format!("the bucket {bucket} uses the target: {advice}")));
+            }
+            (TargetAction::Resync, false, _) => {
+                return Err(invalid("only the keys of an S3 target can be compared"));
+            }
+            (TargetAction::Discard, true, _) => {
+                return Err(invalid(
+                    "the failures of replication cannot be discarded: remove their cause, or \
+                     change the rules",
+                ));
+            }
+            _ => {}
+        }
+
+        for (position, mut subscription) in subscriptions.into_iter().enumerate() {
+            let state = &mut subscription.row.state;
+            state.revision = txn.index;
+            match action {
+                TargetAction::Retry => state.is_retrying = state.failures > 0,
+                TargetAction::Resync => state.compared_until = Some(String::new()),
+                TargetAction::Discard | TargetAction::Delete => {
+                    discard(txn, subscription, position)?;
+                    continue;
+                }
+            }
+            subscription.store(txn)?;
+        }
+        Ok(())
+    }
+}
+
+/// Forgets what a subscription has not delivered, except for the events that its rules still ask
+/// for.
+fn discard(
+    txn: &mut Txn<'_, '_>,
+    mut subscription: StoredSubscription,
+    position: usize,
+) -> Result<(), StoreError> {
+    let journal = journal::existing(txn, subscription.bucket)?;
+    subscription.delete(txn)?;
+    if subscription.row.state.end.is_some() {
+        // Trimming could take more rows than this command has.
+        return work_queue::queue(txn, Work::Journal { bucket: subscription.bucket });
+    }
+
+    // The queue deletes the failures of the old id.
+    subscription.id = new_id(txn, position);
+    let state = &mut subscription.row.state;
+    state.cursor = state.cursor.max(journal.first);
+    (state.failures, state.dropped, state.is_retrying) = (0, 0, false);
+    subscription.store(txn)
+}
+
+impl Apply for SetBucketRules {
+    type Output = ();
+
+    fn context(&self) -> Option<WriteContext> {
+        Some(self.context)
+    }
+
+    fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
+        let (bucket, mut row) = bucket::check_row(txn, txn.current, &self.bucket)?;
+        let is_replication = self.kind == REPLICATION;
+        if is_replication && self.document.is_some() && !bucket.is_versioning_enabled() {
+            return Err(Rejection::WrongVersioning.into());
+        }
+        let journal = journal::open(txn, bucket.id, self.changes_max)?;
+        let mut former = list(txn, Some(bucket.id))?;
+        former.retain(|old| old.row.state.is_replication == is_replication);
+
+        for (position, (name, rules)) in self.targets.into_iter().enumerate() {
+            let is_usable = target(txn, &name)?.is_some_and(|TargetRow { settings, .. }| {
+                (settings.kind == TargetKind::S3) == is_replication
+                    && settings.allows(&bucket.owner, &self.bucket.name)
+            });
+            if !is_usable {
+                return Err(invalid(format!("The bucket may not use a target {name} for this.")));
+            }
+
+            let old = former.iter().position(|old| old.row.state.target == name);
+            let mut state = Subscription {
+                target: name,
+                bucket: self.bucket.name.clone(),
+                owner: bucket.owner.clone(),
+                is_replication,
+                revision: txn.index,
+                cursor: journal.next,
+                end: None,
+                compared_until: is_replication.then(String::new),
+                is_retrying: false,
+                failures: 0,
+                dropped: 0,
+            };
+            let mut id = new_id(txn, position);
+            match old.map(|at| former.swap_remove(at)) {
+                None => check_count(txn, &state.target)?,
+                Some(StoredSubscription { row, .. })
+                    if (&row.rules, row.state.end) == (&rules, None)
+                        && (&row.state.bucket, &row.state.owner)
+                            == (&state.bucket, &state.owner) =>
+                {
+                    continue;
+                }
+                // The new comparison finds the failures that remain.
+                Some(old) if is_replication => old.delete(txn)?,
+                Some(old) => {
+                    let Subscription { cursor, end, is_retrying, failures, dropped, .. } =
+                        old.row.state;
+                    let is_drained = end.is_some_and(|end| cursor >= end);
+                    let cursor = if is_drained { journal.next } else { cursor };
+                    state = Subscription { cursor, is_retrying, failures, dropped, ..state };
+                    id = old.id;
+                }
+            }
+            let row = SubscriptionRow { state, rules };
+            StoredSubscription { bucket: bucket.id, id, row }.store(txn)?;
+        }
+        for old in former {
+            old.end(txn, &journal)?;
+        }
+        journal::trim(txn, bucket.id, journal)?;
+
+        match self.document {
+            Some(document) => {
+                bucket_config::add(txn, bucket.id, &mut row.settings, self.kind, document)?
+            }
+            None => drop(bucket_config::remove(txn, bucket.id, &mut row.settings, &self.kind)?),
+        }
+        Ok(bucket::put_changed(txn, &bucket, row)?)
+    }
+}
+
+/// Fails if there is no room for another subscription of a target.
+fn check_count(rows: &impl Rows, target: &str) -> Result<(), StateError> {
+    let all = list(rows, None)?;
+    let of_target = all.iter().filter(|other| other.row.state.target == target).count();
+    if all.len() >= SUBSCRIPTIONS_MAX || of_target >= SUBSCRIPTIONS_PER_TARGET_MAX {
+        return Err(invalid(format!(
+            "At most {SUBSCRIPTIONS_PER_TARGET_MAX} buckets can use one target, and at most \
+             {SUBSCRIPTIONS_MAX} can use all targets together."
+        )));
+    }
+    Ok(())
+}
+
+/// Ends the subscriptions and the watch of a bucket that is being deleted or taken over.
+pub(crate) fn end_all(txn: &mut Txn<'_, '_>, bucket: BucketId) -> Result<(), StoreError> {
+    let journal = JournalRow { watch: None, ..journal::existing(txn, bucket)? };
+    for subscription in list(txn, Some(bucket))? {
+        subscription.end(txn, &journal)?;
+    }
+    journal::trim(txn, bucket, journal)
+}
+
+impl Apply for AdvanceCursor {
+    type Output = ();
+    const PRIORITY: Priority = Priority::Freeing;
+
+    fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
+        let mut subscription = get(txn, self.subscription)?;
+        let journal = journal::existing(txn, subscription.bucket)?;
+        let (id, state) = (subscription.id, &mut subscription.row.state);
+
+        for (failure_id, failure) in self.outcomes {
+            let row_key = failure_row_key(id, &failure_id);
+            let is_known = txn.contains(FAILURE, &row_key)?;
+            // Replication has at most one failure for each key, so it needs no limit.
+            let is_full = !state.is_replication && state.failures >= journal.changes_max;
+            match failure {
+                Some(_) if is_full && !is_known => state.dropped += 1,
+                Some(failure) => {
+                    txn.put(FAILURE, &row_key, &failure)?;
+                    state.failures += u64::from(!is_known);
+                }
+                None => state.failures -= u64::from(txn.delete(FAILURE, &row_key)?),
+            }
+        }
+
+        // A gateway reads on after a gap, so its cursor does not say what it has got.
+        let missing = missing_count(state, &journal);
+
+        // A gateway that has lost its claim may be behind, and must not set anything back.
+        let end = state.end.unwrap_or(journal.next);
+        state.cursor = (state.cursor + missing).max(self.cursor.min(end));
+        state.is_retrying &= self.is_retrying;
+        let compared = state.compared_until.take().zip(self.compared_until);
+        state.compared_until = compared.map(|(stored, new)| stored.max(new));
+
+        if missing > 0 {
+            note_gap(state, missing);
+            // The new comparison covers what waits, so the journal has room again.
+            if state.is_replication {
+                (state.cursor, state.revision) = (journal.next, txn.index);
+            }
+        }
+        subscription.store(txn)?;
+        Ok(journal::trim(txn, subscription.bucket, journal)?)
+    }
+}
+
+/// Returns the number of changes at a subscription's cursor that the journal has dropped.
+pub(crate) fn missing_count(state: &Subscription, journal: &JournalRow) -> u64 {
+    journal.first.min(state.end.unwrap_or(u64::MAX)).saturating_sub(state.cursor)
+}
+
+fn note_gap(state: &mut Subscription, missing: u64) {
+    if state.is_replication {
+        state.compared_until = Some(String::new());
+    } else {
+        state.dropped += missing;
+    }
+}
+
+fn failure_row_key(subscription: SubscriptionId, id: &FailureId) -> Vec<u8> {
+    let mut row_key = subscription.to_be_bytes().to_vec();
+    escape(id.key.as_bytes(), &mut row_key);
+    row_key.extend(ESCAPE_END);
+    row_key.extend(id.sequence.to_be_bytes());
+    row_key
+}
+
+/// Answers `ListFailures`.
+pub(crate) fn failures(
+    rows: &impl Rows,
+    request: &ListFailures,
+) -> Result<Vec<FailedDelivery>, StoreError> {
+    let prefix = request.id.to_be_bytes();
+    let from = request.after.as_ref().map(|last| after(&failure_row_key(request.id, last)));
+    let from = from.unwrap_or_else(|| prefix.to_vec());
+    let found = rows.rows(FAILURE, &from, Some(&end_of(&prefix)), CHANGES_PER_PAGE)?;
+    Ok(found.into_iter().map(|(_, failure)| failure).collect())
+}
+
+/// Returns the oldest change that waits for a subscription and is still in the journal.
+pub(crate) fn oldest_pending(
+    rows: &impl Rows,
+    subscription: &StoredSubscription,
+    journal: &JournalRow,
+) -> Result<Option<Change>, StoreError> {
+    let Subscription { cursor, end, .. } = subscription.row.state;
+    let (from, to) = (cursor.max(journal.first), end.unwrap_or(journal.next));
+    Ok(journal::changes(rows, subscription.bucket, from, to, 1)?.pop().map(|(_, change)| change))
+}
+
+/// Returns the worst state of a version at the targets whose rules ask for it, or None if there are
+/// none. With `until_ms`, the version also waits for all changes up to that time.
+pub(crate) fn replication_status(
+    rows: &impl Rows,
+    bucket: &Bucket,
+    key: &KeyName,
+    version: &KeyRow,
+    until_ms: Option<UnixMs>,
+) -> Result<Option<ReplicationStatus>, StoreError> {
+    let mut worst = None;
+    if !bucket.is_replicated {
+        return Ok(worst);
+    }
+    let journal = journal::existing(rows, bucket.id)?;
+    let (state, tags) = (&version.rest.state, &version.rest.state.settings.tags);
+    let changed_index = version.rest.version.index.max(state.changed_index);
+
+    for subscription in list(rows, Some(bucket.id))? {
+        let SubscriptionRules::Replication { rules, .. } = &subscription.row.rules else {
+            continue;
+        };
+        if !rules.iter().any(|rule| rule.matches(key.as_str(), tags)) {
+            continue;
+        }
+        let state = &subscription.row.state;
+        let is_pending = missing_count(state, &journal) > 0
+            || state.compared_until.as_deref().is_some_and(|last| key.as_str() > last)
+            || oldest_pending(rows, &subscription, &journal)?.is_some_and(|change| {
+                change.index <= changed_index || Some(change.time_ms) <= until_ms
+            });
+        let failure =
+            failure_row_key(subscription.id, &FailureId { key: key.clone(), sequence: 0 });
+        worst = worst.max(Some(match () {
+            () if is_pending => ReplicationStatus::Pending,
+            () if rows.contains(FAILURE, &failure)? => ReplicationStatus::Failed,
+            () => ReplicationStatus::Completed,
+        }));
+    }
+    Ok(worst)
+}
+
+/// Prepares the journals of a restored backup. Their next sequence numbers may have been used
+/// since, so each begins anew. The events that waited count as dropped.
+pub(super) fn restart_all(batch: &mut WriteBatch<'_>, now_ms: UnixMs) -> Result<(), StoreError> {
+    // Below their feature level the tables must not be opened.
+    let buckets = batch.rows::<BucketRow>(BUCKET, &[], None, usize::MAX)?;
+    for (_, bucket) in buckets.into_iter().filter(|(_, row)| row.settings.has_journal()) {
+        let old = journal::existing(batch, bucket.id)?;
+        let next = journal::first_sequence(now_ms).max(old.next + 1);
+        for sequence in old.first..old.next {
+            batch.discard(CHANGE, &pair(bucket.id.0, sequence))?;
+        }
+
+        for StoredSubscription { id, mut row, .. } in list(batch, Some(bucket.id))? {
+            let state = &mut row.state;
+            note_gap(state, state.end.unwrap_or(old.next).saturating_sub(state.cursor));
+            (state.cursor, state.end, state.revision) = (next, state.end.map(|_| next), next);
+            batch.put(SUBSCRIPTION, &pair(bucket.id.0, id.0), &encode(&row))?;
+        }
+        let journal = JournalRow { first: next, next, ..old };
+        batch.put(JOURNAL, &bucket.id.to_be_bytes(), &encode(&journal))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,362 @@
+//! Tests of journals and subscriptions: what is recorded, what is kept, and what waits for a
+//! target.
+
+use consensus::Rows;
+use serde_bytes::ByteBuf;
+use wire::ids::{BucketId, SessionId, SubscriptionId};
+use wire::names::KeyName;
+use wire::om::{
+    AdvanceCursor, BucketRef, ChangeTarget, ConfigKind, CreateBucket, DELETE_KEYS_PER_COMMAND,
+    DeleteBucket, DeleteKeys, DeletedVersion, EventType, FailedDelivery, FailureId, NOTIFICATION,
+    NotificationRule, REPLICATION, Rejection, ReplicationRule, ReplicationStatus, SetBucketRules,
+    SetBucketVersioning, SubscriptionRef, SubscriptionRules, TargetAction, TargetKind,
+    TargetSettings, WriteCondition, WriteContext,
+};
+use wire::version_id::VersionIdKey;
+
+use super::{TestState, block_id, bucket_ref, commit_key, entry_of, user};
+use crate::state::command::{self, Command, KeepWatch, SetTarget, TrimWatch};
+use crate::state::schema::{CHANGE, FAILURE, JOURNAL, SUBSCRIPTION};
+use crate::state::subscription::{self, StoredSubscription};
+use crate::state::{Reply, RowsExt, bucket, journal, version};
+
+fn set_target(name: &str, kind: TargetKind) -> SetTarget {
+    let (url, accounts) = ("http://host/path".to_owned(), vec!["*".to_owned()]);
+    let (user, region, authorities, bandwidth, buckets) = Default::default();
+    let settings =
+        TargetSettings { kind, url, user, region, authorities, bandwidth, accounts, buckets };
+    SetTarget { name: name.to_owned(), settings, sealed: Some(ByteBuf::from([1])) }
+}
+
+fn event_rules() -> SubscriptionRules {
+    let (id, prefix, suffix) = ("id".to_owned(), "a/".to_owned(), ".jpg".to_owned());
+    let events = EventType::ALL.to_vec();
+    SubscriptionRules::Notification(vec![NotificationRule { id, events, prefix, suffix }])
+}
+
+fn replication_rules() -> SubscriptionRules {
+    let (prefix, tags, storage_class, kms_key) = Default::default();
+    let rules =
+        vec![ReplicationRule { prefix, tags, has_delete_markers: true, storage_class, kms_key }];
+    SubscriptionRules::Replication { rules, access_key: "key".to_owned() }
+}
+
+fn failure(key: &str, sequence: u64) -> (FailureId, Option<FailedDelivery>) {
+    let id = FailureId { key: KeyName::new(key).unwrap(), sequence };
+    (id.clone(), Some(FailedDelivery { id, change: None, error: "refused".to_owned(), time_ms: 7 }))
+}
+
+/// Returns a command of each kind, for tests that try them on a bucket of their own.
+pub(super) fn commands(context: WriteContext, bucket: BucketRef) -> Vec<Command> {
+    let (id, changes_max) = (bucket.id, 9);
+    let subscription = SubscriptionRef { bucket: id, id: SubscriptionId(1), revision: 1 };
+    let (kind, targets) = (NOTIFICATION.clone(), vec![("hook".to_owned(), event_rules())]);
+    vec![
+        set_target("hook", TargetKind::Webhook).into(),
+        SetBucketRules {
+            context,
+            bucket,
+            kind,
+            document: Some(ByteBuf::new()),
+            targets,
+            changes_max,
+        }
+        .into(),
+        AdvanceCursor {
+            subscription,
+            cursor: 1,
+            outcomes: Vec::new(),
+            compared_until: None,
+            is_retrying: false,
+        }
+        .into(),
+        ChangeTarget { name: "hook".to_owned(), action: TargetAction::Retry }.into(),
+        KeepWatch { bucket: id, changes_max }.into(),
+        TrimWatch { bucket: id, first: 0, used_before_ms: u64::MAX }.into(),
+    ]
+}
+
+/// Continues with commands that leave a row in each table of the journal. Returns them.
+pub(super) fn apply_samples(core: &mut TestState) -> Vec<Command> {
+    let start = core.history.len();
+    let mut fixture = Fixture::of(std::mem::replace(core, TestState::new()));
+    fixture.set_versioning(true);
+    fixture.subscribe(&NOTIFICATION, 9);
+    fixture.subscribe(&REPLICATION, 9);
+    fixture.core.apply(KeepWatch { bucket: fixture.id, changes_max: 9 });
+    fixture.put("a");
+    fixture.put("b");
+    fixture.advance("hook", 1, vec![failure("a", 1)]);
+    fixture.core.apply(TrimWatch { bucket: fixture.id, first: 0, used_before_ms: 0 });
+    fixture.core.apply(ChangeTarget { name: "hook".to_owned(), action: TargetAction::Retry });
+
+    *core = fixture.core;
+    core.history[start..].iter().map(|(_, command, _)| command.clone()).collect()
+}
+
+/// A bucket, and the targets `hook` and `site`.
+struct Fixture {
+    core: TestState,
+    session: SessionId,
+    sequence: u64,
+    id: BucketId,
+}
+
+impl Fixture {
+    const NAME: &str = "journaled";
+
+    fn of(mut core: TestState) -> Self {
+        let session = core.open_session(99);
+        let mut fixture = Self { core, session, sequence: 0, id: BucketId(0) };
+        let (context, name) = (fixture.context(), bucket_ref(Self::NAME, 0).name);
+        let (location, authority, options) = Default::default();
+        let reply = fixture.core.apply(CreateBucket {
+            context,
+            name,
+            owner: user("root"),
+            location,
+            authority,
+            options,
+        });
+        let Reply::Bucket(info) = reply else { panic!("{reply:?}") };
+        fixture.core.apply(set_target("hook", TargetKind::Webhook));
+        fixture.core.apply(set_target("site", TargetKind::S3));
+        Self { id: info.id, ..fixture }
+    }
+
+    fn context(&mut self) -> WriteContext {
+        self.sequence += 1;
+        WriteContext { session: self.session, sequence: self.sequence, acknowledged: self.sequence }
+    }
+
+    fn bucket(&self) -> BucketRef {
+        let view = self.core.view();
+        let (bucket, row) = bucket::row_by_id(&view, self.id).unwrap().unwrap();
+        row.info(bucket.name, view.current().unwrap().defaults).reference(Default::default())
+    }
+
+    fn set_versioning(&mut self, is_enabled: bool) -> Reply {
+        let (context, bucket, id_key) =
+            (self.context(), self.bucket(), VersionIdKey::from_bytes([7; 16]));
+        self.core.apply(SetBucketVersioning { context, bucket, is_enabled, id_key })
+    }
+
+    fn set_rules(
+        &mut self,
+        kind: &ConfigKind,
+        targets: Vec<(String, SubscriptionRules)>,
+        changes_max: u64,
+    ) -> Reply {
+        let (context, bucket, kind) = (self.context(), self.bucket(), kind.clone());
+        let document = (!targets.is_empty()).then(ByteBuf::new);
+        self.core.apply(SetBucketRules { context, bucket, kind, document, targets, changes_max })
+    }
+
+    fn subscribe(&mut self, kind: &ConfigKind, changes_max: u64) {
+        let (name, rules) = if *kind == REPLICATION {
+            ("site", replication_rules())
+        } else {
+            ("hook", event_rules())
+        };
+        assert_eq!(self.set_rules(kind, vec![(name.to_owned(), rules)], changes_max), Reply::Done);
+    }
+
+    fn put(&mut self, key: &str) {
+        let command = commit_key(self.context(), self.bucket(), key, Vec::new());
+        assert!(matches!(self.core.apply(command), Reply::Committed(_)));
+    }
+
+    fn delete(
+        &mut self,
+        keys: Vec<(KeyName, WriteCondition)>,
+        versions: Vec<Option<DeletedVersion>>,
+    ) -> Vec<Result<(), Rejection>> {
+        let (context, bucket) = (self.context(), self.bucket());
+        match self.core.apply(DeleteKeys { context, bucket, keys, versions, modified_ms: None }) {
+            Reply::Deleted(deleted) => deleted.outcomes,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn subscription(&self, target: &str) -> StoredSubscription {
+        let mut all = subscription::list(&self.core.view(), Some(self.id)).unwrap().into_iter();
+        all.find(|it| it.row.state.target == target).unwrap()
+    }
+
+    /// Moves a cursor on by `count`, and ends a comparison.
+    fn advance(
+        &mut self,
+        target: &str,
+        count: u64,
+        outcomes: Vec<(FailureId, Option<FailedDelivery>)>,
+    ) {
+        let stored = self.subscription(target);
+        let (subscription, cursor) = (stored.reference(), stored.row.state.cursor + count);
+        let command = AdvanceCursor {
+            subscription,
+            cursor,
+            outcomes,
+            compared_until: None,
+            is_retrying: false,
+        };
+        assert_eq!(self.core.apply(command), Reply::Done);
+    }
+
+    fn changes(&self) -> Vec<String> {
+        let changes =
+            journal::changes(&self.core.view(), self.id, 0, u64::MAX, usize::MAX).unwrap();
+        changes.iter().map(|(_, it)| format!("{:?} {}", it.event, it.key.as_str())).collect()
+    }
+
+    fn is_clean(&mut self) -> bool {
+        self.core.work_off(false);
+        let view = self.core.view();
+        [JOURNAL, CHANGE, SUBSCRIPTION, FAILURE]
+            .iter()
+            .all(|it| view.seek(*it, &[], None).unwrap().is_none())
+    }
+}
+
+fn unconditional(key: &str) -> (KeyName, WriteCondition) {
+    (KeyName::new(key).unwrap(), WriteCondition::None)
+}
+
+#[test]
+fn only_what_changes_is_recorded_and_only_until_it_is_delivered() {
+    let mut fixture = Fixture::of(TestState::new());
+    fixture.put("before");
+    assert!(fixture.is_clean());
+
+    fixture.subscribe(&NOTIFICATION, 100);
+    fixture.put("a");
+    let refused = (KeyName::new("before").unwrap(), WriteCondition::IfAbsent);
+    fixture.delete(vec![unconditional("missing"), refused, unconditional("a")], Vec::new());
+    assert_eq!(fixture.changes(), ["Put a", "Delete a"]);
+
+    // The last events outlive the rules and the bucket.
+    fixture.advance("hook", 1, Vec::new());
+    fixture.delete(vec![unconditional("before")], Vec::new());
+    let command = DeleteBucket { context: fixture.context(), bucket: fixture.bucket() };
+    assert_eq!(fixture.core.apply(command), Reply::Done);
+    assert_eq!(fixture.changes(), ["Delete a", "Delete before"]);
+    fixture.advance("hook", 2, Vec::new());
+    assert!(fixture.is_clean());
+}
+
+#[test]
+fn a_full_journal_drops_its_oldest_changes_and_each_subscription_learns_that() {
+    let mut fixture = Fixture::of(TestState::new());
+    fixture.set_versioning(true);
+    fixture.subscribe(&NOTIFICATION, 2);
+    fixture.subscribe(&REPLICATION, 2);
+    fixture.advance("site", 0, Vec::new());
+    ["a", "b", "c", "d", "e"].into_iter().for_each(|key| fixture.put(key));
+    assert_eq!(fixture.changes(), ["Put d", "Put e"]);
+
+    let former = fixture.subscription("site").reference();
+    fixture.advance("hook", 1, Vec::new());
+    fixture.advance("site", 0, Vec::new());
+    assert_eq!(fixture.subscription("hook").row.state.dropped, 3);
+    assert_eq!(fixture.subscription("site").row.state.compared_until.as_deref(), Some(""));
+    assert!(subscription::get(&fixture.core.view(), former).is_err());
+}
+
+#[test]
+fn a_rule_removes_no_version_that_is_pending_or_has_failed() {
+    let mut fixture = Fixture::of(TestState::new());
+    fixture.set_versioning(true);
+    fixture.subscribe(&REPLICATION, 100);
+    assert_eq!(fixture.set_versioning(false), Reply::Rejected(Rejection::WrongVersioning));
+    fixture.put("a");
+    let key = KeyName::new("a").unwrap();
+    let old = version::current(&fixture.core.view(), fixture.id, &key).unwrap().unwrap();
+    fixture.put("a");
+
+    let expire = |fixture: &mut Fixture| {
+        let view = fixture.core.view();
+        let bucket = bucket::by_id(&view, fixture.id).unwrap().unwrap();
+        let status = subscription::replication_status(&view, &bucket, &key, &old, None).unwrap();
+        let condition = WriteCondition::IfNoncurrent { judged: old.judged(), newer: 0 };
+        let version =
+            DeletedVersion { name: old.head.name(), bypasses_governance: false, judged_ms: None };
+        (
+            status.unwrap(),
+            fixture.delete(vec![(key.clone(), condition)], vec![Some(version)])[0].is_ok(),
+        )
+    };
+    assert_eq!(expire(&mut fixture), (ReplicationStatus::Pending, false));
+    // The change that made it noncurrent still waits.
+    fixture.advance("site", 1, Vec::new());
+    assert_eq!(expire(&mut fixture), (ReplicationStatus::Completed, false));
+    fixture.advance("site", 1, vec![failure("a", 0)]);
+    assert_eq!(expire(&mut fixture), (ReplicationStatus::Failed, false));
+    fixture.advance("site", 0, vec![(failure("a", 0).0, None)]);
+    assert_eq!(expire(&mut fixture), (ReplicationStatus::Completed, true));
+}
+
+#[test]
+fn large_journals_and_many_failures_are_dropped_in_steps() {
+    let mut fixture = Fixture::of(TestState::new());
+    fixture.subscribe(&NOTIFICATION, 10_000);
+    (0..700).for_each(|number| fixture.put(&number.to_string()));
+    for page in 0..5 {
+        fixture.advance(
+            "hook",
+            0,
+            (0..128).map(|number| failure("a", page * 128 + number)).collect(),
+        );
+    }
+    fixture.set_rules(&NOTIFICATION, Vec::new(), 10_000);
+
+    let change = |action| ChangeTarget { name: "hook".to_owned(), action };
+    assert!(matches!(fixture.core.apply(change(TargetAction::Delete)), Reply::Rejected(_)));
+    assert_eq!(fixture.core.apply(change(TargetAction::Discard)), Reply::Done);
+    assert_eq!(fixture.core.apply(change(TargetAction::Delete)), Reply::Done);
+    assert!(fixture.is_clean());
+}
+
+/// The state machine asserts the limit of rows.
+#[test]
+fn the_largest_deletion_fits_into_a_command_with_a_full_journal() {
+    let mut fixture = Fixture::of(TestState::new());
+    fixture.subscribe(&NOTIFICATION, 1);
+    fixture.core.add_lease(1, 1, 1000);
+    let context = fixture.context();
+    fixture.core.apply(command::TakeLoan { context, lease: wire::ids::LeaseId(1), count: 256 });
+
+    // No reply is acknowledged until the deletion, which then drops as many as it may.
+    let names: Vec<_> = (0..DELETE_KEYS_PER_COMMAND as u64).collect();
+    for number in &names {
+        for blocks in [0, 4] {
+            let context = WriteContext { acknowledged: 0, ..fixture.context() };
+            let blocks = (1..=blocks).map(|at| entry_of(block_id(1, 4 * number + at), 1)).collect();
+            let command = commit_key(context, fixture.bucket(), &number.to_string(), blocks);
+            assert!(matches!(fixture.core.apply(command), Reply::Committed(_)));
+        }
+    }
+    let keys = names.iter().map(|number| unconditional(&number.to_string())).collect();
+    assert!(fixture.delete(keys, Vec::new()).iter().all(Result::is_ok));
+}
+
+#[test]
+fn a_cursor_from_before_a_watch_ended_or_a_restore_is_a_gap() {
+    let mut fixture = Fixture::of(TestState::new());
+    let id = fixture.id;
+    let journal = |fixture: &Fixture| journal::existing(&fixture.core.view(), id).unwrap();
+    fixture.core.apply(KeepWatch { bucket: id, changes_max: 9 });
+    fixture.put("a");
+    let cursor = journal(&fixture).next;
+    fixture.core.apply(TrimWatch { bucket: id, first: 0, used_before_ms: u64::MAX });
+    assert!(fixture.is_clean());
+
+    fixture.core.now_ms += 1;
+    fixture.core.apply(KeepWatch { bucket: id, changes_max: 9 });
+    assert!(journal(&fixture).watch.unwrap().first > cursor);
+
+    fixture.subscribe(&NOTIFICATION, 9);
+    fixture.put("b");
+    let (cursor, now_ms) = (journal(&fixture).next, fixture.core.now_ms + 1);
+    fixture.core.store.write(|batch| subscription::restart_all(batch, now_ms)).unwrap();
+    assert!(journal(&fixture).first > cursor && fixture.changes().is_empty());
+    assert_eq!(fixture.subscription("hook").row.state.dropped, 1);
+}

@@ -1,0 +1,58 @@
+//! Drops the changes that a watch has kept for a day, and ends a watch that nobody has used for a
+//! day.
+
+use std::sync::Arc;
+
+use consensus::{ReadView, StoreError};
+use platform::worker::{Progress, Spec, Worker};
+use wire::clock::UnixMs;
+use wire::ids::BucketId;
+use wire::status::Failure;
+
+use super::reclaim::propose;
+use super::{check_clock, spec};
+use crate::server::Om;
+use crate::state::command::TrimWatch;
+use crate::state::schema::{JOURNAL, JournalRow};
+use crate::state::{RowsExt, journal};
+
+/// Number of turns in a day.
+const TURNS_PER_DAY: u64 = 24;
+
+pub(super) struct WatchExpiry;
+
+impl Worker for WatchExpiry {
+    type Owner = Om;
+
+    fn spec(&self, om: &Om) -> Spec {
+        spec("watch-expiry", "watches", om.config().lifecycle_day.ms() / TURNS_PER_DAY)
+    }
+
+    async fn turn(&mut self, om: &Arc<Om>) -> Result<Progress, Failure> {
+        check_clock(om)?;
+        // The use of a watch is logged only about once in each turn.
+        let day_ms = om.config().lifecycle_day.ms();
+        let before_ms = om.lock_clock().now_ms().saturating_sub(day_ms + day_ms / TURNS_PER_DAY);
+
+        let commands = due(&om.applied_view()?, before_ms).map_err(|error| om.fault(&error))?;
+        let count = commands.len() as u64;
+        for command in commands {
+            propose(om, command).await?;
+        }
+        Ok(Progress::done(count))
+    }
+}
+
+/// Returns a command for each watch that has changes from before this time, or was not used since.
+fn due(view: &ReadView, before_ms: UnixMs) -> Result<Vec<TrimWatch>, StoreError> {
+    let mut commands = Vec::new();
+    for (row_key, row) in view.readable_rows::<JournalRow>(JOURNAL, &[], None, usize::MAX)?.rows {
+        let (Some(watch), Some(id)) = (row.watch, row_key.first_chunk()) else { continue };
+        let (bucket, kept) = (BucketId(u64::from_be_bytes(*id)), watch.first.max(row.first));
+        let first = journal::first_since(view, bucket, (kept, row.next), before_ms)?;
+        if first > kept || watch.used_ms < before_ms {
+            commands.push(TrimWatch { bucket, first, used_before_ms: before_ms });
+        }
+    }
+    Ok(commands)
+}

@@ -17,6 +17,7 @@ from harness.clients import client_of, fresh_name, set_versioning
 from harness.disk_set import QUICK_REPAIR, DiskServer, Nodes
 from harness.iam import Caller
 from harness.raw import Raw
+from harness.targets import Webhook
 
 pytest_plugins = ["harness.browser"]
 
@@ -94,6 +95,20 @@ def nodes(tmp_path, monkeypatch):
     nodes = Nodes(tmp_path / "cluster", tmp_path / "nodes.log")
     yield nodes
     nodes.kill(*nodes.running)
+
+
+@pytest.fixture
+def make_webhook():
+    """Makes webhooks for one test and closes them after it."""
+    made = []
+
+    def make(*arguments, **more):
+        made.append(Webhook(*arguments, **more))
+        return made[-1]
+
+    yield make
+    for webhook in made:
+        webhook.close()
 
 
 @pytest.fixture(scope="session")

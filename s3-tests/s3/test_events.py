@@ -1,0 +1,453 @@
+"""Event notifications and `ferrozone watch`: rules, records, and targets that misbehave.
+
+The members of the records are those that LocalStack recorded of Amazon.
+"""
+
+import base64
+import datetime
+import hashlib
+import hmac
+import json
+import signal
+import ssl
+import subprocess
+import urllib.request
+
+import pytest
+
+from harness import server as servers
+from harness.admin import admin, problems
+from harness.admin import run as run_admin
+from harness.authority import Authority
+from harness.clients import fresh_name, put, put_by_upload, refusal, set_versioning
+from harness.iam import DENIED, OK, Caller, allow, outcome, s3_arn
+from harness.metrics import scrape, values
+from harness.raw import Raw
+from harness.targets import Target, key_of, notify
+from harness.waiting import wait_until
+
+CHANGES_MAX = 1000
+CONFIG = {"om": {"lifecycle_day": "1s", "journal_changes_max": CHANGES_MAX}}
+INVALID = (400, "InvalidArgument")
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory):
+    """A server of its own, because targets that fail show in its status."""
+    server = servers.make(tmp_path_factory.mktemp("events"), CONFIG).start()
+    yield server
+    try:
+        server.stop()
+        server.check_log([r"lifecycle_day is shorter than 24h"])
+    finally:
+        server.end()
+
+
+@pytest.fixture(scope="module")
+def owner(site):
+    return Caller(site)
+
+
+@pytest.fixture(scope="module")
+def s3(owner):
+    return owner.s3
+
+
+@pytest.fixture
+def subscribe(site, s3, bucket, make_webhook):
+    """Sends events of the test's bucket to a new webhook. Returns it and its target."""
+
+    def subscribe(*answer, **rule):
+        webhook = make_webhook(*answer)
+        target = Target(site, webhook.url)
+        notify(s3, bucket, target.rule(**rule))
+        return webhook, target
+
+    return subscribe
+
+
+def events_of(records):
+    """Returns the names of the events of each key, in the order of their arrival."""
+    events = {}
+    for record in records:
+        events.setdefault(key_of(record), []).append(record["eventName"])
+    return events
+
+
+def many_changes(s3, bucket, count):
+    """Makes delete markers, which is the quickest way."""
+    set_versioning(s3, bucket, "Enabled")
+    for first in range(0, count, 1000):
+        keys = [{"Key": f"k{number}"} for number in range(first, min(count, first + 1000))]
+        assert "Errors" not in s3.delete_objects(Bucket=bucket, Delete={"Objects": keys})
+
+
+def test_a_record_is_that_of_aws_and_is_signed(s3, owner, bucket, subscribe):
+    webhook, target = subscribe()
+    answer = put(s3, bucket, "a b/ü+c", b"hello")
+    (record,) = webhook.wait_for(1)
+
+    time = datetime.datetime.strptime(record.pop("eventTime"), "%Y-%m-%dT%H:%M:%S.%f%z")
+    assert abs(time.timestamp() - datetime.datetime.now().timestamp()) < 120
+    assert int(record["s3"]["object"].pop("sequencer"), 16) > 0
+    assert record.pop("userIdentity")["principalId"]
+    metadata = answer["ResponseMetadata"]
+    assert record == {
+        "eventVersion": "2.1",
+        "eventSource": "aws:s3",
+        "awsRegion": servers.REGION,
+        "eventName": "ObjectCreated:Put",
+        "requestParameters": {"sourceIPAddress": "127.0.0.1"},
+        "responseElements": {
+            "x-amz-request-id": metadata["RequestId"],
+            "x-amz-id-2": metadata["HostId"],
+        },
+        "s3": {
+            "s3SchemaVersion": "1.0",
+            "configurationId": "rule-1",
+            "bucket": {
+                "name": bucket,
+                "ownerIdentity": {"principalId": owner.account},
+                "arn": s3_arn(bucket),
+            },
+            "object": {"key": "a+b/%C3%BC%2Bc", "size": 5, "eTag": answer["ETag"].strip('"')},
+        },
+    }
+
+    headers, body = webhook.requests[0]
+    signed = f"{headers['webhook-id']}.{headers['webhook-timestamp']}.".encode() + body
+    digest = hmac.digest(base64.b64decode(target.secret[6:]), signed, hashlib.sha256)
+    assert headers["webhook-signature"] == f"v1,{base64.b64encode(digest).decode()}"
+    assert target.secret not in admin(owner.server, "target", "list", "--json")
+
+
+def test_each_change_has_its_event_and_a_refused_request_has_none(s3, bucket, subscribe):
+    events = ["ObjectCreated:*", "ObjectRemoved:*", "ObjectTagging:*"]
+    webhook, target = subscribe(events=[f"s3:{event}" for event in events])
+    where = dict(Bucket=bucket, Key="k")
+
+    put(s3, bucket, "k", b"1")
+    assert refusal(put, s3, bucket, "k", b"2", IfNoneMatch="*")[0] == 412
+    s3.copy_object(Bucket=bucket, Key="copy", CopySource=where)
+    put_by_upload(s3, bucket, "parts", b"3")
+    s3.put_object_tagging(**where, Tagging={"TagSet": [{"Key": "a", "Value": "b"}]})
+    s3.delete_object_tagging(**where)
+    s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": "copy"}, {"Key": "missing"}]})
+
+    form = s3.generate_presigned_post(bucket, "form")
+    parts = [(f'name="{name}"', value) for name, value in form["fields"].items()]
+    parts.append(('name="file"; filename="f"', "4"))
+    body = "".join(f"--b\r\nContent-Disposition: form-data; {a}\r\n\r\n{b}\r\n" for a, b in parts)
+    kind = {"Content-Type": "multipart/form-data; boundary=b"}
+    urllib.request.urlopen(urllib.request.Request(form["url"], f"{body}--b--\r\n".encode(), kind))
+
+    set_versioning(s3, bucket, "Enabled")
+    version = put(s3, bucket, "v", b"5")["VersionId"]
+    marker = s3.delete_object(Bucket=bucket, Key="v")["VersionId"]
+    s3.delete_object(Bucket=bucket, Key="v", VersionId=version)
+
+    target.wait_until_idle()
+    records = webhook.first_deliveries()
+    assert events_of(records) == {
+        "k": ["ObjectCreated:Put", "ObjectTagging:Put", "ObjectTagging:Delete"],
+        "copy": ["ObjectCreated:Copy", "ObjectRemoved:Delete"],
+        "parts": ["ObjectCreated:CompleteMultipartUpload"],
+        "form": ["ObjectCreated:Post"],
+        "v": ["ObjectCreated:Put", "ObjectRemoved:DeleteMarkerCreated", "ObjectRemoved:Delete"],
+    }
+    objects = [record["s3"]["object"] for record in records if key_of(record) == "v"]
+    assert [it["versionId"] for it in objects] == [version, marker, version]
+    assert objects[0]["sequencer"] < objects[1]["sequencer"] < objects[2]["sequencer"]
+
+
+@pytest.mark.parametrize(
+    "versioning, event", [(None, "Delete"), ("Enabled", "DeleteMarkerCreated")]
+)
+def test_lifecycle_has_its_own_events(s3, bucket, subscribe, versioning, event):
+    if versioning:
+        set_versioning(s3, bucket, versioning)
+    webhook, _ = subscribe(events=["s3:LifecycleExpiration:*", "s3:ObjectRemoved:*"])
+    put(s3, bucket, "k", b"x")
+    rule = {"Status": "Enabled", "Filter": {}, "Expiration": {"Days": 1}}
+    s3.put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration={"Rules": [rule]})
+
+    (record,) = webhook.wait_for(1)
+    assert record["eventName"] == f"LifecycleExpiration:{event}"
+    assert record["userIdentity"] == {"principalId": "s3.amazonaws.com"}
+
+
+def test_rules_filter_and_are_returned_and_removed(site, s3, bucket, make_webhook):
+    def stored():
+        return s3.get_bucket_notification_configuration(Bucket=bucket).get("QueueConfigurations")
+
+    webhook = make_webhook()
+    target = Target(site, webhook.url)
+    assert stored() is None
+    rules = [
+        target.rule(["s3:ObjectCreated:Put"], Prefix="in/", Suffix=".jpg") | {"Id": "photos"},
+        target.rule(["s3:ObjectRemoved:*"]) | {"Id": "gone"},
+    ]
+    notify(s3, bucket, *rules)
+    assert stored() == rules
+
+    for key in ("in/a.jpg", "in/a.png", "out/a.jpg"):
+        put(s3, bucket, key, b"")
+    s3.delete_object(Bucket=bucket, Key="in/a.png")
+    assert "uses the target" in run_admin(site, "target", "delete", target.name).stderr
+    notify(s3, bucket)
+    put(s3, bucket, "in/late.jpg", b"")
+
+    wait_until("the end of the subscription", lambda: not target.subscriptions())
+    found = {(key_of(it), it["s3"]["configurationId"]) for it in webhook.records}
+    assert found == {("in/a.jpg", "photos"), ("in/a.png", "gone")}
+    assert stored() is None
+    target.command("delete")
+
+
+def test_a_rule_that_is_not_understood_is_refused(site, s3, bucket, subscribe):
+    _, target = subscribe()
+    before = s3.get_bucket_notification_configuration(Bucket=bucket)["QueueConfigurations"]
+    for rules, expected in [
+        ([target.rule(["s3:Nonsense"])], INVALID),
+        ([target.rule(["s3:ObjectRestore:*"])], (501, "NotImplemented")),
+        ([target.rule([])], (400, "MalformedXML")),
+        ([target.rule(infix="a")], INVALID),
+        ([target.rule(prefix="a"), target.rule(prefix="ab")], INVALID),
+        ([target.rule() | {"QueueArn": "arn:aws:sqs:::unknown"}], INVALID),
+        ([target.rule() | {"QueueArn": "http://127.0.0.1:1/"}], INVALID),
+    ]:
+        assert refusal(notify, s3, bucket, *rules) == expected, rules
+    bridge = dict(Bucket=bucket, NotificationConfiguration={"EventBridgeConfiguration": {}})
+    assert refusal(s3.put_bucket_notification_configuration, **bridge)[0] == 501
+    assert s3.get_bucket_notification_configuration(Bucket=bucket)["QueueConfigurations"] == before
+
+
+def test_only_those_whom_the_operator_names_may_use_a_target(site, owner, bucket, make_webhook):
+    url, tenant = make_webhook().url, owner.new_account()
+    theirs = tenant.new_bucket()
+    assert refusal(notify, tenant.s3, theirs, Target(site, url).rule()) == INVALID
+    assert outcome(notify, tenant.s3, theirs, Target(site, url, "--account", "*").rule()) == OK
+
+    narrow = Target(site, url, "--bucket", f"s3://{bucket}")
+    assert refusal(notify, owner.s3, owner.new_bucket(), narrow.rule()) == INVALID
+    settings = {"name": "own", "settings": {"kind": "webhook", "url": url}, "secret": "s"}
+    assert tenant.admin("PUT", "targets/own", settings).status == 401
+
+    # Events tell the names of keys.
+    below = {"StringLike": {"s3:prefix": "mine/*"}}
+    user = owner.new_user(
+        allow("s3:PutBucketNotification"), allow("s3:ListBucket", Condition=below)
+    )
+    assert outcome(notify, user.s3, bucket, narrow.rule()) == DENIED
+    assert outcome(notify, user.s3, bucket, narrow.rule(prefix="mine/")) == OK
+
+
+def test_an_outage_loses_nothing_and_keeps_the_order(s3, bucket, subscribe):
+    webhook, target = subscribe(lambda *_: 503)
+    for _ in range(3):
+        put(s3, bucket, "k", b"")
+        s3.delete_object(Bucket=bucket, Key="k")
+    wait_until("more attempts than a refused event gets", lambda: webhook.attempts > 5)
+    state = target.wait_for("the error", lambda state: state["last_error"])
+    assert (state["pending"], state["failures"]) == (6, 0) and "503" in state["last_error"]
+
+    # What waits outlives its bucket.
+    s3.delete_bucket(Bucket=bucket)
+    webhook.answer = lambda *_: 200
+    assert events_of(webhook.wait_for(6)) == {
+        "k": ["ObjectCreated:Put", "ObjectRemoved:Delete"] * 3
+    }
+
+
+def test_a_refused_event_is_listed_and_sent_again(site, s3, bucket, subscribe):
+    webhook, target = subscribe(lambda _, record: 400 if key_of(record) == "bad" else 200)
+    for key in ("bad", "good"):
+        put(s3, bucket, key, b"")
+    assert target.wait_until_idle()["failures"] == 1
+    (failure,) = target.failures()
+    assert (failure["key"], failure["event"]) == ("bad", "ObjectCreated:Put")
+    assert any(f"1 events of {bucket}" in problem["what"] for problem in problems(site))
+    assert f"{bucket} to {target.name}: 1 failed" in admin(site, "status")
+    if not servers.is_cluster():
+        assert values(scrape(site.admin), "ferrozone_target_errors_total", target=target.name)
+
+    webhook.answer = lambda *_: 200
+    target.command("retry")
+    assert webhook.wait_for(2)[1]["s3"]["object"]["sequencer"] == failure["sequencer"]
+    target.wait_for("no failures", lambda state: state["failures"] == 0)
+
+
+def test_a_full_journal_stops_no_write_and_counts_what_it_drops(site, s3, bucket, subscribe):
+    webhook, target = subscribe(lambda *_: 503)
+    many_changes(s3, bucket, CHANGES_MAX + 500)
+    target.wait_for("the gap", lambda state: state["dropped"] == 500)
+    assert any(f"500 events of {bucket}" in problem["what"] for problem in problems(site))
+
+    webhook.answer = lambda *_: 200
+    dropped = target.wait_until_idle()["dropped"]
+    keys = set(events_of(webhook.records))
+    assert len(keys) + dropped >= CHANGES_MAX + 500 and len(keys) >= CHANGES_MAX
+    target.command("discard")
+    assert not any(bucket in problem["what"] for problem in problems(site))
+
+
+def test_events_flow_again_although_writes_keep_the_journal_full(s3, bucket, subscribe):
+    webhook, _ = subscribe(lambda *_: 503)
+    many_changes(s3, bucket, CHANGES_MAX + 500)
+    webhook.answer = lambda *_: 200
+
+    def has_new_event():
+        put(s3, bucket, "new", b"")
+        return any(key_of(record) == "new" for record in list(webhook.records))
+
+    wait_until("an event from after the gap", has_new_event, 60)
+
+
+def test_a_key_that_always_fails_holds_up_no_other(s3, bucket, subscribe):
+    webhook, target = subscribe(
+        lambda _, record: 500 if key_of(record) == "bad.jpg" else 200, suffix=".jpg"
+    )
+    put(s3, bucket, "bad.jpg", b"")
+    many_changes(s3, bucket, 300)
+    put(s3, bucket, "good.jpg", b"")
+    assert [key_of(record) for record in webhook.wait_for(1)] == ["good.jpg"]
+    assert target.wait_until_idle()["failures"] == 1
+
+
+def test_hostile_targets_hold_up_no_write_and_no_other_target(site, s3, bucket, make_webhook):
+    good, elsewhere = make_webhook(), make_webhook()
+
+    def hang(handler, _):
+        good.closed.wait()
+
+    def lie(handler, _):
+        handler.wfile.write(b"\x00\xffno HTTP\r\n\r\n")
+
+    def redirect(handler, _):
+        head = f"HTTP/1.1 307 \r\nlocation: {elsewhere.url}\r\ncontent-length: 0\r\n\r\n"
+        handler.wfile.write(head.encode())
+
+    def endless(start):
+        def answer(handler, _):
+            handler.wfile.write(start)
+            while not good.closed.is_set():
+                handler.wfile.write(b"x: " + b"y" * 60_000 + b"\r\n")
+
+        return answer
+
+    answers = [
+        hang,
+        lie,
+        redirect,
+        endless(b"HTTP/1.1 200 \r\n"),
+        endless(b"HTTP/1.1 500 \r\n\r\n"),
+    ]
+    hostile = [make_webhook(answer) for answer in answers]
+    targets = [Target(site, webhook.url) for webhook in [*hostile, good]]
+    notify(s3, bucket, *(target.rule() for target in targets))
+    for number in range(100):
+        put(s3, bucket, f"k{number}", b"x")
+
+    good.wait_for(100)
+    wait_until("an attempt at each", lambda: all(webhook.attempts for webhook in hostile))
+    for target in targets[1:-1]:
+        state = target.wait_for("the error", lambda state: state["last_error"])
+        assert (state["pending"], state["failures"]) == (100, 0)
+    assert targets[0].subscriptions()[0]["pending"] == 100
+    assert elsewhere.attempts == 0
+
+    notify(s3, bucket)
+    for target in targets:
+        target.command("discard")
+        target.command("delete")
+
+
+def test_a_webhook_with_tls_must_have_a_trusted_certificate(
+    site, s3, bucket, make_webhook, tmp_path
+):
+    authority, tls = Authority(tmp_path), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(authority.certificate, authority.key)
+    webhook = make_webhook(tls=tls)
+    target = Target(site, webhook.url)
+    notify(s3, bucket, target.rule())
+    put(s3, bucket, "k", b"")
+    assert "certificate" in target.wait_for("the error", lambda it: it["last_error"])["last_error"]
+
+    target.command("set", webhook.url, "--target-ca", str(authority.ca))
+    webhook.wait_for(1)
+
+
+def watch_words(site, place, *more):
+    return [servers.binary(), "watch", f"s3://{place}", "--json", *site.served_by(), *more]
+
+
+def test_watch_prints_changes_and_continues_from_its_cursor(make_server, tmp_path):
+    # The changes are kept for a day, so it must have its usual length.
+    site = make_server({"om": {"journal_changes_max": CHANGES_MAX}}).start()
+    s3, bucket, file = Caller(site).s3, "box", tmp_path / "cursor"
+    s3.create_bucket(Bucket=bucket)
+    words = watch_words(site, f"{bucket}/in/", "--cursor-file", str(file))
+    with subprocess.Popen(words, stdout=subprocess.PIPE, text=True) as watch:
+        try:
+            start = wait_until("the first cursor", lambda: file.exists() and file.read_text())
+            put(s3, bucket, "other", b"")
+            put(s3, bucket, "in/a", b"123")
+            first = json.loads(watch.stdout.readline())
+            wait_until("the cursor", lambda: file.read_text().strip() == first["cursor"])
+        finally:
+            watch.send_signal(signal.SIGKILL)
+    assert (first["event"], first["key"], first["size_bytes"]) == ("ObjectCreated:Put", "in/a", 3)
+
+    def once(words):
+        lines = subprocess.check_output([*words, "--once"], text=True, timeout=60).splitlines()
+        return [json.loads(line)["event"] for line in lines]
+
+    s3.delete_object(Bucket=bucket, Key="in/a")
+    assert once(words) == ["ObjectRemoved:Delete"]
+    assert once(words) == []
+    assert len(once(watch_words(site, bucket, "--cursor", start.strip()))) == 3
+
+    many_changes(s3, bucket, CHANGES_MAX + 1)
+    late = subprocess.run([*words, "--once"], capture_output=True, text=True, timeout=60)
+    assert late.returncode != 0 and "ExpiredCursor" in late.stderr
+
+
+def test_a_watch_needs_the_right_to_list(site, owner, bucket):
+    def status(caller, query):
+        return Raw(site.address).request("GET", f"/{bucket}?{query}", signer=caller.signer()).status
+
+    below = {"StringLike": {"s3:prefix": "mine/*"}}
+    user = owner.new_user(allow("s3:ListBucket", s3_arn(bucket), Condition=below))
+    assert status(user, "changes=&prefix=mine%2F") == 200
+    assert status(user, "changes=") == 403
+    assert status(owner.new_account(), "changes=") == 403
+    assert status(owner, "changes=&cursor=nonsense") == 400
+
+    # Changes of a bucket with versions tell their ids.
+    set_versioning(owner.s3, bucket, "Enabled")
+    assert status(user, "changes=&prefix=mine%2F") == 403
+
+
+def test_a_target_and_its_rules_are_provisioned(site, s3, make_webhook, tmp_path):
+    webhook, name = make_webhook(), fresh_name()
+    (tmp_path / "secret").write_text("the-secret")
+    (tmp_path / "store.toml").write_text(f"""
+        [targets.{name}]
+        url = "{webhook.url}"
+        secret_file = "secret"
+
+        [buckets.{name}.notification.QueueConfiguration]
+        Queue = "arn:aws:sqs:::{name}"
+        Event = "s3:ObjectCreated:*"
+    """)
+
+    def provision(*words):
+        words = [servers.binary(), "provision", *words, *site.served_by()]
+        return subprocess.check_output(words, text=True, cwd=tmp_path, timeout=60)
+
+    assert f"target {name}" in provision("apply", "store.toml")
+    assert provision("apply", "store.toml") == "Nothing to do.\n"
+    put(s3, name, "k", b"")
+    webhook.wait_for(1)
+    exported = provision("export")
+    assert webhook.url in exported and "the-secret" not in exported

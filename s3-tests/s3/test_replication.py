@@ -1,0 +1,332 @@
+"""Bucket replication to a second server: rules, what is copied, and what is never removed."""
+
+import datetime
+import time
+
+import pytest
+
+from harness import server as servers
+from harness.admin import problems
+from harness.clients import body_of, fresh_name, keys_of, pattern, put, refusal, set_versioning
+from harness.iam import DENIED, OK, Caller, allow, deny, outcome
+from harness.replicas import contents, listing, replicate, versioned_bucket
+from harness.targets import Target
+from harness.waiting import wait_until
+
+CHANGES_MAX = 1000
+CONFIG = {"om": {"lifecycle_day": "1s", "journal_changes_max": CHANGES_MAX}}
+INVALID = (400, "InvalidRequest")
+NOT_BUILT = (501, "NotImplemented")
+CUSTOMER_KEY = {"SSECustomerAlgorithm": "AES256", "SSECustomerKey": "k" * 32}
+
+
+def run_site(site):
+    yield site.start()
+    try:
+        site.stop()
+        site.check_log([r"lifecycle_day is shorter than 24h"])
+    finally:
+        site.end()
+
+
+@pytest.fixture(scope="module")
+def first(tmp_path_factory):
+    yield from run_site(servers.make(tmp_path_factory.mktemp("first"), CONFIG))
+
+
+@pytest.fixture(scope="module")
+def second(tmp_path_factory):
+    yield from run_site(servers.Server(tmp_path_factory.mktemp("second")))
+
+
+@pytest.fixture(scope="module")
+def s3(first):
+    return Caller(first).s3
+
+
+@pytest.fixture(scope="module")
+def remote(second):
+    return Caller(second).s3
+
+
+@pytest.fixture
+def make_target(first, second):
+    """Defines a target for a bucket of the second site."""
+
+    def make(bucket, *words):
+        words = ["--user", servers.ROOT_ACCESS_KEY, *words]
+        return Target(first, f"{second.endpoint}/{bucket}", *words, secret=servers.ROOT_SECRET_KEY)
+
+    return make
+
+
+def rule(target, **fields):
+    return {
+        "ID": "r",
+        "Priority": 1,
+        "Status": "Enabled",
+        "Filter": {},
+        "DeleteMarkerReplication": {"Status": "Enabled"},
+        "Destination": {"Bucket": target.arn},
+        **fields,
+    }
+
+
+def set_rules(s3, bucket, *rules):
+    configuration = {"Role": "arn:aws:iam::123456789012:role/r", "Rules": list(rules)}
+    s3.put_bucket_replication(Bucket=bucket, ReplicationConfiguration=configuration)
+
+
+def status_of(s3, bucket, key, **more):
+    return s3.head_object(Bucket=bucket, Key=key, **more).get("ReplicationStatus")
+
+
+def test_one_command_replicates_what_exists_and_what_comes(first, second, s3, remote, bucket):
+    put(s3, bucket, "old", b"from before versioning")
+    target = replicate(first, bucket, second, bucket)
+    headers = dict(ContentType="text/x-a", CacheControl="no-cache", Metadata={"a": "b"})
+    put(s3, bucket, "a b/ü", b"1", Tagging="t=1", ServerSideEncryption="AES256", **headers)
+    for body in (b"1", b"2", b""):
+        put(s3, bucket, "history", body)
+    put(s3, bucket, "large", pattern(20 << 20))
+    put(s3, bucket, "gone", b"x")
+    s3.delete_object(Bucket=bucket, Key="gone")
+
+    target.wait_until_idle()
+    assert contents(remote, bucket) == contents(s3, bucket)
+    assert len(listing(remote, bucket)[0]) == len(listing(s3, bucket)[0]) == 7
+    copy = remote.head_object(Bucket=bucket, Key="a b/ü")
+    assert (copy["ContentType"], copy["CacheControl"]) == ("text/x-a", "no-cache")
+    assert (copy["Metadata"]["a"], copy["ServerSideEncryption"]) == ("b", "AES256")
+    assert copy["LastModified"] == s3.head_object(Bucket=bucket, Key="a b/ü")["LastModified"]
+    assert (status_of(s3, bucket, "old"), status_of(remote, bucket, "old")) == (
+        "COMPLETED",
+        "REPLICA",
+    )
+
+    def copied_tags():
+        return remote.get_object_tagging(Bucket=bucket, Key="a b/ü")["TagSet"]
+
+    assert copied_tags() == [{"Key": "t", "Value": "1"}]
+    s3.delete_object_tagging(Bucket=bucket, Key="a b/ü")
+    target.wait_until_idle()
+    assert copied_tags() == []
+
+
+def test_no_version_is_removed_at_the_target(first, second, s3, remote, versioned):
+    bucket = versioned
+    target = replicate(first, bucket, second, bucket)
+    version = put(s3, bucket, "purged", b"1")["VersionId"]
+    put(s3, bucket, "undeleted", b"2")
+    marker = s3.delete_object(Bucket=bucket, Key="undeleted")["VersionId"]
+    target.wait_until_idle()
+    assert keys_of(remote, bucket) == ["purged"]
+
+    s3.delete_object(Bucket=bucket, Key="purged", VersionId=version)
+    s3.delete_object(Bucket=bucket, Key="undeleted", VersionId=marker)
+    target.wait_until_idle()
+    target.command("resync")
+    target.wait_until_idle()
+    assert [body_of(remote, bucket, key) for key in ("purged", "undeleted")] == [b"1", b"2"]
+
+
+def test_what_the_target_has_removed_comes_again_only_by_resync(
+    first, second, s3, remote, versioned
+):
+    bucket = versioned
+    target = replicate(first, bucket, second, bucket)
+    for body in (b"1", b"2"):
+        put(s3, bucket, "k", body)
+    target.wait_until_idle()
+    remote.delete_object(
+        Bucket=bucket, Key="k", VersionId=listing(remote, bucket)[0][1]["VersionId"]
+    )
+
+    put(s3, bucket, "k", b"3")
+    target.wait_until_idle()
+    assert len(listing(remote, bucket)[0]) == 2
+    target.command("resync")
+    target.wait_until_idle()
+    assert contents(remote, bucket) == contents(s3, bucket)
+
+
+def test_locks_are_copied_and_never_weakened(first, second, s3, remote, locked):
+    target = replicate(first, locked, second, locked)
+    where = dict(Bucket=locked, Key="k")
+    until = datetime.datetime.now(datetime.UTC).replace(microsecond=0) + datetime.timedelta(days=1)
+    put(s3, locked, "k", b"x", ObjectLockMode="GOVERNANCE", ObjectLockRetainUntilDate=until)
+    target.wait_until_idle()
+    assert remote.head_object(**where)["ObjectLockRetainUntilDate"] == until
+
+    later = until + datetime.timedelta(days=1)
+    s3.put_object_retention(**where, Retention={"Mode": "GOVERNANCE", "RetainUntilDate": later})
+    s3.put_object_legal_hold(**where, LegalHold={"Status": "ON"})
+    target.wait_until_idle()
+    s3.put_object_retention(**where, Retention={}, BypassGovernanceRetention=True)
+    target.wait_until_idle()
+    copy = remote.head_object(**where)
+    assert (copy["ObjectLockRetainUntilDate"], copy["ObjectLockLegalHoldStatus"]) == (later, "ON")
+
+
+def test_rules_filter_and_are_returned_and_removed(second, s3, remote, versioned, make_target):
+    bucket, backup = versioned, versioned_bucket(second)
+    target, missing = make_target(backup), (404, "ReplicationConfigurationNotFoundError")
+    assert refusal(s3.get_bucket_replication, Bucket=bucket) == missing
+    kept = {"DeleteMarkerReplication": {"Status": "Disabled"}}
+    rules = [
+        rule(target, Filter={"Prefix": "in/"}, **kept),
+        rule(target, ID="tag", Priority=2, Filter={"Tag": {"Key": "a", "Value": "b"}}, **kept),
+    ]
+    set_rules(s3, bucket, *rules)
+    assert s3.get_bucket_replication(Bucket=bucket)["ReplicationConfiguration"]["Rules"] == rules
+
+    put(s3, bucket, "in/a", b"")
+    put(s3, bucket, "tagged", b"", Tagging="a=b")
+    put(s3, bucket, "other", b"", Tagging="a=c")
+    s3.delete_object(Bucket=bucket, Key="in/a")
+    target.wait_until_idle()
+    assert keys_of(remote, backup) == ["in/a", "tagged"]
+    assert status_of(s3, bucket, "other") is None
+    assert refusal(set_versioning, s3, bucket, "Suspended") == (409, "InvalidBucketState")
+
+    s3.delete_bucket_replication(Bucket=bucket)
+    assert refusal(s3.get_bucket_replication, Bucket=bucket) == missing
+    assert (target.subscriptions(), status_of(s3, bucket, "tagged")) == ([], None)
+
+
+def test_a_rule_that_cannot_work_is_refused(second, s3, remote, bucket, make_target):
+    target = make_target(versioned_bucket(second))
+    assert refusal(set_rules, s3, bucket, rule(target)) == INVALID, "the source has no versioning"
+    set_versioning(s3, bucket, "Enabled")
+    plain = fresh_name()
+    remote.create_bucket(Bucket=plain)
+
+    timed = {
+        "Bucket": target.arn,
+        "ReplicationTime": {"Status": "Enabled", "Time": {"Minutes": 15}},
+    }
+    for wrong, expected in [
+        (rule(make_target(plain)), INVALID),
+        (rule(target, Destination={"Bucket": "arn:aws:s3:::unknown"}), INVALID),
+        (rule(target, Destination={"Bucket": second.endpoint}), (400, "InvalidArgument")),
+        (rule(target, Destination=timed), NOT_BUILT),
+        (rule(target, ExistingObjectReplication={"Status": "Disabled"}), NOT_BUILT),
+        (rule(target, Filter={"Tag": {"Key": "a", "Value": "b"}}), INVALID),
+        (rule(target, Status="On"), (400, "MalformedXML")),
+    ]:
+        assert refusal(set_rules, s3, bucket, wrong) == expected, wrong
+    assert refusal(s3.get_bucket_replication, Bucket=bucket)[0] == 404
+
+
+def test_nobody_replicates_what_they_may_not_read(
+    first, second, s3, remote, versioned, make_target
+):
+    root, bucket, backup = Caller(first), versioned, versioned_bucket(second)
+    target = make_target(backup)
+    user = root.new_user(allow("s3:PutReplicationConfiguration"))
+    assert outcome(set_rules, user.s3, bucket, rule(target)) == DENIED
+
+    root.set_policy(user, allow("s3:*"))
+    assert outcome(set_rules, user.s3, bucket, rule(target)) == OK
+    put(s3, bucket, "before", b"")
+    target.wait_until_idle()
+    root.set_policy(user, allow("s3:*"), deny("s3:GetObject*Tagging"))
+    put(s3, bucket, "after", b"", Tagging="a=b")
+    target.wait_for("the refusal", lambda state: state["last_error"] or state["failures"])
+    assert keys_of(remote, backup) == ["before"]
+
+    set_rules(s3, bucket, rule(target))
+    target.wait_until_idle()
+    assert keys_of(remote, backup) == ["after", "before"]
+
+
+def test_an_object_with_a_customer_key_counts_as_failed(first, second, s3, remote, versioned):
+    bucket = versioned
+    target = replicate(first, bucket, second, bucket)
+    put(s3, bucket, "secret", b"x", **CUSTOMER_KEY)
+    put(s3, bucket, "plain", b"x")
+    assert target.wait_until_idle()["failures"] == 1
+    assert status_of(s3, bucket, "secret", **CUSTOMER_KEY) == "FAILED"
+    assert "SSE-C" in target.failures()[0]["error"]
+    assert keys_of(remote, bucket) == ["plain"]
+    assert any(f"1 keys of {bucket}" in problem["what"] for problem in problems(first))
+
+
+@pytest.mark.slow
+def test_after_an_outage_with_a_gap_both_are_equal_and_lifecycle_has_waited(
+    first, second, s3, remote, versioned
+):
+    bucket = versioned
+    target = replicate(first, bucket, second, bucket)
+    target.wait_until_idle()
+    set_versioning(remote, bucket, "Suspended")
+    old = put(s3, bucket, "k", b"old")["VersionId"]
+    put(s3, bucket, "k", b"new")
+    assert "versioning" in target.wait_for("the error", lambda it: it["last_error"])["last_error"]
+    assert status_of(s3, bucket, "k", VersionId=old) == "PENDING"
+
+    # A bucket without replication shows when lifecycle has run.
+    witness = versioned_bucket(first)
+    expire = {
+        "Status": "Enabled",
+        "Filter": {},
+        "NoncurrentVersionExpiration": {"NoncurrentDays": 1},
+    }
+    for name in (bucket, witness):
+        s3.put_bucket_lifecycle_configuration(
+            Bucket=name, LifecycleConfiguration={"Rules": [expire]}
+        )
+    for _ in range(CHANGES_MAX // 500 + 1):
+        s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": f"m{n}"} for n in range(500)]})
+    for _ in range(2):
+        put(s3, witness, "k", b"")
+        put(s3, witness, "k", b"")
+        wait_until("lifecycle", lambda: len(listing(s3, witness)[0]) == 1)
+    versions, current = contents(s3, bucket)
+    assert len(versions) == 2
+
+    set_versioning(remote, bucket, "Enabled")
+    assert target.wait_until_idle(120)["failures"] == 0
+    assert contents(remote, bucket) == (versions, current)
+    wait_until("lifecycle", lambda: len(listing(s3, bucket)[0]) == 1)
+
+
+def test_two_buckets_that_replicate_to_each_other_come_to_rest(
+    first, second, s3, remote, versioned
+):
+    bucket = versioned
+    targets = [replicate(first, bucket, second, bucket), replicate(second, bucket, first, bucket)]
+
+    def wait_for_rest():
+        def is_at_rest():
+            before = [listing(client, bucket) for client in (s3, remote)]
+            for target in targets * 2:
+                target.wait_until_idle()
+            return before == [listing(client, bucket) for client in (s3, remote)]
+
+        wait_until("rest", is_at_rest, 60)
+
+    for number in range(10):
+        put(s3, bucket, f"k{number % 3}", f"first {number}")
+        put(remote, bucket, f"k{number % 3}", f"second {number}")
+    wait_for_rest()
+    versions, current = contents(s3, bucket)
+    assert contents(remote, bucket) == (versions, current) and len(versions) == 20
+    put(remote, bucket, "k0", b"last")
+    wait_for_rest()
+    assert body_of(s3, bucket, "k0") == b"last"
+
+    s3.delete_object(Bucket=bucket, Key="k0")
+    remote.delete_object(Bucket=bucket, Key="k1")
+    wait_for_rest()
+    assert keys_of(s3, bucket) == keys_of(remote, bucket) == ["k2"]
+
+
+def test_the_bandwidth_is_limited(first, second, s3, remote, versioned):
+    for number in range(3):
+        put(s3, versioned, f"k{number}", pattern(1 << 20, number))
+    began = time.monotonic()
+    replicate(first, versioned, second, versioned, "--bandwidth", "1MiB").wait_until_idle()
+    # A slow machine can only make it longer.
+    assert time.monotonic() - began > 2
+    assert contents(remote, versioned) == contents(s3, versioned)

@@ -54,6 +54,8 @@ ONE_PROCESS_ONLY = [
     ("test_revocation.py", "starts the cluster that it needs"),
     ("test_temporary.py", "starts the servers that it needs"),
     ("test_erasure_coding.py", "starts the servers and clusters that it needs"),
+    ("test_delivery.py", "starts the servers and clusters that it needs"),
+    ("test_brokers.py", "a gateway talks to a broker in the same way in a cluster"),
     ("test_disk_set.py", "starts the servers that it needs"),
     ("test_upgrade.py", "opens the directories of single servers, or starts its own cluster"),
     ("test_slow_disks.py", "starts the clusters that it needs"),

@@ -1,0 +1,235 @@
+"""Events at real brokers, read with other people's libraries, and rules that `mc` sets."""
+
+import asyncio
+import json
+import os
+import pathlib
+import socket
+import subprocess
+
+import pytest
+
+from harness.clients import put
+from harness.iam import Caller
+from harness.ports import free_ports
+from harness.programs import FOLDER, program
+from harness.server import ROOT_ACCESS_KEY, ROOT_SECRET_KEY
+from harness.targets import CHANGES, Target, key_of, notify
+from harness.waiting import wait_until
+
+pytestmark = pytest.mark.clients
+
+USER, PASSWORD = "store", "the-password"
+
+
+class Broker:
+    """A broker with a password, which keeps its port and its data when it is killed."""
+
+    def __init__(self, directory):
+        self.directory, self.port, self.process = directory, free_ports(1)[0], None
+
+    def start(self):
+        with open(self.directory / "broker.log", "ab") as log:
+            self.process = subprocess.Popen(self.words(), stdout=log, stderr=log)
+
+        def listens():
+            assert self.process.poll() is None, (self.directory / "broker.log").read_text()
+            with socket.socket() as probe:
+                return probe.connect_ex(("127.0.0.1", self.port)) == 0
+
+        wait_until("the broker", listens, 120, pause_s=0.1)
+
+    def kill(self):
+        self.process.kill()
+        self.process.wait(30)
+
+
+class Nats(Broker):
+    scheme, user = "nats", USER
+
+    def words(self):
+        where = ["-a", "127.0.0.1", "-p", str(self.port), "-sd", self.directory]
+        return ["nats-server", "-js", *where, "--user", USER, "--pass", PASSWORD]
+
+    def with_streams(self, work):
+        import nats
+
+        async def run():
+            client = await nats.connect(f"127.0.0.1:{self.port}", user=USER, password=PASSWORD)
+            try:
+                return await work(client.jetstream())
+            finally:
+                await client.close()
+
+        return asyncio.run(run())
+
+    def create(self):
+        self.with_streams(lambda streams: streams.add_stream(name="s3", subjects=["events"]))
+
+    def messages(self):
+        async def read(streams):
+            last = (await streams.stream_info("s3")).state.last_seq
+            return [(await streams.get_msg("s3", at + 1)).data for at in range(last)]
+
+        return self.with_streams(read)
+
+
+class Redis(Broker):
+    scheme, user = "redis", "default"
+
+    def words(self):
+        where = ["--bind", "127.0.0.1", "--port", str(self.port), "--dir", self.directory]
+        durable = ["--appendonly", "yes", "--appendfsync", "always"]
+        return ["redis-server", *where, *durable, "--requirepass", PASSWORD]
+
+    def create(self):
+        """The first event creates the stream."""
+
+    def messages(self):
+        import redis
+
+        client = redis.Redis("127.0.0.1", self.port, password=PASSWORD)
+        return [fields[b"event"] for _, fields in client.xrange("events")]
+
+
+class Kafka(Broker):
+    scheme, user = "kafka", USER
+
+    def words(self):
+        jars = FOLDER / "kafka"
+        pom = pathlib.Path(__file__).with_name("kafka") / "pom.xml"
+        java = ["java", "-Xmx512m", "-XX:TieredStopAtLevel=1", "-cp", f"{jars}/*"]
+        file = self.directory / "kafka.properties"
+        if not file.exists():
+            copy = ["dependency:copy-dependencies", f"-DoutputDirectory={jars}"]
+            subprocess.run(["mvn", "-q", "-B", "-f", pom, *copy], check=True)
+            login = "org.apache.kafka.common.security.plain.PlainLoginModule required"
+            own, controller = (f"127.0.0.1:{self.port + offset}" for offset in range(2))
+            file.write_text(f"""
+                process.roles=broker,controller
+                node.id=1
+                controller.quorum.voters=1@{controller}
+                controller.listener.names=CONTROLLER
+                listeners=SASL_PLAINTEXT://{own},CONTROLLER://{controller}
+                listener.security.protocol.map=SASL_PLAINTEXT:SASL_PLAINTEXT,CONTROLLER:PLAINTEXT
+                inter.broker.listener.name=SASL_PLAINTEXT
+                sasl.enabled.mechanisms=PLAIN
+                sasl.mechanism.inter.broker.protocol=PLAIN
+                listener.name.sasl_plaintext.plain.sasl.jaas.config={login} \
+                    username="{USER}" password="{PASSWORD}" user_{USER}="{PASSWORD}";
+                log.dirs={self.directory}/data
+            """)
+            words = ["kafka.tools.StorageTool", "format", "-t", "A" * 21 + "Q", "-c", file]
+            subprocess.run([*java, *words], check=True)
+        return [*java, "kafka.Kafka", file]
+
+    def client(self, kind, **more):
+        return kind(
+            bootstrap_servers=f"127.0.0.1:{self.port}",
+            security_protocol="SASL_PLAINTEXT",
+            sasl_mechanism="PLAIN",
+            sasl_plain_username=USER,
+            sasl_plain_password=PASSWORD,
+            **more,
+        )
+
+    def create(self):
+        import kafka.admin
+
+        client = self.client(kafka.KafkaAdminClient)
+        client.create_topics([kafka.admin.NewTopic("events", 3, 1)])
+        client.close()
+
+    def messages(self):
+        import kafka
+
+        client = self.client(kafka.KafkaConsumer, auto_offset_reset="earliest")
+        partitions = [kafka.TopicPartition("events", number) for number in range(3)]
+        client.assign(partitions)
+        count, found = sum(client.end_offsets(partitions).values()), []
+        while len(found) < count:
+            found += [it.value for batch in client.poll(1000).values() for it in batch]
+        client.close()
+        return found
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("kind", [Nats, Redis, Kafka])
+def test_a_broker_gets_every_event_although_it_is_killed(make_server, tmp_path, request, kind):
+    server, broker = make_server().start(), kind(tmp_path)
+    broker.start()
+    request.addfinalizer(broker.kill)
+    broker.create()
+    s3, url = Caller(server).s3, f"{broker.scheme}://127.0.0.1:{broker.port}/events"
+    target = Target(server, url, "--user", broker.user, secret="wrong")
+    s3.create_bucket(Bucket="box")
+    notify(s3, "box", target.rule())
+
+    def write(keys):
+        for key in keys:
+            put(s3, "box", key, b"x")
+            s3.delete_object(Bucket="box", Key=key)
+
+    keys = [f"k{number}" for number in range(40)]
+    write(keys[:20])
+    assert target.wait_for("the refusal", lambda state: state["last_error"])["pending"] == 40
+    (tmp_path / "password").write_text(PASSWORD)
+    target.command("set", url, "--user", broker.user, "--secret-file", str(tmp_path / "password"))
+    target.wait_until_idle()
+
+    broker.kill()
+    write(keys[20:])
+    assert target.wait_for("the outage", lambda state: state["last_error"])["pending"] == 40
+    broker.start()
+    assert target.wait_until_idle(120)["failures"] == 0
+
+    events = {}
+    for (record,) in (json.loads(message)["Records"] for message in broker.messages()):
+        of_key = events.setdefault(key_of(record), {})
+        of_key.setdefault(record["s3"]["object"]["sequencer"], record["eventName"])
+    expected = ["ObjectCreated:Put", "ObjectRemoved:Delete"]
+    assert {key: list(it.values()) for key, it in events.items()} == dict.fromkeys(keys, expected)
+    assert PASSWORD not in server.log()
+    server.check_log()
+
+
+def test_libraries_for_aws_and_for_webhooks_accept_the_events(server, s3, versioned, make_webhook):
+    from aws_lambda_powertools.utilities.parser.models import S3Model
+    from standardwebhooks.webhooks import Webhook
+
+    webhook = make_webhook()
+    target = Target(server, webhook.url)
+    notify(s3, versioned, target.rule([*CHANGES, "s3:ObjectTagging:*"]))
+    version = put(s3, versioned, "a b", b"123")["VersionId"]
+    s3.put_object_tagging(
+        Bucket=versioned, Key="a b", Tagging={"TagSet": [{"Key": "a", "Value": ""}]}
+    )
+    s3.delete_object(Bucket=versioned, Key="a b")
+    s3.delete_object(Bucket=versioned, Key="a b", VersionId=version)
+    webhook.wait_for(4)
+
+    verifier = Webhook(target.secret)
+    events = [verifier.verify(body, headers) for headers, body in webhook.requests]
+    # The library demands a size of all but removals, which AWS's own events of tags lack.
+    parsed = [S3Model(**event).Records[0] for event in events if "Tagging" not in str(event)]
+    assert [(it.s3.bucket.name, it.s3.object.key) for it in parsed] == [(versioned, "a+b")] * 3
+    assert (parsed[0].s3.object.size, parsed[0].s3.object.versionId) == (3, version)
+
+
+def test_mc_adds_lists_and_removes_a_rule(server, s3, bucket, make_webhook, tmp_path):
+    host = server.endpoint.replace("//", f"//{ROOT_ACCESS_KEY}:{ROOT_SECRET_KEY}@")
+    environment = {"PATH": os.environ["PATH"], "HOME": str(tmp_path), "MC_HOST_f": host}
+
+    def mc(verb, *words):
+        words = [program("mc"), "event", verb, f"f/{bucket}", *words]
+        return subprocess.check_output(words, env=environment, text=True, timeout=60)
+
+    webhook = make_webhook()
+    arn = f"arn:minio:sqs::{Target(server, webhook.url).name}:webhook"
+    mc("add", arn, "--event", "put,delete", "--suffix", ".jpg")
+    for key in ("a.png", "a.jpg"):
+        put(s3, bucket, key, b"")
+    assert [key_of(record) for record in webhook.wait_for(1)] == ["a.jpg"]
+    assert arn in mc("ls")
+    mc("rm", arn, "--event", "put,delete", "--suffix", ".jpg")
+    assert arn not in mc("ls")

@@ -46,11 +46,15 @@ class DiskServer(Server):
         if "Other" not in said:
             return not self.is_alive()
         self.endpoint, self.admin = said["S3"][0], said["Health"][0].removesuffix("/healthz/ready")
-        shutil.copy(f"{said['ferrozone'][-1]}/cluster.json", self.key_file)
+        self.home = said["ferrozone"][-1]
+        shutil.copy(f"{self.home}/cluster.json", self.key_file)
         return True
 
     def operated_by(self):
         return ["--admin", self.admin, "--cluster-file", str(self.key_file)]
+
+    def served_by(self):
+        return ["--data-dir", self.home]
 
     def refusal(self):
         """Starts the server, which must refuse, and returns its message."""

@@ -9,6 +9,7 @@ import subprocess
 
 import pytest
 
+from harness.authority import Authority
 from harness.clients import put
 from harness.iam import Caller
 from harness.ports import free_ports
@@ -23,10 +24,14 @@ USER, PASSWORD = "store", "the-password"
 
 
 class Broker:
-    """A broker with a password, which keeps its port and its data when it is killed."""
+    """A broker with a password, which keeps its ports and its data when it is killed.
+
+    With an `authority` it speaks TLS on `tls_port`.
+    """
 
     def __init__(self, directory):
-        self.directory, self.port, self.process = directory, free_ports(1)[0], None
+        self.directory, self.process, self.authority = directory, None, None
+        self.port, self.tls_port, self.controller_port = free_ports(3)
 
     def start(self):
         with open(self.directory / "broker.log", "ab") as log:
@@ -45,11 +50,15 @@ class Broker:
 
 
 class Nats(Broker):
-    scheme, user = "nats", USER
+    scheme, tls_scheme, user = "nats", "tls", USER
 
     def words(self):
+        tls = []
+        if self.authority:
+            self.port = self.tls_port
+            tls = ["--tls", "--tlscert", self.authority.certificate, "--tlskey", self.authority.key]
         where = ["-a", "127.0.0.1", "-p", str(self.port), "-sd", self.directory]
-        return ["nats-server", "-js", *where, "--user", USER, "--pass", PASSWORD]
+        return ["nats-server", "-js", *where, *tls, "--user", USER, "--pass", PASSWORD]
 
     def with_streams(self, work):
         import nats
@@ -75,11 +84,15 @@ class Nats(Broker):
 
 
 class Redis(Broker):
-    scheme, user = "redis", "default"
+    scheme, tls_scheme, user = "redis", "rediss", "default"
 
     def words(self):
         where = ["--bind", "127.0.0.1", "--port", str(self.port), "--dir", self.directory]
         durable = ["--appendonly", "yes", "--appendfsync", "always"]
+        if self.authority:
+            where += ["--tls-port", str(self.tls_port), "--tls-auth-clients", "no"]
+            where += ["--tls-cert-file", self.authority.certificate]
+            where += ["--tls-key-file", self.authority.key]
         return ["redis-server", *where, *durable, "--requirepass", PASSWORD]
 
     def create(self):
@@ -93,7 +106,7 @@ class Redis(Broker):
 
 
 class Kafka(Broker):
-    scheme, user = "kafka", USER
+    scheme, tls_scheme, user = "kafka", "kafkas", USER
 
     def words(self):
         jars = FOLDER / "kafka"
@@ -103,8 +116,9 @@ class Kafka(Broker):
         if not file.exists():
             copy = ["dependency:copy-dependencies", f"-DoutputDirectory={jars}"]
             subprocess.run(["mvn", "-q", "-B", "-f", pom, *copy], check=True)
-            login = "org.apache.kafka.common.security.plain.PlainLoginModule required"
-            own, controller = (f"127.0.0.1:{self.port + offset}" for offset in range(2))
+            login = "org.apache.kafka.common.security.plain.PlainLoginModule required "
+            login += f'username="{USER}" password="{PASSWORD}" user_{USER}="{PASSWORD}";'
+            own, controller = (f"127.0.0.1:{it}" for it in (self.port, self.controller_port))
             file.write_text(f"""
                 process.roles=broker,controller
                 node.id=1
@@ -115,12 +129,18 @@ class Kafka(Broker):
                 inter.broker.listener.name=SASL_PLAINTEXT
                 sasl.enabled.mechanisms=PLAIN
                 sasl.mechanism.inter.broker.protocol=PLAIN
-                listener.name.sasl_plaintext.plain.sasl.jaas.config={login} \
-                    username="{USER}" password="{PASSWORD}" user_{USER}="{PASSWORD}";
+                listener.name.sasl_plaintext.plain.sasl.jaas.config={login}
+                listener.name.sasl_ssl.plain.sasl.jaas.config={login}
                 log.dirs={self.directory}/data
             """)
             words = ["kafka.tools.StorageTool", "format", "-t", "A" * 21 + "Q", "-c", file]
             subprocess.run([*java, *words], check=True)
+        if self.authority:
+            keys = self.directory / "keys.pem"
+            keys.write_text(self.authority.key.read_text() + self.authority.certificate.read_text())
+            text = file.read_text().replace("map=", "map=SASL_SSL:SASL_SSL,")
+            text = text.replace(" listeners=", f" listeners=SASL_SSL://127.0.0.1:{self.tls_port},")
+            file.write_text(f"{text}\nssl.keystore.type=PEM\nssl.keystore.location={keys}\n")
         return [*java, "kafka.Kafka", file]
 
     def client(self, kind, **more):
@@ -189,6 +209,19 @@ def test_a_broker_gets_every_event_although_it_is_killed(make_server, tmp_path, 
         of_key.setdefault(record["s3"]["object"]["sequencer"], record["eventName"])
     expected = ["ObjectCreated:Put", "ObjectRemoved:Delete"]
     assert {key: list(it.values()) for key, it in events.items()} == dict.fromkeys(keys, expected)
+
+    broker.kill()
+    url = f"{broker.tls_scheme}://127.0.0.1:{broker.tls_port}/events"
+    words = [url, "--user", broker.user, "--secret-file", str(tmp_path / "password")]
+    target.command("set", *words)
+    write(["secure"])
+    target.wait_for("the new address", lambda state: f":{broker.tls_port}" in str(state))
+    broker.authority = Authority(tmp_path)
+    broker.start()
+    assert target.wait_for("distrust", lambda it: "certificate" in str(it), 60)["pending"] == 2
+    target.command("set", *words, "--target-ca", str(broker.authority.ca))
+    assert target.wait_until_idle(120)["failures"] == 0
+
     assert PASSWORD not in server.log()
     server.check_log()
 

@@ -4,13 +4,16 @@ The members of the records are those that LocalStack recorded of Amazon.
 """
 
 import base64
+import contextlib
 import datetime
 import hashlib
 import hmac
 import json
 import signal
+import socket
 import ssl
 import subprocess
+import threading
 import urllib.request
 
 import pytest
@@ -360,6 +363,39 @@ def test_hostile_targets_hold_up_no_write_and_no_other_target(site, s3, bucket, 
     for target in targets:
         target.command("discard")
         target.command("delete")
+
+
+@pytest.mark.parametrize(
+    "scheme, start",
+    [
+        ("nats", b"INFO "),
+        ("nats", b'INFO {"max_payload": 9999, "headers": true}\r\nPONG\r\n'),
+        ("redis", b"$9999999999\r\n"),
+    ],
+)
+def test_a_broker_that_answers_without_end_is_cut_off(site, s3, bucket, scheme, start):
+    sent_mib = []
+
+    def flood():
+        connection, _ = listener.accept()
+        with connection, contextlib.suppress(OSError):
+            connection.sendall(start)
+            while len(sent_mib) < 200:
+                sent_mib.append(connection.sendall(bytes(1 << 20)))
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        broker = threading.Thread(target=flood, daemon=True)
+        broker.start()
+        target = Target(site, f"{scheme}://127.0.0.1:{listener.getsockname()[1]}/events")
+        notify(s3, bucket, target.rule())
+        put(s3, bucket, "k", b"")
+        broker.join(60)
+    assert target.wait_for("the error", lambda state: state["last_error"])["pending"] == 1
+    assert 16 <= len(sent_mib) < 100
+
+    notify(s3, bucket)
+    target.command("discard")
+    target.command("delete")
 
 
 def test_a_webhook_with_tls_must_have_a_trusted_certificate(

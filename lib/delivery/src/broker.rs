@@ -3,6 +3,7 @@
 //! An event counts as delivered only when the broker has said that it stores it. After any error
 //! the connection is opened anew, so the libraries' own retries are not needed.
 
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,16 +14,17 @@ use rskafka::client::partition::{Compression, PartitionClient, UnknownTopicHandl
 use rskafka::client::{ClientBuilder, Credentials, SaslConfig};
 use sha2::{Digest, Sha256};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
-use tokio::net::TcpStream;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::OnceCell;
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use wire::om::{Target, TargetKind};
 
 use crate::events::Message;
 use crate::tls::url_and_tls;
 
-/// Maximum number of bytes that are read from one connection to Redis, or in one message of Kafka.
-/// An answer without end would otherwise fill the memory.
+/// Maximum number of bytes that are read from one connection to NATS or Redis, or in one message of
+/// Kafka. An answer without end would otherwise fill the memory.
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
 /// How long Kafka's client may retry by itself.
 const KAFKA_RETRY_TIME: Duration = Duration::from_secs(1);
@@ -42,7 +44,7 @@ pub(crate) struct Broker {
 }
 
 enum Connection {
-    Nats(async_nats::Client),
+    Nats { client: async_nats::Client, closed: CancellationToken, _relay: AbortOnDropHandle<()> },
     Redis { client: MultiplexedConnection, _driver: AbortOnDropHandle<()> },
     Kafka(Vec<PartitionClient>),
 }
@@ -85,7 +87,10 @@ impl Broker {
         let mut guard = ConnectionGuard(self, Some(cell.clone()));
         let connection = cell.get_or_try_init(|| self.connect()).await;
         match connection.with_context(|| format!("connect to {}", self.address()))? {
-            Connection::Nats(client) => self.publish_to_nats(client, message).await?,
+            Connection::Nats { client, closed, .. } => {
+                let sent = closed.run_until_cancelled(self.publish_to_nats(client, message)).await;
+                sent.context("the connection was closed")??;
+            }
             Connection::Redis { client, .. } => {
                 let mut command = redis::cmd("XADD");
                 command.arg(&self.channel).arg("*").arg("id").arg(message.id);
@@ -102,32 +107,59 @@ impl Broker {
         format!("{}:{}", self.host, self.port)
     }
 
+    fn tls_name(&self) -> &str {
+        self.host.trim_matches(['[', ']'])
+    }
+
+    async fn open_stream(&self) -> std::io::Result<TcpStream> {
+        let stream = TcpStream::connect(self.address()).await?;
+        stream.set_nodelay(true)?;
+        Ok(stream)
+    }
+
     async fn connect(&self) -> anyhow::Result<Connection> {
         match self.kind {
             TargetKind::Nats => self.connect_to_nats().await,
             TargetKind::Redis => {
-                let stream = TcpStream::connect(self.address()).await?;
-                stream.set_nodelay(true)?;
+                let stream = self.open_stream().await?;
                 let Some(tls) = &self.tls else { return self.connect_to_redis(stream).await };
-                let host = self.host.trim_matches(['[', ']']);
-                self.connect_to_redis(http_client::handshake(&**tls, host, stream).await?).await
+                let stream = http_client::handshake(&**tls, self.tls_name(), stream).await?;
+                self.connect_to_redis(stream).await
             }
             _ => self.connect_to_kafka().await,
         }
     }
 
+    /// The library buffers an answer of any length and takes no stream of ours. So it connects
+    /// through a relay on the loopback address, which limits what it gets.
     async fn connect_to_nats(&self) -> anyhow::Result<Connection> {
-        let mut options =
-            async_nats::ConnectOptions::new().name("ferrozone").ignore_discovered_servers();
+        let broker = self.open_stream().await?;
+        let listener = Arc::new(TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?);
+        let (address, closed) = (listener.local_addr()?, CancellationToken::new());
+        let relay = relay_once(listener.clone(), broker, closed.clone());
+        let _relay = AbortOnDropHandle::new(platform::task::spawn(relay));
+
+        // The library reconnects at least once. Its callback holds the port until it has given up,
+        // so that no other program can take the port and get the credentials.
+        let mut options = async_nats::ConnectOptions::new()
+            .name("ferrozone")
+            .ignore_discovered_servers()
+            .max_reconnects(1)
+            .reconnect_delay_callback(move |_| {
+                let _held = &listener;
+                Duration::ZERO
+            });
         options = match (self.user.clone(), self.secret.clone()) {
             (Some(user), Some(password)) => options.user_and_password(user, password),
             (None, Some(token)) => options.token(token),
             _ => options,
         };
         if let Some(tls) = &self.tls {
-            options = options.require_tls(true).tls_client_config((*tls.config()?).clone());
+            let config = (*tls.config()?).clone();
+            options = options.tls_server_name(self.tls_name()).tls_client_config(config);
         }
-        Ok(Connection::Nats(options.connect(self.address()).await?))
+        let client = options.connect(address.to_string()).await?;
+        Ok(Connection::Nats { client, closed, _relay })
     }
 
     /// Plain NATS drops what nobody listens to. So this is a request, which JetStream answers when
@@ -199,6 +231,22 @@ impl Broker {
         }
         ensure!(!partitions.is_empty(), "there is no topic {}", self.channel);
         Ok(Connection::Kafka(partitions))
+    }
+}
+
+/// Joins the first connection of `listener` to `broker`, until either closes or the broker has sent
+/// [`RESPONSE_BYTES_MAX`]. The client then fails, so the errors here would add nothing.
+async fn relay_once(listener: Arc<TcpListener>, mut broker: TcpStream, closed: CancellationToken) {
+    let _closed = closed.drop_guard();
+    let Ok((mut client, _)) = listener.accept().await else { return };
+    let _ = client.set_nodelay(true);
+    let (mut from_client, mut to_client) = client.split();
+    let (from_broker, mut to_broker) = broker.split();
+    let mut from_broker = from_broker.take(RESPONSE_BYTES_MAX as u64);
+    tokio::select! {
+        biased;
+        _ = tokio::io::copy(&mut from_client, &mut to_broker) => {}
+        _ = tokio::io::copy(&mut from_broker, &mut to_client) => {}
     }
 }
 

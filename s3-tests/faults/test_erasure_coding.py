@@ -399,6 +399,36 @@ def test_a_restore_adopts_the_shards(make_disk_server, tmp_path, backup_has_cont
 
 
 @pytest.mark.slow
+def test_a_restore_without_a_disk_discards_only_the_empty_origin(make_disk_server, tmp_path):
+    server = make_disk_server(6).start()
+    bodies = put(server, SIZES[:7])
+    close_all(server)
+    replicas = ask(server, "where", "s3://box/key0")["blocks"][0]["replicas"]
+    home = pathlib.Path(replicas[0]["disk"])
+    away = next(disk for disk in server.disks if str(disk) not in str(replicas))
+    admin(server, "backup", str(tmp_path / "backup"))
+    code_all(server)
+    _, shards = shard_files(server, "key0")
+    server.stop()
+
+    with unmounted([away]):
+        home = next(disk for disk in server.disks if disk in [home, *home.parents])
+        words = ["cluster", "restore", tmp_path / "backup", "--data-dir", home, "--replace"]
+        assert ferrozone(*words).returncode == 0
+        s3 = client_of(server.start())
+        wait_until("the shards' adoption", lambda: read_outcome(s3, "key0"), DEADLINE_S)
+        admin(server, "confirm-restore")
+        is_discarded = lambda: "discarded a container on standby" in server.log()
+        wait_until("the origin's end", is_discarded, DEADLINE_S)
+        check_with_ranges(server, bodies)
+        server.stop()
+
+    assert all(path.exists() for path in shards)
+    wait_for_code(server.start())
+    check_with_ranges(server, bodies)
+
+
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_three_nodes_survive_the_loss_of_a_node_and_a_disk(nodes):
     ports = free_ports(3)

@@ -6,8 +6,8 @@
 
 The server's CPU per PUT of 4 KiB is measured in turn for a bucket without a target, for one whose
 target is down so that only the journal is written, and for one whose events reach a webhook. Then
-PUTs are sent at a fixed rate. An event's delay counts from the time at which its PUT was due, so it
-includes the PUT.
+PUTs are sent at a fixed rate. A PUT counts from the time at which it was due, so a stall of the server
+counts for all that it delays.
 
 Needs what compare.py needs, except nginx.
 """
@@ -26,6 +26,8 @@ from users import run
 CONNECTIONS = 64
 BODY = bytes(4096)
 BUCKETS = {"plain": "no target", "journal": "journal only", "hook": "journal and webhook"}
+# Between which of the times at which a PUT was due, it was answered, and its event arrived.
+SPANS = {"PUT to answer": (0, 1), "PUT to event": (0, 2), "answer to event": (1, 2)}
 
 
 async def read_message(reader):
@@ -108,8 +110,9 @@ async def measure(arguments):
     times = await put_at_rate(server.port, arguments.rate, arguments.seconds)
     await webhook.wait_for(times.keys())
     print(f"{len(times)} PUTs at {arguments.rate} a second, p50 / p99 / max ms:")
-    print("  answer:", percentiles([answered - due for due, answered in times.values()]))
-    print("  event: ", percentiles([webhook.arrivals[key] - times[key][0] for key in times]))
+    moments = [(due, answered, webhook.arrivals[key]) for key, (due, answered) in times.items()]
+    for name, (start, end) in SPANS.items():
+        print(f"  {name}: {percentiles([it[end] - it[start] for it in moments])}")
 
     cpu = collections.defaultdict(list)
     load = ["bench", "put", "--json", "--sizes", "4KiB", "--connections", "16", "--keep"]

@@ -18,9 +18,10 @@ import botocore.exceptions
 import pytest
 
 from harness.admin import admin, is_healthy
-from harness.clients import body_of, client_of, pattern
+from harness.clients import body_of, client_of, pattern, set_versioning
 from harness.cluster import Cluster
 from harness.disks import cut_power, mounted_disks, signal_disk
+from harness.replicas import replicate, versioned_bucket
 from harness.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
@@ -205,6 +206,18 @@ def test_a_sick_disk_fails_no_coded_upload(make_cluster, fault):
 
     assert not uploads.errors
     check_all(cluster, uploads.keys[before - 4 : before + 20])
+
+
+def test_replication_from_and_to_busy_disks_fails_nothing(make_cluster):
+    cluster = make_cluster(6, 16)
+    admin(cluster, "coding", "set", "rs-4-2")
+    s3, other = client_of(cluster), versioned_bucket(cluster)
+    set_versioning(s3, "box", "Enabled")
+    target = replicate(cluster, "box", cluster, other)
+
+    keys = fill(cluster, 48)
+    assert target.wait_until_idle(DEADLINE_S)["failures"] == 0
+    assert [key for key in keys if body_of(s3, other, key) != BODY] == []
 
 
 def test_writes_use_all_disks_equally(make_cluster):

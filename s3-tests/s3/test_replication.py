@@ -194,6 +194,24 @@ def test_rules_filter_and_are_returned_and_removed(second, s3, remote, versioned
     assert (target.subscriptions(), status_of(s3, bucket, "tagged")) == ([], None)
 
 
+def test_disabled_rules_pause_replication(first, second, s3, remote, versioned, make_target):
+    bucket, backup = versioned, versioned_bucket(second)
+    target = make_target(backup)
+    set_rules(s3, bucket, rule(target))
+    set_rules(s3, bucket, rule(target, Status="Disabled"))
+    version = put(s3, bucket, "k", b"x")["VersionId"]
+    assert (body_of(s3, bucket, "k"), status_of(s3, bucket, "k")) == (b"x", None)
+    assert (target.subscriptions(), keys_of(remote, backup)) == ([], [])
+
+    set_rules(s3, bucket, rule(target))
+    target.wait_until_idle()
+    assert keys_of(remote, backup) == ["k"]
+
+    set_rules(s3, bucket, rule(target, Status="Disabled"))
+    s3.delete_object(Bucket=bucket, Key="k", VersionId=version)
+    s3.delete_bucket(Bucket=bucket)
+
+
 def test_a_rule_that_cannot_work_is_refused(second, s3, remote, bucket, make_target):
     target = make_target(versioned_bucket(second))
     assert refusal(set_rules, s3, bucket, rule(target)) == INVALID, "the source has no versioning"

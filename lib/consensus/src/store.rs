@@ -30,7 +30,7 @@ use std::cell::OnceCell;
 use std::ops::{Bound, ControlFlow};
 use std::sync::{Arc, OnceLock};
 
-use redb::{AccessGuard, ReadableDatabase, ReadableTable, TableDefinition};
+use redb::{AccessGuard, ReadableDatabase, ReadableTable, TableDefinition, TableHandle};
 use wire::upgrade::FeatureLevel;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -229,6 +229,15 @@ impl<'t> WriteBatch<'t> {
     /// Makes the batch look twice for rows that are not found, once the state has damaged rows.
     pub(crate) fn with_health(self, health: &'t StateHealth) -> Self {
         WriteBatch { health: Some(health), ..self }
+    }
+
+    /// Returns whether the file has a table. Reading one would create it, which must not happen
+    /// below its feature level.
+    ///
+    /// # Errors
+    /// If the file fails.
+    pub fn has_table(&self, table: Table) -> Result<bool, StoreError> {
+        Ok(self.txn.list_tables()?.any(|found| found.name() == table.name))
     }
 
     /// Writes or replaces a row.

@@ -82,6 +82,8 @@ pub(crate) fn record(
     if !bucket.has_journal {
         return Ok(());
     }
+    // Rules that are all disabled have no subscription.
+    let Some(mut journal) = get(txn, bucket.id)? else { return Ok(()) };
 
     let (is_lifecycle, request) = match bucket.changed_by.as_deref() {
         Some(ChangeSource::Request(request)) => (false, Some(request.clone())),
@@ -101,7 +103,6 @@ pub(crate) fn record(
     let (time_ms, index) = (txn.now_ms, txn.index);
     let change = Change { event, key: key.clone(), version_id, content, time_ms, index, request };
 
-    let mut journal = existing(txn, bucket.id)?;
     txn.put(CHANGE, &pair(bucket.id.0, journal.next), &change)?;
     journal.next += 1;
     if journal.next - journal.first > journal.changes_max {

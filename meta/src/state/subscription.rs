@@ -23,8 +23,8 @@ use wire::om::{
 
 use crate::state::command::{Apply, SetTarget};
 use crate::state::schema::{
-    BUCKET, BucketRow, CHANGE, ESCAPE_END, FAILURE, JOURNAL, JournalRow, KeyRow, SUBSCRIPTION,
-    SubscriptionRow, TARGET, TargetRow, Work, encode, escape, pair,
+    CHANGE, ESCAPE_END, FAILURE, JOURNAL, JournalRow, KeyRow, SUBSCRIPTION, SubscriptionRow,
+    TARGET, TargetRow, Work, encode, escape, pair,
 };
 use crate::state::{
     Bucket, RowsExt, StateError, Txn, after, bucket, bucket_config, end_of, journal, work_queue,
@@ -320,7 +320,8 @@ fn check_count(rows: &impl Rows, target: &str) -> Result<(), StateError> {
 
 /// Ends the subscriptions and the watch of a bucket that is being deleted or taken over.
 pub(crate) fn end_all(txn: &mut Txn<'_, '_>, bucket: BucketId) -> Result<(), StoreError> {
-    let journal = JournalRow { watch: None, ..journal::existing(txn, bucket)? };
+    let Some(mut journal) = journal::get(txn, bucket)? else { return Ok(()) };
+    journal.watch = None;
     for subscription in list(txn, Some(bucket))? {
         subscription.end(txn, &journal)?;
     }
@@ -430,7 +431,7 @@ pub(crate) fn replication_status(
     if !bucket.is_replicated {
         return Ok(worst);
     }
-    let journal = journal::existing(rows, bucket.id)?;
+    let Some(journal) = journal::get(rows, bucket.id)? else { return Ok(worst) };
     let (state, tags) = (&version.rest.state, &version.rest.state.settings.tags);
     let changed_index = version.rest.version.index.max(state.changed_index);
 
@@ -461,23 +462,24 @@ pub(crate) fn replication_status(
 /// Prepares the journals of a restored backup. Their next sequence numbers may have been used
 /// since, so each begins anew. The events that waited count as dropped.
 pub(super) fn restart_all(batch: &mut WriteBatch<'_>, now_ms: UnixMs) -> Result<(), StoreError> {
-    // Below their feature level the tables must not be opened.
-    let buckets = batch.rows::<BucketRow>(BUCKET, &[], None, usize::MAX)?;
-    for (_, bucket) in buckets.into_iter().filter(|(_, row)| row.settings.has_journal()) {
-        let old = journal::existing(batch, bucket.id)?;
+    if !batch.has_table(JOURNAL)? {
+        return Ok(());
+    }
+    for (row_key, old) in batch.rows::<JournalRow>(JOURNAL, &[], None, usize::MAX)? {
+        let bucket = BucketId(row_key.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes)));
         let next = journal::first_sequence(now_ms).max(old.next + 1);
         for sequence in old.first..old.next {
-            batch.discard(CHANGE, &pair(bucket.id.0, sequence))?;
+            batch.discard(CHANGE, &pair(bucket.0, sequence))?;
         }
 
-        for StoredSubscription { id, mut row, .. } in list(batch, Some(bucket.id))? {
+        for StoredSubscription { id, mut row, .. } in list(batch, Some(bucket))? {
             let state = &mut row.state;
             note_gap(state, state.end.unwrap_or(old.next).saturating_sub(state.cursor));
             (state.cursor, state.end, state.revision) = (next, state.end.map(|_| next), next);
-            batch.put(SUBSCRIPTION, &pair(bucket.id.0, id.0), &encode(&row))?;
+            batch.put(SUBSCRIPTION, &pair(bucket.0, id.0), &encode(&row))?;
         }
         let journal = JournalRow { first: next, next, ..old };
-        batch.put(JOURNAL, &bucket.id.to_be_bytes(), &encode(&journal))?;
+        batch.put(JOURNAL, &row_key, &encode(&journal))?;
     }
     Ok(())
 }

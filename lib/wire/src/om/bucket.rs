@@ -105,7 +105,8 @@ impl BucketSettings {
         *self == Self::default()
     }
 
-    /// Whether the changes of its keys are written to a journal.
+    /// Whether it has rules or a watch. Then the changes of its keys are written to a journal, unless
+    /// all rules are disabled.
     pub fn has_journal(&self) -> bool {
         self.documents.iter().any(|kind| [&NOTIFICATION, &REPLICATION, &WATCHED].contains(&kind))
     }

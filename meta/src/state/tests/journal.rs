@@ -360,3 +360,32 @@ fn a_cursor_from_before_a_watch_ended_or_a_restore_is_a_gap() {
     assert!(journal(&fixture).first > cursor && fixture.changes().is_empty());
     assert_eq!(fixture.subscription("hook").row.state.dropped, 1);
 }
+
+#[test]
+fn a_restore_restarts_a_journal_whose_rules_are_gone() {
+    let mut fixture = Fixture::of(TestState::new());
+    fixture.subscribe(&NOTIFICATION, 9);
+    fixture.put("a");
+    assert_eq!(fixture.set_rules(&NOTIFICATION, Vec::new(), 9), Reply::Done);
+
+    let now_ms = fixture.core.now_ms + 1;
+    fixture.core.store.write(|batch| subscription::restart_all(batch, now_ms)).unwrap();
+    let journal = journal::existing(&fixture.core.view(), fixture.id).unwrap();
+    assert!(journal.next >= journal::first_sequence(now_ms));
+    assert_eq!(fixture.subscription("hook").row.state.dropped, 1);
+}
+
+#[test]
+fn rules_that_are_all_disabled_need_no_journal() {
+    let mut fixture = Fixture::of(TestState::new());
+    fixture.set_versioning(true);
+    let (context, bucket, kind) = (fixture.context(), fixture.bucket(), REPLICATION.clone());
+    let (document, targets, changes_max) = (Some(ByteBuf::new()), Vec::new(), 9);
+    let command = SetBucketRules { context, bucket, kind, document, targets, changes_max };
+    assert_eq!(fixture.core.apply(command), Reply::Done);
+
+    fixture.put("a");
+    let now_ms = fixture.core.now_ms + 1;
+    fixture.core.store.write(|batch| subscription::restart_all(batch, now_ms)).unwrap();
+    assert!(fixture.is_clean());
+}

@@ -51,11 +51,11 @@ def remote(second):
 
 @pytest.fixture
 def make_target(first, second):
-    """Defines a target for a bucket of the second site."""
+    """Defines a target from a bucket of the first site to one of the second."""
 
-    def make(bucket, *words):
-        words = ["--user", servers.ROOT_ACCESS_KEY, *words]
-        return Target(first, f"{second.endpoint}/{bucket}", *words, secret=servers.ROOT_SECRET_KEY)
+    def make(bucket, backup):
+        words = ["--user", servers.ROOT_ACCESS_KEY] + ["--bucket", f"s3://{bucket}"] * bool(bucket)
+        return Target(first, f"{second.endpoint}/{backup}", *words, secret=servers.ROOT_SECRET_KEY)
 
     return make
 
@@ -170,7 +170,7 @@ def test_locks_are_copied_and_never_weakened(first, second, s3, remote, locked):
 
 def test_rules_filter_and_are_returned_and_removed(second, s3, remote, versioned, make_target):
     bucket, backup = versioned, versioned_bucket(second)
-    target, missing = make_target(backup), (404, "ReplicationConfigurationNotFoundError")
+    target, missing = make_target(bucket, backup), (404, "ReplicationConfigurationNotFoundError")
     assert refusal(s3.get_bucket_replication, Bucket=bucket) == missing
     kept = {"DeleteMarkerReplication": {"Status": "Disabled"}}
     rules = [
@@ -196,7 +196,7 @@ def test_rules_filter_and_are_returned_and_removed(second, s3, remote, versioned
 
 def test_disabled_rules_pause_replication(first, second, s3, remote, versioned, make_target):
     bucket, backup = versioned, versioned_bucket(second)
-    target = make_target(backup)
+    target = make_target(bucket, backup)
     set_rules(s3, bucket, rule(target))
     set_rules(s3, bucket, rule(target, Status="Disabled"))
     version = put(s3, bucket, "k", b"x")["VersionId"]
@@ -213,7 +213,7 @@ def test_disabled_rules_pause_replication(first, second, s3, remote, versioned, 
 
 
 def test_a_rule_that_cannot_work_is_refused(second, s3, remote, bucket, make_target):
-    target = make_target(versioned_bucket(second))
+    target = make_target(bucket, versioned_bucket(second))
     assert refusal(set_rules, s3, bucket, rule(target)) == INVALID, "the source has no versioning"
     set_versioning(s3, bucket, "Enabled")
     plain = fresh_name()
@@ -224,7 +224,7 @@ def test_a_rule_that_cannot_work_is_refused(second, s3, remote, bucket, make_tar
         "ReplicationTime": {"Status": "Enabled", "Time": {"Minutes": 15}},
     }
     for wrong, expected in [
-        (rule(make_target(plain)), INVALID),
+        (rule(make_target(bucket, plain)), INVALID),
         (rule(target, Destination={"Bucket": "arn:aws:s3:::unknown"}), INVALID),
         (rule(target, Destination={"Bucket": second.endpoint}), (400, "InvalidArgument")),
         (rule(target, Destination=timed), NOT_BUILT),
@@ -236,11 +236,19 @@ def test_a_rule_that_cannot_work_is_refused(second, s3, remote, bucket, make_tar
     assert refusal(s3.get_bucket_replication, Bucket=bucket)[0] == 404
 
 
+def test_only_the_named_buckets_write_to_a_target(first, second, s3, versioned, make_target):
+    backup = versioned_bucket(second)
+    with pytest.raises(AssertionError, match="must name its source buckets"):
+        make_target(None, backup)
+    target = make_target(versioned, backup)
+    assert refusal(set_rules, s3, versioned_bucket(first), rule(target)) == INVALID
+
+
 def test_nobody_replicates_what_they_may_not_read(
     first, second, s3, remote, versioned, make_target
 ):
     root, bucket, backup = Caller(first), versioned, versioned_bucket(second)
-    target = make_target(backup)
+    target = make_target(bucket, backup)
     user = root.new_user(allow("s3:PutReplicationConfiguration"))
     assert outcome(set_rules, user.s3, bucket, rule(target)) == DENIED
 

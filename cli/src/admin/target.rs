@@ -28,7 +28,8 @@ Examples:
   ferrozone admin target set jobs nats://nats:4222/s3.events
   ferrozone admin target set jobs redis://redis:6379/events --secret-env REDIS_PASSWORD
   ferrozone admin target set jobs kafka://kafka:9092/events --account '*'
-  ferrozone admin target set site2 https://s3.example.com/backup --user KEY --secret-file secret
+  ferrozone admin target set site2 https://s3.example.com/backup --user KEY --secret-file secret \\
+      --bucket s3://files
 
 An http or https URL is a webhook, or with --user the bucket of an S3 server. The schemes with TLS
 are https, tls (NATS), rediss and kafkas. A new webhook without a secret gets one, which is printed
@@ -101,7 +102,7 @@ pub(crate) struct TargetArgs {
     #[arg(long = "account", value_name = "NAME")]
     #[serde(default)]
     accounts: Vec<String>,
-    /// Only this bucket of those accounts may use it. Can be repeated.
+    /// Only this bucket of those accounts may use it. Can be repeated. An S3 target needs one.
     #[arg(long = "bucket", value_name = "s3://BUCKET", value_parser = crate::address::parse_bucket)]
     #[serde(default)]
     buckets: Vec<BucketName>,

@@ -170,6 +170,8 @@ impl TargetSettings {
             TargetKind::S3 => {
                 require(BucketName::new(path).is_ok(), "the URL must end with /BUCKET")?;
                 require(has_secret && has_user, "an S3 target needs an access key and its secret")?;
+                // Each source can cover the objects of the others.
+                require(!self.buckets.is_empty(), "an S3 target must name its source buckets")?;
             }
             TargetKind::Nats | TargetKind::Redis | TargetKind::Kafka => {
                 require(
@@ -310,7 +312,8 @@ mod tests {
     fn a_url_that_cannot_work_is_refused_without_being_quoted() {
         let check = |kind, url: &str| {
             let user = (kind == TargetKind::S3).then(|| "user".to_owned());
-            let (region, authorities, bandwidth, accounts, buckets) = Default::default();
+            let (region, authorities, bandwidth, accounts) = Default::default();
+            let buckets = vec![BucketName::new("source").unwrap()];
             let url = url.to_owned();
             let settings = TargetSettings {
                 kind,

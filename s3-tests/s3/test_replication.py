@@ -7,7 +7,16 @@ import pytest
 
 from harness import server as servers
 from harness.admin import problems
-from harness.clients import body_of, fresh_name, keys_of, pattern, put, refusal, set_versioning
+from harness.clients import (
+    body_of,
+    client_of,
+    fresh_name,
+    keys_of,
+    pattern,
+    put,
+    refusal,
+    set_versioning,
+)
 from harness.iam import DENIED, OK, Caller, allow, deny, outcome
 from harness.replicas import contents, listing, replicate, versioned_bucket
 from harness.targets import Target
@@ -346,6 +355,24 @@ def test_two_buckets_that_replicate_to_each_other_come_to_rest(
     remote.delete_object(Bucket=bucket, Key="k1")
     wait_for_rest()
     assert keys_of(s3, bucket) == keys_of(remote, bucket) == ["k2"]
+
+
+def test_a_forged_origin_does_not_change_the_order(first, second, s3, remote, versioned):
+    bucket, forged = versioned, {"ferrozone-replica-of": f"{2**63 - 1} z"}
+    target = replicate(first, bucket, second, bucket)
+
+    def claim(request, **_):
+        request.headers["x-amz-ferrozone-replica"] = "true"
+
+    forger = client_of(first)
+    forger.meta.events.register("before-sign.s3.PutObject", claim)
+    put(forger, bucket, "k", b"forged", Metadata=forged)
+    forger.meta.events.unregister("before-sign.s3.PutObject", claim)
+    assert status_of(s3, bucket, "k") == "REPLICA"
+    for body in (b"%d" % number for number in range(8)):
+        put(s3, bucket, "k", body)
+        target.wait_until_idle()
+        assert body_of(remote, bucket, "k") == body
 
 
 def test_the_bandwidth_is_limited(first, second, s3, remote, versioned):

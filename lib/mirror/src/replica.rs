@@ -30,6 +30,9 @@ use crate::lock::VersionLock;
 use crate::remote::RemoteBucket;
 use crate::replica_plan::{Deletions, Origin, PlannedObject, Step, plan};
 
+/// How far a replica's rank may be ahead of its own time. Clocks differ, but the rank is metadata
+/// that a writer can forge, and a greater one would cover all later writes.
+const RANK_AHEAD_MAX_MS: i64 = 3_600_000;
 /// How long a request may take, and how long a copy may make no progress.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of versions of one key on one server.
@@ -161,7 +164,8 @@ impl KeyReplication<'_> {
                 side.has_unreadable |= self.rule_for(entry).await?.is_some();
             }
             side.objects.push(Some(match provenance {
-                Provenance::Replica(origin) => {
+                Provenance::Replica(mut origin) => {
+                    origin.rank = origin.rank.min(own_origin(entry).rank + RANK_AHEAD_MAX_MS);
                     PlannedObject { origin, is_replica: true, is_wanted }
                 }
                 _ => PlannedObject { origin: own_origin(entry), is_replica: false, is_wanted },

@@ -1,12 +1,13 @@
 """Bucket replication to a second server: rules, what is copied, and what is never removed."""
 
 import datetime
+import re
 import time
 
 import pytest
 
 from harness import server as servers
-from harness.admin import problems
+from harness.admin import admin, problems
 from harness.clients import (
     body_of,
     client_of,
@@ -175,6 +176,18 @@ def test_locks_are_copied_and_never_weakened(first, second, s3, remote, locked):
     target.wait_until_idle()
     copy = remote.head_object(**where)
     assert (copy["ObjectLockRetainUntilDate"], copy["ObjectLockLegalHoldStatus"]) == (later, "ON")
+
+
+def test_the_right_to_replicate_sets_legal_holds_but_lifts_none(second):
+    bucket = versioned_bucket(second, ObjectLockEnabledForBucket=True)
+    words = ["--user", fresh_name(), "--allow", "replicate", "--bucket", bucket]
+    key = dict(re.findall(r"(\w+)=['\"]?([^'\"\s]+)", admin(second, "key", "create", *words)))
+    s3 = Caller(second, key["AWS_ACCESS_KEY_ID"], key["AWS_SECRET_ACCESS_KEY"]).s3
+    put(s3, bucket, "k", b"x", ObjectLockLegalHoldStatus="ON")
+    s3.create_multipart_upload(Bucket=bucket, Key="large", ObjectLockLegalHoldStatus="ON")
+    for status, expected in ("ON", OK), ("OFF", DENIED):
+        hold = dict(Bucket=bucket, Key="k", LegalHold={"Status": status})
+        assert outcome(s3.put_object_legal_hold, **hold) == expected
 
 
 def test_rules_filter_and_are_returned_and_removed(second, s3, remote, versioned, make_target):

@@ -167,7 +167,6 @@ impl BucketGrant {
                     "s3:GetObjectVersion",
                     "s3:GetObjectVersionTagging",
                     "s3:PutObject",
-                    "s3:PutObjectLegalHold",
                     "s3:PutObjectRetention",
                     "s3:PutObjectTagging",
                     "s3:PutObjectVersionTagging",
@@ -180,6 +179,15 @@ impl BucketGrant {
             statements.push(
                 json!({"Sid": sid, "Effect": "Allow", "Action": actions, "Resource": objects}),
             );
+        }
+        if has(BucketRight::Replicate) {
+            statements.push(json!({
+                "Sid": "Hold",
+                "Effect": "Allow",
+                "Action": "s3:PutObjectLegalHold",
+                "Resource": objects,
+                "Condition": {"StringEquals": {"s3:object-lock-legal-hold": "ON"}},
+            }));
         }
         json!({"Version": "2012-10-17", "Statement": statements}).to_string()
     }
@@ -229,9 +237,11 @@ mod tests {
 
     #[test]
     fn a_grant_is_recognised_by_its_policy_unless_that_was_edited() {
-        use BucketRight::{Delete, List, Read, Write};
+        use BucketRight::{Delete, List, Read, Replicate, Write};
 
-        for allow in [vec![List], vec![Read], vec![Write], vec![List, Write, Delete]] {
+        for allow in
+            [vec![List], vec![Read], vec![Write], vec![List, Write, Delete], vec![Replicate]]
+        {
             for prefix in ["", "a/", "*${*}?$"] {
                 let grant = BucketGrant { allow: allow.clone(), ..grant(prefix) };
                 let (name, policy) = (grant.policy_name(), grant.policy());

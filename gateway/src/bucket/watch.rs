@@ -1,8 +1,9 @@
 //! WatchChanges (`GET /BUCKET?changes`), which S3 does not have. It answers with the next changes
 //! of a bucket as JSON, and waits a moment if there are none.
 //!
-//! Invariant: a watcher learns only what a listing of the same prefix would tell. So it must be
-//! allowed to list, and the answer does not say who made a change.
+//! Invariant: a watcher learns only what listings of the same prefix in the last day would have
+//! told, and how often other keys change. So it must be allowed to list, and the answer does not say
+//! who made a change.
 //!
 //! Not here: how long changes are kept (meta).
 

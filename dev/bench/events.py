@@ -6,8 +6,8 @@
 
 The server's CPU per PUT of 4 KiB is measured in turn for a bucket without a target, for one whose
 target is down so that only the journal is written, and for one whose events reach a webhook. Then
-PUTs are sent at a fixed rate. A PUT counts from the time at which it was due, so a stall of the server
-counts for all that it delays.
+PUTs are sent at a fixed rate. A PUT counts from the time at which it was due, so a stall of the
+server counts for all that it delays.
 
 Needs what compare.py needs, except nginx.
 """

@@ -2,6 +2,7 @@
 
 import datetime
 import re
+import subprocess
 import time
 
 import pytest
@@ -386,6 +387,27 @@ def test_a_forged_origin_does_not_change_the_order(first, second, s3, remote, ve
         put(s3, bucket, "k", body)
         target.wait_until_idle()
         assert body_of(remote, bucket, "k") == body
+
+
+def test_replication_is_provisioned(first, second, s3, remote, tmp_path):
+    name = versioned_bucket(second)
+    (tmp_path / "secret").write_text(servers.ROOT_SECRET_KEY)
+    (tmp_path / "store.toml").write_text(f"""
+        [targets.{name}]
+        url = "{second.endpoint}/{name}"
+        user = "{servers.ROOT_ACCESS_KEY}"
+        secret_file = "secret"
+        buckets = ["{name}"]
+
+        [buckets.{name}]
+        versioning = true
+        replication.Rule = {{ Status = "Enabled", Destination.Bucket = "arn:aws:s3:::{name}" }}
+    """)
+    words = [servers.binary(), "provision", "apply", "store.toml", *first.served_by()]
+    first_time, again = (subprocess.check_output(words, cwd=tmp_path, timeout=60) for _ in "12")
+    assert name.encode() in first_time and again == b"Nothing to do.\n"
+    put(s3, name, "k", b"")
+    wait_until("the copy", lambda: keys_of(remote, name) == ["k"])
 
 
 def test_the_bandwidth_is_limited(first, second, s3, remote, versioned):

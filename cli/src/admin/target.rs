@@ -28,8 +28,7 @@ Examples:
   ferrozone admin target set jobs nats://nats:4222/s3.events
   ferrozone admin target set jobs redis://redis:6379/events --secret-env REDIS_PASSWORD
   ferrozone admin target set jobs kafka://kafka:9092/events --account '*'
-  ferrozone admin target set site2 https://s3.example.com/backup --user KEY --secret-file secret \\
-      --bucket s3://files
+  ferrozone admin target set b https://b/files --user KEY --secret-file secret --bucket s3://files
 
 An http or https URL is a webhook, or with --user the bucket of an S3 server. The schemes with TLS
 are https, tls (NATS), rediss and kafkas. A new webhook without a secret gets one, which is printed

@@ -26,8 +26,8 @@ pytestmark = pytest.mark.slow
 SOURCES = pathlib.Path(__file__).resolve().parents[2]
 NOT_BUILT = (501, "NotImplemented")
 # Rows of the gateway's table that boto3 does not send as S3's operations. A preflight request needs
-# no permission, and the other two have their own tests below.
-NOT_IN_MODEL = {"IdentityServices", "PostObject", "PreflightRequest"}
+# no permission, a watch is in test_events.py, and the other two have their own tests below.
+NOT_IN_MODEL = {"IdentityServices", "PostObject", "PreflightRequest", "WatchChanges"}
 
 
 @pytest.fixture(scope="module")
@@ -120,6 +120,7 @@ def s3_requests(root):
     part = root.s3.upload_part(**where, UploadId=upload, PartNumber=1, Body=b"part")
     rules = {"Rules": [{"Status": "Enabled", "Prefix": "old/", "Expiration": {"Days": 9}}]}
     encryption = {"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "AES256"}}
+    paused = {"Status": "Disabled", "Prefix": "", "Destination": {"Bucket": "arn:aws:s3:::site2"}}
     policy = deny("s3:GetObject", s3_arn(f"{bucket}/hidden"), Principal="*")
     examples = {
         **where,
@@ -142,6 +143,7 @@ def s3_requests(root):
         "PutBucketAcl": {"ACL": "private"},
         "PutBucketLifecycle": {"LifecycleConfiguration": rules},
         "PutBucketLifecycleConfiguration": {"LifecycleConfiguration": rules},
+        "PutBucketReplication": {"ReplicationConfiguration": {"Role": "", "Rules": [paused]}},
         "PutObjectAcl": {"ACL": "private"},
         "PutObjectLegalHold": {"LegalHold": {"Status": "ON"}},
         "PutObjectLockConfiguration": {"ObjectLockConfiguration": {"ObjectLockEnabled": "Enabled"}},
@@ -354,6 +356,7 @@ def admin_requests(root):
         "SetDefaultReplication": {"bucket": bucket, "replication": "One"},
         "SetFailureDomain": {"domain": "rack"},
         "SetCoding": {"choice": "auto"},
+        "ChangeTarget": {"name": fresh_name(), "action": "retry"},
         "SetTarget": {"name": fresh_name(), "settings": {"kind": "nats", "url": "nats://host/s"}},
     }
 

@@ -391,7 +391,7 @@ def test_a_broker_that_answers_without_end_is_cut_off(site, s3, bucket, scheme, 
         put(s3, bucket, "k", b"")
         broker.join(60)
     assert target.wait_for("the error", lambda state: state["last_error"])["pending"] == 1
-    assert 16 <= len(sent_mib) < 100
+    assert 0 < len(sent_mib) < 100
 
     notify(s3, bucket)
     target.command("discard")

@@ -24,8 +24,6 @@ pytest_plugins = ["harness.browser"]
 NEED_ONE_DISK = {
     # The other disks have copies of the key that it takes away.
     "test_another_cluster_key_loses_nothing",
-    # With several disks, a transfer of the leadership may answer that its outcome is unknown.
-    "test_every_route_of_the_admin_api",
 }
 
 

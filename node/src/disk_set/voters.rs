@@ -35,6 +35,21 @@ use super::CLOSE_TIMEOUT;
 use super::disk::Disk;
 use crate::config::Group;
 
+/// How long a replica that has handed over its leadership gets to say so. It waits until it hears of
+/// the new leader, and its disk may hang meanwhile.
+const TRANSFER_REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How a call depends on the leader.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CallKind {
+    /// Only the leader answers it.
+    Leader,
+    /// Any replica answers it.
+    AnyReplica,
+    /// It changes the leader, and the old one answers afterwards.
+    Transfer,
+}
+
 /// An open replica of either group.
 #[derive(Clone)]
 pub(super) enum Service {
@@ -233,13 +248,14 @@ impl Voters {
     /// Runs a call in a replica's bulkhead, for as long as the leader stays the same.
     async fn call<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
         &self,
-        any_will_do: bool,
+        kind: CallKind,
         call: impl FnOnce(Service) -> F,
     ) -> Result<T, Failure> {
         let name = self.group.name();
         let mut leader = self.leader.subscribe();
         // In a cluster, a follower tells the caller which node leads.
-        let Some((replica, service)) = self.choose(any_will_do || self.peers.is_some()) else {
+        let or_any = kind == CallKind::AnyReplica || self.peers.is_some();
+        let Some((replica, service)) = self.choose(or_any) else {
             let message = match self.peers {
                 Some(_) => format!("no replica of {name} runs on this node"),
                 None => format!("{name} has no leader: most of its disks must work"),
@@ -247,10 +263,16 @@ impl Voters {
             return Err(Failure::new(Status::Retry, message));
         };
 
+        let given_up = async {
+            let _ = leader.changed().await;
+            if kind == CallKind::Transfer {
+                tokio::time::sleep(TRANSFER_REPLY_TIMEOUT).await;
+            }
+        };
         let outcome = tokio::select! {
             biased;
             outcome = replica.bulkhead.run(call(service)) => outcome,
-            _ = leader.changed() => None,
+            () = given_up => None,
         };
         outcome
             .ok_or_else(|| Failure::new(Status::Unknown, format!("{name} has changed its leader")))
@@ -265,12 +287,16 @@ impl Voters {
 #[async_trait]
 impl OmService for Voters {
     async fn handle(&self, request: OmRequest) -> Result<OmReply, CallError> {
-        let any_will_do = matches!(request, OmRequest::GetGroup(_));
+        let kind = match request {
+            OmRequest::GetGroup(_) => CallKind::AnyReplica,
+            OmRequest::TransferLeadership(_) => CallKind::Transfer,
+            _ => CallKind::Leader,
+        };
         let call = async move |service| match service {
             Service::Om(om) => om.handle(request).await,
             Service::Scm(_) => unreachable!("calls of OM go to its own voters"),
         };
-        self.call(any_will_do, call).await?
+        self.call(kind, call).await?
     }
 }
 
@@ -282,12 +308,16 @@ impl ScmService for Voters {
             let _ = self.grants_leases.subscribe().wait_for(|grants| *grants).await;
         }
 
-        let any_will_do = matches!(request, ScmRequest::GetGroup(_));
+        let kind = match request {
+            ScmRequest::GetGroup(_) => CallKind::AnyReplica,
+            ScmRequest::TransferLeadership(_) => CallKind::Transfer,
+            _ => CallKind::Leader,
+        };
         let call = async move |service| match service {
             Service::Scm(scm) => scm.handle(request).await,
             Service::Om(_) => unreachable!("calls of SCM go to its own voters"),
         };
-        self.call(any_will_do, call).await?
+        self.call(kind, call).await?
     }
 }
 

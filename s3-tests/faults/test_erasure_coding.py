@@ -1,6 +1,8 @@
 """Erasure-coded data takes half the space of replicas, and survives the loss of any two disks."""
 
+import collections
 import concurrent.futures
+import contextlib
 import ctypes
 import ctypes.util
 import http.client
@@ -476,31 +478,74 @@ def test_a_gibibyte_takes_one_and_a_half(make_disk_server):
     print(f"1 GiB takes {whole:.3f} GiB, and half of it {stored_bytes(server) / GIB:.3f} GiB")
 
 
-@pytest.mark.slow
-@pytest.mark.timeout(1800)
-@pytest.mark.parametrize("size", [MIB - 1, 8 * MIB])
-def test_six_disks_of_a_gibibyte_take_three(tmp_path, size):
-    with mounted_disks(tmp_path / "disks", 6, 1000, "1G") as disks:
-        config = {"metadata_dirs": [str(tmp_path / f"meta{number}") for number in range(3)]}
-        server = DiskServer(tmp_path / "server", disks, config)
+@contextlib.contextmanager
+def server_on_small_disks(directory, count):
+    """Yields a server with a bucket on disks of 1 GiB. Its metadata lies elsewhere."""
+    with mounted_disks(directory / "disks", count, 1000, "1G") as disks:
+        config = {"metadata_dirs": [str(directory / f"meta{number}") for number in range(3)]}
+        server = DiskServer(directory / "server", disks, config)
         try:
-            s3, body, retries = client_of(server.start()), noise(size, 1), []
-            s3.create_bucket(Bucket="box")
-
-            def is_stored(key):
-                try:
-                    return s3.put_object(Bucket="box", Key=key, Body=io.BytesIO(body))
-                except CLIENT_ERRORS as error:
-                    retries.append(error)
-
-            keys = [str(number) for number in range(-(-3 * GIB // size))]
-            store = lambda key: wait_until(f"room for {key}", lambda: is_stored(key), 120, 1)
-            with concurrent.futures.ThreadPoolExecutor(4) as pool:
-                list(pool.map(store, keys))
-            check(server, dict.fromkeys(keys[::7], body))
-            print(f"3 GiB in objects of {size} bytes, {len(retries)} retries")
+            client_of(server.start()).create_bucket(Bucket="box")
+            yield server
         finally:
             server.end()
+
+
+def refusal_of(s3, number, body):
+    """Uploads a body. Returns the error's code if the server has no room for it now."""
+    try:
+        s3.put_object(Bucket="box", Key=str(number), Body=io.BytesIO(body))
+    except CLIENT_ERRORS as error:
+        # The server may close the connection before it has read the body.
+        response = getattr(error, "response", None)
+        return response["Error"]["Code"] if response else type(error).__name__
+
+
+def fill(server, body, total_bytes, stored=0):
+    """Lets four clients that retry add to the `stored` objects, and reads some of all."""
+    s3, count, retries = client_of(server), -(-total_bytes // len(body)), []
+
+    def is_stored(number):
+        if code := refusal_of(s3, number, body):
+            retries.append(code)
+        return not code
+
+    store = lambda number: wait_until(f"room for {number}", lambda: is_stored(number), 120, 1)
+    with concurrent.futures.ThreadPoolExecutor(4) as pool:
+        list(pool.map(store, range(stored, count)))
+    check(server, {str(number): body for number in range(0, count, 7)})
+    assert set(retries) <= {"SlowDown", "ServiceUnavailable", "ConnectionClosedError"}
+    print(f"{count} objects of {len(body)} bytes, retries: {dict(collections.Counter(retries))}")
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(1800)
+@pytest.mark.parametrize("size", [900_000, MIB - 1, 8 * MIB])
+def test_six_disks_of_a_gibibyte_take_three(tmp_path, size):
+    with server_on_small_disks(tmp_path, 6) as server:
+        fill(server, noise(size, 1), 3 * GIB)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(1800)
+@pytest.mark.parametrize("disks, total_mib", [(4, 1400), (6, 2200)])
+def test_disks_that_replicas_have_filled_are_coded(tmp_path, disks, total_mib):
+    with server_on_small_disks(tmp_path, disks) as server:
+        s3, body = client_of(server), noise(MIB - 1, 1)
+        admin(server, "coding", "set", "off")
+        stored = 0
+
+        def is_filled():
+            nonlocal stored
+            while not refusal_of(s3, stored, body):
+                stored += 1
+            # A 16th is the reserve. One disk may keep more, because an object needs two.
+            usages = map(shutil.disk_usage, server.disks)
+            return sum(it.free > it.total // 16 + 4 * MIB for it in usages) <= 1
+
+        wait_until("full disks", is_filled, 600, 1)
+        admin(server, "coding", "set", "auto")
+        fill(server, body, total_mib * MIB, stored)
 
 
 @pytest.mark.slow

@@ -83,3 +83,13 @@ pub const COPY_SHARED_BLOCKS_MAX: usize = 200;
 pub const RPC_BYTES_MAX: usize = 4 << 20;
 /// How long a session may be silent before OM ends it, in milliseconds.
 pub const SESSION_SILENCE_MS: u64 = 10 * 60 * 1000;
+
+/// A container is closed at one part in this many of its smallest disk. A disk then holds enough
+/// containers that many others can share its repair, and that it can be balanced in small steps.
+pub const CONTAINERS_PER_DISK_MIN: u64 = 32;
+
+/// Returns how many stored bytes fill a container on a disk of `disk_bytes`. That is at least
+/// 32 MiB, so that a tiny disk does not close one after every few objects.
+pub fn container_share_bytes(disk_bytes: u64) -> u64 {
+    (disk_bytes / CONTAINERS_PER_DISK_MIN).max(32 << 20)
+}

@@ -29,7 +29,7 @@ pub struct DatanodeConfig {
     /// Number of bytes left free on each disk. They are for the index, so that deletion works on a
     /// full disk. At most 1/16 of a small disk.
     pub reserve_bytes: u64,
-    /// Whether the reserve also has room for a shard, because erasure coding needs space before it
+    /// Whether the reserve also has room for shards, because erasure coding needs space before it
     /// frees any. Off, because a single disk is never coded.
     pub keeps_room_for_shard: bool,
     /// Size of each disk's ballast in bytes. 16 MiB is enough for hundreds of deletion

@@ -31,6 +31,7 @@ use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
+use wire::block::Replication;
 use wire::ids::{BlockId, ContainerId, Generation, LocalId};
 use wire::scm::{RepairReport, ReplicaCondition, ReplicaReport, UNREADABLE_BLOCKS_MAX};
 
@@ -537,13 +538,16 @@ impl Container {
     }
 
     /// Refuses a block that does not fit and marks the container as full. The first block always
-    /// fits; otherwise a container smaller than one block would refuse forever.
+    /// fits; otherwise a container smaller than one block would refuse forever. No block fits once
+    /// replicas have reached [`Disk::convertible_bytes_max`].
     fn check_fit(&self, state: &mut ContainerInner, size: u64) -> Result<(), BlockError> {
         if let Some(why) = state.refusal() {
             return Err(BlockError::Refused(self.id(), why));
         }
         let is_empty = state.next_offset == self.layout.first_extent();
-        if !is_empty && state.next_offset + size > self.disk.container_bytes_max() {
+        let is_too_long = !is_empty && state.next_offset + size > self.disk.container_bytes_max();
+        let is_convertible = self.header.replication == Replication::Three;
+        if is_too_long || (is_convertible && state.used_bytes >= self.disk.convertible_bytes_max) {
             state.is_full = true;
             self.disk.changed(self.id());
             return Err(BlockError::Refused(self.id(), "it is full"));

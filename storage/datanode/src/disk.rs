@@ -29,6 +29,7 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use wire::clock::UnixMs;
 use wire::ids::{ContainerId, Generation};
+use wire::limits::{CONTAINERS_PER_DISK_MIN, container_share_bytes};
 
 use crate::config::DatanodeConfig;
 use crate::container::Container;
@@ -57,9 +58,6 @@ const INDEX_FREE_BYTES_MIN: u64 = 1 << 20;
 /// Maximum number of bytes to zero-fill ahead: enough for seconds of small blocks, few enough to be
 /// written at once.
 const PREPARE_AHEAD_BYTES: u64 = 16 << 20;
-/// Without hole punching, an open replica is closed at one part in this many of its disk. Half of
-/// that fits into the part of the reserve that a rewrite may use.
-pub(crate) const CLOSE_SHARE: u64 = 32;
 /// Length of the queue of wake-ups for the index loop. One waiting wake-up has the same effect as
 /// many.
 const INDEXER_QUEUE: usize = 1;
@@ -86,6 +84,10 @@ pub(crate) struct Disk {
     pub(crate) scrub: ScrubLedger,
     /// Whether the file system can punch holes. If it cannot, replicas are rewritten (`rewrite`).
     pub(crate) can_punch: bool,
+    /// The stored bytes from which a container of three replicas begins no further block. The
+    /// reserve is made for shards of such containers. SCM closes them only a heartbeat later, which
+    /// is too late on a small, fast disk.
+    pub(crate) convertible_bytes_max: u64,
     config: DatanodeConfig,
     growth_step: u64,
     reserve: u64,
@@ -151,16 +153,20 @@ impl Disk {
         let inboxes = DiskInboxes { indexer: indexer_inbox, preparer: preparer_inbox };
 
         // Half of this must hold what is left of a half-empty container on a full disk.
-        let largest = config.container_bytes_max.min(space.capacity / CLOSE_SHARE);
+        let largest = config.container_bytes_max.min(space.capacity / CONTAINERS_PER_DISK_MIN);
         let rewrite_reserve = if io.can_punch() { 0 } else { largest + largest / 4 };
 
-        // It must also hold shards, each of which is at most half as large as its container.
-        let shard_reserve = if config.keeps_room_for_shard { largest + largest / 4 } else { 0 };
+        // It must also hold shards (see `has_space_for_conversion`).
+        let (shard_reserve, convertible_bytes_max) = match config.keeps_room_for_shard {
+            true => (largest + largest / 4, container_share_bytes(space.capacity)),
+            false => (0, u64::MAX),
+        };
         let page = crate::extent::PAGE_BYTES;
         let step = config.growth_step.min(space.capacity / 256).max(page).next_multiple_of(page);
         Arc::new(Self {
             scrub: ScrubLedger::default(),
             can_punch: io.can_punch(),
+            convertible_bytes_max,
             io,
             index,
             files,
@@ -342,10 +348,11 @@ impl Disk {
         Ok(self.space()?.available >= bytes + (self.reserve / 2).max(2 * INDEX_FREE_BYTES_MIN))
     }
 
-    /// Like [`Self::has_space_for_repair`], with a quarter of the reserve. A conversion frees space
-    /// on some disks only, so the others must hold several shards until it is their turn.
+    /// Like [`Self::has_space_for_repair`], with an eighth of the reserve. A conversion frees space
+    /// on some disks only, so the others must hold several shards until it is their turn. With
+    /// two parity shards, these add up to at most one container.
     pub(crate) fn has_space_for_conversion(&self, bytes: u64) -> Result<bool, BlockError> {
-        Ok(self.space()?.available >= bytes + (self.reserve / 4).max(2 * INDEX_FREE_BYTES_MIN))
+        Ok(self.space()?.available >= bytes + (self.reserve / 8).max(2 * INDEX_FREE_BYTES_MIN))
     }
 
     /// Returns how many bytes may be used in order to free space. That includes half of the

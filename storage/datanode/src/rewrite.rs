@@ -31,11 +31,11 @@ use platform::task;
 use platform::worker::{Progress, Spec, Worker};
 use wire::chunk::chunk_count;
 use wire::ids::LocalId;
+use wire::limits::CONTAINERS_PER_DISK_MIN;
 use wire::scrub::REWRITE_WORKER;
 use wire::status::{Failure, Status};
 
 use crate::container::{Container, ContainerInner, file_name};
-use crate::disk::CLOSE_SHARE;
 use crate::error::BlockError;
 use crate::extent::{ExtentHeader, ExtentTrailer, PAGE_BYTES, encode_crcs, encode_seal};
 use crate::extent_check::ExtentCheck;
@@ -137,7 +137,8 @@ fn survey(node: &DatanodeInner) -> Option<Arc<Container>> {
 
         for container in node.containers_on(disk) {
             let mut state = container.state.lock();
-            let is_to_close = state.next_offset >= space.capacity / CLOSE_SHARE
+            // Half of this size fits into the part of the reserve that a rewrite may use.
+            let is_to_close = state.next_offset >= space.capacity / CONTAINERS_PER_DISK_MIN
                 || is_mostly_dead(&state, CLOSE_BYTES_MIN);
             if is_to_close && !state.is_sealed && !std::mem::replace(&mut state.is_full, true) {
                 disk.changed(container.id());

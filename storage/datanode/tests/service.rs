@@ -11,7 +11,7 @@ use client::service::DatanodeService;
 use harness::{TestDatanode, pattern, simulated};
 use metrics::{Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit};
 use parking_lot::Mutex;
-use wire::block::{BlockOperation, BlockToken};
+use wire::block::{BlockOperation, BlockToken, Replication};
 use wire::chunk::ChunkRun;
 use wire::ids::{ContainerId, LocalId};
 use wire::scm::{CheckBlocks, DatanodeAction};
@@ -370,6 +370,27 @@ async fn a_full_container_refuses_and_says_so() {
     assert_eq!(written, 10);
     assert!(node.datanode.report().1[0].written_bytes >= 1 << 20);
     node.write(2, 0, &[7; 2_000_000]).await.expect("the first block of a container always fits");
+}
+
+#[tokio::test]
+async fn replicas_that_may_be_coded_are_full_at_their_share_of_the_disk() {
+    let node = TestDatanode::with(|config| config.keeps_room_for_shard = true).await;
+    let run = ChunkRun::new(Bytes::from(vec![7; 1 << 20]));
+    let write = async |container, local, replication| {
+        let mut request = node.write_request(container, local, 1 << 20);
+        request.token.claim.replication = replication;
+        request.token = BlockToken::sign(request.token.claim, &harness::key());
+        let body = Box::pin(futures_util::stream::iter([Ok(run.clone())]));
+        node.datanode.write_block(request, body).await
+    };
+
+    // The disk has 1 GiB.
+    for local in 0..32 {
+        write(1, local, Replication::Three).await.unwrap();
+        write(2, local, Replication::One).await.unwrap();
+    }
+    assert_eq!(write(1, 32, Replication::Three).await.unwrap_err().status, Status::Refused);
+    write(2, 32, Replication::One).await.expect("a single replica is never coded");
 }
 
 #[tokio::test]

@@ -173,6 +173,27 @@ impl<R: Rows> ClusterView<'_, R> {
             && self.is_space_short()
     }
 
+    /// Whether an open container of replicas is worth coding, and takes more of a disk than that disk
+    /// has left. It might never fill, and only closed containers are converted. So containers get
+    /// small only when little space is left, where a fixed limit would close every new one.
+    pub(crate) fn must_close_for_coding(&self, id: ContainerId, row: &ContainerRow) -> bool {
+        if row.replication != Replication::Three {
+            return false;
+        }
+        let contents = self.contents(id, row);
+        let mut free = row.valid().filter_map(|replica| self.available_bytes(replica));
+        free.any(|bytes| bytes < contents.bytes)
+            && self.code().is_some_and(|code| {
+                let writable = self.candidates().into_iter().map(|candidate| candidate.id);
+                saves_a_fifth(code, contents) && self.lacks_for(code, writable).is_none()
+            })
+    }
+
+    /// Returns the free space of a replica's datanode, if that is known.
+    fn available_bytes(&self, replica: &ReplicaRow) -> Option<u64> {
+        self.fleet.node(replica.datanode)?.available_bytes()
+    }
+
     /// Returns what is missing if these datanodes cannot hold a code.
     fn lacks_for(
         &self,
@@ -211,7 +232,10 @@ impl<R: Rows> ClusterView<'_, R> {
         let Some(plan) = self.coding_plan().filter(|_| !due.is_empty()) else {
             return Ok(commands);
         };
+
+        // Count the copies of each datanode, and the bytes that it is about to free.
         let mut busy: BTreeMap<DatanodeId, usize> = BTreeMap::new();
+        let mut freeing: BTreeMap<DatanodeId, u64> = BTreeMap::new();
         for id in tended_containers(self.rows)? {
             let Some(row) = container(self.rows, id)? else { continue };
             for copy in row.replicas.iter().filter(|replica| replica.state == ReplicaState::Copying)
@@ -221,17 +245,24 @@ impl<R: Rows> ClusterView<'_, R> {
                 }
                 *busy.entry(copy.datanode).or_default() += 1;
             }
+            for old in row.replicas.iter().filter(|it| it.state == ReplicaState::Deleting) {
+                let bytes = self.stored(id, old).map_or(0, |report| report.used_bytes);
+                *freeing.entry(old.datanode).or_default() += bytes;
+            }
         }
 
-        // Containers on the fullest disks come first. The look begins at a random one, so that those
-        // which cannot be converted do not hold up the others.
+        // Containers on the fullest disks come first, because any other conversion uses up more of
+        // their reserve. The search starts at a random one, so that those which cannot be
+        // converted do not hold up the others.
         let first = seed as usize % due.len();
         let mut found = Vec::new();
         for id in due.iter().cycle().skip(first).take(due.len().min(VISITS_MAX)).copied() {
             let row = container(self.rows, id)?.filter(|row| plan.is_due(self, id, row));
             found.extend(row.filter(|row| self.can_convert(id, row)).map(|row| (id, row)));
         }
-        let free = |replica: &ReplicaRow| self.fleet.node(replica.datanode)?.available_bytes();
+        let free = |replica: &ReplicaRow| {
+            Some(self.available_bytes(replica)? + freeing.get(&replica.datanode).unwrap_or(&0))
+        };
         found.sort_by_cached_key(|(_, row)| {
             let free = row.valid().filter_map(free);
             (free.clone().min(), free.sum::<u64>())

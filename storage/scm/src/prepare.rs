@@ -16,7 +16,7 @@ use wire::block::Replication;
 use wire::clock::UnixMs;
 use wire::domain::FailureDomain;
 use wire::ids::{ContainerId, DatanodeId, LeaseId, LocalId};
-use wire::limits::LEASE_IDS;
+use wire::limits::{LEASE_IDS, container_share_bytes};
 use wire::scm::{ContainerState, GrantLease, LogDeletions};
 
 use crate::command::{self, Command, DeletionPart};
@@ -58,11 +58,6 @@ const REGISTRATION_MS: u64 = 1_500;
 /// Maximum number of open containers of one kind that load can call for. Every heartbeat visits
 /// them.
 const SPREAD_CONTAINERS_MAX: usize = 256;
-/// A container is closed at one part in this many of its smallest disk. A disk then holds enough
-/// containers that many others can share its repair, and that it can be balanced in small steps.
-const DISK_SHARE: u64 = 32;
-/// A small disk closes no container below this many bytes. One second of writes may bring as much.
-const CONTAINER_BYTES_MIN: u64 = 64 << 20;
 
 /// The leader's view of the cluster at one moment.
 pub(crate) struct ClusterView<'a, R: Rows> {
@@ -458,6 +453,7 @@ impl<R: Rows> ClusterView<'_, R> {
             || row.replication.code().is_some_and(|code| is_narrow || self.code() != Some(code))
             || self.is_misplaced_for_writes(id, row)
             || self.has_full_member(row)
+            || self.must_close_for_coding(id, row)
             || !row.can_grant(LEASE_IDS)
             || row.valid().any(|replica| {
                 let is_dead = self.fleet.liveness(self.config, replica.datanode, self.now_ns)
@@ -475,8 +471,7 @@ impl<R: Rows> ClusterView<'_, R> {
                             || !report.unreadable.is_empty()
                             || (row.is_coded() && report.shard != row.shard_of(id, replica));
                         let capacity = node.and_then(|node| node.disk_bytes(report));
-                        let share =
-                            (capacity.unwrap_or(u64::MAX) / DISK_SHARE).max(CONTAINER_BYTES_MIN);
+                        let share = container_share_bytes(capacity.unwrap_or(u64::MAX));
                         // The share counts only stored bytes, because clients can declare any length.
                         let is_full = report.written_bytes >= full_at || report.used_bytes >= share;
                         report.is_sealed || is_damaged || is_full

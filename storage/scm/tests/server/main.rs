@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed expectation ends the test")]
 
 mod balancer;
+mod coding;
 mod domains;
 mod harness;
 mod leases;

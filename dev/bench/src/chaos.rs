@@ -3,6 +3,7 @@
 //! ```text
 //!   load: clients of two gateways --> history --> checker (the same as the simulator's)
 //!         a bucket without versions, and one with them (`versions`)
+//!         with several disks, objects that live long enough to be converted (`cold`)
 //!   lifecycle rules, which remove only what they name (`lifecycle`)
 //!   faults, one per round: kill, stop, drop packets one way, fill a disk, fail an fsync, kill all
 //!         at once
@@ -17,6 +18,7 @@
 //! Not here: the processes (`harness`), the rules (`checker`), the faults of one server with several
 //! disks (`disks`).
 
+mod cold;
 mod disks;
 mod lifecycle;
 mod versions;
@@ -141,7 +143,8 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
                 workspace, &runtime, &binary, &directory, count, limit,
             )?;
             println!("one server with {count} disks");
-            run_rounds(server, &load, &runtime, arguments)?
+            let (passed, failed) = run_rounds(server, &load, &runtime, arguments)?;
+            (passed, failed + u64::from(!disks::report_coding(&directory, arguments.faults)?))
         }
         None => {
             let (cluster, load) = ClusterTarget::start(&runtime, binary, &directory, arguments)?;
@@ -632,6 +635,11 @@ impl ChaosLoad {
         Ok(Self { shared, clients: Mutex::new(clients) })
     }
 
+    /// Starts one more client, whose objects live long.
+    fn add_cold_client(&self, runtime: &Runtime) {
+        lock(&self.clients).push(runtime.spawn(cold::client(self.shared.clone())));
+    }
+
     fn avoid(&self, name: &str, role: Role) {
         if role == Role::Gateway {
             *lock(&self.shared.avoided) = Some(name.to_owned());
@@ -673,7 +681,7 @@ impl ChaosLoad {
             }
             // No fault is active now, so none of these may fail.
             self.shared.round.store(u64::MAX, Ordering::Release);
-            for key in 0..KEYS {
+            for key in (0..KEYS).chain(cold::KEYS) {
                 perform(&self.shared, key % self.shared.gateways.len(), OpRequest::Get { key })
                     .await;
             }
@@ -927,7 +935,8 @@ async fn list(shared: &LoadState, gateway: &S3Client) -> Result<OpResponse, Erro
         let request = ListRequest {
             prefix: "key-".to_owned(),
             start_after: after.map(key_name),
-            max_keys: Some(PAGE_KEYS),
+            // The cold keys come in one page.
+            max_keys: after.is_none_or(|key| key < KEYS).then_some(PAGE_KEYS),
             ..ListRequest::default()
         };
         let page = gateway.list_objects_v2(BUCKET, &request).await?;

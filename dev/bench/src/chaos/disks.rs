@@ -30,8 +30,9 @@ const STATUS_INTERVAL: Duration = Duration::from_millis(500);
 /// The name of the only gateway.
 const GATEWAY: &str = "the server";
 /// These are short, so that a disk that hangs is given up within a round, and so that repair has
-/// few deleted blocks to copy. Containers are coded as soon as they close.
-const DISK_SETTINGS: [(&str, &str); 5] = [
+/// few deleted blocks to copy. Containers fill within seconds, and are coded as soon as they close.
+const DISK_SETTINGS: [(&str, &str); 6] = [
+    ("FERROZONE_SCM__CONTAINER_SIZE", "32MiB"),
     ("FERROZONE_SCM__CODING_DELAY", "0s"),
     ("FERROZONE_SCM__STALE_AFTER", "6s"),
     ("FERROZONE_SCM__DEAD_AFTER", "8s"),
@@ -114,6 +115,7 @@ impl ServerOnDisks {
 
         let gateways = vec![(GATEWAY.to_owned(), target.server.client(CLIENTS_PER_GATEWAY + 1)?)];
         let load = ChaosLoad::begin(runtime, gateways, id_key, request_limit)?;
+        load.add_cold_client(runtime);
         Ok((target, load))
     }
 
@@ -305,6 +307,22 @@ impl Target for ServerOnDisks {
         }
         self.wait_repaired(&[])
     }
+}
+
+/// Prints how much coding the faults have met, by the server's log in the run's directory. Returns
+/// false if a long run has met too little to prove anything.
+pub(super) fn report_coding(directory: &Path, faults: u64) -> Result<bool> {
+    let log = std::fs::read(directory.join("server.log")).context("read the server's log")?;
+    let log = String::from_utf8_lossy(&log);
+    let [begun, ended, rebuilds] = ["began to code", "coded a container", "began to rebuild"]
+        .map(|event| log.matches(event).count());
+    println!("{begun} conversions begun, {ended} completed, {rebuilds} rebuilds of shards begun");
+
+    let is_enough = ended.min(rebuilds) as u64 >= faults / 10;
+    if !is_enough {
+        println!("FAILED: that is less than one for every ten faults");
+    }
+    Ok(is_enough)
 }
 
 /// Brings a disk back that has failed.

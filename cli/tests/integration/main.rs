@@ -1,0 +1,7 @@
+//! Tests of the `ferrozone` binary. They share one program, so that it is linked once.
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod cluster;
+mod one_node;
+mod support;

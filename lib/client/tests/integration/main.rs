@@ -1,0 +1,11 @@
+//! Tests of calls between nodes, and the blocks of keys. They share one program, so that it is linked once.
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod cluster;
+mod http;
+mod key_io;
+mod read_replicas;
+mod replicas;
+mod replicas_http;
+mod tls;

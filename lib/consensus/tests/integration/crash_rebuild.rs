@@ -1,0 +1,427 @@
+//! A sole voter on a simulated disk: its copy, its rebuild and its scrub, with damage and with a
+//! power cut at every operation.
+//!
+//! Each run of the group is a simulated node, so the end of its process does not end the test.
+
+
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use crate::common::{COUNTER, Registers, propose, read};
+use consensus::{Group, GroupConfig, OfflineReplica, OpenError, Rows};
+use platform::disk::{DiskIo, OpenMode};
+use platform::simulated::SimulatedDisk;
+use platform::{node, task};
+use wire::group::{ProtectionInfo, ProtectionState};
+
+const STATE: &str = "state.redb";
+const COPY: &str = "state.copy";
+const DISK_BYTES: u64 = 256 << 20;
+
+/// The number of registers that the copy of [`filled`] holds, and that the whole group holds.
+const COPIED: u64 = 100;
+const REGISTERS: u64 = 200;
+
+/// Bytes of log for each register with which the log fills old segments, but is shorter than the
+/// state.
+const PADDING: usize = 3200;
+
+fn config(disk: &SimulatedDisk) -> GroupConfig {
+    GroupConfig {
+        log_segment_bytes: 128 << 10,
+        cache_bytes: 1 << 20,
+        checkpoint_interval: Duration::from_secs(3600),
+        disk_free_min_bytes: 1 << 20,
+        reserve_bytes: 1 << 20,
+        ..GroupConfig::new("test", Arc::new(disk.clone()), uuid::Uuid::from_u128(77))
+    }
+}
+
+fn scrubbing(disk: &SimulatedDisk) -> GroupConfig {
+    GroupConfig { scrub_interval: Duration::ZERO, ..config(disk) }
+}
+
+/// Returns settings with which redb reads its pages from the file every time.
+fn uncached(disk: &SimulatedDisk) -> GroupConfig {
+    GroupConfig { cache_bytes: 0, ..config(disk) }
+}
+
+/// Opens the group, runs `work` and kills the process. Returns `None` if the process ended itself.
+async fn run<T: Send + 'static, F: Future<Output = T> + Send>(
+    disk: &SimulatedDisk,
+    config: GroupConfig,
+    work: impl FnOnce(Group<Registers>) -> F + Send + 'static,
+) -> Option<Result<T, OpenError>> {
+    let after_replay = async move |group: Group<Registers>| {
+        group.wait_leader().await.unwrap();
+        work(group).await
+    };
+    run_before_replay(disk, config, after_replay).await
+}
+
+async fn run_before_replay<T: Send + 'static, F: Future<Output = T> + Send>(
+    disk: &SimulatedDisk,
+    config: GroupConfig,
+    work: impl FnOnce(Group<Registers>) -> F + Send + 'static,
+) -> Option<Result<T, OpenError>> {
+    let process = async move {
+        let group = Group::open(config, Registers::new())?;
+        // Dropping the last handle would stop the group in order.
+        std::mem::forget(group.clone());
+        Ok(work(group).await)
+    };
+    let outcome = node::enter(Some(1), || task::spawn(process)).await;
+    let has_aborted = !platform::abort::take_aborted().is_empty();
+    node::kill(1);
+    disk.kill();
+
+    assert_eq!(outcome.is_err(), has_aborted, "only an abort may end the process");
+    outcome.ok()
+}
+
+/// Waits on the paused clock until the protection is as wanted.
+async fn until(group: &Group<Registers>, is_wanted: impl Fn(ProtectionInfo) -> bool) {
+    for _ in 0..10_000 {
+        if is_wanted(group.info().protection) {
+            return;
+        }
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    panic!("it stays {:?}", group.info().protection);
+}
+
+fn value(number: u64) -> String {
+    format!("value-{number:04}-{}", "x".repeat(100))
+}
+
+async fn set(group: &Group<Registers>, number: u64) {
+    propose(group, &format!("set r{number} {}", value(number))).await;
+}
+
+/// Returns the disk of a killed group. Its rows are in the copy, in old segments and in the live
+/// log. Its log has `padding` more bytes for each register that the copy lacks.
+async fn filled(padding: usize) -> SimulatedDisk {
+    let disk = SimulatedDisk::new(DISK_BYTES);
+    let first = GroupConfig { program: "earlier".to_owned(), ..config(&disk) };
+    let fill = async |group: Group<Registers>| {
+        for number in 0..COPIED {
+            set(&group, number).await;
+        }
+        for number in 0..24 {
+            propose(&group, &format!("set ballast{number} {}", "x".repeat(16_000))).await;
+        }
+        group.shutdown().await;
+    };
+    run(&disk, first, fill).await.unwrap().unwrap();
+    let copy = disk.contents(COPY).unwrap();
+
+    let fill = async move |group: Group<Registers>| {
+        for number in COPIED..REGISTERS {
+            propose(&group, &format!("get r0 {}", "x".repeat(padding))).await;
+            set(&group, number).await;
+        }
+    };
+    run(&disk, config(&disk), fill).await.unwrap().unwrap();
+    assert!(disk.contents(COPY).unwrap().len() > copy.len(), "an upgrade makes a new copy");
+    assert!(old_segments(&disk).len() >= 2);
+    disk
+}
+
+fn old_segments(disk: &SimulatedDisk) -> Vec<String> {
+    disk.list().unwrap().into_iter().filter(|name| name.starts_with("old.")).collect()
+}
+
+fn duplicate(disk: &SimulatedDisk) -> SimulatedDisk {
+    let other = SimulatedDisk::new(DISK_BYTES);
+    for name in disk.list().unwrap() {
+        let file = other.open(&name, OpenMode::Fresh).unwrap();
+        file.write_at(0, &[&disk.contents(&name).unwrap()]).unwrap();
+        file.sync_all().unwrap();
+    }
+    other.sync_names().unwrap();
+    other
+}
+
+/// Returns the offsets of a register's value in a file.
+fn places(disk: &SimulatedDisk, name: &str, number: u64) -> Vec<u64> {
+    let (bytes, value) = (disk.contents(name).unwrap(), format!("value-{number:04}"));
+    let found = bytes.windows(value.len()).zip(0..).filter(|(part, _)| *part == value.as_bytes());
+    let places: Vec<u64> = found.map(|(_, at)| at).collect();
+    assert!(!places.is_empty(), "{name} does not hold register {number}");
+    places
+}
+
+fn damage_row(disk: &SimulatedDisk, name: &str, number: u64) {
+    places(disk, name, number).into_iter().for_each(|at| disk.damage(name, at, b"V"));
+}
+
+fn destroy_state(disk: &SimulatedDisk) {
+    disk.damage(STATE, 0, &[0xa5; 4096]);
+}
+
+/// Checks that the group has the first `count` registers, and that each was set once. One more may
+/// have been under way.
+async fn check(disk: &SimulatedDisk, count: u64) -> ProtectionInfo {
+    let read_all = async move |group: Group<Registers>| {
+        for number in 0..count {
+            assert_eq!(read(&group, &format!("r{number}")).await, Some(value(number)));
+        }
+        let more = read(&group, &format!("r{count}")).await.is_some();
+        let counted = group.read().await.unwrap().get(COUNTER, b"r").unwrap().unwrap();
+        assert_eq!(counted, (count + u64::from(more)).to_be_bytes());
+        group.info().protection
+    };
+    run(disk, config(disk), read_all).await.expect("the process goes on").unwrap()
+}
+
+/// Cuts the power at every `step`-th operation of a start that rebuilds the state.
+async fn cut_power_in_rebuild(step: usize) {
+    let damaged = filled(PADDING).await;
+    destroy_state(&damaged);
+
+    for operations in (1..).step_by(step) {
+        let disk = duplicate(&damaged);
+        disk.crash_after(operations, operations);
+        let outcome = run(&disk, config(&disk), async |_| ()).await;
+        let is_complete = disk.cancel_crash();
+
+        assert_eq!(check(&disk, REGISTERS).await.state, ProtectionState::On, "after {operations}");
+        if is_complete {
+            outcome.unwrap().unwrap();
+            assert!(operations > 100);
+            println!("cut the power at {operations} operations of a rebuild");
+            break;
+        }
+    }
+}
+
+/// Cuts the power at every `step`-th operation of a run that makes a new copy.
+async fn cut_power_in_copy(step: usize) {
+    // The log is longer than the state, so the next run makes a copy.
+    let due = filled(25_000).await;
+    let last_copy = due.contents(COPY);
+
+    let mut copies = [0, 0];
+    for operations in (1..).step_by(step) {
+        let disk = duplicate(&due);
+        let acknowledged = Arc::new(AtomicU64::new(REGISTERS));
+        let (watched, count) = (disk.clone(), Arc::clone(&acknowledged));
+        let write = async move |group: Group<Registers>| {
+            // Commands come while the copy is made and the old log is released.
+            while group.info().protection.state != ProtectionState::On
+                || watched.list().map_or(true, |names| names.iter().any(|n| n.starts_with("old.")))
+            {
+                set(&group, count.load(Ordering::SeqCst)).await;
+                count.fetch_add(1, Ordering::SeqCst);
+                tokio::time::sleep(Duration::from_millis(300)).await;
+            }
+        };
+        disk.crash_after(operations, operations);
+        let outcome = run(&disk, config(&disk), write).await;
+        let is_complete = disk.cancel_crash();
+        copies[usize::from(disk.contents(COPY) != last_copy)] += 1;
+
+        // Whichever copy is left must be enough, without the state.
+        destroy_state(&disk);
+        let protection = check(&disk, acknowledged.load(Ordering::SeqCst)).await;
+        assert_eq!(protection.rebuilds, 1, "after {operations}");
+        if is_complete {
+            outcome.unwrap().unwrap();
+            assert!(copies[0] > 0 && copies[1] > 0, "{copies:?}");
+            println!("cut the power at {operations} operations; last and new copies: {copies:?}");
+            break;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn power_cuts_in_a_rebuild_and_in_a_copy_lose_nothing() {
+    cut_power_in_rebuild(71).await;
+    cut_power_in_copy(53).await;
+}
+
+mod slow {
+    #[tokio::test(start_paused = true)]
+    async fn a_power_cut_anywhere_in_a_rebuild_loses_nothing() {
+        super::cut_power_in_rebuild(1).await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_power_cut_anywhere_in_a_copy_leaves_the_state_protected() {
+        super::cut_power_in_copy(1).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replay_that_meets_a_damaged_row_skips_nothing() {
+    let disk = filled(PADDING).await;
+    let delete = async |group: Group<Registers>| propose(&group, "del r7").await;
+    run(&disk, config(&disk), delete).await.unwrap().unwrap();
+
+    let running = disk.clone();
+    let replay = async move |group: Group<Registers>| {
+        damage_row(&running, STATE, 7);
+        group.wait_leader().await.unwrap();
+    };
+    assert!(run_before_replay(&disk, uncached(&disk), replay).await.is_none(), "the process ends");
+
+    let look = async |group: Group<Registers>| (read(&group, "r7").await, group.info().protection);
+    let (found, protection) = run(&disk, config(&disk), look).await.unwrap().unwrap();
+    assert_eq!((found, protection.rebuilds), (None, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_command_that_meets_a_damaged_row_is_applied_after_the_rebuild() {
+    let disk = filled(PADDING).await;
+    let running = disk.clone();
+    let delete = async move |group: Group<Registers>| {
+        damage_row(&running, STATE, 7);
+        propose(&group, "del r7").await
+    };
+    assert!(run(&disk, uncached(&disk), delete).await.is_none(), "the process ends");
+
+    let look = async |group: Group<Registers>| (read(&group, "r7").await, group.info().protection);
+    let (found, protection) = run(&disk, config(&disk), look).await.unwrap().unwrap();
+    assert_eq!((found, protection.rebuilds), (None, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_normal_start_reads_neither_the_rows_of_the_copy_nor_the_old_log() {
+    let disk = filled(PADDING).await;
+    let before = check(&disk, REGISTERS).await;
+    disk.make_unreadable(COPY, 4096, 1 << 20);
+    old_segments(&disk).iter().for_each(|name| disk.make_unreadable(name, 0, 1 << 20));
+    assert_eq!(check(&disk, REGISTERS).await, before);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_scrub_finds_rot_below_the_page_cache() {
+    let healthy = filled(PADDING).await;
+    let old = old_segments(&healthy).remove(0);
+    let live = healthy.list().unwrap().into_iter().rfind(|name| name.starts_with("log.")).unwrap();
+
+    for (name, number) in [(STATE, 7), (COPY, 7), (&old, COPIED + 1), (&live, REGISTERS - 4)] {
+        let disk = duplicate(&healthy);
+        let (rotting, file, places) = (disk.clone(), name.to_owned(), places(&disk, name, number));
+        let rot = async move |group: Group<Registers>| {
+            until(&group, |protection| protection.scrubbed_ms.is_some()).await;
+            let copy = rotting.contents(COPY);
+            places.into_iter().for_each(|at| rotting.rot(&file, at, b"V"));
+            until(&group, |protection| {
+                protection.state == ProtectionState::On && rotting.contents(COPY) != copy
+            })
+            .await;
+            group.shutdown().await;
+        };
+        let outcome = run(&disk, scrubbing(&disk), rot).await;
+        assert_eq!(outcome.is_none(), name == STATE, "only a damaged state ends the process");
+
+        // A second damage finds the first one repaired.
+        if name != STATE {
+            destroy_state(&disk);
+        }
+        assert_eq!(check(&disk, REGISTERS).await.rebuilds, 1, "{name}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn short_space_gives_up_the_copy_before_any_command_is_refused() {
+    let disk = filled(PADDING).await;
+    let small = disk.clone();
+    let fill = async move |group: Group<Registers>| {
+        let used = DISK_BYTES - small.space().unwrap().available;
+        small.set_capacity(used + (1 << 20) + 4096);
+        until(&group, |protection| protection.state == ProtectionState::NoSpace).await;
+        assert!(small.contents(COPY).is_none() && old_segments(&small).is_empty());
+        set(&group, REGISTERS).await;
+
+        small.set_capacity(DISK_BYTES);
+        until(&group, |protection| protection.state == ProtectionState::On).await;
+    };
+    run(&disk, config(&disk), fill).await.unwrap().unwrap();
+
+    destroy_state(&disk);
+    check(&disk, REGISTERS + 1).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_state_that_cannot_be_rebuilt_is_kept_and_ends_no_second_process() {
+    let healthy = filled(PADDING).await;
+    let stop = async |group: Group<Registers>| group.shutdown().await;
+    run(&healthy, config(&healthy), stop).await.unwrap().unwrap();
+    let old = old_segments(&healthy).remove(0);
+    let live = healthy.list().unwrap().into_iter().rfind(|name| name.starts_with("log.")).unwrap();
+
+    for (name, number) in [(COPY, 8), (&old, COPIED + 1), (&live, REGISTERS - 4)] {
+        let disk = duplicate(&healthy);
+        let (running, file) = (disk.clone(), name.to_owned());
+        let meet = async move |group: Group<Registers>| {
+            damage_row(&running, STATE, 7);
+            damage_row(&running, &file, number);
+            read(&group, "r7").await
+        };
+        assert!(run(&disk, uncached(&disk), meet).await.is_none());
+
+        let look = async |group: Group<Registers>| {
+            assert!(group.read().await.unwrap().get(crate::common::REGISTER, b"r7").is_err());
+            assert_eq!(read(&group, "r199").await, Some(value(199)));
+            group.info().protection
+        };
+        let protection = run(&disk, config(&disk), look).await.unwrap().unwrap();
+        assert_eq!((protection.state, protection.rebuilds), (ProtectionState::Damaged, 0));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn rebuilds_that_do_not_help_end_in_a_refusal() {
+    let disk = filled(PADDING).await;
+    let mut ended = 0;
+    let refusal = loop {
+        let failing = disk.clone();
+        let rot = async move |group: Group<Registers>| {
+            places(&failing, STATE, 7).into_iter().for_each(|at| failing.rot(STATE, at, b"V"));
+            until(&group, |_| false).await;
+        };
+        let config = GroupConfig { scrub_interval: Duration::from_millis(50), ..config(&disk) };
+        match run(&disk, config, rot).await {
+            None => ended += 1,
+            Some(outcome) => break outcome.unwrap_err(),
+        }
+        assert!(ended < 10);
+    };
+    assert!(matches!(refusal, OpenError::DamagedAgain { count: 3, .. }), "{refusal}");
+    assert_eq!(check(&disk, REGISTERS).await.rebuilds, 4, "an operator's start tries again");
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_a_copy_a_replay_stops_at_a_damaged_row_until_it_is_salvaged() {
+    let disk = filled(PADDING).await;
+    let write = async |group: Group<Registers>| {
+        set(&group, REGISTERS).await;
+        propose(&group, "set r7 acknowledged").await;
+    };
+    run(&disk, config(&disk), write).await.unwrap().unwrap();
+    disk.remove(COPY).unwrap();
+    damage_row(&disk, STATE, 7);
+
+    assert!(run(&disk, config(&disk), async |_| ()).await.is_none());
+    let refusal = run(&disk, config(&disk), async |_| ()).await.unwrap().unwrap_err();
+    assert!(matches!(refusal, OpenError::ReplayBlocked { .. }), "{refusal}");
+
+    let stopped = OfflineReplica::open::<Registers>(&config(&disk)).unwrap();
+    assert_eq!(stopped.lost().readable, [b"set r7 acknowledged"]);
+    // The salvage's own command may need the row too, and must not stop the replay again.
+    stopped.salvage(b"get r7".to_vec()).unwrap();
+
+    let look = async |group: Group<Registers>| {
+        assert!(group.propose("set r7 refused".into()).await.is_err());
+        read(&group, &format!("r{REGISTERS}")).await
+    };
+    // The second run shows that a command that failed is not replayed.
+    for _ in 0..2 {
+        let found = run(&disk, config(&disk), look).await.unwrap().unwrap();
+        assert_eq!(found, Some(value(REGISTERS)));
+    }
+}

@@ -1,0 +1,7 @@
+//! Tests of the transport of Raft's packets. They share one program, so that it is linked once.
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod http;
+mod routes;
+mod support;

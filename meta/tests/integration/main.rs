@@ -1,0 +1,10 @@
+//! Tests of OM as a service. They share one program, so that it is linked once.
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod damaged_rows;
+mod format_om;
+mod restore;
+mod service;
+mod support;
+mod upgrade;

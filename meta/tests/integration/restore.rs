@@ -1,0 +1,113 @@
+//! A restored OM does not mistake what gateways remember for what it has.
+
+
+
+use std::sync::Arc;
+
+use client::service::CallError;
+use futures_util::StreamExt;
+use serde_bytes::ByteBuf;
+use crate::support::{OmFixture, bucket_ref, config, user};
+use tempfile::TempDir;
+use wire::names::BucketName;
+use wire::om::{
+    BucketRef, ConfigKind, GetBucket, GetBucketConfig, GetSigningKey, KeyOrigin, OpenSession,
+    PutBucketConfig, PutUser, Rejection, RenewSession, Secret, SigningKey,
+};
+
+const KIND: ConfigKind = ConfigKind::from_static("policy");
+
+/// What a gateway may do, and remember.
+impl OmFixture {
+    async fn bucket(&self) -> BucketRef {
+        let get =
+            GetBucket { name: BucketName::new("box").unwrap(), authority: Default::default() };
+        bucket_ref(self.call(get).await.unwrap())
+    }
+
+    async fn set_document(&mut self, document: &str) -> BucketRef {
+        let (context, bucket) = (self.context(), self.bucket().await);
+        let document = ByteBuf::from(document);
+        self.call(PutBucketConfig { context, bucket, kind: KIND, document }).await.unwrap();
+        self.bucket().await
+    }
+
+    async fn set_secret(&self, secret: &str) -> SigningKey {
+        let put = PutUser {
+            user: user("alice"),
+            access_key: "AK".into(),
+            secret: Secret(secret.into()),
+            origin: KeyOrigin::Api,
+        };
+        self.call(put).await.unwrap();
+
+        let get = GetSigningKey {
+            token: None,
+            access_key: "AK".into(),
+            day: "20260101".into(),
+            region: "us-east-1".into(),
+            service: "s3".into(),
+        };
+        self.call(get).await.unwrap()
+    }
+}
+
+#[tokio::test]
+async fn what_gateways_remember_from_after_the_backup_is_refused() {
+    let dir = TempDir::new().unwrap();
+    let mut fixture = OmFixture::open(&dir, Arc::default()).await;
+    fixture.create_bucket("box").await;
+    fixture.set_document("old").await;
+    fixture.set_secret("old").await;
+
+    let mut backup = Vec::new();
+    let mut pieces = fixture.om.backup();
+    while let Some(piece) = pieces.next().await {
+        backup.extend_from_slice(&piece.unwrap());
+    }
+    drop(pieces);
+
+    // The same backup is restored twice. Each round makes as many changes as the one before.
+    let mut known = Vec::new();
+    for round in 0..3 {
+        let secret = format!("secret {round}");
+        let bucket = fixture.set_document(&format!("document {round}")).await;
+        let signing = fixture.set_secret(&secret).await;
+        let session = fixture
+            .call(OpenSession { nonce: wire::random::array(), gateway: None })
+            .await
+            .unwrap();
+
+        for (bucket, signing, session) in &known {
+            let get_request = GetBucketConfig { bucket: BucketRef::clone(bucket), kind: KIND };
+            let refusal = fixture.call(get_request).await;
+            assert!(
+                matches!(refusal, Err(CallError::Rejected(Rejection::StaleBucket(_)))),
+                "{refusal:?}"
+            );
+
+            let SigningKey { access_version, .. } = *signing;
+            let caller =
+                BucketRef { access_key: "AK".into(), access_version, ..fixture.bucket().await };
+            let refusal = fixture.call(OmFixture::lookup(&caller, "x")).await;
+            assert!(
+                matches!(refusal, Err(CallError::Rejected(Rejection::StaleAccess { .. }))),
+                "{refusal:?}"
+            );
+
+            let refusal = fixture.call(RenewSession { session: *session, acknowledged: 0 }).await;
+            assert!(
+                matches!(refusal, Err(CallError::Rejected(Rejection::SessionEnded))),
+                "{refusal:?}"
+            );
+        }
+        known.push((bucket, signing, session));
+
+        fixture.om.shutdown().await;
+        drop(fixture);
+        std::fs::remove_dir_all(dir.path().join("om")).unwrap();
+        meta::restore(&config(&dir), &mut &backup[..]).unwrap();
+        fixture = OmFixture::open(&dir, Arc::default()).await;
+    }
+    fixture.om.shutdown().await;
+}

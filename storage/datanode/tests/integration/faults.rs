@@ -1,0 +1,778 @@
+//! Failing disks and sectors, before and after the start; what a crash leaves; answers for missing
+//! replicas.
+
+
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use client::service::{DatanodeService, Datanodes};
+use datanode::{Datanode, DatanodeConfig, OpenError};
+use futures_util::StreamExt;
+use crate::harness::{FakeScm, NEWEST, TestDatanode, pattern, simulated};
+use platform::disk::DiskIo;
+use platform::simulated::{DiskFaults, SimulatedDisk};
+use wire::chunk::ChunkRun;
+use wire::ids::{ClusterId, ContainerId, Generation, LocalId};
+use wire::scm::{DatanodeAction, ReplicaCondition, ReplicaReport, ScmRequest};
+use wire::status::Status;
+
+const NAME: &str = "0000000000000001.container";
+
+fn names(disk: &SimulatedDisk) -> Vec<String> {
+    disk.list().unwrap()
+}
+
+/// Starts a datanode with two disks. The node's own disk is the first.
+async fn two_disks() -> (TestDatanode, SimulatedDisk) {
+    let (one, two) = (SimulatedDisk::new(1 << 28), SimulatedDisk::new(1 << 28));
+    let mut node = TestDatanode::on(one, |config| config.growth_step = 256 << 10).await;
+    node.datanode.shutdown().await;
+    node.disk.kill();
+    reopen(&mut node, &[&two]).await.unwrap();
+    (node, two)
+}
+
+/// Opens the datanode on the node's disk and `others`.
+async fn reopen(node: &mut TestDatanode, others: &[&SimulatedDisk]) -> Result<(), OpenError> {
+    let mut ios: Vec<Arc<dyn DiskIo>> = vec![Arc::new(node.disk.clone())];
+    ios.extend(others.iter().map(|disk| Arc::new((*disk).clone()) as Arc<dyn DiskIo>));
+    node.datanode = Datanode::open_on(node.config.clone(), ios)?;
+    node.datanode.start(node.scm.clone(), node.datanodes.clone());
+    node.datanode.wait_registered().await;
+    Ok(())
+}
+
+fn reports_sent(node: &TestDatanode, container: u64) -> Vec<ReplicaReport> {
+    let requests = node.scm.requests.lock();
+    let reports = requests.iter().flat_map(|request| match request {
+        ScmRequest::Heartbeat(beat) => beat.replicas.clone(),
+        ScmRequest::RegisterDatanode(register) => register.replicas.clone(),
+        _ => Vec::new(),
+    });
+    reports.filter(|report| report.container == ContainerId(container)).collect()
+}
+
+async fn wait_for_report(node: &TestDatanode, container: u64, condition: ReplicaCondition) {
+    node.until(|node| {
+        reports_sent(node, container).iter().any(|report| report.condition == condition)
+    })
+    .await;
+}
+
+/// Writes containers until both disks have one. Returns the id of one on the node's disk and of one
+/// on `two`.
+async fn spread(node: &TestDatanode, two: &SimulatedDisk) -> (u64, u64) {
+    for container in 1.. {
+        node.write(container, 1, &pattern(container, 300_000)).await.unwrap();
+        let on = |disk: &SimulatedDisk| {
+            names(disk).into_iter().find(|name| name.ends_with(".container"))
+        };
+        if let (Some(first), Some(second)) = (on(&node.disk), on(two)) {
+            let id = |name: String| u64::from_str_radix(&name[..16], 16).unwrap();
+            return (id(first), id(second));
+        }
+    }
+    unreachable!("containers go to the emptier disk")
+}
+
+#[test]
+fn a_block_takes_space_as_its_bytes_arrive() {
+    const MIB: u64 = 1 << 20;
+    simulated(1, async {
+        let mut node = TestDatanode::on(SimulatedDisk::new(32 * MIB), |_| {}).await;
+        let small = node.write(1, 0, b"small").await.unwrap();
+        let free = || node.disk.space().unwrap().available;
+        let before = free();
+
+        // A block announces 20 MiB and stalls after the first.
+        let run = ChunkRun::new(Bytes::from(pattern(1, MIB as usize)));
+        let runs = |count| futures_util::stream::iter(vec![Ok(run.clone()); count]);
+        let (resume, resumed) = tokio::sync::oneshot::channel();
+        let body = runs(1).chain(futures_util::stream::once(resumed).flat_map(Result::unwrap));
+        let mut stalled =
+            node.datanode.write_block(node.write_request(1, 1, 20 * MIB), Box::pin(body));
+        assert!(tokio::time::timeout(Duration::from_secs(1), &mut stalled).await.is_err());
+        assert!(free() > before - 4 * MIB);
+
+        // Another block gets the space. The first one then finds the disk full, and leaves nothing
+        // behind.
+        let data = pattern(2, 16 * MIB as usize);
+        let long = node.write(1, 2, &data).await.unwrap();
+        resume.send(runs(19)).unwrap();
+        assert_eq!(stalled.await.unwrap_err().status, Status::DiskFull);
+        assert!(free() > before - 18 * MIB);
+
+        // A block that cannot fit is refused before its first byte.
+        let silent = Box::pin(futures_util::stream::pending());
+        let refused = node.datanode.write_block(node.write_request(1, 3, 20 * MIB), silent).await;
+        assert_eq!(refused.unwrap_err().status, Status::DiskFull);
+
+        node.restart(false).await;
+        assert_eq!(node.read(&small, 0, 5).await.unwrap(), b"small");
+        assert!(node.read(&long, 0, 16 * MIB).await.unwrap() == data);
+    });
+}
+
+#[test]
+fn an_index_that_cannot_be_read_is_not_made_again() {
+    simulated(1, async {
+        let mut node = TestDatanode::new().await;
+        let gone = node.write(1, 1, b"gone").await.unwrap();
+        node.write(2, 1, b"dropped").await.unwrap();
+        let delete =
+            DatanodeAction::DeleteBlocks { transaction: 1, blocks: vec![LocalId(1)], purged: 0 };
+        node.command(1, delete).await;
+        node.command(2, DatanodeAction::DeleteReplica).await;
+        node.until(|node| {
+            node.report_of(1).unwrap().deletion_done == 1 && node.report_of(2).is_none()
+        })
+        .await;
+
+        node.datanode.shutdown().await;
+        node.disk.kill();
+        node.disk.make_unreadable("index.redb", 0, 4096);
+        let refused = reopen(&mut node, &[]).await.unwrap_err();
+        assert!(matches!(refused, OpenError::Index { .. }), "{refused}");
+        assert!(!names(&node.disk).contains(&"index.damaged".to_owned()));
+        node.disk.kill();
+        node.disk.make_readable();
+
+        // A full disk is not damage either, and the message says what to do.
+        node.disk.set_faults(DiskFaults { has_no_space: true, ..DiskFaults::default() });
+        let refused = reopen(&mut node, &[]).await.unwrap_err();
+        assert!(matches!(refused, OpenError::Full { .. }), "{refused}");
+        assert!(!names(&node.disk).contains(&"index.damaged".to_owned()));
+        node.disk.kill();
+        node.disk.set_faults(DiskFaults::default());
+
+        node.reopen().await;
+        assert_eq!(node.report_of(1).unwrap().deletion_done, 1);
+        assert_eq!(node.read(&gone, 0, 1).await.unwrap_err().status, Status::NotFound);
+        assert_eq!(
+            node.write(2, 2, b"late").await.unwrap_err().status,
+            Status::Refused,
+            "the tombstone stands"
+        );
+    });
+}
+
+#[test]
+fn a_crash_leaves_suspects_that_are_no_damage_and_go_with_their_id() {
+    let mut seen = 0;
+    for seed in 0..12 {
+        simulated(seed, async {
+            let mut node = TestDatanode::with(|config| config.growth_step = 4 << 20).await;
+            let kept = node.write(1, 1, &pattern(1, 5000)).await.unwrap();
+
+            // The disk fails in the middle of a large block.
+            node.disk.crash_after(6, seed);
+            assert!(node.stream(1, 7, &pattern(7, 3_000_000), 3_000_000).await.is_err());
+            if node.disk.cancel_crash() {
+                node.disk.crash(seed);
+            }
+            node.datanode.shutdown().await;
+            node.reopen().await;
+
+            let report = node.report_of(1).unwrap();
+            assert!(
+                report.is_sealed && !report.is_unhealthy,
+                "nobody was promised what a crash tore"
+            );
+            assert!(node.read(&kept, 0, 5000).await.unwrap() == pattern(1, 5000));
+            let bytes = node.disk.contents(NAME).unwrap();
+            assert_eq!(bytes.len() as u64, report.written_bytes, "what no extent got is cut off");
+
+            let header_at = 8192 + 8192;
+            let has_header = bytes.len() > header_at && bytes[header_at..].starts_with(b"FzBlock1");
+            // A head, the whole block, its run and an end. The suspect is only named.
+            assert_eq!(node.fetch(1).await, Ok(4 + usize::from(has_header)));
+            if !has_header {
+                return;
+            }
+            seen += 1;
+
+            // The suspect is remembered, so its space is freed after a restart too.
+            node.restart(true).await;
+
+            let delete = DatanodeAction::DeleteBlocks {
+                transaction: 1,
+                blocks: vec![LocalId(7)],
+                purged: 0,
+            };
+            node.command(1, delete).await;
+            node.until(|node| {
+                node.disk.contents(NAME).unwrap()[header_at..].iter().all(|byte| *byte == 0)
+            })
+            .await;
+            assert!(node.fetch(1).await.is_ok());
+
+            node.restart(false).await;
+            assert!(node.read(&kept, 0, 5000).await.unwrap() == pattern(1, 5000));
+            assert!(node.fetch(1).await.is_ok());
+        });
+    }
+    assert!(seen > 0, "some crash leaves a header");
+}
+
+#[test]
+fn deletions_out_of_turn_and_without_room_change_nothing() {
+    simulated(2, async {
+        let node = TestDatanode::new().await;
+        let first = node.write(1, 1, &pattern(1, 9000)).await.unwrap();
+        let delete = |transaction| DatanodeAction::DeleteBlocks {
+            transaction,
+            blocks: vec![LocalId(1)],
+            purged: 0,
+        };
+
+        node.command(1, delete(2)).await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let before = node.report_of(1).unwrap();
+        assert_eq!((before.deletion_done, before.block_count, before.used_bytes), (0, 1, 9000));
+
+        node.disk.remove("ballast").ok();
+        let space = node.disk.space().unwrap();
+        node.disk.set_capacity(space.capacity - space.available);
+        node.command(1, delete(1)).await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert_eq!(node.report_of(1).unwrap(), before);
+        assert!(node.read(&first, 0, 9000).await.unwrap() == pattern(1, 9000));
+
+        node.disk.set_capacity(space.capacity);
+        node.command(1, delete(1)).await;
+        node.until(|node| node.report_of(1).unwrap().deletion_done == 1).await;
+        let after = node.report_of(1).unwrap();
+        assert_eq!((after.block_count, after.used_bytes), (0, 0));
+
+        node.command(1, delete(1)).await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert_eq!(node.report_of(1).unwrap(), after, "a repeat changes nothing");
+    });
+}
+
+#[test]
+fn a_disk_that_does_not_work_is_left_out_of_the_start() {
+    simulated(3, async {
+        let (mut node, two) = two_disks().await;
+        let (one_id, two_id) = spread(&node, &two).await;
+
+        node.datanode.shutdown().await;
+        node.disk.kill();
+        two.kill();
+        two.set_faults(DiskFaults { reads_fail: true, ..DiskFaults::default() });
+        let id = node.datanode.id();
+        reopen(&mut node, &[&two]).await.unwrap();
+        assert_eq!(node.datanode.id(), id);
+        assert!(node.report_of(one_id).is_some());
+        assert!(node.report_of(two_id).is_none());
+        let failed: Vec<bool> =
+            node.datanode.report().0.iter().map(|disk| disk.is_failed).collect();
+        assert_eq!(failed, [false, true]);
+
+        // The missing container may have been on the failed disk.
+        node.command(two_id, DatanodeAction::Close).await;
+        wait_for_report(&node, two_id, ReplicaCondition::Lost).await;
+        assert!(node.report_of(two_id).is_none());
+
+        // The same holds if the disk is not even configured.
+        node.datanode.shutdown().await;
+        node.disk.kill();
+        two.kill();
+        node.scm.requests.lock().clear();
+        reopen(&mut node, &[]).await.unwrap();
+        node.command(two_id, DatanodeAction::Close).await;
+        wait_for_report(&node, two_id, ReplicaCondition::Lost).await;
+
+        // Without any working disk the start is refused, and the error gives the reason.
+        node.datanode.shutdown().await;
+        node.disk.kill();
+        node.disk.set_faults(DiskFaults { reads_fail: true, ..DiskFaults::default() });
+        let refused = reopen(&mut node, &[&two]).await.unwrap_err();
+        assert!(matches!(refused, OpenError::Io { .. }), "{refused}");
+        node.disk.kill();
+        two.kill();
+
+        // An empty disk beside an unreadable one is not formatted.
+        let empty = SimulatedDisk::new(1 << 28);
+        let refused = reopen(&mut node, &[&empty]).await.unwrap_err();
+        assert!(matches!(refused, OpenError::Io { .. }), "{refused}");
+        assert!(names(&empty).is_empty());
+
+        node.disk.kill();
+        node.disk.set_faults(DiskFaults::default());
+        two.set_faults(DiskFaults::default());
+        reopen(&mut node, &[&two]).await.unwrap();
+        assert!(node.report_of(one_id).is_some() && node.report_of(two_id).is_some());
+    });
+}
+
+#[test]
+fn a_disk_whose_formatting_was_cut_off_is_not_missed_and_one_that_was_emptied_is() {
+    for step in 1..40 {
+        simulated(step, async {
+            let mut node = TestDatanode::on(SimulatedDisk::new(1 << 28), |_| {}).await;
+            node.datanode.shutdown().await;
+            node.disk.kill();
+            let two = SimulatedDisk::new(1 << 28);
+            // The machine crashes while the second disk is formatted.
+            two.crash_after(step, step);
+            let opened = reopen(&mut node, &[&two]).await;
+            if !two.cancel_crash() {
+                two.crash(step);
+            }
+            if opened.is_ok() {
+                node.datanode.shutdown().await;
+            }
+            node.disk.crash(step);
+            reopen(&mut node, &[&two]).await.unwrap();
+            node.command(9, DatanodeAction::Close).await;
+            node.until(|node| node.report_of(9).is_some_and(|report| report.is_sealed)).await;
+
+            node.datanode.shutdown().await;
+            node.disk.kill();
+            let wiped = SimulatedDisk::new(1 << 28);
+            reopen(&mut node, &[&wiped]).await.unwrap();
+            node.command(8, DatanodeAction::Close).await;
+            wait_for_report(&node, 8, ReplicaCondition::Lost).await;
+        });
+    }
+}
+
+#[test]
+fn replicas_of_a_disk_that_fails_are_reported_lost_and_others_go_on() {
+    simulated(4, async {
+        for fault in ["sync", "gone", "reads"] {
+            let (node, two) = two_disks().await;
+            let (one_id, two_id) = spread(&node, &two).await;
+            let data = pattern(one_id, 300_000);
+            let kept =
+                node.write(one_id, 1, &data).await.expect("the repeat of a write is answered");
+            let lost = node.write(two_id, 1, &pattern(two_id, 300_000)).await.unwrap();
+
+            match fault {
+                "sync" => {
+                    two.set_faults(DiskFaults { next_sync_fails: true, ..DiskFaults::default() });
+                    assert!(node.write(two_id, 2, b"never acknowledged").await.is_err());
+                }
+                "gone" => two.set_gone(true),
+                _ => {
+                    two.set_faults(DiskFaults { reads_fail: true, ..DiskFaults::default() });
+                    assert!(node.read(&lost, 0, 1).await.is_err());
+                }
+            }
+
+            wait_for_report(&node, two_id, ReplicaCondition::Lost).await;
+            let report = reports_sent(&node, two_id).pop().unwrap();
+            assert_eq!(report.generation, Generation(1));
+            assert_eq!(node.read(&kept, 0, 300_000).await.unwrap(), data, "{fault}");
+            assert!(node.read(&lost, 0, 1).await.is_err());
+            let failed: Vec<bool> =
+                node.datanode.report().0.iter().map(|disk| disk.is_failed).collect();
+            assert_eq!(failed, [false, true], "{fault}");
+            node.write(100, 1, b"elsewhere").await.unwrap();
+        }
+    });
+}
+
+#[test]
+fn an_idle_disk_that_vanishes_is_noticed() {
+    simulated(5, async {
+        // The disk was replaced between two heartbeats, so its identity has changed.
+        let node = TestDatanode::new().await;
+        node.disk.damage("identity", 30, &[1, 2, 3]);
+        tokio::time::sleep(Duration::from_secs(12)).await;
+        assert!(node.datanode.report().0[0].is_failed);
+    });
+}
+
+#[test]
+fn a_process_without_open_files_keeps_its_disks_and_replicas() {
+    simulated(10, async {
+        let mut node = TestDatanode::with(|config| config.open_files_max = 1).await;
+        let data = pattern(1, 9000);
+        let kept = node.write(1, 1, &data).await.unwrap();
+        for container in [1, 2] {
+            node.command(container, DatanodeAction::Close).await;
+            node.until(|node| node.report_of(container).is_some_and(|report| report.is_sealed))
+                .await;
+        }
+
+        // Only the last opened file of a sealed container stays open.
+        node.restart(true).await;
+        node.disk.set_faults(DiskFaults { has_no_files: true, ..DiskFaults::default() });
+        // Long enough for several probes of the disk.
+        tokio::time::sleep(Duration::from_secs(30)).await;
+        assert_eq!(node.read(&kept, 0, 9000).await.unwrap_err().status, Status::NotReady);
+        assert_eq!(node.write(3, 1, b"new").await.unwrap_err().status, Status::NotReady);
+
+        node.disk.set_faults(DiskFaults::default());
+        assert_eq!(node.read(&kept, 0, 9000).await.unwrap(), data);
+        node.write(3, 1, b"new").await.unwrap();
+        assert!(!node.datanode.report().0[0].is_failed && !node.report_of(1).unwrap().is_unhealthy);
+
+        // At the start it is not a disk's fault either, so the datanode must not start without this
+        // disk.
+        node.datanode.shutdown().await;
+        node.disk.kill();
+        node.disk.set_faults(DiskFaults { has_no_files: true, ..DiskFaults::default() });
+        let refused = reopen(&mut node, &[&SimulatedDisk::new(1 << 28)]).await.unwrap_err();
+        assert!(matches!(refused, OpenError::Io { .. }), "{refused}");
+    });
+}
+
+#[test]
+fn a_lack_of_memory_marks_no_block_as_damaged() {
+    simulated(11, async {
+        let node = TestDatanode::new().await;
+        let data = pattern(1, 300_000);
+        let kept = node.write(1, 1, &data).await.unwrap();
+        node.disk.set_faults(DiskFaults { has_no_memory: true, ..DiskFaults::default() });
+        assert_eq!(node.read(&kept, 0, 300_000).await.unwrap_err().status, Status::NotReady);
+        node.disk.set_faults(DiskFaults::default());
+        let report = node.report_of(1).unwrap();
+        assert!(!report.is_unhealthy && report.unreadable.is_empty(), "{report:?}");
+        assert_eq!(node.read(&kept, 0, 300_000).await.unwrap(), data);
+    });
+}
+
+#[test]
+fn damage_to_a_container_outlives_a_restart_and_its_damaged_blocks() {
+    simulated(12, async {
+        let mut node = TestDatanode::new().await;
+        let data = pattern(2, 9000);
+        node.write(1, 1, &pattern(1, 9000)).await.unwrap();
+        let damaged = node.write(1, 2, &data).await.unwrap();
+        let delete = |transaction| {
+            let blocks = vec![LocalId(transaction)];
+            DatanodeAction::DeleteBlocks { transaction, blocks, purged: 0 }
+        };
+
+        // The file's header is damaged, so more of the container may be.
+        node.disk.damage(NAME, 0, &[1; 64]);
+        node.restart(true).await;
+        node.command(1, delete(1)).await;
+        node.until(|node| node.report_of(1).unwrap().deletion_done == 1).await;
+        assert!(node.report_of(1).unwrap().repair.needs_replacement);
+
+        let contents = node.disk.contents(NAME).unwrap();
+        let at = contents.windows(64).position(|bytes| *bytes == data[..64]).unwrap();
+        node.disk.damage(NAME, at as u64, &[!data[0]]);
+        assert_eq!(node.read(&damaged, 0, 9000).await.unwrap_err().status, Status::Corrupt);
+        assert_eq!(node.report_of(1).unwrap().unreadable, [LocalId(2)]);
+
+        node.restart(true).await;
+        node.command(1, delete(2)).await;
+        node.until(|node| node.report_of(1).unwrap().unreadable.is_empty()).await;
+        assert!(node.report_of(1).unwrap().is_unhealthy);
+    });
+}
+
+#[test]
+fn an_unreadable_sector_costs_one_container_its_health() {
+    simulated(6, async {
+        let mut node = TestDatanode::new().await;
+        let small = node.write(1, 1, &pattern(1, 3000)).await.unwrap();
+        let large = node.write(1, 2, &pattern(2, 200_000)).await.unwrap();
+        let other = node.write(2, 1, &pattern(3, 3000)).await.unwrap();
+
+        node.disk.make_unreadable(NAME, 8192 + 4096 + 70_000, 10);
+        assert_eq!(node.read(&large, 0, 200_000).await.unwrap_err().status, Status::Corrupt);
+        assert!(node.report_of(1).unwrap().is_unhealthy);
+        assert!(!node.datanode.report().0[0].is_failed);
+        assert!(node.read(&small, 0, 3000).await.unwrap() == pattern(1, 3000));
+
+        // If recovery finds the damage, the container is sealed and its readable blocks are served.
+        for sector in [Some(8192 + 4096 + 70_000), Some(0), None] {
+            node.disk.crash(1);
+            node.datanode.shutdown().await;
+            if let Some(sector) = sector {
+                node.disk.make_unreadable(NAME, sector, 10);
+            }
+            node.reopen().await;
+            let report = node.report_of(1).unwrap();
+            assert!(
+                report.is_sealed
+                    && report.is_unhealthy
+                    && report.condition == ReplicaCondition::Whole
+            );
+            assert!(node.read(&small, 0, 3000).await.unwrap() == pattern(1, 3000));
+            assert!(node.read(&other, 0, 3000).await.unwrap() == pattern(3, 3000));
+            assert!(!node.datanode.report().0[0].is_failed);
+        }
+    });
+}
+
+#[test]
+fn a_file_that_is_gone_is_a_lost_replica_until_it_is_dropped() {
+    simulated(7, async {
+        let mut node = TestDatanode::new().await;
+        node.write(1, 1, b"bytes").await.unwrap();
+        node.datanode.shutdown().await;
+        node.disk.kill();
+        node.disk.remove(NAME).unwrap();
+        node.reopen().await;
+
+        for is_orderly in [true, false] {
+            let report = node.report_of(1).unwrap();
+            assert_eq!(
+                (report.condition, report.generation),
+                (ReplicaCondition::Lost, Generation(1))
+            );
+            assert_eq!(node.write(1, 2, b"beside it").await.unwrap_err().status, Status::Refused);
+            node.command(1, DatanodeAction::Close).await;
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            assert_eq!(
+                node.report_of(1).unwrap().condition,
+                ReplicaCondition::Lost,
+                "no empty one in its place"
+            );
+            node.restart(is_orderly).await;
+        }
+
+        node.command(1, DatanodeAction::DeleteReplica).await;
+        wait_for_report(&node, 1, ReplicaCondition::Dropped).await;
+        node.restart(true).await;
+        assert!(node.report_of(1).is_none());
+    });
+}
+
+#[test]
+fn a_replica_copied_anew_beats_the_one_on_a_disk_that_comes_back() {
+    simulated(9, async {
+        let (mut node, two) = two_disks().await;
+        let (_, two_id) = spread(&node, &two).await;
+        let data = pattern(two_id, 300_000);
+        let source = TestDatanode::new().await;
+        let entry = source.write(two_id, 1, &data).await.unwrap();
+        source.command(two_id, DatanodeAction::Close).await;
+        source.until(|node| node.report_of(two_id).unwrap().is_sealed).await;
+
+        two.set_faults(DiskFaults { next_sync_fails: true, ..DiskFaults::default() });
+        assert!(node.write(two_id, 2, b"never acknowledged").await.is_err());
+        wait_for_report(&node, two_id, ReplicaCondition::Lost).await;
+
+        let address = wire::block::DatanodeAddress { id: source.datanode.id(), address: None };
+        node.datanodes.insert(address.id, Arc::new(source.datanode.clone()));
+        let mut order = node.make_command(
+            two_id,
+            DatanodeAction::CopyReplica {
+                source: address,
+                source_generation: Generation(1),
+                token: node.token(wire::block::BlockOperation::CopyReplica, two_id),
+                bytes_per_second: 0,
+            },
+        );
+        order.generation = Generation(2);
+        node.scm.command(vec![order]);
+        wait_for_report(&node, two_id, ReplicaCondition::CopyVerified).await;
+        assert_eq!(node.read(&entry, 0, 300_000).await.unwrap(), data);
+
+        for _ in 0..2 {
+            node.datanode.shutdown().await;
+            node.disk.kill();
+            two.kill();
+            two.set_faults(DiskFaults::default());
+            reopen(&mut node, &[&two]).await.unwrap();
+            let reports: Vec<_> = node.datanode.report().1;
+            let of_it: Vec<_> =
+                reports.iter().filter(|report| report.container == ContainerId(two_id)).collect();
+            assert_eq!(of_it.len(), 1);
+            assert_eq!(of_it[0].generation, Generation(2));
+            assert_eq!(node.read(&entry, 0, 300_000).await.unwrap(), data);
+        }
+    });
+}
+
+#[test]
+fn commands_for_what_was_never_here_end() {
+    simulated(8, async {
+        let mut node = TestDatanode::new().await;
+        node.command(1, DatanodeAction::Close).await;
+        node.until(|node| node.report_of(1).is_some_and(|report| report.is_sealed)).await;
+        let report = node.report_of(1).unwrap();
+        assert_eq!((report.block_count, report.generation), (0, Generation(1)));
+        assert_eq!(node.write(1, 1, b"late").await.unwrap_err().status, Status::Refused);
+
+        // Ids that were deleted before the first block arrived stay barred. Others may be written.
+        node.command(
+            2,
+            DatanodeAction::DeleteBlocks { transaction: 1, blocks: vec![LocalId(5)], purged: 0 },
+        )
+        .await;
+        node.until(|node| node.report_of(2).is_some_and(|report| report.deletion_done == 1)).await;
+        assert_eq!(node.write(2, 5, b"dead").await.unwrap_err().status, Status::Refused);
+        node.write(2, 6, b"alive").await.unwrap();
+
+        // A missing copy was never verified or is lost. No empty replica is created in its place.
+        let mut close = node.make_command(3, DatanodeAction::Close);
+        close.generation = Generation(2);
+        node.scm.command(vec![close]);
+        wait_for_report(&node, 3, ReplicaCondition::Lost).await;
+        assert!(node.report_of(3).is_none());
+
+        node.command(4, DatanodeAction::DeleteReplica).await;
+        wait_for_report(&node, 4, ReplicaCondition::Dropped).await;
+
+        node.restart(false).await;
+        assert!(node.report_of(1).unwrap().is_sealed);
+        assert_eq!(node.report_of(2).unwrap().deletion_done, 1);
+    });
+}
+
+#[test]
+fn what_may_be_on_a_missing_disk_does_not_begin_anew() {
+    simulated(9, async {
+        let (mut node, two) = two_disks().await;
+        let (one_id, two_id) = spread(&node, &two).await;
+        node.datanode.shutdown().await;
+        node.disk.kill();
+        two.kill();
+        reopen(&mut node, &[]).await.unwrap();
+
+        node.write(one_id, 7, b"more").await.unwrap();
+        // An empty replica would be taken for one that has the blocks acknowledged before.
+        assert_eq!(node.write(two_id, 7, b"more").await.unwrap_err().status, Status::Refused);
+        wait_for_report(&node, two_id, ReplicaCondition::Lost).await;
+
+        // A container opened after the registration cannot have been on the missing disk.
+        node.write(NEWEST + 1, 1, b"new").await.unwrap();
+        node.command(NEWEST + 2, DatanodeAction::Close).await;
+        node.until(|node| node.report_of(NEWEST + 2).is_some_and(|report| report.is_sealed)).await;
+
+        // A second registration gives a newer number. It is ignored, since these containers were
+        // opened in between.
+        node.scm.newest.store(NEWEST + 50, std::sync::atomic::Ordering::SeqCst);
+        node.scm.has_forgotten.store(true, std::sync::atomic::Ordering::SeqCst);
+        let registrations = |node: &TestDatanode| {
+            let requests = node.scm.requests.lock();
+            requests
+                .iter()
+                .filter(|request| matches!(request, ScmRequest::RegisterDatanode(_)))
+                .count()
+        };
+        let before = registrations(&node);
+        node.until(|node| registrations(node) > before).await;
+        node.write(NEWEST + 3, 1, b"new").await.unwrap();
+    });
+}
+
+#[tokio::test]
+async fn a_directory_that_cannot_be_made_is_left_out_if_another_can() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("file"), b"in the way").unwrap();
+    let (good, bad) = (dir.path().join("good"), dir.path().join("file/disk"));
+    let config = |disks| DatanodeConfig::new(disks, ClusterId(crate::harness::uuid_of(1)));
+    let open = |disks| {
+        let config = config(disks);
+        tokio::task::spawn_blocking(move || Datanode::open(config))
+    };
+
+    let refused = open(vec![bad.clone()]).await.unwrap().err().unwrap();
+    assert!(matches!(refused, OpenError::Unreachable { .. }), "{refused}");
+
+    // The bad directory may hold the datanode's identity, so the empty one beside it is not
+    // formatted.
+    let refused = open(vec![bad.clone(), good.clone()]).await.unwrap().err().unwrap();
+    assert!(matches!(refused, OpenError::Unreachable { .. }), "{refused}");
+
+    let first = open(vec![good.clone()]).await.unwrap().unwrap();
+    first.shutdown().await;
+    drop(first);
+
+    let datanode = open(vec![bad, good.clone()]).await.unwrap().unwrap();
+    let scm = Arc::new(FakeScm::default());
+    datanode.start(scm, Arc::new(Datanodes::local_only()));
+    datanode.wait_registered().await;
+    assert_eq!(datanode.report().0.iter().filter(|disk| disk.is_failed).count(), 1);
+
+    // The directory disappears while the process runs.
+    std::fs::rename(&good, dir.path().join("away")).unwrap();
+    let is_failed = async {
+        while !datanode.report().0.iter().all(|disk| disk.is_failed) {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(15), is_failed).await.unwrap();
+    datanode.shutdown().await;
+}
+
+#[test]
+fn a_killed_node_does_nothing_more_and_its_successor_finds_what_was_acknowledged() {
+    const NODE: platform::node::NodeIndex = 2;
+    for seed in 0..8 {
+        simulated(seed, async {
+            let disk = SimulatedDisk::new(1 << 28);
+            let here = disk.clone();
+            let node = platform::node::scope(Some(NODE), async move {
+                let node = TestDatanode::on(here, |_| {}).await;
+                for local in 0..4 {
+                    node.write(1, local, &pattern(local, 20_000)).await.unwrap();
+                }
+                // This block is cut off while it is being streamed.
+                let streaming = node.clone();
+                platform::task::spawn(async move {
+                    let run = ChunkRun::new(Bytes::from(pattern(9, 65_536)));
+                    let body = futures_util::stream::iter(0..30).then(move |_| {
+                        let run = run.clone();
+                        async move {
+                            tokio::time::sleep(Duration::from_millis(1)).await;
+                            Ok(run)
+                        }
+                    });
+                    let request = streaming.write_request(1, 100, 30 * 65_536);
+                    streaming.datanode.write_block(request, Box::pin(body)).await.map(|_| ())
+                });
+                tokio::time::sleep(Duration::from_millis(seed * 5)).await;
+                node
+            })
+            .await;
+            let entry = node
+                .write(1, 3, &pattern(3, 20_000))
+                .await
+                .expect("the repeat of a write is answered");
+
+            // The power fails first, then the tasks end. Dropping them must not write anything
+            // more.
+            disk.crash(seed);
+            let at_the_cut = disk.trace_hash();
+            platform::node::kill(NODE);
+            tokio::time::sleep(Duration::from_secs(20)).await;
+            assert_eq!(disk.trace_hash(), at_the_cut);
+
+            let config = node.config.clone();
+            drop(node);
+            let again =
+                platform::node::scope(Some(NODE), TestDatanode::on(disk, |set| *set = config))
+                    .await;
+            assert!(again.read(&entry, 0, 20_000).await.unwrap() == pattern(3, 20_000));
+            assert!(again.report_of(1).unwrap().is_sealed);
+        });
+    }
+}
+
+#[test]
+fn an_scm_that_has_forgotten_hears_all_again() {
+    simulated(10, async {
+        let node = TestDatanode::new().await;
+        node.write(1, 1, b"bytes").await.unwrap();
+        wait_for_report(&node, 1, ReplicaCondition::Whole).await;
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        node.scm.requests.lock().clear();
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        assert!(reports_sent(&node, 1).is_empty(), "nothing is new");
+
+        node.scm.interval_ms.store(60_000, std::sync::atomic::Ordering::SeqCst);
+        node.scm.has_forgotten.store(true, std::sync::atomic::Ordering::SeqCst);
+        wait_for_report(&node, 1, ReplicaCondition::Whole).await;
+        let registers = |request: &ScmRequest| matches!(request, ScmRequest::RegisterDatanode(_));
+        assert_eq!(node.scm.requests.lock().iter().filter(|request| registers(request)).count(), 1);
+
+        // Everything is reported again once an hour.
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        node.scm.requests.lock().clear();
+        tokio::time::sleep(Duration::from_secs(62 * 60)).await;
+        assert_eq!(reports_sent(&node, 1).len(), 1);
+    });
+}

@@ -1,0 +1,15 @@
+//! Tests of the datanode as a service. They share one program, so that it is linked once.
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod copy;
+mod crash_power;
+mod faults;
+mod format_container;
+mod harness;
+mod open;
+mod rebuild;
+mod repair;
+mod rewrite;
+mod scrub;
+mod service;

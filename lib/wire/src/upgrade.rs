@@ -30,8 +30,10 @@ impl FeatureLevel {
     pub const ERASURE_CODING: Self = Self(3);
     /// The level of 0.3.0. Buckets can have a journal, for events and replication.
     pub const JOURNAL: Self = Self(4);
+    /// The level of the first published release. All changes after 0.3.0 share it.
+    pub const FIRST_RELEASE: Self = Self(5);
     /// The highest level that this program supports.
-    pub const NEWEST: Self = Self::JOURNAL;
+    pub const NEWEST: Self = Self::FIRST_RELEASE;
 
     /// Returns whether this program can run at this level.
     pub fn is_supported(self) -> bool {

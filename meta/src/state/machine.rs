@@ -38,6 +38,7 @@ impl StateMachine for OmState {
         let mut txn = Txn {
             batch,
             index: entry.index,
+            level: entry.level,
             now_ms,
             modified_ms: now_ms,
             retention_ms: now_ms.max(stamp.floors.unwrap_or_default().retention_ms),
@@ -50,7 +51,7 @@ impl StateMachine for OmState {
             rows_written: 0,
         };
         let reply = match command.context() {
-            Some(context) => session::run_once(&mut txn, entry.level, context, command)?,
+            Some(context) => session::run_once(&mut txn, context, command)?,
             None => command.run(&mut txn)?,
         };
         debug_assert!(

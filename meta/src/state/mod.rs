@@ -71,6 +71,7 @@ use wire::ids::{BucketId, VersionId};
 use wire::names::{BucketName, VolumeName};
 use wire::om::{ChangeSource, ObjectLock, Rejection, UserId, Versioning};
 use wire::operator::Quota;
+use wire::upgrade::FeatureLevel;
 
 pub(crate) use self::machine::OmState;
 pub(crate) use self::reply::{Lent, Output, Reply};
@@ -287,6 +288,8 @@ pub(crate) struct Txn<'a, 'b> {
     pub(crate) batch: &'a mut WriteBatch<'b>,
     /// Its Raft index.
     pub(crate) index: u64,
+    /// The feature level at which it was logged. It is applied by the rules of that level.
+    pub(crate) level: FeatureLevel,
     /// Its time.
     pub(crate) now_ms: UnixMs,
     /// The modification time of the versions that it adds. See [`Self::backdate`].

@@ -101,7 +101,6 @@ impl Apply for EndSession {
 /// gone, the row of the first block still shows whether a commit succeeded.
 pub(super) fn run_once(
     txn: &mut Txn,
-    level: FeatureLevel,
     context: WriteContext,
     command: Command,
 ) -> Result<Reply, StoreError> {
@@ -134,7 +133,7 @@ pub(super) fn run_once(
     }
 
     let mut reply = command.run(txn)?;
-    if level >= FeatureLevel::REJECTION_CODES && reply.messages().next().is_some() {
+    if txn.level >= FeatureLevel::REJECTION_CODES && reply.messages().next().is_some() {
         // Otherwise a program with another wording would get another state hash.
         let mut stored = reply.clone();
         stored.messages().for_each(String::clear);

@@ -70,7 +70,7 @@ impl TestState {
             now_ms: 1_000_000,
             stamp: believed,
             history: Vec::new(),
-            level: FeatureLevel::FIRST,
+            level: FeatureLevel::NEWEST,
             recorder: LogRecorder::default(),
         }
     }

@@ -122,6 +122,9 @@ pub(crate) fn report(error: &anyhow::Error) -> ExitCode {
             if let Some(response) = response.filter(|response| !response.code.is_empty()) {
                 fields["s3_code"] = response.code.as_str().into();
             }
+            if let Some(reason) = cause::<Refusal>(error).and_then(|refusal| refusal.reason) {
+                fields["reason"] = json!(reason);
+            }
             json!({ "error": fields }).to_string()
         }
         false => format!("ferrozone: {error:#}"),

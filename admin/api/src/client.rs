@@ -19,8 +19,9 @@ use wire::cluster_key::ClusterKey;
 use wire::ids::ClusterId;
 
 use crate::access_key::AccessKey;
+use crate::codes::Reason;
 use crate::endpoint::{ByteStream, Endpoint, Page, Refusal, has_body};
-use crate::signature::{CHALLENGE_PATH, WRONG_CHALLENGE, sign};
+use crate::signature::{CHALLENGE_PATH, sign};
 
 /// Maximum size of a response in bytes. A page of a thousand containers takes about a MiB.
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
@@ -130,7 +131,7 @@ impl Client {
     async fn send(&self, request: &EncodedRequest) -> Result<Response, Refusal> {
         for _ in 1..ATTEMPTS_MAX {
             match self.send_once(request).await {
-                Err(refusal) if is_wrong_challenge(&refusal) => {}
+                Err(refusal) if refusal.reason == Some(Reason::WrongChallenge) => {}
                 result => return result,
             }
         }
@@ -248,10 +249,6 @@ impl Client {
         );
         Refusal::new("unreachable", message)
     }
-}
-
-fn is_wrong_challenge(refusal: &Refusal) -> bool {
-    refusal.code == "unauthenticated" && refusal.message.contains(WRONG_CHALLENGE)
 }
 
 fn version_mismatch(error: serde_json::Error) -> Refusal {

@@ -5,6 +5,8 @@ use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::Reason;
+
 /// A request to the admin API.
 ///
 /// The type is a struct with named fields. Those that the path names in braces are sent in the
@@ -42,6 +44,9 @@ pub struct Page<T> {
 pub struct Refusal {
     /// The code for programs, such as `not_found` or `conflict`. It never changes.
     pub code: String,
+    /// The cause, if the code has several. It never changes either.
+    #[serde(default)]
+    pub reason: Option<Reason>,
     /// The message for people.
     pub message: String,
 }
@@ -49,7 +54,7 @@ pub struct Refusal {
 impl Refusal {
     /// Creates a refusal.
     pub fn new(code: &str, message: impl Into<String>) -> Self {
-        Self { code: code.to_owned(), message: message.into() }
+        Self { code: code.to_owned(), reason: None, message: message.into() }
     }
 
     /// Creates the refusal of a call that the current state does not allow.

@@ -9,6 +9,7 @@
 mod access_key;
 mod bucket_grant;
 mod client;
+mod codes;
 mod endpoint;
 mod gateway;
 mod group;
@@ -27,6 +28,7 @@ mod workers;
 pub use access_key::AccessKey;
 pub use bucket_grant::{BucketGrant, BucketRight};
 pub use client::{Client, ClientKey};
+pub use codes::{ProblemCode, Reason};
 pub use endpoint::*;
 pub use gateway::*;
 pub use group::*;

@@ -15,9 +15,6 @@ use wire::cluster_key::{ClusterKey, body_digest};
 
 /// The path where anybody can ask for a node's challenge. It answers text, which suits shells.
 pub const CHALLENGE_PATH: &str = "/api/v1/challenge";
-/// The message of the refusal of a call with another node's challenge. Clients recognise it.
-pub const WRONG_CHALLENGE: &str = "the call was made for another node, or for this one before it \
-                                   was started anew: ask /api/v1/challenge again";
 /// The purpose that a signature is bound to. One for another purpose is not valid here.
 pub const PURPOSE: &str = "ferrozone admin 2";
 /// The scheme's name in the header.

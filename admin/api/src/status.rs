@@ -12,7 +12,7 @@ use wire::operator::{
     RepairInfo, ScmOverview,
 };
 
-use crate::Endpoint;
+use crate::{Endpoint, ProblemCode};
 
 /// Returns the cluster's problems and a summary of its state.
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -52,6 +52,9 @@ pub enum Severity {
 /// A problem of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Problem {
+    /// Its kind, for programs.
+    #[serde(default)]
+    pub code: ProblemCode,
     /// How serious it is.
     pub severity: Severity,
     /// What is wrong.

@@ -9,6 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use admin_api::Reason;
 use client::service::{CallError, GatewayService, call_gateway};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -53,7 +54,7 @@ pub(crate) async fn gateways(context: &AdminContext) -> ApiResult<Vec<NamedGatew
         None => Vec::new(),
     };
     if found.is_empty() {
-        return Err(ApiError::Conflict("no gateway is running".to_owned()));
+        return Err(ApiError::Conflict(Reason::RoleAbsent, "no gateway is running".to_owned()));
     }
     Ok(found)
 }
@@ -91,10 +92,13 @@ async fn explain(context: &AdminContext, request: ExplainRefusal) -> ApiResult<R
     let id = &request.request_id;
     if silent.is_empty() {
         asked.sort();
-        return Err(ApiError::NotFound(format!(
-            "request {id} among the latest that the gateways refused with status 403; asked: {}",
-            asked.join(", ")
-        )));
+        return Err(ApiError::NotFound(
+            Reason::NoSuchRequest,
+            format!(
+                "request {id} among the latest that the gateways refused with status 403; asked: {}",
+                asked.join(", ")
+            ),
+        ));
     }
 
     let message = format!(

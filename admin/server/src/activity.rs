@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use admin_api::{
     Activity, ActivityPeriod, GatewayRequest, GatewaySince, GetActivity, Latency, ListRequests,
-    Requests,
+    Reason, Requests,
 };
 use client::service::CallError;
 use futures_util::StreamExt;
@@ -39,7 +39,7 @@ async fn collect<C: GatewayCall + Clone>(
     if let Some(name) = only {
         named.retain(|gateway| gateway.0 == name);
         if named.is_empty() {
-            return Err(ApiError::NotFound(format!("gateway {name}")));
+            return Err(ApiError::NotFound(Reason::NoSuchGateway, format!("gateway {name}")));
         }
     }
 

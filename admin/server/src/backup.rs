@@ -7,7 +7,7 @@
 
 use std::pin::Pin;
 
-use admin_api::GetBackup;
+use admin_api::{GetBackup, Reason};
 use axum::body::Body;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
@@ -33,9 +33,10 @@ pub(crate) fn routes() -> Vec<Route> {
 async fn get(context: &AdminContext, request: GetBackup) -> ApiResult<Body> {
     let group = request.group.name();
     let absent = || {
-        ApiError::Conflict(format!(
-            "no replica of {group} runs here: ask a node whose node.roles has {group}"
-        ))
+        ApiError::Conflict(
+            Reason::RoleAbsent,
+            format!("no replica of {group} runs here: ask a node whose node.roles has {group}"),
+        )
     };
     let mut pieces =
         context.backups().and_then(|backups| backups.begin(group)).ok_or_else(absent)?;

@@ -1,7 +1,7 @@
-//! Errors of the admin API: a status for programs, a code that never changes, and a message for
-//! people.
+//! Errors of the admin API: a status for programs, a code and a reason that never change, and a
+//! message for people. docs/admin-codes.md lists them.
 
-use admin_api::Refusal;
+use admin_api::{Reason, Refusal};
 use axum::Json;
 use axum::response::{IntoResponse, Response};
 use client::http::Throttled;
@@ -17,6 +17,12 @@ pub enum ApiError {
     /// The signature is missing, wrong, expired or repeated.
     #[error("{0}")]
     Unauthenticated(&'static str),
+    /// The signature covers another challenge than this node's.
+    #[error(
+        "the call was made for another node, or for this one before it was started anew: ask \
+         /api/v1/challenge again"
+    )]
+    WrongChallenge,
     /// The signature is valid, but its owner may not call this.
     #[error("{0}")]
     Forbidden(&'static str),
@@ -36,14 +42,14 @@ pub enum ApiError {
     #[error("there is no {0}")]
     NoRoute(String),
     /// The named thing does not exist.
-    #[error("there is no {0}")]
-    NotFound(String),
+    #[error("there is no {1}")]
+    NotFound(Reason, String),
     /// Something that the call refers to does not exist. The text is a whole sentence.
-    #[error("{0}")]
-    Missing(String),
+    #[error("{1}")]
+    Missing(Reason, String),
     /// The current state does not allow the call.
-    #[error("{0}")]
-    Conflict(String),
+    #[error("{1}")]
+    Conflict(Reason, String),
     /// OM or SCM failed to answer.
     #[error("{service}: {failure}")]
     Failed {
@@ -62,45 +68,86 @@ impl ApiError {
         match error {
             // The call was understood, and the group's state does not allow it.
             CallError::Failed(failure) if failure.status == Status::Invalid => {
-                Self::Conflict(failure.message)
+                Self::Conflict(Reason::Refused, failure.message)
             }
             CallError::Failed(failure) => Self::Failed { service: "om", failure },
-            CallError::Rejected(rejection) => match &rejection {
-                Rejection::NoSuchBucket => Self::NotFound("such bucket".to_owned()),
-                Rejection::NoSuchKey => Self::NotFound("such key".to_owned()),
-                Rejection::NoSuchUpload => Self::NotFound("such upload".to_owned()),
-                Rejection::NoSuchEncryptionKey(key) => {
-                    Self::NotFound(format!("encryption key {key}"))
-                }
-                Rejection::NoSuchVolume => Self::NotFound("such volume".to_owned()),
-                Rejection::Iam(IamErrorKind::NoSuchEntity, message) => {
-                    Self::Missing(message.clone())
-                }
-                Rejection::Iam(IamErrorKind::ValidationError, message)
-                | Rejection::Invalid(message) => Self::BadRequest(message.clone()),
-                _ => Self::Conflict(rejection.to_string()),
+            CallError::Rejected(rejection) => Self::rejected(&rejection),
+        }
+    }
+
+    fn rejected(rejection: &Rejection) -> Self {
+        let absent = |reason, what: &str| Self::NotFound(reason, what.to_owned());
+        let conflict = |reason| Self::Conflict(reason, rejection.to_string());
+        match rejection {
+            Rejection::Invalid(message) => Self::BadRequest(message.clone()),
+            Rejection::Iam(kind, message) => match kind {
+                IamErrorKind::ValidationError => Self::BadRequest(message.clone()),
+                IamErrorKind::NoSuchEntity => Self::Missing(Reason::NoSuchEntity, message.clone()),
+                IamErrorKind::EntityAlreadyExists => conflict(Reason::EntityExists),
+                IamErrorKind::DeleteConflict => conflict(Reason::EntityInUse),
+                IamErrorKind::LimitExceeded => conflict(Reason::LimitExceeded),
+                IamErrorKind::AccessDenied => conflict(Reason::RootOnly),
+                IamErrorKind::AccountConfigured => conflict(Reason::AccountConfigured),
             },
+
+            Rejection::NoSuchVolume => absent(Reason::NoSuchVolume, "such volume"),
+            Rejection::NoSuchBucket => absent(Reason::NoSuchBucket, "such bucket"),
+            Rejection::NoSuchKey => absent(Reason::NoSuchKey, "such key"),
+            Rejection::NoSuchUpload => absent(Reason::NoSuchUpload, "such upload"),
+            Rejection::NoSuchEncryptionKey(key) => {
+                absent(Reason::NoSuchEncryptionKey, &format!("encryption key {key}"))
+            }
+
+            Rejection::NoSuchAccessKey => conflict(Reason::NoSuchAccessKey),
+            Rejection::NoSuchVersion | Rejection::IsDeleteMarker(_) => {
+                conflict(Reason::NoSuchVersion)
+            }
+            Rejection::VolumeExists => conflict(Reason::VolumeExists),
+            Rejection::VolumeNotEmpty => conflict(Reason::VolumeNotEmpty),
+            Rejection::BucketExists { .. } => conflict(Reason::BucketExists),
+            Rejection::BucketNotEmpty => conflict(Reason::BucketNotEmpty),
+            Rejection::TooManyBuckets => conflict(Reason::TooManyBuckets),
+            Rejection::QuotaExceeded { .. } => conflict(Reason::QuotaExceeded),
+            Rejection::Locked => conflict(Reason::Locked),
+            Rejection::DamagedRow => conflict(Reason::DamagedRow),
+            Rejection::EncryptionKeyExists(_) => conflict(Reason::EncryptionKeyExists),
+            Rejection::EncryptionKeyDisabled(_) => conflict(Reason::EncryptionKeyDisabled),
+            // The others are answers to gateways, about their sessions and uploads.
+            _ => conflict(Reason::Refused),
         }
     }
 
     /// Converts an error of SCM.
     pub(crate) fn scm(failure: Failure) -> Self {
         match failure.status {
-            Status::Invalid => Self::Conflict(failure.message),
+            Status::Invalid => Self::Conflict(Reason::Refused, failure.message),
             _ => Self::Failed { service: "scm", failure },
+        }
+    }
+
+    /// Returns the cause, if the code has several.
+    pub(crate) fn reason(&self) -> Option<Reason> {
+        match self {
+            Self::NotFound(reason, _) | Self::Missing(reason, _) | Self::Conflict(reason, _) => {
+                Some(*reason)
+            }
+            Self::WrongChallenge => Some(Reason::WrongChallenge),
+            _ => None,
         }
     }
 
     fn parts(&self) -> (StatusCode, &'static str) {
         match self {
-            Self::Unauthenticated(_) => (StatusCode::UNAUTHORIZED, "unauthenticated"),
+            Self::Unauthenticated(_) | Self::WrongChallenge => {
+                (StatusCode::UNAUTHORIZED, "unauthenticated")
+            }
             Self::Forbidden(_) | Self::Denied(_) => (StatusCode::FORBIDDEN, "forbidden"),
             Self::Throttled(_) => (StatusCode::TOO_MANY_REQUESTS, "too_many_attempts"),
             Self::BadRequest(_) => (StatusCode::BAD_REQUEST, "bad_request"),
             Self::TooLarge(_) => (StatusCode::PAYLOAD_TOO_LARGE, "too_large"),
             Self::NoRoute(_) => (StatusCode::NOT_FOUND, "no_route"),
-            Self::NotFound(_) | Self::Missing(_) => (StatusCode::NOT_FOUND, "not_found"),
-            Self::Conflict(_) => (StatusCode::CONFLICT, "conflict"),
+            Self::NotFound(..) | Self::Missing(..) => (StatusCode::NOT_FOUND, "not_found"),
+            Self::Conflict(..) => (StatusCode::CONFLICT, "conflict"),
             Self::Failed { failure, .. } => match failure.status {
                 Status::Retry | Status::NotLeader | Status::NotReady => {
                     (StatusCode::SERVICE_UNAVAILABLE, "unavailable")
@@ -124,7 +171,7 @@ impl ApiError {
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         let (status, code) = self.parts();
-        let body = Refusal::new(code, self.to_string());
+        let body = Refusal { reason: self.reason(), ..Refusal::new(code, self.to_string()) };
         let retry_after = match self {
             Self::Throttled(throttled) => Some([(RETRY_AFTER, throttled.retry_after_s)]),
             _ => None,

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use admin_api::{AddMember, GetGroup, PromoteMember, RemoveMember, Service, TransferLeadership};
+use admin_api::{
+    AddMember, GetGroup, PromoteMember, Reason, RemoveMember, Service, TransferLeadership,
+};
 use tokio::time::timeout;
 use wire::group::{GroupInfo, MemberInfo, MemberRole, MembershipChange};
 use wire::operator::{self, GetOmOverview, GetScmOverview};
@@ -80,7 +82,7 @@ async fn remove(context: &AdminContext, request: RemoveMember) -> ApiResult<Grou
     if let Some(refusal) =
         fault_tolerance_loss(&info(context, group).await?, raft_id).filter(|_| !force)
     {
-        return Err(ApiError::Conflict(refusal));
+        return Err(ApiError::Conflict(Reason::ToleranceLost, refusal));
     }
     change(context, group, MembershipChange::Remove { raft_id, force }).await
 }

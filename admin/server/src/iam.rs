@@ -10,7 +10,7 @@ use admin_api::{
     BlockBucket, BucketGrant, BuiltInPolicyInfo, ChangeEntities, CompareAccessKey, CreateAccessKey,
     CreateAccount, DeleteAccessKey, DeleteAccount, GetAccount, GetEntity, ImportAccessKey,
     KeyComparison, ListAccessKeys, ListAccounts, ListBuiltInPolicies, ListEntities, NewAccessKey,
-    Page, SetAccessKey, SetAccount, TakeOverBucket,
+    Page, Reason, SetAccessKey, SetAccount, TakeOverBucket,
 };
 use client::service::{CallError, call_om};
 use wire::clock;
@@ -62,7 +62,9 @@ pub(crate) async fn find_account(
     let names = vec![UserName::Principal(name.to_owned()), UserName::DisplayName(name.to_owned())];
     let found = context.om(om::FindUsers { names }).await?.into_iter().flatten().next();
     let found = found.filter(|_| !name.starts_with("arn:"));
-    found.ok_or_else(|| ApiError::NotFound(format!("account {name}, or more than one")))
+    found.ok_or_else(|| {
+        ApiError::NotFound(Reason::NoSuchAccount, format!("account {name}, or more than one"))
+    })
 }
 
 async fn account_of(context: &AdminContext, name: &Option<String>) -> ApiResult<UserId> {
@@ -76,7 +78,9 @@ async fn find_entity(
     name: &str,
 ) -> ApiResult<Entity> {
     let found = context.om(om::GetEntity::of(account, kind, name)).await?;
-    found.map(|entity| *entity).ok_or_else(|| ApiError::NotFound(format!("{} {name}", kind.name())))
+    found
+        .map(|entity| *entity)
+        .ok_or_else(|| ApiError::NotFound(Reason::NoSuchEntity, format!("{} {name}", kind.name())))
 }
 
 async fn check_access(
@@ -98,7 +102,7 @@ async fn user_arn(context: &AdminContext, name: &str) -> ApiResult<Option<String
         return Ok(None);
     }
     match find_account(context, Some(name)).await {
-        Err(ApiError::NotFound(_)) => {}
+        Err(ApiError::NotFound(..)) => {}
         other => return other.map(|_| None),
     }
 
@@ -190,7 +194,10 @@ async fn get_account(context: &AdminContext, request: GetAccount) -> ApiResult<A
 async fn set_account(context: &AdminContext, request: SetAccount) -> ApiResult<()> {
     let account = find_account(context, Some(&request.account)).await?.id;
     if account == context.root_user && request.is_suspended == Some(true) {
-        return Err(ApiError::Conflict("the first account cannot be suspended".to_owned()));
+        return Err(ApiError::Conflict(
+            Reason::FirstAccount,
+            "the first account cannot be suspended".to_owned(),
+        ));
     }
 
     let suspension = request.is_suspended.map(AccountEdit::SetSuspended);
@@ -201,9 +208,23 @@ async fn set_account(context: &AdminContext, request: SetAccount) -> ApiResult<(
 async fn delete_account(context: &AdminContext, request: DeleteAccount) -> ApiResult<()> {
     let account = find_account(context, Some(&request.account)).await?.id;
     if account == context.root_user {
-        return Err(ApiError::Conflict("the first account cannot be deleted".to_owned()));
+        return Err(ApiError::Conflict(
+            Reason::FirstAccount,
+            "the first account cannot be deleted".to_owned(),
+        ));
     }
-    edit_account(context, account, vec![AccountEdit::Delete]).await
+
+    match edit_account(context, account.clone(), vec![AccountEdit::Delete]).await {
+        // OM has one rejection for all that an account may still have.
+        Err(ApiError::Conflict(Reason::EntityInUse, message)) => {
+            let reason = match context.om(om::GetAccount { account }).await?.buckets {
+                0 => Reason::AccountHasEntities,
+                _ => Reason::AccountHasBuckets,
+            };
+            Err(ApiError::Conflict(reason, message))
+        }
+        outcome => outcome,
+    }
 }
 
 async fn list_entities(context: &AdminContext, request: ListEntities) -> ApiResult<Page<Entity>> {
@@ -339,11 +360,14 @@ async fn check_no_other_grant(
     let (name, text) = (grant.policy_name(), grant.policy());
     let mut policies = found.iter().flat_map(|entity| &entity.inline_policies);
     if policies.any(|(other, policy)| other.eq_ignore_ascii_case(&name) && policy.text != text) {
-        return Err(ApiError::Conflict(format!(
-            "user {user} has other rights for {} already, and all its keys share them. Give this \
+        return Err(ApiError::Conflict(
+            Reason::GrantDiffers,
+            format!(
+                "user {user} has other rights for {} already, and all its keys share them. Give this \
              key its own user, or change the rights first with `ferrozone admin user grant`",
-            grant.place()
-        )));
+                grant.place()
+            ),
+        ));
     }
     Ok(())
 }
@@ -361,10 +385,13 @@ async fn create_bucket_if_missing(
     let get = om::GetBucket { name: name.clone(), authority: Authority::default() };
     match call_om(&*context.om, get).await {
         Ok(bucket) if bucket.owner.id == *account => Ok(false),
-        Ok(bucket) => Err(ApiError::Conflict(format!(
-            "bucket {name} belongs to the account {}: create the key in that account",
-            bucket.owner.display_name
-        ))),
+        Ok(bucket) => Err(ApiError::Conflict(
+            Reason::BucketExists,
+            format!(
+                "bucket {name} belongs to the account {}: create the key in that account",
+                bucket.owner.display_name
+            ),
+        )),
         Err(CallError::Rejected(Rejection::NoSuchBucket)) => {
             let request = om::CreateNamespaceBucket {
                 volume: s3_volume(),
@@ -432,9 +459,12 @@ async fn edit_key(
             edit_user(context, account, user, vec![Edit::Key(edit)]).await.map(drop)
         }
         Some(None) => edit_account(context, account, vec![AccountEdit::Key(edit)]).await,
-        None => Err(ApiError::NotFound(format!(
-            "access key {access_key} in this account; keys of the configuration are changed there"
-        ))),
+        None => Err(ApiError::NotFound(
+            Reason::NoSuchAccessKey,
+            format!(
+                "access key {access_key} in this account; keys of the configuration are changed there"
+            ),
+        )),
     }
 }
 

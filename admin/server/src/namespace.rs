@@ -2,7 +2,7 @@
 
 use admin_api::{
     CreateBucket, CreateVolume, DeleteBucket, DeleteVolume, GetBucket, GetVolume, ListBuckets,
-    ListVolumes, Page, SetBucketQuota, SetVolume,
+    ListVolumes, Page, Reason, SetBucketQuota, SetVolume,
 };
 use wire::names::BucketName;
 use wire::operator::{
@@ -49,7 +49,7 @@ async fn get_volume(context: &AdminContext, request: GetVolume) -> ApiResult<Vol
         .om(operator::ListVolumes { owner: None, after: just_before(&name), max: 1 })
         .await?;
     let found = page.into_iter().find(|volume| volume.name == name.as_str());
-    found.ok_or_else(|| ApiError::NotFound(format!("volume {name}")))
+    found.ok_or_else(|| ApiError::NotFound(Reason::NoSuchVolume, format!("volume {name}")))
 }
 
 /// Returns a text so close below `name` that a list after it begins with `name`, if that exists.
@@ -95,7 +95,9 @@ async fn get_bucket(context: &AdminContext, request: GetBucket) -> ApiResult<Nam
     let request =
         ListNamespaceBuckets { volume: volume.clone(), after: just_before(&name), max: 1 };
     let found = context.om(request).await?.into_iter().find(|bucket| bucket.name == name);
-    found.ok_or_else(|| ApiError::NotFound(format!("bucket {name} in volume {volume}")))
+    found.ok_or_else(|| {
+        ApiError::NotFound(Reason::NoSuchBucket, format!("bucket {name} in volume {volume}"))
+    })
 }
 
 async fn set_quota(context: &AdminContext, request: SetBucketQuota) -> ApiResult<()> {

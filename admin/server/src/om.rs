@@ -1,6 +1,6 @@
 //! Routes for OM's own resources: the overview, the default replication, the keys of a container.
 
-use admin_api::{ListContainerKeys, Page};
+use admin_api::{ListContainerKeys, Page, Reason};
 use wire::block::Replication;
 use wire::limits::BUCKET_CACHE_TTL;
 use wire::operator::{
@@ -58,7 +58,7 @@ async fn container_keys(
         && let Ok(found) = context.scm(GetContainers { containers: vec![container] }).await
         && found.is_empty()
     {
-        return Err(ApiError::NotFound(format!("container {container}")));
+        return Err(ApiError::NotFound(Reason::NoSuchContainer, format!("container {container}")));
     }
 
     let last = keys.blocks.last().map(|block| block.local.0.to_string());

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use admin_api::{ByteStream, Endpoint, has_body};
+use admin_api::{ByteStream, Endpoint, Reason, has_body};
 use axum::extract::{Query, RawPathParams};
 use http::{Method, Uri};
 use schemars::generate::SchemaSettings;
@@ -129,7 +129,10 @@ impl Parameter {
             let known: Vec<_> = variants.iter().filter_map(|one| one["const"].as_str()).collect();
             if !known.contains(&text) {
                 let known = known.join(" and ");
-                return Err(ApiError::NotFound(format!("{name} {text}; there are {known}")));
+                return Err(ApiError::NotFound(
+                    Reason::NoSuchResource,
+                    format!("{name} {text}; there are {known}"),
+                ));
             }
         }
 
@@ -161,7 +164,7 @@ mod tests {
         assert_eq!(parse::<RemoveMember>("force", "true"), Ok(true.into()));
         assert_eq!(parse::<RemoveMember>("group", "om"), Ok("om".into()));
         assert!(matches!(parse::<RemoveMember>("raft_id", "x"), Err(ApiError::BadRequest(_))));
-        assert!(matches!(parse::<RemoveMember>("group", "x"), Err(ApiError::NotFound(_))));
+        assert!(matches!(parse::<RemoveMember>("group", "x"), Err(ApiError::NotFound(..))));
     }
 
     #[test]

@@ -3,9 +3,11 @@
 //!
 //! Only the leader describes a group. So what other replicas find comes with their worker reports.
 
-use admin_api::{Problem, Severity};
+use admin_api::{Problem, ProblemCode};
 use wire::group::{GroupInfo, ProtectionState};
 use wire::worker::{NodeWorkers, OM_STATE_WORKER, REPORT_STALE_MS, SCM_STATE_WORKER};
+
+use crate::wording::warning;
 
 /// Returns the problems of the groups' state files.
 pub(crate) fn problems<'a>(
@@ -45,7 +47,7 @@ fn unprotected(group: &GroupInfo) -> Option<Problem> {
 
     let what =
         format!("{}: the protection of its state file is off, because {reason}", group.group);
-    Some(Problem { severity: Severity::Warning, what, action: action.to_owned() })
+    Some(warning(ProblemCode::StateUnprotected, what, action))
 }
 
 fn worker_failures(group: &GroupInfo, reports: &[NodeWorkers]) -> Vec<Problem> {
@@ -63,7 +65,7 @@ fn worker_failures(group: &GroupInfo, reports: &[NodeWorkers]) -> Vec<Problem> {
         let workers = report.workers.iter().filter(|worker| worker.name == name);
         for error in workers.filter_map(|worker| worker.last_error.as_ref()) {
             let what = format!("{} on node {}: {error}", group.group, report.node);
-            problems.push(Problem { severity: Severity::Warning, what, action: action.to_owned() });
+            problems.push(warning(ProblemCode::StateCheckFailed, what, action));
         }
     }
     problems

@@ -1,7 +1,7 @@
 //! Routes for reconciliation and for the confirmation of a restore, and the warnings about restores
 //! and scheduled backups.
 
-use admin_api::{Problem, Severity};
+use admin_api::{Problem, ProblemCode};
 use futures_util::join;
 use wire::clock::{self, UnixMs};
 use wire::reconcile::{
@@ -13,6 +13,7 @@ use wire::worker::{BACKUP_WORKER, ListWorkers, NodeWorkers, WorkerStatus};
 use crate::api::AdminContext;
 use crate::error::ApiResult;
 use crate::routes::Route;
+use crate::wording::warning;
 
 /// Milliseconds without a finished turn after which scheduled backups are overdue. A worker that is
 /// well finishes one every minute, unless it is making a backup.
@@ -46,19 +47,19 @@ pub(crate) async fn problems(context: &AdminContext) -> ApiResult<Vec<Problem>> 
     let hold = om?.hold;
     if hold == Some(OrphanHold::Salvage) {
         problems.push(warning(
+            ProblemCode::MetadataLost,
             "metadata was lost: it was salvaged, or it began anew beside older data. Until that is \
-             confirmed, data that no key owns is kept, and no scheduled backups are made"
-                .to_owned(),
+             confirmed, data that no key owns is kept, and no scheduled backups are made",
             "if you have the lost metadata or a backup of it, restore that. Otherwise run \
              ferrozone admin confirm-restore, which deletes the data that no key owns",
         ));
     }
     if hold == Some(OrphanHold::Restore) || scm? {
         problems.push(warning(
+            ProblemCode::RestoreUnconfirmed,
             "the metadata was restored from a backup, and the restore is not confirmed. Until it \
              is, no space is freed, no replica is copied or dropped, and neither lifecycle rules \
-             nor scheduled backups run"
-                .to_owned(),
+             nor scheduled backups run",
             "start all datanodes, also those that were added after the backup, because containers \
              may count as missing until then. Check that this was the newest backup, and see which \
              keys are lost: ferrozone admin reconcile start --wait, then ferrozone admin damage. \
@@ -78,6 +79,7 @@ pub(crate) async fn problems(context: &AdminContext) -> ApiResult<Vec<Problem>> 
 fn backup_problem(node: &str, worker: &WorkerStatus, now_ms: UnixMs) -> Option<Problem> {
     if let Some(error) = &worker.last_error {
         return Some(warning(
+            ProblemCode::BackupFailing,
             format!("scheduled backups of node {node} fail: {error}"),
             "check its backup.dir and the free space there; it tries again within minutes. To make \
              a backup now: ferrozone admin backup FILE",
@@ -87,16 +89,13 @@ fn backup_problem(node: &str, worker: &WorkerStatus, now_ms: UnixMs) -> Option<P
     let is_silent = worker.last_turn_ms.is_some_and(|then_ms| now_ms > then_ms + BACKUP_SILENCE_MS);
     (is_silent || worker.backlog > Some(0)).then(|| {
         warning(
+            ProblemCode::BackupOverdue,
             format!("a scheduled backup of node {node} is overdue"),
             "they wait while they are paused, while a restore is unconfirmed and while backup.dir \
              hangs: ferrozone admin workers list. To make a backup now: ferrozone admin backup \
              FILE",
         )
     })
-}
-
-fn warning(what: String, action: &str) -> Problem {
-    Problem { severity: Severity::Warning, what, action: action.to_owned() }
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use axum::response::{IntoResponse, Response};
 use futures_util::future::BoxFuture;
 use http::header::CONTENT_TYPE;
 use serde_json::Value;
+use wire::status::{Failure, Status};
 
 use crate::api::AdminContext;
 use crate::error::{ApiError, ApiResult};
@@ -72,7 +73,9 @@ impl Route {
 }
 
 fn json_response(value: serde_json::Result<Value>) -> ApiResult<Response> {
-    let value =
-        value.map_err(|error| ApiError::Conflict(format!("the answer is no JSON: {error}")))?;
+    let value = value.map_err(|error| ApiError::Failed {
+        service: "admin",
+        failure: Failure::new(Status::Internal, format!("the answer is no JSON: {error}")),
+    })?;
     Ok(Json(value).into_response())
 }

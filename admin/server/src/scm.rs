@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use admin_api::{
     CloseContainer, DatanodeChanged, DecommissionDatanode, ForgetDatanode, GetContainer,
     GetDatanode, GetDatanodeDamage, GetDatanodeLoss, KeyList, ListContainers, Loss, Page,
-    RaiseReplication, RecommissionDatanode, StartMaintenance,
+    RaiseReplication, Reason, RecommissionDatanode, StartMaintenance,
 };
 use wire::domain::SetFailureDomain;
 use wire::erasure::{GetCoding, SetCoding};
@@ -96,13 +96,13 @@ async fn find_among(
     match (found.as_slice(), preferred.as_slice()) {
         ([one], _) => Ok((*one).clone()),
         (_, [one]) => Ok((**one).clone()),
-        ([], _) => Err(ApiError::NotFound(format!("datanode {text}"))),
+        ([], _) => Err(ApiError::NotFound(Reason::NoSuchDatanode, format!("datanode {text}"))),
         (several, _) => {
             let ids: Vec<String> = several.iter().map(|one| one.datanode.id.to_string()).collect();
-            Err(ApiError::Conflict(format!(
-                "{text} is the name of several datanodes: name one of {}",
-                ids.join(", ")
-            )))
+            Err(ApiError::Conflict(
+                Reason::AmbiguousDatanode,
+                format!("{text} is the name of several datanodes: name one of {}", ids.join(", ")),
+            ))
         }
     }
 }
@@ -202,11 +202,14 @@ pub(crate) async fn check_three_datanodes(context: &AdminContext) -> ApiResult<(
     };
     match all.iter().filter(is_usable).count() {
         3.. => Ok(()),
-        usable => Err(ApiError::Conflict(format!(
-            "three replicas need three datanodes, but this cluster has {usable} in service, so \
+        usable => Err(ApiError::Conflict(
+            Reason::TooFewDatanodes,
+            format!(
+                "three replicas need three datanodes, but this cluster has {usable} in service, so \
              nothing was changed. Add or start datanodes first: `ferrozone admin datanode list` \
              shows them"
-        ))),
+            ),
+        )),
     }
 }
 
@@ -270,7 +273,10 @@ async fn get_container(
 ) -> ApiResult<ContainerDetails> {
     let id = request.id;
     let found = context.scm(GetContainers { containers: vec![id] }).await?;
-    found.into_iter().next().ok_or_else(|| ApiError::NotFound(format!("container {id}")))
+    found
+        .into_iter()
+        .next()
+        .ok_or_else(|| ApiError::NotFound(Reason::NoSuchContainer, format!("container {id}")))
 }
 
 async fn close_container(context: &AdminContext, request: CloseContainer) -> ApiResult<()> {

@@ -26,7 +26,7 @@
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
-use admin_api::signature::{PURPOSE, SCHEME, WRONG_CHALLENGE, signed_parts};
+use admin_api::signature::{PURPOSE, SCHEME, signed_parts};
 use auth::{Permissions, Policy, UserIdentity};
 use client::http::{ClientOrigin, Throttle, UserSlot};
 use client::service::{CallError, OmService, call_om};
@@ -130,7 +130,7 @@ impl AdminVerifier {
     fn check_challenge(&self, given: Option<&str>) -> Result<(), ApiError> {
         match given {
             Some(given) if given == self.challenge => Ok(()),
-            Some(_) => Err(ApiError::Unauthenticated(WRONG_CHALLENGE)),
+            Some(_) => Err(ApiError::WrongChallenge),
             None => Err(ApiError::Unauthenticated(
                 "the call is made for no node in particular: send ?challenge= with what \
                  /api/v1/challenge answers",

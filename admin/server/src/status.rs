@@ -11,7 +11,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use admin_api::{ClusterStatus, Damage, GetStatus, KeyRef, Problem, Service, Severity};
+use admin_api::{ClusterStatus, Damage, GetStatus, KeyRef, Problem, ProblemCode, Service};
 use futures_util::future::join;
 use futures_util::join;
 use tokio::time::timeout;
@@ -38,7 +38,7 @@ use crate::routes::Route;
 use crate::target;
 use crate::tolerance;
 use crate::upgrade;
-use crate::wording::{size, warning};
+use crate::wording::{critical, size, warning};
 
 /// A service that has not answered after this long is reported as silent. Elections take one to two
 /// seconds.
@@ -104,6 +104,7 @@ pub(crate) async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<Clust
     {
         let what = format!("the search for damage failed: {error}");
         problems.push(warning(
+            ProblemCode::CheckFailed,
             what,
             "ask again; if it fails again, look at the log of the leaders of om and scm",
         ));
@@ -127,6 +128,7 @@ pub(crate) async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<Clust
     match restore {
         Ok(found) => problems.extend(found),
         Err(error) if services_answer => problems.push(warning(
+            ProblemCode::CheckFailed,
             format!("the state of restores and backups is unknown: {error}"),
             "ask again; if it fails again, look at the log of the leaders of om and scm",
         )),
@@ -195,11 +197,12 @@ fn silent(service: &str, error: &str) -> Problem {
     let what = format!("{service} does not answer: {error}");
     let action = "start the meta nodes and look at their logs: a majority of them must run and \
                   reach one another";
-    critical(what, action)
+    critical(ProblemCode::ServiceSilent, what, action)
 }
 
 fn paused_worker(name: &str) -> Problem {
     warning(
+        ProblemCode::WorkerPaused,
         format!("the worker {name} is paused"),
         format!("its work waits until you resume it: ferrozone admin workers resume {name}"),
     )
@@ -207,6 +210,7 @@ fn paused_worker(name: &str) -> Problem {
 
 fn unreadable_pause(effect: &str, error: &str) -> Problem {
     warning(
+        ProblemCode::PauseUnknown,
         format!("{effect}, because it is unknown whether they are paused: {error}"),
         "ask again; if a row is damaged, see docs/limitations.md on metadata and backups",
     )
@@ -236,10 +240,6 @@ fn repair_outlook(paused: &BTreeSet<String>, repair: Option<&RepairInfo>, promis
             plural(single, "container")
         ),
     }
-}
-
-fn critical(what: impl Into<String>, action: impl Into<String>) -> Problem {
-    Problem { severity: Severity::Critical, what: what.into(), action: action.into() }
 }
 
 /// Adds the problems that the answers show. Disks that are fuller than `disk_full_percent` are one.
@@ -274,13 +274,14 @@ pub(crate) fn diagnose(
 
     if let Some(scm) = &status.scm {
         // Ignore replication that new keys do not use: a cluster of one datanode is healthy.
-        let is_asked_for = |what: &&String| {
-            let only_one =
-                status.om.as_ref().is_some_and(|om| om.default_replication == Replication::One);
-            !(only_one && what.starts_with("replication THREE"))
-        };
-        problems.extend(scm.awaiting.iter().filter(is_asked_for).map(|what| {
+        let only_one =
+            status.om.as_ref().is_some_and(|om| om.default_replication == Replication::One);
+        let awaiting = scm.awaiting.iter().enumerate().filter(|(index, _)| {
+            !(only_one && scm.awaiting_types.get(*index) != Some(&Replication::One))
+        });
+        problems.extend(awaiting.map(|(_, what)| {
             critical(
+                ProblemCode::TooFewDatanodes,
                 format!("writes wait: {what}"),
                 "start the datanodes that are missing: ferrozone admin datanode list",
             )
@@ -291,6 +292,7 @@ pub(crate) fn diagnose(
             let named =
                 if full.is_empty() { String::new() } else { format!(" ({})", full.join(", ")) };
             problems.push(critical(
+                ProblemCode::StoreFull,
                 format!("too many datanodes are full{named}: objects that do not fit are refused"),
                 space_advice,
             ));
@@ -313,6 +315,7 @@ pub(crate) fn diagnose(
         let grace_ms = om.delete_grace_ms.unwrap_or(DELETE_GRACE_DEFAULT_MS);
         if age_ms > grace_ms.saturating_add(DELETION_LATE_MS) {
             problems.push(warning(
+                ProblemCode::DeletionLate,
                 format!("freed blocks have waited {} h for their deletion", age_ms / 3_600_000),
                 unless_paused(
                     paused,
@@ -351,6 +354,7 @@ fn check_containers(
     let outlook = |promise: &str| repair_outlook(paused, Some(repair), promise);
     if repair.missing > 0 {
         problems.push(critical(
+            ProblemCode::ContainersMissing,
             count(
                 repair.missing,
                 "cannot be read: no whole replica is reachable, or too few shards",
@@ -364,10 +368,15 @@ fn check_containers(
     if repairable > 0 {
         let promise = "repair restores what another replica has intact: ferrozone admin container \
                        list --health unhealthy";
-        problems.push(warning(count(repairable, "with a damaged replica"), outlook(promise)));
+        problems.push(warning(
+            ProblemCode::ContainersDamaged,
+            count(repairable, "with a damaged replica"),
+            outlook(promise),
+        ));
     }
     if repair.beyond_repair > 0 && !names_keys {
         problems.push(warning(
+            ProblemCode::ContainersBeyondRepair,
             count(repair.beyond_repair, "with a damaged replica that repair cannot restore"),
             "no key that is left is known to be affected. If this lasts, copy what must not be \
              lost: ferrozone admin container list --health unhealthy, then ferrozone admin \
@@ -382,19 +391,28 @@ fn check_containers(
         let promise = "they are copied once an intact replica and a datanode with room answer: \
                        ferrozone admin repair";
         let action = unless_paused(paused, "repair", promise);
-        problems.push(warning(count(copyable, "with too few replicas"), action));
+        problems.push(warning(
+            ProblemCode::ContainersUnderReplicated,
+            count(copyable, "with too few replicas"),
+            action,
+        ));
     }
 
     if repair.misplaced > 0 {
         let promise = "their replicas are moved apart once another node or rack answers and has \
                        room: ferrozone admin container list --health misplaced";
         let what = count(repair.misplaced, "misplaced, with replicas that share a node or rack");
-        problems.push(warning(what, unless_paused(paused, "repair", promise)));
+        problems.push(warning(
+            ProblemCode::ContainersMisplaced,
+            what,
+            unless_paused(paused, "repair", promise),
+        ));
     }
 
     let unconfirmed = repair.redundancy.unconfirmed;
     if unconfirmed > 0 {
         problems.push(warning(
+            ProblemCode::ContainersUnconfirmed,
             count(unconfirmed, "with a replica on a datanode that does not report"),
             "nothing is known of these replicas until their datanodes are back: ferrozone admin \
              datanode list",
@@ -413,6 +431,7 @@ fn check_damage(
         let more = if damage.has_more_keys { "more than " } else { "" };
         let number = keys.len() as u64;
         problems.push(critical(
+            ProblemCode::KeysUnreadable,
             format!(
                 "{more}{number} {} cannot be read, because data is damaged or missing and no \
                  datanode has a whole copy: {}",
@@ -426,6 +445,7 @@ fn check_damage(
 
     if !damage.unreachable.keys.is_empty() {
         problems.push(critical(
+            ProblemCode::KeysUnreachable,
             format!(
                 "keys cannot be read now, because a replica that may have their data is not in \
                  service: {}",
@@ -439,6 +459,7 @@ fn check_damage(
     if !damage.at_risk.keys.is_empty() {
         let promise = "repair restores what any replica has intact";
         problems.push(warning(
+            ProblemCode::KeysAtRisk,
             format!(
                 "keys are at risk, because a replica of their data is damaged or missing: {}",
                 damage.at_risk
@@ -456,6 +477,7 @@ fn check_damage(
     if !of_keys.is_empty() {
         let number = of_keys.len() as u64;
         problems.push(critical(
+            ProblemCode::KeyRowsDamaged,
             format!(
                 "the metadata of {number} {} is damaged: {}. They cannot be read or deleted, nor \
                  their buckets listed",
@@ -471,6 +493,7 @@ fn check_damage(
     if others > 0 {
         let (noun, verb) = if others == 1 { ("row", "is") } else { ("rows", "are") };
         problems.push(critical(
+            ProblemCode::RowsDamaged,
             format!("besides keys, {others} {noun} of OM's metadata {verb} damaged"),
             "what needs them fails: see ferrozone admin damage. A key that cannot be deleted for \
              that goes by ferrozone admin delete-damaged s3://BUCKET/KEY",
@@ -493,6 +516,7 @@ fn check_group(group: &GroupInfo, is_disk_set: bool, problems: &mut Vec<Problem>
     let name = &group.group;
     if group.leader.is_none() {
         problems.push(critical(
+            ProblemCode::NoLeader,
             format!("{name} has no leader"),
             "a majority of its voters must run and reach one another; an election takes two \
              seconds",
@@ -514,6 +538,7 @@ fn check_group(group: &GroupInfo, is_disk_set: bool, problems: &mut Vec<Problem>
     let silent_voters = silent(MemberRole::Voter);
     if !silent_voters.is_empty() {
         problems.push(warning(
+            ProblemCode::VoterSilent,
             format!(
                 "{name}: {} of {voters} voters does not answer its leader: {}",
                 silent_voters.len(),
@@ -529,6 +554,7 @@ fn check_group(group: &GroupInfo, is_disk_set: bool, problems: &mut Vec<Problem>
     let silent_learners = silent(MemberRole::Learner);
     if !silent_learners.is_empty() {
         problems.push(warning(
+            ProblemCode::LearnerSilent,
             format!(
                 "{name}: a replica that is to become a voter does not answer its leader: {}",
                 silent_learners.join(", ")
@@ -557,8 +583,8 @@ fn full_voters(group: &GroupInfo, space_advice: &str) -> Option<Problem> {
     }
     let action = format!("make room on that disk; if it holds objects too: {space_advice}");
     Some(match others.len() > full.len() {
-        true => warning(what, action),
-        false => critical(format!("{what}: writes are refused"), action),
+        true => warning(ProblemCode::VoterFull, what, action),
+        false => critical(ProblemCode::VoterFull, format!("{what}: writes are refused"), action),
     })
 }
 
@@ -620,13 +646,17 @@ fn check_datanode(
         _ if is_expected_away(datanode) => {}
         LivenessInfo::Silent => {
             problems.push(warning(
+                ProblemCode::DatanodeSilent,
                 format!("datanode {name} is silent{since}: no new writes go there"),
                 "look at its log",
             ));
         }
         LivenessInfo::Stale | LivenessInfo::Dead => {
             let is_dead = datanode.liveness == LivenessInfo::Dead;
-            let word = if is_dead { "dead" } else { "stale" };
+            let (code, word) = match is_dead {
+                true => (ProblemCode::DatanodeDead, "dead"),
+                false => (ProblemCode::DatanodeStale, "stale"),
+            };
             let action = if is_dead {
                 format!(
                     "start it; if its data is gone for good: ferrozone admin datanode forget \
@@ -639,6 +669,7 @@ fn check_datanode(
             };
             let held = datanode.containers;
             problems.push(warning(
+                code,
                 format!(
                     "datanode {name} is {word}: silent{since}, {held} {}",
                     plural(held, "container")
@@ -648,6 +679,7 @@ fn check_datanode(
         }
         LivenessInfo::Unknown => {
             problems.push(warning(
+                ProblemCode::DatanodeUnknown,
                 format!("datanode {name} has not spoken to the present leader of scm"),
                 "start it, or look at its log",
             ));
@@ -668,6 +700,7 @@ fn check_disks(
         if disk.is_failed {
             let promise = "its replicas are replaced meanwhile where there is room";
             problems.push(warning(
+                ProblemCode::DiskFailed,
                 format!("{name} has failed"),
                 format!(
                     "replace it and restart the datanode, but keep the old disk while keys cannot \
@@ -690,7 +723,7 @@ fn check_disks(
                 );
                 action += &format!("; {}", unless_paused(paused, REWRITE_WORKER, promise));
             }
-            problems.push(warning(what, action));
+            problems.push(warning(ProblemCode::DiskNearlyFull, what, action));
         }
 
         if disk.scrub.is_overdue && datanode.liveness == LivenessInfo::Live {
@@ -700,7 +733,11 @@ fn check_disks(
             };
             let action =
                 "damage may be unnoticed until its scrub ends: ferrozone admin scrub status";
-            problems.push(warning(what, unless_paused(paused, SCRUB_WORKER, action)));
+            problems.push(warning(
+                ProblemCode::ScrubOverdue,
+                what,
+                unless_paused(paused, SCRUB_WORKER, action),
+            ));
         }
     }
 }
@@ -717,7 +754,7 @@ fn check_clock(om: &OmOverview, problems: &mut Vec<Problem>) {
              cannot be deleted yet, and lifecycle rules act later",
             date(clock.judged_ms.unwrap_or(clock.now_ms))
         );
-        problems.push(warning(what, action));
+        problems.push(warning(ProblemCode::ClockJumped, what, action));
     }
 
     // Check whether the clock is behind a time that OM has already seen.
@@ -738,7 +775,7 @@ fn check_clock(om: &OmOverview, problems: &mut Vec<Problem>) {
         "{says}, but the time had already reached {}: it was ahead, or is behind now. {effect}",
         date(later_ms)
     );
-    problems.push(warning(what, action));
+    problems.push(warning(ProblemCode::ClockBehind, what, action));
 }
 
 fn date(time_ms: UnixMs) -> String {
@@ -811,6 +848,7 @@ pub(crate) mod tests {
             leases: 1,
             deletions_pending: 0,
             awaiting: Vec::new(),
+            awaiting_types: Vec::new(),
             without_room: vec![Replication::One, Replication::Three],
             failure_domain: Default::default(),
         };
@@ -857,7 +895,7 @@ pub(crate) mod tests {
             let problems = diagnose(status, &BTreeSet::new(), 10 * 60_000, 90).problems;
             let what =
                 "too many datanodes are full (n: 20 MiB left): objects that do not fit are refused";
-            assert_eq!(problems[0], critical(what, action));
+            assert_eq!(problems[0], critical(ProblemCode::StoreFull, what, action));
         }
     }
 

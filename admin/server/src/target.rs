@@ -1,6 +1,6 @@
 //! Routes for targets, and the warnings about them. No answer has a target's secret.
 
-use admin_api::{ListTargetFailures, Page, Problem, SetTarget, TargetFailure};
+use admin_api::{ListTargetFailures, Page, Problem, ProblemCode, Reason, SetTarget, TargetFailure};
 use wire::ids::SubscriptionId;
 use wire::names::KeyName;
 use wire::om::{
@@ -60,14 +60,16 @@ async fn set(context: &AdminContext, request: SetTarget) -> ApiResult<bool> {
 
 async fn find(context: &AdminContext, name: &str) -> ApiResult<TargetInfo> {
     let found = context.om(ListTargets {}).await?.into_iter().find(|target| target.name == name);
-    found.ok_or_else(|| ApiError::NotFound(format!("target {name}")))
+    found.ok_or_else(|| ApiError::NotFound(Reason::NoSuchTarget, format!("target {name}")))
 }
 
 async fn change(context: &AdminContext, request: ChangeTarget) -> ApiResult<()> {
     find(context, &request.name).await?;
     let is_deletion = request.action == TargetAction::Delete;
     context.om(request).await.map_err(|error| match error {
-        ApiError::BadRequest(message) if is_deletion => ApiError::Conflict(message),
+        ApiError::BadRequest(message) if is_deletion => {
+            ApiError::Conflict(Reason::TargetInUse, message)
+        }
         error => error,
     })
 }
@@ -128,11 +130,13 @@ pub(crate) fn problems(targets: &[TargetInfo]) -> Vec<Problem> {
             let is_late = *lag_ms > FAILING_LAG_MS || subscription.is_comparing;
             if let Some(error) = subscription.last_error.as_ref().filter(|_| is_late) {
                 problems.push(warning(
+                    ProblemCode::TargetFailing,
                     format!("{deliveries} fail: {error}"),
                     format!("mend that, and they go on by themselves; {waiting}"),
                 ));
             } else if *lag_ms > SLOW_LAG_MS {
                 problems.push(warning(
+                    ProblemCode::TargetBehind,
                     format!("{deliveries} are behind: {waiting}"),
                     "look at the target's speed and its limit of bandwidth",
                 ));
@@ -142,12 +146,14 @@ pub(crate) fn problems(targets: &[TargetInfo]) -> Vec<Problem> {
             if *failures > 0 {
                 let what = if is_replication { "keys" } else { "events" };
                 problems.push(warning(
+                    ProblemCode::ChangesUndelivered,
                     format!("{failures} {what} of {bucket} have not reached {name}{holds}"),
                     format!("{} says why, and \"retry\" sends them again", command("failures")),
                 ));
             }
             if *dropped > 0 {
                 problems.push(warning(
+                    ProblemCode::EventsDropped,
                     format!("{dropped} events of {bucket} for the target {name} were dropped"),
                     format!("let the consumer list the bucket, then: {}", command("discard")),
                 ));

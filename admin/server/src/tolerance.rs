@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use admin_api::{ClusterStatus, DiskSetStatus, Problem};
+use admin_api::{ClusterStatus, DiskSetStatus, Problem, ProblemCode};
 use wire::block::Replication;
 use wire::domain::{DomainId, FailureDomain};
 use wire::erasure::ErasureCode;
@@ -273,7 +273,7 @@ pub(crate) fn voter_problem(status: &ClusterStatus, group: &GroupInfo) -> Option
             false => "add a third: ferrozone cluster add-node, then ferrozone admin add-node",
         };
         let what = format!("{name} has two voters: it stops when either of them does");
-        return Some(warning(what, action));
+        return Some(warning(ProblemCode::TwoVoters, what, action));
     }
 
     // With fewer than three nodes, nothing better is possible.
@@ -285,6 +285,7 @@ pub(crate) fn voter_problem(status: &ClusterStatus, group: &GroupInfo) -> Option
         let there = voters(group).filter(|other| other.member.address == *address).count();
         (2 * there >= count).then(|| {
             warning(
+                ProblemCode::VotersShareNode,
                 format!(
                     "{name} has {there} of {count} voters at {address}: it stops when that node \
                      does"
@@ -312,6 +313,7 @@ pub(crate) fn disk_problems(status: &ClusterStatus) -> Vec<Problem> {
     let Some(set) = &status.disk_set else { return Vec::new() };
     let unused = set.unused.iter().map(|disk| {
         warning(
+            ProblemCode::DiskUnused,
             format!("disk {} is not in use: {}", disk.path, disk.why),
             format!(
                 "if it can be mounted or mended, do that and restart the server. Otherwise mount \
@@ -323,6 +325,7 @@ pub(crate) fn disk_problems(status: &ClusterStatus) -> Vec<Problem> {
     });
     let shared = set.on_one_device.iter().map(|paths| {
         warning(
+            ProblemCode::SharedDevice,
             format!("{} lie on one device, whose failure may lose data", paths.join(", ")),
             "give each directory a disk of its own",
         )
@@ -409,6 +412,7 @@ mod tests {
                 leases: 1,
                 deletions_pending: 0,
                 awaiting: Vec::new(),
+                awaiting_types: Vec::new(),
                 without_room: Vec::new(),
                 failure_domain,
             }),

@@ -8,7 +8,9 @@
 
 use std::collections::BTreeMap;
 
-use admin_api::{FinalizeUpgrade, GetUpgrade, NodeVersion, Problem, Service, UpgradeStatus};
+use admin_api::{
+    FinalizeUpgrade, GetUpgrade, NodeVersion, Problem, ProblemCode, Reason, Service, UpgradeStatus,
+};
 use wire::host::HostPort;
 use wire::operator::{GetOmOverview, ListDatanodes, OperationalInfo};
 use wire::upgrade::{FeatureLevel, GetFeatureLevel, ListProcesses, ProcessInfo, RaiseFeatureLevel};
@@ -42,11 +44,14 @@ async fn finalize(context: &AdminContext, _: FinalizeUpgrade) -> ApiResult<Upgra
         return Ok(status);
     }
     if !status.obstacles.is_empty() {
-        return Err(ApiError::Conflict(format!(
-            "the upgrade was not finalized, because {}. Start every node with the new program, or \
+        return Err(ApiError::Conflict(
+            Reason::NodesNotUpgraded,
+            format!(
+                "the upgrade was not finalized, because {}. Start every node with the new program, or \
              remove those that are lost",
-            status.obstacles.join(", and ")
-        )));
+                status.obstacles.join(", and ")
+            ),
+        ));
     }
 
     // SCM comes first, because OM's features rely on those of SCM.
@@ -66,6 +71,7 @@ pub(crate) async fn problem(context: &AdminContext) -> ApiResult<Option<Problem>
     let status = get(context, GetUpgrade {}).await?;
     Ok((!status.is_finalized() && status.obstacles.is_empty()).then(|| {
         warning(
+            ProblemCode::UpgradeNotFinalized,
             "every node runs the new program, but the upgrade is not finalized",
             "when you no longer want to go back: ferrozone admin upgrade finalize",
         )
@@ -82,7 +88,7 @@ async fn levels(context: &AdminContext) -> ApiResult<(FeatureLevel, FeatureLevel
 /// Returns `None` if an older program has refused a read that it does not know.
 pub(crate) fn unless_unknown<T>(outcome: ApiResult<T>) -> ApiResult<Option<T>> {
     match outcome {
-        Err(ApiError::Conflict(_)) => Ok(None),
+        Err(ApiError::Conflict(Reason::Refused, _)) => Ok(None),
         outcome => outcome.map(Some),
     }
 }

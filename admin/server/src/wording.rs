@@ -1,10 +1,23 @@
 //! Helpers for the texts that `status` shows.
 
-use admin_api::{Problem, Severity};
+use admin_api::{Problem, ProblemCode, Severity};
 
 /// Returns a problem that needs no immediate action.
-pub(crate) fn warning(what: impl Into<String>, action: impl Into<String>) -> Problem {
-    Problem { severity: Severity::Warning, what: what.into(), action: action.into() }
+pub(crate) fn warning(
+    code: ProblemCode,
+    what: impl Into<String>,
+    action: impl Into<String>,
+) -> Problem {
+    Problem { code, severity: Severity::Warning, what: what.into(), action: action.into() }
+}
+
+/// Returns a problem because of which data cannot be read or written now.
+pub(crate) fn critical(
+    code: ProblemCode,
+    what: impl Into<String>,
+    action: impl Into<String>,
+) -> Problem {
+    Problem { severity: Severity::Critical, ..warning(code, what, action) }
 }
 
 /// Formats a size as `1.5 GiB` or `20 MiB`.

@@ -416,6 +416,7 @@ impl ScmService for FakeServices {
                 leases: 1,
                 deletions_pending: 0,
                 awaiting: Vec::new(),
+                awaiting_types: Vec::new(),
                 without_room: Vec::new(),
                 failure_domain: Default::default(),
             }),
@@ -1135,6 +1136,7 @@ async fn refusals_say_code_and_cause() {
     *api.fake.rejection.lock() = Some(Rejection::BucketNotEmpty);
     let (found, json) = api.call("DELETE", "/api/v1/volumes/abc", "").await;
     assert_eq!((found.as_u16(), json["code"].as_str()), (409, Some("conflict")));
+    assert_eq!(json["reason"], "bucket_not_empty");
 }
 
 /// Names the gateways that a fake OM knows.

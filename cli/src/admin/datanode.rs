@@ -360,7 +360,8 @@ async fn forget(context: &CliContext, id: &str, force: bool) -> anyhow::Result<(
             context.done(&response, &format!("{id} is forgotten.{lost}"))
         }
         Err(refusal) if refusal.is_conflict() && loss.containers > 0 => {
-            Err(Refusal::conflict(format!("{refusal}\n{}", loss_text(&loss))).into())
+            let message = format!("{refusal}\n{}", loss_text(&loss));
+            Err(Refusal { message, ..refusal }.into())
         }
         Err(refusal) => Err(refusal.into()),
     }

@@ -348,6 +348,7 @@ mod tests {
             leases: 1,
             deletions_pending: 0,
             awaiting: vec!["three datanodes; one is live".to_owned()],
+            awaiting_types: vec![Replication::Three],
             without_room: Vec::new(),
             failure_domain: Default::default(),
         };

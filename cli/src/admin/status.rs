@@ -202,7 +202,7 @@ fn joined(parts: &[(u64, &str)]) -> String {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use admin_api::Problem;
+    use admin_api::{Problem, ProblemCode};
     use uuid::Uuid;
     use wire::group::{Member, MemberInfo};
 
@@ -246,6 +246,7 @@ pub(super) mod tests {
     #[test]
     fn problems_come_first_with_what_to_do() {
         let problem = Problem {
+            code: ProblemCode::ServiceSilent,
             severity: Severity::Critical,
             what: "scm does not answer: nobody leads".to_owned(),
             action: "start the meta nodes".to_owned(),

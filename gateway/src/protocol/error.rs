@@ -484,7 +484,7 @@ impl From<Rejection> for S3Error {
                 IamErrorKind::EntityAlreadyExists => {
                     Self::new("EntityAlreadyExists", StatusCode::CONFLICT, message)
                 }
-                IamErrorKind::DeleteConflict => {
+                IamErrorKind::DeleteConflict | IamErrorKind::AccountConfigured => {
                     Self::new("DeleteConflict", StatusCode::CONFLICT, message)
                 }
                 IamErrorKind::LimitExceeded => {

@@ -377,6 +377,9 @@ pub struct ScmOverview {
     /// The kind of domain of which each holds at most one replica of a new container.
     #[serde(default)]
     pub failure_domain: FailureDomain,
+    /// The replication type that each entry of `awaiting` is about.
+    #[serde(default)]
+    pub awaiting_types: Vec<Replication>,
 }
 
 /// The answer to [`GetCoding`](crate::erasure::GetCoding).

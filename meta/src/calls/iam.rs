@@ -82,7 +82,8 @@ impl Handle for ChangeAccount {
             let id = account.clone();
             if om.read_many(false, move |view| Ok(account::is_configured(view, &id)?)).await? {
                 let message = "The configuration has this account's root. Remove it there first.";
-                return Err(Rejection::Iam(IamErrorKind::DeleteConflict, message.to_owned()).into());
+                let kind = IamErrorKind::AccountConfigured;
+                return Err(Rejection::Iam(kind, message.to_owned()).into());
             }
         }
 

@@ -363,11 +363,12 @@ impl Scm {
             let without_room =
                 both.into_iter().filter(|replication| cluster.lacks_space(*replication));
             let (topology, candidates) = (cluster.topology(), cluster.candidates());
-            let awaiting = both
-                .into_iter()
-                .filter_map(|replication| awaited_domains(topology, replication, &candidates));
-            Ok((awaiting.collect(), without_room.collect(), cluster.domain))
+            let awaiting = both.into_iter().filter_map(|replication| {
+                Some((replication, awaited_domains(topology, replication, &candidates)?))
+            });
+            Ok((awaiting.unzip(), without_room.collect(), cluster.domain))
         })?;
+        let (awaiting_types, awaiting) = awaiting;
 
         let counted = |table| count(&*view, table).map_err(|error| store_failure(&error));
         let mut overview = ScmOverview {
@@ -378,6 +379,7 @@ impl Scm {
             leases: counted(LEASE)?,
             deletions_pending: counted(DELETION)?,
             awaiting,
+            awaiting_types,
             without_room,
             failure_domain,
         };

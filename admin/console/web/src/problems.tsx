@@ -1,35 +1,68 @@
 // What is wrong with the cluster, where to see it, and what to do about it.
 
 import { CircleAlert, TriangleAlert } from "lucide-preact";
-import type { ClusterStatus } from "./admin-api";
+import type { ClusterStatus, ProblemCode } from "./admin-api";
 import { Command, Name } from "./components";
 import { visible } from "./format";
 import { address } from "./route";
 
 /**
- * By the words of a problem: the section of the page Cluster that shows what it affects, and the
- * part of the manual with its remedy. The first that fits counts, and the last fits all.
+ * For each kind of problem: the section of the page Cluster that shows what it affects, and the
+ * part of the manual with its remedy.
  */
-const TOPICS: [RegExp, string, string][] = [
-  [/^(more than )?(\d+ )?keys? /, "damage", "operations#damage"],
-  [/^(the metadata of|besides keys)/, "metadata", "operations#damage"],
-  [/paused|^freed blocks/, "workers", "operations#pause-background-work"],
-  [/^the clock/, "metadata", "operations#a-clock-that-jumped"],
-  [/\bfull\b/, "disks", "disks#growing"],
-  [/verified/, "disks", "operations#scrub"],
-  [/^disk .* is not in use|one device/, "disks", "disks#replacing-a-disk"],
-  [/^disk /, "disks", "operations#replace-a-disk"],
-  [/^datanode .* dead/, "datanodes", "operations#replace-a-lost-datanode"],
-  [/^datanode |^writes wait/, "datanodes", "operations#restart-a-node"],
-  [/misplaced/, "containers", "operations#failure-domains"],
-  [/^\d+ container/, "containers", "operations#when-something-is-wrong"],
-  [/restore|^metadata was lost/, "metadata", "backup#confirming-a-restore"],
-  [/backup/, "workers", "backup#scheduled-backups"],
-  [/state file/, "metadata", "operations#a-damaged-state-file"],
-  [/two voters|voters at/, "metadata", "operations#from-one-to-three"],
-  [/^(om|scm)\b/, "metadata", "operations#replace-a-lost-meta-node"],
-  [/^/, "datanodes", "operations#when-something-is-wrong"],
-];
+const TOPICS: Partial<Record<ProblemCode, [string, string]>> = {
+  service_silent: ["metadata", "operations#replace-a-lost-meta-node"],
+  check_failed: ["metadata", "operations#when-something-is-wrong"],
+  no_leader: ["metadata", "operations#replace-a-lost-meta-node"],
+  voter_silent: ["metadata", "operations#replace-a-lost-meta-node"],
+  voter_behind: ["metadata", "operations#replace-a-lost-meta-node"],
+  learner_silent: ["metadata", "operations#replace-a-lost-meta-node"],
+  voter_full: ["disks", "disks#growing"],
+  two_voters: ["metadata", "operations#from-one-to-three"],
+  voters_share_node: ["metadata", "operations#from-one-to-three"],
+  state_unprotected: ["metadata", "operations#a-damaged-state-file"],
+  state_check_failed: ["metadata", "operations#a-damaged-state-file"],
+  clock_jumped: ["metadata", "operations#a-clock-that-jumped"],
+  clock_behind: ["metadata", "operations#a-clock-that-jumped"],
+  datanode_silent: ["datanodes", "operations#restart-a-node"],
+  datanode_stale: ["datanodes", "operations#restart-a-node"],
+  datanode_dead: ["datanodes", "operations#replace-a-lost-datanode"],
+  datanode_unknown: ["datanodes", "operations#restart-a-node"],
+  too_few_datanodes: ["datanodes", "operations#restart-a-node"],
+  disk_failed: ["disks", "operations#replace-a-disk"],
+  disk_unused: ["disks", "disks#replacing-a-disk"],
+  shared_device: ["disks", "disks#one-machine-with-several-disks"],
+  disk_nearly_full: ["disks", "disks#growing"],
+  store_full: ["disks", "disks#growing"],
+  scrub_overdue: ["disks", "operations#scrub"],
+  containers_missing: ["containers", "operations#when-something-is-wrong"],
+  containers_damaged: ["containers", "operations#when-something-is-wrong"],
+  containers_beyond_repair: ["containers", "operations#damage"],
+  containers_under_replicated: ["containers", "operations#when-something-is-wrong"],
+  containers_misplaced: ["containers", "operations#failure-domains"],
+  containers_unconfirmed: ["containers", "operations#when-something-is-wrong"],
+  keys_unreadable: ["damage", "operations#damage"],
+  keys_unreachable: ["damage", "operations#damage"],
+  keys_at_risk: ["damage", "operations#damage"],
+  key_rows_damaged: ["metadata", "operations#damage"],
+  rows_damaged: ["metadata", "operations#damage"],
+  worker_paused: ["workers", "operations#pause-background-work"],
+  pause_unknown: ["workers", "operations#pause-background-work"],
+  deletion_late: ["workers", "operations#pause-background-work"],
+  metadata_lost: ["metadata", "backup#confirming-a-restore"],
+  restore_unconfirmed: ["metadata", "backup#confirming-a-restore"],
+  backup_failing: ["workers", "backup#scheduled-backups"],
+  backup_overdue: ["workers", "backup#scheduled-backups"],
+  upgrade_not_finalized: ["metadata", "operations#upgrade-the-program"],
+  target_failing: ["targets", "events#when-a-target-fails"],
+  target_behind: ["targets", "events#when-a-target-fails"],
+  changes_undelivered: ["targets", "events#when-a-target-fails"],
+  events_dropped: ["targets", "events#when-a-target-fails"],
+};
+const OTHER_TOPIC = ["datanodes", "admin-codes#problems"];
+
+/** The problems for which the page Space shows what can be deleted. */
+const LACK_OF_SPACE: ProblemCode[] = ["voter_full", "disk_nearly_full", "store_full"];
 
 /** Splits advice into words and commands, which alternate. */
 const COMMAND = /(ferrozone [a-z][^,;]*?)(?=[,;]|\. |\.?$)/;
@@ -38,8 +71,8 @@ export function Problems({ of: { problems } }: { of: ClusterStatus }) {
   if (problems.length === 0) return null;
   return (
     <ul class="problems">
-      {problems.map(({ severity, what, action }) => {
-        const [, section, manual] = TOPICS.find(([words]) => words.test(what))!;
+      {problems.map(({ code, severity, what, action }) => {
+        const [section, manual] = TOPICS[code] ?? OTHER_TOPIC;
         const isCritical = severity === "critical";
         return (
           <li key={what}>
@@ -61,7 +94,7 @@ export function Problems({ of: { problems } }: { of: ClusterStatus }) {
               <a class="button plain" href={address({ page: "cluster", section })}>
                 Show {section}
               </a>
-              {/\bfull\b/.test(what) && (
+              {LACK_OF_SPACE.includes(code) && (
                 <a class="button plain" href="#/space">
                   Show space
                 </a>

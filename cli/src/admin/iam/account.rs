@@ -1,6 +1,8 @@
 //! `ferrozone admin account`: creates, limits, suspends and deletes accounts.
 
-use admin_api::{Client, CreateAccount, DeleteAccount, GetAccount, ListAccounts, SetAccount};
+use admin_api::{
+    Client, CreateAccount, DeleteAccount, GetAccount, ListAccounts, Reason, SetAccount,
+};
 use clap::{Args, Subcommand};
 use node::config::Size;
 use wire::om::{Account, AccountQuota, Edit, EntityCounts};
@@ -12,9 +14,6 @@ use crate::admin::container::{PageArgs, more};
 use crate::connection::Server;
 use crate::output::usage;
 use crate::show::{fields, or_dash, size, table, used};
-
-/// The words by which OM says that only an account's entities prevent its deletion.
-const HAS_ENTITIES: &str = "Remove its users";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AccountCommand {
@@ -133,8 +132,8 @@ async fn delete(api: &Client, account: &str, force: bool) -> anyhow::Result<()> 
     // No user is deleted unless the server has no other reason to keep the account.
     let request = || DeleteAccount { account: account.to_owned() };
     match api.call(request()).await {
-        Err(refusal) if force && refusal.message.contains(HAS_ENTITIES) => {}
-        Err(mut refusal) if refusal.message.contains(HAS_ENTITIES) => {
+        Err(refusal) if force && refusal.reason == Some(Reason::AccountHasEntities) => {}
+        Err(mut refusal) if refusal.reason == Some(Reason::AccountHasEntities) => {
             refusal.message += " --force does that.";
             return Err(refusal.into());
         }

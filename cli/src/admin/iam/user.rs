@@ -1,7 +1,7 @@
 //! `ferrozone admin user` and `ferrozone admin group`: manage IAM users, their groups, and what
 //! both may do in buckets.
 
-use admin_api::{BucketGrant, ListAccessKeys, ListEntities};
+use admin_api::{BucketGrant, ListAccessKeys, ListEntities, Reason};
 use anyhow::Context;
 use clap::Subcommand;
 use wire::clock;
@@ -149,7 +149,7 @@ async fn run(
 
     let is_careful = edits == [Edit::Delete];
     entities.edit(kind, &name, edits).await.map_err(|mut refusal| {
-        if is_careful && refusal.is_conflict() {
+        if is_careful && refusal.reason == Some(Reason::EntityInUse) {
             refusal.message += " --force does that.";
         }
         refusal

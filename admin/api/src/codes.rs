@@ -1,0 +1,238 @@
+//! The codes by which programs tell problems and errors apart, so that none has to read a sentence.
+//!
+//! Invariant: a code keeps its name and its meaning. docs/admin-codes.md lists all of them.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The kind of a problem of the status.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ProblemCode {
+    /// OM or SCM does not answer.
+    ServiceSilent,
+    /// A part of the status could not be found out.
+    CheckFailed,
+    /// OM or SCM has no leader.
+    NoLeader,
+    /// A voter does not answer its leader.
+    VoterSilent,
+    /// A voter answers, but does not keep up with its leader.
+    VoterBehind,
+    /// A replica that is to become a voter does not answer.
+    LearnerSilent,
+    /// The disk of a voter is too full for new metadata.
+    VoterFull,
+    /// A group has two voters, and stops when either does.
+    TwoVoters,
+    /// One node has so many voters that their group stops with it.
+    VotersShareNode,
+    /// A sole voter has no copy of its state file.
+    StateUnprotected,
+    /// The check or the copy of a replica's state file has failed.
+    StateCheckFailed,
+    /// The clock of OM's leader has jumped forward, or the node was off for long.
+    ClockJumped,
+    /// The clock of OM's leader is behind a time that it has seen.
+    ClockBehind,
+    /// A datanode has missed its latest heartbeats.
+    DatanodeSilent,
+    /// A datanode has been silent for `scm.stale_after`.
+    DatanodeStale,
+    /// A datanode has been silent for `scm.dead_after`.
+    DatanodeDead,
+    /// A datanode has not spoken to the present leader of SCM.
+    DatanodeUnknown,
+    /// Writes wait, because too few datanodes can take them.
+    TooFewDatanodes,
+    /// A disk of a datanode has failed.
+    DiskFailed,
+    /// A disk of a server with several has failed, or was left out at the start.
+    DiskUnused,
+    /// Several directories of a server lie on one device.
+    SharedDevice,
+    /// A disk is fuller than `admin.disk_full_percent`.
+    DiskNearlyFull,
+    /// Objects are refused, because too many datanodes are full.
+    StoreFull,
+    /// A disk has not been verified in time.
+    ScrubOverdue,
+    /// Containers cannot be read.
+    ContainersMissing,
+    /// Containers have a damaged replica.
+    ContainersDamaged,
+    /// Containers have damage that repair cannot mend.
+    ContainersBeyondRepair,
+    /// Containers have too few replicas or shards.
+    ContainersUnderReplicated,
+    /// Replicas of a container share a node or a rack.
+    ContainersMisplaced,
+    /// Containers have a replica on a datanode that does not report.
+    ContainersUnconfirmed,
+    /// The data of some keys is lost.
+    KeysUnreadable,
+    /// Keys cannot be read while a datanode or a disk is away.
+    KeysUnreachable,
+    /// A replica of the data of some keys is damaged or missing.
+    KeysAtRisk,
+    /// The metadata of some keys is damaged.
+    KeyRowsDamaged,
+    /// Other rows of OM are damaged.
+    RowsDamaged,
+    /// A worker is paused.
+    WorkerPaused,
+    /// It is not known whether workers are paused.
+    PauseUnknown,
+    /// Freed blocks have waited too long for their deletion.
+    DeletionLate,
+    /// Metadata was salvaged or began anew, and that is not confirmed.
+    MetadataLost,
+    /// Metadata was restored, and that is not confirmed.
+    RestoreUnconfirmed,
+    /// The scheduled backups of a node fail.
+    BackupFailing,
+    /// A scheduled backup is overdue.
+    BackupOverdue,
+    /// Every node runs the new program, but the upgrade is not finalized.
+    UpgradeNotFinalized,
+    /// Deliveries to a target fail.
+    TargetFailing,
+    /// Deliveries to a target are behind.
+    TargetBehind,
+    /// Some keys or events have not reached their target.
+    ChangesUndelivered,
+    /// Events for a target were dropped.
+    EventsDropped,
+    /// A node of another version has sent a code that this program does not know.
+    #[default]
+    #[serde(other)]
+    Unknown,
+}
+
+/// Why a call was refused, where the code of the refusal has several causes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Reason {
+    /// The call was signed for another node, or for this one before its restart.
+    WrongChallenge,
+    /// No account has this name, or more than one has.
+    NoSuchAccount,
+    /// The user, group, role, policy or provider does not exist, or a part of it.
+    NoSuchEntity,
+    /// The access key does not exist.
+    NoSuchAccessKey,
+    /// The volume does not exist.
+    NoSuchVolume,
+    /// The bucket does not exist.
+    NoSuchBucket,
+    /// The key does not exist.
+    NoSuchKey,
+    /// The version does not exist, or is a delete marker.
+    NoSuchVersion,
+    /// The upload does not exist.
+    NoSuchUpload,
+    /// The encryption key does not exist.
+    NoSuchEncryptionKey,
+    /// The datanode does not exist.
+    NoSuchDatanode,
+    /// The container does not exist.
+    NoSuchContainer,
+    /// The gateway does not exist.
+    NoSuchGateway,
+    /// The target does not exist.
+    NoSuchTarget,
+    /// No gateway remembers the request.
+    NoSuchRequest,
+    /// The path names something else that does not exist, such as a third Raft group.
+    NoSuchResource,
+    /// The first account cannot be suspended or deleted.
+    FirstAccount,
+    /// The configuration has the account's root.
+    AccountConfigured,
+    /// The account still has buckets.
+    AccountHasBuckets,
+    /// Only its users, groups, roles, policies or providers keep the account from being deleted.
+    AccountHasEntities,
+    /// An account, an entity or an access key has this name already.
+    EntityExists,
+    /// Something depends on the entity that is to be deleted.
+    EntityInUse,
+    /// There would be too many of something, or a document is too large.
+    LimitExceeded,
+    /// Only the account's root or the operator may make this change.
+    RootOnly,
+    /// The user has other rights for this bucket already.
+    GrantDiffers,
+    /// The name of the volume is taken.
+    VolumeExists,
+    /// The volume still has buckets.
+    VolumeNotEmpty,
+    /// The name of the bucket is taken.
+    BucketExists,
+    /// The bucket still has keys.
+    BucketNotEmpty,
+    /// The owner has the maximum number of buckets.
+    TooManyBuckets,
+    /// The call would exceed a quota.
+    QuotaExceeded,
+    /// Object lock protects the version.
+    Locked,
+    /// A row that the call needs is damaged.
+    DamagedRow,
+    /// An encryption key has this name already.
+    EncryptionKeyExists,
+    /// The encryption key is disabled.
+    EncryptionKeyDisabled,
+    /// A bucket uses the target.
+    TargetInUse,
+    /// Several datanodes have this name.
+    AmbiguousDatanode,
+    /// Three replicas need three datanodes in service.
+    TooFewDatanodes,
+    /// Without this member, its group would survive fewer failures.
+    ToleranceLost,
+    /// Not every node runs the new program.
+    NodesNotUpgraded,
+    /// No gateway runs, or this node has no replica of the group.
+    RoleAbsent,
+    /// OM or SCM refuses the call in its present state for another reason.
+    Refused,
+    /// A node of another version has sent a code that this program does not know.
+    #[serde(other)]
+    Unknown,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the codes of the table under a heading of the manual.
+    fn documented(heading: &str) -> Vec<&'static str> {
+        let manual = include_str!("../../../docs/admin-codes.md");
+        let section = manual.split("\n## ").find(|section| section.starts_with(heading)).unwrap();
+        section.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next()).collect()
+    }
+
+    fn declared<T: JsonSchema>() -> Vec<String> {
+        let schema = schemars::schema_for!(T).to_value();
+        let variants = schema["oneOf"].as_array().unwrap().iter();
+        variants.map(|variant| variant["const"].as_str().unwrap().to_owned()).collect()
+    }
+
+    #[test]
+    fn the_manual_lists_every_code() {
+        assert_eq!(documented("Problems"), declared::<ProblemCode>());
+        assert_eq!(documented("Reasons"), declared::<Reason>());
+    }
+
+    #[test]
+    fn answers_of_other_versions_are_understood() {
+        let problem = r#"{"severity": "warning", "what": "a", "action": "b"}"#;
+        let problem: crate::Problem = serde_json::from_str(problem).unwrap();
+        assert_eq!(problem.code, ProblemCode::Unknown);
+
+        let refusal = r#"{"code": "conflict", "reason": "of_next_year", "message": "a"}"#;
+        let refusal: crate::Refusal = serde_json::from_str(refusal).unwrap();
+        assert_eq!(refusal.reason, Some(Reason::Unknown));
+    }
+}

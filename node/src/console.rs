@@ -18,6 +18,7 @@ use platform::worker::{Progress, Spec, Worker};
 use web_console::ConsoleSettings;
 use wire::gateway::{ClusterSpace, GatewayReply, GatewayRequest};
 use wire::operator::{DatanodeInfo, ListDatanodes};
+use wire::scm::{RawSpace, space_shares};
 use wire::status::{Failure, Status};
 
 use crate::admin_port::{AdminApi, describe_origin};
@@ -64,10 +65,8 @@ impl Worker for SpaceHistory {
 fn space_of(datanodes: &[DatanodeInfo]) -> ClusterSpace {
     let disks =
         datanodes.iter().flat_map(|datanode| &datanode.disks).filter(|disk| !disk.is_failed);
-    disks.fold(ClusterSpace { used_bytes: 0, capacity_bytes: 0 }, |sum, disk| ClusterSpace {
-        used_bytes: sum.used_bytes + disk.capacity_bytes.saturating_sub(disk.available_bytes),
-        capacity_bytes: sum.capacity_bytes + disk.capacity_bytes,
-    })
+    let RawSpace { capacity_bytes, available_bytes } = space_shares(disks.collect()).sum();
+    ClusterSpace { used_bytes: capacity_bytes.saturating_sub(available_bytes), capacity_bytes }
 }
 
 #[async_trait]

@@ -162,7 +162,7 @@ def test_six_disks_code_long_bodies_at_once_and_the_rest_later(make_disk_server)
     assert "(shard 5)" in admin(server, "where", "s3://box/key7")
     assert "That assumes rs-4-2" in server.status()["summary"]
     [stored] = ask(server, "coding", "status")["stored"]
-    assert (stored["replication"], stored["disk_losses"]) == ("rs-4-2", 2)
+    assert (stored["replication"], stored["data_disk_losses"]) == ("rs-4-2", 2)
     server.check_log()
     read_without(server, [server.disks[:2]], bodies)
 
@@ -446,7 +446,7 @@ def test_three_nodes_survive_the_loss_of_a_node_and_a_disk(nodes):
     bodies = put_all_kinds(gateway)
     code_all(nodes, "rs-5-4")
     [stored] = ask(nodes, "coding", "status")["stored"]
-    assert (stored["disk_losses"], stored["node_losses"]) == (4, 1)
+    assert (stored["data_disk_losses"], stored["disk_losses"], stored["node_losses"]) == (4, 1, 1)
     admin(nodes, "workers", "pause", "repair")
 
     nodes.kill(c)
@@ -613,3 +613,23 @@ def test_slow_clients_do_not_keep_others_from_coding(make_disk_server):
     assert slow.getresponse().status == 200
     check(server, bodies | {"slow": body})
     assert code_of("slow") is None
+
+
+@pytest.mark.slow
+def test_the_ratio_is_measured(make_disk_server):
+    server = make_disk_server(6).start()
+    s3, sizes = client_of(server), range(100_000, 500_000, 2001)
+    s3.create_bucket(Bucket="box")
+    for size in sizes:
+        s3.put_object(Bucket="box", Key=str(size), Body=noise(size, str(size)))
+    reported_bytes = lambda: sum(
+        it["data_bytes"] for it in ask(server, "coding", "status")["stored"]
+    )
+    wait_until("the reports", lambda: reported_bytes() == sum(sizes), DEADLINE_S)
+    code_all(server)
+
+    [row] = ask(server, "coding", "status")["stored"]
+    ratio = row["raw_bytes"] / row["data_bytes"]
+    assert abs(ratio - stored_bytes(server) / sum(sizes)) < 0.03 and ratio > 1.7, row
+    assert f" {ratio:.2f} " in admin(server, "coding", "status")
+    assert f"the measured {ratio:.2f} bytes for each byte" in server.status()["summary"]

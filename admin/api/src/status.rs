@@ -5,6 +5,7 @@ use std::fmt;
 use http::Method;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use wire::domain::FailureDomain;
 use wire::group::GroupInfo;
 use wire::om::TargetInfo;
 use wire::operator::{
@@ -87,6 +88,12 @@ pub struct ClusterStatus {
     /// What may fail and how much space is usable, for people. Empty if that is not known.
     #[serde(default)]
     pub summary: String,
+    /// The same for programs. `None` if that is not known.
+    #[serde(default)]
+    pub tolerance: Option<Tolerance>,
+    /// The disks of all datanodes.
+    #[serde(default)]
+    pub disks: DiskTotals,
     /// Set if this is one server with several disks. Each of them is then a datanode.
     #[serde(default)]
     pub disk_set: Option<DiskSetStatus>,
@@ -98,12 +105,58 @@ pub struct ClusterStatus {
     pub targets: Vec<TargetInfo>,
 }
 
+/// What may fail now without an outage, and how much space is usable. It is the lesser of what the
+/// data and the metadata survive. Objects with only one replica are left out.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Tolerance {
+    /// What may fail, for people.
+    pub sentence: String,
+    /// Whether replicas or voters are missing from a store that has several, so nothing may fail.
+    pub is_reduced: bool,
+    /// The widest kind of domain of which any one may fail.
+    pub survives: Option<FailureDomain>,
+    /// How many disks may fail at once, whichever they are.
+    pub disks: u32,
+    /// The same for nodes.
+    pub nodes: u32,
+    /// How many voters OM and SCM may each lose, whatever becomes of the data.
+    pub voters: u32,
+    /// The size of the objects that fit on the empty disks, in bytes.
+    pub usable_bytes: u64,
+    /// The size of the objects that still fit, in bytes.
+    pub usable_free_bytes: u64,
+}
+
+/// The number and the space of a cluster's disks.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DiskTotals {
+    /// The number of disks.
+    pub count: usize,
+    /// How many of them have failed or were left out.
+    pub failed: usize,
+    /// The size of those that take writes, in bytes. Each file system counts once.
+    pub raw_bytes: u64,
+    /// Their free space in bytes.
+    pub raw_free_bytes: u64,
+}
+
+impl DiskTotals {
+    /// Returns `1 of 4 disks failed`, or `None` if none has.
+    pub fn failures(&self) -> Option<String> {
+        let noun = if self.count == 1 { "disk" } else { "disks" };
+        (self.failed > 0).then(|| format!("{} of {} {noun} failed", self.failed, self.count))
+    }
+}
+
 /// What a server with several disks knows about them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DiskSetStatus {
     /// The number of disks that it was given, including unused ones.
     #[serde(default)]
     pub disks: usize,
+    /// The number of further directories that hold only metadata.
+    #[serde(default)]
+    pub metadata_dirs: usize,
     /// The directories that it was given and does not use.
     pub unused: Vec<UnusedDisk>,
     /// Groups of directories that lie on the same device, and so fail together.

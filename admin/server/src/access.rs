@@ -95,7 +95,8 @@ async fn explain(context: &AdminContext, request: ExplainRefusal) -> ApiResult<R
         return Err(ApiError::NotFound(
             Reason::NoSuchRequest,
             format!(
-                "request {id} among the latest that the gateways refused with status 403; asked: {}",
+                "request {id} among the latest that the gateways refused with status 403; \
+                 asked: {}",
                 asked.join(", ")
             ),
         ));

@@ -88,10 +88,11 @@ async fn remove(context: &AdminContext, request: RemoveMember) -> ApiResult<Grou
 }
 
 /// Returns the reason not to remove a member: the group would survive fewer failures than now.
-/// Removing a member that does not answer costs nothing, nor does going from two voters to one.
+/// Removing a member that does not answer or keep up costs nothing, nor does going from two voters
+/// to one.
 fn fault_tolerance_loss(group: &GroupInfo, raft_id: u64) -> Option<String> {
     let voters = || group.members.iter().filter(|member| member.role == MemberRole::Voter);
-    let active = |member: &&MemberInfo| member.is_active != Some(false);
+    let active = |member: &&MemberInfo| member.is_active != Some(false) && !member.is_behind;
     let survived = |active: usize, voters: usize| active.saturating_sub(voters / 2 + 1);
     let rest = || voters().filter(|member| member.member.raft_id != raft_id);
 
@@ -137,6 +138,7 @@ mod tests {
             is_leader: raft_id == 1,
             match_index: None,
             is_full: false,
+            is_behind: false,
             is_active: Some(!silent.contains(&raft_id)),
         });
         GroupInfo {

@@ -363,8 +363,9 @@ async fn check_no_other_grant(
         return Err(ApiError::Conflict(
             Reason::GrantDiffers,
             format!(
-                "user {user} has other rights for {} already, and all its keys share them. Give this \
-             key its own user, or change the rights first with `ferrozone admin user grant`",
+                "user {user} has other rights for {} already, and all its keys share them. \
+                 Give this key its own user, or change the rights first with `ferrozone admin \
+                 user grant`",
                 grant.place()
             ),
         ));
@@ -462,7 +463,8 @@ async fn edit_key(
         None => Err(ApiError::NotFound(
             Reason::NoSuchAccessKey,
             format!(
-                "access key {access_key} in this account; keys of the configuration are changed there"
+                "access key {access_key} in this account; keys of the configuration are changed \
+                 there"
             ),
         )),
     }

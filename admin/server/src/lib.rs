@@ -17,7 +17,7 @@
 //! * `scrub`: starts a scrub, and shows when each disk was last verified.
 //! * `status`: lists the cluster's problems first, with advice.
 //! * `target`: the targets of events and replication, and the warnings about them.
-//! * `tolerance`: what may fail, how much space is usable, and the problems of a server's disks.
+//! * `tolerance`: what may fail, and the problems of a server's disks. `space`: how much fits.
 //! * `upgrade`: the programs of all nodes, and the finalization of an upgrade.
 //! * `workers`: lists, pauses and resumes the background workers of all nodes.
 //! * `error`: errors with status, code and message.
@@ -56,6 +56,7 @@ mod routes;
 mod scm;
 mod scrub;
 mod signature;
+mod space;
 mod status;
 mod target;
 mod tolerance;

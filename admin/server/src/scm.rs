@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 
 use admin_api::{
     CloseContainer, DatanodeChanged, DecommissionDatanode, ForgetDatanode, GetContainer,
-    GetDatanode, GetDatanodeDamage, GetDatanodeLoss, KeyList, ListContainers, Loss, Page,
-    RaiseReplication, Reason, RecommissionDatanode, StartMaintenance,
+    GetDatanode, GetDatanodeDamage, GetDatanodeLoss, GetStatus, KeyList, ListContainers, Loss,
+    Page, RaiseReplication, Reason, RecommissionDatanode, StartMaintenance,
 };
 use wire::domain::SetFailureDomain;
 use wire::erasure::{GetCoding, SetCoding};
 use wire::ids::{ContainerId, DatanodeId, LocalId};
 use wire::operator::{
-    self, ContainerDetails, DamageScope, DatanodeChange, DatanodeInfo, GetContainers, GetRepair,
-    GetScmOverview, ListDatanodes, ListPipelines, LivenessInfo, OperationalInfo, PAGE_MAX,
-    RepairInfo, ReplicaInfo, ReplicationRaised, SetDatanode,
+    self, CodingInfo, ContainerDetails, DamageScope, DatanodeChange, DatanodeInfo, GetContainers,
+    GetRepair, GetScmOverview, ListDatanodes, ListPipelines, LivenessInfo, OperationalInfo,
+    PAGE_MAX, RepairInfo, ReplicaInfo, ReplicationRaised, SetDatanode,
 };
 use wire::scm::ContainerState;
 
@@ -21,7 +21,7 @@ use crate::api::{AdminContext, page_size};
 use crate::damage;
 use crate::error::{ApiError, ApiResult};
 use crate::routes::Route;
-use crate::tolerance;
+use crate::{status, tolerance};
 
 /// Maximum number of lost containers that are named.
 const LOSS_CONTAINERS_MAX: usize = 20;
@@ -34,8 +34,8 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(AdminContext::scm::<ListDatanodes>),
         Route::new(AdminContext::scm::<ListPipelines>),
         Route::new(AdminContext::scm::<SetFailureDomain>),
-        Route::new(AdminContext::scm::<GetCoding>),
         Route::new(AdminContext::scm::<SetCoding>),
+        Route::new(get_coding),
         Route::new(get_repair),
         Route::new(get_datanode),
         Route::new(decommission),
@@ -49,6 +49,20 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(close_container),
         Route::new(raise),
     ]
+}
+
+/// Returns the code and what is stored as the status has them, because SCM alone knows neither what
+/// the metadata survives nor the size of the objects.
+async fn get_coding(context: &AdminContext, request: GetCoding) -> ApiResult<CodingInfo> {
+    let mut status = status::get(context, GetStatus {}).await?;
+    if let Some(coding) = status.coding {
+        return Ok(coding);
+    }
+
+    // The status does not wait long for SCM, and does not keep its error.
+    status.coding = Some(context.scm(request).await?);
+    tolerance::conclude(&mut status);
+    Ok(status.coding.unwrap_or_default())
 }
 
 /// Returns the state of repair. On a server with two disks, two replicas count as enough.

@@ -158,6 +158,8 @@ pub(crate) async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<Clust
         repair: repair.ok(),
         damage: damage.ok(),
         summary: String::new(),
+        tolerance: None,
+        disks: Default::default(),
         disk_set: context.disk_set(),
         coding: coding.ok(),
         targets,
@@ -250,7 +252,7 @@ pub(crate) fn diagnose(
     disk_full_percent: u64,
 ) -> ClusterStatus {
     let mut problems = Vec::new();
-    status.summary = tolerance::summary(&status);
+    tolerance::conclude(&mut status);
     problems.extend(tolerance::disk_problems(&status));
     let space_advice = free_space_advice(status.om.as_ref(), paused, now_ms);
     for group in status.om_group.iter().chain(&status.scm_group) {
@@ -551,6 +553,25 @@ fn check_group(group: &GroupInfo, is_disk_set: bool, problems: &mut Vec<Problem>
         ));
     }
 
+    let behind = group.members.iter().filter(|member| {
+        member.role == MemberRole::Voter && member.is_active == Some(true) && member.is_behind
+    });
+    let behind: Vec<&str> = behind.map(|member| member.member.node.as_str()).collect();
+    if !behind.is_empty() {
+        problems.push(warning(
+            ProblemCode::VoterBehind,
+            format!(
+                "{name}: {} of {voters} voters cannot keep up with the leader: {}",
+                behind.len(),
+                behind.join(", ")
+            ),
+            format!(
+                "a voter that was away catches up by itself. Otherwise look at its log, and at the \
+                 speed and the free space of its disk: ferrozone admin {name} members"
+            ),
+        ));
+    }
+
     let silent_learners = silent(MemberRole::Learner);
     if !silent_learners.is_empty() {
         problems.push(warning(
@@ -815,6 +836,7 @@ pub(crate) mod tests {
             delete_grace_ms,
             deletion_bytes: 1600 << 20,
             deletion_newest_ms: Some(0),
+            upload_bytes: 0,
             is_clock_held: false,
             clock: Default::default(),
             gateways: Vec::new(),
@@ -832,6 +854,8 @@ pub(crate) mod tests {
             repair: None,
             damage: None,
             summary: String::new(),
+            tolerance: None,
+            disks: Default::default(),
             disk_set: None,
             coding: Default::default(),
             targets: Vec::new(),
@@ -938,6 +962,7 @@ pub(crate) mod tests {
             is_leader: raft_id == 1,
             match_index: None,
             is_full: false,
+            is_behind: false,
             is_active: Some(is_active),
         };
 

@@ -1,112 +1,105 @@
-//! Says in one sentence what may fail and how much space is usable, and names the problems of a
-//! server's several disks. For such a server, a second sentence says what its metadata survives.
+//! Finds out what may fail, and names the problems of a server's several disks. Status, `coding
+//! status`, the start-up text, the metrics and the console all show the answer of [`assess`].
 //!
-//! Invariant: the sentence promises that something may fail only if a majority of each group's
-//! voters answers from outside it, and every container has all its replicas in different ones. A
-//! server with two disks has no such majority, so its sentence says that it stops.
+//! Invariant: something may fail only if a majority of each group's voters keeps up outside it, and
+//! every container has all its replicas in different ones. A server with two disks has no such
+//! majority, so its sentence says that it stops.
 
-use std::collections::BTreeMap;
-
-use admin_api::{ClusterStatus, DiskSetStatus, Problem, ProblemCode};
+use admin_api::{ClusterStatus, DiskSetStatus, Problem, ProblemCode, Tolerance};
 use wire::block::Replication;
-use wire::domain::{DomainId, FailureDomain};
-use wire::erasure::ErasureCode;
+use wire::domain::FailureDomain;
 use wire::group::{GroupInfo, MemberInfo, MemberRole};
-use wire::operator::{DatanodeInfo, LivenessInfo, OperationalInfo, RepairInfo};
-use wire::scm::DiskReport;
+use wire::operator::{DatanodeInfo, RepairInfo, StoredData};
 
+use crate::space::{self, UsableSpace, active_code, domain_sizes};
 use crate::wording::{size, warning};
 
-/// How the sentence begins if data and metadata survive the loss of two disks.
-const TWO_DISKS: &str = "Any two disks may fail";
+/// Number of domains of which two may fail, because a write needs two others.
+const DOMAINS_FOR_TWO_LOSSES: usize = 4;
 
-/// What may fail, and how much space is usable.
-pub(crate) struct Tolerance {
-    /// What may fail, for people.
-    sentence: String,
-    /// Whether replicas or voters are missing from a store that has several.
-    pub(crate) is_reduced: bool,
-    /// The widest kind of domain of which any one may fail while the store keeps serving.
-    pub(crate) survives: Option<FailureDomain>,
-    /// The size of the objects that still fit.
-    pub(crate) free_bytes: u64,
-    /// The size of the objects that fit on the empty disks.
-    pub(crate) capacity_bytes: u64,
+/// Fills in all that follows from the answers of OM and SCM together.
+pub(crate) fn conclude(status: &mut ClusterStatus) {
+    if let (Some(coding), Some(om)) = (&mut status.coding, &status.om) {
+        space::subtract_padding(&mut coding.stored, om);
+    }
+    status.disks = space::disk_totals(status);
+
+    if let Some(om) = &status.om {
+        let replicas = if om.default_replication == Replication::Three { 3 } else { 1 };
+        let usable = space::usable(status, failure_domain(status), replicas);
+        status.tolerance = assess(status, replicas, &usable);
+        status.summary = summary(status, &usable).unwrap_or_default();
+    }
+
+    // Data cannot be read without its metadata, however many shards are left.
+    let (disks, nodes) = status.tolerance.as_ref().map_or((0, 0), |it| (it.disks, it.nodes));
+    for stored in status.coding.iter_mut().flat_map(|coding| &mut coding.stored) {
+        stored.disk_losses = stored.disk_losses.min(disks);
+        stored.node_losses = stored.node_losses.min(nodes);
+    }
 }
 
-/// Returns the sentence, or nothing if a service has not answered.
-pub(crate) fn summary(status: &ClusterStatus) -> String {
-    let Some(Tolerance { sentence, free_bytes, capacity_bytes, .. }) = assess(status) else {
-        return String::new();
-    };
-    let (free, capacity) = (size(free_bytes), size(capacity_bytes));
-    let metadata = match metadata_losses(status) {
-        None | Some(0) => "",
-        Some(1) => " The metadata survives the loss of one disk at a time.",
-        Some(_) if sentence.starts_with(TWO_DISKS) => "",
-        Some(_) => " The metadata survives the loss of any two disks.",
-    };
-    let coding = status.coding.as_ref().zip(active_code(status)).map(|(coding, code)| {
-        format!(" That assumes {code} on {} of raw space.", size(coding.raw_bytes))
-    });
-    let coding = coding.unwrap_or_default();
-    format!("{sentence}; {free} of {capacity} usable space is free.{coding}{metadata}")
+/// Says what may fail and how much space is usable. For a server with several disks, it also says
+/// what the metadata survives.
+fn summary(status: &ClusterStatus, usable: &UsableSpace) -> Option<String> {
+    let Tolerance { sentence, disks, voters, .. } = status.tolerance.as_ref()?;
+    let (free, capacity) = (size(usable.free_bytes), size(usable.capacity_bytes));
+    let mut text = format!("{sentence}; {free} of {capacity} usable space is free.");
+
+    let code = active_code(status)
+        .map(|code| format!("{code} on {} of raw space", size(status.disks.raw_bytes)));
+    let ratio =
+        usable.measured_ratio.map(|ratio| format!("the measured {ratio:.2} bytes for each byte"));
+    let assumptions: Vec<String> = code.into_iter().chain(ratio).collect();
+    if !assumptions.is_empty() {
+        text += &format!(" That assumes {}.", assumptions.join(", and "));
+    }
+
+    if is_lone_server(status) && !shares_device(status) {
+        text += match (voters, disks) {
+            (0, _) | (_, 2..) => "",
+            (1, _) => " The metadata survives the loss of one disk at a time.",
+            _ => " The metadata survives the loss of any two disks.",
+        };
+    }
+    text.extend(status.disks.failures().map(|failures| format!(" {failures}.")));
+    Some(text)
 }
 
-/// Returns the code that new data gets.
-fn active_code(status: &ClusterStatus) -> Option<ErasureCode> {
-    let has_replicas = status.om.as_ref()?.default_replication == Replication::Three;
-    status.coding.as_ref().filter(|coding| has_replicas && coding.hold.is_none())?.code
-}
-
-/// Whether all data with several replicas survives the loss of two disks, and new data will.
-fn data_survives_two(status: &ClusterStatus) -> bool {
-    status.coding.as_ref().is_some_and(|coding| {
-        let mut redundant = coding.stored.iter().filter(|it| it.replication != Replication::One);
-        coding.code.is_none_or(|code| code.parity() >= 2) && redundant.all(|it| it.disk_losses >= 2)
-    })
-}
-
-/// Returns how many disks of a server may fail at once before OM or SCM loses its majority. Returns
-/// `None` for other clusters, and if directories share a device.
-fn metadata_losses(status: &ClusterStatus) -> Option<usize> {
-    let spare_voters = |group: &GroupInfo| {
-        let majority = voters(group).count() / 2 + 1;
-        voters(group).filter(|voter| is_active(voter)).count().saturating_sub(majority)
-    };
-    let (om, scm) = (status.om_group.as_ref()?, status.scm_group.as_ref()?);
-    let has_own_devices = status.disk_set.as_ref()?.on_one_device.is_empty();
-    (is_lone_server(status) && has_own_devices).then(|| spare_voters(om).min(spare_voters(scm)))
-}
-
-/// Returns `None` if a service has not answered.
-pub(crate) fn assess(status: &ClusterStatus) -> Option<Tolerance> {
-    let (Some(om), Some(repair), Some(om_group), Some(scm_group)) =
-        (&status.om, &status.repair, &status.om_group, &status.scm_group)
-    else {
-        return None;
-    };
-    let replicas = if om.default_replication == Replication::Three { 3 } else { 1 };
-    let sizes = |bytes| domain_sizes(status, failure_domain(status), bytes);
-    let (capacities, available) =
-        (sizes(|disk| disk.capacity_bytes), sizes(|disk| disk.available_bytes));
+/// Returns what may fail if new objects have `replicas`. `None` if a service has not answered.
+fn assess(status: &ClusterStatus, replicas: usize, usable: &UsableSpace) -> Option<Tolerance> {
+    let repair = status.repair.as_ref()?;
+    let groups = [status.om_group.as_ref()?, status.scm_group.as_ref()?];
 
     // Find out whether all replicas and voters are there.
-    let groups = [om_group, scm_group];
     let is_pair = has_two_disks(status.disk_set.as_ref(), &status.datanodes);
     let has_all_replicas = repair.missing + repair.under_replicated + repair.unhealthy == 0
         && repair.redundancy.unconfirmed + repair.redundancy.below_two == 0
-        && capacities.len() >= if is_pair { 2 } else { replicas };
-    let has_all_voters = groups.into_iter().all(|group| match is_pair {
-        true => voters(group).all(is_active),
-        false => survives_one(group, |voter| voter.member.raft_id),
-    });
+        && domain_sizes(status, failure_domain(status)).len() >= if is_pair { 2 } else { replicas };
+    let spare_voters = metadata_losses(groups, |voter| voter.member.raft_id);
+    let has_all_voters = match is_pair {
+        true => groups.into_iter().flat_map(voters).all(keeps_up),
+        false => spare_voters > 0,
+    };
 
+    // If so, any one may fail. A second one may if the metadata and the data both allow it.
+    let losses =
+        |kind, of_metadata: u32| of_metadata.min(1 + u32::from(data_survives_two(status, kind)));
     let widest = widest_survived(status, repair, groups);
-    let shares_device = status.disk_set.as_ref().is_some_and(|set| !set.on_one_device.is_empty());
+    let whole_nodes = match widest {
+        FailureDomain::Disk => 0,
+        _ => losses(FailureDomain::Node, metadata_losses(groups, |voter| &voter.member.address)),
+    };
+    let single_disks =
+        if shares_device(status) { 0 } else { losses(FailureDomain::Disk, spare_voters) };
+
     let except = match repair.redundancy.single {
         0 => "",
         _ => ", except for the objects that have only one replica",
+    };
+    let any = |count, kind| match count {
+        1 => format!("Any one {kind} may fail{except}"),
+        _ => format!("Any two {kind}s may fail{except}"),
     };
     let (mut is_reduced, mut survives) = (false, None);
     let sentence = if replicas == 1 {
@@ -118,46 +111,79 @@ pub(crate) fn assess(status: &ClusterStatus) -> Option<Tolerance> {
         format!("Redundancy is reduced, so no further {} should fail", failing_unit(status))
     } else if widest > FailureDomain::Disk {
         survives = Some(widest);
-        format!("Any one {widest} may fail{except}")
-    } else if shares_device {
+        any(if widest == FailureDomain::Node { whole_nodes } else { 1 }, widest)
+    } else if shares_device(status) {
         "Some directories share a device, and that device must not fail".to_owned()
     } else if is_pair {
         format!(
             "Either disk may fail without loss of data{except}; the server then waits for an \
              operator"
         )
-    } else if metadata_losses(status) >= Some(2) && data_survives_two(status) {
-        survives = Some(widest);
-        format!("{TWO_DISKS}{except}")
-    } else if is_lone_server(status) {
-        survives = Some(widest);
-        format!("Any one disk may fail{except}")
     } else {
         survives = Some(widest);
-        format!("Any one disk may fail{except}, but a whole node must not")
+        let but = if is_lone_server(status) { "" } else { ", but a whole node must not" };
+        any(single_disks, widest) + but
     };
 
-    let usable = |sizes, bytes| match active_code(status) {
-        // Each disk takes one shard of a container, and each domain as many as may be lost.
-        Some(code) => {
-            let (shards, disks) =
-                (code.shards().into(), domain_sizes(status, FailureDomain::Disk, bytes));
-            let shard_bytes = usable_bytes(sizes, shards, code.parity().into());
-            shard_bytes.min(usable_bytes(disks, shards, 1)) * u64::from(code.data())
-        }
-        None => usable_bytes(sizes, replicas, 1),
+    let (disks, nodes) = survives.map_or((0, 0), |_| (single_disks.max(whole_nodes), whole_nodes));
+    Some(Tolerance {
+        sentence,
+        is_reduced,
+        survives,
+        disks,
+        nodes,
+        voters: spare_voters,
+        usable_bytes: usable.capacity_bytes,
+        usable_free_bytes: usable.free_bytes,
+    })
+}
+
+/// Whether all data with several replicas survives the loss of two disks or nodes, and new data
+/// will. No store promises more, because small objects have three replicas whatever the code is.
+fn data_survives_two(status: &ClusterStatus, kind: FailureDomain) -> bool {
+    let Some(coding) = &status.coding else { return false };
+    let domains = domain_sizes(status, kind).len();
+    let is_disk = kind == FailureDomain::Disk;
+    let losses = |it: &StoredData| if is_disk { it.disk_losses } else { it.node_losses };
+
+    // If there are fewer nodes than shards, some hold several.
+    let mut redundant = coding.stored.iter().filter(|it| it.replication != Replication::One);
+    domains >= DOMAINS_FOR_TWO_LOSSES
+        && coding
+            .code
+            .is_none_or(|code| code.parity() >= 2 && (is_disk || domains >= code.shards().into()))
+        && redundant.all(|it| losses(it) >= 2)
+}
+
+/// Returns how many places may fail at once before OM or SCM loses its majority, if those with the
+/// most voters do.
+fn metadata_losses<'a, P: Ord>(
+    groups: [&'a GroupInfo; 2],
+    place_of: impl Fn(&'a MemberInfo) -> P,
+) -> u32 {
+    let of_group = |group: &'a GroupInfo| {
+        let mut places: Vec<P> =
+            voters(group).filter(|voter| keeps_up(voter)).map(&place_of).collect();
+        places.sort();
+        let mut counts: Vec<usize> = places.chunk_by(P::eq).map(<[P]>::len).collect();
+        counts.sort_unstable();
+
+        let mut left = places.len();
+        let is_survived = |count: &&usize| {
+            left -= **count;
+            2 * left > voters(group).count()
+        };
+        counts.iter().rev().take_while(is_survived).count() as u32
     };
-    let free_bytes = usable(available, |disk| disk.available_bytes);
-    let capacity_bytes = usable(capacities, |disk| disk.capacity_bytes);
-    Some(Tolerance { sentence, is_reduced, survives, free_bytes, capacity_bytes })
+    of_group(groups[0]).min(of_group(groups[1]))
+}
+
+fn shares_device(status: &ClusterStatus) -> bool {
+    status.disk_set.as_ref().is_some_and(|set| !set.on_one_device.is_empty())
 }
 
 fn failure_domain(status: &ClusterStatus) -> FailureDomain {
     status.scm.as_ref().map(|scm| scm.failure_domain).unwrap_or_default()
-}
-
-fn domain_of(kind: FailureDomain, info: &DatanodeInfo) -> DomainId<'_> {
-    kind.of(info.datanode.id, info.datanode.address.as_ref(), &info.rack)
 }
 
 fn are_on_one_node(datanodes: &[DatanodeInfo]) -> bool {
@@ -177,7 +203,7 @@ pub(crate) fn has_two_disks(set: Option<&DiskSetStatus>, datanodes: &[DatanodeIn
 
 /// Returns the word for what fails by itself in this cluster.
 fn failing_unit(status: &ClusterStatus) -> &'static str {
-    let count = |kind| domain_sizes(status, kind, |_| 0).len();
+    let count = |kind| domain_sizes(status, kind).len();
     if is_lone_server(status) {
         "disk"
     } else if count(FailureDomain::Node) < count(FailureDomain::Disk) {
@@ -185,25 +211,6 @@ fn failing_unit(status: &ClusterStatus) -> &'static str {
     } else {
         "node"
     }
-}
-
-/// Returns the sum of `bytes` over the working disks of each domain that takes writes.
-fn domain_sizes(
-    status: &ClusterStatus,
-    kind: FailureDomain,
-    bytes: fn(&DiskReport) -> u64,
-) -> Vec<u64> {
-    let in_service = status.datanodes.iter().filter(|datanode| {
-        datanode.liveness == LivenessInfo::Live
-            && datanode.operational == OperationalInfo::InService
-    });
-    let mut sizes: BTreeMap<DomainId<'_>, u64> = BTreeMap::new();
-    for datanode in in_service {
-        for disk in datanode.disks.iter().filter(|disk| !disk.is_failed) {
-            *sizes.entry(domain_of(kind, datanode)).or_default() += bytes(disk);
-        }
-    }
-    sizes.into_values().collect()
 }
 
 /// Returns the widest kind of domain of which a whole cluster can lose any one.
@@ -214,7 +221,7 @@ fn widest_survived(
 ) -> FailureDomain {
     let survives_node = failure_domain(status) >= FailureDomain::Node
         && repair.redundancy.sharing_node == 0
-        && groups.into_iter().all(survives_node);
+        && metadata_losses(groups, |voter| &voter.member.address) > 0;
 
     // Only datanodes tell their rack, so a voter without one may be in any rack.
     let rack_of = |voter: &MemberInfo| {
@@ -226,9 +233,8 @@ fn widest_survived(
     let survives_rack = failure_domain(status) == FailureDomain::Rack
         && repair.misplaced == 0
         && status.datanodes.iter().all(|info| !info.rack.is_empty())
-        && groups.into_iter().all(|group| {
-            voters(group).all(|voter| rack_of(voter).is_some()) && survives_one(group, rack_of)
-        });
+        && groups.into_iter().flat_map(voters).all(|voter| rack_of(voter).is_some())
+        && metadata_losses(groups, rack_of) > 0;
 
     match (survives_node, survives_rack) {
         (true, true) => FailureDomain::Rack,
@@ -241,25 +247,9 @@ fn voters(group: &GroupInfo) -> impl Iterator<Item = &MemberInfo> {
     group.members.iter().filter(|info| info.role == MemberRole::Voter)
 }
 
-/// Whether a voter answers its leader.
-fn is_active(voter: &MemberInfo) -> bool {
-    voter.is_active == Some(true)
-}
-
-/// Whether a majority is left if all voters in any one place fail.
-fn survives_one<'a, P: PartialEq>(
-    group: &'a GroupInfo,
-    place_of: impl Fn(&'a MemberInfo) -> P,
-) -> bool {
-    voters(group).all(|lost| {
-        let left = voters(group).filter(|voter| place_of(voter) != place_of(lost));
-        2 * left.filter(|voter| is_active(voter)).count() > voters(group).count()
-    })
-}
-
-/// Whether a majority is left if any one node fails. Voters with one address are on one node.
-fn survives_node(group: &GroupInfo) -> bool {
-    survives_one(group, |voter| &voter.member.address)
+/// Whether a voter can take the place of another in a majority.
+fn keeps_up(voter: &MemberInfo) -> bool {
+    voter.is_active == Some(true) && !voter.is_behind && !voter.is_full
 }
 
 /// Returns the problem of a group whose voters are too few, or too many of them on one node.
@@ -297,17 +287,6 @@ pub(crate) fn voter_problem(status: &ClusterStatus, group: &GroupInfo) -> Option
     })
 }
 
-/// Returns how many bytes fit if each has `replicas`, of which one domain holds at most `per_domain`.
-/// With too few domains there are fewer replicas. The others may be too small to match all of a
-/// large domain.
-fn usable_bytes(mut sizes: Vec<u64>, replicas: usize, per_domain: usize) -> u64 {
-    sizes.sort_unstable_by(|a, b| b.cmp(a));
-    let replicas = replicas.min(sizes.len() * per_domain);
-    let without_largest =
-        |count: usize| sizes[count..].iter().sum::<u64>() / (replicas - count * per_domain) as u64;
-    (0..replicas.div_ceil(per_domain)).map(without_largest).min().unwrap_or(0)
-}
-
 /// Returns the problems of a server with several disks.
 pub(crate) fn disk_problems(status: &ClusterStatus) -> Vec<Problem> {
     let Some(set) = &status.disk_set else { return Vec::new() };
@@ -334,14 +313,15 @@ pub(crate) fn disk_problems(status: &ClusterStatus) -> Vec<Problem> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use std::collections::BTreeSet;
 
     use uuid::Uuid;
     use wire::block::DatanodeAddress;
     use wire::group::Member;
     use wire::ids::DatanodeId;
-    use wire::operator::{Redundancy, ScmOverview};
+    use wire::operator::{CodingInfo, LivenessInfo, OperationalInfo, Redundancy, ScmOverview};
+    use wire::scm::DiskReport;
 
     use super::*;
     use crate::status::diagnose;
@@ -382,6 +362,7 @@ mod tests {
             is_leader: raft_id == 1,
             match_index: None,
             is_full: false,
+            is_behind: false,
             is_active: Some(true),
         };
         let group = |name: &str| GroupInfo {
@@ -424,6 +405,44 @@ mod tests {
             }),
             ..status_of(om)
         }
+    }
+
+    pub(crate) fn stored(replication: Replication) -> StoredData {
+        let losses = replication.code().map_or(2, |code| code.parity().into());
+        StoredData {
+            replication,
+            containers: 1,
+            data_bytes: 0,
+            raw_bytes: 0,
+            disk_losses: losses,
+            node_losses: losses,
+            data_disk_losses: losses,
+            blocks: 0,
+        }
+    }
+
+    /// Lets a cluster store one container of this type, and new data likewise.
+    fn storing(status: ClusterStatus, replication: Replication) -> ClusterStatus {
+        let (code, stored) = (replication.code(), vec![stored(replication)]);
+        ClusterStatus { coding: Some(CodingInfo { code, stored, ..Default::default() }), ..status }
+    }
+
+    fn concluded(status: &ClusterStatus) -> ClusterStatus {
+        let mut status = status.clone();
+        conclude(&mut status);
+        status
+    }
+
+    fn summary(status: &ClusterStatus) -> String {
+        concluded(status).summary
+    }
+
+    /// Returns how many disks and nodes may fail, and checks that the table of data agrees.
+    fn losses(status: &ClusterStatus) -> (u32, u32) {
+        let status = concluded(status);
+        let (tolerance, stored) = (status.tolerance.unwrap(), &status.coding.unwrap().stored[0]);
+        assert_eq!((stored.disk_losses, stored.node_losses), (tolerance.disks, tolerance.nodes));
+        (tolerance.disks, tolerance.nodes)
     }
 
     fn problems(status: &ClusterStatus) -> Vec<String> {
@@ -472,7 +491,7 @@ mod tests {
 
         let mut status = cluster(FailureDomain::Disk, "aaaaa", "aaaaa");
         status.disk_set.as_mut().unwrap().on_one_device = vec![vec!["/d1".into(), "/d2".into()]];
-        assert_eq!(metadata_losses(&status), None);
+        assert!(summary(&status).ends_with("is free."));
     }
 
     #[test]
@@ -505,12 +524,97 @@ mod tests {
     }
 
     #[test]
-    fn a_large_disk_counts_only_as_far_as_the_others_match_it() {
-        assert_eq!(usable_bytes(vec![90; 4], 3, 1), 120);
-        assert_eq!(usable_bytes(vec![10, 1000, 10], 3, 1), 10);
-        assert_eq!(usable_bytes(vec![10, 1000, 10, 10], 3, 1), 15);
-        assert_eq!(usable_bytes(vec![10, 1000], 3, 1), 10);
-        assert_eq!(usable_bytes(vec![10, 1000], 1, 1), 1010);
-        assert_eq!(usable_bytes(Vec::new(), 3, 1), 0);
+    fn the_table_of_the_manual_says_what_status_does() {
+        let manual = include_str!("../../../docs/erasure-coding.md");
+        let table = manual.lines().skip_while(|line| !line.starts_with("| stored as | disks |"));
+        let rows: Vec<&str> = table.skip(2).take_while(|line| line.starts_with('|')).collect();
+        assert!(rows.len() >= 7);
+
+        for row in rows {
+            let cells: Vec<&str> = row.split('|').map(str::trim).collect();
+            let code = cells[1].split('`').nth(1).map(|code| code.parse().unwrap());
+            let disks: usize = cells[2].parse().unwrap();
+            let status = match cells[1].ends_with("on three nodes") {
+                true => cluster(FailureDomain::Node, &"abc".repeat(disks / 3), "abc"),
+                false => {
+                    let voters = if disks >= 5 { "aaaaa" } else { "aaa" };
+                    cluster(FailureDomain::Disk, &"a".repeat(disks), voters)
+                }
+            };
+
+            let status = storing(status, code.map_or(Replication::Three, Replication::Coded));
+            let expected = match losses(&status) {
+                (disks, 0) => disks.to_string(),
+                (disks, nodes) => format!("{disks}, or {nodes} node"),
+            };
+            assert_eq!(cells[4], expected, "{row}");
+        }
+    }
+
+    #[test]
+    fn two_may_fail_only_if_metadata_data_and_writes_survive_that() {
+        use FailureDomain::{Disk, Node};
+        for (domain, disks, voters, expected, sentence) in [
+            (Disk, "aa", "aa", (0, 0), "Either disk"),
+            (Disk, "aaa", "aaaaa", (1, 0), "Any one disk may fail;"),
+            (Disk, "aaaaa", "aaaaa", (2, 0), "Any two disks may fail;"),
+            (Node, "abcde", "abc", (1, 1), "Any one node may fail;"),
+            (Node, "abc", "abcde", (1, 1), "Any one node may fail;"),
+            (Node, "abcde", "aabbc", (2, 1), "Any one node may fail;"),
+            (Node, "abcde", "abcde", (2, 2), "Any two nodes may fail;"),
+        ] {
+            let status = storing(cluster(domain, disks, voters), Replication::Three);
+            assert_eq!(losses(&status), expected, "{disks} {voters}");
+            assert!(summary(&status).starts_with(sentence), "{}", summary(&status));
+        }
+    }
+
+    #[test]
+    fn only_voters_that_keep_up_count() {
+        let mut status =
+            storing(cluster(FailureDomain::Disk, "aaaaa", "aaaaa"), Replication::Three);
+        for (voter, sentence) in [(1, "Any one disk may fail"), (2, "Redundancy is reduced")] {
+            status.om_group.as_mut().unwrap().members[voter].is_behind = true;
+            assert!(summary(&status).starts_with(sentence), "{}", summary(&status));
+            assert_eq!(losses(&status), (2 - voter as u32, 0));
+        }
+        assert_eq!(problems(&status), ["om: 2 of 5 voters cannot keep up with the leader: a, a"]);
+    }
+
+    #[test]
+    fn a_failed_disk_counts_once() {
+        let mut status = cluster(FailureDomain::Node, "aabc", "abc");
+        let failures = |status: &ClusterStatus| concluded(status).disks.failures();
+        assert_eq!(failures(&status), None);
+
+        let disk = admin_api::UnusedDisk { path: "a:/d1".to_owned(), why: String::new() };
+        status.disk_set.as_mut().unwrap().unused.push(disk);
+        assert_eq!(failures(&status).unwrap(), "1 of 4 disks failed");
+        status.datanodes[0].disks[0].is_failed = true;
+        assert_eq!(failures(&status).unwrap(), "1 of 4 disks failed");
+        status.datanodes[3].disks[0].is_failed = true;
+        assert!(summary(&status).ends_with(" 2 of 4 disks failed."));
+    }
+
+    #[test]
+    fn usable_space_counts_a_file_system_once_and_at_the_measured_ratio() {
+        let coded = Replication::Coded("rs-4-2".parse().unwrap());
+        let mut status = storing(cluster(FailureDomain::Disk, "aaaaaa", "aaaaa"), coded);
+        let usable_gib =
+            |status: &ClusterStatus| concluded(status).tolerance.unwrap().usable_bytes >> 30;
+        assert_eq!(usable_gib(&status), 48);
+
+        for datanode in &mut status.datanodes {
+            datanode.disks[0].file_system = Some("one".to_owned());
+        }
+        assert_eq!(usable_gib(&status), 8);
+
+        for (data_bytes, expected) in [(1 << 20, 8), (1 << 30, 6)] {
+            let stored = &mut status.coding.as_mut().unwrap().stored[0];
+            (stored.data_bytes, stored.raw_bytes) = (data_bytes, 2 * data_bytes);
+            assert_eq!(usable_gib(&status), expected);
+        }
+        let assumed = "rs-4-2 on 12.0 GiB of raw space, and the measured 2.00 bytes for each byte.";
+        assert!(summary(&status).ends_with(assumed), "{}", summary(&status));
     }
 }

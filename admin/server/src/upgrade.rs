@@ -47,8 +47,8 @@ async fn finalize(context: &AdminContext, _: FinalizeUpgrade) -> ApiResult<Upgra
         return Err(ApiError::Conflict(
             Reason::NodesNotUpgraded,
             format!(
-                "the upgrade was not finalized, because {}. Start every node with the new program, or \
-             remove those that are lost",
+                "the upgrade was not finalized, because {}. Start every node with the new \
+                 program, or remove those that are lost",
                 status.obstacles.join(", and ")
             ),
         ));

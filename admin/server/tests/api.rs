@@ -115,6 +115,7 @@ fn group(name: &str) -> GroupInfo {
         is_leader: raft_id == 1,
         match_index: Some(9),
         is_full: false,
+        is_behind: false,
         is_active: Some(is_active),
     };
     GroupInfo {
@@ -211,6 +212,7 @@ impl OmService for FakeServices {
                 delete_grace_ms: Some(3_600_000),
                 deletion_bytes: 0,
                 deletion_newest_ms: None,
+                upload_bytes: 0,
                 is_clock_held: false,
                 clock: Default::default(),
                 gateways: self.gateways.lock().clone(),
@@ -724,7 +726,8 @@ const CALLS: &[(&str, &str, &str, &str, &str)] = &[
         r#"{"domain":"rack"}"#,
         "scm SetFailureDomain",
     ),
-    ("GET", "/api/v1/coding", "/api/v1/coding", "", "scm GetCoding"),
+    // It is a part of the status, and makes the same calls.
+    ("GET", "/api/v1/coding", "/api/v1/coding", "", "om ListContainerKeys"),
     ("PUT", "/api/v1/coding", "/api/v1/coding", r#"{"choice":"rs-4-2"}"#, "scm SetCoding"),
     ("GET", "/api/v1/datanodes", "/api/v1/datanodes", "", "scm ListDatanodes"),
     ("GET", "/api/v1/datanodes/{id}", "/api/v1/datanodes/d1", "", "scm ListDatanodes"),

@@ -106,11 +106,22 @@ fn text(info: &CodingInfo) -> String {
             stored.containers.to_string(),
             size(stored.data_bytes),
             size(stored.raw_bytes),
+            match stored.data_bytes {
+                0 => "-".to_owned(),
+                bytes => format!("{:.2}", stored.raw_bytes as f64 / bytes as f64),
+            },
             stored.disk_losses.to_string(),
             stored.node_losses.to_string(),
         ]
     });
-    let header =
-        ["stored as", ">containers", ">data", ">raw", ">disks may fail", ">nodes may fail"];
+    let header = [
+        "stored as",
+        ">containers",
+        ">data",
+        ">raw",
+        ">ratio",
+        ">disks may fail",
+        ">nodes may fail",
+    ];
     format!("{}\n{}", fields(&lines), table(&header, rows))
 }

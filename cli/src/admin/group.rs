@@ -261,6 +261,7 @@ pub(super) fn group_text(group: &GroupInfo) -> String {
     let rows = group.members.iter().map(|member| {
         let health = match (member.is_leader, member.is_active) {
             (true, _) => "leads",
+            (_, Some(true)) if member.is_behind => "BEHIND",
             (_, Some(true)) => "follows",
             (_, Some(false)) => "SILENT",
             (_, None) => "?",
@@ -329,6 +330,7 @@ mod tests {
             delete_grace_ms: Some(3_600_000),
             deletion_bytes: 0,
             deletion_newest_ms: None,
+            upload_bytes: 0,
             is_clock_held: false,
             clock: Default::default(),
             gateways: Vec::new(),

@@ -56,18 +56,19 @@ fn overview(status: &ClusterStatus) -> Vec<(&'static str, String)> {
         lines.extend(text.map(|text| (label, text)));
     }
 
-    let live =
-        status.datanodes.iter().filter(|datanode| datanode.liveness == LivenessInfo::Live).count();
-    let disks = || status.datanodes.iter().flat_map(|datanode| &datanode.disks);
-    let capacity: u64 = disks().map(|disk| disk.capacity_bytes).sum();
-    let available: u64 = disks().map(|disk| disk.available_bytes).sum();
+    // A datanode goes on with its heartbeats when its last disk has failed.
+    let live = status.datanodes.iter().filter(|datanode| {
+        datanode.liveness == LivenessInfo::Live && datanode.disks.iter().any(|disk| !disk.is_failed)
+    });
     lines.push((
         "datanodes",
         format!(
-            "{live} of {} live; {} of {} free",
+            "{} of {} live; {}{} of {} free",
+            live.count(),
             status.datanodes.len(),
-            size(available),
-            size(capacity)
+            status.disks.failures().map(|failures| failures + "; ").unwrap_or_default(),
+            size(status.disks.raw_free_bytes),
+            size(status.disks.raw_bytes)
         ),
     ));
 
@@ -220,6 +221,7 @@ pub(super) mod tests {
             is_leader: raft_id == 2,
             match_index: Some(100 - raft_id),
             is_full: false,
+            is_behind: false,
             is_active: Some(raft_id != 3),
         };
 
@@ -261,6 +263,8 @@ pub(super) mod tests {
             repair: None,
             damage: None,
             summary: String::new(),
+            tolerance: None,
+            disks: Default::default(),
             disk_set: None,
             coding: Default::default(),
             targets: Vec::new(),

@@ -107,9 +107,13 @@ pub(super) fn disks(config: &Config) -> Vec<Finding> {
     let mut measured = HashMap::new();
     for (key, dir) in dirs {
         let about = format!("disk of {key}");
-        // The server makes directories that do not exist.
+        // The server makes directories that do not exist. One on a failed disk gives another error.
+        let is_absent = |dir: &Path| {
+            use io::ErrorKind::{NotADirectory, NotFound};
+            dir.metadata().is_err_and(|error| matches!(error.kind(), NotFound | NotADirectory))
+        };
         let present =
-            dir.ancestors().find(|dir| dir.exists()).map(PathBuf::from).unwrap_or_default();
+            dir.ancestors().find(|dir| !is_absent(dir)).map(PathBuf::from).unwrap_or_default();
         let present = if present.as_os_str().is_empty() { PathBuf::from(".") } else { present };
         let device = present.metadata().map(|found| found.dev()).unwrap_or_default();
 
@@ -165,10 +169,11 @@ fn unwritable(about: &str, dir: &Path, error: &io::Error) -> Finding {
             "look into the kernel's log: a damaged file system becomes read-only".to_owned()
         }
         io::ErrorKind::NotADirectory => "name a directory".to_owned(),
-        _ => {
+        io::ErrorKind::PermissionDenied => {
             let (user, dir) = (rustix::process::getuid().as_raw(), dir.display());
             format!("run \"chown {user} {dir}\" as root, or start the server as the owner")
         }
+        _ => "look into the kernel's log, and replace the disk if it has failed".to_owned(),
     };
     Finding::problem(about, format!("cannot write in {}: {error}", dir.display()), remedy)
 }

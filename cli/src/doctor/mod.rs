@@ -7,14 +7,15 @@
 //! Code map: `machine` (disks, open files, ports, certificates), `network` (other nodes, their
 //! clocks, the public URL).
 //!
-//! Not here: the state of the cluster and its data (`ferrozone admin status`).
+//! Not here: finding out the state of the cluster and its data. `ferrozone admin status` does that,
+//! and its problems are repeated here.
 
 mod machine;
 mod network;
 
 use std::process::ExitCode;
 
-use admin_api::GetStatus;
+use admin_api::{ClusterStatus, GetStatus, Severity};
 use clap::Args;
 use serde::Serialize;
 
@@ -29,7 +30,7 @@ Examples:
   ferrozone doctor --public-url https://s3.example.com      \
     # also what is between clients and the server
 
-The exit code is 11 if it finds a problem, and 0 if it finds only warnings.";
+The exit code is 11 if it finds a problem, such as a failed disk, and 0 if it finds only warnings.";
 
 /// Arguments of `ferrozone doctor`.
 #[derive(Debug, Args)]
@@ -93,21 +94,34 @@ impl Finding {
     }
 }
 
+/// Returns what a running server knows. It also knows the disks that only its command line names.
+fn running_server(status: ClusterStatus) -> Vec<Finding> {
+    let mut findings = vec![Finding::ok("server", "it runs and answers")];
+    findings.extend(status.disks.failures().map(|failures| {
+        Finding::problem("disks", failures, "mend or replace them, as the next lines say")
+    }));
+    findings.extend(status.problems.into_iter().map(|problem| match problem.severity {
+        Severity::Critical => Finding::problem("status", problem.what, problem.action),
+        Severity::Warning => Finding::warning("status", problem.what, problem.action),
+    }));
+    findings
+}
+
 /// Makes all checks and prints what they found.
 pub(crate) async fn run(args: DoctorArgs) -> anyhow::Result<ExitCode> {
     let server = args.connection.local_server()?;
     let config = server.config()?;
-    let is_running = match server.admin_client() {
-        Ok(api) => api.call(GetStatus {}).await.is_ok(),
-        Err(_) => false,
+    let status = match server.admin_client() {
+        Ok(api) => api.call(GetStatus {}).await.ok(),
+        Err(_) => None,
     };
 
     let mut findings = vec![machine::files(&config), machine::open_files(&config)];
     findings.extend(machine::disks(&config));
     findings.extend(machine::certificates(&config));
-    match is_running {
-        true => findings.push(Finding::ok("server", "it runs and answers")),
-        false => findings.extend(machine::ports(&config)),
+    match status {
+        Some(status) => findings.extend(running_server(status)),
+        None => findings.extend(machine::ports(&config)),
     }
     findings.extend(network::peers(&config).await);
     findings.extend(network::s3(&server, &config, args.public_url.as_deref()).await);

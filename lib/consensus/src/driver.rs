@@ -158,6 +158,8 @@ pub(crate) struct Driver<R> {
     outbox: VecDeque<CommittedBatch<R>>,
     /// Ticks since the start.
     now: u64,
+    /// The commit index at the last two samples, the older one first.
+    commit_samples: [u64; 2],
     /// Term, role and leader as last seen.
     seen: (u64, StateRole, u64),
     /// Ticks until this replica calls an election.
@@ -181,6 +183,7 @@ impl<R: Send + 'static> Driver<R> {
         let membership = Membership::clone(&shared.membership.lock());
         let seen = (node.raft.term, node.raft.state, node.raft.leader_id);
         let election_ticks = config.election_ticks;
+        let commit_samples = [node.raft.raft_log.committed; 2];
 
         let mut driver = Driver {
             node,
@@ -205,6 +208,7 @@ impl<R: Send + 'static> Driver<R> {
             installing: None,
             outbox: VecDeque::new(),
             now: 0,
+            commit_samples,
             seen,
             election_ticks,
             marks: StateHashes::default(),
@@ -316,6 +320,7 @@ impl<R: Send + 'static> Driver<R> {
         self.transfer_if_full();
         self.tick_snapshots();
         self.compare_clocks();
+        self.sample_commit_index();
         self.publish_members();
     }
 

@@ -15,9 +15,9 @@ use std::fmt::Debug;
 use std::fs::{DirBuilder, DirEntry, File, OpenOptions, Permissions};
 use std::io::{self, IoSlice, IoSliceMut};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use rustix::fs::{Advice, FallocateFlags, FlockOperation, Mode, OFlags, fallocate};
 use rustix::io::{Errno, ReadWriteFlags, retry_on_intr};
@@ -137,6 +137,12 @@ pub trait DiskIo: Debug + Send + Sync + 'static {
 
     /// Returns whether [`BlockFile::punch`] frees space on this disk.
     fn can_punch(&self) -> bool;
+
+    /// Returns a name of the file system that no other one has, on any machine. `None` if the disk
+    /// shares its space with no other, or if that is not known.
+    fn file_system(&self) -> Option<String> {
+        None
+    }
 }
 
 /// Returns whether the file system of an empty file, which is open for writing, can punch holes.
@@ -207,6 +213,8 @@ pub struct Directory {
     path: PathBuf,
     handle: File,
     lock: File,
+    /// The device of its file system.
+    device: u64,
 }
 
 impl Directory {
@@ -217,7 +225,8 @@ impl Directory {
         let mut options = OpenOptions::new();
         options.create(true).truncate(false).write(true);
         let lock = open_private(&options, &path.join("lock"))?;
-        Ok(Self { path: path.to_owned(), handle, lock })
+        let device = handle.metadata()?.dev();
+        Ok(Self { path: path.to_owned(), handle, lock, device })
     }
 
     /// Like [`Self::open`], for a directory that holds only the files of a daemon: closes it to
@@ -314,6 +323,16 @@ impl DiskIo for Directory {
 
     fn can_punch(&self) -> bool {
         can_punch(&self.lock)
+    }
+
+    fn file_system(&self) -> Option<String> {
+        // The processes and containers of a machine share its boot id and its device numbers. The
+        // id of the file system itself would not do, because clones of a machine have the same.
+        static MACHINE: LazyLock<String> = LazyLock::new(|| {
+            let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id");
+            boot_id.map_or_else(|_| wire::random::u64().to_string(), |id| id.trim().to_owned())
+        });
+        Some(format!("{}/{}", *MACHINE, self.device))
     }
 }
 

@@ -70,6 +70,9 @@ pub struct MemberInfo {
     /// other members.
     #[serde(default)]
     pub is_full: bool,
+    /// Whether it lacks entries that were committed seconds ago. Only the leader knows this.
+    #[serde(default)]
+    pub is_behind: bool,
 }
 
 /// The state of a group, according to one of its replicas.

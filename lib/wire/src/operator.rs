@@ -399,7 +399,7 @@ pub struct CodingInfo {
     pub waiting_bytes: u64,
     /// The number of these containers that are being converted now.
     pub converting_containers: u64,
-    /// The size of the disks in service in bytes.
+    /// The size of the disks in service in bytes. Each file system counts once.
     pub raw_bytes: u64,
     /// Their free space in bytes.
     pub raw_free_bytes: u64,
@@ -414,12 +414,19 @@ pub struct StoredData {
     pub containers: u64,
     /// About how many bytes of data they hold.
     pub data_bytes: u64,
-    /// How many bytes that takes on all disks together.
+    /// About how many bytes that takes on all disks together, with headers and padding.
     pub raw_bytes: u64,
-    /// How many more disks may be lost, whichever they are, before some of the data cannot be read.
+    /// How many disks may fail at once, whichever they are. The admin API lowers it to what the
+    /// whole store survives.
     pub disk_losses: u32,
     /// The same for nodes.
     pub node_losses: u32,
+    /// How many disks these containers survive by themselves, whatever becomes of the metadata.
+    #[serde(default)]
+    pub data_disk_losses: u32,
+    /// The number of their blocks.
+    #[serde(default)]
+    pub blocks: u64,
 }
 
 // OM.
@@ -474,6 +481,9 @@ pub struct OmOverview {
     /// What OM has seen of the leader's clock.
     #[serde(default)]
     pub clock: ClockReport,
+    /// The total size of the parts of unfinished uploads in bytes.
+    #[serde(default)]
+    pub upload_bytes: u64,
 }
 
 /// The clock of OM's leader, and the times that disagree with it. [`ConfirmTime`] clears them.

@@ -1,6 +1,7 @@
 //! Calls of the Storage Container Manager (SCM), which manages containers and datanodes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::iter::Sum;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -403,6 +404,44 @@ pub struct DiskReport {
     /// The same for reads, which include those of long blocks from the page cache.
     #[serde(default)]
     pub read_rate: u64,
+    /// Names its file system among those of all machines. Disks with the same name share their
+    /// space. None if it is not known.
+    #[serde(default)]
+    pub file_system: Option<String>,
+}
+
+/// The size and the free space of disks, in bytes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct RawSpace {
+    /// The size.
+    pub capacity_bytes: u64,
+    /// The free space.
+    pub available_bytes: u64,
+}
+
+impl Sum for RawSpace {
+    fn sum<I: Iterator<Item = Self>>(spaces: I) -> Self {
+        spaces.fold(Self::default(), |sum, space| Self {
+            capacity_bytes: sum.capacity_bytes.saturating_add(space.capacity_bytes),
+            available_bytes: sum.available_bytes.saturating_add(space.available_bytes),
+        })
+    }
+}
+
+/// Returns each disk's share of its file system, so that a sum counts every file system once.
+pub fn space_shares(disks: Vec<&DiskReport>) -> impl Iterator<Item = RawSpace> {
+    let mut sharers: BTreeMap<&String, u64> = BTreeMap::new();
+    for name in disks.iter().copied().filter_map(|disk| disk.file_system.as_ref()) {
+        *sharers.entry(name).or_default() += 1;
+    }
+
+    disks.into_iter().map(move |disk| {
+        let count = disk.file_system.as_ref().map_or(1, |name| sharers[name]);
+        RawSpace {
+            capacity_bytes: disk.capacity_bytes / count,
+            available_bytes: disk.available_bytes / count,
+        }
+    })
 }
 
 /// The generation that a datanode reports if it cannot read the replica's real

@@ -201,6 +201,7 @@ fn overview(
         buckets: bucket::count(view, COUNTED_MAX)? as u64,
         keys: used.keys.max(0) as u64,
         bytes: used.object_bytes().max(0) as u64,
+        upload_bytes: used.uploads.bytes.max(0) as u64,
         sessions,
         loans: view.count_rows(LOAN)?,
         uploads: view.count_rows(UPLOAD_ORDER)?,

@@ -411,6 +411,7 @@ mod tests {
             is_leader: *raft_id == 1,
             match_index: Some(9),
             is_full: false,
+            is_behind: false,
             is_active: Some(match raft_id {
                 100.. => raft_id.is_multiple_of(2),
                 _ => matches!(here.get(raft_id), Some(Running | RunningBesideData)),

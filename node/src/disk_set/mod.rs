@@ -409,7 +409,12 @@ impl DiskSet {
             by_device.entry(disk.device).or_default().push(disk.name());
         }
         let on_one_device = by_device.into_values().filter(|paths| paths.len() > 1).collect();
-        DiskSetStatus { disks: self.config.disks.len(), unused: unused.collect(), on_one_device }
+        DiskSetStatus {
+            disks: self.config.disks.len(),
+            metadata_dirs: self.config.metadata_dirs.len(),
+            unused: unused.collect(),
+            on_one_device,
+        }
     }
 
     /// Stops callers before the services that they call.

@@ -546,6 +546,7 @@ impl DatanodeInner {
                     unreclaimed_bytes: self.unreclaimed_bytes(disk),
                     write_rate: disk.load.written.rate(),
                     read_rate: disk.load.read.rate(),
+                    file_system: disk.io.file_system(),
                 }
             })
             .chain(self.failed_disks.iter().cloned())

@@ -19,7 +19,7 @@ use wire::erasure::{CodeChoice, ErasureCode, SetCoding, WriteCoding};
 use wire::ids::{ContainerId, DatanodeId};
 use wire::limits::CHUNK_BYTES;
 use wire::operator::{CodingInfo, ContainerHealth, StoredData};
-use wire::scm::{ContainerState, ReplicaCondition};
+use wire::scm::{ContainerState, RawSpace, ReplicaCondition, ReplicaReport, space_shares};
 use wire::status::{Failure, Status};
 use wire::upgrade::FeatureLevel;
 
@@ -42,6 +42,10 @@ const DISK_CONVERSIONS_MAX: usize = 1;
 const VISITS_MAX: usize = 256;
 /// About how many bytes an extent takes on a disk beyond its length.
 const EXTENT_OVERHEAD_BYTES: u64 = 4096;
+/// Size in bytes of the pages to which extents are rounded up (docs/formats/container.md).
+const PAGE_BYTES: u64 = 4096;
+/// Size in bytes of an extent's header and trailer.
+const EXTENT_FRAME_BYTES: u64 = 128;
 /// Nanoseconds after a conversion for which full disks are expected to get room.
 const FREEING_NS: u64 = 10_000_000_000;
 /// Writers wait for conversions while a disk has room for fewer containers than this.
@@ -104,6 +108,16 @@ fn saves_a_fifth(code: ErasureCode, Contents { bytes, blocks }: Contents) -> boo
     let rounding = bytes.min(blocks * CHUNK_BYTES as u64) * (data - 1) / data;
     let coded = bytes / data * shards + parity * rounding + blocks * shards * EXTENT_OVERHEAD_BYTES;
     bytes > 0 && 5 * coded <= 4 * 3 * (bytes + blocks * EXTENT_OVERHEAD_BYTES)
+}
+
+/// Returns about how many bytes the live blocks of a replica take. The last page of an extent is
+/// half empty on average. Most pieces of a shard are whole chunks, so theirs is nearly empty.
+fn bytes_on_disk(report: &ReplicaReport) -> u64 {
+    let extra = match report.replication {
+        Replication::Coded(_) => EXTENT_OVERHEAD_BYTES,
+        _ => EXTENT_FRAME_BYTES + PAGE_BYTES / 2,
+    };
+    (report.used_bytes + report.block_count * extra).max(report.block_count * PAGE_BYTES)
 }
 
 /// Returns the code that survives the loss of one failure domain and one more disk, if there is one
@@ -419,7 +433,7 @@ impl<R: Rows> ClusterView<'_, R> {
     fn count_stored(&self, id: ContainerId, row: &ContainerRow, stored: &mut Vec<StoredData>) {
         let Contents { bytes, blocks } = self.contents(id, row);
         let reports = row.replicas.iter().filter_map(|replica| self.stored(id, replica));
-        let raw_bytes = reports.map(|report| report.used_bytes).sum();
+        let raw_bytes = reports.map(bytes_on_disk).sum();
         if row.is_retired() || (blocks == 0 && row.state == ContainerState::Open) {
             return;
         }
@@ -436,13 +450,17 @@ impl<R: Rows> ClusterView<'_, R> {
                 raw_bytes,
                 disk_losses,
                 node_losses,
+                data_disk_losses: disk_losses,
+                blocks,
             });
             return;
         };
         known.containers += 1;
         known.data_bytes += bytes;
         known.raw_bytes += raw_bytes;
+        known.blocks += blocks;
         known.disk_losses = known.disk_losses.min(disk_losses);
+        known.data_disk_losses = known.disk_losses;
         known.node_losses = known.node_losses.min(node_losses);
     }
 
@@ -540,11 +558,12 @@ impl Scm {
             });
 
             let code = plan.map(|plan| plan.code);
-            let mut info = CodingInfo { choice, code, hold, ..CodingInfo::default() };
-            for node in cluster.alive_in_service().filter_map(|id| cluster.fleet.node(id)) {
-                info.raw_bytes += node.capacity_bytes();
-                info.raw_free_bytes += node.available_bytes().unwrap_or(0);
-            }
+            let nodes = cluster.alive_in_service().filter_map(|id| cluster.fleet.node(id));
+            let disks = nodes.flat_map(|node| node.working_disks()).collect();
+            let RawSpace { capacity_bytes: raw_bytes, available_bytes: raw_free_bytes } =
+                space_shares(disks).sum();
+            let info =
+                CodingInfo { choice, code, hold, raw_bytes, raw_free_bytes, ..Default::default() };
             Ok((info, plan))
         })?;
 

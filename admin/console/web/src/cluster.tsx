@@ -9,7 +9,7 @@ import { count, size } from "./format";
 import { Command, Confirm, Name, Problem, Size, Time } from "./components";
 import { Problems } from "./problems";
 import { DamagedKeys, namesKeys, Repaired, StartScrub, Verified } from "./scrub";
-import { liveness, useStatus } from "./status";
+import { failures, isWorking, stateOf, useStatus } from "./status";
 import { Targets } from "./targets";
 import { Workers } from "./workers";
 
@@ -41,6 +41,13 @@ export function Cluster({ section, mayChange }: { section?: string; mayChange: b
 
   const { datanodes, repair, scm } = status;
   const silent = datanodes.filter(({ liveness }) => liveness !== "live").length;
+  const silence =
+    silent > 0 &&
+    `${silent} of ${count(datanodes.length, "datanode")} ${silent === 1 ? "does" : "do"} not answer.`;
+  // Without SCM, nothing is known of the datanodes.
+  const headline = [failures(status.disks), silence, !scm && "SCM does not answer."]
+    .filter(Boolean)
+    .join(" ");
   const hasRacks = datanodes.some(({ rack }) => rack);
   const act = async (datanode: DatanodeInfo, action: string) => {
     setDoomed(undefined);
@@ -54,11 +61,7 @@ export function Cluster({ section, mayChange }: { section?: string; mayChange: b
   };
   return (
     <div class="page">
-      <h1 class={silent === 0 ? "" : "warning"}>
-        {silent === 0
-          ? "All datanodes answer."
-          : `${silent} of ${count(datanodes.length, "datanode")} ${silent === 1 ? "does" : "do"} not answer.`}
-      </h1>
+      <h1 class={headline ? "warning" : ""}>{headline || "All datanodes answer."}</h1>
       <p class="quiet">
         As of <Time at={asOf} />. In a terminal: <Command text="ferrozone admin datanode list" />
       </p>
@@ -102,9 +105,7 @@ export function Cluster({ section, mayChange }: { section?: string; mayChange: b
                   </td>
                 )}
                 <td>
-                  <span class={datanode.liveness === "live" ? "good" : "bad"}>
-                    {liveness(datanode.liveness)}
-                  </span>
+                  <span class={isWorking(datanode) ? "good" : "bad"}>{stateOf(datanode)}</span>
                   {datanode.operational !== "in_service" &&
                     `, ${STATES[datanode.operational] ?? datanode.operational}`}
                 </td>
@@ -274,15 +275,21 @@ function Repair(repair: RepairInfo & { isDamaged: boolean }) {
 }
 
 function members({ group, members }: GroupInfo) {
-  return members.map(({ member, role, is_leader, is_active }) => (
+  return members.map(({ member, role, is_leader, is_active, is_behind }) => (
     <tr key={`${group} ${member.raft_id}`}>
       <td>{GROUPS[group] ?? group}</td>
       <td>
         <Name of={member.node || "this server"} />
       </td>
       <td>{is_leader ? "leads" : role === "voter" ? "follows" : "learns"}</td>
-      <td class={is_active === false ? "bad" : "good"}>
-        {is_active === false ? "does not answer" : "answers"}
+      <td class={is_active === false ? "bad" : is_behind ? "warning" : is_active ? "good" : ""}>
+        {is_active === false
+          ? "does not answer"
+          : is_behind
+            ? "does not keep up"
+            : is_active
+              ? "answers"
+              : "not known"}
       </td>
     </tr>
   ));

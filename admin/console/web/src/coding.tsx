@@ -66,6 +66,7 @@ export function Coding({ of: coding }: { of: CodingInfo }) {
                 <th class="number extra">Containers</th>
                 <th class="number">Data</th>
                 <th class="number">Raw space</th>
+                <th class="number">Bytes per byte</th>
                 <th class="number">Disks that may fail</th>
                 <th class="number">Nodes that may fail</th>
               </tr>
@@ -80,6 +81,9 @@ export function Coding({ of: coding }: { of: CodingInfo }) {
                   </td>
                   <td class="number">
                     <Size bytes={stored.raw_bytes} />
+                  </td>
+                  <td class="number">
+                    {stored.data_bytes > 0 && (stored.raw_bytes / stored.data_bytes).toFixed(2)}
                   </td>
                   <td class="number">{stored.disk_losses}</td>
                   <td class="number">{stored.node_losses}</td>

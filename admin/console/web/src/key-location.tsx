@@ -9,7 +9,7 @@ import { byName, count, joined, size, quoted } from "./format";
 import { Command, Name, Problem, Size } from "./components";
 import type { Route } from "./route";
 import { BucketHead } from "./setting";
-import { liveness } from "./status";
+import { liveness, useStatus } from "./status";
 
 /** Boxes in a column. The table below the drawing has everything. */
 const BOXES_MAX = 24;
@@ -104,8 +104,11 @@ function redundancy({ code, replicas }: BlockRun, isUsable: (replica: ReplicaInf
   return { code, names: [...new Set(usable.map(nameOf))], spare: distinct - (code?.data ?? 1) };
 }
 
-/** Says whether the object can be read, and what may fail before it cannot. */
-export function verdict(runs: BlockRun[]): { isReadable: boolean; text: string } {
+/**
+ * Says whether the object can be read, and what may fail before it cannot. The metadata survives
+ * the loss of `voters`, if that is known.
+ */
+export function verdict(runs: BlockRun[], voters?: number): { isReadable: boolean; text: string } {
   if (runs.length === 0) return { isReadable: true, text: "Empty, so there is nothing to lose." };
   const all = runs.map((run) => redundancy(run, (replica) => !trouble(replica)));
   const { code, names, spare } = all.reduce((worst, it) => (it.spare < worst.spare ? it : worst));
@@ -130,10 +133,14 @@ export function verdict(runs: BlockRun[]): { isReadable: boolean; text: string }
         : `Readable, but not without datanode ${names[0]}.`,
     };
   const areSame = all.every((it) => it.names.join() === names.join());
-  return {
-    isReadable: true,
-    text: `Readable. Any ${NUMBERS[spare] ?? spare} of ${areSame ? `datanodes ${joined(names)}` : "its datanodes"} may fail.`,
-  };
+  const any = `${NUMBERS[spare] ?? spare} of ${areSame ? `datanodes ${joined(names)}` : "its datanodes"}`;
+  if (voters !== undefined && voters >= spare)
+    return { isReadable: true, text: `Readable. Any ${any} may fail.` };
+  const limit =
+    voters === undefined
+      ? ""
+      : `, but the metadata that of ${voters === 0 ? "none" : `only ${NUMBERS[voters] ?? voters}`} of its disks`;
+  return { isReadable: true, text: `Readable. Its data survives the loss of any ${any}${limit}.` };
 }
 
 export function Where({ place }: { place: Route }) {
@@ -160,7 +167,8 @@ export function Where({ place }: { place: Route }) {
     });
   }, [bucket, key]);
   const runs = useMemo(() => runsOf(blocks ?? []), [blocks]);
-  const { isReadable, text } = verdict(runs);
+  const { status } = useStatus();
+  const { isReadable, text } = verdict(runs, status?.tolerance?.voters);
   const folder = key.slice(0, key.lastIndexOf("/") + 1);
   return (
     <div class="page">

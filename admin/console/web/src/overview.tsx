@@ -2,20 +2,17 @@
 
 import { CircleAlert, CircleCheck, TriangleAlert } from "lucide-preact";
 import type { ComponentChildren } from "preact";
-import { useEffect, useState } from "preact/hooks";
-import type { Activity, ClusterStatus, DatanodeInfo, Loss } from "./admin-api";
+import type { Activity, ClusterStatus } from "./admin-api";
 import { summary } from "./activity";
-import { type Account, admin } from "./api";
+import type { Account } from "./api";
 import { Charts, charts, useHistory } from "./charts";
 import { Conversion, codeOf } from "./coding";
-import { ago, count } from "./format";
+import { ago, count, size } from "./format";
 import { Command, Copy, Name, Problem, Size, Time } from "./components";
 import { Problems } from "./problems";
 import { LargestBuckets } from "./space";
-import { liveness, useStatus } from "./status";
+import { failures, isWorking, stateOf, useStatus } from "./status";
 
-/** For more datanodes, the question what each one's loss would cost takes too long. */
-const LOSSES_MAX = 12;
 /** The size of each bucket costs a request, so the overview leaves more to the page Space. */
 const BUCKETS_MAX = 200;
 /** A shorter time says too little about how fast the disks fill up. */
@@ -24,28 +21,15 @@ const DAY_MS = 24 * 3_600_000;
 
 export function Overview({ user }: { user: Account }) {
   const { status, asOf, problem } = useStatus();
-  const [lone, setLone] = useState<string[]>();
   const hour = useHistory("hour");
   const day = useHistory("day");
-  const ids = status?.datanodes.map(({ datanode }) => datanode.id).join();
-  useEffect(() => {
-    if (status && status.datanodes.length <= LOSSES_MAX)
-      void holdingAlone(status.datanodes).then(setLone, () => setLone(undefined));
-  }, [ids, status?.problems.length]);
   if (!status)
     return <>{problem ? <Problem of={problem} /> : <p class="quiet">Asking the cluster</p>}</>;
 
-  const { om, datanodes, problems, repair, coding } = status;
-  const live = datanodes.filter(({ liveness }) => liveness === "live");
-  const disks = live.flatMap((datanode) => datanode.disks).filter((disk) => !disk.is_failed);
-  const capacity = disks.reduce((sum, disk) => sum + disk.capacity_bytes, 0);
-  const free = disks.reduce((sum, disk) => sum + disk.available_bytes, 0);
-  // The space that data can explain. Without shards, that is three copies of all of it.
-  const explained = coding?.stored.some(({ replication }) => codeOf(replication))
-    ? coding.stored.reduce((sum, stored) => sum + stored.raw_bytes, 0)
-    : om && 3 * (om.bytes + om.deletion_bytes);
+  const { om, datanodes, problems, repair, coding, tolerance, disks } = status;
+  const { raw_bytes: capacity, raw_free_bytes: free } = disks;
+  const explained = coding?.stored.reduce((sum, stored) => sum + stored.raw_bytes, 0);
   const foreign = capacity - free - (explained ?? Infinity);
-  const allDisks = datanodes.flatMap((datanode) => datanode.disks).length;
   const code = codeOf(coding?.code);
   const worst = problems[0]?.severity;
   return (
@@ -59,13 +43,8 @@ export function Overview({ user }: { user: Account }) {
               {worst === "critical" ? <CircleAlert /> : worst ? <TriangleAlert /> : <CircleCheck />}
               {verdict(status)}
             </span>{" "}
-            <Risk
-              lone={lone}
-              datanodes={datanodes}
-              live={live.length}
-              hasKeys={om?.keys !== 0}
-              survivesTwo={!!status.summary?.startsWith("Any two disks may fail;")}
-            />
+            {failures(disks)}{" "}
+            {tolerance && `${tolerance.sentence}; ${size(tolerance.usable_free_bytes)} usable.`}
           </>
         )}
       </h1>
@@ -86,15 +65,24 @@ export function Overview({ user }: { user: Account }) {
             )}
           </Figure>
         )}
+        {tolerance && (
+          <Figure
+            name="Usable"
+            href="#/cluster?section=disks"
+            value={<Size bytes={tolerance.usable_free_bytes} />}
+          >
+            free for objects, of <Size bytes={tolerance.usable_bytes} />
+          </Figure>
+        )}
         <Figure name="Free" href="#/cluster?section=disks" value={<Size bytes={free} />}>
           of <Size bytes={capacity} /> raw space
           <progress max={capacity || 1} value={capacity - free} aria-label="Used space" />
         </Figure>
         {om && <Figure name="Objects" href="#/objects" value={om.keys.toLocaleString("en")} />}
         {om && <Figure name="Buckets" href="#/objects" value={om.buckets.toLocaleString("en")} />}
-        <Figure name="Disks" href="#/cluster?section=disks" value={disks.length}>
-          {disks.length < allDisks ? (
-            <span class="bad">{allDisks - disks.length} more not working</span>
+        <Figure name="Disks" href="#/cluster?section=disks" value={disks.count}>
+          {disks.failed > 0 ? (
+            <span class="bad">{disks.failed} failed</span>
           ) : (
             `on ${count(datanodes.length, "datanode")}`
           )}
@@ -135,9 +123,7 @@ export function Overview({ user }: { user: Account }) {
               <td>
                 <Name of={datanode.node || datanode.datanode.id} />
               </td>
-              <td class={datanode.liveness === "live" ? "good" : "bad"}>
-                {liveness(datanode.liveness)}
-              </td>
+              <td class={isWorking(datanode) ? "good" : "bad"}>{stateOf(datanode)}</td>
               <td class="number extra">{datanode.containers}</td>
               <td class="number">
                 {datanode.disks.length}
@@ -246,45 +232,6 @@ function LastHour({ hour }: { hour: Activity }) {
       </p>
     </>
   );
-}
-
-/** Says what the loss of one datanode would cost. */
-function Risk({
-  lone,
-  datanodes,
-  live,
-  hasKeys,
-  survivesTwo,
-}: {
-  lone?: string[];
-  datanodes: DatanodeInfo[];
-  live: number;
-  hasKeys: boolean;
-  survivesTwo: boolean;
-}) {
-  if (!hasKeys) return <>Nothing is stored yet.</>;
-  if (!lone) return null;
-  // The silent ones may hold the other copies.
-  if (live < datanodes.length)
-    return <>{count(datanodes.length - live, "datanode")} missing: do not stop another.</>;
-  if (survivesTwo) return <>Can lose two disks.</>;
-  if (lone.length === 0) return <>Can lose one more datanode.</>;
-  if (datanodes.length === 1) return <>All data is on one datanode.</>;
-  return (
-    <>
-      Some data is only on <Name of={lone.join(", ")} />.
-    </>
-  );
-}
-
-/** Returns the names of datanodes with data that is nowhere else. */
-async function holdingAlone(datanodes: DatanodeInfo[]): Promise<string[]> {
-  const losses = await Promise.all(
-    datanodes.map(({ datanode }) => admin<Loss>(`/api/v1/datanodes/${datanode.id}/loss`)),
-  );
-  return datanodes
-    .filter((_, index) => losses[index]!.containers > 0)
-    .map(({ node, datanode }) => node || datanode.id);
 }
 
 function FirstSteps({ url }: { url: string }) {

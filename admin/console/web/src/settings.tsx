@@ -252,7 +252,7 @@ export function Copies({ place, bucket, usage, loaded }: UsageProps & { bucket: 
   };
   const now = `New objects are stored ${COPIES[present ?? "One"]}. ${
     present === "Three"
-      ? "Any two of these can be lost. If the cluster has an erasure code, large objects get that instead."
+      ? "One of these is enough to read. If the cluster has an erasure code, large objects get that instead."
       : "If its disk is lost, so are they."
   }`;
   return (

@@ -1,9 +1,9 @@
 // The state of the cluster, as the admin API tells it, kept up to date while a page shows it.
 
 import { useEffect, useState } from "preact/hooks";
-import type { ClusterStatus, DatanodeInfo } from "./admin-api";
+import type { ClusterStatus, DatanodeInfo, DiskTotals } from "./admin-api";
 import { admin, isDenied } from "./api";
-import { byName } from "./format";
+import { byName, count } from "./format";
 
 const REFRESH_MS = 3000;
 
@@ -16,6 +16,22 @@ const LIVENESS: Record<string, string> = {
 
 export function liveness(state: string): string {
   return LIVENESS[state] ?? state;
+}
+
+/** A datanode goes on with its heartbeats when its last disk has failed. */
+export function isWorking({ liveness, disks }: DatanodeInfo): boolean {
+  return liveness === "live" && disks.some((disk) => !disk.is_failed);
+}
+
+export function stateOf(datanode: DatanodeInfo): string {
+  return datanode.liveness === "live" && !isWorking(datanode)
+    ? "disk failed"
+    : liveness(datanode.liveness);
+}
+
+/** `1 of 4 disks failed.`, or nothing if none has. */
+export function failures(disks: DiskTotals): string {
+  return disks.failed > 0 ? `${disks.failed} of ${count(disks.count, "disk")} failed.` : "";
 }
 
 export function useStatus() {

@@ -11,7 +11,6 @@ use wire::operator::{DatanodeInfo, LivenessInfo};
 use super::text::Samples;
 use crate::api::AdminContext;
 use crate::status::{self, is_expected_away, is_fuller, name_of};
-use crate::tolerance;
 
 pub(super) async fn collect(context: &AdminContext) -> Samples {
     let mut samples = Samples::default();
@@ -63,9 +62,9 @@ fn add_health(samples: &mut Samples, status: &ClusterStatus) {
         samples.set("out_of_space", &[], scm.without_room.contains(&om.default_replication));
     }
 
-    if let Some(tolerance) = tolerance::assess(status) {
-        samples.set("usable_capacity_bytes", &[], tolerance.capacity_bytes);
-        samples.set("usable_free_bytes", &[], tolerance.free_bytes);
+    if let Some(tolerance) = &status.tolerance {
+        samples.set("usable_capacity_bytes", &[], tolerance.usable_bytes);
+        samples.set("usable_free_bytes", &[], tolerance.usable_free_bytes);
         samples.set("redundancy_reduced", &[], tolerance.is_reduced);
         for domain in [FailureDomain::Disk, FailureDomain::Node, FailureDomain::Rack] {
             let is_tolerated = tolerance.survives >= Some(domain);
@@ -120,6 +119,7 @@ fn add_voters(samples: &mut Samples, group: &GroupInfo) {
         let raft_id = voter.member.raft_id.to_string();
         let labels = [("group", &*group.group), ("voter", &voter.member.node), ("id", &raft_id)];
         samples.set("voter_up", &labels, is_active);
+        samples.set("voter_behind", &labels, voter.is_behind);
         samples.set("voter_leader", &labels, voter.is_leader);
         samples.set("voter_disk_full", &labels, voter.is_full);
     }

@@ -370,6 +370,6 @@ fn lack_of_redundancy(status: &Value, disks: &BTreeSet<String>) -> Option<String
     }
 
     let summary = status["summary"].as_str().unwrap_or_default();
-    let is_safe = ["Any one disk", "Any two disks"].iter().any(|safe| summary.starts_with(safe));
+    let is_safe = status["tolerance"]["disks"].as_u64() >= Some(1);
     (!is_safe).then(|| format!("{summary} {}", status["problems"]))
 }

@@ -32,6 +32,11 @@ use crate::storage::LogStore;
 /// The maximum number of entries that a learner may be behind when it is promoted.
 const PROMOTE_LAG_MAX: u64 = 1000;
 
+/// Ticks between two samples of the commit index. A member is behind if it lacks an entry of the
+/// older sample, which is five to ten seconds old. A number of entries would not do as the limit,
+/// because an idle group never reaches it and a busy one does for moments.
+const COMMIT_SAMPLE_TICKS: u64 = 50;
+
 /// Election timeouts after which a transfer of leadership has failed.
 const TRANSFER_TIMEOUTS: u64 = 2;
 
@@ -345,6 +350,20 @@ impl<R: Send + 'static> Driver<R> {
         raft_id == self.node.raft.id || self.routes.has_contact_since(raft_id, since)
     }
 
+    pub(super) fn sample_commit_index(&mut self) {
+        if self.now.is_multiple_of(COMMIT_SAMPLE_TICKS) {
+            self.commit_samples = [self.commit_samples[1], self.node.raft.raft_log.committed];
+        }
+    }
+
+    /// Returns whether the leader knows that a member does not keep up. A new leader first has to
+    /// find out what its peers have.
+    fn is_behind(&self, raft_id: u64) -> bool {
+        self.is_leader()
+            && self.now >= self.leads_since + self.config.election_ticks as u64
+            && match_index(&self.node, raft_id) < self.commit_samples[0]
+    }
+
     pub(super) fn publish_members(&self) {
         let leads = self.is_leader();
         let info = |member: &Member| {
@@ -360,6 +379,7 @@ impl<R: Send + 'static> Driver<R> {
                 match_index: leads.then(|| match_index(&self.node, raft_id)),
                 is_active: leads.then(|| self.is_active(raft_id)),
                 is_full: self.is_full(raft_id),
+                is_behind: self.is_behind(raft_id),
             }
         };
         *self.shared.member_infos.lock() = self.membership.members.values().map(info).collect();

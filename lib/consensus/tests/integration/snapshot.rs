@@ -1,14 +1,12 @@
 //! Replicas that catch up by a snapshot: behind the log, new, or with faults on the way.
 
-
-
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use bytes::Bytes;
 use crate::common::net::{SnapshotFault, TestCluster, member};
 use crate::common::{REGISTER, Registers};
+use bytes::Bytes;
 use consensus::{
     Group, GroupConfig, GroupStatus, PeerEndpoint, PeerTransport, ProposeError, RestoreError, Rows,
     SnapshotError, SnapshotStream,
@@ -226,6 +224,25 @@ async fn what_does_not_arrive_whole_is_sent_again() {
 
     net.agree(&[1, 2, 3]).await;
     assert!(!net.dir(away).join("state.new").exists());
+}
+
+#[tokio::test]
+async fn a_voter_that_answers_and_does_not_catch_up_is_behind() {
+    let (net, leader, away) = behind().await;
+    let those_behind = || -> Vec<u64> {
+        let members = leader.info().members.into_iter();
+        let behind = members.filter(|info| info.is_behind && info.is_active == Some(true));
+        behind.map(|info| info.member.raft_id).collect()
+    };
+
+    net.hold_snapshots(true);
+    net.heal();
+    net.until("the lag", || (!those_behind().is_empty()).then_some(())).await;
+    assert_eq!(those_behind(), [away]);
+
+    net.hold_snapshots(false);
+    net.agree(&[1, 2, 3]).await;
+    net.until("its end", || those_behind().is_empty().then_some(())).await;
 }
 
 #[tokio::test]

@@ -1,13 +1,11 @@
 //! Tests a cluster of real processes made by `cluster init`: members that come and go, HTTPS for
 //! operators, and mistakes in configurations, which are refused at start or at the first contact.
 
-
-
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use harness::{Cluster, Output, free_hosts};
 use crate::support::{program, wait_until};
+use harness::{Cluster, Output, free_hosts};
 
 /// Makes the files of a cluster and returns it with the names of its nodes. Each node has its own
 /// address, so that names read like those of hosts. `arguments` are added to `cluster init`.

@@ -1,10 +1,8 @@
 //! Tests the operators' commands against a server with all roles: tables, JSON, refusals and exit
 //! codes.
 
-
-
-use harness::{Output, Server};
 use crate::support::{program, wait_until};
+use harness::{Output, Server};
 
 fn start_server() -> Server {
     Server::start(&program(), tempfile::tempdir().unwrap(), None).unwrap()

@@ -1,15 +1,13 @@
 //! Damaged rows under a sole voter that has no copy of its state: what needs the row fails or
 //! waits, and everything else works.
 
-
-
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use crate::support::{FakeScm, OmFixture, bucket_ref, config, entry, key, until};
 use client::service::CallError;
 use meta::OmConfig;
 use redb::ReadableTable;
-use crate::support::{FakeScm, OmFixture, bucket_ref, config, entry, key, until};
 use tempfile::TempDir;
 use wire::block::Replication;
 use wire::checksum::Etag;

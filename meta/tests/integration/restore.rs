@@ -1,13 +1,11 @@
 //! A restored OM does not mistake what gateways remember for what it has.
 
-
-
 use std::sync::Arc;
 
+use crate::support::{OmFixture, bucket_ref, config, user};
 use client::service::CallError;
 use futures_util::StreamExt;
 use serde_bytes::ByteBuf;
-use crate::support::{OmFixture, bucket_ref, config, user};
 use tempfile::TempDir;
 use wire::names::BucketName;
 use wire::om::{

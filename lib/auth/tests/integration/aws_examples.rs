@@ -1,11 +1,9 @@
 //! The worked examples of Amazon's S3 guide ("Authenticating Requests (AWS Signature
 //! Version 4)"), digit for digit.
 
-
-
+use crate::support::*;
 use auth::{PayloadMode, SignatureScheme};
 use bytes::Bytes;
-use crate::support::*;
 
 fn assert_verifies(
     method: &str,

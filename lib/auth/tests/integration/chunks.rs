@@ -1,12 +1,10 @@
 //! Tests framed bodies: complete ones, cut at every byte, changed, truncated, and with every kind
 //! of mistake.
 
-
-
+use crate::support::*;
 use auth::{AuthError, CHUNK_LINE_BYTES_MAX, ChunkDecoder, TRAILER_LINE_BYTES_MAX, Trailer};
 use bytes::Bytes;
 use proptest::prelude::*;
-use crate::support::*;
 
 const SIGNED: &str = "STREAMING-AWS4-HMAC-SHA256-PAYLOAD";
 const SIGNED_TRAILER: &str = "STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER";

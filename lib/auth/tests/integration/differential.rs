@@ -1,7 +1,6 @@
 //! Requests signed by Amazon's own signer are accepted, but not after any signed part is changed.
 
-
-
+use crate::support::*;
 use auth::{SignatureScheme, SignatureSettings};
 use aws_credential_types::Credentials;
 use aws_sigv4::http_request::{
@@ -14,7 +13,6 @@ use http::request::Parts;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use proptest::prelude::*;
 use std::time::{Duration, UNIX_EPOCH};
-use crate::support::*;
 
 const STRICT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 const PATH: &AsciiSet = &STRICT.remove(b'/');

@@ -50,7 +50,8 @@ fn accepted_words() -> BTreeSet<String> {
 
 #[test]
 fn a_new_word_of_policies_needs_a_feature_level() {
-    let recorded = include_str!("../recorded/policy-words.txt").lines().map(str::to_owned).collect();
+    let recorded =
+        include_str!("../recorded/policy-words.txt").lines().map(str::to_owned).collect();
     let accepted = accepted_words();
     let changed: Vec<_> = accepted.symmetric_difference(&recorded).collect();
     assert!(

@@ -1,6 +1,5 @@
 //! The policies of users and sessions together with those of buckets and roles.
 
-
 use auth::{
     AccessQuery, AccessRules, AccessVerdict, Action, Permissions, Policy, RequestProperties,
     Requester, ServiceCall, UserIdentity, authorize, authorize_call,

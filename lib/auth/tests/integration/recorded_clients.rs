@@ -6,13 +6,11 @@
 //! the time of its arrival, the request line, the headers (without those that are neither signed
 //! nor used here) and, if it is framed, the body in Base64.
 
-
-
+use crate::support::*;
 use auth::SignatureSettings;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use crate::support::*;
 
 struct RecordedRequest<'a> {
     client: &'a str,

@@ -1,14 +1,12 @@
 //! What is refused before or by the signature, with the code, status and words that S3 has for it.
 
-
-
+use crate::support::*;
 use auth::{
     AuthError, PayloadMode, SignatureSettings, SigningKey, UnverifiedSignature,
     anonymous_chunk_decoder, parse,
 };
 use http::HeaderMap;
 use proptest::prelude::*;
-use crate::support::*;
 
 const SIGNED: &str = "host;x-amz-content-sha256;x-amz-date";
 

@@ -1,7 +1,6 @@
 //! The three services over HTTP on loopback: round trips, and all kinds of calls that must be
 //! refused.
 
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

@@ -1,12 +1,10 @@
 //! Writes bodies of all sizes as blocks, reads them back, and checks that blocks that nobody
 //! commits are released.
 
-
-
+use crate::cluster::{BLOCK_MAX, Cluster, bucket, page_of, pattern};
 use bytes::Bytes;
 use client::key_reader::KeyReader;
 use client::key_writer::BODY_MEMORY_MIN;
-use crate::cluster::{BLOCK_MAX, Cluster, bucket, page_of, pattern};
 use wire::block::{
     BlockEntry,
     Replication::{One, Three},

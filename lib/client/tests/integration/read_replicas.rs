@@ -1,11 +1,9 @@
 //! Reads of blocks whose replicas hang, break off, have moved or are gone.
 
-
-
 use std::time::Duration;
 
-use client::key_reader::KeyReader;
 use crate::cluster::{Cluster, Mode, bucket, on_paused_clock, page_of, pattern};
+use client::key_reader::KeyReader;
 use futures_util::StreamExt;
 use proptest::prelude::*;
 use wire::block::{BlockEntry, Replication};

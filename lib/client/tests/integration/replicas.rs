@@ -4,11 +4,10 @@
 //! In every case, a committed block is whole on every replica that SCM counts as VALID. And if only
 //! one datanode is gone, no write fails or takes three seconds.
 
-
 use std::time::Duration;
 
-use bytes::Bytes;
 use crate::cluster::{Cluster, Mode, on_paused_clock, pattern};
+use bytes::Bytes;
 use futures_util::future::join_all;
 use proptest::prelude::*;
 use wire::block::Replication::{One, Three};

@@ -3,7 +3,6 @@
 //!
 //! How long these writes take is tested in `replicas.rs`, with a simulated clock.
 
-
 use crate::cluster::{Cluster, Mode, pattern};
 use futures_util::future::join_all;
 use wire::block::Replication::Three;

@@ -1,6 +1,5 @@
 //! TLS on loopback: which callers are let in, and certificates that change while the server runs.
 
-
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

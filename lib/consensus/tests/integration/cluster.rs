@@ -1,10 +1,8 @@
 //! Groups of several voters: elections, replication, failover, and what proposers and readers get.
 
-
-
-use bytes::Bytes;
 use crate::common::net::{TestCluster, member};
 use crate::common::{REGISTER, Registers};
+use bytes::Bytes;
 use consensus::{
     ChangeError, Group, GroupConfig, OpenError, PeerEndpoint, ProposeError, ReadError, Rows,
 };

@@ -3,8 +3,6 @@
 //! After each death, every acknowledged command is there, at most one more of each proposer was
 //! applied, nothing was applied twice, and the state hash is that of the rows.
 
-
-
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::ops::ControlFlow;

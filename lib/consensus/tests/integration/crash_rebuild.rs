@@ -3,8 +3,6 @@
 //!
 //! Each run of the group is a simulated node, so the end of its process does not end the test.
 
-
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

@@ -1,8 +1,6 @@
 //! Flips one byte anywhere in the log of a group without peers. Either the group starts with
 //! everything, or it is refused and salvage brings back everything before the damage.
 
-
-
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 

@@ -5,14 +5,12 @@
 //! it. If the machine allows no such namespace, the test says so and does nothing. Admission itself
 //! is tested in `space`.
 
-
-
 use std::io::Write;
 use std::path::Path;
 use std::process::Command;
 
-use bytes::Bytes;
 use crate::common::{Registers, config, read};
+use bytes::Bytes;
 use consensus::{Group, GroupConfig, ProposeError};
 
 /// Tells the process inside the namespace where its disk is.

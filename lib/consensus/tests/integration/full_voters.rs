@@ -1,14 +1,12 @@
 //! Voters whose disks are full: no process ends, the others commit, and a voter that has room again
 //! goes on by itself.
 
-
-
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::Bytes;
 use crate::common::Registers;
 use crate::common::net::TestCluster;
+use bytes::Bytes;
 use consensus::{Group, GroupConfig, ProposeError};
 use futures_util::future::join_all;
 use platform::disk::DiskIo as _;

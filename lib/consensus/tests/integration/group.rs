@@ -1,12 +1,10 @@
 //! A group of one voter: proposing, reading, restarting, refusing.
 
-
-
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use bytes::Bytes;
 use crate::common::{COUNTER, REGISTER, Registers, config, copy_dir, open, propose, read};
+use bytes::Bytes;
 use consensus::{Group, OpenError, Priority, ProposeError, ReadError, Rows};
 use redb::ReadableTable;
 

@@ -1,17 +1,14 @@
 //! Batches and snapshots over loopback: order, intended loss, and members that go and come back.
 
-
-#[allow(dead_code, reason = "this test needs a part of it")]
-
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::support::{FakeGroup, key, listen, member, serve_group};
 use bytes::Bytes;
 use client::http::{Transport, Verifier};
 use consensus::PeerTransport;
 use futures_util::stream;
 use peers::{HttpPeers, peer_router};
-use crate::support::{FakeGroup, key, listen, member, serve_group};
 use tokio::net::{TcpListener, TcpStream};
 use wire::host::HostPort;
 use wire::status::{Failure, Status};

@@ -1,12 +1,10 @@
 //! Tests every route of an internal listener, from the table. A call is refused and changes nothing
 //! if its signature is missing, wrong, of another cluster, too late, for another node, or replayed.
 
-
-#[allow(dead_code, reason = "this test needs a part of it")]
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use crate::support::{key, listen, member};
 use async_trait::async_trait;
 use bytes::Bytes;
 use client::http::{
@@ -22,7 +20,6 @@ use client::service::{
 use consensus::{PeerEndpoint, PeerTransport, SnapshotStream};
 use futures_util::stream;
 use peers::{HttpPeers, peer_router};
-use crate::support::{key, listen, member};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use uuid::Uuid;

@@ -1,16 +1,14 @@
 //! Copies of replicas are verified and equal to their source, or leave nothing, whatever fails at
 //! any moment.
 
-
-
 use std::sync::Arc;
 
+use crate::harness::{TestDatanode, pattern, simulated, simulated_with};
 use async_trait::async_trait;
 use bytes::Bytes;
 use client::service::{ChunkStream, DatanodeService, ReplicaStream};
 use datanode::Datanode;
 use futures_util::StreamExt;
-use crate::harness::{TestDatanode, pattern, simulated, simulated_with};
 use parking_lot::Mutex;
 use platform::disk::DiskIo;
 use platform::simulated::SimulatedDisk;

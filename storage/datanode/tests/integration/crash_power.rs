@@ -1,7 +1,6 @@
 //! Power cuts at all kinds of moments. Acknowledged blocks are not lost, incomplete ones are not
 //! visible, and deleted ids cannot be written again.
 
-
 use std::sync::Arc;
 
 use crate::harness::{TestDatanode, pattern};

@@ -1,16 +1,14 @@
 //! Failing disks and sectors, before and after the start; what a crash leaves; answers for missing
 //! replicas.
 
-
-
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::harness::{FakeScm, NEWEST, TestDatanode, pattern, simulated};
 use bytes::Bytes;
 use client::service::{DatanodeService, Datanodes};
 use datanode::{Datanode, DatanodeConfig, OpenError};
 use futures_util::StreamExt;
-use crate::harness::{FakeScm, NEWEST, TestDatanode, pattern, simulated};
 use platform::disk::DiskIo;
 use platform::simulated::{DiskFaults, SimulatedDisk};
 use wire::chunk::ChunkRun;

@@ -1,8 +1,6 @@
 //! A repair takes each chunk from any replica that has it, gives up none, and brings back no
 //! deleted block, whatever fails at any moment.
 
-
-
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -1,13 +1,11 @@
 //! On a disk that cannot punch holes, mostly empty replicas are rewritten, and no block is lost.
 
-
-
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use crate::harness::{TestDatanode, pattern, position_of, simulated};
 use client::service::DatanodeService;
 use futures_util::StreamExt;
-use crate::harness::{TestDatanode, pattern, position_of, simulated};
 use platform::disk::{DiskIo, OpenMode};
 use platform::simulated::SimulatedDisk;
 use wire::block::BlockEntry;

@@ -1,13 +1,12 @@
 //! The datanode's service as its callers see it: writes, reads, refusals, deletions, restarts.
 
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use crate::harness::{TestDatanode, pattern, simulated};
 use bytes::Bytes;
 use client::service::DatanodeService;
-use crate::harness::{TestDatanode, pattern, simulated};
 use metrics::{Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit};
 use parking_lot::Mutex;
 use wire::block::{BlockOperation, BlockToken, Replication};
@@ -305,7 +304,8 @@ async fn blocks_that_cannot_be_read_are_reported_until_they_are_deleted() {
     assert!(!node.report_of(1).unwrap().is_unhealthy);
 
     let name = "0000000000000001.container";
-    let at = crate::harness::position_of(&node.disk.contents(name).unwrap(), &pattern(2, 5000)[..64]);
+    let at =
+        crate::harness::position_of(&node.disk.contents(name).unwrap(), &pattern(2, 5000)[..64]);
     node.disk.damage(name, at, &[0xff ^ pattern(2, 1)[0]]);
     assert_eq!(node.read(&damaged, 0, 10).await.unwrap_err().status, Status::Corrupt);
     assert!(reported(&node, &[2, 4]) && node.report_of(1).unwrap().is_unhealthy);

@@ -4,7 +4,6 @@
 //! asks more. Every operator and every kind of rule must decide a good part of them, or the
 //! agreement would mean little.
 
-
 mod reference;
 
 use std::collections::BTreeMap;

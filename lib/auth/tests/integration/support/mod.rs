@@ -1,7 +1,6 @@
 //! Code that the tests of this crate share: Amazon's published credentials, request heads, and a
 //! signer for chunked bodies, which shares no code with the decoder under test.
 
-
 use auth::{
     AuthError, SecretKey, SignatureSettings, SigningKey, UnverifiedSignature, VerifiedRequest,
     parse,
@@ -18,7 +17,8 @@ pub(crate) const SECRET: &str = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY";
 pub(crate) const NOW_MS: u64 = 1_369_353_600_000;
 pub(crate) const TIMESTAMP: &str = "20130524T000000Z";
 pub(crate) const SCOPE: &str = "20130524/us-east-1/s3/aws4_request";
-pub(crate) const EMPTY_SHA256: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
+pub(crate) const EMPTY_SHA256: &str =
+    "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 
 pub(crate) fn secret() -> SecretKey {
     SecretKey::new(SECRET.to_owned())
@@ -93,7 +93,12 @@ pub(crate) fn sign_canonical(canonical_request: &str) -> String {
 }
 
 /// Returns a head that is signed in the header. The caller supplies its canonical path and query.
-pub(crate) fn signed_head(method: &str, uri: &str, canonical_path: &str, canonical_query: &str) -> Parts {
+pub(crate) fn signed_head(
+    method: &str,
+    uri: &str,
+    canonical_path: &str,
+    canonical_query: &str,
+) -> Parts {
     let canonical = format!(
         "{method}\n{canonical_path}\n{canonical_query}\nhost:h\n\
          x-amz-content-sha256:UNSIGNED-PAYLOAD\nx-amz-date:{TIMESTAMP}\n\n\

@@ -2,7 +2,6 @@
 //! answer late. Its OM lends blocks and follows SCM's rules for degraded containers. With tokio's
 //! paused clock it takes no real time.
 
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;

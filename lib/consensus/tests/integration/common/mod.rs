@@ -1,7 +1,6 @@
 //! A small state machine for the tests: one register per name, and counters that are written once
 //! per batch.
 
-
 pub(crate) mod net;
 
 use std::collections::BTreeMap;

@@ -4,7 +4,6 @@
 //! no clock does. Each replica runs as a simulated node. Its loops are tasks on the test's own
 //! thread, which have run when a round is over.
 
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

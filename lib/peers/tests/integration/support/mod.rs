@@ -1,6 +1,5 @@
 //! A group that records what it receives, and a listener for it.
 
-
 use std::sync::Arc;
 
 use async_trait::async_trait;

@@ -14,12 +14,13 @@
 use std::fmt::Debug;
 use std::fs::{DirBuilder, DirEntry, File, OpenOptions, Permissions};
 use std::io::{self, IoSlice, IoSliceMut};
+use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 
-use rustix::fs::{Advice, FallocateFlags, FlockOperation, Mode, OFlags, fallocate};
+use rustix::fs::{Advice, FallocateFlags, FlockOperation, Mode, OFlags, SeekFrom, fallocate, seek};
 use rustix::io::{Errno, ReadWriteFlags, retry_on_intr};
 
 use crate::bulkhead::check_fence;
@@ -67,6 +68,22 @@ pub trait BlockFile: Debug + Send + Sync + 'static {
     /// Like [`Self::read_at`], but reads from the medium. What is cached stays cached where the
     /// file system allows that. The range must have been synced.
     fn read_uncached(&self, offset: u64, length: usize) -> io::Result<Vec<u8>>;
+
+    /// Returns the first range from `offset` on that is no hole. None if there is none, or if the
+    /// disk has no cache to read it into.
+    fn next_data(&self, _offset: u64) -> io::Result<Option<Range<u64>>> {
+        Ok(None)
+    }
+
+    /// Reads a range, which must not be empty, into the page cache.
+    fn prefetch(&self, _offset: u64, _length: u64) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// Returns whether the file has no name any more, so that closing it destroys it.
+    fn is_unlinked(&self) -> io::Result<bool> {
+        Ok(false)
+    }
 
     /// Writes `parts`, one after the other, at `offset`.
     fn write_at(&self, offset: u64, parts: &[&[u8]]) -> io::Result<()>;
@@ -344,6 +361,10 @@ fn space_of(blocks: u64, free: u64, available: u64, block_bytes: u64) -> DiskSpa
     DiskSpace { capacity: bytes(used.saturating_add(available)), available: bytes(available) }
 }
 
+/// Bytes that one hint asks the system to read. Linux cuts a longer one to the device's read-ahead,
+/// which is this long by default.
+const HINT_BYTES: u64 = 128 << 10;
+
 #[derive(Debug)]
 struct SystemFile {
     file: File,
@@ -451,6 +472,29 @@ impl BlockFile for SystemFile {
         let span = std::num::NonZeroU64::new(end - start);
         rustix::fs::fadvise(&self.file, start, span, Advice::DontNeed)?;
         self.read_at(offset, length)
+    }
+
+    fn next_data(&self, offset: u64) -> io::Result<Option<Range<u64>>> {
+        // This moves the file's position, which no other call uses.
+        match seek(&self.file, SeekFrom::Data(offset)) {
+            Ok(start) => Ok(Some(start..seek(&self.file, SeekFrom::Hole(start))?)),
+            Err(Errno::NXIO) => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    fn prefetch(&self, offset: u64, length: u64) -> io::Result<()> {
+        // The hints queue all reads at once, so that the disk takes them in one sweep.
+        let end = offset + length;
+        for start in (offset..end).step_by(HINT_BYTES as usize) {
+            let span = std::num::NonZeroU64::new(HINT_BYTES.min(end - start));
+            rustix::fs::fadvise(&self.file, start, span, Advice::WillNeed)?;
+        }
+        self.read_into(end - 1, &mut [0])
+    }
+
+    fn is_unlinked(&self) -> io::Result<bool> {
+        Ok(self.file.metadata()?.nlink() == 0)
     }
 
     fn write_at(&self, offset: u64, parts: &[&[u8]]) -> io::Result<()> {

@@ -20,6 +20,7 @@
 //! | `bulkhead` | threads that may hang or end without taking the process with them |
 //! | `node` | which simulated node is running, and how it is paused and ended |
 //! | `pages` | checks the pages of a redb file as they are read |
+//! | `read_ahead` | reads a redb file into the page cache after a start |
 //!
 //! Time and randomness are `wire::clock` and `wire::random`, which the simulator replaces likewise.
 //!
@@ -33,6 +34,7 @@ pub mod memory;
 pub mod node;
 pub mod open_files;
 pub mod pages;
+pub mod read_ahead;
 pub mod simulated;
 pub mod task;
 pub mod watch;

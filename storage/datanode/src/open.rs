@@ -391,6 +391,7 @@ fn open_index(io: &dyn DiskIo, cache_bytes: usize) -> Result<Index, OpenError> {
     let open = || {
         let file = io.open(INDEX_NAME, OpenMode::Either).map_err(failed)?;
         io.sync_names().map_err(failed)?;
+        platform::read_ahead::start(&file);
         Ok(Index::open(file, cache_bytes))
     };
 

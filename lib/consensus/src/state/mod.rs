@@ -488,6 +488,9 @@ fn open_database(
 
     let backend = opened
         .and_then(|file| {
+            if mode == OpenMode::Existing {
+                platform::read_ahead::start(&file);
+            }
             // Only the state itself may use the reserve. An unfinished snapshot can be sent again.
             let reserve = (name == STATE).then(|| Arc::clone(&config.reserve));
             StateBackend::open(

@@ -1,5 +1,6 @@
 """The scrub finds damage without a client's read, and status says no more than is known."""
 
+import collections
 import json
 import os
 import pathlib
@@ -96,6 +97,43 @@ def test_a_scrub_names_the_damaged_keys_of_a_single_server(make_server):
     assert metric(server, "datanode_blocks_read_total") == 0
     verified_s = scrub_of(server)["completed"]["started_ms"] // 1000
     wait_until("the metric", lambda: metric(server, "disk_scrub_timestamp_seconds") == verified_s)
+
+
+def test_a_removed_file_of_a_single_server_is_reported_and_takes_no_more_blocks(make_server):
+    server = make_server(SMALL_SIZES).start()
+    s3 = store(server)
+    for path in server.data.rglob("*.container"):
+        path.unlink()
+
+    request = start_scrub(server)
+    wait_until("the end of the scrub", lambda: has_completed(server, request))
+    wait_until("a problem", lambda: not is_healthy(server))
+    # The open file is the last copy, so it is kept.
+    assert {key: body_of(s3, "box", key) for key in BODIES} == BODIES
+
+    s3.put_object(Bucket="box", Key="later", Body=b"later")
+    server.stop()
+    assert body_of(client_of(server.start()), "box", "later") == b"later"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("disks", [3, 4, 6])
+def test_removed_files_of_a_disk_are_repaired(make_disk_server, disks):
+    server = make_disk_server(disks).start()
+    s3, bodies = store(server), BODIES | {"long": pattern(9 * MIB)}
+    s3.put_object(Bucket="box", Key="long", Body=bodies["long"])
+    files = lambda disk: list(disk.rglob("*.container"))
+    names = lambda: sorted(path.name for disk in server.disks for path in files(disk))
+    before = names()
+
+    for path in files(max(server.disks, key=lambda disk: len(files(disk)))):
+        path.unlink()
+    assert "No damage is left." in admin(server, "scrub", "start", "--wait")
+    assert not collections.Counter(before) - collections.Counter(names())
+
+    server.stop()
+    s3 = client_of(server.start())
+    assert {key: body_of(s3, "box", key) for key in bodies} == bodies
 
 
 @pytest.mark.slow

@@ -27,6 +27,7 @@
 //! (`deletion`).
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::io::ErrorKind;
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
@@ -86,6 +87,8 @@ pub(crate) struct ContainerInner {
     pub(crate) is_full: bool,
     /// Whether the replica was dropped.
     pub(crate) is_dropped: bool,
+    /// What is left of the file, if somebody has removed it. The next start finds that out anew.
+    pub(crate) removed: Option<RemovedFile>,
     /// Whether there is damage beyond single blocks: in the header, in rows of the index, in
     /// unreadable places. Only a new copy mends that.
     pub(crate) is_damaged: bool,
@@ -130,6 +133,15 @@ pub(crate) struct ContainerInner {
     pub(crate) replaced: Option<BTreeMap<LocalId, Extent>>,
 }
 
+/// What is left of a container file that was removed under the running process.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RemovedFile {
+    /// The file is still open. It may be the last copy, so it stays open until it is replaced.
+    Open,
+    /// Nothing is left.
+    Lost,
+}
+
 /// What a replica remembers of its repairs since the start of the process.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct RepairState {
@@ -148,6 +160,7 @@ impl ContainerInner {
     pub(crate) fn refusal(&self) -> Option<&'static str> {
         match self {
             Self { is_dropped: true, .. } => Some("its replica here is dropped"),
+            Self { removed: Some(_), .. } => Some("its file here was removed"),
             Self { is_sealed: true, .. } => Some("it is sealed"),
             Self { is_closing: true, .. } => Some("it is closing"),
             Self { is_full: true, .. } => Some("it is full"),
@@ -187,7 +200,7 @@ impl ContainerInner {
     /// Returns whether only a new copy can mend the damage.
     fn needs_replacement(&self) -> bool {
         let lacks_blocks = self.is_unhealthy() || !self.missing_blocks.is_empty();
-        self.is_damaged || (self.repair.lacks_space && lacks_blocks)
+        self.is_damaged || self.removed.is_some() || (self.repair.lacks_space && lacks_blocks)
     }
 
     /// Counts a new block.
@@ -272,11 +285,64 @@ impl Container {
             return Err(BlockError::NoContainer(self.id()));
         }
 
+        if opened.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
+            self.record_removal(Some(RemovedFile::Lost))?;
+            return Err(BlockError::NoContainer(self.id()));
+        }
         let file = opened.map_err(|error| self.disk.io_failed("open a container", error))?;
         *slot = Some(file.clone());
         drop(slot);
         self.disk.files.opened(self);
         Ok(file)
+    }
+
+    /// Checks that the file still has its name. An open file stays readable without one, so no read
+    /// would notice before the next start. Blocking.
+    pub(crate) fn check_name(&self) -> Result<Option<RemovedFile>, BlockError> {
+        let has_name = match self.disk.io.open(&file_name(self.id()), OpenMode::Existing) {
+            Ok(_) => true,
+            Err(error) if error.kind() == ErrorKind::NotFound => false,
+            Err(error) => return Err(self.disk.io_failed("open a container", error)),
+        };
+
+        // The lock keeps the cache from closing the file meanwhile.
+        let slot = self.file.lock();
+        let removed = match &*slot {
+            None => (!has_name).then_some(RemovedFile::Lost),
+            // The name may belong to another file by now.
+            Some(file) => {
+                (!has_name || file.is_unlinked().unwrap_or(false)).then_some(RemovedFile::Open)
+            }
+        };
+        self.record_removal(removed)?;
+        Ok(self.state.lock().removed)
+    }
+
+    /// Records whether the file was removed, and tells SCM of a change.
+    fn record_removal(&self, removed: Option<RemovedFile>) -> Result<(), BlockError> {
+        if removed.is_some() {
+            // If the whole disk is gone, the missing name says nothing about this file.
+            self.disk.probe();
+            self.disk.check(self.id())?;
+        }
+
+        let mut state = self.state.lock();
+        if state.is_dropped || std::mem::replace(&mut state.removed, removed) == removed {
+            return Ok(());
+        }
+        drop(state);
+
+        if removed.is_some() {
+            metrics::damage_found();
+            tracing::error!(
+                container = %self.id(),
+                disk = %self.disk.io.name(),
+                is_readable_until_restart = removed == Some(RemovedFile::Open),
+                "the file of a container was removed"
+            );
+        }
+        self.disk.changed(self.id());
+        Ok(())
     }
 
     /// Closes the file if nothing more will be written to it; returns whether it did. Reads under
@@ -285,8 +351,9 @@ impl Container {
         let mut slot = self.file.lock();
         let is_idle = {
             let state = self.state.lock();
-            // A file that was replaced cannot be opened again.
-            state.is_sealed && state.to_punch.is_empty() && state.replaced.is_none()
+            // A file that was replaced or removed cannot be opened again.
+            let has_name = state.replaced.is_none() && state.removed != Some(RemovedFile::Open);
+            state.is_sealed && state.to_punch.is_empty() && has_name
         };
         if is_idle {
             *slot = None;
@@ -837,6 +904,7 @@ impl Container {
     /// closes it.
     pub(crate) fn report(&self) -> ReplicaReport {
         let state = self.state.lock();
+        let is_lost = self.disk.is_failed() || state.removed == Some(RemovedFile::Lost);
         ReplicaReport {
             container: self.id(),
             generation: self.header.generation,
@@ -850,8 +918,8 @@ impl Container {
             used_bytes: state.used_bytes,
             block_count: state.block_count,
             deletion_done: state.deletion_done,
-            is_unhealthy: state.is_unhealthy(),
-            condition: match (self.disk.is_failed(), self.header.is_copy) {
+            is_unhealthy: state.is_unhealthy() || state.removed.is_some(),
+            condition: match (is_lost, self.header.is_copy) {
                 (true, _) => ReplicaCondition::Lost,
                 // A copy gets its name and its seal only after it was verified.
                 (false, true) => ReplicaCondition::CopyVerified,

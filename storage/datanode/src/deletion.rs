@@ -312,8 +312,10 @@ pub(crate) fn drop_leftovers(
 }
 
 fn remove_file(disk: &Disk, id: ContainerId) -> Result<(), BlockError> {
-    disk.io
-        .remove(&file_name(id))
-        .and_then(|()| disk.io.sync_names())
-        .map_err(|error| disk.io_failed("remove a container", error))
+    let removed = match disk.io.remove(&file_name(id)) {
+        // Somebody else has removed it.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.and_then(|()| disk.io.sync_names()),
+    };
+    removed.map_err(|error| disk.io_failed("remove a container", error))
 }

@@ -25,7 +25,7 @@ use wire::scm::{
 };
 use wire::status::Failure;
 
-use crate::container::{Container, FIRST_GENERATION};
+use crate::container::{Container, FIRST_GENERATION, RemovedFile};
 use crate::copy::{self, CopyAdmission, CopyOrder, CopySource};
 use crate::deletion;
 use crate::disk::ChangedContainers;
@@ -429,7 +429,9 @@ fn replica_for_command(
         if !is_same {
             return Err(BlockError::Refused(id, "its replica here is of another generation"));
         }
-        return Ok(Some(found));
+        // Otherwise the report on the lost replica is the answer.
+        let has_file = found.state.lock().removed != Some(RemovedFile::Lost);
+        return Ok(has_file.then_some(found));
     }
 
     if node.has_tombstone(id, generation) {

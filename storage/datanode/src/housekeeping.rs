@@ -90,12 +90,18 @@ fn run_round(node: &DatanodeInner, is_probe_due: bool) {
 
     let containers: Vec<Arc<Container>> = node.containers.read().values().cloned().collect();
     for container in containers {
-        let (is_closing, has_punches) = {
+        let (is_open, is_closing, has_punches) = {
             let state = container.state.lock();
-            (state.is_closing && !state.is_sealed && !state.is_dropped, !state.to_punch.is_empty())
+            let is_open = !state.is_sealed && !state.is_dropped;
+            (is_open, is_open && state.is_closing, !state.to_punch.is_empty())
         };
         if container.disk.is_failed() {
             continue;
+        }
+        // Blocks that are written to a removed file are lost, so this cannot wait for the scrub.
+        if is_open && is_probe_due {
+            // A disk that fails here says so itself, and after other errors the next probe tells.
+            let _ = container.check_name();
         }
         if is_closing {
             log(container.id(), deletion::close(&container));

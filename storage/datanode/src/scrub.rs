@@ -36,7 +36,7 @@ use wire::limits::CLOCK_SKEW_MS;
 use wire::scrub::{SCRUB_WORKER, ScrubPass};
 use wire::status::{Failure, Status};
 
-use crate::container::Container;
+use crate::container::{Container, RemovedFile};
 use crate::disk::Disk;
 use crate::error::BlockError;
 use crate::extent::{PAGE_BYTES, Salt, decode_seal, encode_seal};
@@ -348,6 +348,13 @@ impl DiskScrub {
 
         let offset = if container.id() == id { offset } else { 0 };
         self.record.position = (container.id(), offset);
+        if container.check_name()? == Some(RemovedFile::Lost) {
+            if let Some(pass) = &mut self.record.running {
+                pass.damaged_blocks += container.state.lock().block_count;
+            }
+            self.record.position = (ContainerId(container.id().0 + 1), 0);
+            return Ok(0);
+        }
         if offset == 0 {
             check_first_pages(&container)?;
         }

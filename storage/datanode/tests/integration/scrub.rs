@@ -1,7 +1,5 @@
 //! The scrub finds damage on the medium without a client, and keeps its position.
 
-
-
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
@@ -9,7 +7,7 @@ use std::sync::atomic::Ordering;
 use crate::harness::{TestDatanode, pattern, simulated, simulated_with};
 use platform::disk::{DiskIo, OpenMode};
 use wire::ids::{ContainerId, LocalId};
-use wire::scm::{CheckBlocks, DatanodeAction};
+use wire::scm::{CheckBlocks, DatanodeAction, ReplicaCondition};
 use wire::scrub::{ScrubPass, ScrubReport};
 
 const FILE: &str = "0000000000000001.container";
@@ -175,5 +173,41 @@ fn a_check_finds_the_blocks_of_an_open_container_that_is_not_here() {
         let check = CheckBlocks { container: ContainerId(1), first, last, live };
         node.command(1, DatanodeAction::CheckBlocks(check)).await;
         node.until(|node| node.report_of(1).is_some() && damaged(node) == [3, 4]).await;
+    });
+}
+
+#[test]
+fn removed_files_are_reported_whether_or_not_they_are_open() {
+    simulated(9, async {
+        let mut node = TestDatanode::with(|config| config.open_files_max = 1).await;
+        let mut blocks = Vec::new();
+        for container in [1, 2] {
+            blocks.push(node.write(container, 1, b"data").await.unwrap());
+            node.command(container, DatanodeAction::Close).await;
+            node.until(|node| node.report_of(container).is_some_and(|it| it.is_sealed)).await;
+        }
+        node.restart(true).await;
+        scrub(&node).await;
+
+        // The scrub has left only the second file open.
+        for container in [1, 2] {
+            node.disk.remove(&format!("{container:016x}.container")).unwrap();
+        }
+        assert_eq!(scrub(&node).await.damaged_blocks, 1);
+        assert_eq!(node.report_of(1).unwrap().condition, ReplicaCondition::Lost);
+        assert!(node.report_of(2).unwrap().repair.needs_replacement);
+
+        // A new file does not push the last copy out of the cache.
+        node.write(3, 1, b"new").await.unwrap();
+        assert_eq!(node.read(&blocks[1], 0, 4).await.unwrap(), b"data");
+
+        // The file of an open container is missed without a scrub.
+        node.disk.remove("0000000000000003.container").unwrap();
+        node.until(|node| node.report_of(3).unwrap().repair.needs_replacement).await;
+        node.write(3, 2, b"lost").await.unwrap_err();
+
+        node.command(1, DatanodeAction::DeleteReplica).await;
+        node.until(|node| node.report_of(1).is_none_or(|it| it.block_count == 0)).await;
+        assert!(!node.datanode.report().0[0].is_failed);
     });
 }

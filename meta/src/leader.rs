@@ -188,6 +188,7 @@ mod tests {
             count: 4,
             avoid: Vec::new(),
             avoid_datanodes: Vec::new(),
+            full_datanodes: Vec::new(),
             held: Vec::new(),
         };
         let loan = call(&om, take.clone()).await.unwrap();
@@ -242,6 +243,7 @@ mod tests {
             count: 4,
             avoid: Vec::new(),
             avoid_datanodes: Vec::new(),
+            full_datanodes: Vec::new(),
             held: Vec::new(),
         };
         let loan = call(&om, take).await.unwrap();

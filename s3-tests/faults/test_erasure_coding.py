@@ -539,9 +539,9 @@ def test_disks_that_replicas_have_filled_are_coded(tmp_path, disks, total_mib):
             nonlocal stored
             while not refusal_of(s3, stored, body):
                 stored += 1
-            # A 16th is the reserve. One disk may keep more, because an object needs two.
+            # A 16th is the reserve. Two disks may keep more, because an object needs three.
             usages = map(shutil.disk_usage, server.disks)
-            return sum(it.free > it.total // 16 + 4 * MIB for it in usages) <= 1
+            return sum(it.free > it.total // 16 + 4 * MIB for it in usages) <= 2
 
         wait_until("full disks", is_filled, 600, 1)
         admin(server, "coding", "set", "auto")

@@ -565,9 +565,11 @@ impl BlockWrite {
                     fail(replica, &self.failed, failure);
                 }
                 Err(failure) if is_refusal(&failure) => {
-                    if matches!(failure.status, Status::DiskFull | Status::NotReady) {
-                        // The datanode works, but it would refuse the next block too.
-                        self.failed.note(replica.datanode);
+                    // The datanode works, but it may refuse the next block too.
+                    match failure.status {
+                        Status::DiskFull => self.failed.note_full(replica.datanode),
+                        Status::NotReady => self.failed.note(replica.datanode),
+                        _ => {}
                     }
                     replica.end(ReplicaWriteState::Refused(failure));
                 }

@@ -19,16 +19,34 @@ pub(crate) struct FailedNodes {
     ttl: Duration,
     /// Until when each datanode is avoided. There is at most one entry per datanode.
     until: Mutex<BTreeMap<DatanodeId, Instant>>,
+    /// The datanodes whose last failure was a full disk.
+    full: Mutex<BTreeSet<DatanodeId>>,
 }
 
 impl FailedNodes {
     /// Creates an empty set that remembers each failure for the time `ttl`.
     pub(crate) fn new(ttl: Duration) -> Self {
-        Self { ttl, until: Mutex::default() }
+        Self { ttl, until: Mutex::default(), full: Mutex::default() }
     }
 
     /// Records that a datanode failed.
     pub(crate) fn note(&self, datanode: DatanodeId) {
+        self.full.lock().remove(&datanode);
+        self.avoid(datanode);
+    }
+
+    /// Records that a datanode works but has no space.
+    pub(crate) fn note_full(&self, datanode: DatanodeId) {
+        self.full.lock().insert(datanode);
+        self.avoid(datanode);
+    }
+
+    /// Returns those of the avoided `datanodes` that lack space.
+    pub(crate) fn full_among(&self, datanodes: &BTreeSet<DatanodeId>) -> Vec<DatanodeId> {
+        self.full.lock().intersection(datanodes).copied().collect()
+    }
+
+    fn avoid(&self, datanode: DatanodeId) {
         let until = Instant::now() + self.ttl;
         if self.until.lock().insert(datanode, until).is_none() {
             tracing::info!(%datanode, "going round a datanode that failed");

@@ -456,6 +456,7 @@ impl Loans {
                 avoid: avoid.clone(),
                 avoid_datanodes: avoid_datanodes.clone(),
                 held: held.iter().copied().collect(),
+                full_datanodes: self.failed.full_among(&datanodes),
             }
         };
 

@@ -65,6 +65,9 @@ pub struct GrantLease {
     /// See [`TakeLoan::held`](crate::om::TakeLoan::held).
     #[serde(default)]
     pub held: Vec<ContainerId>,
+    /// See [`TakeLoan::full_datanodes`](crate::om::TakeLoan::full_datanodes).
+    #[serde(default)]
+    pub full_datanodes: Vec<DatanodeId>,
 }
 
 /// A range of block ids in one open container.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use client::service::CallError;
 use wire::block::Replication;
 use wire::erasure::{GetWriteCoding, WriteCoding};
-use wire::ids::{ContainerId, DatanodeId, LeaseId, SessionId};
+use wire::ids::{LeaseId, SessionId};
 use wire::om::{DegradeBlocks, EndSession, Loan, OpenSession, Rejection, RenewSession, TakeLoan};
 use wire::scm::{DegradeContainer, DegradeDecision};
 use wire::status::{Failure, Status};
@@ -19,6 +19,7 @@ use super::Handle;
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
 use crate::state::RowsExt;
+use crate::state::lease::LeaseFilter;
 use crate::state::schema::{SESSION, SessionRow};
 use crate::state::{Lent, command, lease};
 use crate::workers;
@@ -70,19 +71,24 @@ impl Handle for TakeLoan {
     async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<Loan, CallError> {
         let avoid: BTreeSet<_> = self.avoid.iter().copied().collect();
         let avoid_datanodes: BTreeSet<_> = self.avoid_datanodes.iter().copied().collect();
+        let filter = LeaseFilter {
+            replication: self.replication,
+            avoid: &avoid,
+            avoid_datanodes: &avoid_datanodes,
+            full_datanodes: &self.full_datanodes,
+        };
 
         if self.replication.code().is_some() && !om.can_log_coded_leases() {
             let message = "erasure coding awaits `ferrozone admin upgrade finalize`";
             return Err(Failure::new(Status::Refused, message).into());
         }
         if !self.held.is_empty() || self.replication.code().is_some() {
-            return om.lend_extra(memory, &self, &avoid, &avoid_datanodes).await;
+            return om.lend_extra(memory, &self, filter).await;
         }
 
         // Prefer a lease whose pipeline avoids the datanodes that failed this gateway.
         if !avoid_datanodes.is_empty()
-            && let Some(lease) =
-                om.lease_avoiding(memory, self.replication, &avoid, &avoid_datanodes).await?
+            && let Some(lease) = om.lease_avoiding(memory, filter).await?
             && let Some(loan) = om.lend(memory, &self, lease).await?
         {
             return Ok(loan);
@@ -95,7 +101,8 @@ impl Handle for TakeLoan {
         tokio::pin!(timeout);
         loop {
             changed.mark_seen();
-            if let Some(lease) = om.choose_lease(self.replication, &avoid, &BTreeSet::new()).await?
+            if let Some(lease) =
+                om.choose_lease(LeaseFilter { avoid_datanodes: &BTreeSet::new(), ..filter }).await?
                 && memory.check_token_keys().is_ok()
             {
                 match om.lend(memory, &self, lease).await? {
@@ -172,14 +179,8 @@ impl Om {
         }
     }
 
-    async fn choose_lease(
-        &self,
-        replication: Replication,
-        avoid: &BTreeSet<ContainerId>,
-        avoid_datanodes: &BTreeSet<DatanodeId>,
-    ) -> Result<Option<LeaseId>, CallError> {
+    async fn choose_lease(&self, filter: LeaseFilter<'_>) -> Result<Option<LeaseId>, CallError> {
         let leases = self.read(|view| Ok(lease::all(view)?)).await?;
-        let filter = lease::LeaseFilter { replication, avoid, avoid_datanodes };
         Ok(lease::choose(&leases, &filter, wire::random::u64()))
     }
 
@@ -188,18 +189,16 @@ impl Om {
     async fn lease_avoiding(
         &self,
         memory: &LeaderMemory,
-        replication: Replication,
-        avoid: &BTreeSet<ContainerId>,
-        avoid_datanodes: &BTreeSet<DatanodeId>,
+        filter: LeaseFilter<'_>,
     ) -> Result<Option<LeaseId>, CallError> {
-        if let Some(lease) = self.choose_lease(replication, avoid, avoid_datanodes).await? {
+        if let Some(lease) = self.choose_lease(filter).await? {
             return Ok(Some(lease));
         }
-        if !memory.may_request_avoiding_lease(replication) {
+        if !memory.may_request_avoiding_lease(filter.replication) {
             return Ok(None);
         }
 
-        let asked = workers::lease_avoiding(self, memory, replication, avoid, avoid_datanodes);
+        let asked = workers::lease_avoiding(self, memory, filter);
         match tokio::time::timeout(AVOIDING_LEASE_TIMEOUT, asked).await {
             Ok(Ok(lease)) => Ok(lease),
             Ok(Err(failure)) => {
@@ -216,13 +215,10 @@ impl Om {
         &self,
         memory: &LeaderMemory,
         request: &TakeLoan,
-        avoid: &BTreeSet<ContainerId>,
-        avoid_datanodes: &BTreeSet<DatanodeId>,
+        filter: LeaseFilter<'_>,
     ) -> Result<Loan, CallError> {
         // The gateway can do without the loan, so it must not repeat the call.
         let refused = |why: &str| Failure::new(Status::Refused, format!("no extra loan: {why}"));
-        let filter =
-            lease::LeaseFilter { replication: request.replication, avoid, avoid_datanodes };
         let asked = workers::extra_lease(self, memory, &filter, &request.held);
         let lease = tokio::time::timeout(EXTRA_LEASE_TIMEOUT, asked)
             .await

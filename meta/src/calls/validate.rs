@@ -37,6 +37,7 @@ pub(super) fn validate(request: &mut OmRequest) -> Result<(), Rejection> {
         OmRequest::TakeLoan(take) => {
             at_most(take.avoid.len(), AVOID_MAX, "containers to avoid")?;
             at_most(take.avoid_datanodes.len(), AVOID_MAX, "datanodes to avoid")?;
+            at_most(take.full_datanodes.len(), AVOID_MAX, "full datanodes")?;
             at_most(take.held.len(), AVOID_MAX, "containers in use")?;
         }
         OmRequest::SetDefaultReplication(set)

@@ -132,12 +132,15 @@ impl Apply for RetireContainer {
 }
 
 /// What a lease must offer.
+#[derive(Clone, Copy)]
 pub(crate) struct LeaseFilter<'a> {
     pub(crate) replication: Replication,
     /// Containers to avoid.
     pub(crate) avoid: &'a BTreeSet<ContainerId>,
     /// Datanodes to avoid.
     pub(crate) avoid_datanodes: &'a BTreeSet<DatanodeId>,
+    /// Those of `avoid_datanodes` that are full. Only SCM needs to know that.
+    pub(crate) full_datanodes: &'a [DatanodeId],
 }
 
 /// Chooses a lease to lend from. `choice` is a random number, which spreads gateways over the open

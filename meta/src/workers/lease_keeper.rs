@@ -13,7 +13,7 @@ use consensus::Rows;
 use platform::worker::{Progress, Spec, Worker};
 use tokio::sync::Notify;
 use wire::block::Replication;
-use wire::ids::{ContainerId, DatanodeId, LeaseId};
+use wire::ids::{ContainerId, LeaseId};
 use wire::limits::LEASE_IDS;
 use wire::reconcile::{ConfirmRestore, OrphanHold};
 use wire::scm::{GrantLease, SyncLeases};
@@ -186,7 +186,8 @@ async fn top_up(
     if left >= IDS_LOW {
         return Ok(0);
     }
-    let filter = LeaseFilter { replication, avoid, avoid_datanodes: &BTreeSet::new() };
+    let filter =
+        LeaseFilter { replication, avoid, avoid_datanodes: &BTreeSet::new(), full_datanodes: &[] };
     grant(om, memory, &filter, &[]).await?;
     Ok(1)
 }
@@ -198,13 +199,14 @@ async fn grant(
     filter: &LeaseFilter<'_>,
     held: &[ContainerId],
 ) -> Result<LeaseId, Failure> {
-    let LeaseFilter { replication, avoid, avoid_datanodes } = *filter;
+    let LeaseFilter { replication, avoid, avoid_datanodes, full_datanodes } = *filter;
     let grant = GrantLease {
         replication,
         request: memory.grant_request(replication),
         avoid: avoid.iter().copied().collect(),
         avoid_datanodes: avoid_datanodes.iter().copied().collect(),
         held: held.to_vec(),
+        full_datanodes: full_datanodes.to_vec(),
     };
     let lease = memory.call(grant).await?;
 
@@ -220,12 +222,10 @@ async fn grant(
 pub(crate) async fn lease_avoiding(
     om: &Om,
     memory: &LeaderMemory,
-    replication: Replication,
-    avoid: &BTreeSet<ContainerId>,
-    avoid_datanodes: &BTreeSet<DatanodeId>,
+    filter: LeaseFilter<'_>,
 ) -> Result<Option<LeaseId>, Failure> {
     let _leasing = memory.leasing.lock().await;
-    let filter = LeaseFilter { replication, avoid, avoid_datanodes };
+    let replication = filter.replication;
     let choose = |leases: &[_]| lease::choose(leases, &filter, wire::random::u64());
 
     // Another gateway may have met the same failure a moment ago and got a lease.

@@ -1,14 +1,13 @@
 //! Tests of the whole service with a real log and state, and an SCM in memory.
 
-
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use crate::support::{FakeScm, OmFixture, bucket_ref, config, entry, key, until, user};
 use client::service::CallError;
 use meta::OmConfig;
 use platform::worker::Workers;
 use serde_bytes::ByteBuf;
-use crate::support::{FakeScm, OmFixture, bucket_ref, config, entry, key, until, user};
 use tempfile::TempDir;
 use wire::block::{
     BlockOperation, ContainerLocation, DatanodeAddress, ReplicaLocation, Replication, TokenKey,
@@ -189,6 +188,7 @@ async fn without_scm_a_loan_says_what_is_awaited_and_comes_when_it_can() {
         count: 8,
         avoid: Vec::new(),
         avoid_datanodes: Vec::new(),
+        full_datanodes: Vec::new(),
         held: Vec::new(),
     };
     match fixture.call(request.clone()).await {
@@ -219,6 +219,7 @@ async fn containers_that_closed_or_are_avoided_lend_no_more() {
         count: 1,
         avoid: vec![first.container],
         avoid_datanodes: Vec::new(),
+        full_datanodes: Vec::new(),
         held: Vec::new(),
     };
     let second = fixture.call(request).await.unwrap();
@@ -619,6 +620,7 @@ async fn a_loan_goes_around_failed_datanodes_if_it_can() {
             count: 1,
             avoid: Vec::new(),
             avoid_datanodes: avoid.to_vec(),
+            full_datanodes: Vec::new(),
             held: Vec::new(),
         };
         fixture.call(request).await.unwrap().pipeline.members[0].id
@@ -936,6 +938,7 @@ async fn who_asks_for_block_ids_is_told_at_once_that_the_disks_are_full() {
         count: 1,
         avoid: Vec::new(),
         avoid_datanodes: Vec::new(),
+        full_datanodes: Vec::new(),
         held: Vec::new(),
     };
     let refused = fixture.call(request).await;

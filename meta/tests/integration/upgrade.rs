@@ -8,15 +8,13 @@
 //! The bucket `old` has a tag and four keys. Two of them are only in the log, because the program
 //! was killed.
 
-
-
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use client::service::{CallError, ScmService};
 use crate::support::{FakeScm, OmFixture, bucket_ref, entry, key, until, user};
+use client::service::{CallError, ScmService};
 use tempfile::TempDir;
 use wire::block::Replication;
 use wire::ids::{BlockId, ContainerId, LocalId, SessionId};
@@ -102,6 +100,7 @@ async fn keys_of_a_former_version_are_there_and_can_be_versioned() {
         request: 1,
         avoid: Vec::new(),
         avoid_datanodes: Vec::new(),
+        full_datanodes: Vec::new(),
         held: Vec::new(),
     };
     scm.handle(ScmRequest::GrantLease(grant)).await.unwrap();

@@ -100,20 +100,25 @@ impl<R: Rows> ClusterView<'_, R> {
 
         // Find the writable nodes, and prefer those with free space.
         let writable_nodes = self.writable_nodes(request);
-        let min = replicas_min(request.replication);
+        let width = self.width_if_empty(request, &writable_nodes);
+        let has_width =
+            |nodes: &[PlacementCandidate]| self.slots(nodes, request.replication) >= width;
         let mut with_any_space = writable_nodes.clone();
-        with_any_space.retain(|candidate| candidate.available_bytes > 0);
+        with_any_space.retain(|candidate| {
+            candidate.available_bytes > 0 && !request.full_datanodes.contains(&candidate.id)
+        });
         let is_held = request.replication == Replication::Three && self.is_coding_outrun();
-        let is_full = is_held
-            || (self.slots(&writable_nodes, request.replication) >= min
-                && self.slots(&with_any_space, request.replication) < min);
-        let candidates =
-            self.with_free_space(&writable_nodes, request.replication).unwrap_or(writable_nodes);
+        let is_full =
+            is_held || (width >= replicas_min(request.replication) && !has_width(&with_any_space));
+        let with_free_space = self.with_free_space(&with_any_space, request.replication);
+        let candidates = match with_free_space.filter(|nodes| has_width(nodes)) {
+            Some(nodes) => nodes,
+            None if is_full => writable_nodes,
+            None => with_any_space,
+        };
 
         // Find the open containers that fit.
         let members: BTreeSet<_> = candidates.iter().map(|candidate| candidate.id).collect();
-        let width =
-            replicas_target(request.replication).min(self.slots(&candidates, request.replication));
         let mut fitting: Vec<ContainerId> = open
             .iter()
             .filter(|(id, row)| {
@@ -171,6 +176,23 @@ impl<R: Rows> ClusterView<'_, R> {
             now_ms: self.now_ms,
         };
         Ok(GrantPlan { close, command, awaited, is_full })
+    }
+
+    /// Returns how many members a new container could have if no datanode lacked space. Only
+    /// failures may lower the redundancy of new objects, so a narrower one is never used.
+    fn width_if_empty(&self, request: &GrantLease, writable_nodes: &[PlacementCandidate]) -> usize {
+        let mut left_out = self.responsive_nodes();
+        left_out.retain(|node| writable_nodes.iter().all(|writable| writable.id != node.id));
+        let (mut full, failed): (Vec<_>, Vec<_>) = left_out.into_iter().partition(|node| {
+            node.available_bytes == 0 || request.full_datanodes.contains(&node.id)
+        });
+
+        // A full disk beside a failed one is probably down too.
+        let failed: Vec<DatanodeId> = failed.iter().map(|node| node.id).collect();
+        full.retain(|node| self.topology().is_apart(&failed, node.id));
+
+        let working = [writable_nodes, &full].concat();
+        replicas_target(request.replication).min(self.slots(&working, request.replication))
     }
 
     /// Returns the number of working disks of a datanode, but at least 1.
@@ -338,8 +360,8 @@ impl<R: Rows> ClusterView<'_, R> {
             .collect()
     }
 
-    /// Returns the candidates with space for at least one block, if they are enough for a
-    /// container. A container with a full datanode would refuse one block after the other.
+    /// Returns the candidates with space for at least one block, if they allow as wide a
+    /// container as all of them do. One with a full datanode would refuse one block after the other.
     fn with_free_space(
         &self,
         candidates: &[PlacementCandidate],
@@ -350,8 +372,9 @@ impl<R: Rows> ClusterView<'_, R> {
         };
         let with_free_space: Vec<PlacementCandidate> =
             candidates.iter().filter(has_space).cloned().collect();
-        (self.slots(&with_free_space, replication) >= replicas_min(replication))
-            .then_some(with_free_space)
+        let width = self.slots(candidates, replication);
+        let width = width.clamp(replicas_min(replication), replicas_target(replication));
+        (self.slots(&with_free_space, replication) >= width).then_some(with_free_space)
     }
 
     /// Whether enough datanodes take writes for a container, but too few of them have room for a
@@ -445,9 +468,7 @@ impl<R: Rows> ClusterView<'_, R> {
         let is_narrow = row.valid().count() < wanted;
         let gives_way = is_narrow
             && self.is_settled(row)
-            && self.with_free_space(&self.candidates(), row.replication).is_some_and(
-                |with_free_space| self.slots(&with_free_space, row.replication) >= wanted,
-            );
+            && self.slots(&self.candidates(), row.replication) >= wanted;
 
         gives_way
             || row.replication.code().is_some_and(|code| is_narrow || self.code() != Some(code))

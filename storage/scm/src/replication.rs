@@ -628,7 +628,7 @@ impl<R: Rows> ClusterView<'_, R> {
         commands
     }
 
-    /// Whether a copy has failed or stalled, or its datanode is dead.
+    /// Whether a copy has failed or stalled, or its datanode is dead or has no working disk.
     pub(crate) fn has_copy_failed(&self, id: ContainerId, copy: &ReplicaRow) -> bool {
         let (node, generation) = copy.key();
         let has_failed = self.fleet.report(node, id, generation).is_some_and(|report| {
@@ -642,6 +642,7 @@ impl<R: Rows> ClusterView<'_, R> {
         });
         let stalled_ms = self.fleet.copy_stalled_ms(node, (id, generation), self.now_ns);
         has_failed
+            || self.fleet.node(node).is_some_and(|node| node.available_bytes().is_none())
             || stalled_ms >= self.config.copy_silence_ms
             || self.fleet.liveness(self.config, node, self.now_ns) == Liveness::Dead
     }

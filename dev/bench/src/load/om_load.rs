@@ -240,6 +240,7 @@ impl Client {
                 count: LOAN_IDS_MAX,
                 avoid: Vec::new(),
                 avoid_datanodes: Vec::new(),
+                full_datanodes: Vec::new(),
                 held: Vec::new(),
             };
             self.loan = Some(namespace.session.command(make).await.context("take a loan")?);

@@ -210,6 +210,7 @@ impl TestOm {
                 count: 1,
                 avoid: Vec::new(),
                 avoid_datanodes: Vec::new(),
+                full_datanodes: Vec::new(),
                 held: Vec::new(),
             };
             let loan = self.session.command(make).await.unwrap();

@@ -80,6 +80,10 @@ pub struct TakeLoan {
     /// answer is `Refused` if no other container would put more disks to use.
     #[serde(default)]
     pub held: Vec<ContainerId>,
+    /// Those of `avoid_datanodes` that refused a block because they are full. SCM may not know it
+    /// yet, and must not open a container with fewer replicas because of them.
+    #[serde(default)]
+    pub full_datanodes: Vec<DatanodeId>,
 }
 
 /// Block ids that OM has lent to a session.

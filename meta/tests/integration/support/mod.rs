@@ -1,6 +1,5 @@
 //! An SCM in memory and an OM that uses it, for tests of the whole service.
 
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -241,6 +240,7 @@ impl OmFixture {
             count,
             avoid: Vec::new(),
             avoid_datanodes: Vec::new(),
+            full_datanodes: Vec::new(),
             held: Vec::new(),
         };
         self.call(request).await.unwrap()

@@ -688,6 +688,7 @@ impl ClusterModel {
             request: self.seed,
             avoid: Vec::new(),
             avoid_datanodes: Vec::new(),
+            full_datanodes: Vec::new(),
             held: Vec::new(),
         };
         let seed = self.seed;

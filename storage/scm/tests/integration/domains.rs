@@ -85,6 +85,7 @@ async fn all_leases(cluster: &TestScm, first_request: u64, avoided: &[u128]) -> 
             request: first_request + leases.len() as u64,
             avoid: Vec::new(),
             avoid_datanodes: ids(avoided),
+            full_datanodes: Vec::new(),
             held: leases.iter().map(|lease| lease.container).collect(),
         };
         match call_scm(&*cluster.scm, request).await {

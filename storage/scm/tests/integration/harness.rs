@@ -117,6 +117,7 @@ impl TestScm {
                 request,
                 avoid,
                 avoid_datanodes: Vec::new(),
+                full_datanodes: Vec::new(),
                 held: Vec::new(),
             },
         )
@@ -129,7 +130,14 @@ impl TestScm {
         let (replication, avoid) = (Replication::Three, Vec::new());
         call_scm(
             &*self.scm,
-            GrantLease { replication, request, avoid, avoid_datanodes, held: Vec::new() },
+            GrantLease {
+                replication,
+                request,
+                avoid,
+                avoid_datanodes,
+                full_datanodes: Vec::new(),
+                held: Vec::new(),
+            },
         )
         .await
         .unwrap()

@@ -237,7 +237,14 @@ async fn narrow_containers_stay_for_a_while_when_many_are_opened() {
     for request in 1..=20 {
         let avoid_datanodes = vec![DatanodeId(Uuid::from_u128(1))];
         let (replication, avoid) = (Replication::Three, opened.clone());
-        let grant = GrantLease { replication, request, avoid, avoid_datanodes, held: Vec::new() };
+        let grant = GrantLease {
+            replication,
+            request,
+            avoid,
+            avoid_datanodes,
+            full_datanodes: Vec::new(),
+            held: Vec::new(),
+        };
         let lease = call_scm(&*cluster.scm, grant).await.unwrap();
         opened.push(lease.container);
         last = Some(lease);
@@ -261,6 +268,7 @@ async fn full_datanodes_take_writes_only_if_nobody_else_can() {
     let cluster = TestScm::of_three(dir.path()).await;
     let narrowed = cluster.grant(Replication::Three, 1, &[]).await.unwrap();
     assert_eq!(narrowed.pipeline.members.len(), 3);
+    cluster.register(4, 1).await;
 
     let mut full = registration(CLUSTER, 1, 1);
     full.disks[0].available_bytes = 1000;
@@ -268,19 +276,18 @@ async fn full_datanodes_take_writes_only_if_nobody_else_can() {
     // The old container gets no more leases, and a new one is opened without the full datanode.
     let lease = cluster.grant(Replication::Three, 2, &[]).await.unwrap();
     assert_ne!(lease.container, narrowed.container);
-    let members: Vec<u128> =
-        lease.pipeline.members.iter().map(|member| member.id.0.as_u128()).collect();
-    assert_eq!(members, [2, 3]);
+    assert_eq!(members_of(&lease), [2, 3, 4]);
     // A new container may have been opened for want of a better one, so it is kept for a while.
     for after_ms in [0, 3000, 3000] {
         cluster.clock.advance_ms(after_ms);
         call_scm(&*cluster.scm, full.clone()).await.unwrap();
         cluster.heartbeat(3, 1, vec![]).await;
+        cluster.heartbeat(4, 1, vec![]).await;
         cluster.heartbeat(2, 1, vec![replica(narrowed.container)]).await;
     }
     assert_eq!(cluster.ends(&[&narrowed, &lease]).await, [narrowed.id]);
 
-    // Two of three are full. To refuse everything would be worse than to try.
+    // Two of four are nearly full. To refuse everything would be worse than to try.
     full.datanode.id = DatanodeId(Uuid::from_u128(2));
     call_scm(&*cluster.scm, full).await.unwrap();
     let lease = cluster.grant(Replication::Three, 3, &[lease.container.0]).await.unwrap();
@@ -364,16 +371,37 @@ async fn a_writer_between_two_failures_gets_a_lease_that_lasts() {
 }
 
 #[tokio::test]
-async fn a_full_datanode_is_no_better_than_one_that_failed() {
+async fn lack_of_space_never_gives_a_narrow_container() {
     let dir = tempfile::tempdir().unwrap();
-    let cluster = TestScm::open(dir.path()).await;
+    let cluster = TestScm::of_three(dir.path()).await;
+    let first = vec![DatanodeId(Uuid::from_u128(1))];
+    let grant = async |request, avoid_datanodes: &[DatanodeId], full_datanodes: &[DatanodeId]| {
+        let request = GrantLease {
+            replication: Replication::Three,
+            request,
+            avoid: Vec::new(),
+            avoid_datanodes: avoid_datanodes.to_vec(),
+            held: Vec::new(),
+            full_datanodes: full_datanodes.to_vec(),
+        };
+        let lease = call_scm(&*cluster.scm, request).await;
+        lease.map(|lease| members_of(&lease)).map_err(|failure| failure.status)
+    };
+
+    // The writer knows it before a heartbeat has told SCM.
+    assert_eq!(grant(1, &first, &first).await, Err(Status::DiskFull));
+    assert_eq!(grant(2, &first, &[]).await, Ok(vec![2, 3]), "a failure allows it");
+
     let mut full = registration(CLUSTER, 1, 1);
     full.disks[0].available_bytes = 0;
     call_scm(&*cluster.scm, full).await.unwrap();
-    for number in 2..=3 {
-        cluster.register(number, 1).await;
-    }
-    assert_eq!(members_of(&cluster.grant_around(1, 2).await), [2, 3]);
+    assert_eq!(grant(3, &[], &[]).await, Err(Status::DiskFull));
+    assert_eq!(grant(4, &first, &[]).await, Err(Status::DiskFull));
+    let without_room = call_scm(&*cluster.scm, GetScmOverview {}).await.unwrap().without_room;
+    assert_eq!(without_room, [Replication::Three]);
+
+    cluster.register(4, 1).await;
+    assert_eq!(grant(5, &first, &first).await, Ok(vec![2, 3, 4]));
     cluster.scm.shutdown().await;
 }
 
@@ -596,7 +624,14 @@ async fn spread(cluster: &TestScm, replication: Replication, count: u128) -> Vec
     for request in 2.. {
         let held = leases.iter().map(|lease| lease.container).collect();
         let (avoid, avoid_datanodes) = Default::default();
-        let extra = GrantLease { replication, request, avoid, avoid_datanodes, held };
+        let extra = GrantLease {
+            replication,
+            request,
+            avoid,
+            avoid_datanodes,
+            full_datanodes: Vec::new(),
+            held,
+        };
         match call_scm(&*cluster.scm, extra).await {
             Ok(lease) => leases.push(lease),
             Err(failure) => {

@@ -109,7 +109,7 @@ impl BackupDir {
     }
 }
 
-fn time_text(time_ms: UnixMs) -> String {
+pub(crate) fn time_text(time_ms: UnixMs) -> String {
     let time = i64::try_from(time_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
     time.unwrap_or(Timestamp::MAX).strftime(TIME_FORMAT).to_string()
 }
@@ -207,7 +207,7 @@ impl Worker for BackupSchedule {
 }
 
 /// Appends the backup of a group to a file, and returns its length.
-async fn append_backup(
+pub(crate) async fn append_backup(
     file: &Arc<File>,
     backups: &LocalBackups,
     group: Group,

@@ -28,7 +28,7 @@ pub(crate) fn prepare(config: &Config) -> anyhow::Result<()> {
 /// holds anything else, such as a home directory, is not closed to other users; only what the
 /// server creates in it is.
 fn is_ours(entry: &std::fs::DirEntry) -> bool {
-    const DIRECTORIES: &[&str] = &["om", "scm", "disk1", LOST_AND_FOUND];
+    const DIRECTORIES: &[&str] = &["om", "scm", "disk1", "before-upgrade", LOST_AND_FOUND];
     const FILES: &[&str] = &["cluster", "credentials", "contacts", "endpoints", "lived", "replace"];
     let name = entry.file_name();
     let path = Path::new(&name);

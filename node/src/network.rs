@@ -18,6 +18,7 @@ use peers::{HttpPeers, peer_router};
 use wire::block::DatanodeAddress;
 use wire::cluster_key::ClusterKey;
 use wire::host::HostPort;
+use wire::upgrade::FeatureLevel;
 
 use crate::config::{Config, Group};
 use crate::{contacts, role_config};
@@ -77,8 +78,10 @@ impl Network {
     ) -> axum::Router {
         let verifier = Verifier::of_node(key, self.advertised.iter().cloned().collect());
         let replicas = served.peers.clone();
-        verifier
-            .require_level(move || replicas.iter().map(|it| it.level()).max().unwrap_or_default());
+        // Programs from before the first release cannot run beside this one (see `upgrade`).
+        verifier.require_level(move || {
+            replicas.iter().map(|it| it.level()).fold(FeatureLevel::FIRST_RELEASE, Ord::max)
+        });
 
         let mut router = axum::Router::new();
         if self.peers.is_some() && !served.peers.is_empty() {

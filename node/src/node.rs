@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   start:     data directory -> identity -> listeners bound -> roles opened -> admin API
-//!   ready:     datanode registered -> OM has a leader -> users -> buckets -> gateway
+//!   ready:     datanode registered -> OM has a leader -> upgrade -> users -> buckets -> gateway
 //!   shutdown:  gateway finishes requests -> OM -> datanode -> SCM -> operators' port
 //! ```
 //!
@@ -21,6 +21,7 @@ use platform::worker::{self, Workers};
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::task::AbortOnDropHandle;
 use wire::cluster_key::ClusterKey;
 
 use crate::admin_port::{self, AdminApi};
@@ -34,6 +35,7 @@ use crate::files::write_unless_disk_full;
 use crate::identity::{ClusterIdentity, Credentials, CredentialsOrigin};
 use crate::listeners::{Certificates, Listeners, scheme};
 use crate::roles::{RoleContext, Roles};
+use crate::upgrade::Upgrade;
 use crate::web_identity::WebIdentity;
 use crate::{data_dir, disk_set, mount_check, s3};
 
@@ -65,6 +67,8 @@ pub struct Node {
     space_history: Option<JoinHandle<()>>,
     backups: Arc<LocalBackups>,
     backup_schedule: Option<JoinHandle<()>>,
+    /// The upgrade of an old store, on a node that has no gateway to wait for it.
+    upgrade: Option<AbortOnDropHandle<()>>,
     /// Closes the ports of S3 and the console.
     draining: CancellationToken,
     /// Closes all ports when it is dropped.
@@ -166,6 +170,7 @@ impl Node {
             web_identity,
             backups: Arc::new(roles.backups()),
             backup_schedule: None,
+            upgrade: None,
             roles,
             gateway,
             s3_listener: listeners.s3,
@@ -230,6 +235,9 @@ impl Node {
             let tls = self.certificates.s3.clone();
             let serve = |listener| tokio::spawn(gateway.serve(listener, tls, draining.clone()));
             self.s3_task = self.s3_listener.take().map(serve);
+        } else if config.groups().count() > 0 {
+            let upgrade = Upgrade::new(config, roles.backups()).run();
+            self.upgrade = Some(AbortOnDropHandle::new(tokio::spawn(upgrade)));
         }
 
         let schedule = BackupSchedule::of(config, cluster.id);
@@ -267,6 +275,7 @@ impl Node {
     pub async fn shutdown(self) -> anyhow::Result<()> {
         self.readiness.wait_for("nothing: the server is stopping");
         self.draining.cancel();
+        drop(self.upgrade);
         worker::stop(self.space_history.into_iter().chain(self.backup_schedule).collect()).await;
         if let Some(task) = self.s3_task {
             task.await.context("gateway task")?.context("serve S3")?;

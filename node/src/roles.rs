@@ -48,6 +48,7 @@ use crate::identity::ClusterIdentity;
 use crate::listeners::bind;
 use crate::mount_check;
 use crate::network::{Network, ServedRoles};
+use crate::quorum_check::QuorumCheck;
 use crate::role_config::{datanode_config, has_no_place_for_markers, om_config, scm_config};
 use crate::worker_report::WorkerReport;
 
@@ -96,7 +97,7 @@ impl Roles {
         gateway: Arc<dyn GatewayService>,
         stopping: &CancellationToken,
     ) -> anyhow::Result<Self> {
-        let RoleContext { config, cluster, tls, workers, .. } = &context;
+        let RoleContext { config, cluster, tls, workers, readiness } = &context;
         let cluster_key = ClusterKey::new(cluster.id, cluster.key()?);
         refuse_duplicate_replica(config, &cluster_key, tls.clone()).await?;
 
@@ -114,6 +115,7 @@ impl Roles {
         let (node, address) = (config.node.name.clone(), network.advertised.clone());
         let report = WorkerReport { workers: workers.clone(), node, address };
         let mut node_workers = vec![workers.start(&roles.scm, report)];
+        node_workers.push(workers.start(&roles.om, QuorumCheck((*readiness).clone())));
         if config.is_cluster() {
             let configured = config.meta.iter().map(|meta| meta.address.clone()).collect();
             let contacts = Contacts::new(roles.om.clone(), configured, contacts::file(config));

@@ -19,6 +19,7 @@ use wire::status::Status;
 use crate::config::Config;
 use crate::identity::{ClusterIdentity, Credentials};
 use crate::roles::Roles;
+use crate::upgrade::Upgrade;
 use crate::vault::Vault;
 
 /// Time between two attempts to reach an OM that has no leader yet.
@@ -36,6 +37,9 @@ pub(crate) async fn open_gateway(
 ) -> anyhow::Result<Arc<Gateway>> {
     readiness.wait_for("a leader of the ozone manager");
     let session = open_session(roles).await?;
+
+    readiness.wait_for("the upgrade of the metadata");
+    Upgrade::new(config, roles.backups()).run().await;
 
     readiness.wait_for("the users of the configuration");
     match put_users(config, cluster, root, &session).await {

@@ -24,11 +24,11 @@ from harness.server import ROOT_ACCESS_KEY, ROOT_SECRET_KEY, SMALL_SIZES, binary
 from harness.waiting import wait_until
 
 DIRECTORIES = pathlib.Path(__file__).with_name("directories")
-# The feature level of each directory.
-RELEASES = {"0.0.0": 1, "0.1.0": 2, "0.2.0": 3, "0.3.0": 4}
-NEWEST_LEVEL = max(RELEASES.values())
+RELEASES = ["0.0.0", "0.1.0", "0.2.0", "0.3.0"]
+NEWEST_LEVEL = 5
 KEPT_CONFIG = merged(SMALL_SIZES, {"node": {"name": "kept"}})
 PREVIOUS = os.environ.get("FERROZONE_PREVIOUS_BIN")
+UNPUBLISHED = os.environ.get("FERROZONE_UNPUBLISHED_BIN")
 DEADLINE_S = 120
 
 
@@ -84,23 +84,48 @@ def test_a_new_store_begins_at_the_newest_level(make_server):
     check(client_of(server.start()))
     assert levels(server) == {NEWEST_LEVEL} and not is_finalization_advised(server)
     assert "which is the newest" in admin(server, "upgrade", "finalize")
+    assert not list(server.data.glob("before-upgrade/*"))
 
 
 @pytest.mark.parametrize("release", RELEASES)
-def test_the_directory_of_a_release_opens_and_is_finalized(make_server, release):
+def test_an_old_directory_is_backed_up_and_upgraded_at_the_start(make_server, release):
+    server = old_server(make_server, release).start()
+    assert levels(server) == {NEWEST_LEVEL} and not is_finalization_advised(server)
+    check(client_of(server))
+    server.kill()
+    check(client_of(server.start()))
+    server.stop()
+
+    om, scm = sorted(server.data.glob("before-upgrade/*"))
+    restore(binary(), om, scm, "--data-dir", server.data, "--replace")
+    keys = client_of(server.start()).list_objects_v2(Bucket="kept")["Contents"]
+    assert [key["Key"] for key in keys] == ["copy", "parts", "secret"]
+
+
+def test_nothing_is_upgraded_or_served_without_a_backup(make_server):
+    server = old_server(make_server, "0.3.0")
+    obstacle = server.data / "before-upgrade"
+    obstacle.touch()
+    server.launch()
+    wait_until("the warning", lambda: "could not upgrade the metadata" in server.log())
+    assert not server._ready_or_dead() and "upgrade was finalized" not in server.log()
+
+    obstacle.unlink()
+    wait_until("the start", server._ready_or_dead)
+    check(client_of(server))
+
+
+def old_server(make_server, release):
     server = make_server(KEPT_CONFIG)
     with tarfile.open(DIRECTORIES / f"{release}.tar.xz") as archive:
         archive.extractall(server.directory)
-    check(client_of(server.start()))
-    assert levels(server) == {RELEASES[release]}
+    return server
 
-    if RELEASES[release] < NEWEST_LEVEL:
-        wait_until("the advice to finalize", lambda: is_finalization_advised(server))
-        assert "nodes can still go back" in admin(server, "upgrade", "status")
-    admin(server, "upgrade", "finalize")
-    server.kill()
-    check(client_of(server.start()))
-    assert levels(server) == {NEWEST_LEVEL} and not is_finalization_advised(server)
+
+def restore(program, om, scm, *words):
+    words = [program, "cluster", "restore", "--om", om, "--scm", scm, *words]
+    done = subprocess.run(words, capture_output=True, text=True)
+    assert done.returncode == 0, done.stderr
 
 
 class MixedCluster:
@@ -119,7 +144,9 @@ class MixedCluster:
         self.prepare("init", "--hosts", ",".join(map(self.host, "abc")), "--out", self.out)
 
     def prepare(self, *words):
-        subprocess.run([PREVIOUS, "cluster", *words], check=True, capture_output=True)
+        subprocess.run(
+            [PREVIOUS or UNPUBLISHED, "cluster", *words], check=True, capture_output=True
+        )
 
     def host(self, node):
         return f"127.0.0.1:{self.ports[node] + 2}"
@@ -223,6 +250,36 @@ def mixed(tmp_path):
     for process in cluster.running.values():
         process.kill()
         process.wait()
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not UNPUBLISHED, reason="FERROZONE_UNPUBLISHED_BIN names no build of 0.3.0")
+def test_a_cluster_of_the_last_unpublished_version_is_upgraded(mixed, make_server):
+    for node in "abc":
+        mixed.launch(node, UNPUBLISHED)
+    for node in "abc":
+        mixed.wait_until_ready(node)
+    fill(mixed.client("a"))
+    for node in "abc":
+        mixed.stop(node)
+
+    # The node that was forgotten is refused, and the others do not wait for it.
+    for node, program in zip("abc", [binary(), binary(), UNPUBLISHED]):
+        mixed.launch(node, program)
+    for node in "ab":
+        mixed.wait_until_ready(node)
+    assert levels(mixed) == {NEWEST_LEVEL} and list(mixed.out.rglob("*-om.backup"))
+    wait_until("a refusal", lambda: "was upgraded to feature level" in mixed.log("c"), DEADLINE_S)
+    mixed.running.pop("c").kill()
+    mixed.launch("c", binary())
+    mixed.wait_until_ready("c")
+    check(mixed.client("c"))
+
+    # The backup is the way back to the old program.
+    server = old_server(make_server, "0.3.0").start()
+    server.stop()
+    om, scm = sorted(server.data.glob("before-upgrade/*"))
+    restore(UNPUBLISHED, om, scm, "--data-dir", server.data, "--replace")
 
 
 @pytest.mark.slow

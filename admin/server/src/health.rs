@@ -1,12 +1,14 @@
 //! Routes for health and metrics.
 //!
 //! * `GET /healthz/live`: the process answers.
-//! * `GET /healthz/ready`: the process serves. If not, it answers 503 and says what it waits for.
+//! * `GET /healthz/ready`: the process has started and reaches a quorum of OM. If not, it answers
+//!   503 and says what it waits for.
 //! * `GET /metrics`: Prometheus text. If a token is set, it answers 401 without it.
 //!
 //! MinIO's paths for the two checks work as well, because many compose files and charts use them.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
 use axum::extract::State;
@@ -14,27 +16,55 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use parking_lot::RwLock;
+use tokio::time::Instant;
 
 use crate::metrics::Metrics;
 
+/// A process that has not seen a quorum of OM for this long is not ready. An election is shorter.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Whether the process serves, and if not, what it waits for.
 #[derive(Debug, Clone)]
-pub struct Readiness(Arc<RwLock<Option<String>>>);
+pub struct Readiness(Arc<RwLock<ReadyState>>);
+
+#[derive(Debug)]
+enum ReadyState {
+    /// The process starts or stops, and waits for this.
+    Waiting(String),
+    /// The process has started, and has last seen a quorum of OM at this time.
+    Started(Instant),
+}
 
 impl Readiness {
     /// Starts as not ready, waiting for `what`.
     pub fn waiting(what: &str) -> Self {
-        Self(Arc::new(RwLock::new(Some(what.to_owned()))))
+        Self(Arc::new(RwLock::new(ReadyState::Waiting(what.to_owned()))))
     }
 
     /// Changes to not ready, waiting for `what`.
     pub fn wait_for(&self, what: &str) {
-        *self.0.write() = Some(what.to_owned());
+        *self.0.write() = ReadyState::Waiting(what.to_owned());
     }
 
-    /// Changes to ready.
+    /// Changes to ready, for as long as [`Self::record_quorum`] is called often enough.
     pub fn set_ready(&self) {
-        *self.0.write() = None;
+        *self.0.write() = ReadyState::Started(Instant::now());
+    }
+
+    /// Records that this process can reach a quorum of OM.
+    pub fn record_quorum(&self) {
+        if let ReadyState::Started(seen) = &mut *self.0.write() {
+            *seen = Instant::now();
+        }
+    }
+
+    /// Returns what the process waits for, or None if it is ready.
+    fn awaited(&self) -> Option<String> {
+        match &*self.0.read() {
+            ReadyState::Waiting(what) => Some(what.clone()),
+            ReadyState::Started(seen) => (seen.elapsed() >= QUORUM_TIMEOUT)
+                .then(|| "a quorum of the ozone manager".to_owned()),
+        }
     }
 }
 
@@ -62,7 +92,7 @@ async fn live() -> &'static str {
 }
 
 async fn ready(State(shared): State<HealthState>) -> impl IntoResponse {
-    match shared.readiness.0.read().as_ref() {
+    match shared.readiness.awaited() {
         None => (StatusCode::OK, "ready\n".to_owned()),
         Some(what) => (StatusCode::SERVICE_UNAVAILABLE, format!("waiting for {what}\n")),
     }
@@ -75,7 +105,7 @@ async fn metrics_text(State(shared): State<HealthState>, headers: HeaderMap) -> 
             .into_response();
     }
 
-    let is_ready = shared.readiness.0.read().is_none();
+    let is_ready = shared.readiness.awaited().is_none();
     let text = shared.metrics.scrape(is_ready).await;
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response()
 }
@@ -97,7 +127,7 @@ mod tests {
         (status, String::from_utf8(body.to_vec()).unwrap())
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn ready_says_what_it_waits_for() {
         let readiness = Readiness::waiting("om");
         let router = router(readiness.clone(), crate::metrics::tests::metrics());
@@ -109,5 +139,11 @@ mod tests {
         readiness.set_ready();
         assert_eq!(get_text(&router, "/minio/health/ready").await.0, StatusCode::OK);
         assert!(get_text(&router, "/metrics").await.1.contains("\nferrozone_ready 1\n"));
+
+        tokio::time::advance(QUORUM_TIMEOUT).await;
+        assert!(get_text(&router, "/healthz/ready").await.1.contains("waiting for a quorum"));
+        assert_eq!(get_text(&router, "/healthz/live").await.0, StatusCode::OK);
+        readiness.record_quorum();
+        assert_eq!(get_text(&router, "/healthz/ready").await.0, StatusCode::OK);
     }
 }

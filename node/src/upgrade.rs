@@ -1,0 +1,161 @@
+//! Upgrades a store from before the first release, when its nodes start.
+//!
+//! This program does not keep to the formats of those versions, so there is no time in which nodes
+//! could go back, and `admin upgrade finalize` has nothing to do. A backup is the way back.
+//!
+//! Invariants:
+//! * A node raises a level only after it has verified a backup of each group that it holds.
+//! * SCM is raised before OM, and no gateway serves before that.
+//!
+//! Not here: refusing older nodes (`network`), later upgrades (docs/design/0041).
+
+use std::fs::{self, File};
+use std::io::{BufReader, Seek};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context;
+use client::service::{call_om, call_scm};
+use platform::disk::make_private;
+use platform::task;
+use wire::clock;
+use wire::upgrade::{FeatureLevel, GetFeatureLevel, RaiseFeatureLevel};
+
+use crate::backup::LocalBackups;
+use crate::backup_schedule::{append_backup, time_text};
+use crate::config::{Config, Group};
+
+/// The lowest level at which this program serves.
+const LEVEL: FeatureLevel = FeatureLevel::FIRST_RELEASE;
+/// Time between two looks at the levels.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The rest after a failure. Each attempt may read all metadata.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// This node's part in the upgrade.
+pub(crate) struct Upgrade {
+    backups: LocalBackups,
+    /// The groups of which this node may hold a replica, in the order of their backups.
+    groups: Vec<Group>,
+    /// Where the backups go.
+    dir: PathBuf,
+    node: String,
+}
+
+impl Upgrade {
+    pub(crate) fn new(config: &Config, backups: LocalBackups) -> Self {
+        let dir = config.backup.dir.as_ref().unwrap_or(&config.data_dir).join("before-upgrade");
+        let is_held = |group: &Group| config.groups().any(|held| held == *group);
+        let groups = [Group::Om, Group::Scm].into_iter().filter(is_held).collect();
+        Self { backups, groups, dir, node: config.node.name.replace('/', "-") }
+    }
+
+    /// Returns when the store has the new level.
+    pub(crate) async fn run(self) {
+        let mut is_backed_up = false;
+        loop {
+            // The wait for a leader is logged elsewhere.
+            let rest = match self.is_old(Group::Om).await {
+                Ok(false) => return,
+                Err(_) => POLL_INTERVAL,
+                Ok(true) => match self.advance(&mut is_backed_up).await {
+                    Ok(()) => POLL_INTERVAL,
+                    Err(error) => {
+                        tracing::warn!(
+                            error = format!("{error:#}"),
+                            "could not upgrade the metadata yet, so S3 is not served. All nodes \
+                             need the new program, and backup.dir or the data directory needs \
+                             room for a backup"
+                        );
+                        RETRY_INTERVAL
+                    }
+                },
+            };
+            tokio::time::sleep(rest).await;
+        }
+    }
+
+    /// Backs up the groups of this node, and raises those whose turn it is.
+    async fn advance(&self, is_backed_up: &mut bool) -> anyhow::Result<()> {
+        let held = |group: &&Group| self.backups.stream(**group, true).is_some();
+        let groups: Vec<Group> = self.groups.iter().filter(held).copied().collect();
+        if groups.is_empty() {
+            return Ok(());
+        }
+        if !*is_backed_up {
+            self.back_up(&groups).await?;
+            *is_backed_up = true;
+        }
+
+        let raise = RaiseFeatureLevel { level: LEVEL };
+        if groups.contains(&Group::Scm) {
+            call_scm(&*self.backups.scm_client, raise.clone()).await?;
+        }
+        if groups.contains(&Group::Om) && !self.is_old(Group::Scm).await? {
+            call_om(&*self.backups.om_client, raise).await?;
+        }
+        Ok(())
+    }
+
+    /// Writes a backup of each group that still has the old level afterwards. If it has not,
+    /// another node has made one, and older programs could not read this one.
+    async fn back_up(&self, groups: &[Group]) -> anyhow::Result<()> {
+        let time = time_text(clock::now_ms());
+        let mut named = Vec::new();
+        for group in groups {
+            let part = self.dir.join(format!(".{}-{}.part", self.node, group.name()));
+            let is_kept = match self.write_backup(*group, part.clone()).await {
+                Ok(()) => self.is_old(*group).await,
+                Err(error) => Err(error.context(format!("write {}", part.display()))),
+            };
+            if !matches!(is_kept, Ok(true)) {
+                let _ = task::spawn_blocking(move || fs::remove_file(part)).await;
+                is_kept?;
+                continue;
+            }
+            named.push((
+                part,
+                self.dir.join(format!("{}-{time}-{}.backup", self.node, group.name())),
+            ));
+        }
+
+        let dir = self.dir.clone();
+        let name = move || {
+            for (part, file) in &named {
+                fs::rename(part, file)?;
+                tracing::info!(file = %file.display(), "made a backup before the upgrade");
+            }
+            dir.ancestors().take(2).try_for_each(|dir| File::open(dir)?.sync_all())
+        };
+        task::spawn_blocking(name).await?.context("name the backups")
+    }
+
+    async fn write_backup(&self, group: Group, path: PathBuf) -> anyhow::Result<()> {
+        let dir = self.dir.clone();
+        let create = move || {
+            make_private(&dir)?;
+            let _ = fs::remove_file(&path);
+            File::options().read(true).write(true).create_new(true).mode(0o600).open(path)
+        };
+        let file = Arc::new(task::spawn_blocking(create).await??);
+        append_backup(&file, &self.backups, group).await?;
+
+        let verify = move || {
+            file.sync_all()?;
+            (&*file).rewind()?;
+            consensus::verify_backup(group.name(), &mut BufReader::new(&*file))?;
+            Ok(())
+        };
+        task::spawn_blocking(verify).await?
+    }
+
+    async fn is_old(&self, group: Group) -> anyhow::Result<bool> {
+        let level = match group {
+            Group::Om => call_om(&*self.backups.om_client, GetFeatureLevel {}).await?,
+            Group::Scm => call_scm(&*self.backups.scm_client, GetFeatureLevel {}).await?,
+        };
+        Ok(level < LEVEL)
+    }
+}

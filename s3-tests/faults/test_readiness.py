@@ -1,0 +1,62 @@
+"""What a node does around its start and without the others."""
+
+import ctypes
+import mmap
+import os
+import urllib.request
+
+import pytest
+
+from harness.clients import client_of
+from harness.cluster import Cluster
+from harness.waiting import wait_until
+
+pytestmark = pytest.mark.slow
+
+
+def test_a_node_without_a_quorum_is_live_but_not_ready(tmp_path):
+    cluster = Cluster(tmp_path)
+    try:
+        cluster.start()
+        gone = cluster.of_role("meta")[:2]
+        left = [node for node in cluster.nodes if node not in gone]
+        for node in gone:
+            node.process.kill()
+            node.process.wait()
+
+        wait_until("no ready node", lambda: not any(node.is_ready() for node in left))
+        for node in left:
+            urllib.request.urlopen(f"http://{node.admin}/healthz/live").close()
+
+        # The other one stays away, and may be the one that a node asks first.
+        cluster.launch_node(gone[0])
+        wait_until("ready nodes", lambda: all(node.is_ready() for node in left))
+    finally:
+        cluster.end()
+
+
+def cached_bytes(path):
+    """Returns how much of a file is in the page cache."""
+    with open(path, "rb") as file, mmap.mmap(file.fileno(), 0, mmap.MAP_PRIVATE) as mapped:
+        pages = (ctypes.c_ubyte * -(-len(mapped) // mmap.PAGESIZE))()
+        address = ctypes.c_void_p(ctypes.addressof(ctypes.c_char.from_buffer(mapped)))
+        assert ctypes.CDLL(None).mincore(address, ctypes.c_size_t(len(mapped)), pages) == 0
+    return sum(page & 1 for page in pages) * mmap.PAGESIZE
+
+
+def test_a_start_reads_the_metadata_into_the_page_cache(make_server):
+    server = make_server().start()
+    s3, metadata = client_of(server), {"text": "x" * 1900}
+    s3.create_bucket(Bucket="box")
+    for number in range(4000):
+        s3.put_object(Bucket="box", Key=f"{number:01000}", Metadata=metadata)
+    server.stop()
+
+    state = server.data / "om" / "state.redb"
+    with open(state, "rb") as file:
+        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+    if cached_bytes(state) > 1 << 20:
+        pytest.skip("this file system keeps its files in memory")
+
+    server.start()
+    wait_until("the rows in memory", lambda: cached_bytes(state) >= 4000 * 2900)

@@ -11,7 +11,6 @@ import subprocess
 
 import pytest
 
-from harness import cluster
 from harness import server as servers
 from harness.clients import client_of, fresh_name, set_versioning
 from harness.disk_set import QUICK_REPAIR, DiskServer, Nodes
@@ -21,22 +20,13 @@ from harness.targets import Webhook
 
 pytest_plugins = ["harness.browser"]
 
-NEED_ONE_DISK = {
-    # The other disks have copies of the key that it takes away.
-    "test_another_cluster_key_loses_nothing",
-}
-
 
 def pytest_collection_modifyitems(config, items):
     """Deselects the tests that need another kind of server than the one under test."""
-    if servers.is_cluster():
-        left_out = [item for item in items if cluster.reason_for_one_process(item.nodeid)]
-    elif servers.is_coded():
-        left_out = [item for item in items if item.name in NEED_ONE_DISK]
-    else:
-        return
-    config.hook.pytest_deselected(items=left_out)
-    items[:] = [item for item in items if item not in left_out]
+    if servers.is_cluster() or servers.is_coded():
+        left_out = [item for item in items if item.get_closest_marker("one_directory")]
+        config.hook.pytest_deselected(items=left_out)
+        items[:] = [item for item in items if item not in left_out]
 
 
 @pytest.fixture(scope="session")

@@ -1,4 +1,4 @@
-# Every change gets the quick run. The full run and the advisories of dependencies are nightly,
+# Every change gets the quick run. All stages and the advisories of dependencies are nightly,
 # because a new advisory should not fail an unrelated change.
 name: CI
 
@@ -21,7 +21,7 @@ jobs:
   test:
     runs-on: ubuntu-latest
     timeout-minutes: 180
-    # .ci/run installs Debian packages as root. The full run also mounts file systems and starts a
+    # .ci/run installs Debian packages as root. The nightly run also mounts file systems and starts a
     # Docker engine, which cannot keep its images on the container's own overlay file system.
     container:
       image: rust:1.95-trixie
@@ -36,7 +36,7 @@ jobs:
       - if: env.FULL == 'false'
         run: .ci/run
       - if: env.FULL == 'true'
-        run: cargo install --locked cargo-deny@0.19.0 && .ci/run --full
+        run: cargo install --locked cargo-deny@0.19.0 && .ci/run --release
 
   advisories:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'

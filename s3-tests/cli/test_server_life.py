@@ -9,6 +9,8 @@ import signal
 import stat
 import subprocess
 
+import pytest
+
 from harness.clients import body_of, client_of, keys_of, pattern
 from harness.raw import Connection, Raw, head_bytes
 from harness.server import ROOT_SECRET_KEY, SMALL_SIZES, binary
@@ -91,6 +93,7 @@ def test_other_users_read_nothing(make_server):
     server.stop()
 
 
+@pytest.mark.cluster
 def test_buckets_are_made_at_start(make_server):
     server = make_server(environment={"FERROZONE_BUCKETS": "one,two"}).start()
     names = [entry["Name"] for entry in client_of(server).list_buckets()["Buckets"]]
@@ -99,6 +102,7 @@ def test_buckets_are_made_at_start(make_server):
     server.check_log()
 
 
+@pytest.mark.cluster
 def test_all_is_there_after_a_kill(make_server):
     server = make_server(SMALL_SIZES).start()
     s3 = client_of(server)
@@ -183,6 +187,7 @@ def test_a_data_directory_is_not_begun_anew_beside_its_metadata(make_server, tmp
     server.stop()
 
 
+@pytest.mark.cluster
 def test_a_kill_under_load_loses_nothing_acknowledged(make_server):
     server = make_server(SMALL_SIZES).start()
     s3 = client_of(server)
@@ -304,6 +309,7 @@ def test_a_directory_that_cannot_be_made_is_refused(make_server):
     assert "panicked" not in outcome.stderr
 
 
+@pytest.mark.cluster
 def test_sighup_ends_no_role(make_server):
     server = make_server().start()
     nodes = getattr(server, "nodes", [server])
@@ -318,6 +324,7 @@ def test_sighup_ends_no_role(make_server):
     server.stop()
 
 
+@pytest.mark.cluster
 def test_secrets_are_no_part_of_the_log(make_server):
     server = make_server({"log": "trace"}).start()
     client_of(server).create_bucket(Bucket="box")

@@ -22,6 +22,7 @@ from harness.clients import body_of, client_of, pattern, set_versioning
 from harness.cluster import Cluster
 from harness.disks import cut_power, mounted_disks, signal_disk
 from harness.replicas import replicate, versioned_bucket
+from harness.server import is_benchmark
 from harness.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
@@ -254,6 +255,8 @@ def seconds_to_repair(cluster, count):
     return took / lost_mib
 
 
+@pytest.mark.benchmark
+@pytest.mark.skipif(not is_benchmark(), reason="it only compares speeds")
 def test_more_disks_repair_faster(make_cluster):
     among_4, among_10 = (
         seconds_to_repair(make_cluster(count, 16, config=QUICK_REPAIR), 72) for count in (4, 10)

@@ -24,119 +24,6 @@ from harness.waiting import wait_until
 METAS, DATANODES, GATEWAYS = 3, 3, 2
 START_DEADLINE_S = 60
 
-# Tests that need a single server process: a part of their name, and the reason.
-ONE_PROCESS_ONLY = [
-    ("deploy/", "starts the servers and clusters that it needs"),
-    ("test_console", "starts what it needs; the tests' clusters have no console.address"),
-    ("test_clock.py", "gives the one server a wrong clock; several voters compare their clocks"),
-    (
-        "test_quotas.py",
-        "sets quotas with `ferrozone sh`, which finds the one server by its data directory",
-    ),
-    (
-        "test_credentials.py",
-        "starts one server, because each process counts wrong signatures for itself",
-    ),
-    (
-        "test_crash.py",
-        "a failpoint aborts the process that comes to it; crashes in clusters are the simulator's",
-    ),
-    (
-        "test_damage.py",
-        "damages the one copy there is; a cluster repairs such damage from the others",
-    ),
-    (
-        "test_repair.py",
-        "starts the clusters that it needs, and single servers for what they must refuse",
-    ),
-    ("test_restore.py", "restores single servers in place, and starts the clusters that it needs"),
-    ("test_scrub.py", "damages the one copy there is, or starts the clusters that it needs"),
-    ("test_revocation.py", "starts the cluster that it needs"),
-    ("test_temporary.py", "starts the servers that it needs"),
-    ("test_erasure_coding.py", "starts the servers and clusters that it needs"),
-    ("test_delivery.py", "starts the servers and clusters that it needs"),
-    ("test_brokers.py", "a gateway talks to a broker in the same way in a cluster"),
-    ("test_disk_set.py", "starts the servers that it needs"),
-    ("test_upgrade.py", "opens the directories of single servers, or starts its own cluster"),
-    ("test_slow_disks.py", "starts the clusters that it needs"),
-    ("test_rewrite.py", "mounts a file system for the one disk there is"),
-    ("test_rebuild.py", "only a sole voter rebuilds its state; starts the cluster that it needs"),
-    ("test_damaged_pages.py", "damages the databases of the one server there is"),
-    (
-        "test_disk.py",
-        "fills or damages the one disk there is; a cluster serves on, as `cargo xtask chaos` shows",
-    ),
-    (
-        "test_damaged_log.py",
-        "damages the log of a group with one voter; with more, the node is replaced",
-    ),
-    (
-        "test_flood.py",
-        "floods the one process whose connections, disks and logs share its open files",
-    ),
-    ("test_foreign_data.py", "prepares the data directory of the one server there is"),
-    (
-        "::test_all_attacks_at_once",
-        "also attacks the console, which the tests' clusters do not have",
-    ),
-    (
-        "::test_strangers_hold_little_memory",
-        "takes minutes, and a gateway has the same budgets in a cluster",
-    ),
-    (
-        "::test_nobody_gets_all_connections",
-        "a gateway counts its connections in the same way in a cluster",
-    ),
-    ("test_https.py", "gives the one server certificates of its own and changes them"),
-    (
-        "::test_credentials_are_generated_told_once_and_kept",
-        "`cluster init` draws a cluster's credentials",
-    ),
-    ("::test_other_users_read_nothing", "the harness makes the directory above those of the nodes"),
-    (
-        "::test_shutdown_finishes_what_runs",
-        "sends SIGTERM to the process that serves and looks at its exit code",
-    ),
-    (
-        "::test_another_cluster_key_loses_nothing",
-        "takes the key file of the one server away; nodes of a cluster need the same",
-    ),
-    (
-        "::test_a_log_that_cannot_be_written_stops_nothing",
-        "takes the log away from the one server there is",
-    ),
-    ("::test_a_missing_directory_is_not_begun_anew", "takes the one server's directories away"),
-    (
-        "::test_a_data_directory_is_not_begun_anew_beside_its_metadata",
-        "takes the one server's directories away",
-    ),
-    (
-        "::test_an_unknown_key_names_the_nearest",
-        "starts `ferrozone server` without a cluster's files",
-    ),
-    ("::test_a_wrong_value_is_refused", "starts `ferrozone server` without a cluster's files"),
-    (
-        "::test_a_lock_that_ended_in_a_jump_of_the_clock",
-        "changes the clock file of the one OM; several voters compare their clocks",
-    ),
-    (
-        "::test_a_bucket_link_is_judged",
-        "makes links with `ferrozone sh`, which finds the one server by its data directory",
-    ),
-    (
-        "::test_a_move_loses_nothing",
-        "makes a link with `ferrozone sh`, which finds the one server by its data directory",
-    ),
-    (
-        "::test_two_servers_on_one_directory_are_refused",
-        "starts a second server on the data of the first",
-    ),
-    (
-        "::test_a_directory_that_cannot_be_made_is_refused",
-        "starts `ferrozone server` without a cluster's files",
-    ),
-]
-
 # Warnings expected in addition to those of a single server, because nodes that start together wait
 # for one another.
 EXPECTED_WARNINGS = [
@@ -147,11 +34,6 @@ EXPECTED_WARNINGS = [
         "the last meta node to stop stands alone",
     ),
 ]
-
-
-def reason_for_one_process(test):
-    """Returns why a test needs a single server process, or None if it does not."""
-    return next((reason for part, reason in ONE_PROCESS_ONLY if part in test), None)
 
 
 class Node:

@@ -13,7 +13,6 @@ import subprocess
 import urllib.error
 import urllib.request
 
-from harness.ports import free_ports
 from harness.waiting import wait_until
 
 ROOT_ACCESS_KEY = "ROOTACCESSKEY0000001"
@@ -49,6 +48,11 @@ def is_cluster():
 
 def is_coded():
     return os.environ.get("FERROZONE_TRANSPORT") == "coded"
+
+
+def is_benchmark():
+    """Returns whether assertions on speed count. They need a machine with no other work."""
+    return "FERROZONE_BENCHMARK" in os.environ
 
 
 def make(directory, config=None, environment=None):
@@ -105,7 +109,7 @@ def is_plain(value):
 
 
 def default_config():
-    config = {
+    return {
         "s3": {"domains": ["localhost", DOMAIN], "bucket_log_interval": "300ms"},
         "datanode": {"growth_step": "8MiB"},
         "om": {"log_segment": "8MiB"},
@@ -119,10 +123,6 @@ def default_config():
             }
         ],
     }
-    if os.environ.get("FERROZONE_TRANSPORT") == "http":
-        # OM keeps the datanode's address while a container is open, so it must stay the same.
-        config["internal"] = {"transport": "http", "address": f"127.0.0.1:{free_ports(1)[0]}"}
-    return config
 
 
 def merged(config, over):

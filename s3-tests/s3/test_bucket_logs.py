@@ -17,6 +17,8 @@ from harness.server import ALT_ACCESS_KEY, ALT_SECRET_KEY
 from harness.sigv4 import Signer, sha256
 from harness.waiting import wait_until
 
+pytestmark = pytest.mark.cluster
+
 # The pattern that AWS recommends for Athena, for the fields that it has.
 FIELD = r'("[^"]*"|\[[^\]]*\]|[^ ]+)'
 LINE = re.compile(" ".join([FIELD] * 27))

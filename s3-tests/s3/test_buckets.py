@@ -7,7 +7,7 @@ import pytest
 from harness.clients import client_of, fresh_name, refusal
 from harness.server import ALT_ID
 
-pytestmark = pytest.mark.transports
+pytestmark = pytest.mark.cluster
 
 
 def test_a_new_bucket_is_seen_at_once(s3):

@@ -9,7 +9,7 @@ import pytest
 from harness.checksums import ALGORITHMS, checksum, composite, digest, header, md5
 from harness.clients import pattern, refusal
 
-pytestmark = pytest.mark.transports
+pytestmark = [pytest.mark.cluster, pytest.mark.coded]
 
 PART = 5 << 20
 BODY = pattern(3000)

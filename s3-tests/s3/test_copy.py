@@ -8,7 +8,7 @@ import pytest
 
 from harness.clients import body_of, fresh_name, pattern, refusal
 
-pytestmark = pytest.mark.transports
+pytestmark = [pytest.mark.cluster, pytest.mark.coded]
 
 
 def copy(s3, bucket, source, target, **more):

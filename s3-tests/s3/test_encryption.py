@@ -26,7 +26,7 @@ from harness.clients import (
 )
 from harness.raw import Raw
 
-pytestmark = pytest.mark.transports
+pytestmark = [pytest.mark.cluster, pytest.mark.coded]
 
 # A stored segment has so many bytes of the object.
 SEGMENT = 65_508
@@ -431,6 +431,7 @@ def test_stolen_backups_and_logs_show_no_secret(make_server, tmp_path):
         assert [secret for secret in forms(mark, key) if secret in text] == [], place
 
 
+@pytest.mark.one_directory
 def test_another_cluster_key_loses_nothing(make_server):
     server = make_server().start()
     s3 = client_of(server)

@@ -29,6 +29,8 @@ from harness.raw import Raw
 from harness.targets import Target, key_of, notify
 from harness.waiting import wait_until
 
+pytestmark = pytest.mark.cluster
+
 CHANGES_MAX = 1000
 CONFIG = {"om": {"lifecycle_day": "1s", "journal_changes_max": CHANGES_MAX}}
 INVALID = (400, "InvalidArgument")

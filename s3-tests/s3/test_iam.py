@@ -40,7 +40,7 @@ def all_pages(client, operation, field, **arguments):
     return [page[field] for page in pages]
 
 
-@pytest.mark.transports
+@pytest.mark.cluster
 @pytest.mark.parametrize("kind", [*KINDS, "policy"])
 def test_entities_are_created_read_and_deleted(root, kind):
     name, title = f"Mixed+=,.@_-{fresh_name()}", kind.title()
@@ -191,7 +191,7 @@ def test_a_user_cannot_be_renamed_to_another(root):
     assert first.arn.endswith(first.name) and second.arn.endswith(second.name)
 
 
-@pytest.mark.transports
+@pytest.mark.cluster
 def test_keys_are_disabled_and_deleted(root):
     bucket, user = root.new_bucket(), root.new_user(allow("s3:GetObject"))
     key = {"UserName": user.name, "AccessKeyId": user.access_key}

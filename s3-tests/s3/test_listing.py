@@ -8,7 +8,7 @@ import pytest
 
 from harness.clients import fresh_name, refusal
 
-pytestmark = pytest.mark.transports
+pytestmark = pytest.mark.cluster
 
 KEYS = sorted(
     [

@@ -10,7 +10,7 @@ import pytest
 
 from harness.clients import body_of, keys_of, pattern, refusal
 
-pytestmark = pytest.mark.transports
+pytestmark = [pytest.mark.cluster, pytest.mark.coded]
 
 PART = 5 << 20
 

@@ -11,7 +11,7 @@ from harness.checksums import md5
 from harness.clients import WAYS_TO_PUT, body_of, client_of, keys_of, put, refusal, set_versioning
 from harness.waiting import wait_until
 
-pytestmark = pytest.mark.transports
+pytestmark = pytest.mark.cluster
 
 DENIED = (403, "AccessDenied")
 MALFORMED = (400, "MalformedXML")
@@ -342,6 +342,7 @@ def test_a_bypass_without_a_lock_changes_nothing(s3, bucket):
 
 
 @pytest.mark.slow
+@pytest.mark.one_directory
 def test_a_lock_that_ended_in_a_jump_of_the_clock_holds_until_an_operator_confirms_the_time(
     make_server,
 ):

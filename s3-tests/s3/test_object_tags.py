@@ -7,7 +7,7 @@ import pytest
 from harness.checksums import md5
 from harness.clients import WAYS_TO_PUT, fresh_name, keys_of, put, refusal
 
-pytestmark = pytest.mark.transports
+pytestmark = pytest.mark.cluster
 
 INVALID = (400, "InvalidTag")
 MALFORMED = (400, "MalformedXML")

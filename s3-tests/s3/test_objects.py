@@ -7,7 +7,7 @@ import pytest
 
 from harness.clients import body_of, keys_of, pattern, refusal
 
-pytestmark = pytest.mark.transports
+pytestmark = [pytest.mark.cluster, pytest.mark.coded]
 
 MIB = 1 << 20
 

@@ -19,7 +19,7 @@ from harness.sigv4 import (
     unsigned_chunks,
 )
 
-pytestmark = pytest.mark.transports
+pytestmark = pytest.mark.cluster
 
 BODY = pattern(200_000)
 PIECES = [BODY[at : at + 65536] for at in range(0, len(BODY), 65536)]

@@ -7,7 +7,7 @@ import pytest
 
 from harness.clients import body_of, pattern, refusal
 
-pytestmark = pytest.mark.transports
+pytestmark = [pytest.mark.cluster, pytest.mark.coded]
 
 LENGTH = 300_000
 BODY = pattern(LENGTH)

@@ -7,7 +7,7 @@ import pytest
 from harness.admin import admin, run
 from harness.clients import error_of
 
-pytestmark = pytest.mark.transports
+pytestmark = pytest.mark.cluster
 
 
 @pytest.mark.parametrize(

@@ -24,6 +24,8 @@ from harness.replicas import contents, listing, replicate, versioned_bucket
 from harness.targets import Target
 from harness.waiting import wait_until
 
+pytestmark = pytest.mark.cluster
+
 CHANGES_MAX = 1000
 CONFIG = {"om": {"lifecycle_day": "1s", "journal_changes_max": CHANGES_MAX}}
 INVALID = (400, "InvalidRequest")

@@ -80,7 +80,7 @@ def test_what_is_not_built_is_refused_by_name(root, reader):
     assert refusal(root.session, SerialNumber="a-device-1", TokenCode="123456") == NOT_BUILT
 
 
-@pytest.mark.transports
+@pytest.mark.cluster
 def test_a_session_token_stands_for_its_user(root):
     bucket, user = root.new_bucket(), root.new_user(allow(["s3:PutObject", "iam:GetUser"]))
     session = user.session()

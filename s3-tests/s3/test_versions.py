@@ -24,7 +24,7 @@ from harness.damage import find_on_disk
 from harness.server import SMALL_SIZES
 from harness.waiting import wait_until
 
-pytestmark = pytest.mark.transports
+pytestmark = [pytest.mark.cluster, pytest.mark.coded]
 
 # Operations on an object with their arguments, and their answer if the object is deleted.
 OPERATIONS = {

@@ -1,7 +1,5 @@
-//! Runs the checks that `ci` makes before the tests: format, ruff, tidy and Clippy.
-//!
-//! A full run also checks the documentation of the code, the licences of dependencies, and that the
-//! console's page is built from its sources.
+//! The checks of the sources that run no server: format, lints, rustdoc, licences, and that the
+//! console's page is built from its sources. Each returns whether it passed.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -11,44 +9,41 @@ use xtask::process;
 use xtask::venv::Venv;
 use xtask::workspace::Workspace;
 
-use crate::stages::Stages;
 use crate::tidy;
 
 /// The formatter and linter of Python. It is pinned because versions format differently.
 const RUFF: &str = "ruff==0.17.8";
 const CARGO_DENY_VERSION: &str = "0.19.0";
 
-/// Runs the checks. Each one counts as a passed or failed test.
-pub(crate) fn run(workspace: &Workspace, is_full: bool, stages: &mut Stages) {
-    let cargo = |words: &[&str]| {
-        process::succeeds(workspace.cargo().args(words).env("RUSTDOCFLAGS", "-D warnings"))
-    };
+fn cargo(workspace: &Workspace, words: &str) -> Result<bool> {
+    process::succeeds(workspace.cargo().args(words.split(' ')).env("RUSTDOCFLAGS", "-D warnings"))
+}
 
-    stages.check("format", || cargo(&["fmt", "--all", "--check"]));
-    stages.check("ruff", || python_is_clean(workspace));
-    stages.check("tidy", || {
-        let findings = tidy::check(workspace)?;
-        tidy::report(&findings);
-        Ok(findings.is_empty())
-    });
-    stages.check("Clippy", || {
-        cargo(&["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"])
-    });
+pub(crate) fn format(workspace: &Workspace) -> Result<bool> {
+    cargo(workspace, "fmt --all --check")
+}
 
-    if !is_full {
-        return;
-    }
+pub(crate) fn tidy(workspace: &Workspace) -> Result<bool> {
+    let findings = tidy::check(workspace)?;
+    tidy::report(&findings);
+    Ok(findings.is_empty())
+}
 
-    stages.check("rustdoc", || {
-        cargo(&["doc", "--no-deps", "--workspace", "--document-private-items"])
-    });
-    stages.check("examples in comments", || cargo(&["test", "--workspace", "--doc", "--quiet"]));
-    stages.check("the console's page", || console_is_built(workspace));
-    stages.check("cargo-deny", || dependencies_are_allowed(workspace));
+pub(crate) fn clippy(workspace: &Workspace) -> Result<bool> {
+    cargo(workspace, "clippy --workspace --all-targets -- -D warnings")
+}
+
+pub(crate) fn rustdoc(workspace: &Workspace) -> Result<bool> {
+    cargo(workspace, "doc --no-deps --workspace --document-private-items --keep-going")
+}
+
+/// Runs the examples in comments.
+pub(crate) fn doctests(workspace: &Workspace) -> Result<bool> {
+    cargo(workspace, "test --workspace --doc --quiet")
 }
 
 /// Checks the format and the lints of all Python files.
-fn python_is_clean(workspace: &Workspace) -> Result<bool> {
+pub(crate) fn ruff(workspace: &Workspace) -> Result<bool> {
     let program = Venv::ready(workspace, &[], &[RUFF])?.bin().join("ruff");
     let ruff = |words: &[&str]| {
         process::succeeds(Command::new(&program).args(words).current_dir(workspace.root()))
@@ -60,7 +55,7 @@ fn python_is_clean(workspace: &Workspace) -> Result<bool> {
 
 /// Checks licences, bans and sources against deny.toml. Advisories appear without any change here,
 /// so a scheduled workflow checks those.
-fn dependencies_are_allowed(workspace: &Workspace) -> Result<bool> {
+pub(crate) fn dependencies_are_allowed(workspace: &Workspace) -> Result<bool> {
     let mut command = Command::new(cargo_deny(workspace)?);
     command.args(["--locked", "check", "licenses", "bans", "sources"]);
     process::succeeds(command.current_dir(workspace.root()))
@@ -85,7 +80,7 @@ fn cargo_deny(workspace: &Workspace) -> Result<PathBuf> {
 }
 
 /// Checks the format of the console's page, builds it again and compares it with the committed one.
-fn console_is_built(workspace: &Workspace) -> Result<bool> {
+pub(crate) fn console_is_built(workspace: &Workspace) -> Result<bool> {
     let web = workspace.path("admin/console/web");
     let npm = |arguments: &[&str]| {
         let mut npm = Command::new("npm");

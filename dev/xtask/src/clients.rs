@@ -11,7 +11,7 @@ use xtask::venv::Venv;
 use xtask::workspace::{Profile, Workspace};
 
 use crate::ClientsArguments;
-use crate::test;
+use crate::runner;
 
 /// Runs the tests, one after another, since most of the time goes into building clients.
 pub(crate) fn run(workspace: &Workspace, arguments: &ClientsArguments) -> Result<Counts> {
@@ -26,5 +26,5 @@ pub(crate) fn run(workspace: &Workspace, arguments: &ClientsArguments) -> Result
     if let Some(name) = &arguments.name {
         command.args(["-k", name]);
     }
-    test::run_pytest(workspace, "clients", command)
+    runner::run_pytest(workspace, "sdks", &mut command)
 }

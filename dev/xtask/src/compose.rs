@@ -11,7 +11,7 @@ use xtask::workspace::{Profile, Workspace};
 
 use crate::ComposeArguments;
 
-/// The small run of the full CI. It ends in time whatever happens. Most of its time is for making a
+/// The small run of the CI. It ends in time whatever happens. Most of its time is for making a
 /// base image, if none can be pulled.
 const SMALL_FILES: u64 = 200;
 const SMALL_MEGABYTES: u64 = 20;
@@ -29,9 +29,8 @@ pub(crate) fn run(workspace: &Workspace, arguments: &ComposeArguments) -> Result
 
 /// Runs a small test with the server that the other tests have already built. Returns true if it
 /// passed.
-pub(crate) fn run_small(workspace: &Workspace) -> Result<bool> {
-    let binary = workspace.build_server(Profile::Sim)?;
-    compose(workspace, &binary, [SMALL_FILES, SMALL_MEGABYTES, SMALL_DEADLINE_S])
+pub(crate) fn run_small(workspace: &Workspace, binary: &Path) -> Result<bool> {
+    compose(workspace, binary, [SMALL_FILES, SMALL_MEGABYTES, SMALL_DEADLINE_S])
 }
 
 fn compose(

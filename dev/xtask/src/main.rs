@@ -13,9 +13,10 @@ mod compose;
 mod fuzz;
 mod operations;
 mod package;
+mod report;
+mod runner;
 mod rust_tests;
 mod stages;
-mod test;
 mod tidy;
 
 use std::path::PathBuf;
@@ -23,11 +24,13 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use clap::builder::PossibleValuesParser;
 use clap::{Args, Parser, Subcommand};
 use xtask::process;
 use xtask::workspace::{Profile, Workspace};
 
-use crate::stages::Stages;
+use crate::runner::{Runner, ServerKind};
+use crate::stages::{Level, STAGES, Stage, Work};
 
 /// The commands of dev/bench, which is built only when one of them is called.
 const BENCH_COMMANDS: &[&str] = &[
@@ -55,8 +58,7 @@ enum Command {
     /// Run the Rust tests, some seeds of the simulator, and s3-tests/ against a server built from
     /// this tree.
     Test(TestArguments),
-    /// Check format, tidy and Clippy, then run `test --smoke`. With `--full`, run every check and
-    /// test.
+    /// Run the quick checks and tests that a change must pass, or more of them, or single stages.
     Ci(CiArguments),
     /// Check the rules of CONTRIBUTING.md that no compiler checks.
     Tidy,
@@ -79,19 +81,42 @@ enum Command {
 /// What `ci` runs.
 #[derive(Debug, Args)]
 pub(crate) struct CiArguments {
-    /// Also check rustdoc, licences and the console's page, and run `test --full` and
-    /// `compose-test`.
+    /// Also run the slow tests, and those of faults, clusters and the console. Needs root.
     #[arg(long)]
     full: bool,
-    /// Do not run the compose file. For a machine without a docker engine and without root.
-    #[arg(long, requires = "full")]
-    without_compose: bool,
-    /// Run only the stages whose name contains this text, and the builds. May be repeated.
-    #[arg(long, value_name = "TEXT")]
-    only: Vec<String>,
+    /// Like --full, and also test packages, the chart, brokers and other programs' clients.
+    #[arg(long, conflicts_with = "full")]
+    release: bool,
+    /// Run only this stage, after the builds that it needs. May be repeated.
+    #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = stage_names())]
+    #[arg(conflicts_with_all = ["full", "release"])]
+    stage: Vec<String>,
+    /// Leave this stage out. May be repeated.
+    #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = stage_names())]
+    skip: Vec<String>,
+    /// Print the names of the stages instead of running them.
+    #[arg(long)]
+    list: bool,
     /// Seconds that `.ci/run` took before it started this program, for the table of stages.
     #[arg(long, hide = true)]
     setup_seconds: Option<u64>,
+}
+
+impl CiArguments {
+    fn includes(&self, stage: &Stage) -> bool {
+        let is_in = |names: &[String]| names.iter().any(|name| name == stage.name);
+        let is_wanted = match self {
+            Self { release: true, .. } => stage.levels.contains(&Level::Release),
+            Self { full: true, .. } => stage.levels.contains(&Level::Full),
+            _ if self.stage.is_empty() => stage.levels.contains(&Level::Quick),
+            _ => is_in(&self.stage),
+        };
+        is_wanted && !is_in(&self.skip)
+    }
+}
+
+fn stage_names() -> PossibleValuesParser {
+    PossibleValuesParser::new(STAGES.iter().map(|stage| stage.name))
 }
 
 /// What `compose-test` runs.
@@ -138,13 +163,6 @@ pub(crate) struct OperationsArguments {
 /// What `test` runs.
 #[derive(Debug, Args, Default)]
 pub(crate) struct TestArguments {
-    /// Also run a short test of a cluster and one in a browser, as `ci` does. Needs chromium.
-    #[arg(long)]
-    smoke: bool,
-    /// Run every test: slow ones, more seeds, other programs' clients, HTTP between the roles, a
-    /// cluster, the manual.
-    #[arg(long)]
-    full: bool,
     /// Only the Rust tests.
     #[arg(long, conflicts_with = "python_only")]
     rust_only: bool,
@@ -156,9 +174,9 @@ pub(crate) struct TestArguments {
     release: bool,
     /// Run only s3-tests/, and only over this.
     #[arg(long, value_name = "WHAT", conflicts_with_all = ["rust_only"])]
-    over: Option<test::ServerKind>,
+    over: Option<ServerKind>,
     /// More arguments for pytest, e.g. `-- -k listing`.
-    #[arg(last = true)]
+    #[arg(last = true, conflicts_with = "rust_only")]
     pytest: Vec<String>,
 }
 
@@ -170,36 +188,9 @@ fn main() -> ExitCode {
 fn run(command: Command) -> Result<bool> {
     let workspace = Workspace::find()?;
     match command {
-        Command::Test(arguments) => {
-            let mut stages = Stages::default();
-            test::run(&workspace, &arguments, &mut stages);
-            println!("{stages}");
-            Ok(stages.counts().all_passed())
-        }
-        Command::Ci(CiArguments { full, without_compose, only, setup_seconds }) => {
-            let mut stages = Stages::only(only);
-            if let Some(seconds) = setup_seconds {
-                stages.record("system packages and first build", Duration::from_secs(seconds));
-            }
-
-            checks::run(&workspace, full, &mut stages);
-            test::run(
-                &workspace,
-                &TestArguments { smoke: true, full, ..TestArguments::default() },
-                &mut stages,
-            );
-            if full && !without_compose {
-                stages.check("compose file", || compose::run_small(&workspace));
-            }
-
-            println!("{stages}");
-            Ok(stages.counts().all_passed())
-        }
-        Command::Tidy => {
-            let findings = tidy::check(&workspace)?;
-            tidy::report(&findings);
-            Ok(findings.is_empty())
-        }
+        Command::Test(arguments) => Ok(test(&workspace, &arguments)),
+        Command::Ci(arguments) => Ok(ci(&workspace, &arguments)),
+        Command::Tidy => checks::tidy(&workspace),
         Command::ComposeTest(arguments) => compose::run(&workspace, &arguments),
         Command::Clients(arguments) => {
             let counts = clients::run(&workspace, &arguments)?;
@@ -216,4 +207,43 @@ fn run(command: Command) -> Result<bool> {
             process::succeeds(std::process::Command::new(bench).args(words))
         }
     }
+}
+
+fn test(workspace: &Workspace, arguments: &TestArguments) -> bool {
+    let mut runner = Runner::new(workspace);
+    runner.profile = arguments.release.then_some(Profile::Release);
+    let is_selected = arguments.over.is_some() || !arguments.pytest.is_empty();
+
+    for stage in STAGES.iter().filter(|stage| stage.levels.contains(&Level::Test)) {
+        let is_left_out = match stage.work {
+            Work::Pytest(..) => arguments.rust_only || is_selected,
+            _ => arguments.python_only || arguments.over.is_some(),
+        };
+        if !is_left_out {
+            runner.run(stage);
+        }
+    }
+    if is_selected {
+        runner.run_selected(arguments.over.unwrap_or(ServerKind::Inprocess), &arguments.pytest);
+    }
+
+    println!("{}", runner.report);
+    runner.report.counts().all_passed()
+}
+
+fn ci(workspace: &Workspace, arguments: &CiArguments) -> bool {
+    let stages = STAGES.iter().filter(|stage| arguments.includes(stage));
+    if arguments.list {
+        stages.for_each(|stage| println!("{}", stage.name));
+        return true;
+    }
+
+    let mut runner = Runner::new(workspace);
+    if let Some(seconds) = arguments.setup_seconds {
+        runner.report.record("system packages and first build", Duration::from_secs(seconds));
+    }
+    stages.for_each(|stage| runner.run(stage));
+
+    println!("{}", runner.report);
+    runner.report.counts().all_passed()
 }

@@ -1,129 +1,181 @@
-//! Runs the stages of `test` and `ci` in turn, and reports the minutes and the result of each.
+//! The stages of `cargo xtask test` and `cargo xtask ci`, in the order in which they run. Those that
+//! are cheap or often fail come first.
 //!
-//! A failed stage does not stop the others, so that one run shows everything to fix.
+//! Invariant: each file of s3-tests/ runs against one server in exactly one stage of a release run.
+//!
+//! Not here: running them (`runner`).
 
-use std::fmt;
-use std::time::{Duration, Instant};
+use std::ops::RangeInclusive;
 
 use anyhow::Result;
-use xtask::counts::Counts;
+use xtask::workspace::Workspace;
 
-/// The stages that have run. `Display` gives a table of them, and then the line
-/// `N passed, N failed`.
-#[derive(Debug, Default)]
-pub(crate) struct Stages {
-    done: Vec<Stage>,
-    /// Parts of the names of the tests and checks to run. If it is empty, all of them run.
-    only: Vec<String>,
+use self::Level::{Alone, Full, Quick, Release, Test};
+use crate::checks;
+use crate::runner::ServerKind;
+
+/// How much a run covers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Level {
+    /// `cargo xtask test`. It needs neither root nor a browser, and never depends on timing.
+    Test,
+    /// `cargo xtask ci`.
+    Quick,
+    /// `cargo xtask ci --full`.
+    Full,
+    /// `cargo xtask ci --release`.
+    Release,
+    /// Only `--stage NAME`.
+    Alone,
 }
 
-#[derive(Debug)]
-struct Stage {
-    name: String,
-    took: Duration,
-    counts: Counts,
+/// A part of a run that can also run alone.
+pub(crate) struct Stage {
+    pub(crate) name: &'static str,
+    /// The runs that include it.
+    pub(crate) levels: RangeInclusive<Level>,
+    pub(crate) work: Work,
 }
 
-impl Stages {
-    /// Skips the tests and checks whose name contains none of these texts, if any are given.
-    pub(crate) fn only(only: Vec<String>) -> Self {
-        Self { done: Vec::new(), only }
-    }
-
-    /// Runs a stage of tests. An error counts as one failure, and so does a stage that finds no
-    /// test.
-    pub(crate) fn test(&mut self, name: &str, run: impl FnOnce() -> Result<Counts>) {
-        let or_broken = |&counts: &Counts| {
-            if counts == Counts::default() { Counts::BROKEN_STEP } else { counts }
-        };
-        if self.is_selected(name) {
-            self.run(name, run, or_broken);
-        }
-    }
-
-    /// Runs a stage that passes or fails as a whole. It counts as one test.
-    pub(crate) fn check(&mut self, name: &str, run: impl FnOnce() -> Result<bool>) {
-        if self.is_selected(name) {
-            self.run(name, run, |&has_passed| Counts::of_one(has_passed));
-        }
-    }
-
-    /// Runs a stage that makes something for later stages. Returns `None` if it failed.
-    pub(crate) fn prepare<T>(&mut self, name: &str, run: impl FnOnce() -> Result<T>) -> Option<T> {
-        self.run(name, run, |_| Counts::default())
-    }
-
-    /// Records a stage that ran before this program started.
-    pub(crate) fn record(&mut self, name: &str, took: Duration) {
-        self.done.push(Stage { name: name.to_owned(), took, counts: Counts::default() });
-    }
-
-    /// Returns the sum of all stages' counts.
-    pub(crate) fn counts(&self) -> Counts {
-        self.done.iter().map(|stage| stage.counts).sum()
-    }
-
-    pub(crate) fn is_selected(&self, name: &str) -> bool {
-        self.only.is_empty() || self.only.iter().any(|text| name.contains(text))
-    }
-
-    fn run<T>(
-        &mut self,
-        name: &str,
-        run: impl FnOnce() -> Result<T>,
-        count: impl FnOnce(&T) -> Counts,
-    ) -> Option<T> {
-        eprintln!("== {name}");
-        #[expect(clippy::disallowed_methods, reason = "a build tool measures real time")]
-        let started = Instant::now();
-        let outcome = run().inspect_err(|error| eprintln!("error: {error:#}")).ok();
-
-        let counts = outcome.as_ref().map_or(Counts::BROKEN_STEP, count);
-        let stage = Stage { name: name.to_owned(), took: started.elapsed(), counts };
-        eprintln!("== {stage}");
-        self.done.push(stage);
-        outcome
-    }
+/// What a stage does.
+pub(crate) enum Work {
+    /// A check that passes or fails as a whole, and needs no build.
+    Check(fn(&Workspace) -> Result<bool>),
+    /// The Rust tests. From `--full` on they include the slow ones, and draw new seeds.
+    RustTests,
+    /// Runs of the simulator with these arguments.
+    Simulator(&'static [&'static str]),
+    /// pytest with these arguments.
+    Pytest(ServerKind, &'static [&'static str]),
+    /// All tests in these folders and files of s3-tests/, except those that another stage names more
+    /// exactly.
+    Files(&'static [&'static str]),
+    /// The commands of the manual.
+    Manual,
+    /// dev/bench with these arguments.
+    Bench(&'static str),
+    /// The compose file.
+    Compose,
+    /// The tests that assert a speed, one at a time.
+    Benchmarks,
 }
 
-impl fmt::Display for Stage {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{:5.1} min  {}", self.took.as_secs_f64() / 60.0, self.name)?;
-        match self.counts {
-            Counts { passed: 0, failed: 0 } => Ok(()),
-            Counts { passed, failed: 0 } => write!(out, " ({passed} ok)"),
-            Counts { passed, failed } => write!(out, " ({passed} ok, {failed} FAILED)"),
-        }
-    }
+const fn stage(name: &'static str, levels: RangeInclusive<Level>, work: Work) -> Stage {
+    Stage { name, levels, work }
 }
 
-impl fmt::Display for Stages {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let took = self.done.iter().map(|stage| stage.took).sum();
-        let total = Stage { name: "in all".to_owned(), took, counts: Counts::default() };
-        for stage in self.done.iter().chain([&total]) {
-            writeln!(out, "{stage}")?;
-        }
-        write!(out, "{}", self.counts())
-    }
+const fn full(name: &'static str, work: Work) -> Stage {
+    stage(name, Full..=Release, work)
+}
+
+const fn release(name: &'static str, work: Work) -> Stage {
+    stage(name, Release..=Release, work)
+}
+
+/// The seeds are fixed, so that a failure comes from the change.
+const QUICK_SEEDS: &[&str] = &[
+    "--seeds 1..11 --minutes 1",
+    "--seeds 61..62 --minutes 1 --disks",
+    "--seeds 1..2 --minutes 1 --coding",
+];
+const FULL_SEEDS: &[&str] = &[
+    "--seeds 1..41 --minutes 1",
+    "--seeds 41..61 --minutes 2 --rot",
+    "--seeds 61..71 --minutes 1 --disks",
+    "--seeds 1..11 --minutes 1 --coding",
+    "--seeds 101..111 --minutes 1 --coding --disks",
+    // Power, networks and disks fail in these. Two runs of a seed must give the same result.
+    "--seeds 201..205 --minutes 2 --twice",
+];
+
+const QUICK_TESTS: &[&str] = &["-m", "not clients and not slow"];
+/// These write, copy, read and delete objects.
+const CLUSTER_SMOKE_TESTS: &[&str] = &["-m", "not slow", "s3/test_objects.py", "s3/test_copy.py"];
+/// This signs in to the console and uses it.
+const BROWSER_SMOKE_TEST: &[&str] =
+    &["console/test_console.py::test_a_picture_is_uploaded_previewed_and_downloaded"];
+
+/// All stages.
+pub(crate) const STAGES: &[Stage] = &[
+    stage("format", Quick..=Release, Work::Check(checks::format)),
+    stage("ruff", Quick..=Release, Work::Check(checks::ruff)),
+    stage("tidy", Quick..=Release, Work::Check(checks::tidy)),
+    stage("clippy", Quick..=Release, Work::Check(checks::clippy)),
+    full("rustdoc", Work::Check(checks::rustdoc)),
+    full("console-page", Work::Check(checks::console_is_built)),
+    full("licenses", Work::Check(checks::dependencies_are_allowed)),
+    full("every-operation", Work::Files(&["s3/test_every_operation.py"])),
+    full("manual", Work::Manual),
+    stage("rust-quick", Test..=Quick, Work::RustTests),
+    full("rust", Work::RustTests),
+    full("doctests", Work::Check(checks::doctests)),
+    stage("simulator-quick", Test..=Quick, Work::Simulator(QUICK_SEEDS)),
+    full("simulator", Work::Simulator(FULL_SEEDS)),
+    // A simulator that finds nothing proves nothing, so it must catch each planted bug.
+    full("planted-bugs", Work::Simulator(&["--planted"])),
+    stage("s3-quick", Test..=Quick, Work::Pytest(ServerKind::Inprocess, QUICK_TESTS)),
+    stage("cluster-quick", Quick..=Quick, Work::Pytest(ServerKind::Cluster, CLUSTER_SMOKE_TESTS)),
+    stage("console-quick", Quick..=Quick, Work::Pytest(ServerKind::Inprocess, BROWSER_SMOKE_TEST)),
+    full("s3", Work::Files(&["s3"])),
+    full("cli", Work::Files(&["cli"])),
+    full("deploy", Work::Files(&["deploy"])),
+    full("console", Work::Files(&["console"])),
+    full("cluster", Work::Pytest(ServerKind::Cluster, &["-m", "cluster"])),
+    full("coded", Work::Pytest(ServerKind::Coded, &["-m", "coded"])),
+    full("faults", Work::Files(&["faults"])),
+    full("disks", Work::Files(&["faults/test_disk_set.py", "faults/test_slow_disks.py"])),
+    full("erasure-coding", Work::Files(&["faults/test_erasure_coding.py"])),
+    // The dev build of dev/bench is too slow for the usual time limit.
+    full("chaos", Work::Bench("chaos --disks 4 --faults 3 --request-seconds 30")),
+    release("clients", Work::Files(&["clients"])),
+    release("brokers", Work::Files(&["clients/test_brokers.py"])),
+    release("moving", Work::Files(&["deploy/test_moving.py"])),
+    release("monitoring", Work::Files(&["deploy/test_monitoring.py"])),
+    release("proxies", Work::Files(&["deploy/test_tls.py"])),
+    release("packages", Work::Files(&["deploy/test_packages.py", "deploy/test_docker.py"])),
+    release("chart", Work::Files(&["deploy/test_helm.py"])),
+    release("compose", Work::Compose),
+    stage("benchmarks", Alone..=Alone, Work::Benchmarks),
+];
+
+/// Returns all paths that stages name in [`Work::Files`].
+fn named_paths() -> impl Iterator<Item = &'static str> {
+    STAGES.iter().flat_map(|stage| match stage.work {
+        Work::Files(paths) => paths.iter().copied(),
+        _ => [].iter().copied(),
+    })
+}
+
+/// Returns the arguments of pytest for [`Work::Files`].
+pub(crate) fn pytest_arguments(paths: &[&str]) -> Vec<String> {
+    let is_inside = |other: &&str| paths.iter().any(|path| other.starts_with(&format!("{path}/")));
+    let ignored = named_paths().filter(is_inside).map(|other| format!("--ignore={other}"));
+    paths.iter().map(|path| (*path).to_owned()).chain(ignored).collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use anyhow::bail;
+    use std::collections::BTreeSet;
+    use std::path::Path;
 
     use super::*;
 
     #[test]
-    fn a_stage_that_breaks_or_finds_no_test_fails_the_run() {
-        let mut stages = Stages::default();
-        assert_eq!(stages.prepare("build", || Ok(7)), Some(7));
-        stages.test("three tests", || Ok(Counts { passed: 3, failed: 0 }));
-        assert!(stages.counts().all_passed());
+    fn every_test_file_is_in_one_stage() {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../s3-tests");
+        let named: BTreeSet<&str> = named_paths().collect();
+        assert_eq!(named.len(), named_paths().count(), "a path is named twice");
+        assert!(named.iter().all(|path| root.join(path).exists()));
 
-        stages.test("no test", || Ok(Counts::default()));
-        stages.check("false", || Ok(false));
-        assert_eq!(stages.prepare("broken", || bail!("on purpose")), None::<()>);
-        assert_eq!(stages.to_string().lines().last(), Some("3 passed, 3 failed"));
+        let names = |dir: &Path| -> Vec<String> {
+            let entries = std::fs::read_dir(dir).into_iter().flatten();
+            entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect()
+        };
+        for name in names(&root) {
+            let has_tests = names(&root.join(&name)).iter().any(|file| file.starts_with("test_"));
+            assert!(!name.starts_with("test_"), "{name} is in no folder");
+            assert!(!has_tests || named.contains(name.as_str()), "{name} is in no stage");
+        }
+        assert_eq!(pytest_arguments(&["clients"]), ["clients", "--ignore=clients/test_brokers.py"]);
     }
 }

@@ -34,8 +34,17 @@ pub(super) fn check(workspace: &Workspace) -> Result<Findings> {
             PathBuf::from(package["manifest_path"].as_str().context("a package has no manifest")?);
         let directory = manifest.parent().context("a manifest has no directory")?;
 
+        let targets = package["targets"].as_array().context("a package has no targets")?;
+        if targets.iter().filter(|target| target["kind"][0] == "test").count() > 1 {
+            findings.push(format!(
+                "{} has several programs of integration tests: make them modules of \
+                 tests/integration/main.rs",
+                package["name"]
+            ));
+        }
+
         let mut reachable = BTreeSet::new();
-        for target in package["targets"].as_array().context("a package has no targets")? {
+        for target in targets {
             let root =
                 PathBuf::from(target["src_path"].as_str().context("a target has no source")?);
             follow_modules(&root, true, &mut reachable)?;

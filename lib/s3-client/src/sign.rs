@@ -12,7 +12,6 @@
 //! * Secrets appear in no `Debug` output.
 
 use std::fmt;
-use std::fmt::Write;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -113,8 +112,9 @@ impl Signer {
         }
 
         let (canonical, signed_at) =
-            canonical_request(method, path, query, payload_sha256, headers)?;
-        let signed_headers = &canonical[signed_at..canonical.len() - payload_sha256.len() - 1];
+            canonical_request(method, path, query, payload_sha256, headers);
+        let names = &canonical[signed_at..canonical.len() - payload_sha256.len() - 1];
+        let signed_headers = String::from_utf8_lossy(names);
         let signature = context.signature(&canonical);
         let authorization = format!(
             "{ALGORITHM} Credential={}/{}, SignedHeaders={signed_headers}, Signature={signature}",
@@ -154,7 +154,7 @@ impl Signer {
         let query = encode::query(&pairs);
 
         let headers = HeaderMap::from_iter([(HOST, host.clone())]);
-        let (canonical, _) = canonical_request(method, path, &query, UNSIGNED_PAYLOAD, &headers)?;
+        let (canonical, _) = canonical_request(method, path, &query, UNSIGNED_PAYLOAD, &headers);
         Ok(format!("{query}&X-Amz-Signature={}", context.signature(&canonical)))
     }
 
@@ -192,8 +192,8 @@ impl Signer {
 
 impl SigningContext {
     /// Returns the signature of a canonical request.
-    fn signature(&self, canonical: &str) -> String {
-        let digest = hex::encode(Sha256::digest(canonical.as_bytes()));
+    fn signature(&self, canonical: &[u8]) -> String {
+        let digest = hex::encode(Sha256::digest(canonical));
         let to_sign = format!("{ALGORITHM}\n{}\n{}\n{digest}", self.amz_date, self.scope);
         calculate_signature(self.key.as_slice(), to_sign.as_bytes())
     }
@@ -206,50 +206,50 @@ fn canonical_request(
     query: &str,
     payload_sha256: &str,
     headers: &HeaderMap,
-) -> Result<(String, usize), Error> {
+) -> (Vec<u8>, usize) {
     let mut names: Vec<&HeaderName> =
         headers.keys().filter(|name| *name != AUTHORIZATION).collect();
     names.sort_unstable_by_key(|name| name.as_str());
 
-    let mut text = String::with_capacity(512 + path.len() + query.len());
-    write!(text, "{method}\n{path}\n{query}\n").expect("a String takes every write");
-    for name in &names {
-        text.push_str(name.as_str());
-        text.push(':');
-        for (index, value) in headers.get_all(*name).iter().enumerate() {
-            // Some servers return metadata as UTF-8, and sign it so.
-            let value = std::str::from_utf8(value.as_bytes()).map_err(|_| {
-                Error::Request(format!("header {name} has a value that is not UTF-8"))
-            })?;
-            if index > 0 {
-                text.push(',');
-            }
-            push_trimmed(&mut text, value);
-        }
-        text.push('\n');
+    // It is made of bytes, because the headers of an object need not be UTF-8.
+    let mut text = Vec::with_capacity(512 + path.len() + query.len());
+    for line in [method, path, query] {
+        text.extend(line.as_bytes());
+        text.push(b'\n');
     }
-    text.push('\n');
+    for name in &names {
+        text.extend(name.as_str().as_bytes());
+        text.push(b':');
+        for (index, value) in headers.get_all(*name).iter().enumerate() {
+            if index > 0 {
+                text.push(b',');
+            }
+            push_trimmed(&mut text, value.as_bytes());
+        }
+        text.push(b'\n');
+    }
+    text.push(b'\n');
 
     let signed_at = text.len();
     for (index, name) in names.iter().enumerate() {
         if index > 0 {
-            text.push(';');
+            text.push(b';');
         }
-        text.push_str(name.as_str());
+        text.extend(name.as_str().as_bytes());
     }
-    text.push('\n');
-    text.push_str(payload_sha256);
-    Ok((text, signed_at))
+    text.push(b'\n');
+    text.extend(payload_sha256.as_bytes());
+    (text, signed_at)
 }
 
-/// Appends `value` without surrounding spaces and with each run of spaces reduced to one.
-fn push_trimmed(text: &mut String, value: &str) {
-    let mut previous_space = false;
-    for character in value.trim().chars() {
-        if character != ' ' || !previous_space {
-            text.push(character);
+/// Appends `value` without surrounding blanks, and with each run of spaces and tabs as one space.
+fn push_trimmed(text: &mut Vec<u8>, value: &[u8]) {
+    let words = value.split(|byte| matches!(byte, b' ' | b'\t')).filter(|word| !word.is_empty());
+    for (index, word) in words.enumerate() {
+        if index > 0 {
+            text.push(b' ');
         }
-        previous_space = character == ' ';
+        text.extend(word);
     }
 }
 

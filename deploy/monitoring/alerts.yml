@@ -229,9 +229,9 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: Events or replicas for the target {{ $labels.target }} were given up or dropped.
+          summary: Events or replicas for the target {{ $labels.target }} have failed or were dropped.
           description: >-
-            "ferrozone admin target failures" lists them, and "retry" sends them again.
+            "ferrozone admin target failures" says why. They are tried again by themselves.
           runbook: docs/events.md#when-a-target-fails
 
       - alert: FerrozoneCertificateExpiring

@@ -6,7 +6,7 @@
 //! The nonce is chosen before the command is logged, and is part of the command.
 //!
 //! A session token is encrypted in the same way, and bound to its temporary access key. So is the
-//! secret of a target, which gateways get because they call it.
+//! secret of a target, which gateways get because they call it. So is the cursor of a watch.
 //!
 //! Not here: verifying requests (gateway and `auth`).
 
@@ -18,12 +18,13 @@ use hmac::{Hmac, KeyInit, Mac};
 use serde_bytes::ByteBuf;
 use sha1::Sha1;
 use sha2::Sha256;
+use wire::ids::BucketId;
 use wire::message_pack;
 use wire::om::{DataKey, Rejection, Secret};
 use zeroize::Zeroizing;
 
 use crate::state::iam::principal::TokenClaims;
-use crate::state::schema::{AccessKeyRow, EncryptionKeyVersion};
+use crate::state::schema::{AccessKeyRow, EncryptionKeyVersion, pair};
 
 /// Names the use of the derived key, so that no other use of the cluster key shares it.
 const PURPOSE: &[u8] = b"ferrozone om seal of access keys 1";
@@ -37,6 +38,9 @@ const TOKEN_PURPOSE: &[u8] = b"ferrozone om seal of session tokens 1";
 /// The same for the secrets of targets.
 const TARGET_PURPOSE: &[u8] = b"ferrozone om seal of targets 1";
 
+/// The same for the cursors of watches.
+const CURSOR_PURPOSE: &[u8] = b"ferrozone om seal of cursors 1";
+
 /// Encrypts and decrypts secrets.
 pub(crate) struct Sealer {
     cipher: ChaCha20Poly1305,
@@ -46,6 +50,8 @@ pub(crate) struct Sealer {
     tokens: XChaCha20Poly1305,
     /// Encrypts the secrets of targets.
     targets: XChaCha20Poly1305,
+    /// Encrypts the cursors of watches.
+    cursors: XChaCha20Poly1305,
 }
 
 /// A nonce that is long enough to be drawn at random any number of times.
@@ -62,7 +68,23 @@ impl Sealer {
             targets: chacha20poly1305::KeyInit::new(
                 &hmac_sha256(cluster_key, TARGET_PURPOSE).into(),
             ),
+            cursors: chacha20poly1305::KeyInit::new(
+                &hmac_sha256(cluster_key, CURSOR_PURPOSE).into(),
+            ),
         }
+    }
+
+    /// Returns a cursor that is valid only for `scope`. It differs each time, so a client cannot
+    /// even tell whether the position has moved.
+    pub(crate) fn seal_cursor(&self, scope: &str, bucket: BucketId, sequence: u64) -> ByteBuf {
+        encrypt(&self.cursors, scope, &pair(bucket.0, sequence), wire::random::array()).into()
+    }
+
+    /// Returns the bucket and the sequence number of a cursor, if it was made for `scope`.
+    pub(crate) fn open_cursor(&self, scope: &str, cursor: &[u8]) -> Option<(BucketId, u64)> {
+        let plain = decrypt_bytes(&self.cursors, scope, cursor)?;
+        let both = u128::from_be_bytes(plain.as_slice().try_into().ok()?);
+        Some((BucketId((both >> 64) as u64), both as u64))
     }
 
     /// Encrypts the secret of the target with this name.

@@ -7,6 +7,7 @@ import contextlib
 import pytest
 
 from harness.console import TOKEN_HEADER, address_of, send, session_of, sign_in
+from harness.iam import Caller
 from harness.raw import Connection, head_bytes
 from harness.server import ALT_ACCESS_KEY, ALT_SECRET_KEY
 from harness.sigv4 import EMPTY_SHA256, Signer
@@ -60,6 +61,27 @@ def test_a_user_cannot_keep_root_out(server, method, target, addresses):
             check_that_root_is_served(server)
             earlier.send(of_root)
             assert earlier.read_response().status == 200
+
+
+def test_a_tenant_with_many_keys_takes_no_connection_of_another_account(server):
+    console, tenant = address_of(server, "console"), Caller(server).new_account()
+    users = [tenant.new_user() for _ in range(8)]
+    sessions = [session_of(sign_in(console, it.access_key, it.secret_key)) for it in users]
+    of_root = head_bytes("GET", "/api/s3?to=/", [HOST, *session_of(sign_in(console))])
+
+    # Root has more connections than any of these users, but fewer than their account.
+    with contextlib.ExitStack() as stack:
+        connections = [stack.enter_context(Connection(console)) for _ in range(60)]
+
+        def use_all():
+            for connection in connections:
+                connection.send(of_root)
+                assert connection.read_response().status == 200
+
+        use_all()
+        heads = [head_bytes("POST", "/api/share", [HOST, *it, *NO_BODY]) for it in sessions]
+        with held(console, heads * 35):
+            use_all()
 
 
 @pytest.mark.parametrize("port", ["console", "admin"])

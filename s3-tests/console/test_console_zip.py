@@ -10,7 +10,9 @@ import pytest
 
 from harness.clients import client_of, pattern, put, refusal
 from harness.console import WAIT_S, address_of, send, session_of, sign_in
+from harness.iam import Caller, allow
 from harness.server import ALT_ACCESS_KEY, ALT_ID, ALT_SECRET_KEY
+from harness.tenant_attacks import keep_selections
 from harness.waiting import wait_until
 
 
@@ -109,6 +111,53 @@ def test_a_user_has_a_limited_number_of_downloads(server, s3, bucket):
     for response in stalled:
         response.close()
     wait_until("a free place", lambda: downloads.prepare(bucket)[0] == 200, WAIT_S)
+
+
+def test_nobody_keeps_others_from_their_downloads(make_server):
+    server = make_server().start()
+    root = Caller(server)
+    tenant, own = root.new_account(), root.new_bucket()
+    bucket = tenant.new_bucket()
+    put(tenant.s3, bucket, "large", bytes(16 << 20))
+
+    def downloads_of(caller):
+        return Downloads(server, caller.access_key, caller.secret_key)
+
+    # More keys and more users win nothing beyond the account's share.
+    users, stalled = [tenant.new_user(allow("s3:*")) for _ in range(4)], []
+    for user in users[:3]:
+        for downloads in downloads_of(user), downloads_of(tenant.new_key(user.name)):
+            while len(stalled) < 8 and downloads.prepare(bucket)[0] == 200:
+                stalled.append(downloads.begin(bucket))
+
+    assert Downloads(server).read(own) == {f"{own}/k": b"kept"}
+    for caller in tenant, users[3]:
+        assert downloads_of(caller).read(bucket, objects=["k"], folders=[])
+    for response in stalled:
+        response.close()
+
+
+@pytest.mark.parametrize("rounds", [1, pytest.param(6, marks=pytest.mark.slow)])
+def test_a_tenant_cannot_fill_the_memory_with_selections(make_server, rounds):
+    server = make_server().start()
+    root, console = Caller(server), address_of(server, "console")
+    tenant = root.new_account()
+    bucket, others = tenant.new_bucket(), []
+    for caller, name in [(root, root.new_bucket()), (tenant, bucket)]:
+        downloads = Downloads(server, caller.access_key, caller.secret_key)
+        target = "/api/zip?to={to}&ticket={ticket}".format(**downloads.prepare(name)[1])
+        others.append((downloads.session, target))
+
+    kept = keep_selections(tenant, bucket, 12)
+    before = server.resident_bytes()
+    for _ in range(rounds - 1):
+        kept += keep_selections(tenant, bucket)
+    assert server.resident_bytes() - before < 64 << 20
+
+    def status(session, target):
+        return send(console, "GET", target, session).status
+
+    assert [status(*it) for it in (kept[0], kept[-1], *others)] == [400, 200, 200, 200]
 
 
 @pytest.mark.slow

@@ -25,8 +25,10 @@ from harness.authority import Authority
 from harness.clients import fresh_name, put, put_by_upload, refusal, set_versioning
 from harness.iam import DENIED, OK, Caller, allow, outcome, s3_arn
 from harness.metrics import scrape, values
+from harness.ports import free_ports
 from harness.raw import Raw
 from harness.targets import Target, key_of, notify
+from harness.tenant_attacks import fill_journal
 from harness.waiting import wait_until
 
 pytestmark = pytest.mark.cluster
@@ -69,6 +71,10 @@ def subscribe(site, s3, bucket, make_webhook):
         return webhook, target
 
     return subscribe
+
+
+def unreachable_url():
+    return f"http://127.0.0.1:{free_ports(1)[0]}/"
 
 
 def events_of(records):
@@ -282,13 +288,14 @@ def test_a_refused_event_is_listed_and_sent_again(site, s3, bucket, subscribe):
     target.wait_for("no failures", lambda state: state["failures"] == 0)
 
 
-def test_a_full_journal_stops_no_write_and_counts_what_it_drops(site, s3, bucket, subscribe):
-    webhook, target = subscribe(lambda *_: 503)
+def test_a_full_journal_stops_no_write_and_counts_what_it_drops(site, s3, bucket, make_webhook):
+    webhook, target = make_webhook(), Target(site, unreachable_url())
+    notify(s3, bucket, target.rule())
     many_changes(s3, bucket, CHANGES_MAX + 500)
     target.wait_for("the gap", lambda state: state["dropped"] == 500)
     assert any(f"500 events of {bucket}" in problem["what"] for problem in problems(site))
 
-    webhook.answer = lambda *_: 200
+    target.command("set", webhook.url)
     dropped = target.wait_until_idle()["dropped"]
     keys = set(events_of(webhook.records))
     assert len(keys) + dropped >= CHANGES_MAX + 500 and len(keys) >= CHANGES_MAX
@@ -296,10 +303,11 @@ def test_a_full_journal_stops_no_write_and_counts_what_it_drops(site, s3, bucket
     assert not any(bucket in problem["what"] for problem in problems(site))
 
 
-def test_events_flow_again_although_writes_keep_the_journal_full(s3, bucket, subscribe):
-    webhook, _ = subscribe(lambda *_: 503)
+def test_events_flow_again_although_writes_keep_the_journal_full(site, s3, bucket, make_webhook):
+    webhook, target = make_webhook(), Target(site, unreachable_url())
+    notify(s3, bucket, target.rule())
     many_changes(s3, bucket, CHANGES_MAX + 500)
-    webhook.answer = lambda *_: 200
+    target.command("set", webhook.url)
 
     def has_new_event():
         put(s3, bucket, "new", b"")
@@ -317,6 +325,99 @@ def test_a_key_that_always_fails_holds_up_no_other(s3, bucket, subscribe):
     put(s3, bucket, "good.jpg", b"")
     assert [key_of(record) for record in webhook.wait_for(1)] == ["good.jpg"]
     assert target.wait_until_idle()["failures"] == 1
+
+
+@pytest.mark.parametrize("status", [400, 500])
+def test_no_number_of_bad_keys_stops_the_others(s3, bucket, subscribe, status):
+    webhook, target = subscribe(lambda _, record: 200 if key_of(record) == "good" else status)
+    many_changes(s3, bucket, 300)
+    put(s3, bucket, "good", b"")
+    assert [key_of(record) for record in webhook.wait_for(1)] == ["good"]
+    state = target.wait_for("the failures", lambda state: state["failures"] == 300)
+    assert (state["pending"], state["dropped"]) == (0, 0)
+
+    # They are tried again without a command.
+    webhook.answer = lambda *_: 200
+    webhook.wait_for(301, 60)
+    target.wait_for("no failures", lambda state: state["failures"] == 0)
+
+
+def test_the_events_of_a_key_wait_behind_one_that_has_failed(s3, bucket, subscribe):
+    def refuse_puts(_, record):
+        return 400 if (key_of(record), record["eventName"]) == ("k", "ObjectCreated:Put") else 200
+
+    webhook, target = subscribe(refuse_puts)
+    set_versioning(s3, bucket, "Enabled")
+    put(s3, bucket, "k", b"")
+    target.wait_for("the failure", lambda state: state["failures"] == 1)
+    # They fill more than a page of failures.
+    s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": "k"}] * 140})
+    put(s3, bucket, "other", b"")
+    assert target.wait_until_idle()["failures"] == 141
+    attempts = webhook.attempts
+    wait_until("two more passes", lambda: webhook.attempts >= attempts + 2)
+    assert [key_of(record) for record in webhook.records] == ["other"]
+
+    webhook.answer = lambda *_: 200
+    sequencers = [it["s3"]["object"]["sequencer"] for it in webhook.wait_for(142)[1:]]
+    assert sequencers == sorted(sequencers)
+
+
+def test_a_webhook_is_not_up_to_date_before_it_was_reached(site, s3, bucket, subscribe):
+    _, target = subscribe()
+
+    def state():
+        (line,) = (it for it in admin(site, "target", "list").splitlines() if target.name in it)
+        return line.split(bucket)[1].strip()
+
+    assert state() == "not tried yet"
+    put(s3, bucket, "k", b"")
+    wait_until("the delivery", lambda: state() == "up to date")
+    target.command("set", unreachable_url())
+    assert state() == "not tried yet"
+
+
+def test_the_token_in_the_url_of_a_webhook_is_never_shown(site, s3, bucket, make_webhook):
+    paths = []
+    webhook = make_webhook(lambda handler, _: paths.append(handler.path) or 503)
+    origin = webhook.url.split("/events")[0]
+    target = Target(site, f"{origin}/hunter2?token=hunter2")
+    notify(s3, bucket, target.rule())
+    put(s3, bucket, "k", b"")
+    target.wait_for("the error", lambda state: state["last_error"])
+
+    for words in (["target", "list"], ["target", "list", "--json"], ["status", "--json"]):
+        shown = run_admin(site, *words).stdout
+        assert f"{origin}/***" in shown and "hunter2" not in shown
+
+    # Its secret stays only while its whole URL does.
+    def new_secret(path):
+        return json.loads(target.command("set", f"{origin}/{path}", "--json"))["secret"]
+
+    assert set(paths) == {"/hunter2?token=hunter2"}
+    assert new_secret("hunter2?token=hunter2") is new_secret("***") is None
+    assert new_secret("hunter3")
+    refused = run_admin(site, "target", "set", fresh_name(), f"{origin}/***")
+    assert "give its whole URL" in refused.stderr
+    webhook.answer = lambda *_: 200
+
+
+@pytest.mark.parametrize("kind", ["user", "session"])
+def test_events_wait_while_their_author_may_not_list(site, owner, s3, bucket, make_webhook, kind):
+    webhook, rights = make_webhook(), allow(["s3:PutBucketNotification", "s3:ListBucket"])
+    target, user = Target(site, webhook.url), owner.new_user(rights)
+    notify((user if kind == "user" else user.session()).s3, bucket, target.rule())
+    owner.iam.delete_access_key(UserName=user.name, AccessKeyId=user.access_key)
+    put(s3, bucket, "before", b"")
+    webhook.wait_for(1)
+
+    owner.set_policy(user, allow("s3:PutBucketNotification"))
+    put(s3, bucket, "after", b"")
+    state = target.wait_for("the refusal", lambda state: state["last_error"], 10)
+    assert "may no longer list" in state["last_error"] and len(webhook.records) == 1
+
+    notify(s3, bucket, target.rule())
+    assert key_of(webhook.wait_for(2)[1]) == "after"
 
 
 def test_hostile_targets_hold_up_no_write_and_no_other_target(site, s3, bucket, make_webhook):
@@ -431,7 +532,7 @@ def test_watch_prints_changes_and_continues_from_its_cursor(make_server, tmp_pat
             put(s3, bucket, "other", b"")
             put(s3, bucket, "in/a", b"123")
             first = json.loads(watch.stdout.readline())
-            wait_until("the cursor", lambda: file.read_text().strip() == first["cursor"])
+            wait_until("the cursor", lambda: file.read_text() != start)
         finally:
             watch.send_signal(signal.SIGKILL)
     assert (first["event"], first["key"], first["size_bytes"]) == ("ObjectCreated:Put", "in/a", 3)
@@ -443,7 +544,8 @@ def test_watch_prints_changes_and_continues_from_its_cursor(make_server, tmp_pat
     s3.delete_object(Bucket=bucket, Key="in/a")
     assert once(words) == ["ObjectRemoved:Delete"]
     assert once(words) == []
-    assert len(once(watch_words(site, bucket, "--cursor", start.strip()))) == 3
+    for cursor, count in [(start.strip(), 2), (first["cursor"], 1)]:
+        assert len(once(watch_words(site, f"{bucket}/in/", "--cursor", cursor))) == count
 
     many_changes(s3, bucket, CHANGES_MAX + 1)
     late = subprocess.run([*words, "--once"], capture_output=True, text=True, timeout=60)
@@ -464,6 +566,54 @@ def test_a_watch_needs_the_right_to_list(site, owner, bucket):
     # Changes of a bucket with versions tell their ids.
     set_versioning(owner.s3, bucket, "Enabled")
     assert status(user, "changes=&prefix=mine%2F") == 403
+
+
+def watch(caller, bucket, prefix="", cursor=None):
+    """Returns the status and the JSON of one request of a watch."""
+    target = f"/{bucket}?changes=&prefix={prefix}" + (f"&cursor={cursor}" if cursor else "")
+    answer = Raw(caller.server.address).request("GET", target, signer=caller.signer())
+    return answer.status, answer.status == 200 and json.loads(answer.body)
+
+
+def test_a_cursor_cannot_be_forged_and_tells_nothing(server):
+    owner = Caller(server)
+    bucket, user = owner.new_bucket(), owner.new_user(allow("s3:ListBucket*"))
+    of_owner = watch(owner, bucket, "mine")[1]["cursor"]
+    put(owner.s3, bucket, "mine-earlier", b"")
+    cursor = watch(user, bucket, "mine")[1]["cursor"]
+
+    before = f"{int(cursor, 16) - 1:0{len(cursor)}x}"
+    for forged in (before, of_owner, cursor[:16], cursor[:-2]):
+        assert watch(user, bucket, "mine", forged)[0] == 400
+    assert watch(user, bucket, "", cursor)[0] == 400
+    assert watch(user, owner.new_bucket(), "mine", cursor)[0] == 400
+
+    # Neither equal cursors nor empty pages count the changes of other keys.
+    assert watch(user, bucket, "mine")[1]["cursor"] != cursor
+    many_changes(owner.s3, bucket, 300)
+    put(owner.s3, bucket, "mine-later", b"")
+    _, page = watch(owner.new_key(user.name), bucket, "mine", cursor)
+    assert [it["key"] for it in page["changes"]] == ["mine-later"] and not page["is_truncated"]
+
+
+def test_a_quota_shortens_the_history_of_a_watch_before_events_that_wait(make_server):
+    site = make_server().start()
+    tenant = Caller(site).new_account(bytes=100_000)
+    watched, notifying = tenant.new_bucket(), tenant.new_bucket()
+    target = Target(site, unreachable_url(), "--account", "*")
+    notify(tenant.s3, notifying, target.rule())
+    cursor = watch(tenant, watched)[1]["cursor"]
+    for bucket, count in [(notifying, 1200), (watched, 1000)]:
+        set_versioning(tenant.s3, bucket, "Enabled")
+        fill_journal(tenant, bucket, count)
+
+    wait_until("a shorter history", lambda: watch(tenant, watched, "", cursor)[0] == 410, 15)
+    (state,) = target.subscriptions()
+    assert (state["pending"], state["dropped"]) == (1200, 0)
+
+    fill_journal(tenant, notifying, 1000)
+    state = target.wait_for("dropped events", lambda it: it["dropped"] and it["pending"] < 2000)
+    assert state["pending"] > 1500 and state["pending"] + state["dropped"] == 2200
 
 
 def test_a_target_and_its_rules_are_provisioned(site, s3, make_webhook, tmp_path):
@@ -488,4 +638,10 @@ def test_a_target_and_its_rules_are_provisioned(site, s3, make_webhook, tmp_path
     put(s3, name, "k", b"")
     webhook.wait_for(1)
     exported = provision("export")
-    assert webhook.url in exported and "the-secret" not in exported
+    assert f"{webhook.url.split('/events')[0]}/***" in exported
+    assert "the-secret" not in exported and "a=b" not in exported
+
+    # The hidden path stands for the stored one.
+    section = exported.split(f"[targets.{name}]")[1].split("\n[")[0]
+    (tmp_path / "exported.toml").write_text(f"[targets.{name}]{section}")
+    assert provision("apply", "exported.toml") == "Nothing to do.\n"

@@ -19,9 +19,11 @@ from harness.clients import (
     refusal,
     set_versioning,
 )
-from harness.iam import DENIED, OK, Caller, allow, deny, outcome
+from harness.iam import DENIED, OK, Caller, allow, deny, document, outcome, s3_arn
+from harness.raw import Raw
 from harness.replicas import contents, listing, replicate, versioned_bucket
 from harness.targets import Target
+from harness.tenant_attacks import LATIN_1, upload_odd_objects
 from harness.waiting import wait_until
 
 pytestmark = pytest.mark.cluster
@@ -301,6 +303,82 @@ def test_an_object_with_a_customer_key_counts_as_failed(first, second, s3, remot
     assert "SSE-C" in target.failures()[0]["error"]
     assert keys_of(remote, bucket) == ["plain"]
     assert any(f"1 keys of {bucket}" in problem["what"] for problem in problems(first))
+
+
+def test_a_header_that_is_not_utf_8_is_copied(first, second, s3, versioned):
+    target = replicate(first, versioned, second, versioned)
+    kinds = [LATIN_1, [("Cache-Control", "a \t b")]]
+    keys = upload_odd_objects(Caller(first), versioned, 2, kinds)
+    assert target.wait_until_idle(20)["failures"] == 0
+    for key, [(name, _)] in zip(keys, kinds, strict=True):
+        original, copy = (
+            Raw(it.address).request("HEAD", f"/{versioned}/{key}") for it in (first, second)
+        )
+        assert copy.header(name.lower()) == original.header(name.lower()) is not None
+
+
+@pytest.mark.parametrize("count", [130, pytest.param(600, marks=pytest.mark.slow)])
+def test_a_write_only_key_cannot_stop_replication(first, second, s3, remote, versioned, count):
+    bucket = versioned
+    target = replicate(first, bucket, second, bucket)
+    refuse = deny("s3:PutObject", s3_arn(f"{bucket}/refused/*"), Principal="*")
+    remote.put_bucket_policy(Bucket=bucket, Policy=document(refuse))
+    writer = Caller(first).new_user(allow("s3:PutObject", s3_arn(f"{bucket}/*")))
+    upload_odd_objects(writer, bucket, 4)
+    upload_odd_objects(writer, bucket, count, [[]], "refused/")
+
+    # No good object is needed to tell that the target works.
+    state = target.wait_for("the failures", lambda it: it["failures"] == count + 2, 60)
+    assert state["last_error"] is None
+    put(s3, bucket, "good", b"")
+    wait_until("the good object", lambda: status_of(s3, bucket, "good") == "COMPLETED")
+    assert len(keys_of(remote, bucket)) == 3
+    s3.delete_bucket_replication(Bucket=bucket)
+
+
+@pytest.mark.parametrize("count", [3, pytest.param(300, marks=pytest.mark.slow)])
+def test_a_full_target_gets_everything_once_it_has_room(
+    first, second, s3, remote, versioned, count
+):
+    bucket = versioned
+    target = replicate(first, bucket, second, bucket)
+
+    def set_quota(*words):
+        words = ["bucket", "quota", f"s3://{bucket}", *words, *second.served_by()]
+        subprocess.check_output([servers.binary(), *words], timeout=60)
+
+    put(s3, bucket, "first", b"xx")
+    target.wait_until_idle()
+    set_quota("--bytes", "2")
+    for number in range(count):
+        put(s3, bucket, f"k{number}", b"x")
+    s3.delete_object(Bucket=bucket, Key="k0")
+    target.wait_for("the failures", lambda it: (it["failures"], it["pending"]) == (count, 0))
+
+    set_quota("--clear")
+    target.wait_for("the retries", lambda it: it["failures"] == 0, 120)
+    assert contents(remote, bucket) == contents(s3, bucket)
+
+
+@pytest.mark.parametrize("cause", ["rule", "write", pytest.param("time", marks=pytest.mark.slow)])
+def test_a_target_that_is_set_up_anew_gets_everything(first, second, s3, remote, versioned, cause):
+    bucket = versioned
+    target = replicate(first, bucket, second, bucket)
+    for key in "abc":
+        put(s3, bucket, key, b"x")
+    target.wait_until_idle()
+
+    for version in listing(remote, bucket)[0]:
+        remote.delete_object(Bucket=bucket, Key=version["Key"], VersionId=version["VersionId"])
+    if cause == "rule":
+        replicate(first, bucket, second, bucket)
+    else:
+        remote.delete_bucket(Bucket=bucket)
+        remote.create_bucket(Bucket=bucket)
+        set_versioning(remote, bucket, "Enabled")
+    if cause == "write":
+        put(s3, bucket, "a", b"y")
+    wait_until("all copies", lambda: keys_of(remote, bucket) == list("abc"))
 
 
 @pytest.mark.slow

@@ -21,7 +21,7 @@ pub struct SetTarget {
     /// Its name.
     pub name: String,
     /// Its settings. Accounts may be given by their names. Without any, the first account may use
-    /// it.
+    /// it. A webhook's URL as it is listed, with `***`, stands for the stored one.
     pub settings: TargetSettings,
     /// Its secret. Without one, the stored secret stays if the URL, the user and the authorities
     /// stay.
@@ -55,7 +55,7 @@ impl Endpoint for ListTargetFailures {
     type Response = crate::Page<TargetFailure>;
 }
 
-/// An event or a key that was given up.
+/// An event or a key that has failed and is tried again.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TargetFailure {
     /// The bucket.
@@ -68,6 +68,6 @@ pub struct TargetFailure {
     pub sequencer: Option<String>,
     /// Why its last attempt has failed.
     pub error: String,
-    /// When that was.
+    /// When it first failed for this reason.
     pub time_ms: UnixMs,
 }

@@ -2,14 +2,16 @@
 //! ([design 0040](../../docs/design/0040-scans-and-archives.md)).
 //!
 //! A download cannot send a body or show an error, so it takes two requests. `prepare` counts the
-//! objects, refuses what cannot work, and keeps the selection in the session. `download` lists the
+//! objects, refuses what cannot work, and keeps the selection for the session. `download` lists the
 //! objects again and streams them. Both make ordinary S3 requests with the user's keys.
 //!
 //! Invariants:
 //! * The end of the zip file is sent only after every object was read whole. After any failure the
 //!   connection breaks, and what was sent is not a zip file that a program opens.
 //! * A download holds one page of a listing, a few frames of one object, and the central directory,
-//!   which is limited by [`DIRECTORY_BYTES_MAX`].
+//!   which is limited by [`DIRECTORY_BYTES_MAX`]. It keeps its place until all that is sent.
+//! * If all places are taken, a new archive takes one from an account or user that has more. So
+//!   nobody can keep others out with downloads that never end.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -20,6 +22,7 @@ use axum::Json;
 use axum::body::{Body, Bytes, to_bytes};
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
+use client::http::Holder;
 use futures_util::stream;
 use http::HeaderMap;
 use http::header::{CONTENT_DISPOSITION, CONTENT_LENGTH, CONTENT_TYPE, LAST_MODIFIED};
@@ -28,7 +31,7 @@ use jiff::fmt::rfc2822::DateTimeParser;
 use parking_lot::Mutex;
 use percent_encoding::{percent_decode_str, utf8_percent_encode};
 use serde::Deserialize;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tokio::time::timeout;
 
 use crate::error::ConsoleError;
@@ -46,9 +49,12 @@ const SELECTION_BYTES_MAX: usize = 1 << 20;
 const DIRECTORY_BYTES_MAX: usize = 32 << 20;
 /// Maximum size of a page of a listing in bytes: 1,000 keys of 1 KiB, each percent-encoded.
 const PAGE_BYTES_MAX: usize = 4 << 20;
-/// Maximum number of archives at once, of all users and of one.
+/// Maximum number of archives at once, of all users, of one account and of one user.
 const ARCHIVES_MAX: usize = 8;
+const ARCHIVES_PER_ACCOUNT_MAX: usize = 6;
 const ARCHIVES_PER_USER_MAX: usize = 3;
+/// The central directory is sent in pieces of this many bytes.
+const DIRECTORY_PIECE_BYTES: usize = 64 << 10;
 /// A download that takes no bytes for this long is ended, so that it does not keep its place.
 const STALL_TIMEOUT: Duration = Duration::from_secs(300);
 /// Sent after a failure. Programs search the last 64 KiB of a file for the end of a zip file, and
@@ -60,9 +66,35 @@ const TOO_MANY_OBJECTS: ConsoleError = ConsoleError::BadRequest(
 );
 const BROKEN: ConsoleError = ConsoleError::Unavailable;
 
-/// The users whose archives are being counted or sent, once for each archive.
+/// The archives that are being counted or sent, the newest first. Each has the signal that ends it.
 #[derive(Default)]
-pub(crate) struct Archives(Mutex<Vec<String>>);
+pub(crate) struct Archives(Mutex<Vec<(Holder, Arc<Notify>)>>);
+
+impl Archives {
+    /// Takes a place. Returns the signal that says that it is lost.
+    fn enter(&self, holder: &Holder) -> Result<Arc<Notify>, ConsoleError> {
+        let mut places = self.0.lock();
+        if places.iter().filter(|(other, _)| other == holder).count() >= ARCHIVES_PER_USER_MAX {
+            return Err(ConsoleError::TooManyArchives);
+        }
+        let lost = Arc::new(Notify::new());
+        places.insert(0, (holder.clone(), lost.clone()));
+
+        let mut rivals: Vec<_> =
+            (0..places.len()).filter(|at| places[*at].0.account == holder.account).collect();
+        if rivals.len() <= ARCHIVES_PER_ACCOUNT_MAX {
+            rivals = (0..places.len()).filter(|_| places.len() > ARCHIVES_MAX).collect();
+        }
+        // The new archive comes first, so it is the one that loses among equals.
+        if let Some(loser) = Holder::loser(rivals.iter().map(|at| (&places[*at].0, 1))) {
+            places.remove(rivals[loser]).1.notify_one();
+            if loser == 0 {
+                return Err(ConsoleError::TooManyArchives);
+            }
+        }
+        Ok(lost)
+    }
+}
 
 /// The S3 client of one archive. It holds a place in [`Archives`].
 struct ArchiveReader {
@@ -70,6 +102,7 @@ struct ArchiveReader {
     session: Arc<Session>,
     peer: IpAddr,
     forwarded: HeaderMap,
+    lost: Arc<Notify>,
 }
 
 /// Yields the keys of a selection in byte order, one page of a listing at a time.
@@ -104,13 +137,17 @@ struct ErrorDocument {
 /// Checks a selection and keeps it. Answers the target and the ticket for its download.
 pub(crate) async fn prepare(console: Arc<Console>, call: SessionRequest) -> HandlerResult {
     let reader = ArchiveReader::new(console, &call)?;
+    reader.while_it_has_its_place(count_and_keep(&reader, call)).await
+}
+
+async fn count_and_keep(reader: &ArchiveReader, call: SessionRequest) -> HandlerResult {
     let body = read_body(call.request.into_body(), SELECTION_BYTES_MAX).await?;
     let selection = serde_json::from_slice(&body).ok().filter(Selection::is_valid);
     let selection = selection.ok_or(ConsoleError::BadRequest("The selection is not valid."))?;
 
     let (mut objects, mut directory_bytes) = (0, 0);
     let mut keys = SelectedKeys::new(&selection);
-    while let Some(page) = keys.next_page(&reader).await? {
+    while let Some(page) = keys.next_page(reader).await? {
         // A user who may list but not read learns it now, and not from a broken download.
         if let Some(first) = page.first().filter(|_| objects == 0) {
             reader.get_object(&selection.bucket, first).await?;
@@ -130,15 +167,15 @@ pub(crate) async fn prepare(console: Arc<Console>, call: SessionRequest) -> Hand
     let to = format!("/_{}", hex::encode(wire::random::array::<16>()));
     let response =
         serde_json::json!({ "to": to, "ticket": call.session.ticket(&to), "objects": objects });
-    *call.session.selection.lock() = Some((to, Arc::new(selection)));
+    reader.console.selections.keep(&call.session, to, selection);
     Ok(Json(response).into_response())
 }
 
 /// Streams the zip file of the session's selection.
 pub(crate) fn download(console: Arc<Console>, call: &SessionRequest) -> HandlerResult {
     let to = proxy::target_of(call.request.uri())?;
-    let selection = call.session.selection.lock().clone().filter(|(name, _)| name == to.as_str());
-    let (_, selection) =
+    let selection = console.selections.find(&call.session, to.as_str());
+    let selection =
         selection.ok_or(ConsoleError::BadRequest("This download has expired. Begin it again."))?;
     let reader = ArchiveReader::new(console, call)?;
 
@@ -149,9 +186,11 @@ pub(crate) fn download(console: Arc<Console>, call: &SessionRequest) -> HandlerR
 
     let (sender, receiver) = mpsc::channel(2);
     let task = tokio::spawn(async move {
-        let outcome = send_archive(&reader, &selection, names, &sender).await;
+        let outcome =
+            reader.while_it_has_its_place(send_archive(&reader, &selection, names, &sender)).await;
         if let Err(error) = &outcome {
             tracing::info!(bucket = selection.bucket, %error, "a zip download broke off");
+            drop((reader, selection));
             let _ = send(&sender, Bytes::from_static(&PADDING)).await;
         }
         outcome
@@ -199,7 +238,12 @@ async fn send_archive(
             send(sender, writer.end_entry(&entry, crc).into()).await?;
         }
     }
-    send(sender, writer.finish().into()).await
+
+    // The pieces are copies, because a slice would keep the whole directory in memory.
+    for piece in writer.finish().chunks(DIRECTORY_PIECE_BYTES) {
+        send(sender, Bytes::copy_from_slice(piece)).await?;
+    }
+    Ok(())
 }
 
 /// Sends a body that must have `size` bytes, and returns its CRC.
@@ -262,19 +306,21 @@ impl<'a> SelectedKeys<'a> {
 
 impl ArchiveReader {
     fn new(console: Arc<Console>, call: &SessionRequest) -> Result<Self, ConsoleError> {
-        let user = &call.session.user.id;
-        {
-            let mut users = console.archives.0.lock();
-            let own = users.iter().filter(|other| *other == user).count();
-            if users.len() >= ARCHIVES_MAX || own >= ARCHIVES_PER_USER_MAX {
-                return Err(ConsoleError::TooManyArchives);
-            }
-            users.push(user.clone());
-        }
-
+        let lost = console.archives.enter(&call.session.user.holder)?;
         let mut forwarded = HeaderMap::new();
         proxy::copy_forwarded(call.request.headers(), &mut forwarded);
-        Ok(Self { console, session: call.session.clone(), peer: call.peer, forwarded })
+        Ok(Self { console, session: call.session.clone(), peer: call.peer, forwarded, lost })
+    }
+
+    /// Runs `work`, and ends it if somebody else takes the place.
+    async fn while_it_has_its_place<T>(
+        &self,
+        work: impl Future<Output = Result<T, ConsoleError>>,
+    ) -> Result<T, ConsoleError> {
+        tokio::select! {
+            outcome = work => outcome,
+            () = self.lost.notified() => Err(ConsoleError::TooManyArchives),
+        }
     }
 
     /// Returns a page of the keys with a prefix, and the token for the next page if there is one.
@@ -326,9 +372,6 @@ impl ArchiveReader {
 
 impl Drop for ArchiveReader {
     fn drop(&mut self) {
-        let mut users = self.console.archives.0.lock();
-        if let Some(index) = users.iter().position(|user| *user == self.session.user.id) {
-            users.swap_remove(index);
-        }
+        self.console.archives.0.lock().retain(|(_, lost)| !Arc::ptr_eq(lost, &self.lost));
     }
 }

@@ -16,11 +16,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aws_sigv4::http_request::SignableBody;
-use axum::body::{Body, to_bytes};
+use axum::body::Body;
 use axum::extract::{ConnectInfo, Request};
 use axum::response::{IntoResponse, Response};
 use axum::{Json, Router};
-use client::http::UserSlot;
+use client::http::{Holder, UserSlot};
 use http::header::{CACHE_CONTROL, SET_COOKIE};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use http_body_util::BodyExt;
@@ -30,6 +30,7 @@ use serde::de::DeserializeOwned;
 use crate::archive::{self, Archives};
 use crate::error::ConsoleError;
 use crate::keys::UserKeys;
+use crate::selection::Selections;
 use crate::session::{CONSOLE_HEADER, Session, Sessions, SignedIn};
 use crate::{Backend, ConsoleSettings, docs, files, proxy, single_sign_on};
 
@@ -41,7 +42,7 @@ pub const SIGN_IN: (Method, &str) = (Method::POST, "/api/session");
 const JSON_BYTES_MAX: usize = 32 << 10;
 /// How long a JSON body may take to arrive.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
-/// Maximum size of S3's answer to the first request of a session.
+/// Maximum size in bytes of an answer of S3 or STS that the console reads itself.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
 pub(crate) type HandlerResult = Result<Response, ConsoleError>;
@@ -106,6 +107,7 @@ pub(crate) struct Console {
     pub(crate) backend: Arc<dyn Backend>,
     pub(crate) settings: ConsoleSettings,
     pub(crate) archives: Archives,
+    pub(crate) selections: Selections,
     sessions: Sessions,
 }
 
@@ -118,8 +120,8 @@ pub(crate) struct SessionRequest {
 
 /// Serves the console.
 pub fn router(backend: Arc<dyn Backend>, settings: ConsoleSettings) -> Router {
-    let (archives, sessions) = Default::default();
-    let console = Arc::new(Console { backend, settings, archives, sessions });
+    let (archives, selections, sessions) = Default::default();
+    let console = Arc::new(Console { backend, settings, archives, selections, sessions });
     Router::new().fallback(move |request: Request| handle(console.clone(), request))
 }
 
@@ -157,7 +159,7 @@ async fn dispatch(console: Arc<Console>, path: &str, request: Request) -> Handle
 
     let session = find_session(&console.sessions, path, &request)?;
     if let Some(user_slot) = request.extensions().get::<UserSlot>() {
-        user_slot.charge_to(&session.user.id);
+        user_slot.charge_to(&session.user.holder);
     }
 
     let route =
@@ -241,24 +243,17 @@ async fn sign_in(console: &Console, peer: IpAddr, request: Request) -> HandlerRe
     proxy::copy_forwarded(&head.headers, check.headers_mut());
     let response = console.backend.s3(check, peer).await;
 
-    match response.status() {
-        StatusCode::OK => {}
-        StatusCode::FORBIDDEN => {
-            let document =
-                to_bytes(response.into_body(), RESPONSE_BYTES_MAX).await.unwrap_or_default();
-            // The signature is right, but this user may not list buckets.
-            let is_known = String::from_utf8_lossy(&document).contains("<Code>AccessDenied</Code>");
-            if !is_known {
-                return Err(ConsoleError::WrongKeys);
-            }
-        }
-        StatusCode::BAD_REQUEST => return Err(ConsoleError::WrongKeys),
-        StatusCode::TOO_MANY_REQUESTS => return Err(ConsoleError::TooManyAttempts),
-        _ => return Err(ConsoleError::Unavailable),
-    }
+    // The gateway names the signer if the signature is right, whatever becomes of the request.
+    let Some(holder) = response.extensions().get::<Holder>().cloned() else {
+        return Err(match response.status() {
+            StatusCode::FORBIDDEN | StatusCode::BAD_REQUEST => ConsoleError::WrongKeys,
+            StatusCode::TOO_MANY_REQUESTS => ConsoleError::TooManyAttempts,
+            _ => ConsoleError::Unavailable,
+        });
+    };
 
     tracing::info!(access_key = keys.access_key(), %peer, "signed in to the console");
-    Ok(begin_session(console, &head.headers, SignedIn::by_keys(keys)))
+    Ok(begin_session(console, &head.headers, SignedIn::by_keys(keys, holder)))
 }
 
 /// Replaces the session of a request, if it has one, by a new one for `user`.

@@ -1,10 +1,34 @@
-//! The objects and folders that go into a zip file. A session keeps them until the download.
+//! The objects and folders that go into a zip file. They are kept until the download, one
+//! selection for each session.
 
+use std::sync::{Arc, Weak};
+
+use client::http::Holder;
+use parking_lot::Mutex;
 use serde::Deserialize;
 use wire::names::{BucketName, KeyName};
 
+use crate::session::Session;
+
 /// Maximum number of selected objects and folders. Short names cost more memory than their bytes.
 const NAMES_MAX: usize = 20_000;
+/// The memory for one name in bytes, besides its text.
+const NAME_OVERHEAD_BYTES: usize = 64;
+/// Maximum memory for all kept selections in bytes. Beyond it, whoever has the most loses one.
+const KEPT_BYTES_MAX: usize = 16 << 20;
+
+/// The selections that wait for their downloads, the oldest first.
+#[derive(Default)]
+pub(crate) struct Selections(Mutex<Vec<KeptSelection>>);
+
+struct KeptSelection {
+    session: Weak<Session>,
+    holder: Holder,
+    /// The target by which its download names it.
+    target: String,
+    selection: Arc<Selection>,
+    bytes: usize,
+}
 
 /// What a user wants to download.
 #[derive(Deserialize)]
@@ -25,5 +49,36 @@ impl Selection {
             && self.objects.len() + self.folders.len() <= NAMES_MAX
             && (self.prefix.is_empty() || self.prefix.ends_with('/') && is_key(&String::new()))
             && self.objects.iter().all(is_key)
+    }
+
+    /// Returns about how much memory it takes.
+    fn bytes(&self) -> usize {
+        let names =
+            [&self.bucket, &self.prefix].into_iter().chain(&self.objects).chain(&self.folders);
+        names.map(|name| name.capacity() + NAME_OVERHEAD_BYTES).sum()
+    }
+}
+
+impl Selections {
+    /// Keeps a selection in place of the former one of its session.
+    pub(crate) fn keep(&self, session: &Arc<Session>, target: String, selection: Selection) {
+        let (holder, session) = (session.user.holder.clone(), Arc::downgrade(session));
+        let mut kept = self.0.lock();
+        kept.retain(|other| other.session.strong_count() > 0 && !other.session.ptr_eq(&session));
+        let (bytes, selection) = (selection.bytes(), Arc::new(selection));
+        kept.push(KeptSelection { session, holder, target, selection, bytes });
+
+        while kept.iter().map(|it| it.bytes).sum::<usize>() > KEPT_BYTES_MAX
+            && let Some(loser) = Holder::loser(kept.iter().map(|it| (&it.holder, it.bytes)))
+        {
+            kept.remove(loser);
+        }
+    }
+
+    /// Returns the selection of a session, if it is still kept and has this target.
+    pub(crate) fn find(&self, session: &Arc<Session>, target: &str) -> Option<Arc<Selection>> {
+        let kept = self.0.lock();
+        let own = kept.iter().find(|it| it.session.as_ptr() == Arc::as_ptr(session));
+        own.filter(|it| it.target == target).map(|it| it.selection.clone())
     }
 }

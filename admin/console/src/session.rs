@@ -8,8 +8,9 @@
 //!
 //! Invariants:
 //! * A session ends after [`SESSION_MS`] or with its temporary keys, when its user signs out, or
-//!   when the user has begun [`SESSIONS_PER_USER_MAX`] newer ones. Its keys are checked with every
-//!   request anyway, so a key that is taken away stops working at once.
+//!   when the user has begun [`SESSIONS_PER_USER_MAX`] newer ones. Beyond [`SESSIONS_MAX`], whoever
+//!   has the most loses one. Keys are checked with every request anyway, so a key that is taken away
+//!   stops working at once.
 //! * Signing in always makes a new session, so nobody can prepare one for somebody else.
 //! * No session is found or ended by its cookie alone.
 //!
@@ -20,6 +21,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use client::http::Holder;
 use hmac::{Hmac, KeyInit, Mac};
 use http::HeaderMap;
 use http::header::COOKIE;
@@ -29,7 +31,6 @@ use wire::clock::{self, UnixMs};
 
 use crate::error::ConsoleError;
 use crate::keys::UserKeys;
-use crate::selection::Selection;
 
 /// The header with the token of a session, both in the answer to signing in and in later requests.
 /// Signing in needs it with any value.
@@ -41,6 +42,8 @@ const COOKIE_NAME: &str = "ferrozone-session";
 const SESSION_MS: u64 = 12 * 3_600_000;
 /// Maximum number of sessions of the same user. The oldest one ends for a new one.
 const SESSIONS_PER_USER_MAX: usize = 32;
+/// Maximum number of all sessions.
+const SESSIONS_MAX: usize = 4096;
 
 /// SHA-256 of a text. Names, tokens and tickets are compared by their digests, so the time that
 /// takes reveals nothing about them.
@@ -49,9 +52,8 @@ type Sha256Digest = [u8; 32];
 /// A user who has signed in.
 pub(crate) struct SignedIn {
     pub(crate) keys: UserKeys,
-    /// What limits are counted by: the access key, or the subject at the issuer. Temporary keys
-    /// would not do, because they differ with each sign-in.
-    pub(crate) id: String,
+    /// What limits are counted by. Keys would not do, because a tenant can make any number of them.
+    pub(crate) holder: Holder,
     /// The name that the page shows.
     pub(crate) name: String,
     /// When the keys expire, if they are temporary.
@@ -59,16 +61,21 @@ pub(crate) struct SignedIn {
 }
 
 impl SignedIn {
-    pub(crate) fn by_keys(keys: UserKeys) -> Self {
-        let id = keys.access_key().to_owned();
-        Self { keys, name: id.clone(), id, expires_ms: None }
+    pub(crate) fn by_keys(keys: UserKeys, holder: Holder) -> Self {
+        Self { name: keys.access_key().to_owned(), keys, holder, expires_ms: None }
     }
 
-    /// Returns a person who has just got temporary keys for `duration`.
-    pub(crate) fn by_issuer(keys: UserKeys, identity: &oidc::Identity, duration: Duration) -> Self {
+    /// Returns a person who has just got temporary keys for `duration`. `role` is an ARN.
+    pub(crate) fn by_issuer(
+        keys: UserKeys,
+        role: &str,
+        identity: &oidc::Identity,
+        duration: Duration,
+    ) -> Self {
+        let account = role.split(':').nth(4).unwrap_or_default().to_owned();
         Self {
             keys,
-            id: format!("subject {}", identity.subject),
+            holder: Holder { account, user: Some(format!("subject {}", identity.subject)) },
             name: identity.name.clone(),
             expires_ms: Some(clock::now_ms() + duration.as_millis() as u64),
         }
@@ -78,8 +85,6 @@ impl SignedIn {
 /// The session of a user in one browser.
 pub(crate) struct Session {
     pub(crate) user: SignedIn,
-    /// The latest selection for a zip file, and the target that names it.
-    pub(crate) selection: Mutex<Option<(String, Arc<Selection>)>>,
     token: Sha256Digest,
     began_ms: u64,
 }
@@ -104,14 +109,16 @@ impl Sessions {
         let mut open = self.open.lock();
         open.retain(|_, session| session.is_open(now_ms));
 
-        // If this user has too many sessions, end its oldest one.
-        let same = open.iter().filter(|(_, other)| other.user.id == session.user.id);
-        let same: Vec<(u64, Sha256Digest)> =
-            same.map(|(name, other)| (other.began_ms, *name)).collect();
-        if same.len() >= SESSIONS_PER_USER_MAX
-            && let Some((_, oldest)) = same.iter().min()
-        {
-            open.remove(oldest);
+        // Make room, first among the sessions of this user.
+        let mut rivals: Vec<_> =
+            open.iter().filter(|(_, other)| other.user.holder == session.user.holder).collect();
+        if rivals.len() < SESSIONS_PER_USER_MAX {
+            rivals = if open.len() < SESSIONS_MAX { Vec::new() } else { open.iter().collect() };
+        }
+        rivals.sort_unstable_by_key(|(_, other)| other.began_ms);
+        let loser = Holder::loser(rivals.iter().map(|(_, other)| (&other.user.holder, 1)));
+        if let Some(name) = loser.map(|at| *rivals[at].0) {
+            open.remove(&name);
         }
 
         open.insert(digest(name), Arc::new(session));
@@ -160,7 +167,7 @@ impl Sessions {
 
 impl Session {
     fn new(user: SignedIn, token: &str, began_ms: u64) -> Self {
-        Self { user, selection: Mutex::default(), token: digest(token), began_ms }
+        Self { user, token: digest(token), began_ms }
     }
 
     /// Returns the ticket for reading an S3 target in this session.
@@ -200,7 +207,8 @@ mod tests {
 
     fn session(access_key: &str, began_ms: u64) -> Session {
         let keys = UserKeys::new(access_key.to_owned(), "secret".to_owned(), None, "r".to_owned());
-        Session::new(SignedIn::by_keys(keys), "token", began_ms)
+        let holder = Holder { account: access_key[..1].to_owned(), user: Some(access_key.into()) };
+        Session::new(SignedIn::by_keys(keys, holder), "token", began_ms)
     }
 
     fn cookie(text: &str) -> HeaderMap {
@@ -216,7 +224,7 @@ mod tests {
         sessions.insert("first", session("a", steady_ms()));
         let (planted, _) = sessions.begin(session("stranger", 0).user, false);
         let first = cookie(&format!("a=b; {planted}; {COOKIE_NAME}=first"));
-        assert_eq!(sessions.find(&first).unwrap().user.id, "a");
+        assert_eq!(sessions.find(&first).unwrap().user.name, "a");
         assert!(
             sessions.find(&cookie("ferrozone-session=00")).is_err()
                 && sessions.find(&HeaderMap::new()).is_err()
@@ -237,6 +245,21 @@ mod tests {
         let is_known =
             |name: &str| sessions.find(&cookie(&format!("{COOKIE_NAME}={name}"))).is_ok();
         assert!(!is_known("0") && is_known("1") && is_known("other"));
+    }
+
+    #[test]
+    fn an_account_with_many_users_loses_its_own_sessions() {
+        let (sessions, now_ms) = (Sessions::default(), steady_ms());
+        sessions.insert("other", session("b", now_ms));
+        for number in 1..=SESSIONS_MAX as u64 {
+            let entry = Arc::new(session(&format!("a{number}"), now_ms + number));
+            sessions.open.lock().insert(digest(&number.to_string()), entry);
+        }
+        sessions.open.lock().remove(&digest("2"));
+        sessions.insert("new", session("a0", now_ms + SESSIONS_MAX as u64));
+
+        let is_known = |name| sessions.open.lock().contains_key(&digest(name));
+        assert!(is_known("other") && is_known("new") && !is_known("1") && is_known("3"));
     }
 
     #[test]

@@ -76,7 +76,7 @@ pub(crate) async fn finish(console: &Console, peer: IpAddr, request: Request) ->
         let Some(keys) = assume_role(console, request, peer).await? else { continue };
 
         tracing::info!(subject = identity.subject, role, %peer, "signed in to the console");
-        let user = SignedIn::by_issuer(keys, &identity, settings.duration);
+        let user = SignedIn::by_issuer(keys, role, &identity, settings.duration);
         return Ok(begin_session(console, &head.headers, user));
     }
 

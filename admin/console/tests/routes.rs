@@ -7,10 +7,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use axum::Router;
 use axum::body::{Body, to_bytes};
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
+use axum::{Extension, Router};
+use client::http::Holder;
 use http::header::{AUTHORIZATION, CONTENT_SECURITY_POLICY, CONTENT_TYPE, COOKIE, SET_COOKIE};
 use http::{Method, StatusCode};
 use parking_lot::Mutex;
@@ -42,12 +43,13 @@ impl Backend for FakeBackend {
         if authorization.contains("Credential=throttled/") {
             return StatusCode::TOO_MANY_REQUESTS.into_response();
         }
+        let signer = Extension(Holder::new("account", None));
         if authorization.contains("Credential=limited/") {
-            return (StatusCode::FORBIDDEN, "<Error><Code>AccessDenied</Code></Error>")
+            return (StatusCode::FORBIDDEN, signer, "<Error><Code>AccessDenied</Code></Error>")
                 .into_response();
         }
         let content_type = head_type.unwrap_or_else(|| "text/html".to_owned());
-        ([(CONTENT_TYPE, content_type)], body).into_response()
+        (signer, [(CONTENT_TYPE, content_type)], body).into_response()
     }
 
     async fn admin(&self, request: Request) -> Response {

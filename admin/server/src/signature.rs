@@ -14,7 +14,7 @@
 //! Invariants:
 //! * A signature is accepted once. Its nonce (for root: its signature) is remembered as long as the
 //!   signature would be valid. When the memory for nonces is full, calls are refused and no nonce
-//!   is forgotten.
+//!   is forgotten. No user can fill it for the others.
 //! * A signature for calls between nodes is not valid here, and the reverse, because their purposes
 //!   differ.
 //!
@@ -23,12 +23,12 @@
 //!
 //! Not here: what users may call (see `caller`).
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use admin_api::signature::{PURPOSE, SCHEME, signed_parts};
 use auth::{Permissions, Policy, UserIdentity};
-use client::http::{ClientOrigin, Throttle, UserSlot};
+use client::http::{ClientOrigin, Holder, Throttle, UserSlot};
 use client::service::{CallError, OmService, call_om};
 use http::header::AUTHORIZATION;
 use http::request::Parts;
@@ -37,7 +37,7 @@ use sha2::{Digest, Sha256};
 use wire::clock::UnixMs;
 use wire::cluster_key::{ClusterKey, SECRET_BYTES, body_digest};
 use wire::limits::CLOCK_SKEW_MS;
-use wire::om::{GetSigningKey, KEY_USE_INTERVAL_MS, NoteKeyUse, Secret, UserId};
+use wire::om::{GetSigningKey, KEY_USE_INTERVAL_MS, NoteKeyUse, Secret, UserId, account_id};
 
 use crate::caller::AdminCaller;
 use crate::error::ApiError;
@@ -48,6 +48,8 @@ const CHALLENGE_PARAMETER: &str = "challenge";
 /// Maximum number of signatures remembered per window. Only people and scripts call, so this is
 /// plenty.
 const NONCES_MAX: usize = 1 << 16;
+/// A user may have this many times as many nonces as are still free.
+const NONCE_SHARE: usize = 3;
 /// The longest time for which a signature of either kind may be valid: SigV4 allows 15 minutes each
 /// way.
 const WINDOW_MS: u64 = 30 * 60 * 1000;
@@ -115,6 +117,8 @@ struct NonceCache {
     since_ms: UnixMs,
     current: HashSet<Nonce>,
     previous: HashSet<Nonce>,
+    /// How many of `current` each user has.
+    counts: HashMap<String, usize>,
 }
 
 impl AdminVerifier {
@@ -163,11 +167,15 @@ impl AdminVerifier {
 
         // A caller without permission must not use up the memory for nonces.
         authorize(&caller)?;
-        let is_member = matches!(caller, AdminCaller::Member(_));
-        let seen = if is_member { &self.seen_of_members } else { &self.seen };
-        seen.lock().insert(nonce, now_ms)?;
+        let holder = match &caller {
+            AdminCaller::ClusterKey => Holder::new("", None),
+            AdminCaller::Root => Holder::new(&account_id(&accounts.1.0), None),
+            AdminCaller::Member(member) => Holder::new(&member.0.account_id, member.0.iam()),
+        };
+        let seen = if holder.user.is_some() { &self.seen_of_members } else { &self.seen };
+        seen.lock().insert(nonce, holder.user.as_deref(), now_ms)?;
         if let Some(user_slot) = head.extensions.get::<UserSlot>() {
-            user_slot.charge_to(&if is_member { "users".to_owned() } else { caller.name() });
+            user_slot.charge_to(&holder);
         }
         Ok((body, caller))
     }
@@ -332,20 +340,25 @@ async fn member(
 }
 
 impl NonceCache {
-    fn insert(&mut self, nonce: Nonce, now_ms: UnixMs) -> Result<(), ApiError> {
+    fn insert(&mut self, nonce: Nonce, user: Option<&str>, now_ms: UnixMs) -> Result<(), ApiError> {
         if now_ms.saturating_sub(self.since_ms) >= WINDOW_MS {
             let is_next = now_ms.saturating_sub(self.since_ms) < 2 * WINDOW_MS;
             self.previous =
                 if is_next { std::mem::take(&mut self.current) } else { HashSet::new() };
             self.current.clear();
+            self.counts.clear();
             self.since_ms = now_ms;
         }
 
-        if self.current.len() >= NONCES_MAX {
+        let own = user.and_then(|user| self.counts.get(user)).copied().unwrap_or(0);
+        if own >= NONCE_SHARE * (NONCES_MAX - self.current.len()) {
             return Err(ApiError::Forbidden("too many calls at once"));
         }
         if self.previous.contains(&nonce) || !self.current.insert(nonce) {
             return Err(ApiError::Unauthenticated("the call was made before"));
+        }
+        if let Some(user) = user {
+            self.counts.insert(user.to_owned(), own + 1);
         }
         Ok(())
     }
@@ -354,4 +367,21 @@ impl NonceCache {
 fn bytes_of<const N: usize>(text: &str) -> Option<[u8; N]> {
     let mut bytes = [0; N];
     hex::decode_to_slice(text, &mut bytes).ok().map(|()| bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_user_cannot_take_the_nonces_of_the_others() {
+        let mut cache = NonceCache::default();
+        let mut call = |user, number: usize, now_ms| {
+            cache.insert((number as u128).to_be_bytes(), Some(user), now_ms).is_ok()
+        };
+        let accepted = (0..NONCES_MAX).filter(|number| call("greedy", *number, 0)).count();
+        assert_eq!(accepted, NONCES_MAX / 4 * 3);
+        assert!(call("other", NONCES_MAX, 0));
+        assert!(call("greedy", NONCES_MAX + 1, WINDOW_MS));
+    }
 }

@@ -1,4 +1,5 @@
-//! Routes for targets, and the warnings about them. No answer has a target's secret.
+//! Routes for targets, and the warnings about them. No answer has a target's secret, or the path of a
+//! webhook.
 
 use admin_api::{ListTargetFailures, Page, Problem, ProblemCode, Reason, SetTarget, TargetFailure};
 use wire::ids::SubscriptionId;
@@ -43,6 +44,14 @@ async fn set(context: &AdminContext, request: SetTarget) -> ApiResult<bool> {
         Err(_) if secret.is_some() && !dry_run => None,
         old => old?,
     };
+    // An exported file has a webhook's URL as it is shown.
+    if settings.has_hidden_path() {
+        let stored = old.as_ref().map(|old| &old.settings).filter(|old| {
+            (&old.shown_url(), &old.authorities) == (&settings.url, &settings.authorities)
+        });
+        let message = "the path of a webhook is shown as ***: give its whole URL";
+        settings.url = stored.ok_or_else(|| ApiError::BadRequest(message.to_owned()))?.url.clone();
+    }
     if let Some(old) = old.as_ref().filter(|old| {
         (&old.settings.url, &old.settings.user, &old.settings.authorities)
             == (&settings.url, &settings.user, &settings.authorities)
@@ -148,7 +157,7 @@ pub(crate) fn problems(targets: &[TargetInfo]) -> Vec<Problem> {
                 problems.push(warning(
                     ProblemCode::ChangesUndelivered,
                     format!("{failures} {what} of {bucket} have not reached {name}{holds}"),
-                    format!("{} says why, and \"retry\" sends them again", command("failures")),
+                    format!("{} says why; they are tried again by themselves", command("failures")),
                 ));
             }
             if *dropped > 0 {

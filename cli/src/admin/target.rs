@@ -46,12 +46,12 @@ pub(crate) enum TargetCommand {
         #[command(flatten)]
         target: Box<TargetArgs>,
     },
-    /// List the events or keys that were given up.
+    /// List the events or keys that have failed, and why.
     Failures {
         /// Its name.
         name: String,
     },
-    /// Send the failures again.
+    /// Send the failures again now.
     Retry {
         /// Its name.
         name: String,
@@ -179,11 +179,9 @@ async fn set(context: &CliContext, mut request: SetTarget) -> anyhow::Result<()>
     let SetTarget { name, settings, .. } = request.clone();
     let mut drawn = None;
     if settings.kind == TargetKind::Webhook && request.secret.is_none() {
-        let is_same = |old: &TargetInfo| {
-            (&old.name, &old.settings.url, &old.settings.authorities)
-                == (&name, &settings.url, &settings.authorities)
-        };
-        if !context.api.call(ListTargets {}).await?.iter().any(is_same) {
+        // Only the server can tell whether the URL stays, and with it the stored secret.
+        let check = context.api.call(SetTarget { dry_run: true, ..request.clone() }).await;
+        if check.is_err_and(|refusal| refusal.code == "bad_request") {
             drawn = Some(format!("whsec_{}", STANDARD.encode(wire::random::array::<32>())));
             request.secret = drawn.clone().map(Secret);
         }
@@ -221,7 +219,11 @@ fn state_text(status: &SubscriptionStatus) -> String {
     parts.extend(status.is_comparing.then(|| "comparing all keys".to_owned()));
     parts.extend((status.failures > 0).then(|| format!("{} failed", status.failures)));
     parts.extend((status.dropped > 0).then(|| format!("{} dropped", status.dropped)));
-    if parts.is_empty() { "up to date".to_owned() } else { parts.join(", ") }
+    match (parts.is_empty(), status.was_reached) {
+        (true, true) => "up to date".to_owned(),
+        (true, false) => "not tried yet".to_owned(),
+        (false, _) => parts.join(", "),
+    }
 }
 
 /// Returns a line of `status` for each bucket and target.

@@ -85,7 +85,10 @@ fn target_lines(settings: &TargetSettings, first_account: &str) -> String {
         .authorities
         .as_ref()
         .map(|_| "# It has its own authorities: add ca = \"PATH\".\n".to_owned());
-    lines.chain(ca).collect()
+    let path = settings.has_hidden_path().then(|| {
+        "# Its path may hold a token. For another server, replace *** by the path.\n".to_owned()
+    });
+    lines.chain(ca).chain(path).collect()
 }
 
 fn heading(section: &str, name: &str) -> String {

@@ -295,7 +295,7 @@ impl Planner<'_> {
             let line = |url: &str| format!("url = {url:?}");
             let details = changed_lines(
                 old.map(|old| line(&old.settings.url)),
-                Some(line(&declared.settings.url)),
+                Some(line(&declared.settings.shown_url())),
             );
             let action = if old.is_some() { Action::Update } else { Action::Create };
             self.add(action, subject, details, vec![Step::SetTarget(Box::new(declared.clone()))]);

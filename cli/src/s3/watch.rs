@@ -12,6 +12,7 @@ use anyhow::Context;
 use clap::Args;
 use s3_client::Error;
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use crate::address::S3Address;
 use crate::atomic_file::AtomicFile;
@@ -26,10 +27,13 @@ Examples:
   ferrozone watch s3://photos --cursor-file photos.cursor --once     # for cron
 
 The server keeps changes for a day, as long as the bucket is watched at least once a day. If changes
-since the cursor are gone, the command fails with ExpiredCursor.";
+since the cursor are gone, the command fails with ExpiredCursor. A cursor works only for the user and
+the prefix that it was made for.";
 
 /// The pause before a server that did not answer is asked again.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// How often the cursor is saved while nothing is printed. It differs in each answer.
+const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Arguments of `ferrozone watch`.
 #[derive(Debug, Args)]
@@ -43,7 +47,7 @@ pub(crate) struct WatchArgs {
     /// Continue at the cursor in this file if it exists, and keep the cursor there.
     #[arg(long, value_name = "FILE")]
     cursor_file: Option<PathBuf>,
-    /// End after the changes that wait now.
+    /// End as soon as no more changes wait.
     #[arg(long)]
     once: bool,
     #[command(flatten)]
@@ -54,6 +58,7 @@ pub(crate) struct WatchArgs {
 struct ChangePage {
     changes: Vec<WatchedChange>,
     cursor: String,
+    is_truncated: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -82,9 +87,8 @@ pub(crate) async fn watch(args: WatchArgs) -> anyhow::Result<ExitCode> {
         serde_json::from_slice::<ChangePage>(&body)
             .context("the server is no Ferrozone that can watch")
     };
-    // Cursors sort as their changes do.
-    let end = if args.once { Some(read(None).await?.cursor) } else { None };
 
+    let mut saved_at: Option<Instant> = None;
     let (mut has_begun, mut is_away) = (false, false);
     loop {
         let page = match read(cursor.as_deref()).await {
@@ -114,14 +118,17 @@ pub(crate) async fn watch(args: WatchArgs) -> anyhow::Result<ExitCode> {
             write_out(output::format(args.server.json, change, line)?.as_bytes())?;
         }
 
-        if let Some(file) =
-            args.cursor_file.as_ref().filter(|_| cursor.as_ref() != Some(&page.cursor))
-        {
+        let is_last = args.once && !page.is_truncated;
+        let is_due = is_last
+            || !page.changes.is_empty()
+            || saved_at.is_none_or(|at| at.elapsed() >= SAVE_INTERVAL);
+        if let Some(file) = args.cursor_file.as_ref().filter(|_| is_due) {
             let mut saved = AtomicFile::begin_replacing(file, 0o666)?;
             saved.write(format!("{}\n", page.cursor).as_bytes())?;
             saved.commit()?;
+            saved_at = Some(Instant::now());
         }
-        if end.as_ref().is_some_and(|end| page.cursor >= *end) {
+        if is_last {
             return Ok(ExitCode::SUCCESS);
         }
         cursor = Some(page.cursor);

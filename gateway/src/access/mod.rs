@@ -16,5 +16,6 @@ mod lookups;
 pub(crate) mod operation;
 pub(crate) mod permission;
 pub(crate) mod request;
+pub(crate) mod rule_author;
 pub(crate) mod rules;
 pub(crate) mod signer;

@@ -10,8 +10,8 @@ use auth::{
     Action, LoggedBucket, PayloadMode, RequestProperties, SignatureInfo, UserIdentity,
     WriteArguments,
 };
-use client::http::ClientOrigin;
 use client::http::tls::TlsSession;
+use client::http::{ClientOrigin, Holder};
 use http::header::{CONTENT_TYPE, REFERER, USER_AGENT};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Request};
@@ -60,6 +60,8 @@ pub(crate) struct ConnectionInfo {
     pub(crate) tls: Option<TlsSession>,
     /// Whether it came by way of the web console.
     pub(crate) is_console: bool,
+    /// Where the console learns who has signed its request.
+    pub(crate) signer: Option<Arc<OnceLock<Holder>>>,
     /// Its place on the S3 port. None for the console, whose port has its own limits.
     pub(crate) slot: Option<Arc<ConnectionSlot>>,
 }
@@ -71,6 +73,10 @@ impl ConnectionInfo {
         let payer = self.payer(caller, path);
         if let Some(slot) = &self.slot {
             slot.charge(&payer)?;
+        }
+        if let (Some(signer), Caller::User(user)) = (&self.signer, caller) {
+            let identity = &user.identity;
+            signer.get_or_init(|| Holder::new(&identity.account_id, identity.iam()));
         }
         Ok(payer)
     }

@@ -1,9 +1,9 @@
 //! WatchChanges (`GET /BUCKET?changes`), which S3 does not have. It answers with the next changes
 //! of a bucket as JSON, and waits a moment if there are none.
 //!
-//! Invariant: a watcher learns only what listings of the same prefix in the last day would have
-//! told, and how often other keys change. So it must be allowed to list, and the answer does not say
-//! who made a change.
+//! Invariant: a watcher learns only what listings of the same prefix would have told since its first
+//! request. So it must be allowed to list, the answer does not say who made a change, and a cursor
+//! works only for the watcher and the prefix that it was made for.
 //!
 //! Not here: how long changes are kept (meta).
 
@@ -12,8 +12,9 @@ use std::sync::Arc;
 use auth::Action;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, StatusCode};
+use serde_bytes::ByteBuf;
 use serde_json::json;
-use wire::om::{Change, WatchChanges, sequence_text};
+use wire::om::{Change, WatchChanges, WatchPage};
 
 use crate::access::permission::{AttemptError, AuthorizedBucket};
 use crate::access::request::RequestContext;
@@ -25,32 +26,42 @@ use crate::protocol::response::{HandlerResult, Response, iso_date_ms};
 /// one.
 pub(crate) async fn watch_changes(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
     // A watch makes OM keep a journal, which strangers must not cause.
-    context.user()?;
+    let identity = &context.user()?.identity;
+    let watcher = identity.iam().map_or(&identity.account_id, |principal| &principal.id);
     if let Some(delimiter) = &context.arguments.delimiter {
         return Err(S3Error::invalid_argument("A watch has no delimiter.", "delimiter", delimiter));
     }
-    let parse = |text: &str| {
-        let cursor = u64::from_str_radix(text, 16).ok().filter(|_| text.len() == 16);
-        cursor.ok_or_else(|| S3Error::invalid_argument("The cursor is not valid.", "cursor", text))
+    let cursor = context.query.get("cursor");
+    let wrong_cursor = || {
+        let message = "The cursor is not one that you got for this bucket and prefix.";
+        S3Error::invalid_argument(message, "cursor", cursor.unwrap_or_default())
     };
-    let from = context.query.get("cursor").map(parse).transpose()?;
+    let from = &cursor.map(hex::decode).transpose().map_err(|_| wrong_cursor())?;
     let prefix = context.arguments.prefix.as_deref().unwrap_or("");
 
     let read = |bucket: AuthorizedBucket| async move {
         if bucket.info.settings.versioning.is_some() {
             context.authorize_prefix(Action::ListBucketVersions, prefix, &bucket)?;
         }
-        let request = WatchChanges { bucket: bucket.reference, from };
+        let request = WatchChanges {
+            bucket: bucket.reference,
+            prefix: prefix.to_owned(),
+            watcher: watcher.clone(),
+            from: from.clone().map(ByteBuf::from),
+        };
         Ok::<_, AttemptError>(context.gateway.session.call(request).await?)
     };
-    let page = context.with_bucket(read).await?;
-    if page.has_gap {
-        let message = "The bucket no longer has all changes since this cursor. Watch it without \
-                       a cursor, and then list it.";
-        return Err(S3Error::new("ExpiredCursor", StatusCode::GONE, message));
-    }
+    let (changes, next, is_truncated) = match context.with_bucket(read).await? {
+        WatchPage::Changes { changes, next, is_truncated } => (changes, next, is_truncated),
+        WatchPage::WrongCursor => return Err(wrong_cursor()),
+        WatchPage::Expired => {
+            let message = "The bucket no longer has all changes since this cursor. Watch it \
+                           without a cursor, and then list it.";
+            return Err(S3Error::new("ExpiredCursor", StatusCode::GONE, message));
+        }
+    };
 
-    let describe = |(sequence, change): &(u64, Change)| {
+    let describe = |(cursor, change): &(ByteBuf, Change)| {
         json!({
             "event": change.event.name(),
             "key": change.key.as_str(),
@@ -58,12 +69,13 @@ pub(crate) async fn watch_changes(context: &Arc<RequestContext>, _: BodySource) 
             "size_bytes": change.content.map(|(size, _)| size),
             "etag": change.content.map(|(_, etag)| etag.to_string()),
             "time": iso_date_ms(change.time_ms),
-            "cursor": sequence_text(sequence + 1),
+            "cursor": hex::encode(cursor),
         })
     };
-    let changes = page.changes.iter().filter(|(_, change)| change.key.as_str().starts_with(prefix));
-    let changes: Vec<_> = changes.map(describe).collect();
-    let body = json!({"changes": changes, "cursor": sequence_text(page.next)}).to_string();
+    let changes: Vec<_> = changes.iter().map(describe).collect();
+    let body =
+        json!({"changes": changes, "cursor": hex::encode(next), "is_truncated": is_truncated});
+    let body = body.to_string();
 
     let mut response = Response::new(bytes::Bytes::from(body).into());
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));

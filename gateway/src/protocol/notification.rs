@@ -79,7 +79,7 @@ pub(crate) fn read(root: &XmlElement) -> Result<NotificationConfig, S3Error> {
         let [prefix, suffix] = read_filter(filter, arn, &mut out)?;
         out.close(name);
 
-        let rule = NotificationRule { id, events, prefix, suffix };
+        let rule = NotificationRule { id, events, prefix, suffix, author: None };
         let (_, rules) =
             targets.entry(target.to_owned()).or_insert_with(|| (arn.clone(), Vec::new()));
         if rules.iter().any(|other| overlap(other, &rule)) {

@@ -20,8 +20,8 @@ mod timeouts;
 use std::io;
 use std::net::IpAddr;
 use std::pin::{Pin, pin};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use auth::SIGNED_HEADERS_MAX;
@@ -29,7 +29,7 @@ use axum::body::{Body, HttpBody};
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
 use client::http::tls::{MaybeTlsStream, Tls};
-use client::http::{ClientOrigin, PendingConnections, PendingSlot};
+use client::http::{ClientOrigin, Holder, PendingConnections, PendingSlot};
 use delivery::{Delivery, DeliveryContext};
 use futures_util::TryFutureExt;
 use futures_util::future::BoxFuture;
@@ -45,6 +45,7 @@ use tower::ServiceExt;
 
 use crate::access::gateway::Gateway;
 use crate::access::request::ConnectionInfo;
+use crate::access::rule_author::RuleAuthorAccess;
 use crate::key_use::KeyUse;
 use crate::limits::budget::Budget;
 use crate::limits::connection_slot::ConnectionSlot;
@@ -102,6 +103,7 @@ impl Gateway {
             let targets = Arc::new(DeliveryContext {
                 session: self.session.clone(),
                 own_s3: Arc::new(InProcessDial(Arc::downgrade(&self))),
+                access: Box::new(RuleAuthorAccess(Arc::downgrade(&self))),
                 region: self.config.region.clone(),
                 rules_changed: self.rules_changed.clone(),
             });
@@ -122,13 +124,17 @@ impl Gateway {
 
     /// Answers an S3 request of the web console, which does not use the S3 port. It is
     /// authenticated like any other. `peer` is the address that it came from.
+    ///
+    /// If the signature is right, the response has the signer as its extension [`Holder`].
     pub fn handle_console_request(
         self: Arc<Self>,
         mut request: Request,
         peer: IpAddr,
         is_secure: bool,
     ) -> BoxFuture<'static, Response> {
+        let signer = Arc::new(OnceLock::new());
         request.extensions_mut().insert(ConnectionInfo {
+            signer: Some(signer.clone()),
             address: Some(peer),
             is_trusted: self.config.trusted_proxies.contains(peer),
             is_secure,
@@ -136,7 +142,13 @@ impl Gateway {
             ..ConnectionInfo::default()
         });
         // The gateway cannot keep the service, because the service owns the gateway.
-        Box::pin(async move { service::new(self).oneshot(request).await.into_response() })
+        Box::pin(async move {
+            let mut response = service::new(self).oneshot(request).await.into_response();
+            if let Some(signer) = signer.get() {
+                response.extensions_mut().insert(Holder::clone(signer));
+            }
+            response
+        })
     }
 }
 
@@ -194,6 +206,7 @@ async fn serve(
             is_secure: tls.is_some(),
             tls: None,
             is_console: false,
+            signer: None,
             slot: Some(ConnectionSlot::new(charged.clone(), pending_slot.clone())),
         };
 

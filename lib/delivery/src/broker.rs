@@ -21,6 +21,7 @@ use tokio_util::task::AbortOnDropHandle;
 use wire::om::{Target, TargetKind};
 
 use crate::events::Message;
+use crate::retry::{AttemptError, Blame};
 use crate::tls::url_and_tls;
 
 /// Maximum number of bytes that are read from one connection to NATS or Redis, or in one message of
@@ -82,11 +83,12 @@ impl Broker {
         })
     }
 
-    pub(crate) async fn send(&self, message: Message) -> anyhow::Result<()> {
+    pub(crate) async fn send(&self, message: Message) -> Result<(), AttemptError> {
         let cell = self.connection.lock().clone();
         let mut guard = ConnectionGuard(self, Some(cell.clone()));
         let connection = cell.get_or_try_init(|| self.connect()).await;
-        match connection.with_context(|| format!("connect to {}", self.address()))? {
+        let connection = connection.with_context(|| format!("connect to {}", self.address()));
+        match connection.map_err(|error| AttemptError::of(Blame::Unreachable, error))? {
             Connection::Nats { client, closed, .. } => {
                 let sent = closed.run_until_cancelled(self.publish_to_nats(client, message)).await;
                 sent.context("the connection was closed")??;
@@ -95,7 +97,10 @@ impl Broker {
                 let mut command = redis::cmd("XADD");
                 command.arg(&self.channel).arg("*").arg("id").arg(message.id);
                 command.arg("event").arg(&message.body[..]);
-                command.query_async::<String>(&mut client.clone()).await?;
+                command
+                    .query_async::<String>(&mut client.clone())
+                    .await
+                    .map_err(anyhow::Error::from)?;
             }
             Connection::Kafka(partitions) => publish_to_kafka(partitions, message).await?,
         }

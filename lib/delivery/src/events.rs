@@ -5,19 +5,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::anyhow;
+use anyhow::{Context, anyhow};
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
+use wire::ids::BucketId;
+use wire::names::BucketName;
 use wire::om::{
-    Change, EventType, NotificationRule, RequestInfo, Subscription, Target, TargetKind, account_id,
-    sequence_text,
+    Change, EventType, NotificationRule, RequestInfo, Subscription, Target, TargetKind, UserId,
+    account_id, sequence_text,
 };
 
 use crate::broker::Broker;
 use crate::retry::AttemptError;
 use crate::webhook::Webhook;
+use crate::worker::{DeliveryContext, ListingQuestion};
 
 /// How long a target may take to accept an event, including the time to connect.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -67,7 +70,7 @@ impl EventTarget {
         let send = async {
             match &self.transport {
                 Transport::Webhook(webhook) => webhook.send(message).await,
-                Transport::Broker(broker) => Ok(broker.send(message).await?),
+                Transport::Broker(broker) => broker.send(message).await,
             }
         };
         let sent = tokio::time::timeout(SEND_TIMEOUT, send).await;
@@ -77,22 +80,40 @@ impl EventTarget {
 
 /// Sends the events of one bucket to one target.
 pub(crate) struct Notifier {
+    context: Arc<DeliveryContext>,
     target: Arc<EventTarget>,
     rules: Vec<NotificationRule>,
-    bucket: String,
-    owner: String,
-    region: String,
+    bucket: BucketName,
+    bucket_id: BucketId,
+    owner: UserId,
 }
 
 impl Notifier {
     pub(crate) fn new(
+        context: Arc<DeliveryContext>,
         target: Arc<EventTarget>,
-        state: &Subscription,
+        (state, bucket_id): (&Subscription, BucketId),
         rules: Vec<NotificationRule>,
-        region: &str,
     ) -> Self {
-        let (bucket, owner) = (state.bucket.to_string(), account_id(&state.owner.0));
-        Self { target, rules, bucket, owner, region: region.to_owned() }
+        let (bucket, owner) = (state.bucket.clone(), state.owner.clone());
+        Self { context, target, rules, bucket, bucket_id, owner }
+    }
+
+    /// Fails unless whoever has set the rules may still list their prefixes.
+    pub(crate) async fn prepare(&self) -> anyhow::Result<()> {
+        // One request sets all rules of a bucket.
+        let Some(author) = self.rules.first().and_then(|rule| rule.author.as_ref()) else {
+            return Ok(());
+        };
+        let question = ListingQuestion {
+            author,
+            bucket: (&self.bucket, self.bucket_id),
+            owner: &self.owner,
+            prefixes: self.rules.iter().map(|rule| rule.prefix.as_str()).collect(),
+        };
+        self.context.access.may_list(question).await?.then_some(()).context(
+            "whoever has set the rules may no longer list their keys: set them again as another user",
+        )
     }
 
     pub(crate) fn rule_for(&self, change: &Change) -> Option<&NotificationRule> {
@@ -107,7 +128,7 @@ impl Notifier {
         let sequencer = sequence_text(sequence);
         let message = Message {
             // The signature of a webhook separates its parts by dots.
-            id: format!("{}-{sequencer}", self.bucket.replace('.', "_")),
+            id: format!("{}-{sequencer}", self.bucket.as_str().replace('.', "_")),
             key: format!("{}/{}", self.bucket, change.key.as_str()),
             body: json!({"Records": [self.record(rule, &sequencer, change)]}).to_string().into(),
         };
@@ -145,7 +166,7 @@ impl Notifier {
         json!({
             "eventVersion": version,
             "eventSource": "aws:s3",
-            "awsRegion": self.region,
+            "awsRegion": self.context.region,
             "eventTime": format!("{time:.3}"),
             "eventName": name,
             "userIdentity": {"principalId": principal},
@@ -155,8 +176,8 @@ impl Notifier {
                 "s3SchemaVersion": "1.0",
                 "configurationId": rule.id,
                 "bucket": {
-                    "name": self.bucket,
-                    "ownerIdentity": {"principalId": self.owner},
+                    "name": self.bucket.as_str(),
+                    "ownerIdentity": {"principalId": account_id(&self.owner.0)},
                     "arn": format!("arn:aws:s3:::{}", self.bucket),
                 },
                 "object": object,

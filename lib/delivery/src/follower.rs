@@ -4,7 +4,12 @@
 //! Three things can wait: changes in the journal, keys of a comparison, and failures that are sent
 //! again. A round has a page of each, so that none holds up the others.
 //!
-//! Not here: when a key is given up (`retry`), how it is sent (`events`, `replication`).
+//! Only an answer that does not depend on a key shows that a target is down. Otherwise every change
+//! is tried, because any number of bad keys can precede a good one. Those that fail are set aside in
+//! OM, and the follower goes through these failures again and again. The later events of their keys
+//! are set aside behind them, which keeps their order.
+//!
+//! Not here: how often a key is tried before that (`retry`), how it is sent (`events`, `replication`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +32,7 @@ use wire::om::{
 
 use crate::events::{EventTarget, Notifier};
 use crate::replication::{RemoteTarget, Replicator};
-use crate::retry::{AttemptError, Retries, pause_after};
+use crate::retry::{AttemptError, Blame, Retries, pause_after};
 use crate::worker::DeliveryContext;
 
 /// Maximum number of keys of one subscription that are delivered at once.
@@ -37,12 +42,17 @@ const PAGES_AT_ONCE: usize = 64;
 /// How often the cursor is logged at most, unless a whole page was delivered. A gateway that dies
 /// causes repeats for this long.
 const SAVE_INTERVAL: Duration = Duration::from_millis(250);
-/// How often a follower without a claim looks whether it has one again.
-const CLAIM_POLL: Duration = Duration::from_millis(200);
-/// The time after which replication first tries its failures again by itself. It doubles each time.
-const RETRY_FIRST: Duration = Duration::from_secs(30);
-/// The longest such time.
-const RETRY_LONGEST: Duration = Duration::from_secs(6 * 3600);
+/// How long a follower rests if it has no claim, or can neither read nor send.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How often an S3 target is asked for its bucket while nothing is sent to it.
+const PROBE_INTERVAL: Duration = Duration::from_secs(10);
+/// After a page of failures that all fail again, the next page waits this many times as long as that
+/// took. So bad keys get at most a fifth of the follower's time.
+const RETRY_PAUSE_FACTOR: u32 = 4;
+/// The longest such pause.
+const RETRY_PAUSE_LONGEST: Duration = Duration::from_secs(300);
+/// The error of an event that is set aside without an attempt.
+const HELD: &str = "it waits for an earlier event of its key";
 
 /// What all followers of a target share.
 pub(crate) struct SharedTarget {
@@ -111,7 +121,7 @@ pub(crate) async fn run(
     let mut failures = 0;
     loop {
         if *target.claimed_until.lock() < Instant::now() {
-            sleep(CLAIM_POLL).await;
+            sleep(POLL_INTERVAL).await;
             continue;
         }
         let outcome = match &mut follower {
@@ -135,7 +145,7 @@ pub(crate) async fn run(
 }
 
 enum Sink {
-    Events(Notifier),
+    Events(Box<Notifier>),
     Replicas(Box<Replicator>),
 }
 
@@ -162,7 +172,20 @@ struct Item {
     key: KeyName,
     sequence: u64,
     change: Option<Change>,
+    /// The error that OM has stored, if it is a failure.
+    error: Option<String>,
     is_done: bool,
+}
+
+impl Item {
+    fn new(reason: Reason, key: KeyName, sequence: u64, change: Option<Change>) -> Self {
+        Self { reason, key, sequence, change, error: None, is_done: false }
+    }
+}
+
+/// Returns an error without the id of its request. A failure is stored again only if this changes.
+fn cause_of(error: &str) -> &str {
+    error.split_once(" [request ").map_or(error, |(cause, _)| cause)
 }
 
 /// What became of the items of one key in a round.
@@ -172,6 +195,20 @@ struct Attempt {
     failed: Option<(Vec<usize>, AttemptError)>,
     /// Whether the target has accepted anything. Items that no rule asks for do not count.
     has_success: bool,
+    took: Duration,
+}
+
+/// The passes through the failures of a subscription.
+#[derive(Default)]
+struct FailurePasses {
+    /// When the next page is read. None if there are no failures.
+    due: Option<Instant>,
+    /// The last failure that the running pass has listed.
+    after: Option<FailureId>,
+    /// Number of passes that have ended since a failure was last delivered.
+    fruitless: u32,
+    /// Whether an operator waits for the end of the running pass.
+    is_requested: bool,
 }
 
 struct Follower {
@@ -185,10 +222,15 @@ struct Follower {
     /// The last key of the comparison's pages that are done, and of the page in `items`.
     compared_until: Option<String>,
     listed_until: Option<String>,
-    /// The last failure that was listed in the running retry. None if none runs.
-    retried_until: Option<Option<FailureId>>,
-    /// When replication tries its failures again, and the time before that. None if it has none.
-    next_retry: Option<(Instant, Duration)>,
+    passes: FailurePasses,
+    /// Number of rounds in a row in which the target could not be reached.
+    unreachable_rounds: u32,
+    /// Why the target seems not to work.
+    error: Option<String>,
+    /// See [`Subscription::found`].
+    found: Option<String>,
+    /// When replication looks at its target next, even if nothing waits.
+    probe_due: Instant,
     /// New and resolved failures that OM does not know yet.
     outcomes: Vec<(FailureId, Option<FailedDelivery>)>,
     saved: AdvanceCursor,
@@ -205,7 +247,13 @@ impl Follower {
         let sink = match (target.connection.get_or_try_init(|| target.open(context)).await?, rules)
         {
             (TargetConnection::Events(target), SubscriptionRules::Notification(rules)) => {
-                Sink::Events(Notifier::new(target.clone(), &state, rules, &context.region))
+                let bucket = (&state, subscription.bucket);
+                Sink::Events(Box::new(Notifier::new(
+                    context.clone(),
+                    target.clone(),
+                    bucket,
+                    rules,
+                )))
             }
             (
                 TargetConnection::Replicas(target),
@@ -224,8 +272,8 @@ impl Follower {
             _ => bail!("the target is of another kind than its rules"),
         };
 
-        let Subscription { cursor, compared_until, is_retrying, .. } = state;
-        let has_failures = state.is_replication && state.failures > 0;
+        let Subscription { cursor, compared_until, is_retrying, failures, found, .. } = state;
+        let due = (failures > 0 || is_retrying).then(Instant::now);
         Ok(Self {
             context: context.clone(),
             subscription,
@@ -235,8 +283,11 @@ impl Follower {
             read_until: cursor,
             compared_until: compared_until.clone(),
             listed_until: compared_until.clone(),
-            retried_until: is_retrying.then_some(None),
-            next_retry: has_failures.then(|| (Instant::now() + RETRY_FIRST, RETRY_FIRST)),
+            passes: FailurePasses { due, is_requested: is_retrying, ..FailurePasses::default() },
+            unreachable_rounds: 0,
+            error: None,
+            found: found.clone(),
+            probe_due: Instant::now(),
             outcomes: Vec::new(),
             saved: AdvanceCursor {
                 subscription,
@@ -244,6 +295,7 @@ impl Follower {
                 outcomes: Vec::new(),
                 compared_until,
                 is_retrying,
+                found,
             },
             saved_at: Instant::now(),
         })
@@ -251,21 +303,25 @@ impl Follower {
 
     /// Delivers what waits, or waits a moment for a change.
     async fn round(&mut self, target: &str, status: &FollowerStatus) -> anyhow::Result<()> {
+        // OM must know all failures, because it says which events wait behind them.
+        self.save(false).await?;
         self.read_comparison().await?;
         self.read_failures().await?;
         let has_gap = self.read_changes().await?;
         // The last pages of a comparison and of a retry are done before anything is sent.
         self.save(has_gap).await?;
-        if self.items.is_empty() {
-            status.set_error(target, None);
+
+        let groups = self.groups();
+        self.prepare(groups.is_empty()).await?;
+        if groups.is_empty() {
+            if self.items.is_empty() {
+                self.error.take_if(|_| self.passes.due.is_none());
+                status.set_error(target, self.error.clone());
+            }
             return Ok(());
         }
 
-        if let Sink::Replicas(replicator) = &mut self.sink {
-            replicator.prepare().await?;
-        }
-        let attempts =
-            self.groups().into_iter().map(|group| self.attempt(group)).collect::<Vec<_>>();
+        let attempts = groups.into_iter().map(|group| self.attempt(group)).collect::<Vec<_>>();
         let attempts: Vec<_> =
             stream::iter(attempts).buffer_unordered(KEYS_AT_ONCE).collect().await;
 
@@ -275,16 +331,32 @@ impl Follower {
         counter!("target_deliveries_total", "target" => target.to_owned()).increment(sent);
         counter!("target_errors_total", "target" => target.to_owned()).increment(errors);
 
-        let error = self.settle(attempts);
-        status.set_error(target, error.clone());
+        self.judge_target(&attempts);
+        self.pace_failures(&attempts);
+        self.settle(attempts);
+        status.set_error(target, self.error.clone());
         self.save(false).await?;
-        if error.is_some() {
-            if let Sink::Replicas(replicator) = &mut self.sink {
-                replicator.forget_credentials();
-            }
-            sleep(self.retries.pause()).await;
+
+        if let (Sink::Replicas(replicator), 1..) = (&mut self.sink, errors) {
+            replicator.forget_credentials();
+        }
+        if self.unreachable_rounds > 0 {
+            sleep(pause_after(self.unreachable_rounds)).await;
         }
         Ok(())
+    }
+
+    /// Makes the checks that depend on no key.
+    async fn prepare(&mut self, is_idle: bool) -> anyhow::Result<()> {
+        match &mut self.sink {
+            Sink::Events(notifier) if !is_idle => notifier.prepare().await,
+            Sink::Replicas(replicator) if !is_idle || self.probe_due <= Instant::now() => {
+                let outcome = replicator.prepare(&mut self.found).await;
+                self.save(false).await?;
+                outcome.map(|()| self.probe_due = Instant::now() + PROBE_INTERVAL)
+            }
+            _ => Ok(()),
+        }
     }
 
     fn count(&self, reason: Reason) -> usize {
@@ -294,30 +366,32 @@ impl Follower {
     /// Adds the next changes that a rule asks for. Returns whether the journal has a gap.
     async fn read_changes(&mut self) -> anyhow::Result<bool> {
         for _ in 0..PAGES_AT_ONCE {
-            // Only another key can show whether the target works.
-            let pages = if self.items.iter().all(|item| item.key == self.items[0].key) {
-                PAGES_AT_ONCE
-            } else {
-                1
-            };
-            if self.count(Reason::Change) >= pages * CHANGES_PER_PAGE {
+            let waits = self.outcomes.is_empty()
+                && !self.items.iter().any(|item| self.retries.is_due(&item.key));
+            if self.count(Reason::Change) >= CHANGES_PER_PAGE {
+                if waits {
+                    sleep(POLL_INTERVAL).await;
+                }
                 break;
             }
 
-            let (subscription, waits) = (self.subscription, self.items.is_empty());
-            let request = ReadChanges { subscription, from: self.read_until, waits };
-            let ChangePage { changes, next, has_gap } = self.context.session.call(request).await?;
+            let request =
+                ReadChanges { subscription: self.subscription, from: self.read_until, waits };
+            let ChangePage { changes, next, has_gap, held } =
+                self.context.session.call(request).await?;
             let is_last = changes.len() < CHANGES_PER_PAGE;
-            let wanted = changes.into_iter().filter(|(_, change)| self.sink.wants(change));
-            self.items.extend(wanted.map(|(sequence, change)| Item {
-                reason: Reason::Change,
-                key: change.key.clone(),
-                sequence,
-                change: Some(change),
-                is_done: false,
-            }));
+            for (sequence, change) in changes {
+                if self.sink.wants(&change) {
+                    let key = change.key.clone();
+                    self.items.push(Item::new(Reason::Change, key, sequence, Some(change)));
+                    if held.contains(&sequence) {
+                        self.finish(self.items.len() - 1, Some(HELD));
+                        self.items.pop();
+                    }
+                }
+            }
             self.read_until = next;
-            if has_gap || is_last {
+            if has_gap || is_last || self.outcomes.len() >= CHANGES_PER_PAGE {
                 return Ok(has_gap);
             }
         }
@@ -337,43 +411,29 @@ impl Follower {
         if keys.is_empty() {
             self.compared_until = None;
         }
-        let reason = Reason::Comparison;
-        self.items.extend(keys.into_iter().map(|key| Item {
-            reason,
-            key,
-            sequence: 0,
-            change: None,
-            is_done: false,
-        }));
+        self.items.extend(keys.into_iter().map(|key| Item::new(Reason::Comparison, key, 0, None)));
         Ok(())
     }
 
-    /// Adds the next failures of a retry, once the last ones are done.
+    /// Adds the next page of failures if that is due.
     async fn read_failures(&mut self) -> anyhow::Result<()> {
-        if let Some((due, waited)) = self.next_retry
-            && due <= Instant::now()
-        {
-            let wait = (2 * waited).min(RETRY_LONGEST);
-            self.next_retry = Some((Instant::now() + wait, wait));
-            self.retried_until.get_or_insert(None);
-        }
-        let (Some(after), 0) = (self.retried_until.clone(), self.count(Reason::Retry)) else {
+        if self.passes.due.is_none_or(|due| due > Instant::now()) || self.count(Reason::Retry) > 0 {
             return Ok(());
-        };
-
-        let is_first = after.is_none();
-        let page =
-            self.context.session.call(ListFailures { id: self.subscription.id, after }).await?;
-        if is_first && page.is_empty() && self.outcomes.is_empty() {
-            self.next_retry = None;
         }
-        self.retried_until = page.last().map(|failure| Some(failure.id.clone()));
-        self.items.extend(page.into_iter().map(|FailedDelivery { id, change, .. }| Item {
-            reason: Reason::Retry,
-            key: id.key,
-            sequence: id.sequence,
-            change,
-            is_done: false,
+        let request = ListFailures { id: self.subscription.id, after: self.passes.after.clone() };
+        let page = self.context.session.call(request).await?;
+
+        let passes = &mut self.passes;
+        if page.is_empty() {
+            passes.fruitless = if passes.after.is_some() { passes.fruitless + 1 } else { 0 };
+            passes.due =
+                passes.after.as_ref().map(|_| Instant::now() + pause_after(passes.fruitless));
+            passes.is_requested = false;
+        }
+        passes.after = page.last().map(|failure| failure.id.clone());
+        self.items.extend(page.into_iter().map(|FailedDelivery { id, change, error, .. }| Item {
+            error: Some(error),
+            ..Item::new(Reason::Retry, id.key, id.sequence, change)
         }));
         Ok(())
     }
@@ -382,96 +442,145 @@ impl Follower {
     fn groups(&self) -> Vec<Vec<usize>> {
         let mut by_key = BTreeMap::<_, Vec<_>>::new();
         for (at, item) in self.items.iter().enumerate() {
-            let is_apart = item.reason == Reason::Retry && matches!(self.sink, Sink::Events(_));
-            by_key.entry((&item.key, is_apart)).or_default().push(at);
+            if self.retries.is_due(&item.key) {
+                by_key.entry(&item.key).or_default().push(at);
+            }
         }
 
-        // A target that fails gets only a few keys, and other ones each time.
         let mut groups: Vec<_> = by_key.into_values().collect();
-        groups.sort_by_key(|group| (self.retries.last_round(&self.items[group[0]].key), group[0]));
-        if self.retries.is_failing() {
+        groups.sort_by_key(|group| group[0]);
+        // A few keys are enough to learn whether a target can be reached again.
+        if self.unreachable_rounds > 0 {
             groups.truncate(KEYS_AT_ONCE);
         }
         groups
     }
 
-    async fn attempt(&self, group: Vec<usize>) -> Attempt {
+    async fn attempt(&self, mut group: Vec<usize>) -> Attempt {
+        let began = Instant::now();
+        let (mut done, mut has_success, mut error) = (0, false, None);
         match &self.sink {
             Sink::Replicas(replicator) => {
                 let changes = group.iter().map(|at| self.items[*at].change.as_ref()).collect();
                 match replicator.replicate(&self.items[group[0]].key, changes).await {
-                    Ok(has_success) => Attempt { done: group, failed: None, has_success },
-                    Err(error) => Attempt {
-                        done: Vec::new(),
-                        failed: Some((group, error)),
-                        has_success: false,
-                    },
+                    Ok(is_sent) => (done, has_success) = (group.len(), is_sent),
+                    Err(failure) => error = Some(failure),
                 }
             }
             Sink::Events(notifier) => {
-                let mut attempt = Attempt { done: Vec::new(), failed: None, has_success: false };
-                for at in group {
-                    let Item { sequence, change: Some(change), .. } = &self.items[at] else {
-                        continue;
+                for Item { sequence, change, .. } in group.iter().map(|at| &self.items[*at]) {
+                    let sent = match change {
+                        Some(change) => notifier.send(*sequence, change).await,
+                        None => Ok(false),
                     };
-                    match notifier.send(*sequence, change).await {
-                        Ok(is_sent) => attempt.has_success |= is_sent,
-                        Err(error) => {
-                            return Attempt { failed: Some((vec![at], error)), ..attempt };
+                    match sent {
+                        Ok(is_sent) => (done, has_success) = (done + 1, has_success | is_sent),
+                        Err(failure) => {
+                            error = Some(failure);
+                            break;
                         }
                     }
-                    attempt.done.push(at);
                 }
-                attempt
             }
+        }
+
+        let rest = group.split_off(done);
+        let failed = error.map(|error| (rest, error));
+        Attempt { done: group, failed, has_success, took: began.elapsed() }
+    }
+
+    /// Notes what a round says about the target itself.
+    fn judge_target(&mut self, attempts: &[Attempt]) {
+        if attempts.iter().any(|attempt| attempt.has_success) {
+            (self.error, self.unreachable_rounds) = (None, 0);
+            self.found.get_or_insert_default();
+            return;
+        }
+
+        // A failure that fails again is no news.
+        let failed = || attempts.iter().filter_map(|attempt| attempt.failed.as_ref());
+        let is_about_target = |(group, error): &&(Vec<usize>, AttemptError)| match error.blame {
+            Blame::Unreachable => true,
+            Blame::Unknown => self.error.is_some() || self.items[group[0]].reason != Reason::Retry,
+            Blame::Message | Blame::Permanent => false,
+        };
+        self.error = failed().find(is_about_target).map(|(_, error)| error.message.clone());
+        let is_unreachable = failed().any(|(_, error)| error.blame == Blame::Unreachable);
+        self.unreachable_rounds = if is_unreachable { self.unreachable_rounds + 1 } else { 0 };
+    }
+
+    /// Delays the next page of failures if none of this page was delivered.
+    fn pace_failures(&mut self, attempts: &[Attempt]) {
+        let has_retry =
+            |group: &[usize]| group.iter().any(|at| self.items[*at].reason == Reason::Retry);
+        if attempts.iter().any(|attempt| has_retry(&attempt.done)) {
+            self.passes.fruitless = 0;
+            return;
+        }
+        let failed =
+            attempts.iter().filter(|it| it.failed.as_ref().is_some_and(|it| has_retry(&it.0)));
+        let times: Vec<_> = failed.map(|attempt| attempt.took).collect();
+        if !times.is_empty() {
+            let took = times.iter().sum::<Duration>() / times.len().min(KEYS_AT_ONCE) as u32;
+            let pause = (took * RETRY_PAUSE_FACTOR).min(RETRY_PAUSE_LONGEST);
+            self.passes.due = Some(Instant::now() + pause);
         }
     }
 
-    /// Marks what is delivered or given up. Returns an error after which something still waits.
-    fn settle(&mut self, attempts: Vec<Attempt>) -> Option<String> {
+    /// Removes the items that are delivered or set aside.
+    fn settle(&mut self, attempts: Vec<Attempt>) {
         let has_success = attempts.iter().any(|attempt| attempt.has_success);
         let mut failures = Vec::new();
         for Attempt { done, failed, .. } in attempts {
-            for at in done {
-                self.finish(at, None);
-            }
+            done.into_iter().for_each(|at| self.finish(at, None));
             failures.extend(failed);
         }
 
-        // A failure that is sent again gets one attempt.
+        // Failures and the keys of a comparison get one attempt, because their next page waits.
         for (group, error) in &mut failures {
-            for at in group
-                .extract_if(.., |at| self.items[*at].reason == Reason::Retry)
-                .collect::<Vec<_>>()
-            {
-                self.finish(at, Some(error));
-            }
+            let once = group.extract_if(.., |at| self.items[*at].reason != Reason::Change);
+            let once: Vec<_> = once.collect();
+            self.set_aside(&once, error);
         }
-        failures.retain(|(group, _)| !group.is_empty());
+        failures.retain(|(group, error)| !group.is_empty() && error.blame != Blame::Unreachable);
 
+        // A page of changes that fail makes room at once, because a good one may be the next.
+        let waiting = self.items.iter().filter(|it| it.reason == Reason::Change && !it.is_done);
+        let is_crowded = waiting.count() >= CHANGES_PER_PAGE;
         let keys: Vec<_> =
             failures.iter().map(|(group, _)| self.items[group[0]].key.clone()).collect();
         let blames: Vec<_> =
             keys.iter().zip(&failures).map(|(key, (_, it))| (key, it.blame)).collect();
-        let given_up = self.retries.end_round(has_success, &blames);
-        let mut last_error = None;
-        for (key, (group, error)) in keys.iter().zip(failures) {
-            if given_up.contains(&key) {
-                group.into_iter().for_each(|at| self.finish(at, Some(&error)));
-            } else {
-                last_error = Some(error.message);
+        let exhausted = self.retries.end_round(has_success, &blames);
+        for (key, (group, error)) in keys.iter().zip(&failures) {
+            if is_crowded || exhausted.contains(&key) {
+                self.set_aside(group, error);
             }
         }
-
         self.items.retain(|item| !item.is_done);
-        last_error
     }
 
-    /// Marks an item as delivered, or as given up because of `error`.
-    fn finish(&mut self, at: usize, error: Option<&AttemptError>) {
+    /// Sets the items of one key aside, after the first of them has failed.
+    fn set_aside(&mut self, group: &[usize], error: &AttemptError) {
+        for (position, at) in group.iter().enumerate() {
+            let is_held = position > 0 && matches!(self.sink, Sink::Events(_));
+            self.finish(*at, Some(if is_held { HELD } else { &error.message }));
+
+            // The next page must not begin with later events of this key.
+            let Item { reason, key, .. } = &self.items[*at];
+            if let (Reason::Retry, Some(after)) = (reason, &mut self.passes.after)
+                && after.key == *key
+            {
+                after.sequence = u64::MAX;
+            }
+        }
+    }
+
+    /// Marks an item as delivered, or as set aside because of `error`.
+    fn finish(&mut self, at: usize, error: Option<&str>) {
         let item = &mut self.items[at];
         item.is_done = true;
-        if item.reason != Reason::Retry {
+        if item.reason == Reason::Change {
             self.retries.forget(&item.key);
         }
 
@@ -482,20 +591,19 @@ impl Follower {
         };
         let Some(error) = error else {
             // Only these have compared all of the key.
-            let is_compared = item.reason == Reason::Comparison && self.next_retry.is_some();
+            let is_compared = item.reason == Reason::Comparison && self.passes.due.is_some();
             if item.reason == Reason::Retry || is_compared {
                 self.outcomes.push((id, None));
             }
             return;
         };
 
-        if is_replication && item.reason != Reason::Retry {
-            let soon = (Instant::now() + RETRY_FIRST, RETRY_FIRST);
-            self.next_retry = Some(self.next_retry.map_or(soon, |planned| planned.min(soon)));
+        self.passes.due.get_or_insert_with(|| Instant::now() + pause_after(1));
+        if item.error.as_deref().map(cause_of) != Some(cause_of(error)) {
+            let change = item.change.clone().filter(|_| !is_replication);
+            let (error, time_ms) = (error.to_owned(), wire::clock::now_ms());
+            self.outcomes.push((id.clone(), Some(FailedDelivery { id, change, error, time_ms })));
         }
-        let change = item.change.clone().filter(|_| !is_replication);
-        let (error, time_ms) = (error.message.clone(), wire::clock::now_ms());
-        self.outcomes.push((id.clone(), Some(FailedDelivery { id, change, error, time_ms })));
     }
 
     /// Logs the progress if that is due.
@@ -506,9 +614,11 @@ impl Follower {
             cursor: oldest.map_or(self.read_until, |item| item.sequence),
             outcomes: Vec::new(),
             compared_until: self.compared_until.clone(),
-            is_retrying: self.saved.is_retrying && self.retried_until.is_some(),
+            is_retrying: self.passes.is_requested,
+            found: self.found.clone(),
         };
         let is_due = self.saved_at.elapsed() >= SAVE_INTERVAL
+            || progress.found != self.saved.found
             || progress.cursor >= self.saved.cursor + CHANGES_PER_PAGE as u64;
         if !is_forced && self.outcomes.is_empty() && (!is_due || progress == self.saved) {
             return Ok(());

@@ -3,14 +3,15 @@
 //! ```text
 //!   worker       claims targets from OM every second, and runs a follower for each subscription
 //!   follower     reads the journal, delivers different keys in parallel, advances the cursor
-//!   retry        when to try again, and when to give a key up
+//!   retry        when to try again, and when to set a key aside
 //!   events       a change as AWS's record; `webhook` and `broker` send it
 //!   replication  a change as "compare this key", which the crate `mirror` does
 //! ```
 //!
 //! Invariants:
 //! * A cursor passes a change only if the target has accepted it, or together with its failure.
-//! * A change of a key is sent only after the earlier ones were accepted or given up.
+//! * An event of a key is sent only after the earlier ones were accepted or dropped.
+//! * A key that fails does not stop the others, however many fail.
 //! * Each target has its own connections, and every wait for it has a limit. No request of a client
 //!   waits for anything here.
 //!
@@ -26,4 +27,4 @@ mod webhook;
 mod worker;
 
 pub use replication::is_unfit_for_replicas;
-pub use worker::{Delivery, DeliveryContext};
+pub use worker::{Delivery, DeliveryContext, ListingAccess, ListingQuestion};

@@ -11,14 +11,15 @@ use client::service::CallError;
 use mirror::copy::NeedsCustomerKey;
 use mirror::remote::RemoteBucket;
 use mirror::replica::{KeyReplication, ReplicaTarget, within_timeout};
-use s3_client::{Config, Credentials, S3Client, Versioning};
+use s3_client::{Config, Credentials, S3Client, S3Error, Versioning};
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 use wire::clock::{self, UnixMs};
 use wire::ids::BucketId;
 use wire::names::{BucketName, KeyName};
 use wire::om::{
-    Authority, BucketInfo, CHANGES_PER_PAGE, Change, GetBucket, IssueToken, ListVersions,
-    Rejection, ReplicationRule, Target, TokenSource, VersionItem,
+    Authority, BUCKET_CREATED_HEADER, BucketInfo, CHANGES_PER_PAGE, Change, GetBucket, IssueToken,
+    ListVersions, Rejection, ReplicationRule, Target, TokenSource, VersionItem,
 };
 
 use crate::retry::{AttemptError, Blame};
@@ -40,6 +41,12 @@ const TOKEN_LIFE_MS: u64 = 36 * 3_600_000;
 const TOKEN_RENEWAL_MS: u64 = 3_600_000;
 /// How long a client that sets rules waits for the target.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How often the list of a target's buckets is read at most.
+const BUCKET_LIST_INTERVAL: Duration = Duration::from_secs(60);
+/// What is found at a target whose bucket does not exist, or never had versioning.
+const NO_BUCKET: &str = "none";
+/// Maximum length of a bucket's date of creation in characters.
+const DATE_CHARS_MAX: usize = 64;
 
 /// The connection to an S3 target.
 pub(crate) struct RemoteTarget {
@@ -86,6 +93,11 @@ pub async fn is_unfit_for_replicas(target: &Target) -> bool {
     }
 }
 
+/// Returns the server's answer if an error is one.
+fn refusal_of(error: &anyhow::Error) -> Option<&S3Error> {
+    error.downcast_ref::<s3_client::Error>()?.s3()
+}
+
 /// Replicates one bucket to one target.
 pub(crate) struct Replicator {
     context: Arc<DeliveryContext>,
@@ -97,6 +109,8 @@ pub(crate) struct Replicator {
     has_locks: bool,
     /// The client of the source, and when its credentials were issued.
     source: Option<(S3Client, UnixMs)>,
+    /// When the list of the target's buckets was last read.
+    listed_at: Option<Instant>,
 }
 
 impl Replicator {
@@ -107,11 +121,21 @@ impl Replicator {
         rules: Vec<ReplicationRule>,
         access_key: String,
     ) -> Self {
-        Self { context, target, bucket, rules, access_key, has_locks: false, source: None }
+        Self {
+            context,
+            target,
+            bucket,
+            rules,
+            access_key,
+            has_locks: false,
+            source: None,
+            listed_at: None,
+        }
     }
 
-    /// Makes the checks that come before each round.
-    pub(crate) async fn prepare(&mut self) -> anyhow::Result<()> {
+    /// Makes the checks that come before each round. Notes in `found` which bucket the target has,
+    /// also if that is unfit.
+    pub(crate) async fn prepare(&mut self, found: &mut Option<String>) -> anyhow::Result<()> {
         self.has_locks = self.info().await?.settings.lock.is_some();
         let now_ms = clock::now_ms();
         if self.source.as_ref().is_none_or(|(_, at_ms)| now_ms.abs_diff(*at_ms) > TOKEN_RENEWAL_MS)
@@ -121,11 +145,39 @@ impl Replicator {
 
         // Without versioning, a copy would replace an object and a delete marker would remove one.
         let RemoteTarget { client, bucket, .. } = &*self.target;
-        let versioning = within_timeout(client.bucket_versioning(bucket)).await;
+        let response = within_timeout(client.bucket_versioning_with_headers(bucket)).await;
+        let is_missing = match &response {
+            Ok((versioning, _)) => *versioning == Versioning::Unversioned,
+            Err(error) => refusal_of(error).is_some_and(|it| it.code == "NoSuchBucket"),
+        };
+        if is_missing {
+            (*found, self.listed_at) = (Some(NO_BUCKET.to_owned()), None);
+        }
+        let (versioning, headers) = response.context("ask the target for its versioning")?;
         ensure!(
-            versioning.context("ask the target for its versioning")? == Versioning::Enabled,
+            versioning == Versioning::Enabled,
             "the versioning of the target's bucket is not enabled"
         );
+
+        // The date of its creation tells a bucket from an earlier one with the same name.
+        let created = match headers.get(BUCKET_CREATED_HEADER) {
+            Some(created) => String::from_utf8_lossy(created.as_bytes()).into_owned(),
+            None if self.listed_at.is_some_and(|at| at.elapsed() < BUCKET_LIST_INTERVAL) => {
+                return Ok(());
+            }
+            None => {
+                self.listed_at = Some(Instant::now());
+                match within_timeout(client.list_buckets()).await {
+                    Ok(all) => {
+                        let own = all.into_iter().find(|it| it.name == *bucket);
+                        own.map(|it| it.creation_date).unwrap_or_default()
+                    }
+                    // The key need not be allowed this, so a failure says nothing new.
+                    Err(_) => found.clone().filter(|it| it != NO_BUCKET).unwrap_or_default(),
+                }
+            }
+        };
+        *found = Some(created.chars().take(DATE_CHARS_MAX).collect());
         Ok(())
     }
 
@@ -232,7 +284,8 @@ impl Replicator {
                 let message = "a version has SSE-C encryption, and only its client has the key";
                 Err(AttemptError::new(Blame::Permanent, message))
             }
-            Err(error) => Err(error.into()),
+            // The target has answered `prepare` in this round, so it is not down.
+            Err(error) => Err(AttemptError::of(Blame::Message, error)),
         }
     }
 }

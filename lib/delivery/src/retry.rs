@@ -1,29 +1,35 @@
-//! Decides when a key is tried again, and when it is given up.
+//! Decides when a key is tried again, and when it is set aside.
 //!
-//! A target that is down must lose nothing, however long that lasts. But one key that it never
-//! accepts must not hold up all others. So an attempt counts against a key only if the target has
-//! refused the message itself, or has accepted another key since this one began to fail.
+//! A key that fails keeps its place in the journal for a few quick attempts. Then its changes are
+//! stored as failures, so that the cursor can go on. While a target seems to be down, its changes
+//! rather stay in the journal. So an attempt counts against a key only if the target has refused the
+//! message itself, or has accepted another key since this one began to fail.
+//!
+//! Not here: keys that are set aside early to make room, and retries of failures (`follower`).
 
 use std::collections::HashMap;
 use std::time::Duration;
 
+use tokio::time::Instant;
 use wire::names::KeyName;
 
-/// Number of attempts that count against a key, after which it is given up.
+/// Number of attempts that count against a key, after which it is set aside.
 const STRIKES_MAX: u32 = 5;
-/// The pause after the first round without a success. It doubles with each further one.
+/// The pause after the first failed attempt. It doubles with each further one.
 const PAUSE_FIRST: Duration = Duration::from_millis(100);
-/// The longest pause between two rounds.
+/// The longest pause between two attempts.
 const PAUSE_LONGEST: Duration = Duration::from_secs(10);
 
 /// Whose fault a failed attempt is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Blame {
+    /// The target has not seen the message, so it cannot be the key's.
+    Unreachable,
     /// It may be the target's or the key's.
     Unknown,
-    /// The target has refused this message.
+    /// The target answers, but this message has failed.
     Message,
-    /// No attempt can succeed.
+    /// No attempt can succeed until the key changes.
     Permanent,
 }
 
@@ -42,11 +48,16 @@ impl AttemptError {
         let message = message.chars().filter(|it| !it.is_control()).take(Self::MESSAGE_CHARS_MAX);
         Self { blame, message: message.collect() }
     }
+
+    /// Describes an error with its causes.
+    pub(crate) fn of(blame: Blame, error: anyhow::Error) -> Self {
+        Self::new(blame, &format!("{error:#}"))
+    }
 }
 
 impl From<anyhow::Error> for AttemptError {
     fn from(error: anyhow::Error) -> Self {
-        Self::new(Blame::Unknown, &format!("{error:#}"))
+        Self::of(Blame::Unknown, error)
     }
 }
 
@@ -58,19 +69,19 @@ pub(crate) struct Retries {
     success_round: u64,
     /// The last round without a success in which a further key began to fail.
     outage_round: u64,
-    /// Number of rounds in a row that had errors and no success.
-    failed_rounds: u32,
     keys: HashMap<KeyName, FailingKey>,
 }
 
 struct FailingKey {
     first_round: u64,
-    last_round: u64,
+    /// When it is tried next.
+    due: Instant,
+    attempts: u32,
     strikes: u32,
 }
 
 impl Retries {
-    /// Records that a round has ended. `failed` has its failed keys. Returns those to give up.
+    /// Records that a round has ended. `failed` has its failed keys. Returns those to set aside.
     pub(crate) fn end_round<'k>(
         &mut self,
         has_success: bool,
@@ -86,22 +97,21 @@ impl Retries {
         } else if failed.iter().any(is_new) {
             self.outage_round = round;
         }
-        let has_errors = failed.iter().any(|(_, blame)| *blame != Blame::Permanent);
-        self.failed_rounds = if has_success || !has_errors { 0 } else { self.failed_rounds + 1 };
 
-        let mut given_up = Vec::new();
+        let (mut set_aside, now) = (Vec::new(), Instant::now());
         for (key, blame) in failed {
-            let new = FailingKey { first_round: round, last_round: round, strikes: 0 };
+            let new = FailingKey { first_round: round, due: now, attempts: 0, strikes: 0 };
             let failing = self.keys.entry((*key).clone()).or_insert(new);
             let target_works = self.success_round >= failing.first_round.max(self.outage_round);
-            failing.last_round = round;
+            failing.attempts += 1;
+            failing.due = now + pause_after(failing.attempts);
             failing.strikes += u32::from(target_works || *blame == Blame::Message);
             if failing.strikes >= STRIKES_MAX || *blame == Blame::Permanent {
                 self.keys.remove(*key);
-                given_up.push(*key);
+                set_aside.push(*key);
             }
         }
-        given_up
+        set_aside
     }
 
     /// Records that a key does not fail any more.
@@ -109,19 +119,9 @@ impl Retries {
         self.keys.remove(key);
     }
 
-    /// Returns the round in which a key has last failed, or 0.
-    pub(crate) fn last_round(&self, key: &KeyName) -> u64 {
-        self.keys.get(key).map_or(0, |failing| failing.last_round)
-    }
-
-    /// Returns whether the last round had no success.
-    pub(crate) fn is_failing(&self) -> bool {
-        self.failed_rounds > 0
-    }
-
-    /// Returns the pause after a round with errors.
-    pub(crate) fn pause(&self) -> Duration {
-        pause_after(self.failed_rounds)
+    /// Returns whether the pause after a key's last failure is over.
+    pub(crate) fn is_due(&self, key: &KeyName) -> bool {
+        self.keys.get(key).is_none_or(|failing| failing.due <= Instant::now())
     }
 }
 
@@ -135,8 +135,8 @@ mod tests {
     use super::*;
 
     /// Each round is a text: `+` is a success, and a letter a key that fails. Returns the keys that
-    /// are given up.
-    fn given_up(rounds: &[&str], blame: Blame) -> String {
+    /// are set aside.
+    fn set_aside(rounds: &[&str], blame: Blame) -> String {
         let mut retries = Retries::default();
         let mut all = String::new();
         for round in rounds {
@@ -151,13 +151,13 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_given_up_only_while_the_target_works() {
+    fn a_key_is_set_aside_only_while_the_target_works() {
         let outage = [&["+"][..], &["a"; 50], &["ab"; 50]].concat();
-        assert_eq!(given_up(&outage, Blame::Unknown), "");
-        assert_eq!(given_up(&[&["+a", "ab"][..], &["ab"; 50]].concat(), Blame::Unknown), "");
+        assert_eq!(set_aside(&outage, Blame::Unknown), "");
+        assert_eq!(set_aside(&[&["+a", "ab"][..], &["ab"; 50]].concat(), Blame::Unknown), "");
 
-        assert_eq!(given_up(&["a", "a+", "a", "a", "a", "a"], Blame::Unknown), "a");
-        assert_eq!(given_up(&["a"; STRIKES_MAX as usize], Blame::Message), "a");
-        assert_eq!(given_up(&["a"], Blame::Permanent), "a");
+        assert_eq!(set_aside(&["a", "a+", "a", "a", "a", "a"], Blame::Unknown), "a");
+        assert_eq!(set_aside(&["a"; STRIKES_MAX as usize], Blame::Message), "a");
+        assert_eq!(set_aside(&["a"], Blame::Permanent), "a");
     }
 }

@@ -65,7 +65,12 @@ impl Webhook {
             .body(http_client::full(message.body))
             .context("make the request")?;
 
-        let response = self.client.send(request).await.map_err(anyhow::Error::from)?;
+        let response = self.client.send(request).await.map_err(|error| match error {
+            http_client::Error::Connect { .. } => {
+                AttemptError::of(Blame::Unreachable, error.into())
+            }
+            error => AttemptError::of(Blame::Unknown, error.into()),
+        })?;
         let status = response.head.status;
         drop(tokio::time::timeout(RESPONSE_TIMEOUT, response.discard(RESPONSE_BYTES_MAX)).await);
         if status.is_success() {

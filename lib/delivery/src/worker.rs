@@ -1,11 +1,12 @@
 //! Claims targets, and keeps a follower running for each of their subscriptions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use client::service::CallError;
 use client::session::Session;
+use futures_util::future::BoxFuture;
 use http_client::Dial;
 use parking_lot::Mutex;
 use platform::task;
@@ -13,7 +14,9 @@ use platform::worker::{Progress, Spec, Worker};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
-use wire::om::{ClaimTargets, ClaimedTarget, SubscriptionRef};
+use wire::ids::BucketId;
+use wire::names::BucketName;
+use wire::om::{ClaimTargets, ClaimedTarget, RuleAuthor, SubscriptionRef, UserId};
 use wire::status::{Failure, Status};
 
 use crate::follower::{self, FollowerStatus, SharedTarget};
@@ -29,10 +32,33 @@ pub struct DeliveryContext {
     pub session: Arc<Session>,
     /// Connects to the gateway's own S3 service, from which replication reads.
     pub own_s3: Arc<dyn Dial>,
+    /// Decides whether the author of notification rules may still get their events.
+    pub access: Box<dyn ListingAccess>,
     /// The region that records and signatures name.
     pub region: String,
     /// Signals that rules have changed.
     pub rules_changed: Arc<Notify>,
+}
+
+/// Asks whether the author of notification rules may list their prefixes now.
+pub struct ListingQuestion<'a> {
+    /// Who has set the rules.
+    pub author: &'a RuleAuthor,
+    /// Their bucket, which may be gone.
+    pub bucket: (&'a BucketName, BucketId),
+    /// Who owned the bucket when they were set.
+    pub owner: &'a UserId,
+    /// Their prefixes.
+    pub prefixes: BTreeSet<&'a str>,
+}
+
+/// The gateway's authorizer.
+pub trait ListingAccess: Send + Sync {
+    /// Answers the question.
+    fn may_list<'a>(
+        &'a self,
+        question: ListingQuestion<'a>,
+    ) -> BoxFuture<'a, Result<bool, CallError>>;
 }
 
 /// The worker. Its followers end when it is dropped, and rest while it is paused.

@@ -65,17 +65,29 @@ struct VersionMarker {
 impl S3Client {
     /// Returns whether a bucket keeps versions.
     pub async fn bucket_versioning(&self, bucket: &str) -> Result<Versioning, Error> {
+        Ok(self.bucket_versioning_with_headers(bucket).await?.0)
+    }
+
+    /// Like [`Self::bucket_versioning`], but also returns the headers of the response.
+    pub async fn bucket_versioning_with_headers(
+        &self,
+        bucket: &str,
+    ) -> Result<(Versioning, HeaderMap), Error> {
         let call = S3Call::bucket(Method::GET, bucket)?.query(&[("versioning", "")]);
-        let document: xml::VersioningConfiguration =
-            xml::read("VersioningConfiguration", &self.call(call).await?)?;
-        match document.status.as_deref() {
-            None => Ok(Versioning::Unversioned),
-            Some("Enabled") => Ok(Versioning::Enabled),
-            Some("Suspended") => Ok(Versioning::Suspended),
+        let mut response = self.send(call).await?;
+        let headers = std::mem::take(&mut response.head.headers);
+        let body = response.collect(xml::DOCUMENT_BYTES_MAX).await?;
+
+        let document: xml::VersioningConfiguration = xml::read("VersioningConfiguration", &body)?;
+        let versioning = match document.status.as_deref() {
+            None => Versioning::Unversioned,
+            Some("Enabled") => Versioning::Enabled,
+            Some("Suspended") => Versioning::Suspended,
             Some(other) => {
-                Err(Error::Response(format!("the versioning of the bucket is {other:?}")))
+                return Err(Error::Response(format!("the versioning of the bucket is {other:?}")));
             }
-        }
+        };
+        Ok((versioning, headers))
     }
 
     /// Enables or suspends the versioning of a bucket.

@@ -8,14 +8,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use client::service::CallError;
-use consensus::{Priority, ReadView};
+use consensus::{Priority, ReadView, StoreError};
+use tokio::time::{Instant, timeout_at};
 use wire::clock;
 use wire::ids::BucketId;
 use wire::om::{
-    AdvanceCursor, ChangePage, ChangeTarget, ClaimTargets, ClaimedTarget, FailedDelivery,
-    GetSubscription, GetTarget, ListFailures, ListTargets, PutTarget, ReadChanges, Rejection,
-    Secret, SetBucketRules, Subscription, SubscriptionRules, SubscriptionStatus, Target,
-    TargetInfo, WatchChanges,
+    AdvanceCursor, CHANGES_PER_PAGE, ChangePage, ChangeTarget, ClaimTargets, ClaimedTarget,
+    FailedDelivery, GetSubscription, GetTarget, ListFailures, ListTargets, PutTarget, ReadChanges,
+    Rejection, Secret, SetBucketRules, Subscription, SubscriptionRef, SubscriptionRules,
+    SubscriptionStatus, Target, TargetInfo, TargetSettings, WatchChanges, WatchPage,
 };
 use wire::status::{Failure, Status};
 use wire::upgrade::FeatureLevel;
@@ -33,6 +34,8 @@ use crate::state::{StateError, journal};
 const CHANGE_WAIT: Duration = Duration::from_millis(400);
 /// How many times a day the use of a watch is logged.
 const WATCH_RENEWALS_PER_DAY: u64 = 24;
+/// Maximum number of pages of the journal that a watch searches for its prefix in one call.
+const WATCH_PAGES_MAX: usize = 32;
 
 fn steady_ms() -> u64 {
     clock::steady_ns() / 1_000_000
@@ -57,21 +60,27 @@ impl Om {
         read(&self.applied_view()?).map_err(|error| self.state_error(error))
     }
 
-    /// Returns the page of `read`. If it is empty, waits a moment for a change and reads again.
-    async fn read_or_wait<F: Future<Output = Result<ChangePage, CallError>>>(
+    /// Returns the page of `read` at `from`. If it is empty and at the end of the journal, waits a
+    /// moment for a change. `read` also says whether its page ends before the journal does.
+    async fn read_or_wait<F: Future<Output = Result<(ChangePage, bool), CallError>>>(
         &self,
         bucket: BucketId,
-        read: impl Fn() -> F,
-    ) -> Result<ChangePage, CallError> {
-        let signal = self.change_signals().of(bucket);
-        let changed = signal.notified();
-        let page = read().await?;
-        if !page.changes.is_empty() || page.has_gap {
-            return Ok(page);
-        }
-        match tokio::time::timeout(CHANGE_WAIT, changed).await {
-            Ok(()) => read().await,
-            Err(_) => Ok(page),
+        mut from: u64,
+        read: impl Fn(u64) -> F,
+    ) -> Result<(ChangePage, bool), CallError> {
+        let (signal, deadline) = (self.change_signals().of(bucket), Instant::now() + CHANGE_WAIT);
+        loop {
+            let changed = signal.notified();
+            let (page, is_truncated) = read(from).await?;
+            // Changes that `read` leaves out do not end the wait, or a watcher could count them.
+            let is_final = !page.changes.is_empty() || page.has_gap || is_truncated;
+            if is_final
+                || Instant::now() >= deadline
+                || timeout_at(deadline, changed).await.is_err()
+            {
+                return Ok((page, is_truncated));
+            }
+            from = page.next;
         }
     }
 
@@ -123,7 +132,8 @@ impl Handle for ListTargets {
             }
             let info = |(name, row): (String, TargetRow)| {
                 let subscriptions = by_target.remove(&name).unwrap_or_default();
-                TargetInfo { name, settings: row.settings, subscriptions }
+                let settings = TargetSettings { url: row.settings.shown_url(), ..row.settings };
+                TargetInfo { name, settings, subscriptions }
             };
             Ok(subscription::targets(view)?.into_iter().map(info).collect())
         })
@@ -140,15 +150,18 @@ fn status(
     let journal = journal::existing(view, subscription.bucket)?;
     let missing = subscription::missing_count(state, &journal);
     let oldest = subscription::oldest_pending(view, subscription, &journal)?;
+    // In replication a comparison makes up for what was dropped.
+    let lost = state.dropped + missing;
     Ok(SubscriptionStatus {
         id: subscription.id,
         bucket: state.bucket.clone(),
         pending: state.end.unwrap_or(journal.next).saturating_sub(state.cursor + missing),
         lag_ms: oldest.map_or(0, |change| clock::now_ms().saturating_sub(change.time_ms)),
         failures: state.failures,
-        dropped: state.dropped + if state.is_replication { 0 } else { missing },
-        is_comparing: state.compared_until.is_some() || (state.is_replication && missing > 0),
+        dropped: if state.is_replication { 0 } else { lost },
+        is_comparing: state.compared_until.is_some() || (state.is_replication && lost > 0),
         is_retrying: state.is_retrying,
+        was_reached: state.found.is_some(),
         last_error: memory.claims.lock().last_error(subscription.id, steady_ms()),
     })
 }
@@ -207,16 +220,28 @@ impl Handle for GetSubscription {
 
 impl Handle for ReadChanges {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<ChangePage, CallError> {
-        let bucket = self.subscription.bucket;
-        let read = || {
+        let SubscriptionRef { bucket, id, .. } = self.subscription;
+        let read = |from| {
             std::future::ready(om.read_applied(|view| {
-                let end = subscription::get(view, self.subscription)?.row.state.end;
+                let state = subscription::get(view, self.subscription)?.row.state;
                 let journal = journal::existing(view, bucket)?;
-                let range = (journal.first, end.unwrap_or(journal.next));
-                Ok(journal::page(view, bucket, self.from, range)?)
+                let range = (journal.first, state.end.unwrap_or(journal.next));
+                let mut page = journal::page(view, bucket, from, range)?;
+
+                if !state.is_replication && state.failures > 0 {
+                    for (sequence, change) in &page.changes {
+                        if subscription::has_failure(view, id, &change.key)? {
+                            page.held.push(*sequence);
+                        }
+                    }
+                }
+                Ok((page, false))
             }))
         };
-        if self.waits { om.read_or_wait(bucket, read).await } else { read().await }
+        if self.waits {
+            return Ok(om.read_or_wait(bucket, self.from, read).await?.0);
+        }
+        Ok(read(self.from).await?.0)
     }
 }
 
@@ -234,9 +259,15 @@ impl Handle for ListFailures {
 }
 
 impl Handle for WatchChanges {
-    async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<ChangePage, CallError> {
+    async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<WatchPage, CallError> {
         om.require_journals()?;
         let bucket = self.bucket.id;
+        // Only the prefix can have blanks.
+        let scope = format!("{} {} {}", self.bucket.name, self.watcher, self.prefix);
+        let from = match self.from.as_ref().map(|from| om.sealer().open_cursor(&scope, from)) {
+            Some(None) => return Ok(WatchPage::WrongCursor),
+            opened => opened.flatten(),
+        };
         let checked_journal = |view: &ReadView| {
             Ok::<_, StateError>(journal::get(view, check_bucket(view, &self.bucket)?.id)?)
         };
@@ -249,17 +280,57 @@ impl Handle for WatchChanges {
             om.propose(KeepWatch { bucket, changes_max: om.config().journal_changes_max }).await?;
         }
 
-        let read = || {
-            om.read(|view| {
-                let journal = checked_journal(view)?.ok_or(Rejection::ObjectChanged)?;
-                let first = journal.first.max(journal.watch.ok_or(Rejection::ObjectChanged)?.first);
-                let from = self.from.unwrap_or(journal.next);
-                if from > journal.next {
-                    return Ok(ChangePage { has_gap: true, ..ChangePage::default() });
-                }
-                Ok(journal::page(view, bucket, from, (first, journal.next))?)
-            })
+        let kept = |view: &ReadView| {
+            let journal = checked_journal(view)?.ok_or(Rejection::ObjectChanged)?;
+            let watch = journal.watch.ok_or(Rejection::ObjectChanged)?;
+            Ok::<_, StateError>((journal.first.max(watch.first), journal.next))
         };
-        if self.from.is_some() { om.read_or_wait(bucket, read).await } else { read().await }
+        let (prefix, kept) = (&self.prefix, &kept);
+        let read = |from| om.read(move |view| Ok(search(view, bucket, prefix, from, kept(view)?)?));
+        let (page, is_truncated) = match from {
+            Some((of, from)) if of == bucket => om.read_or_wait(bucket, from, read).await?,
+            // An earlier bucket had this name.
+            Some(_) => return Ok(WatchPage::Expired),
+            None => (ChangePage { next: om.read(kept).await?.1, ..ChangePage::default() }, false),
+        };
+        if page.has_gap {
+            return Ok(WatchPage::Expired);
+        }
+
+        let seal = |sequence| om.sealer().seal_cursor(&scope, bucket, sequence);
+        let changes = page.changes.into_iter().map(|(at, change)| (seal(at + 1), change)).collect();
+        Ok(WatchPage::Changes { changes, next: seal(page.next), is_truncated })
     }
+}
+
+/// Returns the changes below a prefix in a journal that has the sequence numbers `[first, end)`, and
+/// whether the page ends before `end`.
+fn search(
+    view: &ReadView,
+    bucket: BucketId,
+    prefix: &str,
+    from: u64,
+    (first, end): (u64, u64),
+) -> Result<(ChangePage, bool), StoreError> {
+    let has_gap = !(first..=end).contains(&from);
+    let mut found = ChangePage { next: from, has_gap, ..ChangePage::default() };
+    for _ in 0..WATCH_PAGES_MAX {
+        if has_gap || found.next == end {
+            break;
+        }
+        let ChangePage { changes, next, .. } =
+            journal::page(view, bucket, found.next, (first, end))?;
+        found
+            .changes
+            .extend(changes.into_iter().filter(|it| it.1.key.as_str().starts_with(prefix)));
+        found.next = next;
+
+        if let Some((sequence, _)) = found.changes.get(CHANGES_PER_PAGE) {
+            found.next = *sequence;
+            found.changes.truncate(CHANGES_PER_PAGE);
+            break;
+        }
+    }
+    let is_truncated = found.next < end;
+    Ok((found, is_truncated))
 }

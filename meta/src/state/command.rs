@@ -17,7 +17,8 @@ use wire::block::Replication;
 use wire::clock::UnixMs;
 use wire::host::HostPort;
 use wire::ids::{
-    BlockId, BucketId, ContainerId, LeaseId, LocalId, SessionId, VersionOrder, WriteId,
+    BlockId, BucketId, ContainerId, LeaseId, LocalId, SessionId, SubscriptionId, VersionOrder,
+    WriteId,
 };
 use wire::message_pack::{self, Decoder};
 use wire::names::{BucketName, KeyName};
@@ -345,6 +346,24 @@ pub(crate) struct TrimWatch {
     pub(crate) used_before_ms: UnixMs,
 }
 
+/// Keep the journal of a bucket within the quota of its account.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LimitJournal {
+    pub(crate) bucket: BucketId,
+    pub(crate) action: JournalAction,
+}
+
+/// See [`LimitJournal`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum JournalAction {
+    /// Drop the changes before this sequence number.
+    DropChanges(u64),
+    /// Drop this many failures of a subscription, or as many as fit into one command.
+    DropFailures(SubscriptionId, u64),
+    /// Compare all keys of a subscription, to find the failures that were dropped.
+    Compare(SubscriptionId),
+}
+
 /// Declares [`Command`] from the number and type of each kind. Each type must implement [`Apply`].
 macro_rules! commands {
     ($($kind:literal => $name:ident,)+) => {
@@ -452,6 +471,7 @@ commands! {
     55 => AdvanceCursor,
     56 => KeepWatch,
     57 => TrimWatch,
+    58 => LimitJournal,
 }
 
 /// MessagePack's markers of arrays with two and three elements. The array around a body is written

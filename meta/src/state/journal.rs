@@ -6,7 +6,8 @@
 //! ```
 //!
 //! A journal is a ring. At its limit each new change drops the oldest one, so no write ever waits
-//! for a target. A cursor below `first` is a *gap*.
+//! for a target. A cursor below `first` is a *gap*. A worker shortens the journals of an account
+//! that exceed its quota.
 //!
 //! Invariants:
 //! * A bucket has a row in `journal` while it has a subscription or a watch, and only then.
@@ -20,16 +21,19 @@ use wire::clock::UnixMs;
 use wire::ids::BucketId;
 use wire::names::KeyName;
 use wire::om::{
-    CHANGES_PER_PAGE, Change, ChangePage, ChangeSource, EventType, KeyHead, Rejection, VersionName,
-    WATCHED,
+    CHANGES_PER_PAGE, Change, ChangePage, ChangeSource, EventType, KeyHead, Rejection,
+    Subscription, VersionName, WATCHED,
 };
+use wire::upgrade::FeatureLevel;
 
-use crate::state::command::{Apply, KeepWatch, TrimWatch};
+use crate::state::command::{Apply, JournalAction, KeepWatch, LimitJournal, TrimWatch};
 use crate::state::schema::{
-    CHANGE, JOURNAL, JournalRow, SUBSCRIPTION, SubscriptionRow, WatchRow, Work, corrupt, encode,
-    pair,
+    CHANGE, JOURNAL, JournalRow, LargestRows, SUBSCRIPTION, SubscriptionRow, WatchRow, Work,
+    corrupt, encode, pair,
 };
-use crate::state::{Bucket, RowsExt, StateError, Txn, bucket, bucket_config, end_of, work_queue};
+use crate::state::{
+    Bucket, RowsExt, StateError, Txn, bucket, bucket_config, end_of, subscription, work_queue,
+};
 
 /// Sequence numbers for each millisecond. No bucket changes that fast.
 const SEQUENCES_PER_MS: u64 = 4096;
@@ -58,7 +62,8 @@ pub(crate) fn open(
     changes_max: u64,
 ) -> Result<JournalRow, StoreError> {
     let first = first_sequence(txn.order_ms);
-    let new = JournalRow { first, next: first, changes_max, watch: None };
+    let largest = LargestRows::default();
+    let new = JournalRow { first, next: first, changes_max, watch: None, largest };
     let mut journal = JournalRow { changes_max, ..get(txn, bucket)?.unwrap_or(new) };
     // A journal that ended in this millisecond may have left rows that the queue has not reached.
     if journal.first == journal.next
@@ -103,7 +108,11 @@ pub(crate) fn record(
     let (time_ms, index) = (txn.now_ms, txn.index);
     let change = Change { event, key: key.clone(), version_id, content, time_ms, index, request };
 
-    txn.put(CHANGE, &pair(bucket.id.0, journal.next), &change)?;
+    let (row_key, value) = (pair(bucket.id.0, journal.next), encode(&change));
+    txn.put_bytes(CHANGE, &row_key, &value)?;
+    if txn.level >= FeatureLevel::FIRST_RELEASE {
+        journal.largest.change = journal.largest.change.max((row_key.len() + value.len()) as u64);
+    }
     journal.next += 1;
     if journal.next - journal.first > journal.changes_max {
         txn.discard(CHANGE, &pair(bucket.id.0, journal.first))?;
@@ -118,18 +127,25 @@ pub(crate) fn record(
 pub(crate) fn trim(
     txn: &mut Txn<'_, '_>,
     bucket: BucketId,
+    journal: JournalRow,
+) -> Result<(), StoreError> {
+    trim_before(txn, bucket, journal, 0)
+}
+
+/// Like [`trim`], but also drops the changes before a sequence number that are still needed.
+fn trim_before(
+    txn: &mut Txn<'_, '_>,
+    bucket: BucketId,
     mut journal: JournalRow,
+    before: u64,
 ) -> Result<(), StoreError> {
     let row_key = bucket.to_be_bytes();
     let subscriptions =
         txn.rows::<SubscriptionRow>(SUBSCRIPTION, &row_key, Some(&end_of(&row_key)), usize::MAX)?;
-    let cursors = subscriptions.iter().map(|(_, SubscriptionRow { state, .. })| {
-        // One that has reached its end stays only for its failures.
-        if state.end.is_some_and(|end| state.cursor >= end) { journal.next } else { state.cursor }
-    });
+    let cursors = subscriptions.iter().map(|(_, row)| first_needed(&row.state, &journal));
     let needed = cursors.chain(journal.watch.map(|watch| watch.first)).min();
 
-    let first = needed.unwrap_or(journal.next).clamp(journal.first, journal.next);
+    let first = needed.unwrap_or(journal.next).max(before).clamp(journal.first, journal.next);
     if first - journal.first > TRIMMED_AT_ONCE_MAX {
         work_queue::queue(txn, Work::Changes { bucket, before: first })?;
     } else {
@@ -138,11 +154,23 @@ pub(crate) fn trim(
         }
     }
     journal.first = first;
+    if first == journal.next {
+        journal.largest.change = 0;
+    }
+    if subscriptions.iter().all(|(_, row)| row.state.failures == 0) {
+        journal.largest.failure = 0;
+    }
 
     match needed {
         Some(_) => txn.put(JOURNAL, &row_key, &journal),
         None => txn.delete(JOURNAL, &row_key).map(drop),
     }
+}
+
+/// Returns the sequence number of the first change that a subscription needs.
+pub(crate) fn first_needed(state: &Subscription, journal: &JournalRow) -> u64 {
+    // One that has reached its end stays only for its failures.
+    if state.end.is_some_and(|end| state.cursor >= end) { journal.next } else { state.cursor }
 }
 
 fn sequence_of(row_key: &[u8]) -> u64 {
@@ -176,7 +204,7 @@ pub(crate) fn page(
     let changes = changes(rows, bucket, from, end, CHANGES_PER_PAGE)?;
     let last = changes.last().filter(|_| changes.len() == CHANGES_PER_PAGE);
     let next = last.map_or(end.max(from), |(sequence, _)| sequence + 1);
-    Ok(ChangePage { changes, next, has_gap })
+    Ok(ChangePage { changes, next, has_gap, held: Vec::new() })
 }
 
 /// Returns the sequence number of the first change in `[from, to)` that is not older than
@@ -241,5 +269,22 @@ impl Apply for TrimWatch {
             }
         }
         Ok(trim(txn, self.bucket, journal)?)
+    }
+}
+
+impl Apply for LimitJournal {
+    type Output = ();
+    const PRIORITY: Priority = Priority::Freeing;
+
+    fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
+        let Self { bucket, action } = self;
+        let Some(journal) = get(txn, bucket)? else { return Ok(()) };
+        Ok(match action {
+            JournalAction::DropChanges(before) => trim_before(txn, bucket, journal, before),
+            JournalAction::DropFailures(id, count) => {
+                subscription::drop_failures(txn, bucket, id, count)
+            }
+            JournalAction::Compare(id) => subscription::compare(txn, bucket, id),
+        }?)
     }
 }

@@ -830,6 +830,24 @@ pub(crate) struct JournalRow {
     /// Maximum number of its changes, and of the failed events of each subscription.
     pub(crate) changes_max: u64,
     pub(crate) watch: Option<WatchRow>,
+    #[serde(default, skip_serializing_if = "LargestRows::is_empty")]
+    pub(crate) largest: LargestRows,
+}
+
+/// The sizes in bytes of a journal's largest rows, with their row keys. A quota is charged this much
+/// for each row, so rows need not be read when they are dropped.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LargestRows {
+    /// The largest change since the journal was last empty.
+    pub(crate) change: u64,
+    /// The largest failure since its subscriptions last had none.
+    pub(crate) failure: u64,
+}
+
+impl LargestRows {
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// What a journal keeps for the clients that watch it. They hold their cursors themselves.

@@ -12,6 +12,7 @@
 //! Not here: the changes themselves (see `journal`), which gateway delivers (see `claims`).
 
 use consensus::{Priority, Rows, StoreError, WriteBatch};
+use serde::de::IgnoredAny;
 use wire::clock::UnixMs;
 use wire::ids::{BucketId, SubscriptionId};
 use wire::names::KeyName;
@@ -20,6 +21,7 @@ use wire::om::{
     REPLICATION, Rejection, ReplicationStatus, SetBucketRules, Subscription, SubscriptionRef,
     SubscriptionRules, TargetAction, TargetKind, WriteContext,
 };
+use wire::upgrade::FeatureLevel;
 
 use crate::state::command::{Apply, SetTarget};
 use crate::state::schema::{
@@ -36,6 +38,8 @@ const TARGETS_MAX: usize = 256;
 const SUBSCRIPTIONS_MAX: usize = 1024;
 /// Maximum number of subscriptions of one target. One command changes them all.
 const SUBSCRIPTIONS_PER_TARGET_MAX: usize = 100;
+/// Maximum number of failures that one command drops.
+pub(crate) const FAILURES_DROPPED_MAX: u64 = 400;
 
 fn invalid(message: impl Into<String>) -> StateError {
     Rejection::Invalid(message.into()).into()
@@ -102,9 +106,18 @@ pub(crate) fn get(
     rows: &impl Rows,
     SubscriptionRef { bucket, id, revision }: SubscriptionRef,
 ) -> Result<StoredSubscription, StateError> {
-    let row = rows.row::<SubscriptionRow>(SUBSCRIPTION, &pair(bucket.0, id.0))?;
-    let row = row.filter(|row| row.state.revision == revision).ok_or(Rejection::ObjectChanged)?;
-    Ok(StoredSubscription { bucket, id, row })
+    let found = find(rows, bucket, id)?.filter(|found| found.row.state.revision == revision);
+    Ok(found.ok_or(Rejection::ObjectChanged)?)
+}
+
+/// Returns a subscription, whatever its revision is.
+fn find(
+    rows: &impl Rows,
+    bucket: BucketId,
+    id: SubscriptionId,
+) -> Result<Option<StoredSubscription>, StoreError> {
+    let row = rows.row(SUBSCRIPTION, &pair(bucket.0, id.0))?;
+    Ok(row.map(|row| StoredSubscription { bucket, id, row }))
 }
 
 /// Returns a target.
@@ -145,6 +158,13 @@ impl Apply for SetTarget {
             }
             if is_s3 {
                 ChangeTarget { name: name.clone(), action: TargetAction::Resync }.apply(txn)?;
+            }
+            for mut subscription in list(txn, None)? {
+                let state = &mut subscription.row.state;
+                if state.target == name && state.found.take().is_some() {
+                    state.revision = txn.index;
+                    subscription.store(txn)?;
+                }
             }
         }
         let row = TargetRow { settings, sealed, revision: txn.index };
@@ -192,7 +212,7 @@ impl Apply for ChangeTarget {
             state.revision = txn.index;
             match action {
                 TargetAction::Retry => state.is_retrying = state.failures > 0,
-                TargetAction::Resync => state.compared_until = Some(String::new()),
+                TargetAction::Resync => begin_comparison(state, txn.index),
                 TargetAction::Discard | TargetAction::Delete => {
                     discard(txn, subscription, position)?;
                     continue;
@@ -265,25 +285,30 @@ impl Apply for SetBucketRules {
                 is_retrying: false,
                 failures: 0,
                 dropped: 0,
+                found: None,
             };
             let mut id = new_id(txn, position);
             match old.map(|at| former.swap_remove(at)) {
                 None => check_count(txn, &state.target)?,
-                Some(StoredSubscription { row, .. })
+                Some(StoredSubscription { id: old_id, row, .. })
                     if (&row.rules, row.state.end) == (&rules, None)
                         && (&row.state.bucket, &row.state.owner)
                             == (&state.bucket, &state.owner) =>
                 {
+                    // People set a rule again after they have set up its target anew.
+                    if is_replication && txn.level >= FeatureLevel::FIRST_RELEASE {
+                        compare(txn, bucket.id, old_id)?;
+                    }
                     continue;
                 }
                 // The new comparison finds the failures that remain.
                 Some(old) if is_replication => old.delete(txn)?,
                 Some(old) => {
-                    let Subscription { cursor, end, is_retrying, failures, dropped, .. } =
+                    let Subscription { cursor, end, is_retrying, failures, dropped, found, .. } =
                         old.row.state;
                     let is_drained = end.is_some_and(|end| cursor >= end);
                     let cursor = if is_drained { journal.next } else { cursor };
-                    state = Subscription { cursor, is_retrying, failures, dropped, ..state };
+                    state = Subscription { cursor, is_retrying, failures, dropped, found, ..state };
                     id = old.id;
                 }
             }
@@ -334,7 +359,7 @@ impl Apply for AdvanceCursor {
 
     fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
         let mut subscription = get(txn, self.subscription)?;
-        let journal = journal::existing(txn, subscription.bucket)?;
+        let mut journal = journal::existing(txn, subscription.bucket)?;
         let (id, state) = (subscription.id, &mut subscription.row.state);
 
         for (failure_id, failure) in self.outcomes {
@@ -345,7 +370,12 @@ impl Apply for AdvanceCursor {
             match failure {
                 Some(_) if is_full && !is_known => state.dropped += 1,
                 Some(failure) => {
-                    txn.put(FAILURE, &row_key, &failure)?;
+                    let value = encode(&failure);
+                    txn.put_bytes(FAILURE, &row_key, &value)?;
+                    if txn.level >= FeatureLevel::FIRST_RELEASE {
+                        let bytes = (row_key.len() + value.len()) as u64;
+                        journal.largest.failure = journal.largest.failure.max(bytes);
+                    }
                     state.failures += u64::from(!is_known);
                 }
                 None => state.failures -= u64::from(txn.delete(FAILURE, &row_key)?),
@@ -369,9 +399,51 @@ impl Apply for AdvanceCursor {
                 (state.cursor, state.revision) = (journal.next, txn.index);
             }
         }
+
+        // A bucket that was created anew lacks everything.
+        if let Some(found) = self.found
+            && state.found.replace(found.clone()).is_some_and(|former| former != found)
+            && state.is_replication
+        {
+            begin_comparison(state, txn.index);
+        }
         subscription.store(txn)?;
         Ok(journal::trim(txn, subscription.bucket, journal)?)
     }
+}
+
+/// Begins a comparison of all keys, which also finds the failures that were dropped.
+fn begin_comparison(state: &mut Subscription, index: u64) {
+    (state.compared_until, state.dropped, state.revision) = (Some(String::new()), 0, index);
+}
+
+/// Begins a comparison for a subscription of replication, if it still exists.
+pub(super) fn compare(
+    txn: &mut Txn<'_, '_>,
+    bucket: BucketId,
+    id: SubscriptionId,
+) -> Result<(), StoreError> {
+    let found = find(txn, bucket, id)?.filter(|found| found.row.state.is_replication);
+    let Some(mut subscription) = found else { return Ok(()) };
+    begin_comparison(&mut subscription.row.state, txn.index);
+    subscription.store(txn)
+}
+
+/// Drops at most `count` failures of a subscription, and counts them.
+pub(super) fn drop_failures(
+    txn: &mut Txn<'_, '_>,
+    bucket: BucketId,
+    id: SubscriptionId,
+    count: u64,
+) -> Result<(), StoreError> {
+    let Some(mut subscription) = find(txn, bucket, id)? else { return Ok(()) };
+    let (prefix, count) = (id.to_be_bytes(), count.min(FAILURES_DROPPED_MAX) as usize);
+    for (row_key, _) in txn.rows::<IgnoredAny>(FAILURE, &prefix, Some(&end_of(&prefix)), count)? {
+        txn.delete(FAILURE, &row_key)?;
+        subscription.row.state.failures -= 1;
+        subscription.row.state.dropped += 1;
+    }
+    subscription.store(txn)
 }
 
 /// Returns the number of changes at a subscription's cursor that the journal has dropped.
@@ -393,6 +465,17 @@ fn failure_row_key(subscription: SubscriptionId, id: &FailureId) -> Vec<u8> {
     row_key.extend(ESCAPE_END);
     row_key.extend(id.sequence.to_be_bytes());
     row_key
+}
+
+/// Returns whether a subscription has a failure of this key.
+pub(crate) fn has_failure(
+    rows: &impl Rows,
+    id: SubscriptionId,
+    key: &KeyName,
+) -> Result<bool, StoreError> {
+    let [from, to] = [0, u64::MAX]
+        .map(|sequence| failure_row_key(id, &FailureId { key: key.clone(), sequence }));
+    Ok(rows.seek(FAILURE, &from, Some(&to))?.is_some())
 }
 
 /// Answers `ListFailures`.
@@ -443,7 +526,8 @@ pub(crate) fn replication_status(
             continue;
         }
         let state = &subscription.row.state;
-        let is_pending = missing_count(state, &journal) > 0
+        // Nobody knows to which keys the dropped failures belonged.
+        let is_pending = missing_count(state, &journal) + state.dropped > 0
             || state.compared_until.as_deref().is_some_and(|last| key.as_str() > last)
             || oldest_pending(rows, &subscription, &journal)?.is_some_and(|change| {
                 change.index <= changed_index || Some(change.time_ms) <= until_ms

@@ -10,11 +10,13 @@ function lag(ms: number): string {
   return seconds < 6000 ? `${Math.floor(seconds / 60)} min` : `${Math.floor(seconds / 3600)} h`;
 }
 
-function state({ last_error, is_comparing, pending, failures, dropped }: SubscriptionStatus) {
+function state(status: SubscriptionStatus) {
+  const { last_error, is_comparing, pending, failures, dropped, was_reached } = status;
   if (last_error) return "Failing";
   if (is_comparing) return "Comparing all keys";
   if (pending > 0) return "Sending";
-  return failures + dropped > 0 ? "Incomplete" : "Up to date";
+  if (failures + dropped > 0) return "Incomplete";
+  return was_reached ? "Up to date" : "Not tried yet";
 }
 
 /** The section of the page Cluster. */

@@ -4,7 +4,7 @@
 //! * A rule can name only a target that the operator has allowed for the bucket. Others look as if
 //!   they did not exist.
 //! * The caller must be allowed to read what the rules send: the names of keys for events, and
-//!   versions with their tags and locks for replicas.
+//!   versions with their tags and locks for replicas. Delivery checks that again before it sends.
 //!
 //! Not here: the rules as XML (`protocol`), sending (the crate `delivery`).
 
@@ -17,8 +17,8 @@ use http::StatusCode;
 use http::header::CONTENT_TYPE;
 use serde_bytes::ByteBuf;
 use wire::om::{
-    ConfigKind, GetTarget, NOTIFICATION, REPLICATION, SetBucketRules, SubscriptionRules, Target,
-    TargetKind,
+    ConfigKind, GetTarget, NOTIFICATION, REPLICATION, RuleAuthor, SetBucketRules,
+    SubscriptionRules, Target, TargetKind, UserId,
 };
 use wire::status::Status;
 
@@ -73,7 +73,9 @@ pub(crate) async fn put_notification(
     check_size(&rules.document, rules.targets.len())?;
 
     let (mut targets, mut needed) = (Vec::new(), Vec::new());
-    for (name, (arn, rules)) in rules.targets {
+    for (name, (arn, mut rules)) in rules.targets {
+        let author = author_of(context, &bucket)?;
+        rules.iter_mut().for_each(|rule| rule.author.clone_from(&author));
         let target = usable_target(context, &bucket, &name).await?;
         if target.is_none_or(|target| target.settings.kind == TargetKind::S3) {
             let message = "Unable to validate the following destination configurations";
@@ -88,6 +90,22 @@ pub(crate) async fn put_notification(
     let document = (!targets.is_empty()).then_some(rules.document);
     store(context, &NOTIFICATION, document, targets, needed).await?;
     Ok(response::empty(StatusCode::OK))
+}
+
+/// Returns the caller as the author of notification rules. None for the root of the bucket's owner.
+fn author_of(
+    context: &RequestContext,
+    bucket: &AuthorizedBucket,
+) -> Result<Option<RuleAuthor>, S3Error> {
+    let identity = &context.user()?.identity;
+    let is_owner = identity.iam().is_none() && identity.user_id == bucket.info.owner.id.0;
+    Ok((!is_owner).then(|| RuleAuthor {
+        account: UserId(identity.user_id.clone()),
+        id: identity.iam().map(|principal| principal.id.clone()),
+        session: identity.iam().and_then(|principal| principal.session.clone()),
+        address: context.connection.address,
+        is_secure: context.connection.is_secure,
+    }))
 }
 
 /// GetBucketReplication.

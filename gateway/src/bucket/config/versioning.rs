@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use client::service::CallError;
 use http::StatusCode;
-use wire::om::{REPLICATION, SetBucketVersioning};
+use wire::om::{BUCKET_CREATED_HEADER, REPLICATION, SetBucketVersioning};
 use wire::version_id::VersionIdKey;
 
 use crate::access::permission::AuthorizedBucket;
@@ -24,7 +24,10 @@ pub(crate) async fn get(context: &Arc<RequestContext>, _: BodySource) -> Handler
         xml.text("Status", if versioning.is_enabled { "Enabled" } else { "Suspended" });
     }
     xml.close("VersioningConfiguration");
-    Ok(response::xml(xml))
+
+    let mut response = response::xml(xml);
+    response.headers_mut().insert(BUCKET_CREATED_HEADER, bucket.info.created_ms.into());
+    Ok(response)
 }
 
 /// Enables or suspends versioning.

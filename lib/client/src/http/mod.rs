@@ -31,6 +31,7 @@ mod auth;
 mod block_stream;
 mod exchange;
 mod frame;
+mod holder;
 mod pending;
 mod replica_stream;
 mod rpc;
@@ -46,6 +47,7 @@ use std::time::Duration;
 pub use auth::Verifier;
 pub use block_stream::{DatanodeLookup, DatanodeStub, datanode_router, datanodes_router};
 pub use exchange::RpcExchange;
+pub use holder::Holder;
 pub use pending::{PendingConnections, PendingSlot, network_of};
 pub use rpc::{
     GatewayStub, OmStub, ScmStub, gateway_router, om_relay_router, om_router, scm_relay_router,

@@ -6,16 +6,15 @@
 //! oldest. It does not matter why a connection is held: it may be idle, send its body slowly, or
 //! not read its answer.
 //!
-//! Invariant: a user loses a connection only if no other user has more.
-//!
-//! Not here: unauthenticated connections (see `pending`), the S3 port (gateway).
+//! Not here: how users and their accounts are compared (see `holder`), unauthenticated connections
+//! (see `pending`), the S3 port (gateway).
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::holder::Holder;
 use super::pending::PendingSlot;
 
 /// The authenticated connections of a port.
@@ -24,7 +23,7 @@ pub(super) struct UserSlots {
     slots_max: usize,
     /// The user of each connection and the signal that closes it, in the order of their last
     /// requests.
-    charged: Mutex<Vec<(String, Weak<Notify>)>>,
+    charged: Mutex<Vec<(Holder, Weak<Notify>)>>,
 }
 
 /// A connection's claim to a user slot. Handlers find it among the extensions of a request.
@@ -49,22 +48,17 @@ impl UserSlots {
 impl UserSlot {
     /// Records that a request was authenticated as `user`, who is charged for the connection
     /// from now on.
-    pub fn charge_to(&self, user: &str) {
+    pub fn charge_to(&self, user: &Holder) {
         self.pending_slot.mark_authenticated();
         let own = Arc::downgrade(&self.lost);
         let mut charged = self.user_slots.charged.lock();
         charged.retain(|(_, other)| other.strong_count() > 0 && !other.ptr_eq(&own));
-        charged.push((user.to_owned(), own));
+        charged.push((user.clone(), own));
         if charged.len() <= self.user_slots.slots_max {
             return;
         }
 
-        let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-        for (user, _) in charged.iter() {
-            *counts.entry(user).or_default() += 1;
-        }
-        let most = counts.values().max();
-        let oldest = charged.iter().position(|(user, _)| counts.get(user.as_str()) == most);
+        let oldest = Holder::loser(charged.iter().map(|(user, _)| (user, 1)));
         if let Some(lost) = oldest.and_then(|oldest| charged.remove(oldest).1.upgrade()) {
             lost.notify_one();
         }
@@ -86,14 +80,15 @@ mod tests {
     #[test]
     fn the_user_with_the_most_loses_the_least_recently_used() {
         let (pending, user_slots) = (PendingConnections::new(1, 1), UserSlots::new(3));
+        let holder = |user: &str| Holder { account: "a".to_owned(), user: Some(user.to_owned()) };
         let connect = |user| {
             let user_slot = user_slots.offer(pending.enter([10, 0, 0, 1].into()));
-            user_slot.charge_to(user);
+            user_slot.charge_to(&holder(user));
             user_slot
         };
         drop(connect("gone"));
         let all = ["root", "greedy", "greedy"].map(connect);
-        all[1].charge_to("greedy");
+        all[1].charge_to(&holder("greedy"));
 
         connect("new");
         assert_eq!(

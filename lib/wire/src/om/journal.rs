@@ -6,11 +6,13 @@
 //!
 //! Not here: targets (`target`), the reasons (docs/design/0043).
 
+use std::net::IpAddr;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-use super::{BucketRef, ConfigKind, StorageClass, UserId, WriteContext};
+use super::{BucketRef, ConfigKind, StorageClass, TokenSession, UserId, WriteContext};
 use crate::checksum::Etag;
 use crate::clock::UnixMs;
 use crate::ids::{BucketId, SubscriptionId};
@@ -28,6 +30,9 @@ pub const REPLICA_METADATA: &str = "ferrozone-replica-of";
 /// The header without which Ferrozone drops [`REPLICA_METADATA`]. So a client that copies a replica
 /// with all its metadata makes an original, which is replicated.
 pub const REPLICA_HEADER: &str = "x-amz-ferrozone-replica";
+/// The header in which GetBucketVersioning says when the bucket was created, in milliseconds. By it
+/// a source of replication notices that its target was set up anew.
+pub const BUCKET_CREATED_HEADER: &str = "x-ferrozone-bucket-created";
 
 /// Maximum number of changes in a page, and of failures in a command.
 pub const CHANGES_PER_PAGE: usize = 128;
@@ -141,6 +146,25 @@ pub struct NotificationRule {
     pub prefix: String,
     /// Only keys that end with this.
     pub suffix: String,
+    /// Who has set it. None for the root of the bucket's owner, and in rules from 0.3.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub author: Option<RuleAuthor>,
+}
+
+/// Who has set a notification rule, and from where. Events tell the names of keys, so they are sent
+/// only while this principal may list the rule's prefix.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RuleAuthor {
+    /// The canonical id of its account.
+    pub account: UserId,
+    /// The unique id of the user or role. None for the account's root.
+    pub id: Option<String>,
+    /// Its session, to which policies can refer.
+    pub session: Option<TokenSession>,
+    /// The address of its request.
+    pub address: Option<IpAddr>,
+    /// Whether its request used TLS.
+    pub is_secure: bool,
 }
 
 impl NotificationRule {
@@ -232,8 +256,12 @@ pub struct Subscription {
     /// The number of its failures.
     pub failures: u64,
     /// The number of events that were dropped, because the journal or the failures reached their
-    /// limit.
+    /// limit. In replication it is the number of dropped failures, which a comparison finds again.
     pub dropped: u64,
+    /// What a gateway has last found at the target. None if none has reached it yet. It is empty for
+    /// events. In replication it changes when the target's bucket is created anew.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub found: Option<String>,
 }
 
 /// Names a subscription as a gateway knows it. A call with an outdated revision fails with
@@ -266,14 +294,37 @@ pub struct ReadChanges {
     pub waits: bool,
 }
 
-/// Reads a page of the journal for a client, and keeps the journal for another day. Waits a moment
-/// if there are no changes.
+/// Reads the changes below a prefix for a client, and keeps the journal for another day. Waits a
+/// moment if there are none.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WatchChanges {
     /// The bucket.
     pub bucket: BucketRef,
-    /// The cursor at which the page begins. None: the end of the journal.
-    pub from: Option<u64>,
+    /// Only keys that begin with this.
+    pub prefix: String,
+    /// The unique id of the user, role or account that watches.
+    pub watcher: String,
+    /// A cursor that was given to this watcher for this prefix. None: the end of the journal.
+    pub from: Option<ByteBuf>,
+}
+
+/// The answer to [`WatchChanges`]. Its cursors are encrypted, so they say nothing about other keys
+/// and cannot be forged.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum WatchPage {
+    /// The next changes.
+    Changes {
+        /// At most [`CHANGES_PER_PAGE`] changes, each with the cursor that follows it.
+        changes: Vec<(ByteBuf, Change)>,
+        /// The cursor of the next page.
+        next: ByteBuf,
+        /// Whether the page ends before the end of the journal.
+        is_truncated: bool,
+    },
+    /// The journal no longer has all changes since the cursor.
+    Expired,
+    /// The cursor was not given to this watcher for this bucket and prefix.
+    WrongCursor,
 }
 
 /// A page of a journal.
@@ -285,6 +336,8 @@ pub struct ChangePage {
     pub next: u64,
     /// Whether the journal lacks changes at the cursor. The page then begins at its oldest one.
     pub has_gap: bool,
+    /// The sequence numbers of those events whose keys have failures. They must not overtake these.
+    pub held: Vec<u64>,
 }
 
 /// Names a failure of a subscription.
@@ -297,7 +350,7 @@ pub struct FailureId {
     pub sequence: u64,
 }
 
-/// An event or a key that a gateway has given up. It is a stored format.
+/// An event or a key that a gateway has set aside, to try it again later. It is a stored format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailedDelivery {
     /// What has failed.
@@ -306,7 +359,7 @@ pub struct FailedDelivery {
     pub change: Option<Change>,
     /// The reason, for people.
     pub error: String,
-    /// When it was given up.
+    /// When it first failed for this reason.
     pub time_ms: UnixMs,
 }
 
@@ -334,6 +387,9 @@ pub struct AdvanceCursor {
     pub compared_until: Option<String>,
     /// Whether failures are still being sent again.
     pub is_retrying: bool,
+    /// See [`Subscription::found`]. If it differs from the stored one, a comparison begins.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub found: Option<String>,
 }
 
 /// How far a version is replicated to one target.

@@ -168,7 +168,7 @@ service_calls! {
     read ReadChanges => ChangePage,
     once AdvanceCursor => (),
     read ListFailures => Vec<FailedDelivery>,
-    once WatchChanges => ChangePage,
+    once WatchChanges => WatchPage,
 }
 
 // Operators' requests that OM logs as commands. Their fields are a stored format.

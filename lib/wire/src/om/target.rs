@@ -24,6 +24,9 @@ const ALLOWED_MAX: usize = 100;
 /// The lowest limit of bandwidth in bytes per second. Servers cut slower uploads off.
 const BANDWIDTH_MIN: u64 = 64 << 10;
 
+/// Stands for the path and the query in the URL of a webhook wherever that is shown.
+const HIDDEN_PATH: &str = "***";
+
 /// The protocol of a target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
@@ -100,6 +103,23 @@ impl TargetSettings {
         let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
         let has_tls = self.kind.schemes().iter().position(|known| *known == scheme)? == 1;
         Some(TargetUrl { has_tls, authority, path })
+    }
+
+    /// Returns its URL as it may be shown. Many services put a token into the path or the query of a
+    /// webhook, so both are hidden.
+    pub fn shown_url(&self) -> String {
+        let path = self.split_url().map_or("", |url| url.path);
+        match self.url.strip_suffix(path) {
+            Some(start) if self.kind == TargetKind::Webhook && !path.is_empty() => {
+                format!("{start}{HIDDEN_PATH}")
+            }
+            _ => self.url.clone(),
+        }
+    }
+
+    /// Returns whether its URL is one that [`Self::shown_url`] has shortened.
+    pub fn has_hidden_path(&self) -> bool {
+        self.split_url().is_some_and(|url| url.path == HIDDEN_PATH)
     }
 
     /// Returns whether a bucket may use it.
@@ -275,7 +295,7 @@ pub struct ListTargets {}
 pub struct TargetInfo {
     /// Its name.
     pub name: String,
-    /// Its settings.
+    /// Its settings. The path and the query of a webhook's URL are shown as `***`.
     pub settings: TargetSettings,
     /// The buckets that use it.
     pub subscriptions: Vec<SubscriptionStatus>,
@@ -292,7 +312,7 @@ pub struct SubscriptionStatus {
     pub pending: u64,
     /// How long the oldest of them has waited, in milliseconds.
     pub lag_ms: UnixMs,
-    /// The number of events or keys that were given up.
+    /// The number of events or keys that have failed and are tried again.
     pub failures: u64,
     /// The number of events that were dropped and cannot be sent any more.
     pub dropped: u64,
@@ -300,7 +320,9 @@ pub struct SubscriptionStatus {
     pub is_comparing: bool,
     /// Whether failures are being sent again.
     pub is_retrying: bool,
-    /// Why the last attempt has failed. None if it succeeded.
+    /// Whether the target has ever accepted an event of this bucket, or answered for its replicas.
+    pub was_reached: bool,
+    /// Why the target does not work. None if it does, even if it refuses some keys.
     pub last_error: Option<String>,
 }
 

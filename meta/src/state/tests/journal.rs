@@ -6,19 +6,22 @@ use serde_bytes::ByteBuf;
 use wire::ids::{BucketId, SessionId, SubscriptionId};
 use wire::names::KeyName;
 use wire::om::{
-    AdvanceCursor, BucketRef, ChangeTarget, ConfigKind, CreateBucket, DELETE_KEYS_PER_COMMAND,
-    DeleteBucket, DeleteKeys, DeletedVersion, EventType, FailedDelivery, FailureId, NOTIFICATION,
-    NotificationRule, REPLICATION, Rejection, ReplicationRule, ReplicationStatus, SetBucketRules,
-    SetBucketVersioning, SubscriptionRef, SubscriptionRules, TargetAction, TargetKind,
-    TargetSettings, WriteCondition, WriteContext,
+    AccountEdit, AccountQuota, AdvanceCursor, BucketRef, ChangeAccount, ChangeTarget, ConfigKind,
+    CreateBucket, DELETE_KEYS_PER_COMMAND, DeleteBucket, DeleteKeys, DeletedVersion, EventType,
+    FailedDelivery, FailureId, NOTIFICATION, NotificationRule, REPLICATION, Rejection,
+    ReplicationRule, ReplicationStatus, SetBucketRules, SetBucketVersioning, SubscriptionRef,
+    SubscriptionRules, TargetAction, TargetKind, TargetSettings, WriteCondition, WriteContext,
 };
 use wire::version_id::VersionIdKey;
 
 use super::{TestState, block_id, bucket_ref, commit_key, entry_of, user};
-use crate::state::command::{self, Command, KeepWatch, SetTarget, TrimWatch};
+use crate::state::command::{
+    self, Command, JournalAction, KeepWatch, LimitJournal, SetTarget, TrimWatch,
+};
 use crate::state::schema::{CHANGE, FAILURE, JOURNAL, SUBSCRIPTION};
 use crate::state::subscription::{self, StoredSubscription};
 use crate::state::{Reply, RowsExt, bucket, journal, version};
+use crate::workers::journal_quota;
 
 fn set_target(name: &str, kind: TargetKind) -> SetTarget {
     let (url, accounts) = ("http://host/path".to_owned(), vec!["*".to_owned()]);
@@ -31,7 +34,13 @@ fn set_target(name: &str, kind: TargetKind) -> SetTarget {
 fn event_rules() -> SubscriptionRules {
     let (id, prefix, suffix) = ("id".to_owned(), "a/".to_owned(), ".jpg".to_owned());
     let events = EventType::ALL.to_vec();
-    SubscriptionRules::Notification(vec![NotificationRule { id, events, prefix, suffix }])
+    SubscriptionRules::Notification(vec![NotificationRule {
+        id,
+        events,
+        prefix,
+        suffix,
+        author: None,
+    }])
 }
 
 fn replication_rules() -> SubscriptionRules {
@@ -68,11 +77,13 @@ pub(super) fn commands(context: WriteContext, bucket: BucketRef) -> Vec<Command>
             outcomes: Vec::new(),
             compared_until: None,
             is_retrying: false,
+            found: None,
         }
         .into(),
         ChangeTarget { name: "hook".to_owned(), action: TargetAction::Retry }.into(),
         KeepWatch { bucket: id, changes_max }.into(),
         TrimWatch { bucket: id, first: 0, used_before_ms: u64::MAX }.into(),
+        LimitJournal { bucket: id, action: JournalAction::DropChanges(u64::MAX) }.into(),
     ]
 }
 
@@ -89,6 +100,7 @@ pub(super) fn apply_samples(core: &mut TestState) -> Vec<Command> {
     fixture.advance("hook", 1, vec![failure("a", 1)]);
     fixture.core.apply(TrimWatch { bucket: fixture.id, first: 0, used_before_ms: 0 });
     fixture.core.apply(ChangeTarget { name: "hook".to_owned(), action: TargetAction::Retry });
+    fixture.core.apply(LimitJournal { bucket: fixture.id, action: JournalAction::DropChanges(0) });
 
     *core = fixture.core;
     core.history[start..].iter().map(|(_, command, _)| command.clone()).collect()
@@ -198,8 +210,50 @@ impl Fixture {
             outcomes,
             compared_until: None,
             is_retrying: false,
+            found: None,
         };
         assert_eq!(self.core.apply(command), Reply::Done);
+    }
+
+    /// Reports what a gateway has found at the target `site`.
+    fn find(&mut self, found: &str) {
+        let subscription = self.subscription("site").reference();
+        let (cursor, outcomes, compared_until, is_retrying) = Default::default();
+        let found = Some(found.to_owned());
+        let command =
+            AdvanceCursor { subscription, cursor, outcomes, compared_until, is_retrying, found };
+        assert_eq!(self.core.apply(command), Reply::Done);
+    }
+
+    fn set_quota(&mut self, bytes: u64) {
+        let quota = AccountQuota { bytes: Some(bytes), buckets: None };
+        let edits = [AccountEdit::Create("owner".to_owned()), AccountEdit::SetQuota(quota)];
+        let is_new =
+            crate::state::iam::account::existing(&self.core.view(), &user("root").id).is_err();
+        let edits = edits[usize::from(!is_new)..].to_vec();
+        let (account, (authority, actor)) = (user("root").id, Default::default());
+        assert_eq!(
+            self.core.apply(ChangeAccount { account, edits, authority, actor }),
+            Reply::Done
+        );
+    }
+
+    /// Takes a turn of the worker that keeps journals within quotas. Returns what it has done.
+    fn limit(&mut self, compares: bool) -> Vec<JournalAction> {
+        let commands = journal_quota::due(&self.core.view(), compares).unwrap();
+        for command in commands.clone() {
+            assert_eq!(self.core.apply(command), Reply::Done);
+        }
+        self.core.work_off(false);
+        commands.into_iter().map(|command| command.action).collect()
+    }
+
+    /// Makes changes of about 1 kB each.
+    fn change_long_keys(&mut self, count: usize) {
+        for _ in 0..count / 25 {
+            let keys = (0..25).map(|number| unconditional(&format!("{number:01000}"))).collect();
+            assert!(self.delete(keys, Vec::new()).iter().all(Result::is_ok));
+        }
     }
 
     fn changes(&self) -> Vec<String> {
@@ -388,4 +442,86 @@ fn rules_that_are_all_disabled_need_no_journal() {
     let now_ms = fixture.core.now_ms + 1;
     fixture.core.store.write(|batch| subscription::restart_all(batch, now_ms)).unwrap();
     assert!(fixture.is_clean());
+}
+
+#[test]
+fn a_quota_takes_history_first_then_failures_and_then_changes_that_wait() {
+    let mut fixture = Fixture::of(TestState::new());
+    fixture.set_versioning(true);
+    fixture.core.apply(KeepWatch { bucket: fixture.id, changes_max: 10_000 });
+    fixture.change_long_keys(1500);
+    fixture.subscribe(&NOTIFICATION, 10_000);
+    fixture.change_long_keys(1000);
+    let long = "k".repeat(1000);
+    fixture.advance("hook", 0, (0..100).map(|number| failure(&long, number)).collect());
+    let state = |fixture: &Fixture| {
+        let state = fixture.subscription("hook").row.state;
+        let journal = journal::existing(&fixture.core.view(), fixture.id).unwrap();
+        (state.failures, state.dropped, subscription::missing_count(&state, &journal))
+    };
+
+    // Journals may use what objects leave of a quota.
+    assert_eq!(fixture.limit(true), []);
+    fixture.set_quota(1_000_000);
+    assert_eq!(fixture.limit(true), []);
+
+    fixture.set_quota(1);
+    fixture.limit(true);
+    assert!((1500..1800).contains(&fixture.changes().len()));
+    assert_eq!(state(&fixture), (100, 0, 0));
+
+    fixture.change_long_keys(1000);
+    fixture.limit(true);
+    assert!((1800..2000).contains(&fixture.changes().len()));
+    assert!(matches!(state(&fixture), (0, 100, 1..200)), "{:?}", state(&fixture));
+    assert_eq!(fixture.limit(true), []);
+}
+
+#[test]
+fn failures_of_replication_that_a_quota_drops_are_found_again() {
+    let mut fixture = Fixture::of(TestState::new());
+    fixture.set_versioning(true);
+    fixture.subscribe(&REPLICATION, 100);
+    fixture.set_quota(1);
+    fixture.put("a");
+    for page in 0..12 {
+        let key = |number| format!("{:01000}", page * 128 + number);
+        fixture.advance("site", 1, (0..128).map(|number| failure(&key(number), 0)).collect());
+    }
+    fixture.limit(false);
+    let state = fixture.subscription("site").row.state;
+    assert!(state.failures < 1000 && state.failures + state.dropped == 12 * 128);
+
+    // Meanwhile no version counts as replicated, so lifecycle rules remove none.
+    let (view, key) = (fixture.core.view(), KeyName::new("a").unwrap());
+    let bucket = bucket::by_id(&view, fixture.id).unwrap().unwrap();
+    let row = version::current(&view, fixture.id, &key).unwrap().unwrap();
+    let status = subscription::replication_status(&view, &bucket, &key, &row, None).unwrap();
+    assert_eq!(status, Some(ReplicationStatus::Pending));
+
+    fixture.limit(true);
+    let state = fixture.subscription("site").row.state;
+    assert_eq!((state.compared_until.as_deref(), state.dropped), (Some(""), 0));
+}
+
+#[test]
+fn the_same_rules_and_another_bucket_at_the_target_begin_a_comparison() {
+    let mut fixture = Fixture::of(TestState::new());
+    let compares = |it: &Fixture| it.subscription("site").row.state.compared_until.is_some();
+    fixture.set_versioning(true);
+    fixture.subscribe(&REPLICATION, 100);
+    for (found, expected) in [("first", false), ("first", false), ("second", true)] {
+        fixture.find(found);
+        assert_eq!(compares(&fixture), expected);
+    }
+
+    fixture.advance("site", 0, Vec::new());
+    assert!(!compares(&fixture));
+    fixture.subscribe(&REPLICATION, 100);
+    assert!(compares(&fixture));
+
+    let mut moved = set_target("site", TargetKind::S3);
+    moved.settings.url += "2";
+    fixture.core.apply(moved);
+    assert_eq!(fixture.subscription("site").row.state.found, None);
 }

@@ -1,0 +1,85 @@
+//! Who holds a part of something that the console or the operators' port has only so much of, and
+//! who loses a part when there is no more.
+//!
+//! A tenant can make any number of keys, sessions and users. So holders are compared in steps: first
+//! accounts, then an account's root with all its users together, and then these users.
+//!
+//! Invariant: an account loses a part only if no other account holds more. In the same way a root
+//! loses one only if it holds as much as its users together.
+//!
+//! Not here: the shares of the S3 port (gateway).
+
+use std::collections::BTreeMap;
+
+use wire::om::Principal;
+
+/// A user, a role or the root of an account, whichever of its keys it uses.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Holder {
+    /// The twelve-digit id of the account.
+    pub account: String,
+    /// The unique id of the user or role, or a person's subject at an issuer. None for the root.
+    pub user: Option<String>,
+}
+
+impl Holder {
+    /// Returns the holder for a user or role of an account, or for its root.
+    pub fn new(account: &str, principal: Option<&Principal>) -> Self {
+        let user = principal.map(|Principal { id, session, .. }| {
+            // Many people sign in to the same role, and none can choose another subject.
+            match session.as_ref().and_then(|session| session.web_identity.as_ref()) {
+                Some(person) => format!("{id} {}", person.subject),
+                None => id.clone(),
+            }
+        });
+        Self { account: account.to_owned(), user }
+    }
+
+    /// Returns the index of the part that must go, given the holder and the size of each. It is the
+    /// first part of those whose holders have the most.
+    pub fn loser<'a>(parts: impl IntoIterator<Item = (&'a Self, usize)>) -> Option<usize> {
+        let steps: [fn(&Self) -> &str; 3] = [
+            |holder| &holder.account,
+            |holder| if holder.user.is_some() { "users" } else { "root" },
+            |holder| holder.user.as_deref().unwrap_or_default(),
+        ];
+
+        let mut parts: Vec<_> = parts.into_iter().enumerate().collect();
+        for group_of in steps {
+            let mut sums = BTreeMap::<&str, usize>::new();
+            for (_, (holder, size)) in &parts {
+                *sums.entry(group_of(holder)).or_default() += size;
+            }
+            let most = sums.values().max();
+            let mut groups = parts.iter().map(|(_, (holder, _))| group_of(holder));
+            let largest = groups.find(|group| sums.get(group) == most)?;
+            parts.retain(|(_, (holder, _))| group_of(holder) == largest);
+        }
+        parts.first().map(|(index, _)| *index)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A part is the letter of its account, followed by its user unless it is the root's.
+    fn loser(parts: &str) -> Option<usize> {
+        let holder = |part: &str| {
+            let (account, user) = part.split_at(1);
+            Holder { account: account.to_owned(), user: (!user.is_empty()).then(|| user.into()) }
+        };
+        let holders: Vec<_> = parts.split_whitespace().map(holder).collect();
+        Holder::loser(holders.iter().map(|holder| (holder, 1)))
+    }
+
+    #[test]
+    fn more_users_win_nothing_from_another_account_or_from_their_root() {
+        assert_eq!(loser("a1 a1 b1 b2 b3"), Some(2));
+        assert_eq!(loser("a a a1 a2 a3"), Some(2));
+        assert_eq!(loser("a1 a2 a2"), Some(1));
+        assert_eq!(loser("a1 a a"), Some(1));
+        assert_eq!(loser("b a"), Some(0));
+        assert_eq!(loser(""), None);
+    }
+}

@@ -9,14 +9,16 @@
 //!
 //! Invariants:
 //! * If a policy is not understood, everything is denied, because it may be a denial.
-//! * All policies share one limit of work for a decision.
+//! * All policies share one limit of work for a decision, and another one for all keys of a request.
 //!
 //! Not here: owners, bucket policies and ACLs (see `authorize`).
+
+use std::sync::Arc;
 
 use wire::om::{Credential, Edit, EffectivePolicy, EntityChange};
 
 use crate::action::Action;
-use crate::policy::{Effect, Policy, PolicyContext, PolicyError, PolicyMatch};
+use crate::policy::{Batch, Effect, Policy, PolicyContext, PolicyError, PolicyMatch};
 use crate::question::{AccessQuery, Requester, ServiceCall};
 use crate::verdict::{AccessVerdict, VerdictReason};
 
@@ -31,8 +33,15 @@ pub struct Permissions {
 /// Parsed policies, and where each comes from.
 #[derive(Debug, Clone, Default)]
 struct PolicyList {
-    policies: Vec<Policy>,
-    origins: Vec<String>,
+    policies: Arc<[Policy]>,
+    origins: Arc<[String]>,
+    batch: Batch,
+}
+
+impl PolicyList {
+    fn find(&self, effect: Effect, context: &PolicyContext<'_>) -> (usize, PolicyMatch) {
+        Policy::find_in(&self.policies, effect, context, &self.batch)
+    }
 }
 
 /// What a principal's own policies say about a request.
@@ -57,20 +66,32 @@ impl Permissions {
     pub fn of(credential: &Credential, parse: impl Fn(&str) -> Option<Policy>) -> Self {
         let mut has_unknown_rule = false;
         let mut list = |sources: &[EffectivePolicy]| {
-            let mut list = PolicyList::default();
+            let (mut policies, mut origins) = (Vec::new(), Vec::new());
             for source in sources {
                 match parse(&source.document) {
                     Some(policy) => {
-                        list.policies.push(policy);
-                        list.origins.push(source.origin.clone());
+                        policies.push(policy);
+                        origins.push(source.origin.clone());
                     }
                     None => has_unknown_rule = true,
                 }
             }
-            list
+            PolicyList {
+                policies: policies.into(),
+                origins: origins.into(),
+                batch: Batch::default(),
+            }
         };
         let (identity, session) = (list(&credential.policies), list(&credential.session_policies));
         Self { identity, session, has_unknown_rule }
+    }
+
+    /// Returns the same permissions for the questions of one request about this many keys. See
+    /// [`Policy::for_batch`].
+    #[must_use]
+    pub fn for_batch(&self, keys: usize) -> Self {
+        let list = |list: &PolicyList| PolicyList { batch: Batch::of(keys), ..list.clone() };
+        Self { identity: list(&self.identity), session: list(&self.session), ..*self }
     }
 
     /// Returns permissions that deny everything, even what a bucket policy allows.
@@ -107,7 +128,7 @@ impl Permissions {
 
         let mut may_be_denied = false;
         for (list, is_of_session) in [(&self.identity, false), (&self.session, true)] {
-            match Policy::find_in(&list.policies, Effect::Deny, context) {
+            match list.find(Effect::Deny, context) {
                 (policy, PolicyMatch::Statement(statement)) => {
                     return Err(VerdictReason::OwnStatement { is_of_session, policy, statement });
                 }
@@ -125,10 +146,9 @@ impl Permissions {
             Err(reason) => return OwnVerdict::Denied(reason),
         };
         let context = &PolicyContext { is_own_policy: true, ..*context };
-        let find = |list: &PolicyList, effect| Policy::find_in(&list.policies, effect, context);
 
         if !self.session.policies.is_empty() {
-            match find(&self.session, Effect::Allow).1 {
+            match self.session.find(Effect::Allow, context).1 {
                 PolicyMatch::Statement(_) => {}
                 PolicyMatch::Unknown => may_be_denied = true,
                 PolicyMatch::Nothing => return OwnVerdict::Denied(VerdictReason::NoSessionPolicy),
@@ -136,7 +156,7 @@ impl Permissions {
             }
         }
 
-        let (allowed_by, may_be_allowed) = match find(&self.identity, Effect::Allow) {
+        let (allowed_by, may_be_allowed) = match self.identity.find(Effect::Allow, context) {
             (policy, PolicyMatch::Statement(statement)) => (
                 Some(VerdictReason::OwnStatement { is_of_session: false, policy, statement }),
                 true,

@@ -24,7 +24,7 @@ pub(crate) mod testing;
 mod value;
 mod work;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use condition::Dependence;
 pub use error::PolicyError;
@@ -32,6 +32,7 @@ pub(crate) use key::PolicyContext;
 use parse::PolicyKind;
 pub(crate) use statement::Effect;
 use statement::{ConditionMatch, NamedPrincipal, Statement};
+pub(crate) use work::Batch;
 use work::{BatchBudget, WorkBudget};
 
 /// A policy.
@@ -42,7 +43,7 @@ pub struct Policy {
     statements: Arc<[Statement]>,
     is_public: bool,
     /// See [`Self::for_batch`].
-    batch: Option<Arc<Mutex<BatchBudget>>>,
+    batch: Batch,
 }
 
 /// Whether a policy has a statement for a request.
@@ -86,7 +87,7 @@ impl Policy {
             bucket: bucket.to_owned(),
             statements: statements.into(),
             is_public,
-            batch: None,
+            batch: Batch::default(),
         })
     }
 
@@ -105,17 +106,13 @@ impl Policy {
     /// evaluated once, and all keys share a limit of work.
     #[must_use]
     pub fn for_batch(&self, keys: usize) -> Self {
-        Self { batch: Some(Arc::new(Mutex::new(BatchBudget::new(keys)))), ..self.clone() }
+        Self { batch: Batch::of(keys), ..self.clone() }
     }
 
     /// Returns whether the caller should let other tasks run before it asks about the next key of a
     /// batch.
     pub fn take_pause(&self) -> bool {
-        self.batch().is_some_and(|mut batch| batch.take_pause())
-    }
-
-    fn batch(&self) -> Option<MutexGuard<'_, BatchBudget>> {
-        self.batch.as_ref().map(|batch| batch.lock().unwrap_or_else(PoisonError::into_inner))
+        self.batch.lock().is_some_and(|mut batch| batch.take_pause())
     }
 
     /// Returns whether the policy is public by AWS's definition: whether it allows access to more
@@ -134,6 +131,15 @@ impl Policy {
         })
     }
 
+    /// Returns the ARNs of the OpenID Connect providers that a trust policy names.
+    pub fn providers(&self) -> impl Iterator<Item = &str> {
+        let principals = self.statements.iter().flat_map(|statement| &statement.principals.list);
+        principals.filter_map(|principal| match principal {
+            NamedPrincipal::Provider(arn) => Some(arn.as_str()),
+            _ => None,
+        })
+    }
+
     /// Returns the `Sid` of the statement at this position, if it has one.
     pub fn sid(&self, position: usize) -> Option<&str> {
         self.statements.get(position)?.sid.as_deref()
@@ -141,7 +147,7 @@ impl Policy {
 
     /// Finds the first statement with this effect that applies to a request.
     pub(crate) fn find(&self, effect: Effect, context: &PolicyContext<'_>) -> PolicyMatch {
-        self.find_within(effect, context, &WorkBudget::default())
+        Self::find_in(std::slice::from_ref(self), effect, context, &self.batch).1
     }
 
     /// Like [`Self::find`] for several policies, which share one limit of work. Also returns the
@@ -150,17 +156,30 @@ impl Policy {
         policies: &[Self],
         effect: Effect,
         context: &PolicyContext<'_>,
+        batch: &Batch,
     ) -> (usize, PolicyMatch) {
+        let mut batch = batch.lock();
+        if batch.as_ref().is_some_and(|batch| batch.is_exceeded()) {
+            return (0, PolicyMatch::TooCostly);
+        }
+
         let work = WorkBudget::default();
-        let mut found = PolicyMatch::Nothing;
+        let mut found = (0, PolicyMatch::Nothing);
         for (position, policy) in policies.iter().enumerate() {
-            match policy.find_within(effect, context, &work) {
+            match policy.find_within(position, effect, context, &work, batch.as_deref_mut()) {
                 PolicyMatch::Nothing => {}
-                PolicyMatch::Unknown => found = PolicyMatch::Unknown,
-                decided => return (position, decided),
+                PolicyMatch::Unknown => found.1 = PolicyMatch::Unknown,
+                decided => {
+                    found = (position, decided);
+                    break;
+                }
             }
         }
-        (0, found)
+
+        if let Some(batch) = &mut batch {
+            batch.add(&work);
+        }
+        found
     }
 
     /// Returns whether one of the policies may allow something in the question's bucket.
@@ -170,18 +189,17 @@ impl Policy {
         statements.any(|statement| statement.concerns_bucket(context, &work))
     }
 
+    /// `number` is the position of this policy among those that share the batch.
     fn find_within(
         &self,
+        number: usize,
         effect: Effect,
         context: &PolicyContext<'_>,
         work: &WorkBudget,
+        mut batch: Option<&mut BatchBudget>,
     ) -> PolicyMatch {
         let is_bucket_denial = effect == Effect::Deny && !self.bucket.is_empty();
         let context = &PolicyContext { is_bucket_denial, ..*context };
-        let mut batch = self.batch();
-        if batch.as_ref().is_some_and(|batch| batch.is_exceeded()) {
-            return PolicyMatch::TooCostly;
-        }
 
         let mut found = PolicyMatch::Nothing;
         for (position, statement) in self.statements.iter().enumerate() {
@@ -193,7 +211,7 @@ impl Policy {
             let common = match &mut batch {
                 Some(batch) => *batch
                     .common
-                    .entry((position, context.question.action))
+                    .entry((number, position, context.question.action))
                     .or_insert_with(evaluate),
                 None => evaluate(),
             };
@@ -210,9 +228,6 @@ impl Policy {
             }
         }
 
-        if let Some(batch) = &mut batch {
-            batch.add(work);
-        }
         if work.is_exceeded() { PolicyMatch::TooCostly } else { found }
     }
 }

@@ -99,13 +99,37 @@ impl Pattern {
         context: &PolicyContext<'_>,
         work: &WorkBudget,
     ) -> bool {
+        self.test(text, context, work, |glob| glob.matches(text, self.style, work))
+    }
+
+    /// Like [`Self::matches`], but `a` equals `A`.
+    pub(super) fn matches_in_any_case(
+        &self,
+        text: &str,
+        context: &PolicyContext<'_>,
+        work: &WorkBudget,
+    ) -> bool {
+        self.test(text, context, work, |glob| {
+            work.add(text.len());
+            glob.in_lower_case(work).matches(&text.to_ascii_lowercase(), self.style, work)
+        })
+    }
+
+    /// Replaces the variables, and asks `matches` about the result.
+    fn test(
+        &self,
+        text: &str,
+        context: &PolicyContext<'_>,
+        work: &WorkBudget,
+        matches: impl FnOnce(&Glob) -> bool,
+    ) -> bool {
         work.add(START_STEPS);
         if work.is_exceeded() {
             return false;
         }
 
         match &self.form {
-            PatternForm::Fixed(glob) => glob.matches(text, self.style, work),
+            PatternForm::Fixed(glob) => matches(glob),
             PatternForm::Template(parts) => {
                 work.add(START_STEPS * parts.len());
                 let value = |key: &ConditionKey| {
@@ -119,8 +143,7 @@ impl Pattern {
                     }
                 };
                 // What is longer than the text cannot match it.
-                Glob::of(parts, text.len(), value)
-                    .is_some_and(|glob| glob.matches(text, self.style, work))
+                Glob::of(parts, text.len(), value).is_some_and(|glob| matches(&glob))
             }
         }
     }
@@ -234,6 +257,22 @@ impl Glob {
             }
         }
         Some(Self(segments))
+    }
+
+    fn in_lower_case(&self, work: &WorkBudget) -> Self {
+        let lower = |segment: &GlobSegment| match segment {
+            GlobSegment::Text(text) => {
+                work.add(START_STEPS + text.len());
+                GlobSegment::Text(text.to_ascii_lowercase())
+            }
+            GlobSegment::Holes(characters) => {
+                work.add(START_STEPS + characters.len());
+                let lower =
+                    |character: &Option<char>| character.as_ref().map(char::to_ascii_lowercase);
+                GlobSegment::Holes(characters.iter().map(lower).collect())
+            }
+        };
+        Self(self.0.iter().map(lower).collect())
     }
 
     fn passes(&self) -> usize {

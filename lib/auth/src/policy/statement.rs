@@ -111,9 +111,18 @@ impl Statement {
 
         // `NotPrincipal` with an account exempts its root, and none of its users.
         let is_direct = context.is_direct || self.principals.is_negated;
+        // IAM's names have no case, so another spelling must not get around a restriction.
+        let restricts = (self.effect == Effect::Deny) != self.resources.is_negated;
+        let names_resource = |resource: &Resource| match (resource, context.call) {
+            (Resource::Arn(pattern), Some(call)) if restricts => {
+                pattern.matches_in_any_case(call.resource, context, work)
+            }
+            _ => resource.matches(context, work),
+        };
+
         has_action
             && self.principals.includes(|principal| principal.includes(context, is_direct))
-            && self.resources.includes(|resource| resource.matches(context, work))
+            && self.resources.includes(names_resource)
     }
 
     /// Returns whether it may allow an action of S3 on the question's bucket or on an object in it.

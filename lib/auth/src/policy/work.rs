@@ -8,6 +8,7 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::statement::ConditionMatch;
 use crate::action::Action;
@@ -34,12 +35,26 @@ impl WorkBudget {
     }
 }
 
+/// The [`BatchBudget`] of a request about many keys. The default is for other requests.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Batch(Option<Arc<Mutex<BatchBudget>>>);
+
+impl Batch {
+    pub(crate) fn of(keys: usize) -> Self {
+        Self(Some(Arc::new(Mutex::new(BatchBudget::new(keys)))))
+    }
+
+    pub(super) fn lock(&self) -> Option<MutexGuard<'_, BatchBudget>> {
+        self.0.as_ref().map(|batch| batch.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
 /// What the evaluations for the keys of one request share.
 #[derive(Debug)]
 pub(super) struct BatchBudget {
-    /// The results of the conditions that are the same for all keys, by the statement's position
-    /// and the action.
-    pub(super) common: BTreeMap<(usize, Action), ConditionMatch>,
+    /// The results of the conditions that are the same for all keys, by the positions of the policy
+    /// and the statement, and the action.
+    pub(super) common: BTreeMap<(usize, usize, Action), ConditionMatch>,
     /// Number of steps that are left.
     left: usize,
     /// Number of steps since the last pause.
@@ -47,7 +62,7 @@ pub(super) struct BatchBudget {
 }
 
 impl BatchBudget {
-    pub(super) fn new(keys: usize) -> Self {
+    fn new(keys: usize) -> Self {
         // The common conditions are evaluated once to allow and once to deny.
         Self { common: BTreeMap::new(), left: 2 * STEPS_MAX + keys * STEPS_PER_KEY, unpaused: 0 }
     }

@@ -46,6 +46,7 @@ pub fn row(table: &str, row_key: &[u8], value: &[u8]) -> Option<String> {
         schema::OWNER if value.is_empty() => Some(String::new()),
         schema::OWNER => text::<u64>(table, row_key, value),
         schema::USAGE => text::<schema::UsageRow>(table, row_key, value),
+        schema::FOOTPRINT => text::<schema::FootprintRow>(table, row_key, value),
         schema::KEY => debug_text(KeyRow::decode(row_key, value)),
         schema::LAYOUT => text::<Vec<BlockEntry>>(table, row_key, value),
         schema::UPLOAD => text::<schema::UploadRow>(table, row_key, value),

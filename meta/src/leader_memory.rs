@@ -30,6 +30,7 @@ use crate::claims::TargetClaims;
 use crate::locations::LocationCache;
 use crate::state::Lent;
 use crate::state::schema::LeaseRow;
+use crate::turns::AccountTurns;
 use crate::workers::{LifecycleMemory, ReconciliationMemory};
 
 /// How long a location from SCM is trusted. Replicas move when nodes fail. A reader that finds none
@@ -73,6 +74,10 @@ pub(crate) struct LeaderMemory {
     /// Rows that are damaged, and rows that a worker skips in this term because they need a damaged
     /// one.
     damaged: Mutex<BTreeSet<(&'static str, Vec<u8>)>>,
+    /// The turns to read an account's entities. One read can take a hundred large rows.
+    pub(crate) iam_reads: AccountTurns,
+    /// The turns to change an account's entities. So apply has one such command of it at a time.
+    pub(crate) iam_changes: AccountTurns,
     /// What the lifecycle worker remembers.
     pub(crate) lifecycle: Mutex<LifecycleMemory>,
     /// Which gateway delivers to which target.
@@ -145,6 +150,8 @@ impl LeaderMemory {
             last_seen: Mutex::default(),
             leasing: tokio::sync::Mutex::default(),
             damaged: Mutex::default(),
+            iam_reads: AccountTurns::default(),
+            iam_changes: AccountTurns::default(),
             lifecycle: Mutex::default(),
             claims: Mutex::default(),
             reconciliation: ReconciliationMemory::default(),

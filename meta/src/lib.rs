@@ -43,6 +43,7 @@ mod salvage;
 mod seal;
 mod server;
 mod state;
+mod turns;
 mod workers;
 
 pub use calls::iam::check_access_key;

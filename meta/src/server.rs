@@ -451,7 +451,15 @@ impl Om {
         if is_short {
             return read(&view).map_err(|error| self.state_error(error));
         }
+        self.read_apart(view, read).await
+    }
 
+    /// Runs a read of this view on a blocking thread.
+    pub(crate) async fn read_apart<T: Send + 'static>(
+        &self,
+        view: Arc<ReadView>,
+        read: impl FnOnce(&ReadView) -> Result<T, StateError> + Send + 'static,
+    ) -> Result<T, CallError> {
         // The result's type is erased, because tokio generates much code for each type of task.
         let task = task::spawn_blocking(move || Ok(Box::new(read(&view)?) as Box<dyn Any + Send>));
         let outcome = task.await.map_err(|_| Failure::new(Status::Internal, "a read has died"))?;

@@ -67,9 +67,13 @@ impl AdminCaller {
         {
             return Ok(());
         }
-        Err(ApiError::Denied(format!(
-            "{} may not call {action}: a policy must allow it by a name that begins with `admin:`",
-            identity.name()
-        )))
+        let reason = match identity.iam() {
+            Some(principal) if !principal.may_administer => {
+                "a session has no admin actions if an IAM user or role began it or has changed its \
+                 provider, or if one of its managed session policies names none"
+            }
+            _ => "a policy must allow it by a name that begins with `admin:`",
+        };
+        Err(ApiError::Denied(format!("{} may not call {action}: {reason}", identity.name())))
     }
 }

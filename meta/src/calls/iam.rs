@@ -3,6 +3,8 @@
 //!
 //! Not here: the rows and their rules (see `state::iam`), permission (gateway, admin API).
 
+use std::sync::Arc;
+
 use client::service::CallError;
 use consensus::{Priority, ReadView};
 use wire::om::{
@@ -17,16 +19,19 @@ use wire::om::{
 use super::Handle;
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
-use crate::state::command::EditEntities;
+use crate::state::command::{EditEntities, EditReview};
 use crate::state::iam::principal::{self, SessionPolicy, TokenClaims, TokenOrigin};
 use crate::state::iam::rows::{self, no_such, refuse};
-use crate::state::iam::{account, describe_keys};
+use crate::state::iam::{account, admin, describe_keys, is_revocation};
 use crate::state::{RowsExt, StateError, access};
 
 /// The lengths that an imported access key id may have.
 const ACCESS_KEY_BYTES: std::ops::RangeInclusive<usize> = 3..=128;
 /// The lengths that an imported secret may have.
 const SECRET_BYTES: std::ops::RangeInclusive<usize> = 8..=256;
+/// Maximum number of times that a change is reviewed. A review is outdated only by the command of an
+/// earlier leader, or of a caller who has hung up.
+const REVIEWS_MAX: usize = 4;
 
 impl Handle for ListAccounts {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<Vec<Account>, CallError> {
@@ -34,9 +39,29 @@ impl Handle for ListAccounts {
     }
 }
 
+impl Om {
+    /// Reads the entities of the account with this twelve-digit id on a blocking thread. Its reads
+    /// take turns, so that it keeps at most one thread busy.
+    pub(super) async fn read_in_turn<T: Send + 'static>(
+        &self,
+        memory: &LeaderMemory,
+        view: Arc<ReadView>,
+        account: &str,
+        read: impl FnOnce(&ReadView) -> Result<T, StateError> + Send + 'static,
+    ) -> Result<T, CallError> {
+        // The thread keeps the turn, because it goes on if the caller hangs up.
+        let turn = memory.iam_reads.wait(account).await;
+        self.read_apart(view, move |view| {
+            let _turn = turn;
+            read(view)
+        })
+        .await
+    }
+}
+
 impl Handle for GetAccount {
-    async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<Account, CallError> {
-        om.read_many(false, move |view| {
+    async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<Account, CallError> {
+        om.read_in_turn(memory, om.view().await?, &account_id(&self.account.0), move |view| {
             Ok(account::describe(view, account::existing(view, &self.account)?)?)
         })
         .await
@@ -44,8 +69,12 @@ impl Handle for GetAccount {
 }
 
 impl Handle for GetEntity {
-    async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<Option<Box<Entity>>, CallError> {
-        om.read(|view| {
+    async fn handle(
+        self,
+        om: &Om,
+        memory: &LeaderMemory,
+    ) -> Result<Option<Box<Entity>>, CallError> {
+        om.read_in_turn(memory, om.view().await?, &self.account.clone(), move |view| {
             let row = rows::by_name(view, &self.account, self.kind, &self.name)?;
             Ok(row.map(|row| rows::describe(view, row).map(Box::new)).transpose()?)
         })
@@ -54,20 +83,22 @@ impl Handle for GetEntity {
 }
 
 impl Handle for ListEntities {
-    async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<EntityPage, CallError> {
-        om.read_many(false, move |view| Ok(rows::list(view, &self)?)).await
+    async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<EntityPage, CallError> {
+        let (view, account) = (om.view().await?, self.account.clone());
+        om.read_in_turn(memory, view, &account, move |view| Ok(rows::list(view, &self)?)).await
     }
 }
 
 impl Handle for GetAccessKeys {
-    async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<Vec<AccessKeyInfo>, CallError> {
-        om.read_many(false, move |view| Ok(describe_keys(view, self)?)).await
+    async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<Vec<AccessKeyInfo>, CallError> {
+        let (view, account) = (om.view().await?, account_id(&self.account.0));
+        om.read_in_turn(memory, view, &account, move |view| Ok(describe_keys(view, self)?)).await
     }
 }
 
 impl Handle for GetPrincipal {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<Box<Credential>, CallError> {
-        om.read(|view| {
+        om.read_many(false, move |view| {
             let row = rows::by_id(view, &self.id)?.ok_or_else(|| no_such("user", &self.id))?;
             principal::of_entity(view, &row).map(Box::new)
         })
@@ -126,7 +157,11 @@ impl Handle for InterveneInBucket {
 }
 
 impl Handle for ChangeEntities {
-    async fn handle(mut self, om: &Om, _: &LeaderMemory) -> Result<Option<Box<Entity>>, CallError> {
+    async fn handle(
+        mut self,
+        om: &Om,
+        memory: &LeaderMemory,
+    ) -> Result<Option<Box<Entity>>, CallError> {
         self.changes.iter_mut().try_for_each(|change| prepare(om, change))?;
         let is_removal = self.changes.iter().flat_map(|change| &change.edits).all(Edit::is_removal);
         let priority = if is_removal { Priority::Freeing } else { Priority::Ordinary };
@@ -138,13 +173,44 @@ impl Handle for ChangeEntities {
         };
         let summaries: Vec<_> = self.changes.iter().map(summarize).collect();
 
-        let command = EditEntities { request: self, seed: wire::random::array() };
-        let outcome = om.propose_with(command, priority).await;
+        let outcome = review_and_propose(om, memory, self, priority).await;
         for (subject, edits) in &summaries {
             log_change(&outcome, &actor, subject, edits);
         }
         outcome
     }
+}
+
+/// Does the reads that would delay other commands in apply, and then logs the change.
+async fn review_and_propose(
+    om: &Om,
+    memory: &LeaderMemory,
+    request: ChangeEntities,
+    priority: Priority,
+) -> Result<Option<Box<Entity>>, CallError> {
+    let turn = Arc::new(memory.iam_changes.wait(&account_id(&request.account.0)).await);
+
+    for _ in 0..REVIEWS_MAX {
+        // The thread keeps the turn, because it goes on if the caller hangs up.
+        let (turn, request, seed) = (turn.clone(), request.clone(), wire::random::array());
+        let review = move |view: &ReadView| {
+            let _turn = turn;
+            admin::check(view, &request)?;
+            let review = EditReview {
+                access_version: view.current()?.access_version,
+                is_revocation: rows::account(view, &request.account)?.quota.bytes.is_some()
+                    && is_revocation(view, &request)?,
+            };
+            Ok(EditEntities { request, seed, review: Some(review) })
+        };
+
+        let command = om.read_apart(om.view().await?, review).await?;
+        match om.propose_with(command, priority).await {
+            Err(CallError::Rejected(Rejection::ObjectChanged)) => {}
+            outcome => return outcome,
+        }
+    }
+    Err(Rejection::ObjectChanged.into())
 }
 
 /// Logs a change that took effect, or may have.
@@ -214,40 +280,69 @@ pub fn check_access_key(access_key: &str, secret: Option<&Secret>) -> Result<(),
 }
 
 impl Handle for IssueToken {
-    async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<TemporaryCredentials, CallError> {
-        om.read(|view| issue(om, view, self)).await
+    async fn handle(
+        self,
+        om: &Om,
+        memory: &LeaderMemory,
+    ) -> Result<TemporaryCredentials, CallError> {
+        let (view, (access_key, secret)) = (om.view().await?, new_key_pair("ASIA"));
+        let (origin, earlier_roles) =
+            origin_of(om, &view, &self.source).map_err(|error| om.state_error(error))?;
+        let account =
+            principal::account_of_origin(&*view, &origin).map_err(|error| om.state_error(error))?;
+        let read = move |view: &ReadView| claims_of(view, self, origin, earlier_roles, secret);
+        let claims = om.read_in_turn(memory, view, &account, read).await?;
+
+        let token = om.sealer().seal_token(&access_key, &claims);
+        if token.0.len() > SESSION_TOKEN_BYTES_MAX {
+            let message = "The session policies and the identity do not fit into a session token.";
+            return Err(Rejection::Iam(IamErrorKind::ValidationError, message.to_owned()).into());
+        }
+        let TokenClaims { secret, expires_ms, .. } = claims;
+        Ok(TemporaryCredentials { access_key, secret, token, expires_ms })
     }
 }
 
-fn issue(
+/// Returns what a new session comes from, and the ids of the roles that were assumed on the way.
+fn origin_of(
     om: &Om,
     view: &ReadView,
-    request: IssueToken,
-) -> Result<TemporaryCredentials, StateError> {
-    let IssueToken { source, role_id, session_name, issued_ms, mut expires_ms, .. } = request;
-
-    // Find what the session comes from.
-    let is_chained = matches!(source, TokenSource::Credentials { token: Some(_), .. });
-    let (origin, mut role_ids, web_identity) = match source {
-        TokenSource::Web { provider_id, identity } => {
-            (TokenOrigin::Provider(provider_id), Vec::new(), Some(identity))
+    source: &TokenSource,
+) -> Result<(TokenOrigin, Vec<String>), StateError> {
+    match source {
+        TokenSource::Web { provider_id, .. } => {
+            Ok((TokenOrigin::Provider(provider_id.clone()), Vec::new()))
         }
         TokenSource::Credentials { access_key, token, authority } => {
             access::check(view, view.current()?, &authority.access_key, authority.access_version)?;
-            match token {
-                None => {
-                    let nonce = access::get(view, &access_key)?.0.nonce;
-                    (TokenOrigin::Key(access_key, nonce), Vec::new(), None)
-                }
-                // Without a role, the new token would shed the session policies of the old one.
-                Some(_) if role_id.is_none() => return Err(Rejection::InvalidToken.into()),
-                Some(token) => {
-                    let parent = om.sealer().open_token(&access_key, &token)?;
-                    (parent.origin, parent.role_ids, None)
-                }
-            }
+            let Some(token) = token else {
+                let nonce = access::get(view, access_key)?.0.nonce;
+                return Ok((TokenOrigin::Key(access_key.clone(), nonce), Vec::new()));
+            };
+            let parent = om.sealer().open_token(access_key, token)?;
+            Ok((parent.origin, parent.role_ids))
         }
+    }
+}
+
+/// Returns the content of a new token, unless a part of it is gone or suspended.
+fn claims_of(
+    view: &ReadView,
+    request: IssueToken,
+    origin: TokenOrigin,
+    mut role_ids: Vec<String>,
+    secret: Secret,
+) -> Result<TokenClaims, StateError> {
+    let IssueToken { source, role_id, session_name, issued_ms, mut expires_ms, .. } = request;
+
+    let (is_chained, web_identity) = match source {
+        TokenSource::Web { identity, .. } => (false, Some(identity)),
+        TokenSource::Credentials { token, .. } => (token.is_some(), None),
     };
+    // Without a role, the new token would shed the session policies of the old one.
+    if is_chained && role_id.is_none() {
+        return Err(Rejection::InvalidToken.into());
+    }
     if let TokenOrigin::Key(access_key, _) = &origin {
         let details = access::get(view, access_key)?.0.details;
         expires_ms = expires_ms.min(details.and_then(|key| key.expires_ms).unwrap_or(u64::MAX));
@@ -273,8 +368,6 @@ fn issue(
         })
     };
 
-    // Seal it, unless a part of it is gone or suspended.
-    let (access_key, secret) = new_key_pair("ASIA");
     let claims = TokenClaims {
         secret,
         origin,
@@ -286,11 +379,5 @@ fn issue(
         managed_policies: request.managed_policies.iter().map(managed).collect::<Result<_, _>>()?,
     };
     principal::of_token(view, &claims)?;
-
-    let token = om.sealer().seal_token(&access_key, &claims);
-    if token.0.len() > SESSION_TOKEN_BYTES_MAX {
-        let message = "The session policies and the identity do not fit into a session token.";
-        return Err(refuse(IamErrorKind::ValidationError, message));
-    }
-    Ok(TemporaryCredentials { access_key, secret: claims.secret, token, expires_ms })
+    Ok(claims)
 }

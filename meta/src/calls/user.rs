@@ -3,9 +3,10 @@
 //! Not here: sealing (see `seal`), rows (see `state::access`).
 
 use client::service::CallError;
+use consensus::ReadView;
 use wire::om::{
     FindUsers, GetSigningKey, PutUser, Rejection, RetainAccessKeys, Secret, SignV2, SignedV2,
-    SigningKey, UserInfo, UserName,
+    SigningKey, UserInfo, UserName, account_id,
 };
 use wire::status::{Failure, Status};
 use zeroize::Zeroizing;
@@ -81,8 +82,9 @@ impl Handle for FindUsers {
 }
 
 impl Handle for GetSigningKey {
-    async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<SigningKey, CallError> {
-        let (secret, signer, access_version) = om.secret(&self.access_key, self.token).await?;
+    async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<SigningKey, CallError> {
+        let (secret, signer, access_version) =
+            om.secret(memory, &self.access_key, self.token).await?;
         Ok(SigningKey {
             user: signer.account.into_info(),
             key: seal::signing_key(&secret, &self.day, &self.region, &self.service),
@@ -93,8 +95,9 @@ impl Handle for GetSigningKey {
 }
 
 impl Handle for SignV2 {
-    async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<SignedV2, CallError> {
-        let (secret, signer, access_version) = om.secret(&self.access_key, self.token).await?;
+    async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<SignedV2, CallError> {
+        let (secret, signer, access_version) =
+            om.secret(memory, &self.access_key, self.token).await?;
         Ok(SignedV2 {
             user: signer.account.into_info(),
             signature: seal::sign_v2(&secret, &self.string_to_sign),
@@ -109,25 +112,36 @@ impl Om {
     /// read.
     async fn secret(
         &self,
+        memory: &LeaderMemory,
         access_key: &str,
         token: Option<Secret>,
     ) -> Result<(Zeroizing<String>, Signer, u64), CallError> {
-        let read = self.read(|view| {
-            let (secret, signer) = match &token {
-                Some(token) => {
-                    let claims = self.sealer().open_token(access_key, token)?;
-                    let signer = principal::of_token(view, &claims)?;
-                    (Some(Zeroizing::new(claims.secret.0)), signer)
-                }
-                None => {
-                    let (row, signer) = principal::of_key(view, access_key)?;
-                    (self.sealer().open(access_key, &row), signer)
-                }
-            };
-            Ok((secret, signer, view.current()?.access_version))
-        });
+        let view = self.view().await?;
+        let failed = |error| self.state_error(error);
+        let access_version =
+            view.current().map_err(|error| self.store_error(&error))?.access_version;
 
-        let (secret, signer, access_version) = read.await?;
+        let (secret, signer) = if let Some(token) = token {
+            let claims = self.sealer().open_token(access_key, &token)?;
+            let secret = Zeroizing::new(claims.secret.0.clone());
+            let account = principal::account_of_origin(&*view, &claims.origin).map_err(failed)?;
+            let read = move |view: &ReadView| principal::of_token(view, &claims);
+            (Some(secret), self.read_in_turn(memory, view, &account, read).await?)
+        } else {
+            let (row, account) = access::get(&*view, access_key).map_err(failed)?;
+            let own_key = access_key.to_owned();
+            let read = move |view: &ReadView| Ok(principal::of_key(view, &own_key)?.1);
+
+            // A root has no policies to read.
+            let signer = match row.details.as_ref().and_then(|details| details.user_id.as_ref()) {
+                Some(_) => {
+                    self.read_in_turn(memory, view, &account_id(&account.id.0), read).await?
+                }
+                None => read(&view).map_err(failed)?,
+            };
+            (self.sealer().open(access_key, &row), signer)
+        };
+
         let secret = secret.ok_or_else(|| {
             Failure::new(Status::Internal, "the access key is sealed under another cluster key")
         })?;

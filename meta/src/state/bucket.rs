@@ -29,9 +29,11 @@ use wire::operator::{Quota, SetDefaultReplication};
 use wire::version_id::VersionIdKey;
 
 use crate::state::command::{Apply, DirectCall, InitDefaults};
+use crate::state::footprint::{self, Holder, Purpose};
 use crate::state::schema::{
     BUCKET, BUCKET_ID, BucketRow, DefaultsRow, KEY, META, META_DEFAULTS, META_VERSION_ID_KEY,
-    OWNER, UPLOAD, VERSION, Work, bucket_of_row_key, bucket_row_key, corrupt, owner_row_key,
+    OWNER, UPLOAD, VERSION, Work, bucket_of_row_key, bucket_row_key, corrupt, encode,
+    owner_row_key,
 };
 use crate::state::{
     Bucket, ClusterSettings, RowsExt, StateError, Txn, access, after, bucket_config, end_of,
@@ -294,6 +296,8 @@ pub(crate) fn add(
     }
 
     volume::add_bucket(txn, volume)?;
+    let bytes = encode(row).len() + bucket_config::stored_bytes_of_all(txn, row)?;
+    footprint::create(txn, &row.owner.id, Holder::Bucket(row.id), bytes, Purpose::Ordinary)?;
     let row_key = bucket_row_key(volume.as_str(), name.as_str());
     if row.source.is_none() {
         txn.put_bytes(BUCKET_ID, &row.id.to_be_bytes(), &row_key)?;
@@ -350,6 +354,7 @@ pub(crate) fn remove(
     }
 
     volume::remove_bucket(txn, volume)?;
+    footprint::remove(txn, &row.owner.id, Holder::Bucket(row.id))?;
     txn.delete(BUCKET, &bucket_row_key(volume.as_str(), name.as_str()))?;
     Ok(())
 }

@@ -16,12 +16,21 @@ use serde_bytes::ByteBuf;
 use wire::ids::BucketId;
 use wire::limits::BUCKET_DOCUMENTS_MAX;
 use wire::om::{
-    BucketSettings, ConfigKind, DeleteBucketConfig, PutBucketConfig, Rejection, WriteContext,
+    ACCESS_DOCUMENTS, BucketSettings, ConfigKind, DeleteBucketConfig, NOTIFICATION,
+    PutBucketConfig, REPLICATION, Rejection, WriteContext,
 };
 
 use crate::state::command::{Apply, DirectCall};
+use crate::state::footprint::{self, Purpose};
 use crate::state::schema::{BUCKET_CONFIG, BucketRow, DocumentRow, document_row_key};
 use crate::state::{RowsExt, StateError, Txn, bucket};
+
+/// Size in bytes up to which a document adds nothing to its bucket's footprint. The deletion of some
+/// settings stores such a document, and so does the operator's block.
+const UNCOUNTED_BYTES: usize = 32;
+/// Number of bytes by which a rule of access can grow and count as a revocation without a denial.
+/// It is enough for a further condition.
+const NARROWING_BYTES_MAX: usize = 512;
 
 /// Answers `GetBucketConfig`.
 pub(crate) fn get(
@@ -63,6 +72,12 @@ pub(crate) fn add(
     kind: ConfigKind,
     document: ByteBuf,
 ) -> Result<(), StateError> {
+    let (old, new) = (stored_bytes(txn, bucket, &kind)?, counted_bytes(&kind, &document));
+    let may_revoke = ACCESS_DOCUMENTS.contains(&kind)
+        && (new <= old + NARROWING_BYTES_MAX || document.windows(4).any(|word| word == b"Deny"));
+    let purpose = if may_revoke { Purpose::Revocation } else { Purpose::Ordinary };
+    footprint::resize_bucket(txn, bucket, [old, new], purpose)?;
+
     txn.put(BUCKET_CONFIG, &document_row_key(bucket, &kind), &DocumentRow { document })?;
     if let Err(at) = settings.documents.binary_search(&kind) {
         if settings.documents.len() >= BUCKET_DOCUMENTS_MAX {
@@ -103,8 +118,30 @@ pub(crate) fn remove(
 ) -> Result<bool, StoreError> {
     let Ok(at) = settings.documents.binary_search(kind) else { return Ok(false) };
     settings.documents.remove(at);
+    footprint::adjust_bucket(txn, bucket, [stored_bytes(txn, bucket, kind)?, 0])?;
     txn.delete(BUCKET_CONFIG, &document_row_key(bucket, kind))?;
     Ok(true)
+}
+
+/// Returns what a document adds to its bucket's footprint.
+fn counted_bytes(kind: &ConfigKind, document: &[u8]) -> usize {
+    // Subscriptions have a copy of their rules.
+    let copies = if [&NOTIFICATION, &REPLICATION].contains(&kind) { 2 } else { 1 };
+    copies * document.len().saturating_sub(UNCOUNTED_BYTES)
+}
+
+/// Like [`counted_bytes`], for the stored document of this kind.
+fn stored_bytes(
+    rows: &impl Rows,
+    bucket: BucketId,
+    kind: &ConfigKind,
+) -> Result<usize, StoreError> {
+    Ok(get(rows, bucket, kind)?.map_or(0, |document| counted_bytes(kind, &document)))
+}
+
+/// Like [`stored_bytes`], for all documents of a bucket.
+pub(crate) fn stored_bytes_of_all(rows: &impl Rows, row: &BucketRow) -> Result<usize, StoreError> {
+    row.settings.documents.iter().map(|kind| stored_bytes(rows, row.id, kind)).sum()
 }
 
 /// Deletes all documents of a bucket that is being deleted. These are at most

@@ -308,6 +308,18 @@ pub(crate) struct EditEntities {
     /// The ids of new entities are derived from it.
     #[serde(with = "serde_bytes")]
     pub(crate) seed: [u8; 16],
+    /// None in the commands of 0.3.0 and earlier, whose admin actions apply checks itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) review: Option<EditReview>,
+}
+
+/// What the leader has found out about an [`EditEntities`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct EditReview {
+    /// The access version at which the changes broke no rule about admin actions.
+    pub(crate) access_version: u64,
+    /// Whether all that they add may take access away.
+    pub(crate) is_revocation: bool,
 }
 
 /// Create or change an encryption key.

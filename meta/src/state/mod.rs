@@ -29,6 +29,7 @@ pub(crate) mod copy;
 pub(crate) mod damage;
 pub(crate) mod deletion;
 pub(crate) mod encryption_key;
+pub(crate) mod footprint;
 pub(crate) mod hold;
 pub(crate) mod iam;
 pub(crate) mod journal;

@@ -33,10 +33,11 @@ use wire::om::{
 
 use crate::state::checksum::{PartChecksums, combine, etag_of, value_of};
 use crate::state::command::{Apply, CountUploads, DirectCall, ExpireUploads};
+use crate::state::footprint::{self, Holder, OVERHEAD_BYTES, Purpose};
 use crate::state::key::BlockTransfer;
 use crate::state::schema::{
     KeyRest, KeyRow, KeyState, PART, PartRow, UPLOAD, UPLOAD_DONE, UPLOAD_ORDER, UploadDoneRow,
-    UploadRow, Work, decode, part_row_key, upload_order_row_key, upload_row_key,
+    UploadRow, Work, decode, encode, part_row_key, upload_order_row_key, upload_row_key,
 };
 use crate::state::version::{self, ChangeCause};
 use crate::state::{
@@ -44,7 +45,7 @@ use crate::state::{
     upload_usage, work_queue,
 };
 
-/// Maximum number of completed uploads that one command forgets. Each takes two rows.
+/// Maximum number of completed uploads that one command forgets. Each takes four rows.
 pub(crate) const UPLOADS_EXPIRED_MAX: usize = 100;
 
 /// Returns an upload, in progress or completed.
@@ -100,6 +101,8 @@ impl Apply for CreateUpload {
             options: self.options,
         };
 
+        let (holder, sizes) = (Holder::Bucket(bucket.id), [0, stored_bytes(&row)]);
+        footprint::resize(txn, &bucket.owner, holder, sizes, Purpose::Ordinary)?;
         txn.put(UPLOAD, &upload_row_key(bucket.id, upload), &row)?;
         let order_key = upload_order_row_key(bucket.id, row.key.as_bytes(), txn.index);
         txn.put_bytes(UPLOAD_ORDER, &order_key, &upload.to_row_key())?;
@@ -108,6 +111,13 @@ impl Apply for CreateUpload {
 }
 
 impl DirectCall for CreateUpload {}
+
+/// Returns what an upload adds to its bucket's footprint. Its key is in two rows until it is
+/// completed.
+fn stored_bytes(row: &UploadRow) -> usize {
+    let of_order = if row.completed.is_none() { row.key.as_bytes().len() } else { 0 };
+    encode(row).len() + of_order + OVERHEAD_BYTES
+}
 
 /// Whether a new upload would replace an object for which no other upload is in progress.
 fn is_sole_overwrite(rows: &impl Rows, bucket: &Bucket, key: &KeyName) -> Result<bool, StoreError> {
@@ -318,7 +328,9 @@ fn finish(
     completed: UploadCompleted,
 ) -> Result<(), StoreError> {
     txn.delete(UPLOAD_ORDER, &upload_order_row_key(bucket, row.key.as_bytes(), row.created_index))?;
+    let old_bytes = stored_bytes(&row);
     let row = UploadRow { completed: Some(completed), attributes: Default::default(), ..row };
+    footprint::adjust_bucket(txn, bucket, [old_bytes, stored_bytes(&row)])?;
     txn.put(UPLOAD, &upload_row_key(bucket, upload), &row)?;
     let done = UploadDoneRow { bucket, upload, completed_ms: txn.now_ms };
     txn.put(UPLOAD_DONE, &txn.index.to_be_bytes(), &done)
@@ -499,6 +511,7 @@ impl Apply for AbortUpload {
         let bucket = bucket::check(txn, txn.current, &self.bucket)?;
         let row = get(txn, bucket.id, &self.key, self.upload)?;
         upload_usage::end(txn, &bucket, self.upload)?;
+        footprint::adjust_bucket(txn, bucket.id, [stored_bytes(&row), 0])?;
         drop_upload(txn, bucket.id, self.upload, &row)?;
         Ok(())
     }
@@ -536,7 +549,11 @@ impl Apply for ExpireUploads {
                 continue;
             };
 
-            txn.delete(UPLOAD, &upload_row_key(done.bucket, done.upload))?;
+            let upload_key = upload_row_key(done.bucket, done.upload);
+            if let Some(row) = txn.row::<UploadRow>(UPLOAD, &upload_key)? {
+                footprint::adjust_bucket(txn, done.bucket, [stored_bytes(&row), 0])?;
+            }
+            txn.delete(UPLOAD, &upload_key)?;
             txn.delete(UPLOAD_DONE, row_key)?;
             expired += 1;
         }

@@ -104,6 +104,8 @@ pub(crate) const TARGET: Table = Table::new(31, "target").since(FeatureLevel::JO
 pub(crate) const SUBSCRIPTION: Table = Table::new(32, "subscription").since(FeatureLevel::JOURNAL);
 /// subscription id, escaped key, sequence number -> [`FailedDelivery`](wire::om::FailedDelivery).
 pub(crate) const FAILURE: Table = Table::new(33, "failure").since(FeatureLevel::JOURNAL);
+/// 'a', canonical id | 'b', bucket id | 'e', unique id -> [`FootprintRow`].
+pub(crate) const FOOTPRINT: Table = Table::new(34, "footprint").since(FeatureLevel::FIRST_RELEASE);
 
 /// All tables, each at its index. Append only.
 pub(crate) const TABLES: &[Table] = &[
@@ -141,6 +143,7 @@ pub(crate) const TABLES: &[Table] = &[
     TARGET,
     SUBSCRIPTION,
     FAILURE,
+    FOOTPRINT,
 ];
 
 /// [`ClockRow`].
@@ -934,6 +937,17 @@ pub(crate) struct AccountRow {
     /// The access keys that calls created for its root.
     pub(crate) root_keys: Vec<String>,
     pub(crate) entities: EntityCounts,
+    /// The access version of the last change of its entities that the leader has checked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) edited_version: Option<u64>,
+}
+
+/// What an account, a bucket or an entity makes OM store beside keys.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FootprintRow {
+    pub(crate) bytes: u64,
+    /// How many of them revocations have taken from the reserve of this bucket or entity.
+    pub(crate) reserve_used: u64,
 }
 
 /// A user, group, role, managed policy or provider.

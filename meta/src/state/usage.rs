@@ -20,9 +20,14 @@ use wire::om::{AccountQuota, QuotaUnit, Rejection, UserId, account_id};
 use wire::operator::Quota;
 
 use crate::state::schema::{
-    ACCESS, ACCESS_ACCOUNT, AccountRow, USAGE, UsageRow, access_row_key, decode, encode,
+    ACCESS, ACCESS_ACCOUNT, AccountRow, FOOTPRINT, FootprintRow, USAGE, UsageRow, access_row_key,
+    decode, encode,
 };
 use crate::state::{Bucket, RowsExt, StateError, Txn, volume};
+
+/// Number of bytes of an account's footprint that do not count towards its quota. So an account
+/// that is full of objects can still have about a thousand users and buckets.
+pub(crate) const METADATA_FREE_BYTES: u64 = 3 << 19;
 
 /// Changes by row key of `usage`.
 #[derive(Debug, Default)]
@@ -160,12 +165,14 @@ pub(crate) fn check_quota_with(
 
     let account_bytes = account_quota(rows, &bucket.owner)?.bytes;
     if account_bytes.is_some() && bucket.volume.as_str() == S3_VOLUME {
-        let now = current(&account_usage_key(&bucket.owner))?;
+        let row_key = account_usage_key(&bucket.owner);
+        let footprint = rows.row::<FootprintRow>(FOOTPRINT, &row_key)?.unwrap_or_default();
+        let of_metadata = footprint.bytes.saturating_sub(METADATA_FREE_BYTES) as i64;
         check_limit(
             || account_name(&bucket.owner),
             QuotaUnit::Bytes,
             account_bytes,
-            now.charged_bytes(),
+            current(&row_key)?.charged_bytes() + of_metadata,
             delta.charged_bytes(),
         )?;
     }

@@ -22,7 +22,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("peers", &["wire", "platform", "consensus", "client"]),
     ("auth", &["wire"]),
     ("scm", &["wire", "platform", "client", "consensus"]),
-    ("meta", &["wire", "platform", "client", "consensus"]),
+    ("meta", &["wire", "platform", "client", "consensus", "auth"]),
     ("datanode", &["wire", "platform", "client", "reed-solomon"]),
     ("md5-lanes", &[]),
     ("gateway", &["wire", "platform", "client", "auth", "md5-lanes", "delivery", "http-client"]),

@@ -23,7 +23,7 @@ use crate::state::schema::{
 };
 use crate::state::usage::{self, account_usage_key, bucket_usage_key};
 use crate::state::{
-    RowsExt, StateError, Txn, access, after, bucket, bucket_config, end_of, subscription,
+    RowsExt, StateError, Txn, access, after, bucket, bucket_config, end_of, footprint, subscription,
 };
 
 /// Returns the names of an account, or refuses the call.
@@ -228,6 +228,7 @@ impl Apply for InterveneInBucket {
                 bucket::add_to_owner(txn, &owner.id, &found.name)?;
                 let used = usage::before_command(txn, &bucket_usage_key(row.id))?;
                 txn.usage.transfer(&row.owner.id, &owner.id, used);
+                footprint::transfer(txn, row.id, &row.owner.id, &owner.id)?;
                 row.owner = owner;
             }
         }

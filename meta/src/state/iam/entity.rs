@@ -3,30 +3,37 @@
 //! Invariants:
 //! * A group with members and a policy with attachments cannot be deleted, so no row refers to a
 //!   missing one.
-//! * Only the account's root and the operator change an entity that has admin actions, before or
-//!   after the change. Otherwise `iam:*` would lead to the admin API.
-//! * For the same reason, nothing that an IAM user or role has changed ever gets admin actions.
+//! * A change reads and writes only its own entity, and the groups and policies that its edits name.
+//!
+//! Not here: who may change what admin actions depend on (see `admin`).
 
 use consensus::{Rows, StoreError};
 use sha2::{Digest, Sha256};
 use wire::limits::COMMAND_ROWS_MAX;
 use wire::om::{
-    ADMIN_POLICY_PREFIX, ChangeEntities, Edit, Entity, EntityChange, EntityCounts, EntityKind,
-    IamErrorKind, POLICY_VERSIONS_MAX, PolicyDocument, PolicyRef, PolicyVersion, Rejection,
-    SESSION_DEFAULT_S, UserId, account_id, id_of_bytes,
+    ChangeEntities, Edit, Entity, EntityChange, EntityCounts, EntityKind, IamErrorKind,
+    POLICY_VERSIONS_MAX, PolicyDocument, PolicyRef, PolicyVersion, Rejection, SESSION_DEFAULT_S,
+    UserId, account_id, id_of_bytes,
 };
 
+use super::admin::{self, AdminActions, only_for_root};
 use super::rows::{self, entity_key, id_key, link_key, no_such, refuse};
 use super::rules::{self, at_most, invalid};
-use super::{account, keys};
-use crate::state::command::{Apply, EditEntities};
-use crate::state::schema::{ACCESS, EntityRow, IdRow};
+use super::{account, keys, principal};
+use crate::state::command::{Apply, EditEntities, EditReview};
+use crate::state::footprint::{self, Holder, Purpose};
+use crate::state::schema::{ACCESS, AccountRow, EntityRow, IdRow, encode};
 use crate::state::{StateError, Txn, access};
 
 /// Maximum number of rows that one edit writes, together with those that finish its change.
 const EDIT_ROWS_MAX: usize = 80;
-/// Maximum number of entities that get admin actions through the change of a group or policy.
+/// Maximum number of entities that get admin actions through the change of a group or policy, if
+/// apply must check them.
 const PROMOTED_MAX: usize = 200;
+/// Maximum size in bytes of the rows of an access key.
+const KEY_BYTES: usize = 640;
+/// Size in bytes of the row of a link.
+const LINK_BYTES: usize = 64;
 
 impl Apply for EditEntities {
     type Output = Option<Box<Entity>>;
@@ -45,14 +52,30 @@ impl Apply for EditEntities {
             }
         }
 
-        access::raise_version(txn)?;
+        let edited_version = Some(access::raise_version(txn)?);
+        let review = self.review;
+        if let Some(review) = review {
+            let row = rows::account(txn, &account)?;
+            if row.edited_version > Some(review.access_version) {
+                return Err(Rejection::ObjectChanged.into());
+            }
+            txn.put(ACCESS, &rows::account_key(&account), &AccountRow { edited_version, ..row })?;
+        }
+
         let mut last = None;
         for (position, change) in changes.into_iter().enumerate() {
             let id = new_id(change.kind, &self.seed, position);
-            let editor = Editor { txn, account: &account, number: &number, is_privileged };
+            let editor = Editor { txn, account: &account, number: &number, is_privileged, review };
             last = editor.apply(change, id)?;
         }
-        Ok(last.map(|row| rows::describe(txn, row).map(Box::new)).transpose()?)
+
+        // The rows of groups can be large, and only the admin API shows their names. It has no key.
+        Ok(match last {
+            Some(row) if authority.access_key.is_empty() => {
+                Some(Box::new(rows::describe(txn, row)?))
+            }
+            last => last.map(|row| Box::new(row.entity)),
+        })
     }
 }
 
@@ -76,6 +99,7 @@ struct Editor<'t, 'a, 'b> {
     /// The account's twelve-digit id.
     number: &'t str,
     is_privileged: bool,
+    review: Option<EditReview>,
 }
 
 impl Editor<'_, '_, '_> {
@@ -90,6 +114,7 @@ impl Editor<'_, '_, '_> {
         let creation =
             edits.next_if(|edit| matches!(edit, Edit::Create { .. } | Edit::CreateIfMissing));
         let old_key = known.as_ref().map(|_| entity_key(self.number, kind, &name));
+        let old_bytes = known.as_ref().map(stored_bytes);
         let mut row = match (known, creation) {
             (Some(known), Some(Edit::Create { .. })) => return Err(exists(&known.entity)),
             (Some(known), _) => known,
@@ -97,9 +122,9 @@ impl Editor<'_, '_, '_> {
             (None, Some(_)) => self.create(kind, id, name, "/".to_owned())?,
             (None, None) => return Err(no_such(kind.name(), &name)),
         };
-        let had_admin_actions = has_admin_actions(self.txn, &row)?;
+        let had_admin_actions = self.has_admin_actions(&row)?;
         if had_admin_actions && !self.is_privileged {
-            return Err(only_for_root(&row.entity));
+            return Err(only_for_root(kind, &row.entity.name));
         }
         row.is_changed_by_member |= !self.is_privileged;
 
@@ -126,12 +151,18 @@ impl Editor<'_, '_, '_> {
         if is_deleted {
             self.txn.delete(ACCESS, &id_key(&row.entity.id))?;
             self.count(kind, false)?;
+            footprint::remove(self.txn, self.account, Holder::Entity(&row.entity.id))?;
             return Ok(None);
         }
-        if !had_admin_actions && has_admin_actions(self.txn, &row)? {
-            self.check_promotion(&row)?;
+        if !had_admin_actions && self.has_admin_actions(&row)? {
+            if !self.is_privileged {
+                return Err(only_for_root(kind, &row.entity.name));
+            }
+            admin::check_promotion(&*self.txn, row.clone(), PROMOTED_MAX)?;
         }
-        self.store(row).map(Some)
+        let row = self.store(row)?;
+        self.count_bytes(&row, old_bytes)?;
+        Ok(Some(row))
     }
 
     fn check_size(&self) -> Result<(), StateError> {
@@ -205,29 +236,33 @@ impl Editor<'_, '_, '_> {
         Ok(self.txn.put(ACCESS, &rows::account_key(self.account), &row)?)
     }
 
-    /// Refuses admin actions for an entity if somebody else may already be able to act as it, for
-    /// example by a key that was planted under a name that the operator was going to use.
-    fn check_promotion(&self, row: &EntityRow) -> Result<(), StateError> {
-        if !self.is_privileged {
-            return Err(only_for_root(&row.entity));
-        }
+    /// Returns whether the entity has admin actions, if apply must check them.
+    fn has_admin_actions(&self, row: &EntityRow) -> Result<bool, StateError> {
+        Ok(self.review.is_none() && AdminActions::new(&*self.txn, self.number).are_held_by(row)?)
+    }
 
-        let (mut waiting, mut seen) = (vec![row.clone()], 0);
-        while let Some(holder) = waiting.pop() {
-            let Entity { kind, name, id, references, .. } = &holder.entity;
-            if holder.is_changed_by_member {
+    /// Counts the entity's new size in its account's footprint. `old` is None for a new entity.
+    fn count_bytes(&mut self, row: &EntityRow, old: Option<usize>) -> Result<(), StateError> {
+        let (holder, new) = (Holder::Entity(&row.entity.id), stored_bytes(row));
+        let purpose = match self.review {
+            Some(EditReview { is_revocation: true, .. }) => Purpose::Revocation,
+            _ => Purpose::Ordinary,
+        };
+        let counted = match old {
+            Some(old) => footprint::resize(self.txn, self.account, holder, [old, new], purpose),
+            None => footprint::create(self.txn, self.account, holder, new, purpose),
+        };
+
+        counted.map_err(|error| match error {
+            StateError::Reject(Rejection::QuotaExceeded { limit, wanted, .. }) => {
                 let message = format!(
-                    "The {} {name} cannot get admin actions, because an IAM user or role has created \
-                     or changed it and may be able to act as it. Delete it and create it again.",
-                    kind.name()
+                    "The quota of the account is {limit} bytes, and this would make it {wanted}. Its \
+                     users, policies and other settings count too. Delete some, or delete objects."
                 );
-                return Err(refuse(IamErrorKind::AccessDenied, message));
+                refuse(IamErrorKind::LimitExceeded, message)
             }
-            seen += *references as usize;
-            at_most(seen, PROMOTED_MAX, "entities that get admin actions at once")?;
-            waiting.extend(rows::referring_to(self.txn, id)?);
-        }
-        Ok(())
+            other => other,
+        })
     }
 
     fn edit(&mut self, row: &mut EntityRow, edit: Edit) -> Result<(), StateError> {
@@ -396,16 +431,6 @@ impl Editor<'_, '_, '_> {
     }
 }
 
-fn only_for_root(entity: &Entity) -> StateError {
-    let message = format!(
-        "The {} {} has, or would get, a policy with admin actions. Only the account's root and the \
-         admin API may change it.",
-        entity.kind.name(),
-        entity.name
-    );
-    refuse(IamErrorKind::AccessDenied, message)
-}
-
 fn exists(entity: &Entity) -> StateError {
     let message = format!("The {} with name {} already exists.", entity.kind.name(), entity.name);
     refuse(IamErrorKind::EntityAlreadyExists, message)
@@ -444,27 +469,54 @@ fn version_position(policy: &Entity, number: u32) -> Result<usize, StateError> {
     position.ok_or_else(|| no_such("policy version", &format!("v{number}")))
 }
 
-/// Returns whether a document of the entity, of its managed policies or of its groups names admin
-/// actions.
-fn has_admin_actions(rows: &impl Rows, row: &EntityRow) -> Result<bool, StateError> {
+/// Returns the size of an entity's row, its keys and its links in bytes.
+fn stored_bytes(row: &EntityRow) -> usize {
     let entity = &row.entity;
-    let versions = entity.versions.iter().map(|version| &version.document);
-    if versions.chain(entity.inline_policies.values()).any(|own| own.names_admin_actions) {
-        return Ok(true);
-    }
+    // The changes of other entities count the references.
+    encode(row).len() - encode(&entity.references).len()
+        + KEY_BYTES * entity.access_keys.len()
+        + LINK_BYTES * (row.group_ids.len() + entity.attached_policies.len())
+}
 
-    let mut others = rows::groups(rows, row)?;
-    for policy in &entity.attached_policies {
-        if !policy.is_built_in {
-            others.push(rows::existing(rows, &entity.account, EntityKind::Policy, &policy.name)?);
-        } else if policy.name.starts_with(ADMIN_POLICY_PREFIX) {
-            return Ok(true);
+/// Returns whether all that the changes add may take access away: a denial, or a document in place
+/// of another one. A wrong yes only lets them use the space that is reserved for revocations.
+pub(crate) fn is_revocation(
+    rows: &impl Rows,
+    request: &ChangeEntities,
+) -> Result<bool, StateError> {
+    let account = account_id(&request.account.0);
+    let denies = |document: &PolicyDocument| document.text.contains("Deny");
+    let has_denial = |kind, name: &str| -> Result<bool, StateError> {
+        let Some(row) = rows::by_name(rows, &account, kind, name)? else { return Ok(false) };
+        Ok(row.entity.document().is_some_and(denies)
+            || principal::policies_of(rows, &row.entity)?
+                .iter()
+                .any(|it| it.document.contains("Deny")))
+    };
+
+    let mut revokes = false;
+    for change in &request.changes {
+        let old = rows::by_name(rows, &account, change.kind, &change.name)?.map(|row| row.entity);
+        for edit in &change.edits {
+            let is_revoking = match edit {
+                Edit::PutInlinePolicy { name, document } => {
+                    let mut names = old.iter().flat_map(|old| old.inline_policies.keys());
+                    denies(document) || names.any(|other| other.eq_ignore_ascii_case(name))
+                }
+                Edit::AddVersion { document, .. } | Edit::SetDocument(document) => {
+                    denies(document) || old.is_some()
+                }
+                Edit::SetTrustPolicy(_) | Edit::SetDefaultVersion(_) => old.is_some(),
+                Edit::Attach(policy) => has_denial(EntityKind::Policy, &policy.name)?,
+                Edit::JoinGroup(name) => has_denial(EntityKind::Group, name)?,
+                Edit::Create { .. } | Edit::CreateIfMissing | Edit::SetDescription(_) => continue,
+                other => other.is_removal(),
+            };
+            if !is_revoking {
+                return Ok(false);
+            }
+            revokes = true;
         }
     }
-    for other in &others {
-        if has_admin_actions(rows, other)? {
-            return Ok(true);
-        }
-    }
-    Ok(false)
+    Ok(revokes)
 }

@@ -16,14 +16,17 @@
 //!
 //! * `rows`: the row keys and the reads. `account`, `entity` and `keys`: the commands.
 //! * `principal`: which policies count for an access key or a session token.
+//! * `admin`: what only the root may change, because admin actions depend on it.
 //!
 //! Not here: the policy language and permission (auth, gateway), sealing (see `seal`).
 
 pub(crate) mod account;
+pub(crate) mod admin;
 mod entity;
 mod keys;
 pub(crate) mod principal;
 pub(crate) mod rows;
 pub(crate) mod rules;
 
+pub(crate) use entity::is_revocation;
 pub(crate) use keys::describe as describe_keys;

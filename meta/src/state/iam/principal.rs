@@ -5,6 +5,10 @@
 //!   that was assumed for it, and their accounts. All are named by ids that are never used again.
 //! * [`Credential::dependencies`] names a row for each of these, so that a gateway's cache of the
 //!   answer ends with them too.
+//! * A session has admin actions only if nothing that it depends on was, or can be, changed by an
+//!   IAM user or role.
+
+use std::collections::BTreeSet;
 
 use consensus::Rows;
 use serde::{Deserialize, Serialize};
@@ -14,7 +18,7 @@ use wire::om::{
     Rejection, Secret, TokenSession, UserId, account_id, built_in_policy,
 };
 
-use super::{account, keys, rows};
+use super::{account, admin, keys, rows};
 use crate::state::StateError;
 use crate::state::access::{self, Dependency};
 use crate::state::schema::{AccessKeyRow, EntityRow, UserRow};
@@ -73,6 +77,17 @@ fn check_active(rows: &impl Rows, account: &UserId) -> Result<(), StateError> {
     if rows::account(rows, account)?.is_suspended { Err(gone()) } else { Ok(()) }
 }
 
+/// Returns the twelve-digit id of the account in which a session began.
+pub(crate) fn account_of_origin(
+    rows: &impl Rows,
+    origin: &TokenOrigin,
+) -> Result<String, StateError> {
+    match origin {
+        TokenOrigin::Key(access_key, _) => Ok(account_id(&access::get(rows, access_key)?.1.id.0)),
+        TokenOrigin::Provider(id) => rows::account_of(rows, id)?.ok_or_else(gone),
+    }
+}
+
 /// Returns a long-term key and who has it. A disabled key counts as unknown, as on AWS.
 pub(crate) fn of_key(
     rows: &impl Rows,
@@ -99,6 +114,7 @@ pub(crate) fn of_key(
 /// Returns who has a session token.
 pub(crate) fn of_token(rows: &impl Rows, claims: &TokenClaims) -> Result<Signer, StateError> {
     // Check what the session came from.
+    let mut may_administer = !claims.is_chained;
     let (mut current, mut dependencies) = match &claims.origin {
         TokenOrigin::Key(access_key, nonce) => {
             let (key, Signer { account, credential }) = of_key(rows, access_key)?;
@@ -106,17 +122,15 @@ pub(crate) fn of_token(rows: &impl Rows, claims: &TokenClaims) -> Result<Signer,
                 return Err(gone());
             }
             let credential = credential.unwrap_or_else(|| of_root(&account.id, access_key));
+            may_administer &= credential.principal.kind == PrincipalKind::Root;
             let dependencies = credential.dependencies.clone();
             (Some((account, credential)), dependencies)
         }
         TokenOrigin::Provider(id) => {
-            rows::by_id(rows, id)?.ok_or_else(gone)?;
+            may_administer &= !rows::by_id(rows, id)?.ok_or_else(gone)?.is_changed_by_member;
             (None, Dependency::Id(id).encode())
         }
     };
-    let is_begun_by_member = current
-        .as_ref()
-        .is_some_and(|(_, credential)| credential.principal.kind != PrincipalKind::Root);
 
     for id in &claims.role_ids {
         let role = rows::by_id(rows, id)?.ok_or_else(gone)?;
@@ -138,6 +152,8 @@ pub(crate) fn of_token(rows: &impl Rows, claims: &TokenClaims) -> Result<Signer,
             SessionPolicy::BuiltIn(name) => (name.clone(), built_in_document(name)),
             SessionPolicy::Own(id) => {
                 let policy = rows::by_id(rows, id)?.ok_or_else(gone)?.entity;
+                // No row says which sessions have a policy, so only this keeps others from editing it.
+                may_administer &= admin::names_admin_actions(&policy);
                 (policy.name.clone(), own_document(&policy))
             }
         };
@@ -146,7 +162,7 @@ pub(crate) fn of_token(rows: &impl Rows, claims: &TokenClaims) -> Result<Signer,
     }
 
     credential.principal.session = Some(claims.session.clone());
-    credential.principal.may_administer = !claims.is_chained && !is_begun_by_member;
+    credential.principal.may_administer = may_administer;
     credential.expires_ms = Some(claims.expires_ms);
     credential.last_used_ms = None;
     credential.dependencies = dependencies;
@@ -171,12 +187,15 @@ fn of_root(account: &UserId, access_key: &str) -> Credential {
 pub(crate) fn of_entity(rows: &impl Rows, row: &EntityRow) -> Result<Credential, StateError> {
     let entity = &row.entity;
     let mut policies = policies_of(rows, entity)?;
-    for group in rows::groups(rows, row)? {
-        for policy in policies_of(rows, &group.entity)? {
-            if policies.iter().all(|known| known.document != policy.document) {
-                policies.push(policy);
-            }
-        }
+
+    // Groups often share policies. Each is read once, and each document counts once.
+    let name_of = |policy: &PolicyRef| (policy.is_built_in, policy.name.clone());
+    let mut known: BTreeSet<_> = policies.iter().map(|policy| policy.document.clone()).collect();
+    let mut read: BTreeSet<_> = entity.attached_policies.iter().map(name_of).collect();
+    for mut group in rows::groups(rows, row)? {
+        group.entity.attached_policies.retain(|policy| read.insert(name_of(policy)));
+        let of_group = policies_of(rows, &group.entity)?.into_iter();
+        policies.extend(of_group.filter(|policy| known.insert(policy.document.clone())));
 
         // One of the others may be a denial, so none counts.
         let bytes: usize = policies.iter().map(|policy| policy.document.len()).sum();
@@ -218,7 +237,11 @@ fn credential(
     }
 }
 
-fn policies_of(rows: &impl Rows, entity: &Entity) -> Result<Vec<EffectivePolicy>, StateError> {
+/// Returns the inline and the attached policies of a user, group or role.
+pub(super) fn policies_of(
+    rows: &impl Rows,
+    entity: &Entity,
+) -> Result<Vec<EffectivePolicy>, StateError> {
     let of = format!("{} {}", entity.kind.name(), entity.name);
     let inline = entity.inline_policies.iter().map(|(name, document)| EffectivePolicy {
         origin: format!("the inline policy {name} of {of}"),

@@ -1,5 +1,6 @@
 //! The row keys of accounts and entities, and reads of these rows.
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use consensus::{Rows, StoreError};
@@ -9,11 +10,12 @@ use wire::om::{
 
 use crate::state::schema::{
     ACCESS, ACCESS_ACCOUNT, ACCESS_ENTITY, ACCESS_ID, ACCESS_LINK, AccountRow, EntityRow, IdRow,
-    access_row_key, corrupt, decode,
+    access_row_key, corrupt, decode, encode,
 };
 use crate::state::{RowsExt, StateError, after, end_of};
 
-/// Maximum size in bytes of the rows that are read for a page, whether they are on it or not.
+/// Maximum size in bytes of the rows that are read for a page, whether they are on it or not. Those
+/// of its users' groups count too.
 const PAGE_BYTES_MAX: usize = 1 << 20;
 
 /// Returns a rejection with one of IAM's codes.
@@ -96,29 +98,67 @@ pub(crate) fn by_id(rows: &impl Rows, id: &str) -> Result<Option<EntityRow>, Sto
     }
 }
 
-/// Returns the groups of a user.
-pub(super) fn groups(rows: &impl Rows, user: &EntityRow) -> Result<Vec<EntityRow>, StoreError> {
-    let group = |id: &String| by_id(rows, id)?.ok_or_else(|| corrupt(ACCESS, &id_key(id)));
-    user.group_ids.iter().map(group).collect()
+/// Returns the twelve-digit id of the account that has the entity with this unique id.
+pub(super) fn account_of(rows: &impl Rows, id: &str) -> Result<Option<String>, StoreError> {
+    let row_key = rows.row::<IdRow>(ACCESS, &id_key(id))?.and_then(|row| row.entity);
+    let account = row_key.as_ref().and_then(|row_key| row_key.split(|byte| *byte == 0).nth(1));
+    Ok(account.map(|account| String::from_utf8_lossy(account).into_owned()))
 }
 
-/// Returns the members of a group, or the entities to which a policy is attached.
-pub(super) fn referring_to(rows: &impl Rows, id: &str) -> Result<Vec<EntityRow>, StoreError> {
+/// Like [`by_id`], for an id that another row names, so that the entity must exist.
+pub(super) fn referred(rows: &impl Rows, id: &str) -> Result<EntityRow, StoreError> {
+    by_id(rows, id)?.ok_or_else(|| corrupt(ACCESS, &id_key(id)))
+}
+
+/// Returns the row key of what [`referred`] returns.
+pub(super) fn key_of_referred(rows: &impl Rows, id: &str) -> Result<Vec<u8>, StoreError> {
+    let row_key = rows.row::<IdRow>(ACCESS, &id_key(id))?.and_then(|row| row.entity);
+    Ok(row_key.ok_or_else(|| corrupt(ACCESS, &id_key(id)))?.into_vec())
+}
+
+/// Returns the groups of a user.
+pub(super) fn groups(rows: &impl Rows, user: &EntityRow) -> Result<Vec<EntityRow>, StoreError> {
+    user.group_ids.iter().map(|id| referred(rows, id)).collect()
+}
+
+/// Returns the ids of a group's members, or of the entities to which a policy is attached.
+pub(super) fn referring_to(rows: &impl Rows, id: &str) -> Result<Vec<String>, StoreError> {
     let prefix = link_key(id, "");
     let mut ids = Vec::new();
     rows.scan(ACCESS, &prefix, Some(&end_of(&prefix)), &mut |row_key, _| {
         ids.push(String::from_utf8_lossy(&row_key[prefix.len()..]).into_owned());
         ControlFlow::Continue(())
     })?;
-    ids.iter().map(|id| by_id(rows, id)?.ok_or_else(|| corrupt(ACCESS, &id_key(id)))).collect()
+    Ok(ids)
 }
 
 /// Returns an entity as callers see it, with the names of its groups.
 pub(crate) fn describe(rows: &impl Rows, row: EntityRow) -> Result<Entity, StoreError> {
-    let mut groups: Vec<String> =
-        groups(rows, &row)?.into_iter().map(|group| group.entity.name).collect();
-    groups.sort_by_key(|name| name.to_ascii_lowercase());
-    Ok(Entity { groups, ..row.entity })
+    GroupNames::default().describe(rows, row)
+}
+
+/// The names of the groups that were read so far.
+#[derive(Default)]
+struct GroupNames {
+    by_id: BTreeMap<String, String>,
+    /// The size of their rows in bytes.
+    bytes: usize,
+}
+
+impl GroupNames {
+    fn describe(&mut self, rows: &impl Rows, row: EntityRow) -> Result<Entity, StoreError> {
+        let mut groups = Vec::new();
+        for id in row.group_ids {
+            if !self.by_id.contains_key(&id) {
+                let group = referred(rows, &id)?;
+                self.bytes += encode(&group).len();
+                self.by_id.insert(id.clone(), group.entity.name);
+            }
+            groups.push(self.by_id[&id].clone());
+        }
+        groups.sort_by_key(|name| name.to_ascii_lowercase());
+        Ok(Entity { groups, ..row.entity })
+    }
 }
 
 /// Answers `ListEntities`.
@@ -130,7 +170,7 @@ pub(crate) fn list(rows: &impl Rows, request: &ListEntities) -> Result<EntityPag
     let from = after(&[prefix.as_slice(), request.after.as_bytes()].concat());
 
     // Collect the rows. A page continues after the rest of the last row key that was read.
-    let (mut found, mut last) = (Vec::new(), None);
+    let (mut found, mut last, mut groups) = (Vec::new(), None, GroupNames::default());
     let (mut bytes, mut is_truncated, mut fault) = (0, false, None);
     let mut visit = |row_key: &[u8], value: &[u8]| -> Result<bool, StoreError> {
         let rest = String::from_utf8_lossy(&row_key[prefix.len()..]).into_owned();
@@ -144,10 +184,12 @@ pub(crate) fn list(rows: &impl Rows, request: &ListEntities) -> Result<EntityPag
             && row.entity.path.starts_with(&request.path_prefix);
 
         let is_full = found.len() >= request.max.max(1) as usize;
-        is_truncated = (is_wanted && is_full) || bytes >= PAGE_BYTES_MAX;
+        is_truncated = (is_wanted && is_full) || bytes + groups.bytes >= PAGE_BYTES_MAX;
         if !is_truncated {
-            bytes += wire::message_pack::encode(&row).len();
-            found.extend(is_wanted.then_some(row));
+            bytes += encode(&row).len();
+            if is_wanted {
+                found.push(groups.describe(rows, row)?);
+            }
             last = Some(rest);
         }
         Ok(!is_truncated)
@@ -164,7 +206,5 @@ pub(crate) fn list(rows: &impl Rows, request: &ListEntities) -> Result<EntityPag
         return Err(error);
     }
 
-    let next = last.filter(|_| is_truncated);
-    let entities = found.into_iter().map(|row| describe(rows, row));
-    Ok(EntityPage { entities: entities.collect::<Result<_, _>>()?, next })
+    Ok(EntityPage { entities: found, next: last.filter(|_| is_truncated) })
 }

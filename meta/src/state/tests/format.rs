@@ -1,4 +1,4 @@
-//! Checks that this version writes the committed bytes: `tests/fixtures/{rows,commands}_6.txt`, one
+//! Checks that this version writes the committed bytes: `tests/fixtures/{rows,commands}_8.txt`, one
 //! sample per line.
 //!
 //! A change of the encoding fails here. If the change is intended (an appended field), keep the old
@@ -24,6 +24,7 @@ use wire::om::{
     SetBucketVersioning, SetObjectLock, SettingsChange, StorageClass, UserId, VersionName,
     WriteCondition, WriteContext,
 };
+use wire::upgrade::FeatureLevel;
 use wire::version_id::VersionIdKey;
 
 use wire::message_pack;
@@ -490,7 +491,7 @@ fn the_log_of_an_earlier_version_gives_the_rows_of_that_version() {
     };
 
     let mut core = TestState::new();
-    core.stamp = super::legacy;
+    (core.stamp, core.level) = (super::legacy, FeatureLevel::JOURNAL);
     for bytes in bytes_of(include_str!("../../../tests/fixtures/commands_3.txt")) {
         let (stamp, command) = Command::decode(&hex::decode(bytes).unwrap()).unwrap();
         assert_eq!(stamp, super::legacy(core.now_ms));
@@ -502,6 +503,7 @@ fn the_log_of_an_earlier_version_gives_the_rows_of_that_version() {
     );
 
     let mut core = TestState::new();
+    core.level = FeatureLevel::JOURNAL;
     for bytes in bytes_of(include_str!("../../../tests/fixtures/commands_4.txt")) {
         core.apply(Command::decode(&hex::decode(bytes).unwrap()).unwrap().1);
     }
@@ -519,7 +521,7 @@ fn what_is_written_is_what_is_committed() {
         let start = format!("{} ", table.name());
         assert!(rows.lines().any(|line| line.starts_with(&start)), "{start}has no sample");
     }
-    for (name, text) in [("rows_7.txt", rows), ("commands_7.txt", commands)] {
+    for (name, text) in [("rows_8.txt", rows), ("commands_8.txt", commands)] {
         if std::env::var_os("UPDATE_FORMATS").is_some() {
             std::fs::create_dir_all(&dir).unwrap();
             std::fs::write(dir.join(name), &text).unwrap();

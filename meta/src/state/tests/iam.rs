@@ -1,5 +1,6 @@
 //! Accounts and entities: whose caches a change makes stale, and the counters of an account.
 
+use consensus::Rows;
 use serde_bytes::ByteBuf;
 use wire::om::{
     AccountEdit, AccountQuota, Authority, BucketIntervention, ChangeAccount, ChangeEntities, Edit,
@@ -9,8 +10,9 @@ use wire::om::{
 
 use super::model::Workload;
 use super::{TestState, commit_key, user};
-use crate::state::command::{Command, EditEntities};
-use crate::state::iam::principal;
+use crate::state::command::{Command, EditEntities, EditReview};
+use crate::state::iam::{admin, principal};
+use crate::state::schema::{ACCESS, FOOTPRINT, FootprintRow};
 use crate::state::usage::{self, account_usage_key};
 use crate::state::{Reply, RowsExt, access};
 
@@ -32,7 +34,11 @@ fn edit_entities(seed: u8, changes: Vec<EntityChange>) -> EditEntities {
         actor: "root".into(),
         authority: Authority::default(),
     };
-    EditEntities { request, seed: [seed; 16] }
+    EditEntities { request, seed: [seed; 16], review: None }
+}
+
+fn reviewed(access_version: u64, command: EditEntities) -> EditEntities {
+    EditEntities { review: Some(EditReview { access_version, is_revocation: false }), ..command }
 }
 
 fn add_key(access_key: &str) -> KeyEdit {
@@ -68,7 +74,7 @@ pub(super) fn commands(bucket: &str) -> Vec<Command> {
     ];
     vec![
         edit_account("team", account),
-        edit_entities(1, changes).into(),
+        reviewed(0, edit_entities(1, changes)).into(),
         NoteKeyUse { uses: vec![("A".into(), 7)] }.into(),
         InterveneInBucket {
             bucket: wire::names::BucketName::new(bucket).unwrap(),
@@ -190,8 +196,61 @@ fn what_a_user_has_changed_never_gets_admin_actions() {
             plant.request.is_privileged = is_planted_by_root;
             assert!(!matches!(core.apply(plant), Reply::Rejected(_)));
 
-            let reply = core.apply(edit_entities(3, vec![promotion.clone()]));
+            // The leader decides as apply did in 0.3.0.
+            let promotion = edit_entities(3, vec![promotion.clone()]);
+            assert_eq!(admin::check(&core.view(), &promotion.request).is_ok(), is_planted_by_root);
+            let reply = core.apply(promotion);
             assert_eq!(matches!(reply, Reply::Entity(_)), is_planted_by_root, "{reply:?}");
         }
     }
+}
+
+#[test]
+fn a_review_ends_with_the_next_change_of_its_account() {
+    let mut core = team();
+    let version = core.view().current().unwrap().access_version;
+    let mut create = |seed, name| {
+        let changes = vec![change(EntityKind::User, name, vec![Edit::CreateIfMissing])];
+        core.apply(reviewed(version, edit_entities(seed, changes)))
+    };
+    assert!(matches!(create(2, "c"), Reply::Entity(_)));
+    assert_eq!(create(3, "d"), Reply::Rejected(Rejection::ObjectChanged));
+}
+
+#[test]
+fn the_change_of_a_user_reads_neither_its_groups_nor_their_policies() {
+    let mut core = team();
+    let account = wire::om::account_id("team");
+    core.store.write(|batch| {
+        for rest in ["group\0g", "policy\0p"] {
+            batch
+                .put(ACCESS, format!("entity\0{account}\0{rest}").as_bytes(), b"unreadable")
+                .unwrap();
+        }
+    });
+    assert!(principal::of_key(&core.view(), "A").is_err());
+
+    let access_version = core.view().current().unwrap().access_version;
+    let tag = Edit::Tag([("k".to_owned(), "v".to_owned())].into());
+    let mut command = edit_entities(2, vec![change(EntityKind::User, "a", vec![tag])]);
+    command.request.authority = Authority { access_key: "ROOT".into(), access_version };
+    assert!(matches!(core.apply(reviewed(access_version, command)), Reply::Entity(Some(_))));
+}
+
+#[test]
+fn an_account_without_entities_has_no_footprint() {
+    let mut core = team();
+    let row_key = account_usage_key(&UserId("team".into()));
+    assert!(core.view().row::<FootprintRow>(FOOTPRINT, &row_key).unwrap().unwrap().bytes > 5000);
+
+    let purge = |kind, name| change(kind, name, vec![Edit::Purge]);
+    let changes = vec![
+        purge(EntityKind::User, "a"),
+        purge(EntityKind::User, "b"),
+        purge(EntityKind::Role, "r"),
+        purge(EntityKind::Group, "g"),
+        purge(EntityKind::Policy, "p"),
+    ];
+    assert_eq!(core.apply(edit_entities(2, changes)), Reply::Entity(None));
+    assert_eq!(core.view().seek(FOOTPRINT, &[], None).unwrap(), None);
 }

@@ -18,10 +18,10 @@ use crate::state::loan::first_of;
 use crate::state::multipart::runs_contain;
 use crate::state::schema::{
     BLOCK, BLOCK_REF, BUCKET, BUCKET_CONFIG, BUCKET_ID, BlockRefRow, BlockRow, BlockState,
-    BucketRow, DELETED, Data, DeletedRow, DocumentRow, KEY, KeyRow, LAYOUT, LOAN, LoanRow,
-    NULL_VERSION, PART, PartRow, SESSION, SESSION_NONCE, SHARED_WRITE, SessionRow, UPLOAD, USAGE,
-    UploadRow, UsageRow, VERSION, VOLUME, VersionRow, VolumeRow, WORK, Work, WorkRow,
-    bucket_of_row_key, document_row_key, version_order_of,
+    BucketRow, DELETED, Data, DeletedRow, DocumentRow, FOOTPRINT, FootprintRow, KEY, KeyRow,
+    LAYOUT, LOAN, LoanRow, NULL_VERSION, PART, PartRow, SESSION, SESSION_NONCE, SHARED_WRITE,
+    SessionRow, UPLOAD, USAGE, UploadRow, UsageRow, VERSION, VOLUME, VersionRow, VolumeRow, WORK,
+    Work, WorkRow, bucket_of_row_key, document_row_key, version_order_of,
 };
 use crate::state::upload_usage::{part_bytes, upload_usage_key};
 use crate::state::usage::{account_quota, account_usage_key, bucket_usage_key, volume_usage_key};
@@ -357,6 +357,12 @@ fn check_names(view: &ReadView) {
 }
 
 pub(super) fn check_usage(view: &ReadView) {
+    let (mut of_accounts, mut of_holders) = (0, 0);
+    for (row_key, row) in all::<FootprintRow>(view, FOOTPRINT) {
+        *if row_key[0] == b'a' { &mut of_accounts } else { &mut of_holders } += row.bytes;
+    }
+    assert_eq!(of_accounts, of_holders, "the footprints of accounts are sums");
+
     let mut expected: BTreeMap<Vec<u8>, UsageRow> = BTreeMap::new();
     for (row_key, row) in keys(view) {
         let bucket = BucketId(u64::from_be_bytes(*row_key.first_chunk().unwrap()));

@@ -875,6 +875,7 @@ fn is_noise(table: usize) -> bool {
     table == schema::META.index()
         || table == schema::REQUEST.index()
         || table == schema::USAGE.index()
+        || table == schema::FOOTPRINT.index()
 }
 
 /// Returns a row key as text, with names as text and numbers as numbers.

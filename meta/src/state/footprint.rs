@@ -1,0 +1,219 @@
+//! Bounds what an account with a quota of bytes makes OM store beside its keys.
+//!
+//! Each IAM entity and each bucket has a *footprint*: the bytes of its rows. That of a bucket
+//! includes its documents and the rows of its multipart uploads. An account has the sum of them.
+//! Whatever exceeds [`METADATA_FREE_BYTES`] counts towards its quota, like the bytes of objects.
+//!
+//! A change that adds no bytes always passes. But access is also taken away by adding a denial, so
+//! there is space that only such *revocations* can use. The account has a reserve for them. Each
+//! entity and bucket also pays in advance for a little space of its own, which no change of another
+//! one can use up.
+//!
+//! Invariant: the footprint of an account is the sum of those of its entities and buckets. What was
+//! stored below the feature level `FIRST_RELEASE` is not part of them.
+//!
+//! Not here: the counters of objects (see `usage`), journals (see `journal`).
+
+use consensus::{Rows, StoreError};
+use wire::ids::BucketId;
+use wire::om::{QuotaUnit, Rejection, UserId};
+use wire::upgrade::FeatureLevel;
+
+use crate::state::schema::{BUCKET, BUCKET_ID, BucketRow, FOOTPRINT, FootprintRow};
+use crate::state::usage::{self, METADATA_FREE_BYTES, account_usage_key};
+use crate::state::{RowsExt, StateError, Txn};
+
+/// Size in bytes of an account's reserve for revocations.
+const RESERVE_BYTES: u64 = 512 << 10;
+/// Size in bytes of the space for revocations that each entity and bucket has. It takes several
+/// short denials.
+const OWN_RESERVE_BYTES: u64 = 1024;
+/// Size in bytes of the row keys and the small rows that come with an entity, bucket or upload.
+pub(super) const OVERHEAD_BYTES: usize = 256;
+
+/// What has a footprint.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Holder<'a> {
+    /// The entity with this unique id.
+    Entity(&'a str),
+    Bucket(BucketId),
+}
+
+impl Holder<'_> {
+    fn row_key(self) -> Vec<u8> {
+        match self {
+            Self::Entity(id) => [b"e", id.as_bytes()].concat(),
+            Self::Bucket(id) => usage::bucket_usage_key(id),
+        }
+    }
+}
+
+/// Why a footprint changes. It decides which space the change may use.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    Ordinary,
+    /// The change may take access away.
+    Revocation,
+}
+
+/// Counts a new entity or bucket of this size. Fails if the account's quota does not allow it.
+pub(super) fn create(
+    txn: &mut Txn<'_, '_>,
+    account: &UserId,
+    holder: Holder<'_>,
+    bytes: usize,
+    purpose: Purpose,
+) -> Result<(), StateError> {
+    if txn.level < FeatureLevel::FIRST_RELEASE {
+        return Ok(());
+    }
+    let bytes = (bytes + OVERHEAD_BYTES) as u64 + OWN_RESERVE_BYTES;
+    check(txn, account, bytes, purpose)?;
+    Ok(store(txn, account, holder, 0, FootprintRow { bytes, reserve_used: 0 })?)
+}
+
+/// Counts `new` bytes in place of `old` ones. Fails if they are more, and the account's quota does
+/// not allow it.
+pub(super) fn resize(
+    txn: &mut Txn<'_, '_>,
+    account: &UserId,
+    holder: Holder<'_>,
+    [old, new]: [usize; 2],
+    purpose: Purpose,
+) -> Result<(), StateError> {
+    if txn.level < FeatureLevel::FIRST_RELEASE || new <= old {
+        return Ok(adjust(txn, account, holder, [old, new])?);
+    }
+
+    let mut row = read(txn, &holder.row_key())?;
+    let (before, added) = (row.bytes, (new - old) as u64);
+    let is_prepaid = row.reserve_used + added <= OWN_RESERVE_BYTES;
+    match check(txn, account, added, purpose) {
+        Err(StateError::Reject(_)) if purpose == Purpose::Revocation && is_prepaid => {
+            row.reserve_used += added;
+        }
+        outcome => outcome?,
+    }
+    row.bytes += added;
+    Ok(store(txn, account, holder, before, row)?)
+}
+
+/// Like [`resize`], for a change that is never refused.
+fn adjust(
+    txn: &mut Txn<'_, '_>,
+    account: &UserId,
+    holder: Holder<'_>,
+    [old, new]: [usize; 2],
+) -> Result<(), StoreError> {
+    if txn.level < FeatureLevel::FIRST_RELEASE || new == old {
+        return Ok(());
+    }
+    let before = read(txn, &holder.row_key())?;
+    let row = FootprintRow {
+        bytes: (before.bytes + new as u64).saturating_sub(old as u64),
+        reserve_used: before.reserve_used.saturating_sub(old.saturating_sub(new) as u64),
+    };
+    store(txn, account, holder, before.bytes, row)
+}
+
+/// Like [`resize`], for the bucket with this id. Does nothing if there is none.
+pub(super) fn resize_bucket(
+    txn: &mut Txn<'_, '_>,
+    bucket: BucketId,
+    sizes: [usize; 2],
+    purpose: Purpose,
+) -> Result<(), StateError> {
+    let Some(owner) = owner_of(txn, bucket)? else { return Ok(()) };
+    resize(txn, &owner, Holder::Bucket(bucket), sizes, purpose)
+}
+
+/// Like [`resize_bucket`], for a change that is never refused.
+pub(super) fn adjust_bucket(
+    txn: &mut Txn<'_, '_>,
+    bucket: BucketId,
+    sizes: [usize; 2],
+) -> Result<(), StoreError> {
+    let Some(owner) = owner_of(txn, bucket)? else { return Ok(()) };
+    adjust(txn, &owner, Holder::Bucket(bucket), sizes)
+}
+
+/// Takes an entity or bucket out of its account's footprint. Returns its own.
+pub(super) fn remove(
+    txn: &mut Txn<'_, '_>,
+    account: &UserId,
+    holder: Holder<'_>,
+) -> Result<FootprintRow, StoreError> {
+    if txn.level < FeatureLevel::FIRST_RELEASE {
+        return Ok(FootprintRow::default());
+    }
+    let row = read(txn, &holder.row_key())?;
+    store(txn, account, holder, row.bytes, FootprintRow::default())?;
+    Ok(row)
+}
+
+/// Moves the footprint of a bucket to another account, even beyond its quota.
+pub(super) fn transfer(
+    txn: &mut Txn<'_, '_>,
+    bucket: BucketId,
+    from: &UserId,
+    to: &UserId,
+) -> Result<(), StoreError> {
+    match remove(txn, from, Holder::Bucket(bucket))? {
+        FootprintRow { bytes: 0, .. } => Ok(()),
+        row => store(txn, to, Holder::Bucket(bucket), 0, row),
+    }
+}
+
+/// Returns the owner of a bucket. None if it does not exist, or if footprints are not counted yet.
+fn owner_of(txn: &Txn<'_, '_>, bucket: BucketId) -> Result<Option<UserId>, StoreError> {
+    if txn.level < FeatureLevel::FIRST_RELEASE {
+        return Ok(None);
+    }
+    let Some(row_key) = txn.get(BUCKET_ID, &bucket.to_be_bytes())? else { return Ok(None) };
+    Ok(txn.row::<BucketRow>(BUCKET, &row_key)?.map(|row| row.owner.id))
+}
+
+fn read(rows: &impl Rows, row_key: &[u8]) -> Result<FootprintRow, StoreError> {
+    Ok(rows.row(FOOTPRINT, row_key)?.unwrap_or_default())
+}
+
+/// Refuses `added` bytes if they would take the account beyond its quota.
+fn check(
+    txn: &Txn<'_, '_>,
+    account: &UserId,
+    added: u64,
+    purpose: Purpose,
+) -> Result<(), StateError> {
+    let Some(limit) = usage::account_quota(txn, account)?.bytes else { return Ok(()) };
+    let row_key = account_usage_key(account);
+    let free = METADATA_FREE_BYTES + if purpose == Purpose::Revocation { RESERVE_BYTES } else { 0 };
+    let charged = (read(txn, &row_key)?.bytes + added).saturating_sub(free);
+
+    let wanted = charged + usage::before_command(txn, &row_key)?.charged_bytes().max(0) as u64;
+    if charged == 0 || wanted <= limit {
+        return Ok(());
+    }
+    let (of, unit) = (usage::account_name(account), QuotaUnit::Bytes);
+    Err(Rejection::QuotaExceeded { of, unit, limit, wanted }.into())
+}
+
+/// Writes the footprint of a holder, which had `before` bytes, and that of its account.
+fn store(
+    txn: &mut Txn<'_, '_>,
+    account: &UserId,
+    holder: Holder<'_>,
+    before: u64,
+    row: FootprintRow,
+) -> Result<(), StoreError> {
+    let account_key = account_usage_key(account);
+    let bytes = (read(txn, &account_key)?.bytes + row.bytes).saturating_sub(before);
+    let sum = FootprintRow { bytes, reserve_used: 0 };
+
+    for (row_key, row) in [(holder.row_key(), row), (account_key, sum)] {
+        match row.bytes {
+            0 => drop(txn.delete(FOOTPRINT, &row_key)?),
+            _ => txn.put(FOOTPRINT, &row_key, &row)?,
+        }
+    }
+    Ok(())
+}

@@ -13,12 +13,14 @@ pub trait WebTokenVerifier: fmt::Debug + Send + Sync {
     fn issuer_of(&self, token: &str) -> Result<String, WebTokenError>;
 
     /// Checks that `issuer` has signed the token for one of `client_ids`, and that it is valid now.
-    /// `is_of_first_account` says whether the operator's own account has registered the issuer.
+    /// `account` has registered the issuer, and `is_of_first_account` says whether that is the
+    /// operator's own.
     async fn verify(
         &self,
         token: &str,
         issuer: &str,
         client_ids: &[String],
+        account: &str,
         is_of_first_account: bool,
     ) -> Result<WebToken, WebTokenError>;
 }

@@ -68,9 +68,10 @@ impl WebTokenVerifier for WebIdentity {
         token: &str,
         issuer: &str,
         client_ids: &[String],
+        account: &str,
         is_of_first_account: bool,
     ) -> Result<WebToken, WebTokenError> {
-        let verified = self.0.verify(token, issuer, client_ids, is_of_first_account).await;
+        let verified = self.0.verify(token, issuer, client_ids, account, is_of_first_account).await;
         let Token { subject, audience, claims } = verified.map_err(refusal)?;
         Ok(WebToken { subject, audience, claims })
     }

@@ -36,6 +36,8 @@ const CODED_BODY_BYTES_MIN: u64 = 1 << 20;
 const SLOW_READS_MAX: usize = 64;
 /// Maximum number of objects that are looked up at once for strangers and links.
 const VISITOR_LOOKUPS_MAX: usize = 128;
+/// Maximum number of signed calls of IAM and STS that are performed at once.
+const IDENTITY_CALLS_MAX: usize = 16;
 
 /// The S3 gateway.
 pub struct Gateway {
@@ -58,6 +60,8 @@ pub struct Gateway {
     pub(crate) slow_reads: Arc<Budget>,
     /// The turns of strangers and links to look up an object.
     pub(super) visitor_lookups: Arc<Budget>,
+    /// The turns of accounts to make a call of IAM or STS.
+    pub(crate) identity_calls: Arc<Budget>,
     /// The memory for bodies and responses that are held as a whole, such as XML.
     pub(crate) document_memory: Arc<Budget>,
     /// The second of the steady clock in which SlowDown was last logged.
@@ -111,6 +115,7 @@ impl Gateway {
             download_memory,
             slow_reads: Budget::new(SLOW_READS_MAX),
             visitor_lookups: Budget::new(VISITOR_LOOKUPS_MAX),
+            identity_calls: Budget::new(IDENTITY_CALLS_MAX),
             document_memory,
             slow_down_logged_s: AtomicU64::new(u64::MAX),
             metrics: RequestMetrics::default(),

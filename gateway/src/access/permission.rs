@@ -615,7 +615,8 @@ impl RequestContext {
     ) -> Result<bool, S3Error> {
         let signer = self.caller.signer();
         let requester = self.caller.requester(signer.as_deref());
-        let rules = &AccessRules { permissions: permissions_of(&signer), ..*rules };
+        let permissions = rules.permissions.or(permissions_of(&signer));
+        let rules = &AccessRules { permissions, ..*rules };
         let version_id = subject.and_then(|subject| subject.version_id);
         let object = match requester {
             _ if !required.is_about_new_object() => object,
@@ -933,7 +934,7 @@ impl RequestContext {
         bucket: &mut AuthorizedBucket,
         keys: &[ListedKey<'_>],
     ) -> Vec<Result<bool, S3Error>> {
-        bucket.rules = bucket.rules.for_batch(keys.len());
+        bucket.rules = bucket.rules.for_batch(keys.len(), permissions_of(&self.caller.signer()));
         let (name, rules) = (&bucket.info.name, bucket.rules.of_owner(&bucket.info.owner.id.0));
 
         let has_policies = self.caller.identity().is_some_and(|user| user.iam().is_some());

@@ -81,7 +81,8 @@ impl ConnectionInfo {
         Ok(payer)
     }
 
-    fn payer(&self, caller: &Caller, path: &str) -> Payer {
+    /// Returns who is charged for a request for `path`.
+    pub(crate) fn payer(&self, caller: &Caller, path: &str) -> Payer {
         match caller {
             Caller::User(user) => Payer::signed(
                 &user.identity.user_id,

@@ -8,7 +8,7 @@
 
 use std::sync::{Arc, LazyLock};
 
-use auth::{AccessRules, Acl, Ownership, Policy, PublicAccessBlock};
+use auth::{AccessRules, Acl, Ownership, Permissions, Policy, PublicAccessBlock};
 use bytes::Bytes;
 use client::service::CallError;
 use serde::de::DeserializeOwned;
@@ -57,6 +57,8 @@ pub(crate) struct BucketRules {
     is_blocked: bool,
     /// The name of the bucket itself, if these are the rules of a link to it.
     source: Option<BucketName>,
+    /// The caller's own policies, if these are the rules for the keys of one request.
+    permissions: Option<Permissions>,
 }
 
 /// The rules of a bucket on which none were set.
@@ -69,6 +71,7 @@ static DEFAULT_RULES: LazyLock<Arc<BucketRules>> = LazyLock::new(|| {
         has_unknown_rule: false,
         is_blocked: false,
         source: None,
+        permissions: None,
     })
 });
 
@@ -78,10 +81,18 @@ impl BucketRules {
         self.ownership.unwrap_or(Ownership::ObjectWriter)
     }
 
-    /// Returns the same rules for this many keys of one request. See [`Policy::for_batch`].
-    pub(super) fn for_batch(&self, keys: usize) -> Arc<Self> {
+    /// Returns the same rules and the caller's own policies for this many keys of one request. See
+    /// [`Policy::for_batch`].
+    pub(super) fn for_batch(&self, keys: usize, own: Option<&Permissions>) -> Arc<Self> {
+        let permissions = own.map(|own| own.for_batch(keys));
         let policy = self.policy.as_ref().map(|policy| policy.for_batch(keys));
-        Arc::new(Self { policy, acl: self.acl.clone(), source: self.source.clone(), ..*self })
+        Arc::new(Self {
+            policy,
+            permissions,
+            acl: self.acl.clone(),
+            source: self.source.clone(),
+            ..*self
+        })
     }
 
     /// Lets other tasks run if the last keys of a batch took much work.
@@ -108,7 +119,7 @@ impl BucketRules {
             has_unknown_rule: self.has_unknown_rule,
             is_blocked: self.is_blocked,
             source: self.source.as_ref().map(BucketName::as_str),
-            permissions: None,
+            permissions: self.permissions.as_ref(),
         }
     }
 }
@@ -192,5 +203,6 @@ fn parse(
         has_unknown_rule,
         is_blocked: info.settings.documents.contains(&BLOCKED),
         source: info.source.clone(),
+        permissions: None,
     }
 }

@@ -13,6 +13,8 @@ use wire::clock::UnixMs;
 use wire::om::{Authority, Credential, EntityKind, KEY_USE_INTERVAL_MS, UserInfo};
 
 use crate::access::byte_cache::ByteCache;
+use crate::limits::budget::Budget;
+use crate::limits::payer::Payer;
 use crate::protocol::error::S3Error;
 
 /// Maximum size of the parsed policies in bytes.
@@ -21,6 +23,8 @@ const POLICY_CACHE_BYTES: usize = 32 << 20;
 pub(super) const COMPILED_SIZE: usize = 12;
 /// Approximate size in bytes of a signer without its policies.
 const SIGNER_BYTES: usize = 1024;
+/// Maximum number of accounts whose policies are parsed at once. With two, each has one turn.
+const PARSING_MAX: usize = 2;
 /// Maximum number of keys whose use waits to be recorded.
 const PENDING_USES_MAX: usize = EntityKind::User.count_max() as usize;
 
@@ -59,6 +63,8 @@ impl Signer {
 pub(crate) struct Signers {
     /// None for a policy that is not understood.
     policies: Arc<ByteCache<String, Option<Policy>>>,
+    /// The turns to parse policies.
+    parsing: Arc<Budget>,
     /// When keys were used, as far as OM has not been told.
     pending_uses: Mutex<HashMap<String, UnixMs>>,
 }
@@ -66,7 +72,7 @@ pub(crate) struct Signers {
 impl Signers {
     pub(super) fn new() -> Self {
         let policies = Arc::new(ByteCache::new(POLICY_CACHE_BYTES));
-        Self { policies, pending_uses: Mutex::default() }
+        Self { policies, parsing: Budget::new(PARSING_MAX), pending_uses: Mutex::default() }
     }
 
     /// Returns the signer that OM has described.
@@ -110,10 +116,27 @@ impl Signers {
         signer.permissions = match is_cached {
             true => parse(),
             false => {
-                platform::task::spawn_bulk(parse).await.unwrap_or_else(|_| Permissions::none())
+                let payer = Payer::user(&signer.identity.user_id);
+                self.parse_in_turn(&payer, parse).await.unwrap_or_else(Permissions::none)
             }
         };
         signer
+    }
+
+    /// Parses policies on another thread. Payers take turns, because these threads also compute the
+    /// digests of everybody's uploads. Returns None if the thread has died.
+    pub(crate) async fn parse_in_turn<T: Send + 'static>(
+        &self,
+        payer: &Payer,
+        parse: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<T> {
+        // The thread keeps the turn, because it goes on if the client disconnects.
+        let turn = self.parsing.wait_for(&payer.ungrouped(), 1, 1).await;
+        let parse = move || {
+            let _turn = turn;
+            parse()
+        };
+        platform::task::spawn_bulk(parse).await.ok()
     }
 
     /// Notes that a signer has signed a request, unless that was noted lately.

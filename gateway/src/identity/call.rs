@@ -45,10 +45,14 @@ pub(super) fn malformed(error: &PolicyError) -> S3Error {
 
 /// Parses policies on another thread, because thousands of actions take milliseconds.
 pub(super) async fn parse_apart<T: Send + 'static>(
+    context: &RequestContext,
+    caller: &Caller,
     parse: impl FnOnce() -> Result<T, PolicyError> + Send + 'static,
 ) -> Result<T, S3Error> {
-    let failed = |_| S3Error::internal("The policy could not be checked. Please try again.");
-    platform::task::spawn_bulk(parse).await.map_err(failed)?.map_err(|error| malformed(&error))
+    let payer = context.connection.payer(caller, "");
+    let parsed = context.gateway.signers.parse_in_turn(&payer, parse).await;
+    let failed = || S3Error::internal("The policy could not be checked. Please try again.");
+    parsed.ok_or_else(failed)?.map_err(|error| malformed(&error))
 }
 
 impl<'a> IdentityCall<'a> {

@@ -293,7 +293,9 @@ impl IamCall<'_> {
         judged: Option<&Entity>,
     ) -> Outcome<Option<Entity>> {
         let mut changes = vec![EntityChange { kind, name: name.to_owned(), edits }];
-        let changes = parse_apart(move || auth::check_documents(&mut changes).map(|()| changes));
+        let changes = parse_apart(self.call.context, self.call.caller, move || {
+            auth::check_documents(&mut changes).map(|()| changes)
+        });
         let request = ChangeEntities {
             account: self.canonical_id(),
             changes: changes.await?,

@@ -12,6 +12,7 @@
 //! Invariants:
 //! * The signature covers the body. Nothing in a signed body counts before it was verified.
 //! * The caller's key and policies are read from OM for each request, never from a cache.
+//! * An account has only a few calls under way. Its others wait for their turn.
 //!
 //! Not here: the rules of entities (meta), the form of errors (`protocol::response`).
 
@@ -36,6 +37,7 @@ use crate::access::authentication::{Caller, IdentityService, SignedContent, auth
 use crate::access::permission::AttemptError;
 use crate::access::request::RequestContext;
 use crate::body::request_body::{BodySource, read_whole};
+use crate::limits::budget::UNCHARGED_BYTES;
 use crate::protocol::checksum::sha256;
 use crate::protocol::error::S3Error;
 use crate::protocol::response::HandlerResult;
@@ -55,10 +57,38 @@ async fn perform(context: &Arc<RequestContext>, source: BodySource) -> HandlerRe
     let body = read_whole(context, source, FORM_BYTES_MAX).await?;
     let service = service_of(context);
 
+    let digest = hex::encode(sha256(&body));
+    let caller = authenticate_form(context, service, &digest).await?;
+    let form = Form::parse(&body)?;
+
+    // From here on the caller's account pays, and not all strangers.
+    let (gateway, payer) = (&context.gateway, context.connection.payer(&caller, ""));
+    let (mut caller, mut _memory, mut _turn) = (Some(caller), None, None);
+    if !payer.is_anonymous() {
+        if body.len() > UNCHARGED_BYTES {
+            let grant = gateway.document_memory.try_reserve(&payer, body.len(), body.len());
+            _memory =
+                Some(grant.ok_or_else(|| S3Error::slow_down("too many large calls are open"))?);
+        }
+        drop(body);
+        context.update_log_fields(|log| log.document = None);
+
+        _turn = gateway.identity_calls.try_reserve(&payer, 1, 1);
+        if _turn.is_none() {
+            // Its policies take memory, and may change during the wait.
+            caller = None;
+            let turn = gateway.identity_calls.reserve(&payer, 1, 1).await;
+            _turn =
+                Some(turn.map_err(|_| S3Error::slow_down("too many calls of IAM and STS wait"))?);
+        }
+    }
+
     let mut attempts = 0;
     loop {
-        let caller = authenticate_form(context, service, &body).await?;
-        let form = Form::parse(&body)?;
+        let caller = match caller.take() {
+            Some(caller) => caller,
+            None => authenticate_form(context, service, &digest).await?,
+        };
         let call = IdentityCall::new(context, service, &caller, &form)?;
         let outcome = match service {
             IdentityService::Iam => iam::perform(&call).await,
@@ -90,14 +120,14 @@ fn service_of(context: &RequestContext) -> IdentityService {
     }
 }
 
-/// Finds out who signed the form.
+/// Finds out who signed the form with this SHA-256.
 async fn authenticate_form(
     context: &RequestContext,
     service: IdentityService,
-    body: &[u8],
+    digest: &str,
 ) -> Result<Caller, S3Error> {
     let mut parts = context.parts.clone();
-    let digest = HeaderValue::from_str(&hex::encode(sha256(body)));
+    let digest = HeaderValue::from_str(digest);
     // Only clients of S3 send this header. Others sign the digest all the same.
     parts
         .headers

@@ -160,7 +160,10 @@ async fn verify_web_token(call: &IdentityCall<'_>, account: &str) -> Outcome<(En
     let name = provider_name(&issuer).unwrap_or("").to_owned();
     let request = GetEntity { account: account.to_owned(), kind: EntityKind::Provider, name };
     let is_issuer = |url: &str| url.trim_end_matches('/') == issuer.trim_end_matches('/');
+    // Strangers must not fill the queue of the account's reads.
+    let turn = call.context.lookup_turn().await?;
     let provider = call.om(request).await?.filter(|provider| is_issuer(&provider.url));
+    drop(turn);
     let provider = provider.ok_or_else(|| {
         let message =
             format!("No OpenIDConnect provider found in your account for {}", clip(&issuer));
@@ -168,7 +171,7 @@ async fn verify_web_token(call: &IdentityCall<'_>, account: &str) -> Outcome<(En
     })?;
 
     let is_first = config.first_account.as_ref().is_some_and(|id| account_id(&id.0) == account);
-    let verified = verifier.verify(token, &issuer, &provider.client_ids, is_first).await;
+    let verified = verifier.verify(token, &issuer, &provider.client_ids, account, is_first).await;
     Ok((*provider, verified.map_err(refuse_token)?))
 }
 
@@ -229,7 +232,7 @@ impl<'a> RoleSession<'a> {
         // Without a role, or with a trust policy that is not understood, nobody is trusted.
         let document = role.trust_policy.clone();
         let parse = move || Ok(document.and_then(|trust| Policy::parse_trust(&trust.text).ok()));
-        let trust = parse_apart(parse).await?;
+        let trust = parse_apart(call.context, call.caller, parse).await?;
         let target = CallTarget { action: call.action, resource: self.arn, values: &values };
         call.authorize_assumption(target, provider, trust.as_ref(), self.account)?;
         Ok(*role)
@@ -261,7 +264,7 @@ impl<'a> RoleSession<'a> {
             if text.len() > SESSION_POLICY_BYTES_MAX {
                 return Err(invalid("Policy must have at most 2048 characters.").into());
             }
-            parse_apart(move || Policy::parse_identity(&text)).await?;
+            parse_apart(call.context, call.caller, move || Policy::parse_identity(&text)).await?;
         }
         let arns = form.list("PolicyArns", ".arn")?;
         if arns.len() > ATTACHMENTS_MAX {

@@ -439,7 +439,10 @@ impl From<Rejection> for S3Error {
             Rejection::QuotaExceeded { of, unit, limit, wanted } => {
                 let hint = match unit {
                     wire::om::QuotaUnit::Buckets => "",
-                    _ => " Older versions and unfinished multipart uploads count too.",
+                    _ => {
+                        " Older versions and unfinished multipart uploads count too. So do the users, \
+                         policies and bucket settings of an account, beyond 1.5 MiB."
+                    }
                 };
                 let message = format!(
                     "The quota of {of} is {limit} {}, this request would make it {wanted}. \

@@ -14,6 +14,7 @@ use crate::access::authentication::Caller;
 use crate::access::gateway::Gateway;
 use crate::access::request::RequestContext;
 use crate::body::request_body::BodySource;
+use crate::limits::payer::Payer;
 use crate::protocol::error::{S3Error, clip};
 use crate::protocol::headers;
 use crate::protocol::response::{self, HandlerResult, X_AMZ_BUCKET_REGION};
@@ -48,7 +49,9 @@ async fn operation(
         if let (Some(grant), Ok(response)) = (log_fields.document.take(), &mut outcome) {
             response.extensions_mut().insert(grant);
         }
-        if let Some((user, _)) = &log_fields.form_user {
+        if let Some((user, signature)) = &log_fields.form_user {
+            let (path, address) = (context.parts.uri.path(), context.connection.address);
+            state.payer = Some(Payer::signed(&user.user_id, signature.scheme, path, address));
             state.summary.user = Some(user.clone());
         }
     });

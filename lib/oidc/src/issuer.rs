@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde::Deserialize;
-use tokio::time::Instant;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, timeout};
 
 use crate::Error;
 use crate::fetch::{FetchError, Fetcher};
@@ -18,6 +19,8 @@ use crate::token::{KeySet, Token, Unverified};
 
 /// Minimum time from the end of one fetch to the start of the next.
 const FETCH_INTERVAL: Duration = Duration::from_secs(5);
+/// Maximum time to wait for an account's turn to fetch.
+const TURN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Age at which keys are fetched again. A key that its issuer withdraws works for this long.
 const REFRESH_AFTER: Duration = Duration::from_secs(5 * 60);
 /// Maximum age of keys that are used while their issuer is away.
@@ -65,10 +68,12 @@ impl Issuer {
     }
 
     /// Checks that this issuer has signed a token for one of `client_ids`, and that it is valid.
+    /// `turns` is as in [`Self::published`].
     pub(crate) async fn verify(
         self: &Arc<Self>,
         token: &str,
         client_ids: &[String],
+        turns: Option<&Arc<Semaphore>>,
     ) -> Result<Token, Error> {
         let token = Unverified::parse(token)?;
         if canonical(&token.issuer) != self.url {
@@ -77,7 +82,7 @@ impl Issuer {
             ));
         }
 
-        let published = self.published(|keys| keys.find(&token).is_some()).await?;
+        let published = self.published(|keys| keys.find(&token).is_some(), turns).await?;
         let key = published.keys.find(&token).ok_or_else(|| {
             Error::invalid(
                 "The web identity token is signed with a key that its issuer does not publish. If \
@@ -88,12 +93,14 @@ impl Issuer {
     }
 
     /// Returns what the issuer has published. It is fetched again if it is old, or if
-    /// `is_sufficient` is false of the cached keys.
+    /// `is_sufficient` is false of the cached keys. A fetch takes one of `turns`, if there are any.
     pub(crate) async fn published(
         self: &Arc<Self>,
         is_sufficient: impl Fn(&KeySet) -> bool,
+        turns: Option<&Arc<Semaphore>>,
     ) -> Result<Arc<Published>, Error> {
         let cached = || self.cache.lock().lookup(Instant::now(), &is_sufficient);
+        let mut awaited_turn = None;
         loop {
             if let Some(outcome) = cached() {
                 return outcome;
@@ -105,12 +112,26 @@ impl Issuer {
                 return outcome;
             }
 
+            // Other accounts may have the same issuer. They must neither wait for this one's turn,
+            // nor find its failure in the cache.
+            let turn = awaited_turn.take().or_else(|| turns?.clone().try_acquire_owned().ok());
+            if let (None, Some(turns)) = (&turn, turns) {
+                drop(fetching);
+                let Ok(Ok(turn)) = timeout(TURN_TIMEOUT, turns.clone().acquire_owned()).await
+                else {
+                    let message = "Other issuers of the account are slow to answer. Try again.";
+                    return Err(Error::Unavailable(message.to_owned()));
+                };
+                awaited_turn = Some(turn);
+                continue;
+            }
+
             // The fetch has its own task, so that it counts even if the caller hangs up.
             let issuer = self.clone();
             let fetch = tokio::spawn(async move {
                 let outcome = issuer.fetch().await;
                 issuer.cache.lock().record(Instant::now(), outcome);
-                drop(fetching);
+                drop((fetching, turn));
             });
             fetch.await.map_err(|_| Error::Unavailable("The server is stopping.".to_owned()))?;
         }
@@ -215,6 +236,18 @@ impl KeyCache {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_account_without_a_turn_does_not_spoil_the_issuer_for_others() {
+        let fetcher = Fetcher { allowed: None, permits: Arc::new(Semaphore::new(1)) };
+        let issuer = Issuer::new("http://issuer".to_owned(), None, fetcher);
+        let failure = async |turns| {
+            let turns = Arc::new(Semaphore::new(turns));
+            issuer.published(|_| true, Some(&turns)).await.unwrap_err().to_string()
+        };
+        assert!(failure(0).await.contains("Other issuers"));
+        assert!(failure(1).await.contains("does not use https"));
+    }
 
     #[test]
     fn keys_are_fetched_rarely_and_outlast_a_short_outage() {

@@ -135,7 +135,7 @@ impl RelyingParty {
 
         let id_token = self.exchange(flow, code).await?;
         let client_ids = std::slice::from_ref(&self.settings.client_id);
-        let token = self.issuer.verify(&id_token, client_ids).await?;
+        let token = self.issuer.verify(&id_token, client_ids, None).await?;
         if token.claim("nonce") != Some(&self.derive("nonce", flow)) {
             return Err(Error::invalid("The issuer's token belongs to another sign-in (nonce)."));
         }
@@ -208,7 +208,7 @@ impl RelyingParty {
         name: &str,
         select: fn(&Discovery) -> &Option<String>,
     ) -> Result<String, Error> {
-        let published = self.issuer.published(|_| true).await?;
+        let published = self.issuer.published(|_| true, None).await?;
         let url = published.discovery.as_ref().and_then(|found| select(found).clone());
         let url = url.ok_or_else(|| Error::Unavailable(format!("The issuer names no {name}.")))?;
 

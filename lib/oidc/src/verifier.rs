@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use http_client::TrustStore;
+use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use tokio::sync::Semaphore;
 
@@ -17,6 +18,8 @@ use crate::{Error, Token};
 const PUBLIC_ISSUERS_MAX: usize = 256;
 /// Maximum number of concurrent calls to all those issuers together.
 const PUBLIC_CALLS_MAX: usize = 32;
+/// Maximum number of those issuers that are called for one account at once.
+const ACCOUNT_CALLS_MAX: usize = 2;
 
 /// An issuer that the operator has listed. It may be internal and use plain HTTP.
 #[derive(Debug, Clone)]
@@ -38,6 +41,8 @@ pub struct Verifier {
     /// The other issuers. They have no allowance, so all accounts can share them.
     public: Cache<String, Arc<Issuer>>,
     public_permits: Arc<Semaphore>,
+    /// The turns to call them, for each account that has used one.
+    account_turns: Mutex<BTreeMap<String, Arc<Semaphore>>>,
 }
 
 #[derive(Debug)]
@@ -62,19 +67,27 @@ impl Verifier {
             listed,
             public: Cache::new(PUBLIC_ISSUERS_MAX),
             public_permits: Arc::new(Semaphore::new(PUBLIC_CALLS_MAX)),
+            account_turns: Mutex::default(),
         })
     }
 
     /// Checks that `issuer` has signed the token for one of `client_ids`, and that it is valid now.
-    /// `is_of_first_account` says whether the operator's own account has registered the issuer.
+    /// `account` has registered the issuer, and `is_of_first_account` says whether that is the
+    /// operator's own.
     pub async fn verify(
         &self,
         token: &str,
         issuer: &str,
         client_ids: &[String],
+        account: &str,
         is_of_first_account: bool,
     ) -> Result<Token, Error> {
-        self.issuer(issuer, is_of_first_account).verify(token, client_ids).await
+        let issuer = self.issuer(issuer, is_of_first_account);
+        let turns = issuer.fetcher.allowed.is_none().then(|| {
+            let new = || Arc::new(Semaphore::new(ACCOUNT_CALLS_MAX));
+            self.account_turns.lock().entry(account.to_owned()).or_insert_with(new).clone()
+        });
+        issuer.verify(token, client_ids, turns.as_ref()).await
     }
 
     pub(crate) fn issuer(&self, url: &str, is_of_first_account: bool) -> Arc<Issuer> {

@@ -174,9 +174,10 @@ impl<'a> RootCall<'a> {
         self.find(EntityKind::Policy, &name).await?;
 
         let text = text.to_owned();
-        let (document, losses) =
-            parse_apart(move || auth::Policy::parse_identity(&text).map(|_| translated(&text)))
-                .await??;
+        let (document, losses) = parse_apart(self.context, &self.context.caller, move || {
+            auth::Policy::parse_identity(&text).map(|_| translated(&text))
+        })
+        .await??;
         for loss in losses {
             tracing::warn!(policy = name, "stored a policy that allows less than in MinIO: {loss}");
         }
@@ -237,8 +238,10 @@ impl<'a> RootCall<'a> {
 
     async fn change(&self, kind: EntityKind, name: &str, edits: Vec<Edit>) -> Result<(), S3Error> {
         let mut changes = vec![EntityChange { kind, name: name.to_owned(), edits }];
-        let changes =
-            parse_apart(move || auth::check_documents(&mut changes).map(|()| changes)).await?;
+        let changes = parse_apart(self.context, &self.context.caller, move || {
+            auth::check_documents(&mut changes).map(|()| changes)
+        })
+        .await?;
 
         let send = |authority| {
             self.context.gateway.session.call(ChangeEntities {

@@ -219,6 +219,82 @@ def test_the_iam_api_does_not_lead_to_admin_actions(root):
     assert administers(member) and not administers(user)
 
 
+def test_only_the_root_changes_the_groups_and_policies_of_an_admin(root):
+    """They name no admin action, but may limit some."""
+    limit = {"Effect": "Deny", "NotAction": ["s3:*", "admin:GetOmOverview"], "Resource": "*"}
+    iam, operator = root.new_user(allow("*")).iam, {"UserName": root.new_user(ADMIN).name}
+    role = {"RoleName": root.new_role(trust(root.account), ADMIN)["RoleName"]}
+    group = {"GroupName": root.new_group(limit)}
+    direct, of_group, of_role, other = ({"PolicyArn": root.new_policy(limit)} for _ in range(4))
+    root.iam.add_user_to_group(**group, **operator)
+    root.iam.attach_user_policy(**operator, **direct)
+    root.iam.attach_group_policy(**group, **of_group)
+    root.iam.attach_role_policy(**role, **of_role)
+
+    text, tags = {"PolicyDocument": document(deny("*"))}, [{"Key": "k", "Value": "v"}]
+    attempts = [
+        (iam.put_group_policy, {**group, **text, "PolicyName": "more"}),
+        (iam.delete_group_policy, {**group, "PolicyName": "own"}),
+        (iam.attach_group_policy, {**group, **other}),
+        (iam.detach_group_policy, {**group, **of_group}),
+        (iam.update_group, {**group, "NewPath": "/other/"}),
+        *((iam.create_policy_version, {**one, **text}) for one in (direct, of_group, of_role)),
+        (iam.set_default_policy_version, {**direct, "VersionId": "v1"}),
+        (iam.remove_user_from_group, {**group, **operator}),
+        (iam.tag_user, {**operator, "Tags": tags}),
+        (iam.tag_role, {**role, "Tags": tags}),
+    ]
+    assert [outcome(call, **words) for call, words in attempts] == [DENIED] * len(attempts)
+
+    # Others may share them, and all is open again once no admin depends on it.
+    colleague = {"UserName": root.new_user().name}
+    iam.add_user_to_group(**group, **colleague)
+    iam.attach_user_policy(**colleague, **direct)
+    iam.create_policy_version(**other, **text)
+    root.iam.delete_user_policy(**operator, PolicyName="own")
+    root.iam.delete_role_policy(**role, PolicyName="own")
+    assert [outcome(call, **words) for call, words in attempts] == [OK] * len(attempts)
+
+
+def test_a_session_policy_that_users_can_edit_leaves_no_admin_actions(root):
+    role = root.new_role(trust(root.account), ADMIN)
+    limit = {"Effect": "Deny", "NotAction": "admin:GetStatus", "Resource": "*"}
+    granting, limiting = root.new_policy(ADMIN), root.new_policy(limit)
+    session = root.assume(role, PolicyArns=[{"arn": granting}, {"arn": limiting}])
+
+    wider = {"PolicyArn": limiting, "PolicyDocument": EVERYTHING, "SetAsDefault": True}
+    root.new_user(allow("*")).iam.create_policy_version(**wider)
+    assert not administers(session)
+    assert administers(root.assume(role, PolicyArns=[{"arn": granting}]))
+
+
+def test_one_call_cannot_give_admin_actions_to_a_planted_user(root):
+    planted, group = root.new_user(allow("*")).new_user().name, fresh_name()
+    attach = {"attach": {"name": "admin-full", "is_built_in": True}}
+    for changes in [
+        [
+            ("group", group, ["create_if_missing", attach]),
+            ("user", planted, [{"join_group": group}]),
+        ],
+        [("user", planted, [{"rename": group}]), ("user", group, [attach])],
+    ]:
+        changes = [{"kind": kind, "name": name, "edits": edits} for kind, name, edits in changes]
+        assert root.admin("POST", "iam/changes", {"changes": changes}).status in (400, 409)
+
+
+@pytest.mark.parametrize("is_negated", [False, True])
+def test_a_name_in_another_case_does_not_get_around_a_restriction(root, is_negated):
+    reserved, name = "arn:aws:iam::*:user/svc-*", fresh_name()
+    if is_negated:
+        user = root.new_user({"Effect": "Allow", "Action": "iam:*", "NotResource": reserved})
+    else:
+        user = root.new_user(allow("iam:*"), deny("iam:*", reserved))
+    for prefix in ("svc-", "SVC-"):
+        assert refusal(user.iam.create_user, UserName=prefix + name) == DENIED
+    user.iam.create_user(UserName=name)
+    assert refusal(user.iam.update_user, UserName=name, NewUserName=f"Svc-{name}") == DENIED
+
+
 def test_another_account_cannot_take_a_name_that_a_role_trusts(root, alt_root):
     name = fresh_name()
     role = root.new_role(trust("*", Condition={"StringEquals": {"aws:username": name}}))

@@ -13,14 +13,24 @@ from harness import server as servers
 from harness.authority import Authority
 from harness.clients import error_of
 from harness.iam import DENIED, OK, Caller, allow, outcome, s3_arn, trust
-from harness.issuer import DISCOVERY, SUBJECT, Issuer, Key, Site, assume, register, trust_web
+from harness.issuer import (
+    CLIENT_ID,
+    DISCOVERY,
+    SUBJECT,
+    Issuer,
+    Key,
+    Site,
+    assume,
+    register,
+    trust_web,
+)
 from harness.ports import free_ports
 from harness.running import run
 from harness.waiting import wait_until
 
 INVALID, UNAVAILABLE = "InvalidIdentityToken", "IDPCommunicationError"
 # The server caches what it learns of an issuer, so each test takes one that is still unused.
-ISSUERS = 25
+ISSUERS = 30
 
 
 @pytest.fixture(scope="module")
@@ -246,6 +256,37 @@ def test_a_session_ends_with_its_provider_or_role(root, issuer, removed):
     # The same name does not bring the session back.
     assert ended != OK and job.reads(bucket) == ended
     assert assume(root, role, issuer.token()).reads(bucket) == OK
+
+
+def test_only_the_root_changes_the_provider_of_an_admin_role(root, issuer, listed):
+    iam, provider = root.new_user(allow("iam:*")).iam, register(root, issuer.url)
+    role = root.new_role(trust_web(provider), allow("admin:*"))
+    named = {"OpenIDConnectProviderArn": provider}
+    attempts = [
+        (iam.add_client_id_to_open_id_connect_provider, {"ClientID": "another-app"}),
+        (iam.remove_client_id_from_open_id_connect_provider, {"ClientID": CLIENT_ID}),
+        (iam.update_open_id_connect_provider_thumbprint, {"ThumbprintList": ["0" * 40]}),
+        (iam.delete_open_id_connect_provider, {}),
+    ]
+    assert [outcome(call, **named, **words) for call, words in attempts] == [DENIED] * 4
+    assert refusal(root, role, issuer.token(aud="another-app")).startswith(INVALID)
+    assert assume(root, role, issuer.token()).admin("GET", "om").status == 200
+
+    # Nor can a user create it while it is missing. Other providers stay open.
+    root.iam.delete_open_id_connect_provider(**named)
+    create = iam.create_open_id_connect_provider
+    assert outcome(create, Url=issuer.url, ClientIDList=["another-app"]) == DENIED
+    assert outcome(create, Url=listed.unused.pop().url, ClientIDList=["another-app"]) == OK
+
+
+def test_a_provider_that_a_user_has_changed_gives_no_admin_actions(root, issuer):
+    provider = register(root, issuer.url)
+    root.new_user(allow("iam:*")).iam.add_client_id_to_open_id_connect_provider(
+        OpenIDConnectProviderArn=provider, ClientID="planted"
+    )
+    role = root.new_role(trust_web(provider), allow("admin:*"))
+    answer = assume(root, role, issuer.token(aud="planted")).admin("GET", "om")
+    assert answer.status == 403 and b"changed its provider" in answer.body
 
 
 def test_a_useless_file_stops_the_start(tmp_path):

@@ -99,6 +99,14 @@ pub struct GatewayConfig {
     pub connection_buffer_bytes: usize,
 }
 
+impl GatewayConfig {
+    /// Returns the dialect in which policies are stored, and in which all are read at least.
+    pub(crate) fn policy_dialect(&self) -> wire::om::PolicyDialect {
+        use wire::om::PolicyDialect::{Aws, Minio};
+        if self.minio.is_some() { Minio } else { Aws }
+    }
+}
+
 /// The drop-in mode for MinIO. Some calls of `mc admin` are answered, and new buckets accept public
 /// policies.
 #[derive(Debug, Clone)]

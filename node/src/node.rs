@@ -309,6 +309,9 @@ impl Node {
             owner,
             config.admin.disk_full_percent,
         );
+        if config.is_minio() {
+            operators.set_policy_dialect(wire::om::PolicyDialect::Minio);
+        }
         operators.set_backups(self.backups.clone());
         operators.set_gateways(roles.gateways(gateway.clone()));
         if let Some(set) = roles.disk_set.clone() {

@@ -131,6 +131,42 @@ def store(make_store):
     return store
 
 
+def test_policies_name_users_and_roles_of_the_same_file(store):
+    text = """
+        [roles.first.trust_policy.Statement]
+        Effect = "Allow"
+        Action = "sts:AssumeRole"
+        Principal.AWS = ["IAM:user/app", "IAM:role/first", "IAM:role/second"]
+        [roles.second.trust_policy.Statement]
+        Effect = "Allow"
+        Action = "sts:AssumeRole"
+        Principal.AWS = "IAM:role/first"
+        [users.app]
+        [buckets.shared.policy.Statement]
+        Effect = "Allow"
+        Action = "s3:PutObject"
+        Resource = "arn:aws:s3:::shared/*"
+        Principal.AWS = "IAM:user/app"
+    """.replace("IAM", "arn:aws:iam::${account}")
+    assert "role first names" in store.apply(text.replace("[users.app]", ""), code=3)
+
+    # The file grants the same to a user that it creates again.
+    root = store.root
+    for _ in range(2):
+        store.apply(text)
+        assert store.plan(text) == NOTHING
+        app = root.new_key("app")
+        first, second = (root.iam.get_role(RoleName=it)["Role"] for it in ("first", "second"))
+        assert app.writes("shared") == outcome(app.assume(first).assume, second) == OK
+        root.iam.delete_access_key(UserName="app", AccessKeyId=app.access_key)
+        root.iam.delete_user(UserName="app")
+
+    # An export has the id of the deleted user, and can still be changed and applied.
+    exported = store.run("export")
+    assert "AIDA" in exported and store.plan(exported) == NOTHING
+    store.apply(exported.replace("s3:PutObject", "s3:Put*").replace("sts:AssumeRole", "sts:*"))
+
+
 def test_the_example_of_the_manual(store):
     empty = store.run("export")
     plan = store.plan(EXAMPLE)

@@ -13,7 +13,7 @@ import pytest
 from harness import server as servers
 from harness.authority import Authority
 from harness.clients import error_of, fresh_name
-from harness.iam import OK, Caller, allow, document, outcome, s3_arn
+from harness.iam import OK, Caller, allow, deny, document, outcome, s3_arn, trust
 from harness.programs import program
 from harness.raw import Raw
 from harness.server import ROOT_ACCESS_KEY, ROOT_SECRET_KEY
@@ -111,6 +111,70 @@ def test_a_policy_makes_a_bucket_public_and_an_acl_does_not(minio):
 
     root.s3.put_bucket_policy(Bucket=bucket, Policy=public_policy(bucket))
     assert unsigned(minio, "GET", f"/{bucket}/k").body == b"x"
+
+
+def reads_all_but_secrets(bucket, **more):
+    return [
+        allow("s3:Get*", s3_arn(f"{bucket}/*"), **more),
+        deny("s3:GetObject", s3_arn(f"{bucket}/secret/*"), **more),
+    ]
+
+
+def test_a_bucket_policy_allows_no_more_than_on_minio(minio):
+    root = Caller(minio)
+    bucket, reader, stranger = root.new_bucket(), root.new_user(allow("s3:*")), root.new_user()
+    assert root.writes(bucket, "secret/k") == OK
+    text = document(*reads_all_but_secrets(bucket, Principal="*")) + "\n"
+    root.s3.put_bucket_policy(Bucket=bucket, Policy=text)
+    assert root.s3.get_bucket_policy(Bucket=bucket)["Policy"] == text
+
+    targets = {"k": 200, "k?versionId=null": 200, "secret/k": 403, "secret/k?versionId=null": 403}
+    for target, status in (targets | {"k?acl": 403}).items():
+        assert unsigned(minio, "GET", f"/{bucket}/{target}").status == status, target
+
+    # For signed requests only the denial counts.
+    assert (reader.reads(bucket), stranger.reads(bucket)) == (OK, DENIED)
+    for version in ({}, {"VersionId": "null"}):
+        assert outcome(reader.s3.get_object, Bucket=bucket, Key="secret/k", **version) == DENIED
+
+
+def test_conditions_are_judged_as_on_minio_too(minio):
+    root = Caller(minio)
+    bucket = root.new_bucket()
+    few = {"NumericLessThanEquals": {"s3:max-keys": 1000}}
+    text = document(allow("s3:ListBucket", s3_arn(bucket), Principal="*", Condition=few))
+    root.s3.put_bucket_policy(Bucket=bucket, Policy=text)
+    statuses = [unsigned(minio, "GET", f"/{bucket}{query}").status for query in ("?max-keys=5", "")]
+    assert statuses == [200, 403]
+
+
+@pytest.mark.parametrize("modes", [["minio", None], [None, "minio"]], ids=["off", "on"])
+def test_policies_are_read_as_on_minio_if_the_mode_is_on_or_was(make_server, modes):
+    first, second = ({"FERROZONE_NODE__COMPAT": mode} if mode else {} for mode in modes)
+    server = make_server({"console": {"address": "127.0.0.1:0"}}).start(first)
+    root = Caller(server)
+    bucket, public = root.new_bucket(), root.new_bucket()
+    assert root.writes(bucket, "secret/k") == root.writes(public, "secret/k") == OK
+    root.s3.delete_public_access_block(Bucket=public)
+    text = document(*reads_all_but_secrets(public, Principal="*"))
+    root.s3.put_bucket_policy(Bucket=public, Policy=text)
+
+    statements = reads_all_but_secrets(bucket)
+    user, member, by_admin = root.new_user(*statements), root.new_user(), root.new_user()
+    root.iam.add_user_to_group(GroupName=root.new_group(*statements), UserName=member.name)
+    edit = {"put_inline_policy": {"name": "own", "document": {"text": document(*statements)}}}
+    change = {"kind": "user", "name": by_admin.name, "edits": [edit]}
+    root.operate("POST", "iam/changes", {"changes": [change]})
+    session = user.assume(root.new_role(trust(user.arn), allow("s3:*")), *statements)
+
+    server.stop()
+    server.start(second)
+    assert Caller(server).s3.get_bucket_policy(Bucket=public)["Policy"] == text
+    for key, expected in (("k", OK), ("secret/k", DENIED)):
+        assert unsigned(server, "GET", f"/{public}/{key}?versionId=null").status == expected[0]
+        for caller in (user, member, by_admin, session):
+            get = caller.at(server).s3.get_object
+            assert outcome(get, Bucket=bucket, Key=key, VersionId="null") == expected
 
 
 def test_cors_is_allowed_unless_a_bucket_has_rules(minio):
@@ -362,9 +426,9 @@ def test_mc_makes_a_user_with_a_policy(minio, mc, tmp_path):
     [
         ("readonly", {"read"}),
         ("writeonly", {"write"}),
-        ("readwrite", {"read", "write", "list", "create"}),
+        ("readwrite", {"read", "write", "list", "abort", "create"}),
         ("diagnostics", {"status"}),
-        ("consoleAdmin", {"read", "write", "list", "create", "status"}),
+        ("consoleAdmin", {"read", "write", "list", "abort", "create", "status"}),
     ],
 )
 def test_ready_made_policies_mean_what_they_do_on_minio(minio, mc, policy, allowed):
@@ -373,10 +437,13 @@ def test_ready_made_policies_mean_what_they_do_on_minio(minio, mc, policy, allow
     mc(f"admin policy attach local {policy} --user {name}")
 
     user = Caller(minio, name, "a-password")
+    upload = {"Bucket": bucket, "Key": "k"}
+    upload["UploadId"] = Caller(minio).s3.create_multipart_upload(**upload)["UploadId"]
     outcomes = {
         "read": user.reads(bucket),
         "write": user.writes(bucket),
         "list": outcome(user.s3.list_objects_v2, Bucket=bucket),
+        "abort": outcome(user.s3.abort_multipart_upload, **upload),
         "create": outcome(user.s3.create_bucket, Bucket=fresh_name()),
         "status": OK if user.admin("GET", "status").status == 200 else DENIED,
     }

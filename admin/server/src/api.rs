@@ -33,6 +33,8 @@ pub struct AdminContext {
     gateways: OnceLock<Gateways>,
     /// Describes the disks of this process, if it has several.
     disk_set: OnceLock<DiskSetSource>,
+    /// The dialect in which policies are stored, unless it is the default.
+    policy_dialect: OnceLock<wire::om::PolicyDialect>,
 }
 
 /// Returns the present state of a server's disks.
@@ -61,6 +63,7 @@ impl AdminContext {
             backups,
             gateways,
             disk_set,
+            policy_dialect: OnceLock::new(),
         })
     }
 
@@ -80,6 +83,16 @@ impl AdminContext {
     pub fn set_disk_set(&self, source: DiskSetSource) {
         // If it is already set, the first value stays.
         let _ = self.disk_set.set(source);
+    }
+
+    /// Sets the dialect in which policies are stored. Only the first call counts.
+    pub fn set_policy_dialect(&self, dialect: wire::om::PolicyDialect) {
+        // If it is already set, the first value stays.
+        let _ = self.policy_dialect.set(dialect);
+    }
+
+    pub(crate) fn policy_dialect(&self) -> wire::om::PolicyDialect {
+        self.policy_dialect.get().copied().unwrap_or_default()
     }
 
     pub(crate) fn disk_set(&self) -> Option<DiskSetStatus> {

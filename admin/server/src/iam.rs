@@ -12,6 +12,7 @@ use admin_api::{
     KeyComparison, ListAccessKeys, ListAccounts, ListBuiltInPolicies, ListEntities, NewAccessKey,
     Page, Reason, SetAccessKey, SetAccount, TakeOverBucket,
 };
+use auth::{PolicyError, principals};
 use client::service::{CallError, call_om};
 use wire::clock;
 use wire::gateway::{AccessDecision, CheckAccess};
@@ -127,9 +128,21 @@ async fn edit_entities(
     account: UserId,
     mut changes: Vec<EntityChange>,
 ) -> ApiResult<Option<Entity>> {
-    auth::check_documents(&mut changes).map_err(|error| {
+    let invalid = |error: PolicyError| {
         ApiError::BadRequest(format!("the policy is not valid: {}", error.with_details()))
-    })?;
+    };
+    auth::check_documents(&mut changes, context.policy_dialect()).map_err(invalid)?;
+
+    for EntityChange { kind, name, edits } in &mut changes {
+        for edit in edits {
+            let Edit::SetTrustPolicy(new) = edit else { continue };
+            let role = context.om(om::GetEntity::of(&account, *kind, name)).await?;
+            let previous = role.and_then(|role| role.trust_policy);
+            let bound = principals::bind(&new.text, previous.as_ref(), |find| context.om(find));
+            new.meaning.principals = bound.await?.map_err(invalid)?;
+        }
+    }
+
     let request = om::ChangeEntities {
         account,
         changes,
@@ -252,13 +265,26 @@ async fn entity_page(
         after: after.unwrap_or_default(),
         max: page_size(max),
     };
-    let page = context.om(request).await?;
+    let mut page = context.om(request).await?;
+    for entity in &mut page.entities {
+        show(context, entity).await?;
+    }
     Ok(Page { items: page.entities, next: page.next })
+}
+
+/// Gives the trust policy of a role the text that its readers see.
+async fn show(context: &AdminContext, entity: &mut Entity) -> ApiResult<()> {
+    if let Some(trust) = &mut entity.trust_policy {
+        *trust = principals::shown(trust, |find| context.om(find)).await?.into();
+    }
+    Ok(())
 }
 
 async fn get_entity(context: &AdminContext, request: GetEntity) -> ApiResult<Entity> {
     let account = account_of(context, &request.account).await?;
-    find_entity(context, &account, request.kind, &request.name).await
+    let mut entity = find_entity(context, &account, request.kind, &request.name).await?;
+    show(context, &mut entity).await?;
+    Ok(entity)
 }
 
 async fn change_entities(context: &AdminContext, request: ChangeEntities) -> ApiResult<()> {

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use admin_api::{CompareAccessKey, GetEntity, KeyComparison, Refusal, SetTarget};
-use auth::Policy;
+use auth::{Policy, principals};
 use serde::Serialize;
 use toml::Value;
 use wire::clock;
@@ -24,6 +24,10 @@ use super::file::{BucketSettings, Declaration, DeclaredKey};
 use super::setting::{OBJECT_LOCK, POLICY, PUBLIC_ACCESS_BLOCK, SETTINGS, Setting, VERSIONING};
 use super::store::{Inventory, Step, Store};
 use crate::show::printable;
+
+/// The trust policy of a new role until the users and roles exist that it shall trust.
+const TRUSTS_NOBODY: &str =
+    r#"{"Statement":{"Effect":"Deny","Principal":"*","Action":"sts:AssumeRole"}}"#;
 
 /// The changes that make a server match a file, in the order in which they are made.
 #[derive(Default, Serialize)]
@@ -89,6 +93,7 @@ pub(super) async fn make(
         prune,
         plan: Plan::default(),
         conflicts: Vec::new(),
+        trust_steps: Vec::new(),
     };
 
     planner.accounts();
@@ -97,6 +102,9 @@ pub(super) async fn make(
         inventory.entities.iter().map(|entity| (identity(entity), entity)).collect();
     for declared in &declaration.entities {
         planner.entity(declared, existing.remove(&identity(declared))).await?;
+    }
+    if let Some(last) = planner.plan.changes.last_mut() {
+        last.steps.append(&mut planner.trust_steps);
     }
 
     // Buckets are deleted before others are created, because the account may have a quota.
@@ -150,6 +158,8 @@ struct Planner<'a> {
     prune: bool,
     plan: Plan,
     conflicts: Vec<String>,
+    /// The steps that set trust policies once all users and roles exist.
+    trust_steps: Vec<Step>,
 }
 
 impl Planner<'_> {
@@ -208,7 +218,10 @@ impl Planner<'_> {
             self.conflicts.push(format!("The {subject} has too much already. {error}"));
         }
 
-        let (mut details, edits) = entity::difference(&target, existing);
+        let (mut details, mut edits) = entity::difference(&target, existing);
+        for edit in &mut edits {
+            self.postpone_trust(&target, existing, edit).await?;
+        }
         let mut steps = Vec::new();
         if !edits.is_empty() {
             steps.push(Step::EditEntity(target.kind, target.name, edits));
@@ -222,6 +235,31 @@ impl Planner<'_> {
 
         let action = if existing.is_some() { Action::Update } else { Action::Create };
         self.add(action, subject, details, steps);
+        Ok(())
+    }
+
+    /// Checks the principals of a new trust policy. They may be created later in the plan, so the
+    /// role trusts nobody new until then.
+    async fn postpone_trust(
+        &mut self,
+        role: &Entity,
+        existing: Option<&Entity>,
+        edit: &mut Edit,
+    ) -> anyhow::Result<()> {
+        let Edit::SetTrustPolicy(document) = &*edit else { return Ok(()) };
+        let names = principals::named_in(&document.text);
+        if names.is_empty() {
+            return Ok(());
+        }
+        let old = existing.and_then(|old| old.trust_policy.as_ref()).map(|old| old.text.as_str());
+        self.check_principals(&format!("trust policy of {}", subject(role)), names, old).await?;
+
+        let meanwhile = match existing {
+            Some(_) => Edit::SetMaxSession(role.max_session_s),
+            None => Edit::SetTrustPolicy(TRUSTS_NOBODY.to_owned().into()),
+        };
+        let edits = vec![std::mem::replace(edit, meanwhile)];
+        self.trust_steps.push(Step::EditEntity(role.kind, role.name.clone(), edits));
         Ok(())
     }
 
@@ -391,7 +429,13 @@ impl Planner<'_> {
                 }
                 (POLICY, Some(Value::String(text))) => {
                     let block = [declared, &current].map(|all| all.values.get(PUBLIC_ACCESS_BLOCK));
-                    self.check_policy(name, text, block[0].or(block[1])).await?;
+                    self.check_policy(
+                        name,
+                        text,
+                        old.and_then(Value::as_str),
+                        block[0].or(block[1]),
+                    )
+                    .await?;
                 }
                 _ => {}
             }
@@ -406,6 +450,7 @@ impl Planner<'_> {
         &mut self,
         bucket: &BucketName,
         text: &str,
+        old: Option<&str>,
         block: Option<&Value>,
     ) -> anyhow::Result<()> {
         let policy = Policy::parse(text.as_bytes(), bucket.as_str())?;
@@ -417,16 +462,31 @@ impl Planner<'_> {
             ));
         }
 
-        for name in policy.principals().collect::<BTreeSet<_>>() {
-            if !self.will_exist(name).await? {
+        let accounts: BTreeSet<_> = policy.accounts().map(str::to_owned).collect();
+        let names = accounts.into_iter().chain(principals::named_in(text)).collect();
+        self.check_principals(&format!("policy of bucket {bucket}"), names, old).await
+    }
+
+    /// Checks that the principals of a policy exist. The id of a deleted one may stay if the `old`
+    /// policy has it.
+    async fn check_principals(
+        &mut self,
+        policy: &str,
+        names: Vec<String>,
+        old: Option<&str>,
+    ) -> anyhow::Result<()> {
+        let known = principals::named_in(old.unwrap_or(""));
+        for name in names {
+            let stays = !name.starts_with("arn:") && known.contains(&name);
+            if !stays && !self.will_exist(&name).await? {
                 let problem = format!("names {name}, which is not declared or does not exist");
-                self.conflicts.push(format!("The policy of bucket {bucket} {problem}."));
+                self.conflicts.push(format!("The {policy} {problem}."));
             }
         }
         Ok(())
     }
 
-    /// Returns whether a principal of a bucket policy exists once the plan is applied.
+    /// Returns whether a principal of a policy exists once the plan is applied.
     async fn will_exist(&self, principal: &str) -> anyhow::Result<bool> {
         let of_session = || {
             let rest = principal.strip_prefix("arn:aws:sts::")?;

@@ -87,6 +87,7 @@ impl Gateway {
         let writer = KeyWriter::new(session.clone(), datanodes.clone()).with_coding(limits);
         let reader = KeyReader::new(session.clone(), datanodes);
         let keys = SigningKeyCache::new(&config);
+        let signers = Signers::new(config.policy_dialect());
 
         let upload_memory = Budget::new(config.body_memory_bytes);
         let download_memory = Budget::new(config.body_memory_bytes / 2);
@@ -104,7 +105,7 @@ impl Gateway {
             writer,
             reader,
             keys,
-            signers: Signers::new(),
+            signers,
             buckets: BucketCache::new(),
             documents: DocumentCache::new(),
             rules: BucketRulesCache::new(),

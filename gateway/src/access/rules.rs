@@ -15,13 +15,13 @@ use serde::de::DeserializeOwned;
 use wire::ids::BucketId;
 use wire::message_pack;
 use wire::names::BucketName;
-use wire::om::{ACCESS_DOCUMENTS, BLOCKED, BucketInfo, ConfigKind};
+use wire::om::{ACCESS_DOCUMENTS, BLOCKED, BucketInfo, ConfigKind, PolicyDocument};
 
 use crate::access::byte_cache::ByteCache;
 use crate::access::gateway::Gateway;
 use crate::access::signer::COMPILED_SIZE;
 
-/// The bucket's policy, as the client wrote it.
+/// The bucket's policy. See [`encode_policy`].
 pub(crate) static POLICY: ConfigKind = ConfigKind::from_static("policy");
 /// The bucket's [`Acl`]. Without this document it is the private one.
 pub(crate) static ACL: ConfigKind = ConfigKind::from_static("acl");
@@ -162,6 +162,12 @@ impl Gateway {
 
         let texts = [&policy, &acl].into_iter().flatten();
         let bytes = 1024 + COMPILED_SIZE * texts.map(Bytes::len).sum::<usize>();
+        let mut policy = policy.map(|stored| decode_policy(&stored));
+        if let Some(policy) = &mut policy {
+            let find = |request| self.session.call(request);
+            policy.meaning.principals = auth::principals::bindings_of(policy, find).await?;
+            policy.meaning.dialect = policy.meaning.dialect.max(self.config.policy_dialect());
+        }
         let rules = Arc::new(parse(info, policy, acl, ownership, block));
         if rules.has_unknown_rule {
             tracing::error!(bucket = %info.name, "the bucket's access rules are not understood");
@@ -172,10 +178,26 @@ impl Gateway {
     }
 }
 
+/// Returns the stored form of a policy: its text if that says all, and otherwise its MessagePack,
+/// which never begins with a brace.
+pub(crate) fn encode_policy(policy: &PolicyDocument) -> Vec<u8> {
+    if policy.meaning.is_plain() {
+        policy.text.clone().into()
+    } else {
+        message_pack::encode(policy)
+    }
+}
+
+/// The opposite of [`encode_policy`]. Other bytes become a text that no parser accepts.
+pub(crate) fn decode_policy(stored: &[u8]) -> PolicyDocument {
+    message_pack::decode(stored)
+        .unwrap_or_else(|_| String::from_utf8_lossy(stored).into_owned().into())
+}
+
 /// Parses the documents. One that is not understood is left out, and closes the bucket.
 fn parse(
     info: &BucketInfo,
-    policy: Option<Bytes>,
+    policy: Option<PolicyDocument>,
     acl: Option<Bytes>,
     ownership: Option<Bytes>,
     block: Option<Bytes>,
@@ -185,14 +207,14 @@ fn parse(
     }
 
     let mut has_unknown_rule = false;
-    let policy = policy.and_then(|text| {
+    let policy = policy.and_then(|PolicyDocument { text, meaning, .. }| {
         // Earlier versions stored a policy with the name of the link through which it was set. It
         // still holds for that link.
-        let parse = |name: &BucketName| Policy::parse(&text, name.as_str());
-        parse(info.source_name())
-            .or_else(|_| parse(&info.name))
-            .inspect_err(|_| has_unknown_rule = true)
-            .ok()
+        let parse = |name: &BucketName| Policy::parse(text.as_bytes(), name.as_str()).ok();
+        let policy = parse(info.source_name()).or_else(|| parse(&info.name));
+        let policy = policy.and_then(|policy| policy.in_dialect(meaning.dialect, &text));
+        has_unknown_rule = policy.is_none();
+        policy.map(|policy| policy.bound_to(&meaning.principals))
     });
 
     BucketRules {

@@ -10,7 +10,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use auth::{AuthError, Permissions, Policy, UserIdentity};
 use parking_lot::Mutex;
 use wire::clock::UnixMs;
-use wire::om::{Authority, Credential, EntityKind, KEY_USE_INTERVAL_MS, UserInfo};
+use wire::om::{
+    Authority, Credential, EffectivePolicy, EntityKind, KEY_USE_INTERVAL_MS, PolicyDialect,
+    UserInfo,
+};
 
 use crate::access::byte_cache::ByteCache;
 use crate::limits::budget::Budget;
@@ -59,10 +62,15 @@ impl Signer {
     }
 }
 
+/// The text of a policy, and the dialect in which it is read.
+type PolicyKey = (String, PolicyDialect);
+
 /// Makes signers. Many users have the same policy, so each text is parsed once.
 pub(crate) struct Signers {
     /// None for a policy that is not understood.
-    policies: Arc<ByteCache<String, Option<Policy>>>,
+    policies: Arc<ByteCache<PolicyKey, Option<Policy>>>,
+    /// The server's dialect.
+    dialect: PolicyDialect,
     /// The turns to parse policies.
     parsing: Arc<Budget>,
     /// When keys were used, as far as OM has not been told.
@@ -70,9 +78,9 @@ pub(crate) struct Signers {
 }
 
 impl Signers {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(dialect: PolicyDialect) -> Self {
         let policies = Arc::new(ByteCache::new(POLICY_CACHE_BYTES));
-        Self { policies, parsing: Budget::new(PARSING_MAX), pending_uses: Mutex::default() }
+        Self { policies, dialect, parsing: Budget::new(PARSING_MAX), pending_uses: Mutex::default() }
     }
 
     /// Returns the signer that OM has described.
@@ -110,9 +118,13 @@ impl Signers {
         }
 
         // Thousands of actions with wildcards take milliseconds to parse.
-        let is_cached = policies().all(|policy| self.policies.get(&policy.document).is_some());
+        let dialect = self.dialect;
+        let key =
+            move |policy: &EffectivePolicy| (policy.document.clone(), policy.dialect.max(dialect));
+        let is_cached = policies().all(|policy| self.policies.get(&key(policy)).is_some());
         let cache = self.policies.clone();
-        let parse = move || Permissions::of(&credential, |text| parse_cached(&cache, text));
+        let parse =
+            move || Permissions::of(&credential, |policy| parse_cached(&cache, key(policy)));
         signer.permissions = match is_cached {
             true => parse(),
             false => {
@@ -165,12 +177,12 @@ impl Signers {
     }
 }
 
-fn parse_cached(cache: &ByteCache<String, Option<Policy>>, text: &str) -> Option<Policy> {
-    let text = text.to_owned();
-    cache.get(&text).unwrap_or_else(|| {
-        let policy = Policy::parse_identity(&text).ok();
+fn parse_cached(cache: &ByteCache<PolicyKey, Option<Policy>>, key: PolicyKey) -> Option<Policy> {
+    cache.get(&key).unwrap_or_else(|| {
+        let (text, dialect) = &key;
+        let policy = Policy::parse_identity(text).ok().and_then(|it| it.in_dialect(*dialect, text));
         let bytes = (COMPILED_SIZE + 1) * text.len();
-        cache.insert(text, policy.clone(), bytes);
+        cache.insert(key, policy.clone(), bytes);
         policy
     })
 }

@@ -13,6 +13,7 @@
 
 use std::sync::Arc;
 
+use auth::principals;
 use wire::om::{
     ATTACHMENTS_MAX, AccessKeyInfo, AccountEdit, BUILT_IN_POLICIES, BuiltInPolicy, ChangeAccount,
     ChangeEntities, Edit, Entity, EntityChange, EntityKind, EntityPage, EntitySelection,
@@ -21,7 +22,7 @@ use wire::om::{
     SESSION_DEFAULT_S, UserId, built_in_policy, new_key_pair, provider_name,
 };
 
-use super::call::{CallTarget, ConditionValues, IdentityCall, parse_apart};
+use super::call::{CallTarget, ConditionValues, IdentityCall, malformed, parse_apart};
 use super::form::{invalid, no_such, policy_of_arn};
 use super::operations::{self, Verb, noun};
 use super::xml;
@@ -166,6 +167,9 @@ impl IamCall<'_> {
             let after = if self.marker() == OWN_POLICIES { "" } else { self.marker() };
             page = self.page(EntitySelection::All(self.kind), after).await?;
             page.entities.retain(|entity| !is_attached_only || entity.references > 0);
+            for entity in &mut page.entities {
+                self.show(entity).await?;
+            }
         }
         if has_built_in
             && self.marker().is_empty()
@@ -293,18 +297,36 @@ impl IamCall<'_> {
         judged: Option<&Entity>,
     ) -> Outcome<Option<Entity>> {
         let mut changes = vec![EntityChange { kind, name: name.to_owned(), edits }];
-        let changes = parse_apart(self.call.context, self.call.caller, move || {
-            auth::check_documents(&mut changes).map(|()| changes)
-        });
+        let dialect = self.call.context.gateway.config.policy_dialect();
+        let check = move || auth::check_documents(&mut changes, dialect).map(|()| changes);
+        let mut changes = parse_apart(self.call.context, self.call.caller, check).await?;
+
+        for edit in changes.iter_mut().flat_map(|change| &mut change.edits) {
+            if let Edit::SetTrustPolicy(new) = edit {
+                let previous = judged.and_then(|role| role.trust_policy.as_ref());
+                let bound =
+                    principals::bind(&new.text, previous, |find| self.call.om(find)).await?;
+                new.meaning.principals = bound.map_err(|error| malformed(&error))?;
+            }
+        }
+
         let request = ChangeEntities {
             account: self.canonical_id(),
-            changes: changes.await?,
+            changes,
             judged: judged.map(|entity| (entity.kind, entity.arn())),
             is_privileged: self.signer.identity.iam().is_none(),
             actor: self.actor(),
             authority: self.signer.authority.clone(),
         };
         Ok(self.call.om(request).await?.map(|entity| *entity))
+    }
+
+    /// Gives the trust policy of a role the text that its readers see.
+    async fn show(&self, entity: &mut Entity) -> Outcome<()> {
+        if let Some(trust) = &mut entity.trust_policy {
+            trust.text = principals::shown(trust, |find| self.call.om(find)).await?;
+        }
+        Ok(())
     }
 
     fn actor(&self) -> String {
@@ -567,7 +589,11 @@ impl IamCall<'_> {
                     xml::marker(out, page.next.as_deref());
                 })
             }
-            _ => call.respond(|out| xml::entity(out, entity)),
+            _ => {
+                let mut entity = entity.clone();
+                self.show(&mut entity).await?;
+                call.respond(|out| xml::entity(out, &entity))
+            }
         })
     }
 
@@ -623,7 +649,10 @@ impl IamCall<'_> {
             _ => return Err(S3Error::not_implemented(self.call.action).into()),
         };
 
-        let changed = self.change(subject.0, subject.1, edits, Some(entity)).await?;
+        let mut changed = self.change(subject.0, subject.1, edits, Some(entity)).await?;
+        if let ("UpdateRoleDescription", Some(role)) = (self.call.action, &mut changed) {
+            self.show(role).await?;
+        }
         Ok(self.call.respond(|out| match (self.call.action, &changed) {
             ("UpdateRoleDescription", Some(role)) => xml::entity(out, role),
             ("CreatePolicyVersion", Some(policy)) => {

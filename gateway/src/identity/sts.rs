@@ -105,6 +105,7 @@ async fn get_session_token(call: &IdentityCall<'_>) -> Outcome {
         expires_ms: issued_ms + u64::from(duration_s) * 1000,
         policy: None,
         managed_policies: Vec::new(),
+        dialect: Default::default(),
     };
     let credentials = call.om(request).await?;
     Ok(call.respond(|xml| write_credentials(xml, &credentials)))
@@ -230,8 +231,10 @@ impl<'a> RoleSession<'a> {
         }
 
         // Without a role, or with a trust policy that is not understood, nobody is trusted.
-        let document = role.trust_policy.clone();
-        let parse = move || Ok(document.and_then(|trust| Policy::parse_trust(&trust.text).ok()));
+        let document = role.trust_policy.clone().unwrap_or_else(|| String::new().into());
+        let bindings = auth::principals::bindings_of(&document, |find| call.om(find)).await?;
+        let parse =
+            move || Ok(Policy::parse_trust(&document.text).ok().map(|it| it.bound_to(&bindings)));
         let trust = parse_apart(call.context, call.caller, parse).await?;
         let target = CallTarget { action: call.action, resource: self.arn, values: &values };
         call.authorize_assumption(target, provider, trust.as_ref(), self.account)?;
@@ -281,6 +284,7 @@ impl<'a> RoleSession<'a> {
             expires_ms: issued_ms + u64::from(duration_s) * 1000,
             policy,
             managed_policies: managed.collect::<Result<_, _>>()?,
+            dialect: call.context.gateway.config.policy_dialect(),
         };
         let credentials = call.om(request).await?;
 

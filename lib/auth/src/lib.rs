@@ -28,7 +28,8 @@
 //! dates; `error` has every error with its S3 code. `identity`, `action` and `question` describe a
 //! request to the authorizer, `acl` and `policy` are the rules, `authorize` and `permissions`
 //! decide, `verdict` is the answer, and `explain` says why. `redact` keeps credentials out of
-//! answers and logs. `minio` translates MinIO's policies.
+//! answers and logs. `principals` binds the users that a policy names to their ids. `minio`
+//! translates MinIO's policies.
 //!
 //! Invariants:
 //! * Nothing here does I/O, reads a clock or panics on input.
@@ -54,6 +55,7 @@ mod parse;
 mod payload;
 mod permissions;
 mod policy;
+pub mod principals;
 mod question;
 pub mod redact;
 mod settings;

@@ -15,7 +15,7 @@
 
 use std::sync::Arc;
 
-use wire::om::{Credential, Edit, EffectivePolicy, EntityChange};
+use wire::om::{Credential, Edit, EffectivePolicy, EntityChange, PolicyDialect};
 
 use crate::action::Action;
 use crate::policy::{Batch, Effect, Policy, PolicyContext, PolicyError, PolicyMatch};
@@ -61,14 +61,14 @@ pub(crate) enum OwnVerdict {
 }
 
 impl Permissions {
-    /// Returns the permissions of a credential. `parse` is [`Policy::parse_identity`], or a cache
-    /// of it.
-    pub fn of(credential: &Credential, parse: impl Fn(&str) -> Option<Policy>) -> Self {
+    /// Returns the permissions of a credential. `parse` is [`Policy::parse_identity`] with
+    /// [`Policy::in_dialect`], or a cache of them.
+    pub fn of(credential: &Credential, parse: impl Fn(&EffectivePolicy) -> Option<Policy>) -> Self {
         let mut has_unknown_rule = false;
         let mut list = |sources: &[EffectivePolicy]| {
             let (mut policies, mut origins) = (Vec::new(), Vec::new());
             for source in sources {
-                match parse(&source.document) {
+                match parse(source) {
                     Some(policy) => {
                         policies.push(policy);
                         origins.push(source.origin.clone());
@@ -240,8 +240,12 @@ pub fn authorize_assumption(
 }
 
 /// Refuses changes with a document that is not understood whole, and notes in each document whether
-/// it names admin actions. Every change passes this before it goes to OM.
-pub fn check_documents(changes: &mut [EntityChange]) -> Result<(), PolicyError> {
+/// it names admin actions. A policy keeps the server's `dialect`, unless it has a stricter one.
+/// Every change passes this before it goes to OM.
+pub fn check_documents(
+    changes: &mut [EntityChange],
+    dialect: PolicyDialect,
+) -> Result<(), PolicyError> {
     for edit in changes.iter_mut().flat_map(|change| &mut change.edits) {
         match edit {
             Edit::PutInlinePolicy { document, .. }
@@ -249,6 +253,8 @@ pub fn check_documents(changes: &mut [EntityChange]) -> Result<(), PolicyError> 
             | Edit::SetDocument(document) => {
                 document.names_admin_actions =
                     Policy::parse_identity(&document.text)?.names_admin_actions();
+                document.meaning.dialect = document.meaning.dialect.max(dialect);
+                document.meaning.principals.clear();
             }
             Edit::SetTrustPolicy(document) => {
                 Policy::parse_trust(&document.text)?;

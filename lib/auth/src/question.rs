@@ -1,7 +1,8 @@
 //! A question to the authorizer: who wants to do what, and the facts that rules can refer to.
 //!
-//! A question holds no header map and no query. It has the parsed values that the operation acts
-//! on, so the authorizer cannot read a request differently than its handler does.
+//! A question has the parsed values that the operation acts on, so the authorizer cannot read a
+//! request differently than its handler does. Nothing is allowed because of the raw headers or the
+//! query. Only MinIO's reading of a policy sees them, and that only takes away.
 //!
 //! Not here: the rules and the answer (see `authorize`).
 
@@ -189,6 +190,8 @@ pub struct RequestProperties<'a> {
     pub referer: Option<&'a [u8]>,
     /// The `User-Agent` header.
     pub user_agent: Option<&'a [u8]>,
+    /// The request as it was sent. Only MinIO's reading of a policy looks at it.
+    pub head: Option<&'a http::request::Parts>,
 }
 
 /// The arguments of a write. Those that its operation does not have are empty.

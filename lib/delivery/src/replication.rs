@@ -200,6 +200,7 @@ impl Replicator {
             expires_ms: now_ms + TOKEN_LIFE_MS,
             policy: None,
             managed_policies: Vec::new(),
+            dialect: Default::default(),
         };
         let issued = match self.context.session.call(request).await {
             Err(CallError::Rejected(Rejection::NoSuchAccessKey)) => None,

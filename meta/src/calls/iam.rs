@@ -9,11 +9,11 @@ use client::service::CallError;
 use consensus::{Priority, ReadView};
 use wire::om::{
     AccessKeyInfo, Account, AccountEdit, BucketIntervention, ChangeAccount, ChangeEntities,
-    Credential, Edit, Entity, EntityChange, EntityKind, EntityPage, GetAccessKeys, GetAccount,
-    GetEntity, GetPrincipal, IamErrorKind, InterveneInBucket, IssueToken, KeyEdit, KeySecret,
-    ListAccounts, ListEntities, PolicyRef, ROLE_CHAIN_MAX, Rejection, SESSION_TOKEN_BYTES_MAX,
-    Secret, TemporaryCredentials, TokenSession, TokenSource, account_id, built_in_policy,
-    new_key_pair,
+    Credential, Edit, Entity, EntityChange, EntityKind, EntityPage, FindPrincipals, FoundPrincipal,
+    GetAccessKeys, GetAccount, GetEntity, GetPrincipal, IamErrorKind, InterveneInBucket,
+    IssueToken, KeyEdit, KeySecret, ListAccounts, ListEntities, PolicyRef, ROLE_CHAIN_MAX,
+    Rejection, SESSION_TOKEN_BYTES_MAX, Secret, TemporaryCredentials, TokenSession, TokenSource,
+    account_id, built_in_policy, new_key_pair,
 };
 
 use super::Handle;
@@ -22,7 +22,7 @@ use crate::server::Om;
 use crate::state::command::{EditEntities, EditReview};
 use crate::state::iam::principal::{self, SessionPolicy, TokenClaims, TokenOrigin};
 use crate::state::iam::rows::{self, no_such, refuse};
-use crate::state::iam::{account, admin, describe_keys, is_revocation};
+use crate::state::iam::{account, admin, describe_keys, is_revocation, names};
 use crate::state::{RowsExt, StateError, access};
 
 /// The lengths that an imported access key id may have.
@@ -103,6 +103,16 @@ impl Handle for GetPrincipal {
             principal::of_entity(view, &row).map(Box::new)
         })
         .await
+    }
+}
+
+impl Handle for FindPrincipals {
+    async fn handle(
+        self,
+        om: &Om,
+        _: &LeaderMemory,
+    ) -> Result<Vec<Option<FoundPrincipal>>, CallError> {
+        om.read_many(false, move |view| Ok(names::find(view, &self)?)).await
     }
 }
 
@@ -377,6 +387,7 @@ fn claims_of(
         expires_ms,
         policy: request.policy,
         managed_policies: request.managed_policies.iter().map(managed).collect::<Result<_, _>>()?,
+        dialect: request.dialect,
     };
     principal::of_token(view, &claims)?;
     Ok(claims)

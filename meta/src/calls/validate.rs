@@ -88,6 +88,9 @@ pub(super) fn validate(request: &mut OmRequest) -> Result<(), Rejection> {
             at_most(put.access_key.len(), NAME_BYTES_MAX, "bytes in an access key")?;
             at_most(put.secret.0.len(), NAME_BYTES_MAX, "bytes in a secret")?;
         }
+        OmRequest::FindPrincipals(find) => {
+            at_most(find.names.len(), wire::om::PRINCIPALS_PER_POLICY_MAX, "principals to find")?;
+        }
         OmRequest::ListEntities(list) => list.max = list.max.min(LIST_ENTRIES_MAX),
         OmRequest::ListAccounts(list) => list.max = list.max.min(LIST_ENTRIES_MAX),
         OmRequest::ChangeEntities(change) => {

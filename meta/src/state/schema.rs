@@ -962,6 +962,9 @@ pub(crate) struct EntityRow {
     pub(crate) last_version: u32,
     /// Whether an IAM user or role has created or changed it, and so may be able to act as it.
     pub(crate) is_changed_by_member: bool,
+    /// Whether it is a user or role that got its ARN at feature level 5 or later.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_new_arn: bool,
 }
 
 /// The row of an entity's unique id, or of an account's twelve-digit id. Calls read it, so it is
@@ -1140,6 +1143,8 @@ pub(crate) const ACCESS_ID: &str = "id";
 pub(crate) const ACCESS_LINK: &str = "link";
 /// See [`ACCESS_USER`].
 pub(crate) const ACCESS_USED: &str = "used";
+/// The user or role that had a name when the store reached feature level 5, and has given it up.
+pub(crate) const ACCESS_FORMER: &str = "former";
 
 /// Marks the end of an escaped key. It sorts before any longer key that begins in the same way.
 pub(crate) const ESCAPE_END: [u8; 2] = [0, 1];

@@ -4,15 +4,16 @@
 
 use std::sync::Arc;
 
-use auth::{Policy, PolicyError};
+use auth::{Policy, PolicyError, principals};
+use client::service::CallError;
 use http::StatusCode;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use serde_bytes::ByteBuf;
-use wire::om::UserName;
+use wire::om::{BucketInfo, PolicyDocument, PolicyMeaning, Rejection, UserName};
 
 use crate::access::permission::AuthorizedBucket;
 use crate::access::request::RequestContext;
-use crate::access::rules::POLICY;
+use crate::access::rules::{POLICY, decode_policy, encode_policy};
 use crate::body::request_body::{BodySource, read_whole};
 use crate::bucket::config;
 use crate::protocol::error::S3Error;
@@ -24,9 +25,12 @@ const MISSING: (&str, &str) = ("NoSuchBucketPolicy", "The bucket policy does not
 /// is a little larger gets AWS's response.
 const BODY_BYTES_MAX: usize = 64 << 10;
 
-/// Answers with the policy as the client wrote it.
+/// Answers with the policy as the client wrote it, except for principals that were renamed or
+/// deleted since.
 pub(crate) async fn get(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
-    let mut response = Response::new(config::load(context, &POLICY, MISSING).await?.into());
+    let policy = decode_policy(&config::load(context, &POLICY, MISSING).await?);
+    let text = principals::shown(&policy, |request| context.gateway.session.call(request)).await?;
+    let mut response = Response::new(bytes::Bytes::from(text).into());
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     Ok(response)
 }
@@ -50,8 +54,9 @@ pub(crate) async fn put(context: &Arc<RequestContext>, body: BodySource) -> Hand
         refusal
     })?;
 
-    check_users(context, &policy).await?;
-    let (is_public, document) = (policy.is_public(), ByteBuf::from(body.to_vec()));
+    check_accounts(context, &policy).await?;
+    let document = bind(context, &info, String::from_utf8_lossy(&body).into_owned()).await?;
+    let (is_public, document) = (policy.is_public(), ByteBuf::from(encode_policy(&document)));
     let decide = move |bucket: &AuthorizedBucket| {
         if is_public && bucket.rules.block().block_public_policy {
             return Err(S3Error::blocked("public policies", "BlockPublicPolicy"));
@@ -62,9 +67,28 @@ pub(crate) async fn put(context: &Arc<RequestContext>, body: BodySource) -> Hand
     Ok(response::empty(StatusCode::NO_CONTENT))
 }
 
-/// Refuses a policy that names an unknown account, user or role.
-async fn check_users(context: &RequestContext, policy: &Policy) -> Result<(), S3Error> {
-    let mut ids: Vec<&str> = policy.principals().collect();
+/// Returns a new policy with what its text means now. Refuses an unknown user or role.
+async fn bind(
+    context: &RequestContext,
+    info: &BucketInfo,
+    text: String,
+) -> Result<PolicyDocument, S3Error> {
+    let gateway = &context.gateway;
+    let previous = match gateway.document(info, &POLICY).await {
+        // Somebody has just changed the configuration.
+        Err(CallError::Rejected(Rejection::StaleBucket(_))) => None,
+        previous => previous?.map(|stored| decode_policy(&stored)),
+    };
+
+    let find = |request| gateway.session.call(request);
+    let principals = principals::bind(&text, previous.as_ref(), find).await??;
+    let meaning = PolicyMeaning { dialect: gateway.config.policy_dialect(), principals };
+    Ok(PolicyDocument { meaning, ..text.into() })
+}
+
+/// Refuses a policy that names an unknown account.
+async fn check_accounts(context: &RequestContext, policy: &Policy) -> Result<(), S3Error> {
+    let mut ids: Vec<&str> = policy.accounts().collect();
     ids.sort_unstable();
     ids.dedup();
     let names = ids.iter().map(|id| UserName::Principal((*id).to_owned())).collect();

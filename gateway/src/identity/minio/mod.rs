@@ -23,7 +23,7 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 use wire::om::{
     ChangeEntities, Edit, Entity, EntityChange, EntityKind, GetEntity, IAM_POLICY_BYTES_MAX,
-    IamErrorKind, KeyEdit, KeySecret, PolicyRef, Rejection, Secret, UserId,
+    IamErrorKind, KeyEdit, KeySecret, PolicyDialect, PolicyRef, Rejection, Secret, UserId,
 };
 
 use super::call::parse_apart;
@@ -39,6 +39,12 @@ use crate::protocol::target::RequestTarget;
 const READ_ONLY: &str = concat!(
     r#"{"Version":"2012-10-17","Statement":[{"Effect":"Allow","#,
     r#""Action":["s3:GetBucketLocation","s3:GetObject"],"Resource":"*"}]}"#
+);
+
+/// The policy `writeonly` of MinIO. Unlike ours, it does not allow to list or abort an upload.
+const WRITE_ONLY: &str = concat!(
+    r#"{"Version":"2012-10-17","Statement":[{"Effect":"Allow","#,
+    r#""Action":"s3:PutObject","Resource":"*"}]}"#
 );
 
 /// The command that replaces a call, by a part of the call's name. The first match counts.
@@ -239,7 +245,7 @@ impl<'a> RootCall<'a> {
     async fn change(&self, kind: EntityKind, name: &str, edits: Vec<Edit>) -> Result<(), S3Error> {
         let mut changes = vec![EntityChange { kind, name: name.to_owned(), edits }];
         let changes = parse_apart(self.context, &self.context.caller, move || {
-            auth::check_documents(&mut changes).map(|()| changes)
+            auth::check_documents(&mut changes, PolicyDialect::Minio).map(|()| changes)
         })
         .await?;
 
@@ -288,13 +294,14 @@ fn stored_name(name: &str) -> Result<String, S3Error> {
 /// any other name.
 fn canned_policy(name: &str) -> Vec<Edit> {
     let attach = |name| Edit::Attach(PolicyRef::named(name));
+    let inline = |text: &str| Edit::PutInlinePolicy {
+        name: format!("minio-{name}"),
+        document: text.to_owned().into(),
+    };
     match name {
         "readwrite" => vec![attach("AmazonS3FullAccess")],
-        "readonly" => vec![Edit::PutInlinePolicy {
-            name: "minio-readonly".to_owned(),
-            document: READ_ONLY.to_owned().into(),
-        }],
-        "writeonly" => vec![attach("writeonly")],
+        "readonly" => vec![inline(READ_ONLY)],
+        "writeonly" => vec![inline(WRITE_ONLY)],
         "diagnostics" => vec![attach("admin-monitoring")],
         "consoleAdmin" => vec![attach("AdministratorAccess"), attach("admin-full")],
         _ => Vec::new(),

@@ -157,17 +157,15 @@ impl Condition {
             return wanted.contains(&matches!(values, KeyValues::Missing));
         }
 
-        // A wildcard could match the former value by chance.
-        if let Some(former) = self.key.former_value(context)
-            && !self.is_negated
-            && self.test.is_fixed()
+        if !self.is_negated
+            && let Some(former) = self.key.former_value(context)
+            && (self.test.is_fixed() || !self.key.tells_own_name(context))
             && self.test.matches(&former, context, work)
         {
             return true;
         }
 
-        let fulfils =
-            |value: &ConditionValue<'_>| self.test.matches(value, context, work) != self.is_negated;
+        let fulfils = |value: &ConditionValue<'_>| self.is_fulfilled_by(value, context, work);
         let fulfils_in_set = |value: &ConditionValue<'_>| {
             let is_empty = matches!(value, ConditionValue::Text(text) if text.is_empty());
             match self.set {
@@ -198,6 +196,16 @@ impl Condition {
                 tags.iter().any(|(key, _)| fulfils_in_set(&ConditionValue::of_text(key)))
             }
         }
+    }
+
+    /// Returns whether one value fulfils its operator.
+    pub(super) fn is_fulfilled_by(
+        &self,
+        value: &ConditionValue<'_>,
+        context: &PolicyContext<'_>,
+        work: &WorkBudget,
+    ) -> bool {
+        self.test.matches(value, context, work) != self.is_negated
     }
 
     /// Returns whether it is fulfilled only by requests from fixed users, accounts, addresses or

@@ -15,7 +15,7 @@ pub struct PolicyError {
 }
 
 impl PolicyError {
-    pub(super) fn new(message: impl Into<Cow<'static, str>>) -> Self {
+    pub(crate) fn new(message: impl Into<Cow<'static, str>>) -> Self {
         Self { message: message.into(), detail: None }
     }
 
@@ -24,8 +24,7 @@ impl PolicyError {
         Self { detail: Some(clip(text)), ..self }
     }
 
-    /// Returns the error for a principal that does not exist. The caller finds that out with
-    /// [`Policy::principals`](super::Policy::principals).
+    /// Returns the error for a principal that does not exist.
     pub fn no_such_principal(name: &str) -> Self {
         Self::new("Invalid principal in policy").with_detail(name)
     }

@@ -497,6 +497,13 @@ impl ConditionKey {
         Some(ConditionValue::Text(text.into()))
     }
 
+    /// Returns whether the value has a name that the bucket's owner gave to one of its own users.
+    /// A wildcard is then meant for such names, and matches the former value only by chance.
+    pub(super) fn tells_own_name(&self, context: &PolicyContext<'_>) -> bool {
+        self.attribute != RequestAttribute::UserId
+            && context.question.requester.user_id() == context.owner
+    }
+
     /// Returns the values of a key that tells who asks, or who owns the resource.
     fn values_of_identity<'a>(&self, context: &PolicyContext<'a>) -> Option<KeyValues<'a>> {
         let owned = |text: String| ConditionValue::Text(text.into());

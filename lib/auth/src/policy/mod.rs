@@ -2,7 +2,7 @@
 //! judges requests without looking at its JSON again.
 //!
 //! ```text
-//!   error, value <- key <- pattern <- condition <- statement <- parse <- Policy
+//!   error, value <- key <- pattern <- condition <- statement <- parse, minio <- Policy
 //! ```
 //!
 //! Invariants:
@@ -16,6 +16,7 @@ mod condition;
 mod error;
 mod json;
 mod key;
+pub(crate) mod minio;
 mod parse;
 mod pattern;
 mod statement;
@@ -24,14 +25,19 @@ pub(crate) mod testing;
 mod value;
 mod work;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+
+use wire::om::{PolicyDialect, PrincipalBinding};
 
 use condition::Dependence;
 pub use error::PolicyError;
 pub(crate) use key::PolicyContext;
+use minio::MinioStatement;
 use parse::PolicyKind;
-pub(crate) use statement::Effect;
+pub(crate) use parse::is_member_name;
 use statement::{ConditionMatch, NamedPrincipal, Statement};
+pub(crate) use statement::{Effect, session_of};
 pub(crate) use work::Batch;
 use work::{BatchBudget, WorkBudget};
 
@@ -41,6 +47,8 @@ pub struct Policy {
     /// Empty unless it is a bucket policy.
     bucket: String,
     statements: Arc<[Statement]>,
+    /// The same statements in MinIO's reading, if the policy has that dialect.
+    minio: Option<Arc<[MinioStatement]>>,
     is_public: bool,
     /// See [`Self::for_batch`].
     batch: Batch,
@@ -86,9 +94,36 @@ impl Policy {
         Ok(Self {
             bucket: bucket.to_owned(),
             statements: statements.into(),
+            minio: None,
             is_public,
             batch: Batch::default(),
         })
+    }
+
+    /// Returns the policy in a dialect. `document` is the text that it was parsed from.
+    pub fn in_dialect(self, dialect: PolicyDialect, document: &str) -> Option<Self> {
+        Some(match dialect {
+            PolicyDialect::Aws => self,
+            PolicyDialect::Minio => {
+                Self { minio: Some(minio::parse(document.trim_start().as_bytes())?.into()), ..self }
+            }
+        })
+    }
+
+    /// Returns the policy with the ids of the users and roles that it names. Without them it allows
+    /// these nothing.
+    #[must_use]
+    pub fn bound_to(mut self, bindings: &[PrincipalBinding]) -> Self {
+        let by_name: BTreeMap<_, _> = bindings.iter().map(|it| (&it.name, it)).collect();
+        let statements = Arc::make_mut(&mut self.statements).iter_mut();
+        for principal in statements.flat_map(|statement| &mut statement.principals.list) {
+            if let NamedPrincipal::Member(member) = principal
+                && let Some(binding) = by_name.get(&member.name)
+            {
+                member.clone_from(binding);
+            }
+        }
+        self
     }
 
     /// Returns whether a statement allows or denies actions of the admin API by their names.
@@ -121,12 +156,11 @@ impl Policy {
         self.is_public
     }
 
-    /// Returns the ids of the accounts and the ARNs of the users and roles that the policy names,
-    /// with repetitions.
-    pub fn principals(&self) -> impl Iterator<Item = &str> {
+    /// Returns the ids of the accounts that the policy names, with repetitions.
+    pub fn accounts(&self) -> impl Iterator<Item = &str> {
         let principals = self.statements.iter().flat_map(|statement| &statement.principals.list);
         principals.filter_map(|principal| match principal {
-            NamedPrincipal::Account(name) | NamedPrincipal::Member(name) => Some(name.as_str()),
+            NamedPrincipal::Account(name) => Some(name.as_str()),
             _ => None,
         })
     }
@@ -228,7 +262,45 @@ impl Policy {
             }
         }
 
+        let found = self.restrict_to_minio(found, effect, context, work);
         if work.is_exceeded() { PolicyMatch::TooCostly } else { found }
+    }
+
+    /// Joins what was `found` in AWS's reading with MinIO's reading, if the policy has that one. An
+    /// allowance needs both, and a denial only one.
+    fn restrict_to_minio(
+        &self,
+        found: PolicyMatch,
+        effect: Effect,
+        context: &PolicyContext<'_>,
+        work: &WorkBudget,
+    ) -> PolicyMatch {
+        let is_decided = match effect {
+            Effect::Allow => found == PolicyMatch::Nothing,
+            Effect::Deny => matches!(found, PolicyMatch::Statement(_)),
+        };
+        let Some(minio) = self.minio.as_ref().filter(|_| !is_decided && context.call.is_none())
+        else {
+            return found;
+        };
+
+        let mut is_unknown = false;
+        for (position, (statement, on_aws)) in minio.iter().zip(&*self.statements).enumerate() {
+            if on_aws.effect != effect {
+                continue;
+            }
+            match (statement.applies(on_aws, !self.bucket.is_empty(), context, work), effect) {
+                (ConditionMatch::Yes, Effect::Allow) => return found,
+                (ConditionMatch::Yes, Effect::Deny) => return PolicyMatch::Statement(position),
+                (ConditionMatch::Unknown, _) => is_unknown = true,
+                (ConditionMatch::No, _) => {}
+            }
+        }
+        match effect {
+            _ if is_unknown => PolicyMatch::Unknown,
+            Effect::Allow => PolicyMatch::Nothing,
+            Effect::Deny => found,
+        }
     }
 }
 
@@ -295,7 +367,7 @@ mod tests {
     #[test]
     fn a_policy_tells_its_users_and_the_names_of_its_statements() {
         let policy = policy(r#""Effect":"Deny","NotPrincipal":{"AWS":["a","b"],"Service":"s"}"#);
-        assert_eq!(policy.principals().collect::<Vec<_>>(), ["friend", "a", "b"]);
+        assert_eq!(policy.accounts().collect::<Vec<_>>(), ["friend", "a", "b"]);
         assert_eq!((policy.sid(0), policy.sid(1), policy.sid(2)), (Some("private"), None, None));
     }
 

@@ -21,11 +21,12 @@
 //! Display names and access keys name nobody: a display name can have several users, and keys
 //! change.
 //!
-//! Not here: whether the users exist (see [`Policy::principals`](super::Policy::principals)).
+//! Not here: whether the principals exist (see [`Policy::accounts`](super::Policy::accounts) and
+//! `principals`).
 
 use std::sync::LazyLock;
 
-use wire::om::{EntityKind, is_account_id};
+use wire::om::{EntityKind, PrincipalBinding, is_account_id};
 
 use super::condition::Condition;
 use super::error::PolicyError;
@@ -42,6 +43,8 @@ const POLICY_BYTES_MAX: usize = 20 * 1024;
 /// Maximum [`Pattern::passes`] of all patterns of a policy together. It bounds the time of a
 /// decision.
 const PASSES_MAX: usize = 256;
+/// Length of the unique id of a user or role.
+const UNIQUE_ID_BYTES: usize = 21;
 
 const INVALID_SYNTAX: &str = "Invalid policy syntax.";
 const FIELDS: [&str; 9] = [
@@ -411,7 +414,12 @@ fn parse_principals(
         for name in names {
             let principal = match kind.as_str() {
                 "AWS" if name == "*" => Some(NamedPrincipal::Everybody),
-                "AWS" => user_of_arn(name).map(NamedPrincipal::Account).or_else(|| member(name)),
+                "AWS" if is_member_name(name) => Some(NamedPrincipal::Member(PrincipalBinding {
+                    name: name.to_owned(),
+                    id: String::new(),
+                    former_arn: None,
+                })),
+                "AWS" => user_of_arn(name).map(NamedPrincipal::Account),
                 "Federated" if policy == PolicyKind::Trust => EntityKind::Provider
                     .split_arn(name)
                     .filter(|(account, _)| is_account_id(account))
@@ -439,14 +447,17 @@ fn user_of_arn(name: &str) -> Option<String> {
     }
 }
 
-/// Parses the ARN of an IAM user, a role or a role's session.
-fn member(arn: &str) -> Option<NamedPrincipal> {
-    let of_session = || arn.strip_prefix("arn:aws:sts::")?.split_once(":assumed-role/");
-    let (account, _) = EntityKind::User
-        .split_arn(arn)
-        .or_else(|| EntityKind::Role.split_arn(arn))
-        .or_else(of_session)?;
-    user(arn).filter(|_| is_account_id(account)).map(NamedPrincipal::Member)
+/// Returns whether a principal is an IAM user, a role or a role's session, by its ARN or its id.
+pub(crate) fn is_member_name(name: &str) -> bool {
+    let of_session = || name.strip_prefix("arn:aws:sts::")?.split_once(":assumed-role/");
+    let arn = EntityKind::User.split_arn(name).or_else(|| EntityKind::Role.split_arn(name));
+    let is_arn = arn.or_else(of_session).is_some_and(|(account, _)| is_account_id(account));
+
+    let id = name.split(':').next().unwrap_or("");
+    let is_id = (id.starts_with("AIDA") || id.starts_with("AROA"))
+        && id.len() == UNIQUE_ID_BYTES
+        && id.bytes().all(|byte| byte.is_ascii_uppercase() || byte.is_ascii_digit());
+    is_id || (is_arn && user(name).is_some() && user_of_arn(name).is_none())
 }
 
 /// Refuses an empty id, and one with a wildcard, which would match nobody.

@@ -2,6 +2,8 @@
 //!
 //! Not here: how it is parsed (see `parse`).
 
+use wire::om::PrincipalBinding;
+
 use super::condition::{Condition, Dependence};
 use super::key::PolicyContext;
 use super::pattern::Pattern;
@@ -58,8 +60,8 @@ pub(super) enum NamedPrincipal {
     Everybody,
     /// The account with this canonical or twelve-digit id.
     Account(String),
-    /// The IAM user, role or session with this ARN.
-    Member(String),
+    /// An IAM user, role or session. Its id is empty until the policy is bound.
+    Member(PrincipalBinding),
     /// The users of the OpenID Connect provider with this ARN.
     Provider(String),
     /// The service of AWS with this name.
@@ -109,8 +111,6 @@ impl Statement {
             }
         };
 
-        // `NotPrincipal` with an account exempts its root, and none of its users.
-        let is_direct = context.is_direct || self.principals.is_negated;
         // IAM's names have no case, so another spelling must not get around a restriction.
         let restricts = (self.effect == Effect::Deny) != self.resources.is_negated;
         let names_resource = |resource: &Resource| match (resource, context.call) {
@@ -121,8 +121,17 @@ impl Statement {
         };
 
         has_action
-            && self.principals.includes(|principal| principal.includes(context, is_direct))
+            && self.names_requester(context)
             && self.resources.includes(names_resource)
+    }
+
+    /// Returns whether its principals include the requester.
+    pub(super) fn names_requester(&self, context: &PolicyContext<'_>) -> bool {
+        // `NotPrincipal` with an account exempts its root, and none of its users. An exemption is a
+        // grant, so it is not for a new holder of the name either.
+        let is_direct = context.is_direct || self.principals.is_negated;
+        let is_denial = self.effect == Effect::Deny && !self.principals.is_negated;
+        self.principals.includes(|principal| principal.includes(context, is_direct, is_denial))
     }
 
     /// Returns whether it may allow an action of S3 on the question's bucket or on an object in it.
@@ -185,7 +194,7 @@ impl Statement {
 impl NamedPrincipal {
     /// Returns whether it means the requester. If `is_direct` is set, an account means only its
     /// root.
-    fn includes(&self, context: &PolicyContext<'_>, is_direct: bool) -> bool {
+    fn includes(&self, context: &PolicyContext<'_>, is_direct: bool, is_denial: bool) -> bool {
         let requester = context.question.requester;
         match (self, requester.user()) {
             // A trust policy for everybody is not one for every token of a provider.
@@ -193,7 +202,7 @@ impl NamedPrincipal {
             (Self::Account(id), Some(user)) => {
                 user.is_of_account(id) && !(is_direct && user.iam().is_some())
             }
-            (Self::Member(arn), Some(user)) => is_member(arn, user),
+            (Self::Member(binding), Some(user)) => is_member(binding, user, is_denial),
             (Self::Account(_) | Self::Member(_), None) => false,
             // A path in another case is another issuer.
             (Self::Provider(arn), _) => {
@@ -204,12 +213,26 @@ impl NamedPrincipal {
     }
 }
 
-/// Returns whether the ARN names this user, its role or its session. Names have no case.
-fn is_member(arn: &str, user: &UserIdentity) -> bool {
-    user.iam().is_some_and(|principal| {
-        principal.arn.eq_ignore_ascii_case(arn)
-            || (arn.starts_with("arn:aws:sts:") && user.arn() == arn)
-    })
+/// Returns whether a principal is this user, its role or its session. A denial also holds for
+/// whoever has the name now. Names have no case.
+fn is_member(binding: &PrincipalBinding, user: &UserIdentity, is_denial: bool) -> bool {
+    let Some(principal) = user.iam() else { return false };
+    let arn = binding.former_arn.as_deref().unwrap_or(&binding.name);
+    match session_of(arn) {
+        None => {
+            principal.id == binding.id || (is_denial && principal.arn.eq_ignore_ascii_case(arn))
+        }
+        Some(name) => {
+            principal.session.as_ref().is_some_and(|session| session.name == name)
+                && (principal.id == binding.id
+                    || (is_denial && user.arn().eq_ignore_ascii_case(arn)))
+        }
+    }
+}
+
+/// Returns the name of the session, if the ARN is that of a role's session.
+pub(crate) fn session_of(arn: &str) -> Option<&str> {
+    Some(arn.strip_prefix("arn:aws:sts::")?.splitn(3, '/').nth(2).unwrap_or(""))
 }
 
 impl Resource {

@@ -76,6 +76,7 @@ pub(crate) fn question(action: Action) -> AccessQuery<'static> {
             payload: Some("UNSIGNED-PAYLOAD"),
             referer: Some(b"http://example.org/"),
             user_agent: Some(b"curl"),
+            head: None,
         },
     }
 }

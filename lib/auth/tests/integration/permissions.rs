@@ -5,8 +5,8 @@ use auth::{
     Requester, ServiceCall, UserIdentity, authorize, authorize_call,
 };
 use wire::om::{
-    ADMIN_POLICY_PREFIX, BUILT_IN_POLICIES, Credential, EffectivePolicy, Principal, PrincipalKind,
-    UserId, UserInfo,
+    ADMIN_POLICY_PREFIX, BUILT_IN_POLICIES, Credential, EffectivePolicy, Principal,
+    PrincipalBinding, PrincipalKind, UserId, UserInfo,
 };
 
 const ACCOUNT: &str = "111122223333";
@@ -19,8 +19,11 @@ fn document(statement: &str) -> String {
 /// Returns the user `ci` with a policy for each statement.
 fn user(own: &[&str], of_session: &[&str]) -> (UserIdentity, Permissions) {
     let policies = |statements: &[&str]| {
-        let policy =
-            |text: &&str| EffectivePolicy { origin: String::new(), document: document(text) };
+        let policy = |text: &&str| EffectivePolicy {
+            origin: String::new(),
+            document: document(text),
+            dialect: Default::default(),
+        };
         statements.iter().map(policy).collect()
     };
     let credential = Credential {
@@ -41,7 +44,7 @@ fn user(own: &[&str], of_session: &[&str]) -> (UserIdentity, Permissions) {
     };
 
     let account = UserInfo { id: UserId(ACCOUNT.into()), display_name: "a".into(), email: None };
-    let permissions = Permissions::of(&credential, |text| Policy::parse_identity(text).ok());
+    let permissions = Permissions::of(&credential, |it| Policy::parse_identity(&it.document).ok());
     (UserIdentity::new("AK", account, Some(credential.principal)), permissions)
 }
 
@@ -63,7 +66,9 @@ fn every_combination_of_policies_is_judged_as_on_aws() {
                     r#""Effect":"{effect}","Principal":{{"AWS":"{principal}"}},"Action":"s3:*",
                        "Resource":"arn:aws:s3:::bucket/*""#
                 );
-                Policy::parse(document(&text).as_bytes(), "bucket").unwrap()
+                let binding =
+                    PrincipalBinding { name: ARN.into(), id: "AIDA1".into(), former_arn: None };
+                Policy::parse(document(&text).as_bytes(), "bucket").unwrap().bound_to(&[binding])
             });
             let rules = AccessRules {
                 owner: Some(owner),
@@ -144,6 +149,7 @@ fn a_stored_denial_of_an_account_holds_for_its_users() {
         (r#""ArnEquals":{"aws:PrincipalArn":"arn:aws:iam::bob:user/bob"}"#, true),
         (r#""StringEquals":{"aws:PrincipalAccount":"bob"}"#, true),
         (r#""StringLike":{"aws:username":"b*"}"#, false),
+        (r#""StringLike":{"aws:userid":"b*"}"#, true),
     ] {
         let text = format!(
             r#""Effect":"Deny","Principal":"*","Action":"s3:*","Resource":"arn:aws:s3:::bucket",

@@ -13,6 +13,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::account::{KeyEdit, account_id};
+use super::policy::PolicyMeaning;
 use super::user::{Authority, UserId};
 use crate::clock::UnixMs;
 
@@ -89,11 +90,14 @@ pub struct PolicyDocument {
     /// Whether it names actions of the admin API. The server finds that out.
     #[serde(default)]
     pub names_admin_actions: bool,
+    /// What the text meant when it was stored.
+    #[serde(default, skip_serializing_if = "PolicyMeaning::is_plain")]
+    pub meaning: PolicyMeaning,
 }
 
 impl From<String> for PolicyDocument {
     fn from(text: String) -> Self {
-        Self { text, names_admin_actions: false }
+        Self { text, names_admin_actions: false, meaning: PolicyMeaning::default() }
     }
 }
 
@@ -329,7 +333,8 @@ pub struct EntityChange {
 /// Changes entities of an account. All changes take effect, or none. The answer is the last entity
 /// afterwards, or None if it was deleted.
 ///
-/// The caller must have checked the documents with `auth::check_documents`.
+/// The caller must have checked the documents with `auth::check_documents`, and bound the
+/// principals of trust policies with `auth::principals::bind`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeEntities {
     /// The account's canonical id.

@@ -18,6 +18,7 @@ mod journal;
 mod key;
 mod listing;
 mod multipart;
+mod policy;
 mod rejection;
 mod session;
 mod target;
@@ -36,6 +37,7 @@ pub use journal::*;
 pub use key::*;
 pub use listing::*;
 pub use multipart::*;
+pub use policy::*;
 pub use rejection::*;
 pub use session::*;
 pub use target::*;
@@ -154,6 +156,7 @@ service_calls! {
     read GetAccessKeys => Vec<AccessKeyInfo>,
     once NoteKeyUse => (),
     read GetPrincipal => Box<Credential>,
+    read FindPrincipals => Vec<Option<FoundPrincipal>>,
     read IssueToken => TemporaryCredentials,
     read GetFeatureLevel => FeatureLevel,
     once RaiseFeatureLevel => (),

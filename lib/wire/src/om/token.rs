@@ -8,6 +8,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::iam::PolicyRef;
+use super::policy::PolicyDialect;
 use super::user::{Authority, Secret, WebIdentity};
 use crate::clock::UnixMs;
 
@@ -55,6 +56,9 @@ pub struct IssueToken {
     pub policy: Option<String>,
     /// The managed session policies, from the role's account.
     pub managed_policies: Vec<PolicyRef>,
+    /// The dialect of the session policies.
+    #[serde(default, skip_serializing_if = "PolicyDialect::is_aws")]
+    pub dialect: PolicyDialect,
 }
 
 /// The answer to [`IssueToken`].

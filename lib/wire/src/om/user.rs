@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::policy::PolicyDialect;
 use crate::clock::UnixMs;
 
 /// A canonical user id, as in `<Owner><ID>`.
@@ -232,6 +233,9 @@ pub struct EffectivePolicy {
     pub origin: String,
     /// Its JSON document.
     pub document: String,
+    /// The dialect in which it was stored.
+    #[serde(default, skip_serializing_if = "PolicyDialect::is_aws")]
+    pub dialect: PolicyDialect,
 }
 
 /// An access key or session: who has it, and the policies that count for it.

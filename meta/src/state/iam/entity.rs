@@ -19,7 +19,7 @@ use wire::om::{
 use super::admin::{self, AdminActions, only_for_root};
 use super::rows::{self, entity_key, id_key, link_key, no_such, refuse};
 use super::rules::{self, at_most, invalid};
-use super::{account, keys, principal};
+use super::{account, keys, names, principal};
 use crate::state::command::{Apply, EditEntities, EditReview};
 use crate::state::footprint::{self, Holder, Purpose};
 use crate::state::schema::{ACCESS, AccountRow, EntityRow, IdRow, encode};
@@ -190,13 +190,16 @@ impl Editor<'_, '_, '_> {
             max_session_s: if kind == EntityKind::Role { SESSION_DEFAULT_S } else { 0 },
             ..Entity::default()
         };
-        Ok(EntityRow {
+        let mut row = EntityRow {
             owner: self.account.clone(),
             entity,
             group_ids: Vec::new(),
             last_version: 0,
             is_changed_by_member: false,
-        })
+            has_new_arn: false,
+        };
+        names::note_change(self.txn, &mut row, false)?;
+        Ok(row)
     }
 
     fn store(&mut self, row: EntityRow) -> Result<EntityRow, StateError> {
@@ -267,6 +270,10 @@ impl Editor<'_, '_, '_> {
 
     fn edit(&mut self, row: &mut EntityRow, edit: Edit) -> Result<(), StateError> {
         use EntityKind::{Group, Policy, Provider, Role, User};
+
+        if matches!(edit, Edit::Delete | Edit::Purge | Edit::Rename(_) | Edit::SetPath(_)) {
+            names::note_change(self.txn, row, true)?;
+        }
 
         let entity = &mut row.entity;
         match (edit, entity.kind) {

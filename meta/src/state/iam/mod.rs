@@ -8,6 +8,7 @@
 //!   link     target id, source id  a member of a group, or an attachment of a policy
 //!   key      access key id         the sealed secret (see `access`)
 //!   used     access key id         when it last signed a request
+//!   former   account, kind, name   who had the name at the upgrade (see `names`)
 //! ```
 //!
 //! Gateways cache the policies of a user. Each call names the `id` rows that they depend on: that
@@ -24,6 +25,7 @@ pub(crate) mod account;
 pub(crate) mod admin;
 mod entity;
 mod keys;
+pub(crate) mod names;
 pub(crate) mod principal;
 pub(crate) mod rows;
 pub(crate) mod rules;

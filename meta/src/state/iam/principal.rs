@@ -14,8 +14,8 @@ use consensus::Rows;
 use serde::{Deserialize, Serialize};
 use wire::clock::UnixMs;
 use wire::om::{
-    Credential, EffectivePolicy, Entity, EntityKind, PolicyRef, Principal, PrincipalKind,
-    Rejection, Secret, TokenSession, UserId, account_id, built_in_policy,
+    Credential, EffectivePolicy, Entity, EntityKind, PolicyDialect, PolicyDocument, PolicyRef,
+    Principal, PrincipalKind, Rejection, Secret, TokenSession, UserId, account_id, built_in_policy,
 };
 
 use super::{account, admin, keys, rows};
@@ -41,6 +41,9 @@ pub(crate) struct TokenClaims {
     pub(crate) policy: Option<String>,
     /// The managed session policies.
     pub(crate) managed_policies: Vec<SessionPolicy>,
+    /// The dialect of the session policies.
+    #[serde(default, skip_serializing_if = "PolicyDialect::is_aws")]
+    pub(crate) dialect: PolicyDialect,
 }
 
 /// What the first session of a chain was begun with.
@@ -145,10 +148,11 @@ pub(crate) fn of_token(rows: &impl Rows, claims: &TokenClaims) -> Result<Signer,
     let inline = claims.policy.iter().map(|document| EffectivePolicy {
         origin: "the inline session policy".to_owned(),
         document: document.clone(),
+        dialect: claims.dialect,
     });
     credential.session_policies = inline.collect();
     for policy in &claims.managed_policies {
-        let (name, document) = match policy {
+        let (name, mut document) = match policy {
             SessionPolicy::BuiltIn(name) => (name.clone(), built_in_document(name)),
             SessionPolicy::Own(id) => {
                 let policy = rows::by_id(rows, id)?.ok_or_else(gone)?.entity;
@@ -157,8 +161,8 @@ pub(crate) fn of_token(rows: &impl Rows, claims: &TokenClaims) -> Result<Signer,
                 (policy.name.clone(), own_document(&policy))
             }
         };
-        let origin = format!("the session policy {name}");
-        credential.session_policies.push(EffectivePolicy { origin, document });
+        document.meaning.dialect = document.meaning.dialect.max(claims.dialect);
+        credential.session_policies.push(effective(format!("the session policy {name}"), document));
     }
 
     credential.principal.session = Some(claims.session.clone());
@@ -190,17 +194,18 @@ pub(crate) fn of_entity(rows: &impl Rows, row: &EntityRow) -> Result<Credential,
 
     // Groups often share policies. Each is read once, and each document counts once.
     let name_of = |policy: &PolicyRef| (policy.is_built_in, policy.name.clone());
-    let mut known: BTreeSet<_> = policies.iter().map(|policy| policy.document.clone()).collect();
+    let text_of = |policy: &EffectivePolicy| (policy.document.clone(), policy.dialect == PolicyDialect::Minio);
+    let mut known: BTreeSet<_> = policies.iter().map(text_of).collect();
     let mut read: BTreeSet<_> = entity.attached_policies.iter().map(name_of).collect();
     for mut group in rows::groups(rows, row)? {
         group.entity.attached_policies.retain(|policy| read.insert(name_of(policy)));
         let of_group = policies_of(rows, &group.entity)?.into_iter();
-        policies.extend(of_group.filter(|policy| known.insert(policy.document.clone())));
+        policies.extend(of_group.filter(|policy| known.insert(text_of(policy))));
 
         // One of the others may be a denial, so none counts.
         let bytes: usize = policies.iter().map(|policy| policy.document.len()).sum();
         if bytes > PRINCIPAL_POLICY_BYTES_MAX {
-            policies = vec![EffectivePolicy { origin: String::new(), document: String::new() }];
+            policies = vec![effective(String::new(), String::new().into())];
             break;
         }
     }
@@ -243,9 +248,8 @@ pub(super) fn policies_of(
     entity: &Entity,
 ) -> Result<Vec<EffectivePolicy>, StateError> {
     let of = format!("{} {}", entity.kind.name(), entity.name);
-    let inline = entity.inline_policies.iter().map(|(name, document)| EffectivePolicy {
-        origin: format!("the inline policy {name} of {of}"),
-        document: document.text.clone(),
+    let inline = entity.inline_policies.iter().map(|(name, document)| {
+        effective(format!("the inline policy {name} of {of}"), document.clone())
     });
 
     let mut policies: Vec<_> = inline.collect();
@@ -256,16 +260,20 @@ pub(super) fn policies_of(
                 &rows::existing(rows, &entity.account, EntityKind::Policy, name)?.entity,
             ),
         };
-        policies.push(EffectivePolicy { origin: format!("the policy {name} of {of}"), document });
+        policies.push(effective(format!("the policy {name} of {of}"), document));
     }
     Ok(policies)
 }
 
-/// An empty document is understood by nobody, and so denies everything.
-fn built_in_document(name: &str) -> String {
-    built_in_policy(name).map(|policy| policy.document()).unwrap_or_default()
+fn effective(origin: String, document: PolicyDocument) -> EffectivePolicy {
+    EffectivePolicy { origin, document: document.text, dialect: document.meaning.dialect }
 }
 
-fn own_document(policy: &Entity) -> String {
-    policy.document().map(|document| document.text.clone()).unwrap_or_default()
+/// An empty document is understood by nobody, and so denies everything.
+fn built_in_document(name: &str) -> PolicyDocument {
+    built_in_policy(name).map(|policy| policy.document()).unwrap_or_default().into()
+}
+
+fn own_document(policy: &Entity) -> PolicyDocument {
+    policy.document().cloned().unwrap_or_else(|| String::new().into())
 }

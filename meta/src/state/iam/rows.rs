@@ -17,6 +17,8 @@ use crate::state::{RowsExt, StateError, after, end_of};
 /// Maximum size in bytes of the rows that are read for a page, whether they are on it or not. Those
 /// of its users' groups count too.
 const PAGE_BYTES_MAX: usize = 1 << 20;
+/// The beginning of the ARN of a role's session.
+const SESSION_ARN: &str = "arn:aws:sts::";
 
 /// Returns a rejection with one of IAM's codes.
 pub(crate) fn refuse(kind: IamErrorKind, message: impl Into<String>) -> StateError {
@@ -72,20 +74,23 @@ pub(crate) fn existing(
 
 /// Finds the user or role that a principal in a policy names. A session stands for its role.
 pub(crate) fn by_arn(rows: &impl Rows, arn: &str) -> Result<Option<EntityRow>, StoreError> {
-    let session =
-        arn.strip_prefix("arn:aws:sts::").and_then(|rest| rest.split_once(":assumed-role/"));
-    if let Some((account, rest)) = session {
-        let role = rest.split_once('/').map_or("", |(role, _)| role);
-        return by_name(rows, account, EntityKind::Role, role);
-    }
+    let Some((account, kind, name)) = split_principal(arn) else { return Ok(None) };
+    Ok(by_name(rows, account, kind, name)?.filter(|row| names_arn(arn, &row.entity.arn())))
+}
 
-    for kind in [EntityKind::User, EntityKind::Role] {
-        if let Some((account, name)) = kind.split_arn(arn) {
-            let row = by_name(rows, account, kind, name)?;
-            return Ok(row.filter(|row| row.entity.arn().eq_ignore_ascii_case(arn)));
-        }
+/// Returns the account, the kind and the name of the user or role in a principal.
+pub(super) fn split_principal(arn: &str) -> Option<(&str, EntityKind, &str)> {
+    if let Some(rest) = arn.strip_prefix(SESSION_ARN) {
+        let (account, rest) = rest.split_once(":assumed-role/")?;
+        return Some((account, EntityKind::Role, rest.split_once('/')?.0));
     }
-    Ok(None)
+    let split = |kind: EntityKind| kind.split_arn(arn).map(|(account, name)| (account, kind, name));
+    split(EntityKind::User).or(split(EntityKind::Role))
+}
+
+/// Returns whether a principal also has the path of the entity with its name. A session has none.
+pub(super) fn names_arn(principal: &str, arn: &str) -> bool {
+    principal.starts_with(SESSION_ARN) || principal.eq_ignore_ascii_case(arn)
 }
 
 /// Finds an entity by its unique id.

@@ -90,6 +90,7 @@ pub fn check_entity(entity: &Entity) -> Result<(), String> {
     let (owner, group_ids) = (UserId(String::new()), entity.groups.clone());
     let row = EntityRow {
         is_changed_by_member: false,
+        has_new_arn: false,
         owner,
         entity: entity.clone(),
         group_ids,

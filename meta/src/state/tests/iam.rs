@@ -4,14 +4,15 @@ use consensus::Rows;
 use serde_bytes::ByteBuf;
 use wire::om::{
     AccountEdit, AccountQuota, Authority, BucketIntervention, ChangeAccount, ChangeEntities, Edit,
-    EntityChange, EntityKind, IamErrorKind, InterveneInBucket, KeyEdit, KeySecret, NoteKeyUse,
-    PolicyDocument, PolicyRef, Rejection, UserId,
+    EntityChange, EntityKind, FindPrincipals, IamErrorKind, InterveneInBucket, KeyEdit, KeySecret,
+    NoteKeyUse, PolicyDocument, PolicyRef, PrincipalLookup, Rejection, UserId,
 };
+use wire::upgrade::FeatureLevel;
 
 use super::model::Workload;
 use super::{TestState, commit_key, user};
 use crate::state::command::{Command, EditEntities, EditReview};
-use crate::state::iam::{admin, principal};
+use crate::state::iam::{admin, names, principal};
 use crate::state::schema::{ACCESS, FOOTPRINT, FootprintRow};
 use crate::state::usage::{self, account_usage_key};
 use crate::state::{Reply, RowsExt, access};
@@ -253,4 +254,41 @@ fn an_account_without_entities_has_no_footprint() {
     ];
     assert_eq!(core.apply(edit_entities(2, changes)), Reply::Entity(None));
     assert_eq!(core.view().seek(FOOTPRINT, &[], None).unwrap(), None);
+}
+
+#[test]
+fn the_holder_of_an_arn_at_the_upgrade_never_changes() {
+    let mut core = TestState::new();
+    core.level = FeatureLevel::JOURNAL;
+    for command in commands("none").into_iter().take(2) {
+        assert!(!matches!(core.apply(command), Reply::Rejected(_)));
+    }
+    core.level = FeatureLevel::FIRST_RELEASE;
+
+    let account = wire::om::account_id("team");
+    let holders = |core: &TestState, lookup| {
+        let arn = |path: &str| format!("arn:aws:iam::{account}:user/{path}");
+        let names = ["a", "B", "c", "moved/a"].map(arn).into();
+        names::find(&core.view(), &FindPrincipals { lookup, names }).unwrap()
+    };
+    let before = holders(&core, PrincipalLookup::Arn);
+    assert_eq!(before.iter().map(Option::is_some).collect::<Vec<_>>(), [true, true, false, false]);
+
+    let rename = |name: &str| Edit::Rename(name.to_owned());
+    let steps = [
+        ("a", Edit::SetPath("/moved/".into())),
+        ("b", rename("c")),
+        ("a", rename("b")),
+        ("b", Edit::SetPath("/".into())),
+        ("a", Edit::CreateIfMissing),
+        ("a", Edit::Delete),
+        ("b", Edit::Purge),
+        ("c", rename("a")),
+    ];
+    for (seed, (name, edit)) in (2..).zip(steps) {
+        let step = change(EntityKind::User, name, vec![edit]);
+        let reply = core.apply(edit_entities(seed, vec![step.clone()]));
+        assert!(!matches!(reply, Reply::Rejected(_)), "{reply:?}");
+        assert_eq!(holders(&core, PrincipalLookup::ArnAtUpgrade), before, "{step:?}");
+    }
 }

@@ -19,7 +19,8 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 use wire::clock::UnixMs;
 use wire::om::{
-    Entity, EntityKind, KEYS_PER_USER_MAX, PolicyRef, PolicyVersion, Secret, built_in_policy,
+    Entity, EntityKind, KEYS_PER_USER_MAX, PolicyDialect, PolicyDocument, PolicyMeaning, PolicyRef,
+    PolicyVersion, Secret, built_in_policy,
 };
 
 use super::export::{IamExport, PolicyMapping, ServiceAccount};
@@ -131,6 +132,12 @@ fn entity(kind: EntityKind, name: &str) -> Entity {
     Entity { kind, name: name.to_owned(), path: PATH.to_owned(), ..Entity::default() }
 }
 
+/// Returns a document whose conditions the target also judges as MinIO does.
+fn in_dialect(text: String) -> PolicyDocument {
+    let meaning = PolicyMeaning { dialect: PolicyDialect::Minio, principals: Vec::new() };
+    PolicyDocument { meaning, ..text.into() }
+}
+
 fn key(id: &str, secret: &Secret, is_active: bool) -> anyhow::Result<ImportedKey> {
     meta::check_access_key(id, Some(secret)).map_err(|error| anyhow!(error))?;
     Ok(ImportedKey { id: id.to_owned(), secret: secret.clone(), is_active, expires_ms: None })
@@ -166,7 +173,7 @@ impl<'a> ImportPlanner<'a> {
             // Our ready-made policies with these names allow other things.
             let prefix = if built_in_policy(name).is_some() { "minio-" } else { "" };
             let mut policy = entity(EntityKind::Policy, &format!("{prefix}{name}"));
-            let document = identity_policy(&statements, [])?.into();
+            let document = in_dialect(identity_policy(&statements, [])?);
             policy.versions = vec![PolicyVersion { number: 0, created_ms: 0, document }];
 
             reference = Some(PolicyRef::named(&policy.name));
@@ -287,7 +294,7 @@ impl<'a> ImportPlanner<'a> {
         }
 
         if !inline.is_empty() || rest.is_some() {
-            let document = identity_policy(&inline, rest)?.into();
+            let document = in_dialect(identity_policy(&inline, rest)?);
             user.inline_policies.insert("service-account".to_owned(), document);
         }
         self.add(user, vec![key])?;

@@ -1,21 +1,19 @@
 //! Translates a policy of MinIO into one that decides the same requests in the same way here.
 //!
 //! Each statement becomes up to three, for the service, for buckets and for objects, because MinIO
-//! matches resources differently: `BUCKET/*` names the bucket too.
+//! matches resources differently: in a user's policy, `BUCKET/*` names the bucket too.
 //!
 //! Invariant: the result never allows more. What has no translation is dropped from a statement
 //! that allows, and makes a statement that denies apply more often. Each such loss is named.
 //!
-//! Not here: the meaning of actions (see `actions`).
-
-mod actions;
+//! Not here: the meaning of actions, and of conditions in each request (see `policy::minio`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use self::actions::{ActionPatterns, is_of_minio};
+use crate::policy::minio::actions::{ActionPatterns, is_of_minio};
 use crate::{Action, ActionScope, Policy};
 
 const ARN: &str = "arn:aws:s3:::";
@@ -119,7 +117,7 @@ fn statements_of(policy: &Value) -> Result<Vec<MinioStatement>, TranslationError
 /// Translates the policy of a user, a group or a service account.
 pub fn translate(policy: &Value) -> Result<Translation, TranslationError> {
     let mut translation = Translation::default();
-    statements_of(policy)?.iter().try_for_each(|statement| translation.add(statement))?;
+    statements_of(policy)?.iter().try_for_each(|statement| translation.add(statement, false))?;
     Ok(translation)
 }
 
@@ -137,6 +135,9 @@ pub fn bucket_policy(
         let names = statement.principal.get("AWS").unwrap_or(&statement.principal);
         texts(names).iter().any(|name| name == "*")
     };
+    // These allow less in MinIO.
+    let is_of_version =
+        |action: &str| action.contains("ObjectVersion") && action != "s3:GetObjectVersion";
     let is_plain = |statement: &MinioStatement| {
         let keys = statement.condition.iter().flat_map(|all| all.values().flat_map(BTreeMap::keys));
         let resources = texts(&statement.resource);
@@ -144,7 +145,9 @@ pub fn bucket_policy(
         is_for_all(statement)
             && statement.effect == MinioEffect::Allow
             && statement.not_action.is_null()
-            && !texts(&statement.action).iter().any(|action| action.contains(['*', '?']))
+            && !texts(&statement.action)
+                .iter()
+                .any(|it| it.contains(['*', '?']) || is_of_version(it))
             && keys.into_iter().all(|key| key == "s3:prefix" && has_bucket)
             && !resources.iter().any(|resource| resource.contains('$'))
     };
@@ -154,7 +157,7 @@ pub fn bucket_policy(
 
     // A statement for somebody else has no effect in MinIO.
     let mut translation = Translation::default();
-    statements.iter().filter(|it| is_for_all(it)).try_for_each(|it| translation.add(it))?;
+    statements.iter().filter(|it| is_for_all(it)).try_for_each(|it| translation.add(it, true))?;
     let Translation { statements, mut losses, .. } = translation;
 
     let mut accepted = Vec::new();
@@ -187,7 +190,7 @@ pub fn bucket_policy(
 }
 
 impl Translation {
-    fn add(&mut self, given: &MinioStatement) -> Result<(), TranslationError> {
+    fn add(&mut self, given: &MinioStatement, is_of_bucket: bool) -> Result<(), TranslationError> {
         let is_denial = given.effect == MinioEffect::Deny;
         let patterns =
             ActionPatterns { included: texts(&given.action), excluded: texts(&given.not_action) };
@@ -220,10 +223,13 @@ impl Translation {
         let paths = self.paths([included, excluded].concat(), is_denial != has_not_resource);
 
         for scope in [ActionScope::Service, ActionScope::Bucket, ActionScope::Object] {
+            // A bucket's own policy is compared with the bucket's name without a slash.
+            let allows_slash = !is_of_bucket || scope == ActionScope::Object;
+            let paths = paths.iter().filter(|path| allows_slash || !path.contains('/'));
             let mut statement = Statement {
                 is_denial,
                 actions: actions.iter().copied().filter(|it| scope_of(*it) == scope).collect(),
-                resources: paths.iter().filter_map(|path| resource_in(scope, path)).collect(),
+                resources: paths.filter_map(|path| resource_in(scope, path)).collect(),
                 has_not_resource,
                 conditions: conditions.clone(),
             };

@@ -1,12 +1,14 @@
 //! Which actions of a MinIO policy decide the requests for which Ferrozone asks about an action.
 //!
 //! The names are mostly the same, but their meanings are not. In MinIO `s3:GetObject` also reads
-//! old versions, so a denial of it must deny `s3:GetObjectVersion` here. An action that is not in
-//! these tables is never allowed, because MinIO has no such request.
+//! old versions, so a denial of it must deny `s3:GetObjectVersion` here. A translation never allows
+//! an action that is not in these tables, because MinIO has no such request.
 
 use std::collections::BTreeSet;
 
-use crate::Action::{self, *};
+use super::glob;
+use crate::action::Action::{self, *};
+use crate::policy::work::WorkBudget;
 
 /// The actions that have the same name and meaning in MinIO.
 const SAME: [Action; 37] = [
@@ -76,31 +78,60 @@ const DIFFERENT: [(Action, &str, Option<&str>); 16] = [
 const WITHOUT_EFFECT: &str = "s3:HeadBucket";
 
 /// Returns whether MinIO has the requests that an action decides.
-pub(super) fn is_of_minio(action: Action) -> bool {
+pub(crate) fn is_of_minio(action: Action) -> bool {
     SAME.contains(&action) || DIFFERENT.iter().any(|(other, ..)| *other == action)
 }
 
+/// Returns whether the action is about the ACL of an object. MinIO decides it like one about the
+/// bucket's policy.
+pub(super) fn is_about_object_acl(action: Action) -> bool {
+    matches!(action, GetObjectAcl | GetObjectVersionAcl | PutObjectAcl | PutObjectVersionAcl)
+}
+
 /// The elements `Action` and `NotAction` of a statement.
-pub(super) struct ActionPatterns {
-    pub(super) included: Vec<String>,
-    pub(super) excluded: Vec<String>,
+pub(crate) struct ActionPatterns {
+    pub(crate) included: Vec<String>,
+    pub(crate) excluded: Vec<String>,
 }
 
 impl ActionPatterns {
     /// Returns the actions that the statement must name here.
-    pub(super) fn translate(&self, is_denial: bool) -> BTreeSet<Action> {
-        let same = SAME.into_iter().filter(|action| self.matches(action.name()));
-        let different = DIFFERENT.into_iter().filter(|(_, name, denier)| {
-            self.matches(name) || (is_denial && denier.is_some_and(|name| self.matches(name)))
-        });
+    pub(crate) fn translate(&self, is_denial: bool) -> BTreeSet<Action> {
         // Another policy may allow what MinIO lacks, so a denial of `s3:*` must cover that too.
-        let others = Action::ALL.iter().copied().filter(|action| !is_of_minio(*action));
-        let others = others.filter(|action| is_denial && self.matches(action.name()));
-        same.chain(different.map(|(action, ..)| action)).chain(others).collect()
+        let is_named = |action: &Action| match is_of_minio(*action) {
+            true => self.decides(*action, is_denial),
+            false => is_denial && self.matches(action.name()),
+        };
+        Action::ALL.iter().copied().filter(is_named).collect()
+    }
+
+    /// Returns whether MinIO applies the statement to the requests for which Ferrozone asks about
+    /// this action. An action that MinIO lacks goes by its own name.
+    pub(super) fn decides(&self, action: Action, is_denial: bool) -> bool {
+        let mut different = DIFFERENT.iter().filter(|(other, ..)| *other == action).peekable();
+        if different.peek().is_some() {
+            return different.any(|(_, name, denier)| {
+                self.matches(name) || (is_denial && denier.is_some_and(|name| self.matches(name)))
+            });
+        }
+
+        match action {
+            GetObjectAcl | GetObjectVersionAcl => self.matches("s3:GetBucketPolicy"),
+            PutBucketAcl | PutObjectAcl | PutObjectVersionAcl => self.matches("s3:PutBucketPolicy"),
+            // This is the one request for which MinIO asks about `s3:GetObjectVersion`.
+            GetObjectVersionAttributes => {
+                let mut names = [action.name(), GetObjectVersion.name()].into_iter();
+                match is_denial {
+                    true => names.any(|name| self.matches(name)),
+                    false => names.all(|name| self.matches(name)),
+                }
+            }
+            _ => self.matches(action.name()),
+        }
     }
 
     /// Returns the patterns that name nothing which exists here, such as `admin:*`.
-    pub(super) fn unknown(&self) -> impl Iterator<Item = &String> {
+    pub(crate) fn unknown(&self) -> impl Iterator<Item = &String> {
         let others = DIFFERENT.into_iter().flat_map(|(action, name, _)| [action.name(), name]);
         let known = SAME.into_iter().map(Action::name).chain(others);
         let known = known.chain([WITHOUT_EFFECT, "s3:DeleteBucketCors"]);
@@ -108,7 +139,7 @@ impl ActionPatterns {
     }
 
     /// Returns whether MinIO applies the statement to one of its actions.
-    pub(super) fn matches(&self, name: &str) -> bool {
+    pub(crate) fn matches(&self, name: &str) -> bool {
         let any = |patterns: &[String]| {
             patterns.iter().any(|pattern| {
                 like(pattern, name) || (pattern == "s3:GetObjectVersion" && name == "s3:GetObject")
@@ -120,18 +151,7 @@ impl ActionPatterns {
 
 /// Returns whether a pattern with `*` and `?` matches a name. Case matters, as in MinIO.
 fn like(pattern: &str, name: &str) -> bool {
-    // `ends[n]` says whether the pattern so far matches the first n bytes of the name.
-    let mut ends = vec![false; name.len() + 1];
-    ends[0] = true;
-    for symbol in pattern.bytes() {
-        if symbol == b'*' {
-            (1..ends.len()).for_each(|end| ends[end] |= ends[end - 1]);
-            continue;
-        }
-        for (index, byte) in name.bytes().enumerate().rev() {
-            ends[index + 1] = ends[index] && (symbol == b'?' || symbol == byte);
-        }
-        ends[0] = false;
-    }
-    ends[name.len()]
+    // AWS writes CORS in capitals.
+    let is_cors = name.ends_with("Cors") && pattern.eq_ignore_ascii_case(name);
+    is_cors || glob::matches(pattern, name, &WorkBudget::default())
 }

@@ -1,0 +1,157 @@
+//! A second reading of a policy, by MinIO's rules, for policies of that dialect.
+//!
+//! The same text means something else in MinIO. For example, a denial of `s3:GetObject` covers old
+//! versions, and a bucket's policy allows nothing to a signed request.
+//!
+//! Invariants:
+//! * This reading only takes away. A policy allows what it allows in both readings, and denies what
+//!   it denies in either. So the raw headers that it looks at can never open anything.
+//! * It concerns only requests of S3, because MinIO has no IAM API and another admin API.
+//!
+//! Not here: translations that also keep what only MinIO allows (see `crate::minio`).
+
+pub(crate) mod actions;
+mod condition;
+mod glob;
+
+use self::actions::ActionPatterns;
+use self::condition::{MinioCondition, substitute};
+use super::json::Json;
+use super::key::PolicyContext;
+use super::statement::{ConditionMatch, Effect, S3_ARN, Statement};
+use super::work::WorkBudget;
+use crate::action::{Action, ActionScope, ActionSet};
+use crate::question::{AccessQuery, Requester};
+
+/// What MinIO reads in a statement.
+#[derive(Debug)]
+pub(super) struct MinioStatement {
+    actions: ActionSet,
+    /// The patterns in its resources, without the beginning of their ARNs.
+    paths: Vec<String>,
+    has_not_resource: bool,
+    /// Its conditions, in the order of [`Statement::conditions`].
+    conditions: Vec<MinioCondition>,
+}
+
+/// Reads the statements of a document that AWS's parser has accepted, in the same order.
+pub(super) fn parse(document: &[u8]) -> Option<Vec<MinioStatement>> {
+    let json: Json = serde_json::from_slice(document).ok()?;
+    Some(match element(&json, "Statement")? {
+        Json::List(statements) => statements.iter().map(MinioStatement::parse).collect(),
+        statement => vec![MinioStatement::parse(statement)],
+    })
+}
+
+fn elements(json: Option<&Json>) -> &[(String, Json)] {
+    match json {
+        Some(Json::Object(elements)) => elements,
+        _ => &[],
+    }
+}
+
+fn element<'a>(json: &'a Json, name: &str) -> Option<&'a Json> {
+    elements(Some(json)).iter().find(|(other, _)| other == name).map(|(_, value)| value)
+}
+
+fn texts(json: Option<&Json>) -> Vec<String> {
+    json.and_then(Json::texts).into_iter().flatten().map(str::to_owned).collect()
+}
+
+/// Returns whether an anonymous request changes a retention. MinIO refuses that whatever the policy
+/// says, except as a part of an upload.
+fn is_anonymous_retention(question: &AccessQuery<'_>) -> bool {
+    let has_lock_header = |head: &http::request::Parts| {
+        head.headers.contains_key("x-amz-object-lock-mode")
+            && condition::parameter(head.uri.query().unwrap_or(""), "retention").is_none()
+    };
+    question.action == Action::PutObjectRetention
+        && question.requester == Requester::Anonymous
+        && !question.conditions.head.is_some_and(has_lock_header)
+}
+
+impl MinioStatement {
+    fn parse(json: &Json) -> Self {
+        let list = |name| texts(element(json, name));
+        let patterns = ActionPatterns { included: list("Action"), excluded: list("NotAction") };
+        let is_denial = list("Effect") == ["Deny"];
+
+        let (included, excluded) = (list("Resource"), list("NotResource"));
+        let path =
+            |arn: &String| Some(arn.strip_prefix(S3_ARN).or((arn == "*").then_some("*"))?.into());
+
+        let mut conditions = Vec::new();
+        for (operator, keys) in elements(element(json, "Condition")) {
+            conditions.extend(elements(Some(keys)).iter().map(|(key, wanted)| MinioCondition {
+                operator: operator.clone(),
+                key: key.clone(),
+                wanted: texts(Some(wanted)),
+            }));
+        }
+
+        Self {
+            actions: ActionSet::of(|action| patterns.decides(action, is_denial)),
+            paths: included.iter().chain(&excluded).filter_map(path).collect(),
+            has_not_resource: !excluded.is_empty(),
+            conditions,
+        }
+    }
+
+    /// Judges whether it applies to a request. `on_aws` is the same statement in AWS's reading.
+    pub(super) fn applies(
+        &self,
+        on_aws: &Statement,
+        is_of_bucket: bool,
+        context: &PolicyContext<'_>,
+        work: &WorkBudget,
+    ) -> ConditionMatch {
+        // MinIO ignores a bucket's policy if the request is signed. Here its denials still hold.
+        let is_ignored = is_of_bucket && matches!(context.question.requester, Requester::User(_));
+        let is_never_allowed = is_ignored || is_anonymous_retention(context.question);
+        if (is_never_allowed && on_aws.effect == Effect::Allow)
+            || !self.actions.contains(context.question.action)
+            || !on_aws.names_requester(context)
+            || !self.names_resource(is_of_bucket, context, work)
+        {
+            return ConditionMatch::No;
+        }
+
+        let mut result = ConditionMatch::Yes;
+        for (condition, on_aws) in self.conditions.iter().zip(&on_aws.conditions) {
+            let holds = match is_ignored {
+                true => (!on_aws.is_unknown(context)).then(|| on_aws.holds(context, work)),
+                false => condition.holds(on_aws, context, work),
+            };
+            match holds {
+                Some(true) => {}
+                Some(false) => return ConditionMatch::No,
+                None => result = ConditionMatch::Unknown,
+            }
+        }
+        result
+    }
+
+    fn names_resource(
+        &self,
+        is_of_bucket: bool,
+        context: &PolicyContext<'_>,
+        work: &WorkBudget,
+    ) -> bool {
+        let question = context.question;
+        let bucket = question.bucket.unwrap_or("");
+        let is_of_object = question.action.scope() == ActionScope::Object
+            && !actions::is_about_object_acl(question.action);
+        let resource = match question.key.filter(|_| is_of_object) {
+            Some(key) => format!("{bucket}/{}", key.strip_prefix('/').unwrap_or(key)),
+            None if question.action == Action::ListAllMyBuckets => "/".to_owned(),
+            None if is_of_bucket => bucket.to_owned(),
+            None => format!("{bucket}/"),
+        };
+
+        let is_named = |path: &String| {
+            let path = substitute(path, context, work);
+            path == resource.trim_end_matches('/') || glob::matches(&path, &resource, work)
+        };
+        self.paths.iter().any(is_named) != self.has_not_resource
+    }
+}

@@ -1,0 +1,74 @@
+//! Finds the users and roles that policies name.
+//!
+//! A policy from before feature level 5 has no ids. It stands for those who had its ARNs at the
+//! upgrade. No command has to visit these policies, because that answer is kept instead: an entity
+//! notes that it got its ARN later, and one that gives up an older ARN leaves a `former` row.
+//!
+//! Invariants:
+//! * The answer for an ARN at the upgrade never changes.
+//! * There is at most one `former` row for each user and role that existed at the upgrade.
+//!
+//! Not here: binding and showing a policy (auth).
+
+use consensus::{Rows, StoreError};
+use wire::om::{EntityKind, FindPrincipals, FoundPrincipal, PrincipalLookup};
+use wire::upgrade::FeatureLevel;
+
+use super::rows;
+use crate::state::schema::{ACCESS, ACCESS_FORMER, EntityRow, access_row_key};
+use crate::state::{RowsExt, Txn};
+
+/// Answers `FindPrincipals`.
+pub(crate) fn find(
+    rows: &impl Rows,
+    request: &FindPrincipals,
+) -> Result<Vec<Option<FoundPrincipal>>, StoreError> {
+    let find = |name: &String| match request.lookup {
+        PrincipalLookup::Arn => Ok(rows::by_arn(rows, name)?.as_ref().map(principal_of)),
+        PrincipalLookup::ArnAtUpgrade => at_upgrade(rows, name),
+        PrincipalLookup::Id => Ok(rows::by_id(rows, name)?.as_ref().map(principal_of)),
+    };
+    request.names.iter().map(find).collect()
+}
+
+fn at_upgrade(rows: &impl Rows, arn: &str) -> Result<Option<FoundPrincipal>, StoreError> {
+    let Some((account, kind, name)) = rows::split_principal(arn) else { return Ok(None) };
+    let found = match rows.row(ACCESS, &former_key(account, kind, name))? {
+        Some(former) => Some(former),
+        None => {
+            let row = rows::by_name(rows, account, kind, name)?;
+            row.filter(|row| !row.has_new_arn).as_ref().map(principal_of)
+        }
+    };
+    Ok(found.filter(|found| rows::names_arn(arn, &found.arn)))
+}
+
+/// Must be called before an entity is deleted, or gets its first or another ARN. `is_stored` says
+/// whether it had one.
+pub(super) fn note_change(
+    txn: &mut Txn<'_, '_>,
+    row: &mut EntityRow,
+    is_stored: bool,
+) -> Result<(), StoreError> {
+    let entity = &row.entity;
+    let is_principal = matches!(entity.kind, EntityKind::User | EntityKind::Role);
+    if txn.level < FeatureLevel::FIRST_RELEASE || !is_principal || row.has_new_arn {
+        return Ok(());
+    }
+
+    if is_stored {
+        let row_key = former_key(&entity.account, entity.kind, &entity.name);
+        txn.put(ACCESS, &row_key, &principal_of(row))?;
+    }
+    row.has_new_arn = true;
+    Ok(())
+}
+
+fn former_key(account: &str, kind: EntityKind, name: &str) -> Vec<u8> {
+    let name = name.to_ascii_lowercase();
+    access_row_key(ACCESS_FORMER, &format!("{account}\0{}\0{name}", kind.name()))
+}
+
+fn principal_of(row: &EntityRow) -> FoundPrincipal {
+    FoundPrincipal { id: row.entity.id.clone(), arn: row.entity.arn() }
+}

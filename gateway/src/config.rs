@@ -169,6 +169,11 @@ impl Default for GatewayConfig {
 }
 
 impl GatewayConfig {
+    /// Returns whether this is the canonical id of the first account.
+    pub(crate) fn is_first_account(&self, id: &str) -> bool {
+        self.first_account.as_ref().is_some_and(|first| first.0 == id)
+    }
+
     /// Returns the replication type of new keys with this storage class.
     pub(crate) fn replication_of(&self, class: StorageClass, bucket: &BucketInfo) -> Replication {
         if self.single_replica_classes.contains(&class) {

@@ -144,7 +144,7 @@ async fn deliver_one(
     (name, owner): (LogName, String),
     is_last: bool,
 ) -> LogName {
-    let _slot = loop {
+    let slot = loop {
         // A reservation times out, so try again until it succeeds.
         if let Ok(slot) = deliveries.slots.reserve(&Payer::user(&owner), 1, 1).await {
             break slot;
@@ -154,6 +154,14 @@ async fn deliver_one(
     let Some(lines) = gateway.bucket_logs.take(name) else { return name };
     match write(gateway, name, &lines).await {
         Ok(()) => deliveries.state.lock().delivered += 1,
+        // The lines wait while the bucket or its target is blocked.
+        Err(error)
+            if error.code == "AllAccessDisabled" && !is_last && lines.since.elapsed() < AGE_MAX =>
+        {
+            gateway.bucket_logs.requeue(name, lines);
+            drop(slot);
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
         Err(error) if !error.status.is_server_error() => {
             tracing::info!(
                 bucket = %lines.bucket,
@@ -187,6 +195,9 @@ async fn write(
     let source = gateway.fetch_bucket_info(&lines.bucket).await?;
     if source.id != id {
         return Err(S3Error::no_such_bucket(source.name.as_str()));
+    }
+    if source.settings.is_blocked() {
+        return Err(S3Error::all_access_disabled());
     }
     let Some(logging) = fetch_current(gateway, &source).await? else { return Ok(()) };
 

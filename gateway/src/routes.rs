@@ -286,7 +286,7 @@ const ROUTES: &[Route] = routes! {
     }
     Bucket "acl" {
         GET => GetBucketAcl [GetBucketAcl] acl::get;
-        PUT => PutBucketAcl [PutBucketAcl] {Acl} acl::put;
+        PUT => PutBucketAcl [PutBucketAcl] {Acl AclBody} acl::put;
     }
     Bucket "analytics" {
         GET when Parameter "id" => GetBucketAnalyticsConfiguration [GetAnalyticsConfiguration]
@@ -461,7 +461,7 @@ const ROUTES: &[Route] = routes! {
     }
     Object "acl" {
         GET => GetObjectAcl [GetObjectAcl] {Version} settings::get_acl;
-        PUT => PutObjectAcl [PutObjectAcl] {Version Acl} settings::put_acl;
+        PUT => PutObjectAcl [PutObjectAcl] {Version Acl AclBody} settings::put_acl;
     }
     Object "annotation" {
         GET when Parameter "annotationName" => GetObjectAnnotation [] not_built;

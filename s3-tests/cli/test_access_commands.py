@@ -37,6 +37,11 @@ def refused(server, code, *words):
     return done.stderr
 
 
+def test_a_grant_for_a_bucket_of_another_account_is_refused(server, root, alt_root):
+    words = ["user", "grant", root.new_user().name, "--allow", "read", "--bucket"]
+    assert "another account" in refused(server, 3, *words, alt_root.new_bucket())
+
+
 def test_one_command_gives_an_app_one_prefix_and_nothing_else(tmp_path):
     server = servers.Server(tmp_path).start()
     try:

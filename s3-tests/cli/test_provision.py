@@ -11,7 +11,7 @@ from harness import server as servers
 from harness.admin import admin
 from harness.authority import Authority
 from harness.cluster import START_DEADLINE_S, Cluster
-from harness.iam import DENIED, OK, UNKNOWN_KEY, Caller, allow, document, outcome
+from harness.iam import DENIED, OK, UNKNOWN_KEY, Caller, allow, deny, document, outcome
 from harness.waiting import wait_until
 
 MANUAL = (pathlib.Path(__file__).parents[2] / "docs/provisioning.md").read_text()
@@ -269,6 +269,31 @@ def test_prune_keeps_a_bucket_that_a_grant_names(store):
     store.root.s3.create_bucket(Bucket="granted")
     store.apply("[users.ci]\ngrants = [{ allow = ['write'], bucket = 'granted' }]", "--prune")
     assert outcome(store.root.s3.head_bucket, Bucket="granted") == OK
+
+
+def test_a_grant_gives_nothing_to_the_account_that_has_taken_its_name(store):
+    tenant = store.root.new_account()
+    tenant.s3.create_bucket(Bucket="granted")
+    bait = allow("s3:*", "arn:aws:s3:::granted/*", Principal={"AWS": store.root.account})
+    tenant.s3.put_bucket_policy(Bucket="granted", Policy=document(bait))
+
+    said = store.apply(
+        "[users.ci]\ngrants = [{ allow = ['write'], bucket = 'granted' }]\n"
+        "keys = [{ access_key = 'ci-1', secret_env = 'CI_SECRET' }]"
+    )
+    assert Caller(store.server, "ci-1", SECRET).writes("granted") == DENIED
+    assert "The bucket granted belongs to another account" in said
+
+
+def test_neither_the_old_nor_the_new_policy_stops_another_change(store):
+    def text(tag, denied):
+        policy = document(deny(denied, "arn:aws:s3:::bbb", Principal="*"))
+        return f"[buckets.bbb]\ntags = {{ a = '{tag}' }}\npolicy = '{policy}'\n"
+
+    store.apply(text("1", "s3:PutBucketTagging"))
+    second = text("2", "s3:PutBucketWebsite") + "website = { IndexDocument.Suffix = 'i' }"
+    store.apply(second)
+    assert store.plan(second) == NOTHING
 
 
 def bucket_policy(principal):

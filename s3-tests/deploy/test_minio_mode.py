@@ -229,6 +229,9 @@ def test_only_the_root_user_may_call_the_admin_api(minio):
             response = raw.request(method, target, token, body, signer=caller.signer())
             assert response.status == 403 and "Only the root user" in response.message
 
+    logged = str(root.operate("GET", "requests", text=f"MinioAddUser {others[0].name}"))
+    assert others[0].arn in logged
+
 
 def test_bad_calls_of_the_admin_api_are_refused(minio):
     raw = Raw(minio.address)

@@ -1,10 +1,14 @@
 """The operators' log of requests."""
 
 import json
+import shutil
 
+from harness.admin import problems
 from harness.clients import client_of, keys_of, refusal
+from harness.iam import DENIED, Caller, allow, outcome, trust
+from harness.issuer import SUBJECT, Site, assume, register, trust_web
 from harness.raw import Connection, Raw, head_bytes
-from harness.server import ROOT_ACCESS_KEY
+from harness.server import ROOT_ACCESS_KEY, strip_colours
 from harness.waiting import wait_until
 
 
@@ -53,3 +57,69 @@ def test_nobody_hides_a_write_by_not_waiting_for_the_answer(make_server, tmp_pat
         "its line",
         lambda: any('"DeleteObject"' in file.read_text() for file in directory.iterdir()),
     )
+
+
+def test_the_logs_say_who_did_what(make_server, tmp_path):
+    directory = tmp_path / "log"
+    with Site() as site:
+        issuer = site.new_issuer()
+        config = {"s3": {"access_log": str(directory)}, "oidc_issuers": [{"url": issuer.url}]}
+        server = make_server(config=config).start()
+        root, token = Caller(server), issuer.token()
+        job = assume(root, root.new_role(trust_web(register(root, issuer.url)), allow("*")), token)
+
+    # A user and a job each hide behind two roles.
+    user, victim, bucket = root.new_user(allow("sts:*")), root.new_user(), root.new_bucket()
+    role = root.new_role(trust(root.arn), allow("*"))
+    of_user, of_job = user.assume(role).assume(role), job.assume(role)
+    made = of_user.new_key(victim.name)
+    of_job.s3.copy_object(Bucket=bucket, Key="copy", CopySource=f"{bucket}/k")
+    assert outcome(user.iam.delete_user, UserName=victim.name) == DENIED
+    assert user.admin("PUT", f"buckets/{bucket}/block", {"is_blocked": True}).status == 403
+    root.operate("PUT", f"buckets/{bucket}/block", {"is_blocked": True})
+    user_arn, victim_arn, session_arn = user.arn, victim.arn, of_user.arn
+    server.stop()
+
+    text = "".join(file.read_text() for file in directory.iterdir())
+    lines = [json.loads(line) for line in text.splitlines()]
+    last = {line["operation"]: line for line in lines}
+    assert "IdentityServices" not in last
+    line = last["CreateAccessKey"]
+    assert (line["principal"], line["resource"]) == (session_arn, victim_arn)
+    assert line["obtained_by"] == f"{user_arn} with key {user.access_key}"
+    assert made.access_key in line["details"]
+    assert (last["DeleteUser"]["status"], last["DeleteUser"]["resource"]) == (403, victim_arn)
+    assert last["CopyObject"]["obtained_by"] == f"subject {SUBJECT} of {issuer.name}"
+    assert last["CopyObject"]["details"] == f"copy {bucket}/k"
+    assert last["AssumeRole"]["resource"] == role["Arn"]
+    assert job.access_key in last["AssumeRoleWithWebIdentity"]["details"]
+
+    # The server's own log has what matters most, because the access log is off by default.
+    log = strip_colours(server.log())
+    for words in [
+        ("issued temporary credentials", of_user.access_key, user_arn, "127.0.0.1"),
+        ("issued temporary credentials", job.access_key, SUBJECT),
+        ("changed access", made.access_key, user_arn),
+        ("denied an operator's call", "BlockBucket", user_arn),
+        ("an operator's call", "BlockBucket", "is_blocked=true", "127.0.0.1"),
+    ]:
+        assert any(all(word in line for word in words) for line in log.splitlines()), words
+    secrets = [token, made.secret_key, job.secret_key, job.token, of_user.token]
+    assert not [secret for secret in secrets if secret in text + log]
+
+
+def test_the_status_warns_while_the_log_cannot_be_written(make_server, tmp_path):
+    directory = tmp_path / "log"
+    server = make_server(config={"s3": {"access_log": str(directory)}}).start()
+    s3 = client_of(server)
+
+    def warns():
+        s3.list_buckets()
+        return any("access log" in problem["what"] for problem in problems(server))
+
+    assert not warns()
+    shutil.rmtree(directory)
+    wait_until("the warning", warns)
+    directory.mkdir()
+    wait_until("the end of the warning", lambda: not warns())
+    assert any("ListBuckets" in file.read_text() for file in directory.iterdir())

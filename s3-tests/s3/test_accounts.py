@@ -34,6 +34,24 @@ def test_one_call_makes_a_key_that_writes_one_prefix(root):
     )
 
 
+def test_a_grant_does_not_follow_its_name_to_another_account(root):
+    bucket, tenant = fresh_name(), root.new_account()
+    grant = {"allow": ["read", "write", "delete", "replicate"], "bucket": bucket}
+    key = root.operate("POST", "access-keys", {"user": fresh_name(), "grant": grant})
+    app = Caller(root.server, key["access_key"], key["secret_key"])
+    root.s3.delete_bucket(Bucket=bucket)
+
+    tenant.s3.create_bucket(Bucket=bucket)
+    put(tenant.s3, bucket, "k", b"planted")
+    bait = allow("s3:*", [s3_arn(bucket), s3_arn(f"{bucket}/*")], Principal={"AWS": root.account})
+    tenant.s3.put_bucket_policy(Bucket=bucket, Policy=document(bait))
+    assert root.writes(bucket) == OK
+    assert app.writes(bucket) == app.reads(bucket) == refusal(keys_of, app.s3, bucket) == DENIED
+
+    root.operate("PUT", f"buckets/{bucket}/owner", {})
+    assert app.writes(bucket) == app.reads(bucket) == OK
+
+
 def test_a_quota_counts_all_buckets_of_an_account(root):
     tenant = root.new_account(bytes=1000, buckets=2)
     user = tenant.new_user(allow("*"))

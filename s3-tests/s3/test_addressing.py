@@ -5,7 +5,9 @@ import urllib.request
 
 import pytest
 
-from harness.clients import body_of, fresh_name, refusal
+from harness.clients import body_of, fresh_name, keys_of, refusal
+from harness.forms import BOUNDARY, form
+from harness.iam import allow, document, s3_arn
 from harness.raw import exchange, head_bytes
 from harness.server import DOMAIN
 
@@ -68,6 +70,52 @@ def test_a_virtual_host_under_localhost_never_reaches_another_bucket(raw, s3, bu
     )
 
 
+def open_bucket(caller, name):
+    """Creates a bucket in which everybody may do everything, also from other origins."""
+    caller.s3.create_bucket(Bucket=name)
+    caller.s3.delete_public_access_block(Bucket=name)
+    statement = allow("s3:*", [s3_arn(name), s3_arn(f"{name}/*")], Principal="*")
+    caller.s3.put_bucket_policy(Bucket=name, Policy=document(statement))
+    rule = {"AllowedMethods": ["GET"], "AllowedOrigins": ["*"]}
+    caller.s3.put_bucket_cors(Bucket=name, CORSConfiguration={"CORSRules": [rule]})
+
+
+def test_a_tenants_bucket_takes_no_host_from_others(raw, root, s3, bucket):
+    tenant, name = root.new_account(), fresh_name()
+    open_bucket(tenant, name)
+    host = f"{name}.localhost"
+
+    for other in host, f"{name}.app.localhost":
+        assert raw.request("PUT", f"/{bucket}/k", [], other.encode(), host=other).status == 200
+        assert body_of(s3, bucket, "k") == other.encode()
+    assert bucket.encode() in raw.request("GET", "/", host=host).body
+    assert raw.send("GET", f"/{bucket}/k", [("Host", host)]).code == "AccessDenied"
+
+    # What makes no sense in path style is answered as if the bucket were missing.
+    assert raw.request("PUT", "/k", [], b"x", host=host).code == "NoSuchBucket"
+    listed = raw.send("GET", "/?list-type=2", [("Host", host), ("Origin", "https://a.example")])
+    assert (listed.code, listed.header("access-control-allow-origin")) == ("NoSuchBucket", None)
+    body = form([("key", "k")])
+    kind = f"multipart/form-data; boundary={BOUNDARY}"
+    head = [("Host", host), ("Content-Type", kind), ("Content-Length", str(len(body)))]
+    assert raw.send("POST", "/", head, body).code == "NoSuchBucket"
+    assert raw.request("PUT", "/", host=host).code == "BucketAlreadyExists"
+    assert keys_of(tenant.s3, name) == []
+
+    own = raw.request("PUT", f"/{bucket}/k", [], b"x", host=host, signer=tenant.signer())
+    assert own.status == 200
+    assert raw.request("PUT", "/k", [], b"x", host=f"{name}.s3.localhost").status == 200
+    assert keys_of(tenant.s3, name) == sorted([f"{bucket}/k", "k"])
+
+
+def test_a_bucket_of_the_first_account_has_its_host_for_everybody(raw, root, alt_root):
+    name = fresh_name()
+    open_bucket(root, name)
+    host = f"{name}.localhost"
+    assert raw.request("PUT", "/abc/k", [], b"x", host=host, signer=alt_root.signer()).status == 200
+    assert raw.send("GET", "/abc/k", [("Host", host)]).body == b"x"
+
+
 def test_a_missing_or_double_host_is_refused(raw, bucket):
     headers = raw.signed("GET", f"/{bucket}")
     without = [(name, value) for name, value in headers if name != "Host"]
@@ -93,7 +141,7 @@ def test_metrics_are_not_on_the_s3_port(raw):
 
 
 @pytest.mark.parametrize("check", ["live", "ready", "cluster"])
-def test_health_checks_of_minio_work_unless_a_bucket_has_their_name(server, s3, check):
+def test_health_checks_of_minio_yield_only_to_the_first_account(server, s3, alt, check):
     def status(**headers):
         request = urllib.request.Request(f"{server.endpoint}/minio/health/{check}", headers=headers)
         try:
@@ -109,6 +157,9 @@ def test_health_checks_of_minio_work_unless_a_bucket_has_their_name(server, s3, 
     s3.create_bucket(Bucket="minio")
     assert status() == 403
     s3.delete_bucket(Bucket="minio")
+    alt.create_bucket(Bucket="minio")
+    assert status() == 200
+    alt.delete_bucket(Bucket="minio")
 
 
 @pytest.mark.parametrize("buster", ["1700000000", "v2=", "a1b2&c3", "0.5"])

@@ -105,7 +105,37 @@ def test_a_token_gets_what_its_role_allows(root, issuer):
     of_group = root.new_role(trust_web(provider, "groups", "ops"))
     assert outcome(assume, root, of_group, issuer.token(groups=["dev", "ops"])) == OK
     assert outcome(assume, root, of_group, issuer.token(groups=["dev"])) == DENIED
+    for claims in {"Groups": ["ops"], "groups": ["dev"]}, {"Groups": ["ops"]}:
+        assert outcome(assume, root, of_group, issuer.token(**claims)) == DENIED
+    assert outcome(assume, root, of_group, issuer.token(Groups=["dev"], groups=["ops"])) == OK
     assert issuer.requests == [DISCOVERY, "keys"]
+
+
+def test_a_trust_policy_must_say_which_customer_of_a_shared_issuer(root):
+    github = "token.actions.githubusercontent.com"
+
+    def create(condition, issuer=github):
+        statement = trust_web(f"arn:aws:iam::{root.account}:oidc-provider/{issuer}")
+        return outcome(root.new_role, {**statement, "Condition": condition})
+
+    def subject(pattern, operator="StringLike"):
+        return {operator: {f"{github}:sub": pattern}}
+
+    own = "repo:acme/shop:ref:refs/heads/main"
+    for issuer in github, "gitlab.com", "app.terraform.io":
+        register(root, f"https://{issuer}")
+        assert create({}, issuer) == (400, "MalformedPolicyDocument")
+    for condition in [
+        {"StringEquals": {f"{github}:aud": "ferrozone"}},
+        {"StringEquals": {"gitlab.com:sub": own}},
+        subject("false", "Null"),
+        subject(own, "StringNotEquals"),
+        subject(f"${{{github}:sub}}", "StringEquals"),
+        *map(subject, ["*", "?*", "repo:*", "repo:*/shop:*", "repo:acme*", [own, "*"]]),
+    ]:
+        assert create(condition) == (400, "MalformedPolicyDocument"), condition
+    for condition in subject(own, "StringEquals"), subject(["repo:acme/*", own]):
+        assert create(condition) == OK, condition
 
 
 def test_an_issuer_in_another_case_is_not_trusted(root, issuer):

@@ -1,4 +1,7 @@
 //! What an app may do in a bucket, in a few words, and the policy that says the same.
+//!
+//! Any account can create a bucket whose name is free. So the policy holds only while the bucket
+//! belongs to the app's own account.
 
 use std::fmt;
 
@@ -45,6 +48,20 @@ impl BucketGrant {
     /// Returns the grant that made an inline policy, or None if the policy was written otherwise.
     pub fn of_policy(name: &str, document: &str) -> Option<Self> {
         let document: Value = serde_json::from_str(document).ok()?;
+        let grant = Self::guess(name, &document)?;
+        (serde_json::from_str::<Value>(&grant.policy()).ok()? == document).then_some(grant)
+    }
+
+    /// Like [`Self::of_policy`], for a policy of 0.3.0, which holds for a bucket of any account.
+    pub fn of_former_policy(name: &str, document: &str) -> Option<Self> {
+        let document: Value = serde_json::from_str(document).ok()?;
+        let grant = Self::guess(name, &document)?;
+        (json!({"Version": "2012-10-17", "Statement": grant.statements()}) == document)
+            .then_some(grant)
+    }
+
+    /// Returns the only grant that can have made a policy.
+    fn guess(name: &str, document: &Value) -> Option<Self> {
         let statements = document["Statement"].as_array()?;
         let right = |statement: &Value| {
             serde_json::from_value(statement["Sid"].as_str()?.to_lowercase().into()).ok()
@@ -63,8 +80,7 @@ impl BucketGrant {
             keys.strip_suffix('*')?.replace("${*}", "*").replace("${?}", "?").replace("${$}", "$");
 
         let grant = Self { allow, bucket: BucketName::new(bucket).ok()?, prefix };
-        let is_same = serde_json::from_str::<Value>(&grant.policy()).ok()? == document;
-        (is_same && !grant.allow.is_empty() && grant.policy_name() == name).then_some(grant)
+        (!grant.allow.is_empty() && grant.policy_name() == name).then_some(grant)
     }
 
     /// Returns the keys that it is about, such as `s3://builds/nightly/*`.
@@ -97,6 +113,15 @@ impl BucketGrant {
 
     /// Returns the JSON document of the policy.
     pub fn policy(&self) -> String {
+        let mut statements = self.statements();
+        for statement in &mut statements {
+            statement["Condition"]["StringEquals"]["aws:ResourceAccount"] =
+                "${aws:PrincipalAccount}".into();
+        }
+        json!({"Version": "2012-10-17", "Statement": statements}).to_string()
+    }
+
+    fn statements(&self) -> Vec<Value> {
         let has = |right| self.allow.contains(&right);
         let bucket = format!("arn:aws:s3:::{}", self.bucket);
         let escape = |character| match character {
@@ -189,7 +214,7 @@ impl BucketGrant {
                 "Condition": {"StringEquals": {"s3:object-lock-legal-hold": "ON"}},
             }));
         }
-        json!({"Version": "2012-10-17", "Statement": statements}).to_string()
+        statements
     }
 }
 

@@ -103,6 +103,8 @@ pub enum ProblemCode {
     ChangesUndelivered,
     /// Events for a target were dropped.
     EventsDropped,
+    /// The access log of a gateway loses lines.
+    AccessLogFailing,
     /// A node of another version has sent a code that this program does not know.
     #[default]
     #[serde(other)]

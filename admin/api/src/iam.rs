@@ -302,7 +302,7 @@ impl Endpoint for DeleteAccessKey {
     type Response = ();
 }
 
-/// Refuses all requests for a bucket of any account, or ends that. Its lifecycle rules go on.
+/// Refuses all requests for a bucket of any account and pauses what its settings do, or ends that.
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct BlockBucket {
@@ -317,8 +317,8 @@ impl Endpoint for BlockBucket {
     type Response = ();
 }
 
-/// Gives a bucket and its objects to another account. Its policy and ACLs are removed, and public
-/// access is blocked. Object locks still hold.
+/// Gives a bucket and its objects to another account. Public access is blocked, and of its settings
+/// only object lock, versioning, encryption, tags and quota stay.
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TakeOverBucket {

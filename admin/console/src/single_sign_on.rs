@@ -75,7 +75,8 @@ pub(crate) async fn finish(console: &Console, peer: IpAddr, request: Request) ->
         let request = sts_request(role, &identity, settings.duration, &head.headers);
         let Some(keys) = assume_role(console, request, peer).await? else { continue };
 
-        tracing::info!(subject = identity.subject, role, %peer, "signed in to the console");
+        let (subject, access_key) = (&identity.subject, keys.access_key());
+        tracing::info!(subject, role, access_key, %peer, "signed in to the console");
         let user = SignedIn::by_issuer(keys, role, &identity, settings.duration);
         return Ok(begin_session(console, &head.headers, user));
     }

@@ -9,24 +9,43 @@ use std::collections::BTreeMap;
 
 use admin_api::{
     Activity, ActivityPeriod, GatewayRequest, GatewaySince, GetActivity, Latency, ListRequests,
-    Reason, Requests,
+    Problem, ProblemCode, Reason, Requests,
 };
 use client::service::CallError;
 use futures_util::StreamExt;
 use wire::clock::{self, UnixMs};
 use wire::gateway::{self, GatewayCall, Period, Span};
 use wire::latency::Latencies;
+use wire::worker::{ACCESS_LOG_WORKER, NodeWorkers, REPORT_STALE_MS};
 
 use crate::access::{call_all, gateways};
 use crate::api::{AdminContext, page_size};
 use crate::error::{ApiError, ApiResult};
 use crate::routes::Route;
+use crate::wording::warning;
 
 /// The answers of gateways with their names, and the gateways without an answer with the reason.
 type GatewayResponses<T> = (Vec<(String, T)>, Vec<String>);
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![Route::new(get), Route::new(list_requests)]
+}
+
+/// Returns a problem for each gateway whose access log loses lines.
+pub(crate) fn access_log_problems(reports: &[NodeWorkers]) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    for report in reports.iter().filter(|report| report.age_ms < REPORT_STALE_MS) {
+        let workers = report.workers.iter().filter(|worker| worker.name == ACCESS_LOG_WORKER);
+        for error in workers.filter_map(|worker| worker.last_error.as_ref()) {
+            problems.push(warning(
+                ProblemCode::AccessLogFailing,
+                format!("the access log of node {} fails: {error}", report.node),
+                "requests go on without a record. Check the directory of s3.access_log and the \
+                 free space there; the log goes on by itself",
+            ));
+        }
+    }
+    problems
 }
 
 /// Asks all gateways, or `only` the one with that name.

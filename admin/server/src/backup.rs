@@ -48,6 +48,6 @@ async fn get(context: &AdminContext, request: GetBackup) -> ApiResult<Body> {
         None => Bytes::new(),
     };
 
-    tracing::info!(group, "a backup is read");
+    tracing::info!(group, by = crate::caller::actor(), "a backup is read");
     Ok(Body::from_stream(stream::iter([Ok(first)]).chain(pieces)))
 }

@@ -38,7 +38,7 @@ impl AdminCaller {
         match self {
             Self::ClusterKey => "cluster key".to_owned(),
             Self::Root => "root".to_owned(),
-            Self::Member(member) => format!("{} with key {}", member.0.arn(), member.0.access_key),
+            Self::Member(member) => member.0.actor(),
         }
     }
 

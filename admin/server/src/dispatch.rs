@@ -10,6 +10,7 @@
 //!
 //! Not here: what the routes do.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,6 +25,7 @@ use client::http::ClientOrigin;
 use http::Method;
 use http::request::Parts;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
+use serde_json::Value;
 use wire::clock;
 
 use crate::api::AdminContext;
@@ -35,6 +37,11 @@ use crate::routes::Route;
 const BODY_BYTES_MAX: usize = 64 << 10;
 /// How long a call's body may take to arrive.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+/// The texts of a call that the log shows. Others, such as URLs, can hold secrets.
+const NAME_FIELDS: [&str; 9] =
+    ["access_key", "account", "action", "bucket", "key", "name", "owner", "user", "volume"];
+/// Maximum number of characters with which the log says what a call is about.
+const SUBJECT_CHARS_MAX: usize = 1024;
 
 /// The extension of a request that came over TLS. Policies can refer to that.
 #[derive(Debug, Clone, Copy)]
@@ -71,15 +78,46 @@ async fn serve(
     request: Request,
 ) -> ApiResult<Response> {
     let (head, body, caller) = authenticate(context, request, &route.operation.id).await?;
+    let fields = route.operation.collect_fields(&path, &head.uri, &body)?;
 
-    let by = caller.name();
-    if head.method != Method::GET {
-        tracing::info!(method = %head.method, path = head.uri.path(), by, "an operator's call");
+    // The first line comes before the call, so that no caller can hide one by disconnecting.
+    let (operation, by) = (route.operation.id.as_str(), caller.name());
+    let is_logged = is_logged(&head, operation);
+    if is_logged {
+        let (method, path, of) = (&head.method, head.uri.path(), subject_of(&fields));
+        let address = address_of(&head).map(tracing::field::display);
+        tracing::info!(%method, path, by, operation, of, address, "an operator's call");
     }
 
-    let fields = route.operation.collect_fields(&path, &head.uri, &body)?;
     let response = (route.handler)(context, fields);
-    ACTOR.scope(by, response.map_err(|error| route.operation.bad_request(&error))?).await
+    let response = response.map_err(|error| route.operation.bad_request(&error))?;
+    ACTOR.scope(by.clone(), response).await.inspect_err(|error| {
+        // The message could quote the body.
+        if is_logged {
+            tracing::info!(by, operation, error = error.code(), "an operator's call failed");
+        }
+    })
+}
+
+/// Returns whether a call goes into the server's log. The console makes all others again and again.
+fn is_logged(head: &Parts, operation: &str) -> bool {
+    head.method != Method::GET || operation == "GetBackup"
+}
+
+fn address_of(head: &Parts) -> Option<IpAddr> {
+    head.extensions.get::<ClientOrigin>().and_then(|origin| origin.address)
+}
+
+/// Says what a call is about: its numbers, its truth values and its [`NAME_FIELDS`].
+fn subject_of(fields: &Value) -> String {
+    let shown = fields.as_object().into_iter().flatten().filter_map(|(name, value)| match value {
+        Value::Bool(_) | Value::Number(_) => Some(format!("{name}={value}")),
+        Value::String(text) if NAME_FIELDS.contains(&name.as_str()) => {
+            Some(format!("{name}={text}"))
+        }
+        _ => None,
+    });
+    shown.collect::<Vec<_>>().join(" ").chars().take(SUBJECT_CHARS_MAX).collect()
 }
 
 async fn no_route(State(context): State<Arc<AdminContext>>, request: Request) -> ApiResult<()> {
@@ -95,12 +133,20 @@ async fn authenticate(
 ) -> ApiResult<(Parts, Bytes, AdminCaller)> {
     let (head, body) = request.into_parts();
     let conditions = RequestProperties {
-        address: head.extensions.get::<ClientOrigin>().and_then(|origin| origin.address),
+        address: address_of(&head),
         time_ms: clock::now_ms(),
         is_secure: head.extensions.get::<SecureTransport>().is_some(),
         ..RequestProperties::default()
     };
-    let authorize = |caller: &AdminCaller| caller.authorize(endpoint, conditions);
+    let authorize = |caller: &AdminCaller| {
+        caller.authorize(endpoint, conditions).inspect_err(|_| {
+            if is_logged(&head, endpoint) {
+                let (by, address) =
+                    (caller.name(), conditions.address.map(tracing::field::display));
+                tracing::info!(by, operation = endpoint, address, "denied an operator's call");
+            }
+        })
+    };
     let accounts = (&*context.om, &context.root_user);
     let (signature, caller) =
         context.verifier.verify(&head, clock::now_ms(), accounts, authorize).await?;

@@ -136,6 +136,11 @@ impl ApiError {
         }
     }
 
+    /// Returns its code.
+    pub(crate) fn code(&self) -> &'static str {
+        self.parts().1
+    }
+
     fn parts(&self) -> (StatusCode, &'static str) {
         match self {
             Self::Unauthenticated(_) | Self::WrongChallenge => {

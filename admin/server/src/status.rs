@@ -137,7 +137,9 @@ pub(crate) async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<Clust
     // If that is unknown, a service does not answer, which is a problem already.
     problems.extend(upgrade.unwrap_or_default());
     let groups = om_group.iter().chain(&scm_group);
-    problems.extend(protection::problems(groups, &workers.unwrap_or_default()));
+    let workers = workers.unwrap_or_default();
+    problems.extend(protection::problems(groups, &workers));
+    problems.extend(crate::activity::access_log_problems(&workers));
 
     let targets = targets.unwrap_or_default();
     problems.extend(target::problems(&targets));

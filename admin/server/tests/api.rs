@@ -468,6 +468,11 @@ impl GatewayService for FakeServices {
             }),
             GatewayRequest::ListRequests(filter) => {
                 GatewayReply::ListRequests(vec![AnsweredRequest {
+                    principal: None,
+                    obtained_by: None,
+                    resource: None,
+                    details: None,
+                    is_from_console: false,
                     request_id: "1A".to_owned(),
                     answered_ms: 1,
                     took_us: 2,

@@ -32,7 +32,7 @@ use s3_client::{Credentials, S3Client};
 use wire::cluster_key::ClusterKey;
 
 use self::plan::Change;
-use self::store::Store;
+use self::store::{Step, Store};
 use crate::admin::CliContext;
 use crate::connection::ConnectionArgs;
 use crate::connection::tls::OwnCertificate;
@@ -116,11 +116,36 @@ pub(crate) async fn run(args: ProvisionArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// Makes the steps of a change. A bucket's policy is the last one, because the new policy can forbid
+/// the others. What the old policy forbids is tried again after it. So the bucket is never without
+/// a policy.
 async fn apply(store: &Store<'_>, change: Change) -> anyhow::Result<()> {
+    let changes_policy = change.steps.last().is_some_and(Step::is_policy);
+    let mut postponed = Vec::new();
     for step in change.steps {
+        let retry = match &step {
+            Step::WriteSetting(bucket, setting, value) if changes_policy && !step.is_policy() => {
+                Some(Step::WriteSetting(bucket.clone(), setting, value.clone()))
+            }
+            _ => None,
+        };
+        match (store.apply(step).await, retry) {
+            // A setting can also fail because it needs one that was postponed.
+            (Err(error), Some(retry)) if is_denied(&error) || !postponed.is_empty() => {
+                postponed.push(retry);
+            }
+            (outcome, _) => outcome.with_context(|| change.subject.clone())?,
+        }
+    }
+
+    for step in postponed {
         store.apply(step).await.with_context(|| change.subject.clone())?;
     }
     Ok(())
+}
+
+fn is_denied(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<s3_client::Error>().is_some_and(|error| error.kind() == "AccessDenied")
 }
 
 /// Checks the file of a server that has not started yet.

@@ -115,6 +115,7 @@ pub(super) async fn make(
         planner.bucket(name, declared).await?;
     }
     planner.check_bucket_count();
+    planner.check_granted_buckets();
     if prune {
         planner.prune_targets();
     }
@@ -359,7 +360,7 @@ impl Planner<'_> {
 
     fn prune_buckets(&mut self) {
         for (name, bucket) in &self.inventory.buckets {
-            // Another account could take the name of a granted bucket, and receive an app's data.
+            // Another account could take the name of a granted bucket, and so lock an app out.
             let is_named = self.declaration.buckets.contains_key(name)
                 || self.declaration.granted_buckets.contains(name);
             if is_named || !self.store.manages(bucket) {
@@ -515,6 +516,20 @@ impl Planner<'_> {
 
         // The ARN of a session has no path.
         Ok(entity.is_some_and(|it| member.is_none() || it.arn().eq_ignore_ascii_case(principal)))
+    }
+
+    /// Notes the grants that have no effect. They are no conflict, or any account could keep the
+    /// file from being applied by creating a bucket.
+    fn check_granted_buckets(&mut self) {
+        for name in &self.declaration.granted_buckets {
+            let bucket = self.inventory.buckets.get(name).filter(|bucket| bucket.source.is_none());
+            if bucket.is_some_and(|bucket| !self.store.manages(bucket)) {
+                self.plan.notes.push(format!(
+                    "The bucket {name} belongs to another account, so the grants for it allow \
+                     nothing."
+                ));
+            }
+        }
     }
 
     /// Checks that the account's quota allows the new buckets.

@@ -19,7 +19,7 @@ use wire::om::{
 use wire::operator::{NamespaceBucket, Quota};
 
 use super::file::{BucketSettings, SECTIONS};
-use super::setting::{SETTINGS, Setting};
+use super::setting::{POLICY, SETTINGS, Setting};
 use crate::admin::iam::AccountEntities;
 use crate::admin::iam::bucket::{all_buckets, s3_volume};
 
@@ -60,6 +60,13 @@ pub(super) enum Step {
     SetAccountQuota(String, AccountQuota),
     SetTarget(Box<SetTarget>),
     DeleteTarget(String),
+}
+
+impl Step {
+    /// Whether it writes or deletes a bucket's policy.
+    pub(super) fn is_policy(&self) -> bool {
+        matches!(self, Self::WriteSetting(_, setting, _) if setting.field == POLICY)
+    }
 }
 
 impl<'a> Store<'a> {

@@ -57,6 +57,7 @@ pub(crate) fn run(input: &[u8]) -> Result<()> {
         account_id: "111122223333".to_owned(),
         principal: None,
     };
+    let acl = auth::AclArguments { canned: Some("private"), ..Default::default() };
     let base = AccessQuery {
         requester: Requester::Anonymous,
         action: Action::GetObject,
@@ -66,7 +67,7 @@ pub(crate) fn run(input: &[u8]) -> Result<()> {
         object: None,
         settings: Some(&settings),
         listing: ListingArguments { prefix: Some(text), delimiter: Some("/"), max_keys: Some(100) },
-        writing: WriteArguments { canned_acl: Some("private"), ..WriteArguments::default() },
+        writing: WriteArguments { acl: Some(&acl), ..WriteArguments::default() },
         conditions: RequestProperties {
             address: Some(Ipv4Addr::new(192, 0, 2, 1).into()),
             time_ms: NOW_MS,

@@ -5,7 +5,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use auth::Ownership;
+use auth::{AclArguments, Ownership};
 use client::service::CallError;
 use wire::om::{Acl, BucketInfo, FindUsers, Grantee, UserId, UserInfo, UserName};
 
@@ -23,6 +23,13 @@ use crate::protocol::error::S3Error;
 pub(crate) struct NewObjectAccess {
     pub(crate) owner: UserInfo,
     pub(crate) acl: Option<Acl>,
+}
+
+/// What PutBucketAcl or PutObjectAcl asks for.
+pub(crate) struct RequestedAcl {
+    /// The owner that its body names.
+    owner: Option<UserId>,
+    acl: Result<NewAcl, S3Error>,
 }
 
 /// The owners of a bucket's objects, with their names.
@@ -139,37 +146,71 @@ impl RequestContext {
         }
     }
 
-    /// Returns the ACL that the request's headers ask for.
+    /// Returns the ACL that the request's headers ask for, and tells the authorizer its users.
     pub(crate) async fn acl_of_headers(&self) -> Result<Option<NewAcl>, S3Error> {
-        match self.arguments.acl.clone() {
-            Some(unresolved) => Ok(Some(self.gateway.resolve_acl(unresolved).await?)),
-            None => Ok(None),
-        }
+        let Some(unresolved) = &self.arguments.acl else { return Ok(None) };
+        let (acl, arguments) = self.resolve_with_arguments(unresolved).await?;
+        self.resolve_acl_arguments(arguments);
+        Ok(Some(acl))
     }
 
-    /// Returns the ACL that PutBucketAcl or PutObjectAcl sets, by its headers or its body. `owner`
-    /// is the owner of the bucket or object, who cannot be changed.
-    pub(crate) async fn acl_of_request(
+    async fn resolve_with_arguments(
         &self,
-        body: &[u8],
+        unresolved: &UnresolvedAcl,
+    ) -> Result<(NewAcl, AclArguments), S3Error> {
+        let acl = self.gateway.resolve_acl(unresolved.clone()).await?;
+        let users = match &acl {
+            NewAcl::Grants(grants) => self.gateway.users_of(Some(grants)).await?,
+            NewAcl::Canned(_) => Vec::new(),
+        };
+        Ok((acl, unresolved.arguments(&users)))
+    }
+
+    /// Reads the ACL that PutBucketAcl or PutObjectAcl sets, by its headers or its body, and tells
+    /// the authorizer. Its errors are kept for [`Self::check_requested_acl`], because a caller
+    /// without permission must be refused for that reason first.
+    pub(crate) async fn acl_of_request(&self, body: &[u8], bucket: &BucketInfo) -> RequestedAcl {
+        let mut owner = None;
+        let acl = async {
+            match (self.acl_of_headers().await?, body.trim_ascii().is_empty()) {
+                (Some(acl), true) => return Ok(acl),
+                (Some(_), false) => {
+                    let message = "This request does not support content";
+                    return Err(S3Error::bad_request("UnexpectedContent", message));
+                }
+                (None, true) => {
+                    let message = "Your request was missing a required header";
+                    let refusal = S3Error::bad_request("MissingSecurityHeader", message);
+                    return Err(refusal.with("MissingHeaderName", "x-amz-acl"));
+                }
+                (None, false) => {}
+            }
+
+            let (named, unresolved) = acl::read(body)?;
+            let named = owner.insert(named);
+            let (acl, mut arguments) = self.resolve_with_arguments(&unresolved).await?;
+            arguments.canned = acl::canned_name(&acl, named, &bucket.owner.id);
+            if arguments.canned.is_some() {
+                arguments.implied.clear();
+            }
+            self.resolve_acl_arguments(arguments);
+            Ok(acl)
+        };
+        let acl = acl.await;
+
+        // An invalid ACL counts as none.
+        self.resolve_acl_arguments(AclArguments::default());
+        RequestedAcl { owner, acl }
+    }
+
+    /// Returns the ACL if it is valid. `owner` is the owner of the bucket or object, who cannot be
+    /// changed.
+    pub(crate) async fn check_requested_acl(
+        &self,
+        requested: RequestedAcl,
         owner: &UserId,
     ) -> Result<NewAcl, S3Error> {
-        match (self.acl_of_headers().await?, body.trim_ascii().is_empty()) {
-            (Some(acl), true) => return Ok(acl),
-            (Some(_), false) => {
-                let message = "This request does not support content";
-                return Err(S3Error::bad_request("UnexpectedContent", message));
-            }
-            (None, true) => {
-                let message = "Your request was missing a required header";
-                let refusal = S3Error::bad_request("MissingSecurityHeader", message);
-                return Err(refusal.with("MissingHeaderName", "x-amz-acl"));
-            }
-            (None, false) => {}
-        }
-
-        let (named, unresolved) = acl::read(body)?;
-        if named != *owner {
+        if let Some(named) = requested.owner.filter(|named| named != owner) {
             let name = UserName::Id(named);
             let found = self.gateway.find_users(vec![name.clone()]).await?;
             let exists = found.iter().any(Option::is_some);
@@ -181,8 +222,7 @@ impl RequestContext {
                 acl::no_such_user(&name, "CanonicalUser/ID")
             });
         }
-
-        self.gateway.resolve_acl(unresolved).await
+        requested.acl
     }
 
     /// Decides who owns a new object of this bucket, and its ACL. Fails if the bucket does not
@@ -243,7 +283,12 @@ impl BucketRules {
         if !self.has_acls() {
             return Err(acls_not_supported());
         }
-        if acl.is_public() && self.block().block_public_acls {
+        self.check_public_acl(acl.is_public())
+    }
+
+    /// Refuses a new ACL that is public, if the bucket blocks those.
+    pub(crate) fn check_public_acl(&self, is_public: bool) -> Result<(), S3Error> {
+        if is_public && self.block().block_public_acls {
             return Err(S3Error::blocked("public access control lists (ACLs)", "BlockPublicAcls"));
         }
         Ok(())

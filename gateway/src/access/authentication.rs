@@ -17,8 +17,8 @@
 use std::sync::Arc;
 
 use auth::{
-    AuthError, LoggedBucket, PayloadMode, Requester, SignatureInfo, SignatureSettings, SigningKey,
-    UnverifiedSignature, UserIdentity, VerifiedRequest,
+    AuthError, LoggedBucket, PayloadMode, Requester, SignatureInfo, SignatureSettings, SignatureV4,
+    SigningKey, UnverifiedSignature, UserIdentity, VerifiedRequest,
 };
 use client::http::{AuthAttempt, ClientOrigin};
 use client::service::CallError;
@@ -71,6 +71,18 @@ pub(super) struct KeyScope {
     region: String,
     service: &'static str,
     token: Option<Secret>,
+}
+
+impl KeyScope {
+    fn of(presented: &SignatureV4, token: Option<Secret>) -> Self {
+        Self {
+            access_key: presented.access_key().to_owned(),
+            day: presented.day().to_owned(),
+            region: presented.region().to_owned(),
+            service: presented.service(),
+            token,
+        }
+    }
 }
 
 pub(super) struct CachedSigningKey {
@@ -258,13 +270,7 @@ pub(crate) async fn authenticate(
         UnverifiedSignature::Anonymous(payload) => Ok(Caller::Anonymous(payload)),
         UnverifiedSignature::V4(presented) => {
             let mut attempt = gateway.config.throttle.begin(sender, presented.access_key())?;
-            let scope = KeyScope {
-                access_key: presented.access_key().to_owned(),
-                day: presented.day().to_owned(),
-                region: presented.region().to_owned(),
-                service: presented.service(),
-                token,
-            };
+            let scope = KeyScope::of(&presented, token);
 
             let verify = |key: &SigningKey| match signed {
                 SignedContent::Head(parts, _) | SignedContent::Form(_, parts, _) => {
@@ -298,7 +304,7 @@ pub(crate) async fn authenticate(
 
             let strings = match signed {
                 SignedContent::Head(parts, target) | SignedContent::Form(_, parts, target) => {
-                    let host_bucket = target.bucket.as_deref().filter(|_| target.is_virtual_host);
+                    let host_bucket = target.bucket.as_deref().filter(|_| target.is_virtual_host());
                     presented.strings_to_sign(parts, host_bucket)
                 }
                 SignedContent::Policy(form) => vec![form.policy.clone()],
@@ -337,6 +343,39 @@ pub(crate) async fn authenticate(
             accept(Arc::new(signer.await), verified, None)
         }
     }
+}
+
+/// Returns the canonical id of the account whose access key the head names. The signature is not
+/// verified, so this only serves to find out what the request means. [`authenticate`] follows, and
+/// reports all errors of the credentials.
+pub(crate) async fn claimed_account(
+    gateway: &Gateway,
+    parts: &Parts,
+) -> Result<Option<String>, S3Error> {
+    let presented = auth::parse(parts, wire::clock::now_ms(), &gateway.keys.settings);
+    let (Ok(presented), Ok(token)) = (presented, auth::session_token(parts)) else {
+        return Ok(None);
+    };
+    let token = token.filter(|token| token.len() <= SESSION_TOKEN_BYTES_MAX).map(Secret);
+
+    let found = match presented {
+        UnverifiedSignature::Anonymous(_) => Ok(None),
+        UnverifiedSignature::V4(presented) => {
+            let scope = KeyScope::of(&presented, token);
+            let key = match gateway.keys.cached.get(&scope) {
+                Some(cached) => Ok(Some(cached)),
+                None => fetch_signing_key(gateway, &scope).await,
+            };
+            key.map(|key| key.map(|key| key.signer.identity.user_id.clone()))
+        }
+        UnverifiedSignature::V2(presented) => {
+            let access_key = presented.access_key().to_owned();
+            let request = SignV2 { access_key, string_to_sign: String::new(), token };
+            let signed = gateway.session.call(request).await;
+            signed.map(|signed| Some(signed.user.id.0)).map_err(S3Error::from)
+        }
+    };
+    found.or_else(|error| if error.status.is_server_error() { Err(error) } else { Ok(None) })
 }
 
 /// Returns the error for an unknown access key. Does as much work as for a known one, so that the

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use client::service::CallError;
 use wire::ids::BucketId;
 use wire::lifecycle::{Lifecycle, Rule};
+pub(crate) use wire::om::ENCRYPTION;
 use wire::om::{Authority, BucketInfo, ConfigKind, GetBucketConfig, LIFECYCLE};
 
 use crate::access::byte_cache::ByteCache;
@@ -20,9 +21,6 @@ use crate::access::gateway::Gateway;
 const CACHE_BYTES: usize = 32 << 20;
 /// Approximate size of a cached document without its bytes.
 const ENTRY_BYTES: usize = 200;
-
-/// The kind of the document with a bucket's default encryption.
-pub(crate) const ENCRYPTION: ConfigKind = ConfigKind::from_static("encryption");
 
 /// The kind of the document that turns a bucket's access log on.
 pub(crate) const LOGGING: ConfigKind = ConfigKind::from_static("logging");

@@ -37,10 +37,11 @@ use quick_cache::sync::Cache;
 use tokio::time::Instant;
 use wire::checksum::Etag;
 use wire::limits::BUCKET_CACHE_TTL;
+use wire::message_pack;
 use wire::names::{BucketName, KeyName};
 use wire::om::{
     Authority, BucketInfo, BucketRef, GetBucket, GetUpload, KeyInfo, LookupKey, ObservedVersion,
-    Rejection, WriteCondition, account_id,
+    Rejection, TAKEN_OVER, WriteCondition, account_id,
 };
 
 use crate::access::authentication::{
@@ -321,6 +322,7 @@ impl RequestContext {
 
         let subject = self.target()?;
         if let Some(CachedBucket { info, .. }) = self.gateway.buckets.cached.get(subject.bucket)
+            && self.can_name(&info)
             && let Ok(rules) = self.gateway.rules(&info).await
             && self.evaluate(subject, None, false, &rules.of_owner(&info.owner.id.0)).is_ok()
         {
@@ -504,6 +506,10 @@ impl RequestContext {
         object: Option<ObjectAccessInfo<'_>>,
         is_final: bool,
     ) -> Result<AuthorizedBucket, S3Error> {
+        if subject.role != ResourceRole::Source && !self.can_name(&info) {
+            return Err(S3Error::no_such_bucket(info.name.as_str()));
+        }
+
         // This comes first, so that the call never names newer policies than those that decided.
         let mut reference = info.reference(self.caller.authority());
         if !self.parts.method.is_safe() && info.settings.has_journal() {
@@ -598,8 +604,8 @@ impl RequestContext {
         };
 
         // As in the admin API, the root's session tokens have no admin's rights.
-        let (identity, first_account) = (&signer.identity, &self.gateway.config.first_account);
-        first_account.as_ref().is_some_and(|account| account.0 == identity.user_id)
+        let identity = &signer.identity;
+        self.gateway.config.is_first_account(&identity.user_id)
             && (identity.iam().is_some() || !identity.is_temporary())
             && matches!(auth::authorize_call(&call, &signer.permissions), AccessVerdict::Allowed(_))
     }
@@ -695,11 +701,7 @@ impl RequestContext {
             AccessVerdict::Denied(VerdictReason::OnlyBucketOwner(_)) => {
                 Err(S3Error::method_not_allowed(self.parts.method.as_str(), "BUCKETPOLICY"))
             }
-            AccessVerdict::Denied(VerdictReason::Blocked) => Err(S3Error::new(
-                "AllAccessDisabled",
-                http::StatusCode::FORBIDDEN,
-                "All access to this bucket has been disabled by the operator.",
-            )),
+            AccessVerdict::Denied(VerdictReason::Blocked) => Err(S3Error::all_access_disabled()),
             verdict @ AccessVerdict::Denied(_) => {
                 Err(S3Error::access_denied(auth::explain(&query, rules, verdict)))
             }
@@ -847,10 +849,16 @@ impl RequestContext {
         let key = KeyName::new(subject.key.unwrap_or_default()).map_err(S3Error::from)?;
         let reference = bucket.reference.clone();
         if self.operation.required_actions.iter().any(RequiredAction::is_about_upload) {
+            let taken_over = self.gateway.document(&bucket.info, &TAKEN_OVER).await?;
+            let taken_over_ms =
+                taken_over.map(|time| message_pack::decode(&time).unwrap_or(u64::MAX));
             let request = GetUpload { bucket: reference, key, upload: self.arguments.upload };
             let owner = match session.call(request).await {
-                Ok(found) => found.initiator().id.0.clone(),
-                Err(CallError::Rejected(Rejection::NoSuchUpload)) => String::new(),
+                // Whoever began it before a take-over has lost that right.
+                Ok(found) if Some(found.initiated_ms) > taken_over_ms => {
+                    found.initiator().id.0.clone()
+                }
+                Ok(_) | Err(CallError::Rejected(Rejection::NoSuchUpload)) => String::new(),
                 Err(error) => return Err(error.into()),
             };
             self.authorize_object(

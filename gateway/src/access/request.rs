@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use auth::{
-    Action, LoggedBucket, PayloadMode, RequestProperties, SignatureInfo, UserIdentity,
-    WriteArguments,
+    AclArguments, Action, LoggedBucket, PayloadMode, RequestProperties, SignatureInfo,
+    UserIdentity, WriteArguments,
 };
 use client::http::tls::TlsSession;
 use client::http::{ClientOrigin, Holder};
@@ -30,11 +30,12 @@ use crate::limits::budget::{BudgetGrant, UNCHARGED_BYTES};
 use crate::limits::connection_slot::ConnectionSlot;
 use crate::limits::payer::Payer;
 use crate::logs::bucket_log::DeletedKey;
+use crate::protocol::acl::UnresolvedAcl;
 use crate::protocol::arguments::{Argument, Arguments};
 use crate::protocol::error::S3Error;
 use crate::protocol::query::Query;
 use crate::protocol::response::RequestId;
-use crate::protocol::target::RequestTarget;
+use crate::protocol::target::{Addressing, RequestTarget};
 
 /// Memory in bytes that an entry of a listing usually takes, in OM's page and in the response
 /// together.
@@ -96,7 +97,7 @@ impl ConnectionInfo {
     }
 }
 
-/// What handlers find out about a request for the access log of its bucket.
+/// What handlers find out about a request for the logs.
 #[derive(Default)]
 pub(crate) struct RequestLogFields {
     /// The size of the object in bytes.
@@ -113,6 +114,12 @@ pub(crate) struct RequestLogFields {
     pub(crate) form_key: Option<KeyName>,
     /// The user who signed a form, and how.
     pub(crate) form_user: Option<(Arc<UserIdentity>, SignatureInfo)>,
+    /// The operation of a call of IAM, STS or `mc admin`.
+    pub(crate) operation: Option<&'static str>,
+    /// The ARN of what such a call is about.
+    pub(crate) resource: Option<String>,
+    /// What it changes or issues. It never has a secret.
+    pub(crate) details: Option<String>,
 }
 
 /// Values that permission depends on but that are not in the head. The handler supplies them.
@@ -124,6 +131,8 @@ pub(crate) struct ResolvedArguments {
     upload: OnceLock<Option<(StorageClass, Option<DataKeyHolder>)>>,
     /// See [`RequestContext::resolve_source_bucket`].
     source_bucket: OnceLock<BucketName>,
+    /// See [`RequestContext::resolve_acl_arguments`].
+    acl: OnceLock<Box<AclArguments>>,
 }
 
 /// An authenticated request. It is shared by reference count, so work that outlives the connection
@@ -251,7 +260,7 @@ impl RequestContext {
         };
         let caller = Caller::LogDelivery(source);
         let bucket = Some(target.as_str().to_owned());
-        let target = RequestTarget { bucket, key: Some(key), is_virtual_host: false };
+        let target = RequestTarget { bucket, key: Some(key), addressing: Addressing::Path };
 
         // Many policies refuse requests without TLS. This one does not leave the cluster.
         let connection = ConnectionInfo { is_secure: true, ..ConnectionInfo::default() };
@@ -303,6 +312,12 @@ impl RequestContext {
             writing.is_upload_unknown = self.operation.has(Argument::Upload);
         }
 
+        match (self.resolved.acl.get(), &self.arguments.acl) {
+            (Some(acl), _) => writing.acl = Some(acl),
+            (None, Some(acl)) => writing.is_acl_unknown = matches!(acl, UnresolvedAcl::Grants(_)),
+            (None, None) => writing.is_acl_unknown = self.operation.has(Argument::AclBody),
+        }
+
         if let (Some((bucket, _)), Some(source)) =
             (&mut writing.copy_source, self.resolved.source_bucket.get())
         {
@@ -320,6 +335,12 @@ impl RequestContext {
         self.resolved
             .upload
             .get_or_init(|| upload.map(|upload| (upload.storage_class, holder(upload))));
+    }
+
+    /// Tells the authorizer which ACL the request sets, once its body is read and its users are
+    /// looked up.
+    pub(super) fn resolve_acl_arguments(&self, acl: AclArguments) {
+        self.resolved.acl.get_or_init(|| Box::new(acl));
     }
 
     /// Whether [`Self::resolve_upload`] was told that the upload is not in progress.
@@ -377,6 +398,15 @@ impl RequestContext {
     /// Returns the bucket's name. Fails if it is not valid.
     pub(crate) fn bucket_name(&self) -> Result<&BucketName, S3Error> {
         self.bucket_name.as_ref().ok_or_else(|| S3Error::invalid_bucket_name(self.bucket_text()))
+    }
+
+    /// Returns whether the request's name for its bucket can mean this one. See
+    /// [`Addressing::Localhost`].
+    pub(crate) fn can_name(&self, bucket: &BucketInfo) -> bool {
+        let owner = &bucket.owner.id.0;
+        !matches!(self.target.addressing, Addressing::Localhost { .. })
+            || self.gateway.config.is_first_account(owner)
+            || self.caller.identity().is_some_and(|signer| signer.user_id == *owner)
     }
 
     /// Returns the key. Fails if the request names none.

@@ -223,7 +223,7 @@ fn parse(
         ownership: decode(ownership, &mut has_unknown_rule).unwrap_or(DEFAULT_RULES.ownership),
         block: decode(block, &mut has_unknown_rule).unwrap_or(DEFAULT_RULES.block),
         has_unknown_rule,
-        is_blocked: info.settings.documents.contains(&BLOCKED),
+        is_blocked: info.settings.is_blocked(),
         source: info.source.clone(),
         permissions: None,
     }

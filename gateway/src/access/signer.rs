@@ -80,7 +80,12 @@ pub(crate) struct Signers {
 impl Signers {
     pub(super) fn new(dialect: PolicyDialect) -> Self {
         let policies = Arc::new(ByteCache::new(POLICY_CACHE_BYTES));
-        Self { policies, dialect, parsing: Budget::new(PARSING_MAX), pending_uses: Mutex::default() }
+        Self {
+            policies,
+            dialect,
+            parsing: Budget::new(PARSING_MAX),
+            pending_uses: Mutex::default(),
+        }
     }
 
     /// Returns the signer that OM has described.

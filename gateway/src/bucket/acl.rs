@@ -33,7 +33,9 @@ pub(crate) async fn get(context: &Arc<RequestContext>, _: BodySource) -> Handler
 pub(crate) async fn put(context: &Arc<RequestContext>, body: BodySource) -> HandlerResult {
     let bucket = context.fresh_bucket().await?;
     let body = read_whole(context, body, XML_BYTES_MAX).await?;
-    let requested = context.acl_of_request(&body, &bucket.info.owner.id).await?;
+    let requested = context.acl_of_request(&body, &bucket.info).await;
+    context.bucket().await?;
+    let requested = context.check_requested_acl(requested, &bucket.info.owner.id).await?;
 
     let decide = move |bucket: &AuthorizedBucket| {
         bucket.rules.check_acl_change(&requested)?;

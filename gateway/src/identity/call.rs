@@ -78,6 +78,18 @@ impl<'a> IdentityCall<'a> {
         self.context.gateway.session.call(request).await
     }
 
+    /// Notes for the logs what the call is about. The first ARN counts.
+    pub(super) fn log_resource(&self, arn: &str) {
+        self.context.update_log_fields(|log| {
+            log.resource.get_or_insert_with(|| arn.to_owned());
+        });
+    }
+
+    /// Notes for the logs what the call asks for or has got.
+    pub(super) fn log_details(&self, details: String) {
+        self.context.update_log_fields(|log| log.details = Some(details));
+    }
+
     /// Checks that the caller's own policies allow an action in its account.
     pub(super) fn authorize(&self, target: CallTarget<'_>) -> Result<(), S3Error> {
         self.decide(target, None, None, auth::authorize_call)
@@ -105,6 +117,8 @@ impl<'a> IdentityCall<'a> {
         trust: Option<&Policy>,
         decide: impl Fn(&ServiceCall<'_>, &Permissions) -> AccessVerdict,
     ) -> Result<(), S3Error> {
+        self.log_resource(target.resource);
+
         // The bearer of a provider's token is judged by the token alone.
         let signer = self.caller.signer().filter(|_| provider.is_none());
         let none = Permissions::default();

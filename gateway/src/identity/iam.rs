@@ -297,6 +297,7 @@ impl IamCall<'_> {
         judged: Option<&Entity>,
     ) -> Outcome<Option<Entity>> {
         let mut changes = vec![EntityChange { kind, name: name.to_owned(), edits }];
+        super::log_changes(self.call.context, &changes[0]);
         let dialect = self.call.context.gateway.config.policy_dialect();
         let check = move || auth::check_documents(&mut changes, dialect).map(|()| changes);
         let mut changes = parse_apart(self.call.context, self.call.caller, check).await?;
@@ -315,7 +316,7 @@ impl IamCall<'_> {
             changes,
             judged: judged.map(|entity| (entity.kind, entity.arn())),
             is_privileged: self.signer.identity.iam().is_none(),
-            actor: self.actor(),
+            actor: self.signer.identity.actor(),
             authority: self.signer.authority.clone(),
         };
         Ok(self.call.om(request).await?.map(|entity| *entity))
@@ -327,10 +328,6 @@ impl IamCall<'_> {
             trust.text = principals::shown(trust, |find| self.call.om(find)).await?;
         }
         Ok(())
-    }
-
-    fn actor(&self) -> String {
-        format!("{} with key {}", self.signer.identity.arn(), self.signer.identity.access_key)
     }
 
     /// Performs an operation on an existing entity, or on the caller itself.
@@ -401,6 +398,7 @@ impl IamCall<'_> {
             self.authorize(self.call.action, &EntityKind::User.arn(self.account(), "/", ""), None)?;
             return Err(no_such("access key", self.call.form.name("AccessKeyId")?).into());
         }
+        self.call.log_resource(&self.signer.identity.arn());
         if self.verb != Verb::Get {
             return self.on_keys(None).await;
         }
@@ -452,8 +450,10 @@ impl IamCall<'_> {
                 self.change(user.kind, &user.name, vec![Edit::Key(edit)], Some(user)).await?;
             }
             None => {
+                self.call.log_details(edit.summary());
                 let (account, edits) = (self.canonical_id(), vec![AccountEdit::Key(edit)]);
-                let (actor, authority) = (self.actor(), self.signer.authority.clone());
+                let (actor, authority) =
+                    (self.signer.identity.actor(), self.signer.authority.clone());
                 self.call.om(ChangeAccount { account, edits, actor, authority }).await?;
             }
         }

@@ -29,7 +29,7 @@ use std::sync::Arc;
 use client::service::CallError;
 use http::header::AUTHORIZATION;
 use http::{HeaderValue, StatusCode};
-use wire::om::Rejection;
+use wire::om::{Edit, EntityChange, Rejection};
 
 use self::call::IdentityCall;
 use self::form::Form;
@@ -57,9 +57,14 @@ async fn perform(context: &Arc<RequestContext>, source: BodySource) -> HandlerRe
     let body = read_whole(context, source, FORM_BYTES_MAX).await?;
     let service = service_of(context);
 
+    // The logs also say what a caller with a wrong signature has tried.
+    let form = Form::parse(&body);
+    let action = form.as_ref().ok().and_then(|form| form.get("Action"));
+    context.update_log_fields(|log| log.operation = action.and_then(operations::name));
+
     let digest = hex::encode(sha256(&body));
     let caller = authenticate_form(context, service, &digest).await?;
-    let form = Form::parse(&body)?;
+    let form = form?;
 
     // From here on the caller's account pays, and not all strangers.
     let (gateway, payer) = (&context.gateway, context.connection.payer(&caller, ""));
@@ -142,6 +147,13 @@ async fn authenticate_form(
     let signer = caller.identity().cloned().zip(caller.signature());
     context.update_log_fields(|log| log.form_user = signer);
     Ok(caller)
+}
+
+/// Notes for the logs which changes a call asks for.
+fn log_changes(context: &RequestContext, EntityChange { kind, name, edits }: &EntityChange) {
+    let edits: Vec<_> = edits.iter().map(Edit::summary).collect();
+    let details = format!("{} {name}: {}", kind.name(), edits.join(", "));
+    context.update_log_fields(|log| log.details = Some(details));
 }
 
 /// Gives an error the form of these services, and their codes where they differ from S3's.

@@ -132,6 +132,14 @@ pub(super) fn find(action: &str) -> Option<(EntityKind, Verb)> {
     OPERATIONS.iter().find(|(name, ..)| *name == action).map(|(_, kind, verb)| (*kind, *verb))
 }
 
+/// Returns the name of an operation of IAM or STS for logs and metrics, or None if there is no such
+/// operation here.
+pub(super) fn name(action: &str) -> Option<&'static str> {
+    let of_sts =
+        ["AssumeRole", "AssumeRoleWithWebIdentity", "GetCallerIdentity", "GetSessionToken"];
+    OPERATIONS.iter().map(|(name, ..)| *name).chain(of_sts).find(|name| *name == action)
+}
+
 /// Returns what IAM's operations, parameters and elements call a kind of entity.
 pub(super) const fn noun(kind: EntityKind) -> &'static str {
     match kind {

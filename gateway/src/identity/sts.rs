@@ -107,8 +107,29 @@ async fn get_session_token(call: &IdentityCall<'_>) -> Outcome {
         managed_policies: Vec::new(),
         dialect: Default::default(),
     };
-    let credentials = call.om(request).await?;
+    let credentials = issue(call, request, &identity.arn()).await?;
     Ok(call.respond(|xml| write_credentials(xml, &credentials)))
+}
+
+/// Makes temporary credentials for the session with this ARN, and logs who gets them.
+async fn issue(
+    call: &IdentityCall<'_>,
+    request: IssueToken,
+    session: &str,
+) -> Outcome<TemporaryCredentials> {
+    let by = match &request.source {
+        TokenSource::Web { identity, .. } => identity.to_string(),
+        TokenSource::Credentials { .. } => call.signer()?.identity.actor(),
+    };
+    let credentials = call.om(request).await?;
+
+    let access_key = &credentials.access_key;
+    let address = call.context.connection.address.map(tracing::field::display);
+    let expires = iso_date(credentials.expires_ms);
+    tracing::info!(by, session, access_key, expires, address, "issued temporary credentials");
+    call.log_resource(session);
+    call.log_details(format!("issue key {access_key} for {session} to {by}"));
+    Ok(credentials)
 }
 
 async fn assume_role(call: &IdentityCall<'_>) -> Outcome {
@@ -134,9 +155,12 @@ async fn assume_role_with_web_identity(call: &IdentityCall<'_>) -> Outcome {
     let verified = verified.map(|(name, value)| (name.to_owned(), vec![value.clone()]));
     let claims = verified.into_iter().chain(claims);
     let values = claims.map(|(name, values)| (format!("{}:{name}", provider.name), values));
-    let role = session.authorize(call, Some(&provider.arn()), values.collect()).await?;
+    let values = values.collect();
 
     let identity = WebIdentity { provider: provider.name.clone(), subject, audience };
+    call.log_details(format!("asked by {identity}"));
+    let role = session.authorize(call, Some(&provider.arn()), values).await?;
+
     let source = TokenSource::Web { provider_id: provider.id.clone(), identity: identity.clone() };
     let write_identity = |xml: &mut XmlWriter| {
         xml.text("SubjectFromWebIdentityToken", &identity.subject);
@@ -199,6 +223,7 @@ struct RoleSession<'a> {
 impl<'a> RoleSession<'a> {
     fn parse(call: &'a IdentityCall<'a>) -> Result<Self, S3Error> {
         let arn = call.form.name("RoleArn")?;
+        call.log_resource(arn);
         let (account, role_name) = EntityKind::Role
             .split_arn(arn)
             .ok_or_else(|| invalid(format!("{} is not the ARN of a role.", clip(arn))))?;
@@ -286,13 +311,14 @@ impl<'a> RoleSession<'a> {
             managed_policies: managed.collect::<Result<_, _>>()?,
             dialect: call.context.gateway.config.policy_dialect(),
         };
-        let credentials = call.om(request).await?;
+        let (account, name) = (self.account, self.name);
+        let arn = format!("arn:aws:sts::{account}:assumed-role/{}/{name}", role.name);
+        let credentials = issue(call, request, &arn).await?;
 
         Ok(call.respond(|xml| {
             write_credentials(xml, &credentials);
-            let (account, name) = (self.account, self.name);
             xml.open("AssumedRoleUser");
-            xml.text("Arn", &format!("arn:aws:sts::{account}:assumed-role/{}/{name}", role.name));
+            xml.text("Arn", &arn);
             xml.text("AssumedRoleId", &format!("{}:{name}", role.id));
             xml.close("AssumedRoleUser");
             write(xml);

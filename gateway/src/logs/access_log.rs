@@ -4,7 +4,8 @@
 //!   begins another one, and so does a full one. The oldest files are deleted when there are too
 //!   many days or bytes.
 //! * A thread of its own writes. If requests come faster than the disk takes lines, some lines are
-//!   left out, because users must not wait for a log. The log then says so.
+//!   left out, because users must not wait for a log.
+//! * A worker fails while lines are lost, so that the server's log and the status say so.
 //!
 //! Invariant: a line has what `activity` remembers, so no query, header or body.
 //!
@@ -13,13 +14,19 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
+use parking_lot::Mutex;
 use platform::disk;
+use platform::worker::{Progress, Spec, Worker};
+use tokio::time::Instant;
 use tracing_appender::non_blocking::{ErrorCounter, NonBlocking, NonBlockingBuilder, WorkerGuard};
 use wire::gateway::AnsweredRequest;
+use wire::status::{Failure, Status};
+use wire::worker::ACCESS_LOG_WORKER;
 
 /// Maximum number of lines that wait for the disk. A line has 400 bytes, and with a long key up to
 /// 2 KiB.
@@ -27,6 +34,10 @@ const LINES_MAX: usize = 10_000;
 /// A file has at most one in this many of all bytes, so that not much is missing when the oldest
 /// one is deleted.
 const FILE_PART: u64 = 8;
+/// How often the worker looks for failures.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long it goes on failing after lines were left out, so that an operator can see it.
+const DROP_REPORT: Duration = Duration::from_secs(600);
 
 /// The log of requests. Its clones write to the same files. Dropping the last one writes what still
 /// waits.
@@ -34,7 +45,7 @@ const FILE_PART: u64 = 8;
 pub struct AccessLog {
     writer: NonBlocking,
     dropped: ErrorCounter,
-    reported_drops: Arc<AtomicUsize>,
+    failure: LastFailure,
     _guard: Arc<WorkerGuard>,
 }
 
@@ -49,16 +60,12 @@ impl AccessLog {
             days,
             bytes_max,
         })?;
+        let failure = files.failure.clone();
         let (writer, guard) = NonBlockingBuilder::default()
             .buffered_lines_limit(LINES_MAX)
             .thread_name("access-log")
             .finish(files);
-        Ok(Self {
-            dropped: writer.error_counter(),
-            writer,
-            reported_drops: Arc::default(),
-            _guard: Arc::new(guard),
-        })
+        Ok(Self { dropped: writer.error_counter(), writer, failure, _guard: Arc::new(guard) })
     }
 
     /// Adds a request. Never waits.
@@ -67,9 +74,40 @@ impl AccessLog {
         line.push(b'\n');
         // It takes the line or counts it as dropped.
         let _ = self.writer.clone().write_all(&line);
-        let dropped = self.dropped.dropped_lines();
-        if self.reported_drops.fetch_max(dropped, Ordering::Relaxed) < dropped {
-            tracing::warn!(dropped, "the disk of the access log is too slow: lines are missing");
+    }
+}
+
+/// Why the last line could not be written as it should. None if it could.
+type LastFailure = Arc<Mutex<Option<String>>>;
+
+/// Reports that the log loses lines.
+#[derive(Default)]
+pub(crate) struct AccessLogCheck {
+    /// The number of lines that were left out, and when it last grew.
+    dropped: (usize, Option<Instant>),
+}
+
+impl Worker for AccessLogCheck {
+    type Owner = AccessLog;
+
+    fn spec(&self, _: &AccessLog) -> Spec {
+        Spec {
+            essential: Some("it only reports whether the access log can be written"),
+            ..Spec::new(ACCESS_LOG_WORKER, "checks", CHECK_INTERVAL)
+        }
+    }
+
+    async fn turn(&mut self, log: &Arc<AccessLog>) -> Result<Progress, Failure> {
+        let dropped = log.dropped.dropped_lines();
+        if dropped > self.dropped.0 {
+            self.dropped = (dropped, Some(Instant::now()));
+        }
+        let is_slow = self.dropped.1.is_some_and(|at| at.elapsed() < DROP_REPORT);
+        let slow = is_slow.then(|| "its disk was too slow, so lines are missing".to_owned());
+
+        match log.failure.lock().clone().or(slow) {
+            Some(message) => Err(Failure::new(Status::Internal, message)),
+            None => Ok(Progress::done(1)),
         }
     }
 }
@@ -88,6 +126,7 @@ struct RotatingLogFile {
     day: String,
     file: File,
     written: u64,
+    failure: LastFailure,
 }
 
 fn today() -> String {
@@ -138,7 +177,7 @@ impl RotatingLogFile {
         let name = format!("{begin}{:05}.jsonl", number.map_or(0, |number| number + 1));
         let file =
             File::options().append(true).create(true).open(retention.directory.join(name))?;
-        Ok(Self { retention, day, file, written: 0 })
+        Ok(Self { retention, day, file, written: 0, failure: LastFailure::default() })
     }
 }
 
@@ -146,15 +185,29 @@ impl Write for RotatingLogFile {
     /// Writes a line.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let is_full = self.written + line.len() as u64 > self.retention.bytes_max / FILE_PART;
-        if (is_full && self.written > 0) || self.day != today() {
+        let is_deleted = self.file.metadata().is_ok_and(|metadata| metadata.nlink() == 0);
+        let mut failure = None;
+        if (is_full && self.written > 0) || is_deleted || self.day != today() {
             // If no file can be opened now, this one gets the lines until one can.
-            if let Ok(next) = Self::begin(self.retention.clone()) {
-                *self = next;
+            match Self::begin(self.retention.clone()) {
+                Ok(next) => *self = Self { failure: self.failure.clone(), ..next },
+                Err(error) => failure = Some(format!("no new file can be begun: {error}")),
             }
         }
-        self.file.write_all(line)?;
-        self.written += line.len() as u64;
-        Ok(line.len())
+
+        let outcome = self.file.write_all(line);
+        match &outcome {
+            Ok(()) => self.written += line.len() as u64,
+            Err(error) => {
+                failure = Some(format!("lines cannot be written: {error}"));
+                // A part of this line would spoil the next one.
+                if self.file.metadata().is_ok_and(|metadata| metadata.len() > self.written) {
+                    let _ = self.file.set_len(self.written);
+                }
+            }
+        }
+        *self.failure.lock() = failure;
+        outcome.map(|()| line.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -264,6 +317,11 @@ mod tests {
             user: None,
             access_key: None,
             address: None,
+            principal: None,
+            obtained_by: None,
+            resource: None,
+            details: None,
+            is_from_console: false,
         };
 
         (0..100).for_each(|_| log.add(&request));

@@ -49,6 +49,10 @@ pub(crate) struct RequestSummary {
     pub(crate) key: Option<KeyName>,
     /// The user who signed it.
     pub(crate) user: Option<Arc<UserIdentity>>,
+    /// See [`AnsweredRequest::resource`].
+    pub(crate) resource: Option<String>,
+    /// See [`AnsweredRequest::details`].
+    pub(crate) details: Option<String>,
 }
 
 /// A request and its response.
@@ -61,6 +65,7 @@ pub(crate) struct CompletedRequest {
     /// Whether the web console read something to show it on a page, and nothing went wrong here.
     /// Operators want to see what else happens.
     pub(crate) is_for_page: bool,
+    pub(crate) is_from_console: bool,
     pub(crate) answered_ms: UnixMs,
     pub(crate) took_us: u64,
     pub(crate) status: StatusCode,
@@ -74,8 +79,8 @@ pub(crate) struct CompletedRequest {
 
 impl CompletedRequest {
     fn text_bytes(&self) -> usize {
-        let RequestSummary { bucket, key, .. } = &self.summary;
-        bucket.as_ref().map_or(0, String::len)
+        let RequestSummary { bucket, key, resource, details, .. } = &self.summary;
+        [bucket, resource, details].into_iter().flatten().map(String::len).sum::<usize>()
             + key.as_ref().map_or(0, |key| key.as_str().len())
             + self.denial.as_ref().map_or(0, |denial| denial.why.len())
     }
@@ -95,6 +100,9 @@ impl CompletedRequest {
 
         has(Some(&path))
             || has(*operation)
+            || has(self.summary.resource.as_deref())
+            || has(self.summary.details.as_deref())
+            || has(user.and_then(|user| user.obtained_by()))
             || has(self.error)
             || has(Some(self.id.as_str()))
             || has(user.map(|user| user.name()))
@@ -121,6 +129,11 @@ impl CompletedRequest {
             user: user.map(|user| user.name().to_owned()),
             access_key: user.map(|user| user.access_key.clone()),
             address: self.address,
+            principal: user.map(|user| user.arn()),
+            obtained_by: user.and_then(|user| user.obtained_by()).map(str::to_owned),
+            resource: self.summary.resource.clone(),
+            details: self.summary.details.clone(),
+            is_from_console: self.is_from_console,
         }
     }
 }
@@ -327,6 +340,7 @@ mod tests {
             summary: RequestSummary::default(),
             address: None,
             is_for_page: false,
+            is_from_console: false,
             answered_ms: 0,
             took_us: 1000,
             status: StatusCode::OK,
@@ -379,6 +393,7 @@ mod tests {
                 bucket: Some("photos".to_owned()),
                 key: KeyName::new("2026/Sea.jpg").ok(),
                 user: Some(user()),
+                ..RequestSummary::default()
             },
             ..completed(1)
         });

@@ -31,11 +31,12 @@ pub(crate) async fn get_acl(context: &Arc<RequestContext>, _: BodySource) -> Han
 
 /// PutObjectAcl.
 pub(crate) async fn put_acl(context: &Arc<RequestContext>, body: BodySource) -> HandlerResult {
-    context.fresh_bucket().await?;
+    let bucket = context.fresh_bucket().await?;
+    let body = read_whole(context, body, XML_BYTES_MAX).await?;
+    let requested = context.acl_of_request(&body, &bucket.info).await;
     let (bucket, info) = look_up(context, IfDeleted::NotAllowed).await?;
     let owner = bucket.rules.object_owner(&info.head.owner, &bucket.info).clone();
-    let body = read_whole(context, body, XML_BYTES_MAX).await?;
-    let requested = context.acl_of_request(&body, &owner).await?;
+    let requested = context.check_requested_acl(requested, &owner).await?;
 
     let decide = move |bucket: &AuthorizedBucket| {
         bucket.rules.check_acl_change(&requested)?;

@@ -186,7 +186,7 @@ pub(crate) async fn complete_multipart_upload(
     let parts = completed_parts(&body)?;
 
     let upload = context.arguments.upload;
-    let encryption = match get_upload(context, upload).await {
+    let (encryption, has_public_acl) = match get_upload(context, upload).await {
         Ok(upload) => {
             check_checksums(upload.checksum, kind, &parts)?;
             encryption::check_completion(context, &upload)?;
@@ -197,10 +197,10 @@ pub(crate) async fn complete_multipart_upload(
             {
                 expected.kind = of_upload;
             }
-            upload.encryption
+            (upload.encryption, upload.has_public_acl)
         }
         // The upload may be complete already. OM knows whether this request repeats an earlier one.
-        Err(refusal) if refusal.code == "NoSuchUpload" => None,
+        Err(refusal) if refusal.code == "NoSuchUpload" => (None, false),
         Err(refusal) => return Err(refusal),
     };
 
@@ -210,6 +210,8 @@ pub(crate) async fn complete_multipart_upload(
         let command = |bucket: AuthorizedBucket| {
             let (task_context, key, parts, expected) = (&task_context, &key, &parts, &expected);
             async move {
+                // Public ACLs may have been blocked since the upload began.
+                bucket.rules.check_public_acl(has_public_acl)?;
                 let make = |context| CompleteUpload {
                     context,
                     bucket: bucket.reference.clone(),
@@ -225,7 +227,7 @@ pub(crate) async fn complete_multipart_upload(
                 Ok((bucket, completed))
             }
         };
-        task_context.with_bucket::<_, CallError, _>(command).await
+        task_context.with_bucket::<_, AttemptError, _>(command).await
     })
     .await
     .map_err(|refusal| with_given_etag(refusal, &body))?;

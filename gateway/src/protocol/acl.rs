@@ -11,7 +11,7 @@
 
 use std::collections::BTreeSet;
 
-use auth::Ownership;
+use auth::{AclArguments, Ownership};
 use http::HeaderMap;
 use wire::om::{Acl, Grantee, Permission, UserId, UserInfo, UserName};
 
@@ -81,32 +81,72 @@ pub(crate) enum UnresolvedAcl {
 }
 
 impl UnresolvedAcl {
-    /// Returns its name if it is a canned ACL.
-    pub(super) fn canned_name(&self) -> Option<&'static str> {
-        CANNED.iter().find(|(_, canned)| *self == Self::Canned(*canned)).map(|(name, _)| *name)
-    }
-
-    /// Returns the grantees of each permission in the one spelling that policies see.
-    pub(super) fn canonical_grants(&self) -> Vec<(Permission, String)> {
-        let Self::Grants(grants) = self else { return Vec::new() };
-        let text = |named: &UnresolvedGrantee| match named {
-            UnresolvedGrantee::User(UserName::Email(email), _) => format!("emailAddress={email}"),
-            UnresolvedGrantee::User(
-                UserName::Id(UserId(id)) | UserName::DisplayName(id) | UserName::Principal(id),
-                _,
-            ) => {
-                format!("id={id}")
+    /// Returns it as policies see it. They can name each of the `users` by its id or its e-mail
+    /// address, whichever the request has used.
+    pub(crate) fn arguments(&self, users: &[UserInfo]) -> AclArguments {
+        let grants = match self {
+            Self::Canned(canned) => {
+                return AclArguments { canned: Some(canned.name()), ..AclArguments::default() };
             }
-            UnresolvedGrantee::Group(group) => format!("uri={}", group_uri(group)),
+            Self::Grants(grants) => grants,
         };
 
-        let list = |(_, wanted): (&str, Permission)| {
+        let spellings = |(_, wanted): (&str, Permission)| {
             let granted = grants.iter().filter(|(_, permission)| *permission == wanted);
-            let grantees: BTreeSet<String> = granted.map(|(named, _)| text(named)).collect();
-            (!grantees.is_empty()).then(|| (wanted, Vec::from_iter(grantees).join(",")))
+            let names: Vec<_> = granted.map(|(named, _)| named.spellings(users)).collect();
+            let list = |form: usize| {
+                let sorted: BTreeSet<_> = names.iter().map(|name| name[form].as_str()).collect();
+                Vec::from_iter(sorted).join(",")
+            };
+            (!names.is_empty()).then(|| (wanted, (0..3).map(list).collect()))
         };
-        GRANT_HEADERS.into_iter().filter_map(list).collect()
+
+        // Whoever may change an ACL can give itself all other permissions.
+        let implied = grants.iter().flat_map(|(named, permission)| match (named, permission) {
+            (
+                UnresolvedGrantee::Group(Grantee::AllUsers),
+                Permission::Read | Permission::ReadAcp,
+            ) => [CannedAcl::PublicRead].as_slice(),
+            (UnresolvedGrantee::Group(Grantee::AllUsers), _) => {
+                &[CannedAcl::PublicRead, CannedAcl::PublicReadWrite]
+            }
+            (UnresolvedGrantee::Group(Grantee::AuthenticatedUsers), _) => {
+                &[CannedAcl::AuthenticatedRead]
+            }
+            _ => &[],
+        });
+        let implied: BTreeSet<_> = implied.map(|canned| canned.name()).collect();
+
+        AclArguments {
+            canned: None,
+            implied: implied.into_iter().collect(),
+            grants: GRANT_HEADERS.into_iter().filter_map(spellings).collect(),
+        }
     }
+}
+
+impl CannedAcl {
+    fn name(self) -> &'static str {
+        CANNED.iter().find(|(_, canned)| *canned == self).map_or("", |(name, _)| name)
+    }
+}
+
+/// Returns the name of the canned ACL that has exactly the grants of `acl`, in any order.
+pub(crate) fn canned_name(
+    acl: &NewAcl,
+    owner: &UserId,
+    bucket_owner: &UserId,
+) -> Option<&'static str> {
+    let grants = |acl: &NewAcl| acl.of_object(owner, bucket_owner).map(|acl| acl.grants);
+    let given = grants(acl);
+    let is_same = |canned: CannedAcl| match (&given, grants(&NewAcl::Canned(canned))) {
+        (Some(given), Some(other)) => {
+            given.iter().all(|grant| other.contains(grant))
+                && other.iter().all(|grant| given.contains(grant))
+        }
+        (given, other) => given.is_none() && other.is_none(),
+    };
+    CANNED.iter().find(|(_, canned)| is_same(*canned)).map(|(name, _)| *name)
 }
 
 /// A grantee as a client names it.
@@ -115,6 +155,30 @@ pub(crate) enum UnresolvedGrantee {
     Group(Grantee),
     /// A user, and the name of the argument for a refusal.
     User(UserName, &'static str),
+}
+
+impl UnresolvedGrantee {
+    /// Returns its text as the request has it, by its id, and by its e-mail address. A form that
+    /// `users` do not tell is the first one again.
+    fn spellings(&self, users: &[UserInfo]) -> [String; 3] {
+        let (given, user) = match self {
+            Self::Group(group) => (format!("uri={}", group_uri(group)), None),
+            Self::User(UserName::Email(email), _) => {
+                let has_email = |user: &&UserInfo| {
+                    user.email.as_ref().is_some_and(|own| own.eq_ignore_ascii_case(email))
+                };
+                (format!("emailAddress={email}"), users.iter().find(has_email))
+            }
+            Self::User(
+                UserName::Id(UserId(id)) | UserName::DisplayName(id) | UserName::Principal(id),
+                _,
+            ) => (format!("id={id}"), users.iter().find(|user| user.id.0 == *id)),
+        };
+        let by_id = user.map_or_else(|| given.clone(), |user| format!("id={}", user.id.0));
+        let email = user.and_then(|user| user.email.as_ref());
+        let by_email = email.map_or_else(|| given.clone(), |email| format!("emailAddress={email}"));
+        [given, by_id, by_email]
+    }
 }
 
 /// An ACL that a client wants to set.

@@ -15,13 +15,11 @@
 //! Not here: values that no rule can refer to, such as ranges and checksums (their handlers read
 //! them), and values in a body (see `RequestContext::resolve_settings`).
 
-use auth::{ListingArguments, WriteArguments};
+use auth::{AclArguments, ListingArguments, WriteArguments};
 use http::HeaderMap;
 use wire::clock::UnixMs;
 use wire::ids::WriteId;
-use wire::om::{
-    DataKeyHolder, KeySettings, Permission, REPLICA_HEADER, StorageClass, WriteCondition,
-};
+use wire::om::{DataKeyHolder, KeySettings, REPLICA_HEADER, StorageClass, WriteCondition};
 
 use crate::protocol::acl::{self, UnresolvedAcl};
 use crate::protocol::conditions::write_condition;
@@ -52,6 +50,8 @@ pub(crate) enum Argument {
     Bypass,
     /// `x-amz-acl` and `x-amz-grant-*`.
     Acl,
+    /// An ACL in the body, if the head has none. The handler tells the authorizer what it is.
+    AclBody,
     /// `x-amz-tagging`.
     Tags,
     /// `x-amz-object-lock-*`.
@@ -97,7 +97,7 @@ pub(crate) struct Arguments {
     pub(crate) modified_ms: Option<UnixMs>,
     pub(crate) is_replica: bool,
     /// Derived from `acl` for the authorizer.
-    grants: Vec<(Permission, String)>,
+    acl_arguments: Option<Box<AclArguments>>,
     /// Derived from `encryption` for the authorizer.
     key_holder: Option<DataKeyHolder>,
     /// The error about the first invalid argument.
@@ -151,9 +151,9 @@ impl Arguments {
             }
             Argument::Acl => {
                 self.acl = acl::of_headers(headers)?;
-                self.grants =
-                    self.acl.as_ref().map(UnresolvedAcl::canonical_grants).unwrap_or_default();
+                self.acl_arguments = self.acl.as_ref().map(|acl| Box::new(acl.arguments(&[])));
             }
+            Argument::AclBody => {}
             Argument::Tags => self.settings.tags = tags::of_headers(headers)?,
             Argument::Lock => {
                 (self.settings.retention, self.settings.legal_hold) =
@@ -199,8 +199,8 @@ impl Arguments {
         WriteArguments {
             is_partial: false,
             condition: Some(&self.condition),
-            canned_acl: self.acl.as_ref().and_then(UnresolvedAcl::canned_name),
-            grants: &self.grants,
+            acl: self.acl_arguments.as_deref(),
+            is_acl_unknown: false,
             copy_source: self
                 .copy_source
                 .as_ref()

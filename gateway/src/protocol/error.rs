@@ -195,6 +195,12 @@ impl S3Error {
             .with("BucketName", clip(name))
     }
 
+    /// The refusal of a request for a bucket that the operator blocks.
+    pub(crate) fn all_access_disabled() -> Self {
+        let message = "All access to this bucket has been disabled by the operator.";
+        Self::new("AllAccessDisabled", StatusCode::FORBIDDEN, message)
+    }
+
     /// 404 NoSuchKey.
     pub(crate) fn no_such_key(key: &str) -> Self {
         Self::not_found("NoSuchKey", "The specified key does not exist.").with("Key", key)

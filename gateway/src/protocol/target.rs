@@ -21,14 +21,26 @@ pub(crate) struct RequestTarget {
     pub(crate) bucket: Option<String>,
     /// The key, if any.
     pub(crate) key: Option<KeyName>,
-    /// Whether the bucket came from the Host header.
-    pub(crate) is_virtual_host: bool,
+    /// Where the bucket's name came from.
+    pub(crate) addressing: Addressing,
+}
+
+/// How a request names its bucket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Addressing {
+    /// By its path.
+    Path,
+    /// By its host.
+    VirtualHost,
+    /// By the host `NAME.localhost`. Only a bucket of the first account or of the signer's counts,
+    /// and all others are missing. `is_known` says whether there was one when the head arrived.
+    Localhost { is_known: bool },
 }
 
 /// An extension of a request whose host is ambiguous: the bucket that the host was found to name,
 /// if any.
 #[derive(Debug, Clone)]
-pub(crate) struct HostBucket(pub(crate) Option<String>);
+pub(crate) struct HostBucket(pub(crate) Option<(String, Addressing)>);
 
 impl RequestTarget {
     /// Reads the `Host` header and the path. `head::normalize_host` has already refused a request
@@ -38,17 +50,17 @@ impl RequestTarget {
         let path = path.strip_prefix('/').unwrap_or(path);
         let host_bucket = match parts.extensions.get::<HostBucket>() {
             Some(HostBucket(bucket)) => bucket.clone(),
-            None => bucket_of_host(&parts.headers, domains),
+            None => bucket_of_host(&parts.headers, domains).zip(Some(Addressing::VirtualHost)),
         };
-        if let Some(bucket) = host_bucket {
-            return Ok(Self { bucket: Some(bucket), key: key_of(path)?, is_virtual_host: true });
+        if let Some((bucket, addressing)) = host_bucket {
+            return Ok(Self { bucket: Some(bucket), key: key_of(path)?, addressing });
         }
 
         let (bucket, key) = path.split_once('/').unwrap_or((path, ""));
         if bucket.is_empty() {
             // `/` names the service. `//key` has an empty bucket name.
             return match key {
-                "" => Ok(Self { bucket: None, key: None, is_virtual_host: false }),
+                "" => Ok(Self { bucket: None, key: None, addressing: Addressing::Path }),
                 _ => Err(S3Error::invalid_bucket_name("")),
             };
         }
@@ -57,7 +69,18 @@ impl RequestTarget {
             .decode_utf8()
             .map_err(|_| S3Error::invalid_uri())?
             .into_owned();
-        Ok(Self { bucket: Some(bucket), key: key_of(key)?, is_virtual_host: false })
+        Ok(Self { bucket: Some(bucket), key: key_of(key)?, addressing: Addressing::Path })
+    }
+
+    /// Whether the bucket came from the Host header.
+    pub(crate) fn is_virtual_host(&self) -> bool {
+        self.addressing != Addressing::Path
+    }
+
+    /// Returns the bucket whose CORS rules count.
+    pub(crate) fn cors_bucket(&self) -> Option<&str> {
+        let is_unknown = self.addressing == Addressing::Localhost { is_known: false };
+        self.bucket.as_deref().filter(|_| !is_unknown)
     }
 }
 

@@ -50,6 +50,7 @@ use crate::key_use::KeyUse;
 use crate::limits::budget::Budget;
 use crate::limits::connection_slot::ConnectionSlot;
 use crate::log_delivery;
+use crate::logs::access_log::AccessLogCheck;
 use crate::metrics;
 use crate::protocol::response::on_body_end;
 use crate::server::in_process::InProcessDial;
@@ -108,6 +109,11 @@ impl Gateway {
                 rules_changed: self.rules_changed.clone(),
             });
             let delivery = self.config.workers.start(&targets, Delivery::new(&targets));
+            // The worker ends when this is dropped.
+            let access_log = self.config.access_log.clone().map(Arc::new);
+            if let Some(log) = &access_log {
+                self.config.workers.start(log, AccessLogCheck::default());
+            }
             let outcome = serve(self.clone(), listener, tls, shutdown).await;
 
             platform::worker::stop(vec![key_use, delivery]).await;

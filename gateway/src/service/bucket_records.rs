@@ -34,9 +34,10 @@ pub(super) fn collect(
     outcome: &HandlerResult,
 ) -> BucketLogRecords {
     let buckets = &context.gateway.buckets;
-    let is_logged = |info: &Arc<BucketInfo>| info.settings.documents.contains(&LOGGING);
+    let is_logged = |info: &Arc<BucketInfo>| info.settings.is_active(&LOGGING);
     let target =
         context.bucket_name.as_ref().and_then(|name| buckets.cached(name)).filter(is_logged);
+    let target = target.filter(|info| context.can_name(info) || is_form_of_owner(context, info));
     let copied = context.arguments.copy_source.as_ref();
     let copied =
         copied.and_then(|copied| Some((buckets.cached(&copied.bucket).filter(is_logged)?, copied)));
@@ -124,6 +125,12 @@ pub(super) fn collect(
         BucketLogRecord { operation, key, head: Some(head), version_id, ..of_bucket(&info) };
     records.of_request.push((info, record));
     records
+}
+
+/// Returns whether the request is a form that a user of the bucket's account has signed.
+fn is_form_of_owner(context: &RequestContext, bucket: &BucketInfo) -> bool {
+    let log_fields = context.log_fields.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+    log_fields.form_user.as_ref().is_some_and(|(user, _)| user.user_id == bucket.owner.id.0)
 }
 
 /// Adds the records to the logs once the response has been sent. `had_body` says whether the

@@ -15,7 +15,7 @@ use crate::access::gateway::Gateway;
 use crate::access::request::{ConnectionInfo, RequestContext};
 use crate::limits::payer::Payer;
 use crate::logs::activity::RequestSummary;
-use crate::protocol::error::Denial;
+use crate::protocol::error::{Denial, clip};
 use crate::protocol::response::RequestId;
 use crate::proxies::came_by_https;
 use crate::routes::Route;
@@ -52,6 +52,31 @@ pub(super) struct ExchangeState {
     pub(super) error: Option<&'static str>,
     /// Why the request, or a part of it, was refused.
     pub(super) denial: Option<Denial>,
+}
+
+impl ExchangeState {
+    /// Adds to the summary what the handler has found out so far.
+    pub(super) fn complete_summary(&mut self, context: &RequestContext) {
+        let summary = &mut self.summary;
+        context.update_log_fields(|log| {
+            if let Some((user, _)) = &log.form_user {
+                summary.user = Some(user.clone());
+            }
+            summary.key = summary.key.take().or_else(|| log.form_key.clone());
+            summary.operation = log.operation.or(summary.operation);
+            summary.resource = log.resource.as_deref().map(clip);
+            summary.details = log.details.as_deref().map(clip);
+        });
+
+        if let Some(source) = &context.arguments.copy_source {
+            let version =
+                source.version().map(|id| format!("version {id} of ")).unwrap_or_default();
+            let text = format!("copy {version}{}/{}", source.bucket, source.key.as_str());
+            summary.details = Some(clip(&text));
+        } else if let Some(id) = &context.arguments.version_id {
+            summary.details = Some(clip(&format!("version {id}")));
+        }
+    }
 }
 
 impl Exchange {

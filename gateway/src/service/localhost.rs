@@ -5,27 +5,31 @@
 //!
 //! 1. A name that no bucket can have, such as `s3`, is the server's.
 //! 2. `BUCKET.s3.localhost` names the bucket `BUCKET`.
-//! 3. The name of an existing bucket is that bucket's. `BUCKET.OTHER.localhost` is never path style
-//!    if `BUCKET` exists.
+//! 3. The name of a bucket of the first account or of the signer's is that bucket's.
+//!    `BUCKET.OTHER.localhost` is never path style if `BUCKET` is such a bucket.
 //! 4. Any other name is the server's if the request makes sense in path style. Otherwise it names a
-//!    missing bucket, which the request may create.
+//!    bucket that is missing for the caller, and that the request may create.
+//!
+//! So a tenant's bucket never changes what the requests of others mean. Its owner is checked again
+//! with the permission, because the bucket may have been replaced since, and because the signer of a
+//! form is known only then.
 //!
 //! Invariant: this is decided once for a request, so its signature, permission and handler see the
 //! same bucket.
 //!
 //! Not here: other domains, under which every name is a bucket's (`protocol::target`).
 
-use client::service::CallError;
 use http::Method;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::request::Parts;
 use wire::names::BucketName;
-use wire::om::Rejection;
+use wire::om::BucketInfo;
 
+use crate::access::authentication::claimed_account;
 use crate::access::gateway::Gateway;
 use crate::protocol::error::S3Error;
 use crate::protocol::query::Query;
-use crate::protocol::target::{HostBucket, split_host};
+use crate::protocol::target::{Addressing, HostBucket, split_host};
 
 /// The parameters of ListBuckets, besides those that begin with `x-`.
 const LIST_BUCKETS_PARAMETERS: [&str; 7] = [
@@ -44,43 +48,65 @@ const UPLOAD_HEADERS: [&str; 4] =
 /// long tags.
 const CREATE_BUCKET_BYTES: std::ops::Range<usize> = "<CreateBucketConfiguration/>".len()..32 << 10;
 
-/// Notes in the request what its host means, if that is `NAME.localhost` and does not name the
-/// bucket `NAME`.
+/// Notes in the request what its host means, if that is `NAME.localhost`.
 pub(crate) async fn resolve_bucket(gateway: &Gateway, parts: &mut Parts) -> Result<(), S3Error> {
     let Some((name, "localhost")) = split_host(&parts.headers, &gateway.config.domains) else {
         return Ok(());
     };
     let name = name.to_ascii_lowercase();
 
-    let bucket = match (BucketName::new(&name), name.strip_suffix(".s3")) {
-        (_, Some(bucket)) => Some(bucket.to_owned()),
-        (Ok(name), None) if exists(gateway, &name).await? => return Ok(()),
+    let front = name.rsplit_once('.').map_or("", |(front, _)| front);
+
+    let bucket = if let Some(bucket) = name.strip_suffix(".s3") {
+        Some((bucket.to_owned(), Addressing::VirtualHost))
+    } else if is_known_bucket(gateway, parts, &name).await? {
+        Some((name, Addressing::Localhost { is_known: true }))
+    } else if (BucketName::new(&name).is_ok() && !fits_path_style(parts))
         // In path style, the key of such a request would name another bucket.
-        (_, None) if begins_with_bucket(gateway, &name).await? => return Ok(()),
-        (Ok(_), None) if !fits_path_style(parts) => return Ok(()),
-        (_, None) => None,
+        || is_known_bucket(gateway, parts, front).await?
+    {
+        Some((name, Addressing::Localhost { is_known: false }))
+    } else {
+        None
     };
     parts.extensions.insert(HostBucket(bucket));
     Ok(())
 }
 
-async fn begins_with_bucket(gateway: &Gateway, name: &str) -> Result<bool, CallError> {
-    match name.rsplit_once('.').and_then(|(front, _)| BucketName::new(front).ok()) {
-        Some(front) => exists(gateway, &front).await,
-        None => Ok(false),
-    }
+/// Returns whether the first account or the signer's has a bucket with this name.
+pub(super) async fn is_known_bucket(
+    gateway: &Gateway,
+    parts: &Parts,
+    name: &str,
+) -> Result<bool, S3Error> {
+    let Ok(name) = BucketName::new(name) else { return Ok(false) };
+    let decide = async {
+        if let Some(cached) = gateway.buckets.cached(&name)
+            && has_known_owner(gateway, parts, &cached).await?
+        {
+            return Ok(true);
+        }
+        match gateway.fetch_bucket_info(&name).await.map_err(S3Error::from) {
+            Ok(info) => has_known_owner(gateway, parts, &info).await,
+            Err(error) if error.code == "NoSuchBucket" => {
+                gateway.buckets.forget(&name);
+                Ok(false)
+            }
+            Err(error) => Err(error),
+        }
+    };
+    // In a box, because all requests would otherwise carry the room that this needs.
+    Box::pin(decide).await
 }
 
-async fn exists(gateway: &Gateway, name: &BucketName) -> Result<bool, CallError> {
-    if gateway.buckets.cached(name).is_some() {
-        return Ok(true);
-    }
-    // In a box, because all requests would otherwise carry the room that this needs.
-    match Box::pin(gateway.fetch_bucket_info(name)).await {
-        Ok(_) => Ok(true),
-        Err(CallError::Rejected(Rejection::NoSuchBucket)) => Ok(false),
-        Err(error) => Err(error),
-    }
+async fn has_known_owner(
+    gateway: &Gateway,
+    parts: &Parts,
+    info: &BucketInfo,
+) -> Result<bool, S3Error> {
+    let owner = &info.owner.id.0;
+    Ok(gateway.config.is_first_account(owner)
+        || claimed_account(gateway, parts).await?.as_ref() == Some(owner))
 }
 
 /// Returns whether a client that uses path style could have sent the request.

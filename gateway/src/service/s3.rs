@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 
 use axum::Router;
 use axum::routing::any;
-use http::StatusCode;
+use http::{Method, StatusCode};
 
 use crate::access::authentication::Caller;
 use crate::access::gateway::Gateway;
@@ -21,7 +21,7 @@ use crate::protocol::response::{self, HandlerResult, X_AMZ_BUCKET_REGION};
 use crate::routes::{Route, RouteScope};
 use crate::service::extract::AuthenticatedRequest;
 use crate::service::reply::OperationResponse;
-use crate::service::{bucket_records, console_redirect};
+use crate::service::{bucket_records, console_redirect, localhost};
 
 pub(super) fn router() -> Router<Arc<Gateway>> {
     Router::new()
@@ -52,9 +52,9 @@ async fn operation(
         if let Some((user, signature)) = &log_fields.form_user {
             let (path, address) = (context.parts.uri.path(), context.connection.address);
             state.payer = Some(Payer::signed(&user.user_id, signature.scheme, path, address));
-            state.summary.user = Some(user.clone());
         }
     });
+    state.complete_summary(context);
     state.records = Some(bucket_records::collect(context, || route.log_name(), &outcome));
 
     outcome.map(OperationResponse).map_err(|error| error.refusing(context.caller.identity()))
@@ -72,23 +72,22 @@ async fn root(
 }
 
 /// Answers MinIO's health checks, which its clients and many compose files make without signing
-/// them. The same paths can also name objects, and these take precedence.
+/// them. The same paths can also name objects. These take precedence only in a bucket of the first
+/// account, so that no tenant can make the server look unhealthy.
 async fn health_check(
     request: AuthenticatedRequest,
     body: BodySource,
 ) -> Result<OperationResponse, S3Error> {
     let context = &request.context;
-    let is_check = context.bucket_text() == "minio"
+    let is_check = !context.target.is_virtual_host()
         && matches!(context.caller, Caller::Anonymous(_))
-        && context.parts.method.is_safe();
+        && matches!(context.parts.method, Method::GET | Method::HEAD);
 
-    match operation(request, body).await {
-        // OM has just said that there is no such bucket, so it works.
-        Err(error) if is_check && error.code == "NoSuchBucket" => {
-            Ok(OperationResponse(response::empty(StatusCode::OK)))
-        }
-        result => result,
+    // If OM says whose the bucket is, it works.
+    if is_check && !localhost::is_known_bucket(&context.gateway, &context.parts, "minio").await? {
+        return Ok(OperationResponse(response::empty(StatusCode::OK)));
     }
+    operation(request, body).await
 }
 
 /// Checks permission and the headers, then runs the handler.

@@ -40,7 +40,7 @@ use crate::object::get;
 use crate::protocol::error::{S3Error, clip};
 use crate::protocol::headers::stored_header_value;
 use crate::protocol::response::{self, HandlerResult, RequestId, Response};
-use crate::protocol::target::{RequestTarget, key_of};
+use crate::protocol::target::{Addressing, RequestTarget, key_of};
 use crate::protocol::website::{Website, WebsiteRequest, error_page, set_error};
 use crate::service::bucket_records;
 use crate::service::exchange::Exchange;
@@ -84,7 +84,8 @@ impl<S: Sync> FromRequestParts<S> for WebsiteVisitor {
         let path = parts.uri.path();
         let key = key_of(path.strip_prefix('/').unwrap_or(path))?;
         exchange.state().summary.key = key.clone();
-        let target = RequestTarget { bucket: Some(bucket), key, is_virtual_host: true };
+        let target =
+            RequestTarget { bucket: Some(bucket), key, addressing: Addressing::VirtualHost };
 
         let caller = Caller::Anonymous(PayloadMode::Unsigned);
         let (gateway, connection) = (exchange.gateway.clone(), exchange.connection.clone());
@@ -107,8 +108,11 @@ async fn visit(
     WebsiteVisitor { exchange, context }: WebsiteVisitor,
 ) -> Result<OperationResponse, S3Error> {
     let name = context.bucket_name()?;
+    let is_blocked =
+        || context.gateway.buckets.cached(name).is_some_and(|info| info.settings.is_blocked());
     let website = match fetch_current(&context.gateway, name).await.map_err(S3Error::from) {
         Ok(Some(website)) => website,
+        Ok(None) if is_blocked() => return Err(S3Error::all_access_disabled()),
         Ok(None) => {
             let (code, message) = WEBSITE.missing;
             return Err(S3Error::not_found(code, message).with("BucketName", name.as_str()));

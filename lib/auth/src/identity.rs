@@ -64,6 +64,18 @@ impl UserIdentity {
         }
     }
 
+    /// Returns who obtained the credentials, if they are temporary.
+    pub fn obtained_by(&self) -> Option<&str> {
+        let session = self.principal.as_ref()?.session.as_ref()?;
+        Some(session.obtained_by.as_str()).filter(|name| !name.is_empty())
+    }
+
+    /// Returns who acts, as the server's log names it.
+    pub fn actor(&self) -> String {
+        let origin = self.obtained_by().map(|name| format!(", obtained by {name}"));
+        format!("{} with key {}{}", self.arn(), self.access_key, origin.unwrap_or_default())
+    }
+
     /// Returns the unique id, as GetCallerIdentity and the key `aws:userid` have it.
     pub fn unique_id(&self) -> String {
         match (self.iam(), self.role_session()) {

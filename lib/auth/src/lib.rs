@@ -83,8 +83,8 @@ pub use payload::{PayloadHash, PayloadMode};
 pub use permissions::{Permissions, authorize_assumption, authorize_call, check_documents};
 pub use policy::{Policy, PolicyError};
 pub use question::{
-    AccessQuery, ListingArguments, LoggedBucket, ObjectAccessInfo, RequestProperties, Requester,
-    ServiceCall, WriteArguments,
+    AccessQuery, AclArguments, ListingArguments, LoggedBucket, ObjectAccessInfo, RequestProperties,
+    Requester, ServiceCall, WriteArguments,
 };
 pub use settings::{MAX_SKEW_MS, PRESIGN_EXPIRES_S_MAX, SignatureSettings};
 pub use v2::SignatureV2;

@@ -257,7 +257,7 @@ pub fn check_documents(
                 document.meaning.principals.clear();
             }
             Edit::SetTrustPolicy(document) => {
-                Policy::parse_trust(&document.text)?;
+                Policy::parse_new_trust(&document.text)?;
                 document.names_admin_actions = false;
             }
             _ => {}

@@ -194,6 +194,18 @@ pub struct RequestProperties<'a> {
     pub head: Option<&'a http::request::Parts>,
 }
 
+/// An ACL that a request sets, as condition keys see it.
+#[derive(Debug, Clone, Default)]
+pub struct AclArguments {
+    /// The name of the canned ACL that it is.
+    pub canned: Option<&'static str>,
+    /// If it is not canned: the canned ACLs that open as much to the public as some of its grants.
+    pub implied: Vec<&'static str>,
+    /// The grantees of each permission in all their spellings, such as `id=a,uri=b`: sorted, and
+    /// without quotes and blanks.
+    pub grants: Vec<(Permission, Vec<String>)>,
+}
+
 /// The arguments of a write. Those that its operation does not have are empty.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct WriteArguments<'a> {
@@ -202,11 +214,11 @@ pub struct WriteArguments<'a> {
     pub is_partial: bool,
     /// The condition under which it takes effect.
     pub condition: Option<&'a WriteCondition>,
-    /// The name of its canned ACL.
-    pub canned_acl: Option<&'a str>,
-    /// The grantees of each permission, such as `id=a,uri=b`: sorted, and without quotes and
-    /// blanks.
-    pub grants: &'a [(Permission, String)],
+    /// Its ACL.
+    pub acl: Option<&'a AclArguments>,
+    /// Whether its ACL is in a body that has not been read, or names users who have not been looked
+    /// up.
+    pub is_acl_unknown: bool,
     /// The bucket and key that it copies.
     pub copy_source: Option<(&'a str, &'a str)>,
     /// Whether a copy replaces the metadata of its source, if the request says.

@@ -168,8 +168,8 @@ pub struct ClusterSpace {
 /// Asks for the latest requests that a gateway answered.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListRequests {
-    /// Only requests that have each of these words in their path, operation, error, id, user,
-    /// access key or address, in any case.
+    /// Only requests that have each of these words in their path, operation, resource, details,
+    /// error, id, user, access key, address or in who obtained their session, in any case.
     pub text: String,
     /// Only requests whose status begins with these digits. `4` stands for all from 400 to 499.
     pub status: String,
@@ -214,4 +214,20 @@ pub struct AnsweredRequest {
     pub access_key: Option<String>,
     /// The client's address.
     pub address: Option<IpAddr>,
+    /// The ARN of the root, user or session that signed it.
+    #[serde(default)]
+    pub principal: Option<String>,
+    /// Who obtained its temporary credentials: an ARN with its access key, or the subject of a
+    /// provider's token.
+    #[serde(default)]
+    pub obtained_by: Option<String>,
+    /// The ARN of what a call of IAM, STS or `mc admin` is about.
+    #[serde(default)]
+    pub resource: Option<String>,
+    /// What else it names or asks for, such as the source of a copy or the changes of a user.
+    #[serde(default)]
+    pub details: Option<String>,
+    /// Whether it came by way of the web console.
+    #[serde(default)]
+    pub is_from_console: bool,
 }

@@ -11,6 +11,8 @@ use crate::host::HostPort;
 pub const LIFECYCLE_WORKER: &str = "lifecycle";
 /// The name of the worker that makes scheduled backups. The status warns if it fails or is late.
 pub const BACKUP_WORKER: &str = "backup";
+/// The name of the worker that checks the operators' access log. The status warns if it fails.
+pub const ACCESS_LOG_WORKER: &str = "access-log";
 /// The name of the worker that copies and scrubs OM's state file.
 pub const OM_STATE_WORKER: &str = "om-state";
 /// The name of the worker that copies and scrubs SCM's state file.

@@ -143,10 +143,8 @@ impl Handle for ChangeAccount {
             });
         }
 
-        let actor = self.actor.clone();
-        let outcome = om.propose(self).await;
-        log_change(&outcome, &actor, &format!("account {}", account_id(&account.0)), &summaries);
-        outcome
+        let subject = format!("account {}", account_id(&account.0));
+        ChangeLog::new(&self.actor, vec![(subject, summaries)]).around(om.propose(self)).await
     }
 }
 
@@ -159,10 +157,8 @@ impl Handle for InterveneInBucket {
                 format!("give to account {}", account_id(&owner.id.0))
             }
         };
-        let (actor, subject) = (self.actor.clone(), format!("bucket {}", self.bucket));
-        let outcome = om.propose(self).await;
-        log_change(&outcome, &actor, &subject, &[summary]);
-        outcome
+        let changes = vec![(format!("bucket {}", self.bucket), vec![summary])];
+        ChangeLog::new(&self.actor, changes).around(om.propose(self)).await
     }
 }
 
@@ -176,18 +172,14 @@ impl Handle for ChangeEntities {
         let is_removal = self.changes.iter().flat_map(|change| &change.edits).all(Edit::is_removal);
         let priority = if is_removal { Priority::Freeing } else { Priority::Ordinary };
 
-        let (actor, account) = (self.actor.clone(), account_id(&self.account.0));
+        let account = account_id(&self.account.0);
         let summarize = |change: &EntityChange| {
             let subject = format!("{} {} of account {account}", change.kind.name(), change.name);
             (subject, change.edits.iter().map(Edit::summary).collect::<Vec<_>>())
         };
-        let summaries: Vec<_> = self.changes.iter().map(summarize).collect();
+        let log = ChangeLog::new(&self.actor, self.changes.iter().map(summarize).collect());
 
-        let outcome = review_and_propose(om, memory, self, priority).await;
-        for (subject, edits) in &summaries {
-            log_change(&outcome, &actor, subject, edits);
-        }
-        outcome
+        log.around(review_and_propose(om, memory, self, priority)).await
     }
 }
 
@@ -223,15 +215,41 @@ async fn review_and_propose(
     Err(Rejection::ObjectChanged.into())
 }
 
-/// Logs a change that took effect, or may have.
-fn log_change<T>(outcome: &Result<T, CallError>, actor: &str, subject: &str, edits: &[String]) {
-    let edits = edits.join(", ");
-    match outcome {
-        Ok(_) => tracing::info!(by = actor, of = subject, edits, "changed access"),
-        Err(CallError::Failed(failure)) if failure.status == wire::status::Status::Unknown => {
-            tracing::info!(by = actor, of = subject, edits, "may have changed access");
+/// Logs changes that took effect, or may have. It does so when it is dropped, because a caller who
+/// disconnects cancels the call but not its command.
+struct ChangeLog {
+    actor: String,
+    /// What is changed, and its edits.
+    changes: Vec<(String, Vec<String>)>,
+    /// None if the command was refused.
+    message: Option<&'static str>,
+}
+
+impl ChangeLog {
+    fn new(actor: &str, changes: Vec<(String, Vec<String>)>) -> Self {
+        Self { actor: actor.to_owned(), changes, message: Some("may have changed access") }
+    }
+
+    async fn around<T>(
+        mut self,
+        proposal: impl Future<Output = Result<T, CallError>>,
+    ) -> Result<T, CallError> {
+        let outcome = proposal.await;
+        match &outcome {
+            Ok(_) => self.message = Some("changed access"),
+            Err(CallError::Failed(failure)) if failure.status == wire::status::Status::Unknown => {}
+            Err(_) => self.message = None,
         }
-        Err(_) => {}
+        outcome
+    }
+}
+
+impl Drop for ChangeLog {
+    fn drop(&mut self) {
+        let Some(message) = self.message else { return };
+        for (subject, edits) in &self.changes {
+            tracing::info!(by = self.actor, of = subject, edits = edits.join(", "), "{message}");
+        }
     }
 }
 
@@ -296,11 +314,10 @@ impl Handle for IssueToken {
         memory: &LeaderMemory,
     ) -> Result<TemporaryCredentials, CallError> {
         let (view, (access_key, secret)) = (om.view().await?, new_key_pair("ASIA"));
-        let (origin, earlier_roles) =
-            origin_of(om, &view, &self.source).map_err(|error| om.state_error(error))?;
-        let account =
-            principal::account_of_origin(&*view, &origin).map_err(|error| om.state_error(error))?;
-        let read = move |view: &ReadView| claims_of(view, self, origin, earlier_roles, secret);
+        let origin = origin_of(om, &view, &self.source).map_err(|error| om.state_error(error))?;
+        let account = principal::account_of_origin(&*view, &origin.origin)
+            .map_err(|error| om.state_error(error))?;
+        let read = move |view: &ReadView| claims_of(view, self, origin, secret);
         let claims = om.read_in_turn(memory, view, &account, read).await?;
 
         let token = om.sealer().seal_token(&access_key, &claims);
@@ -313,24 +330,38 @@ impl Handle for IssueToken {
     }
 }
 
-/// Returns what a new session comes from, and the ids of the roles that were assumed on the way.
-fn origin_of(
-    om: &Om,
-    view: &ReadView,
-    source: &TokenSource,
-) -> Result<(TokenOrigin, Vec<String>), StateError> {
+/// What a new session comes from.
+struct SessionOrigin {
+    origin: TokenOrigin,
+    /// The roles that were assumed on the way.
+    role_ids: Vec<String>,
+    /// Who has obtained the first of these sessions, for the logs.
+    obtained_by: String,
+}
+
+fn origin_of(om: &Om, view: &ReadView, source: &TokenSource) -> Result<SessionOrigin, StateError> {
     match source {
-        TokenSource::Web { provider_id, .. } => {
-            Ok((TokenOrigin::Provider(provider_id.clone()), Vec::new()))
-        }
+        TokenSource::Web { provider_id, identity } => Ok(SessionOrigin {
+            origin: TokenOrigin::Provider(provider_id.clone()),
+            role_ids: Vec::new(),
+            obtained_by: identity.to_string(),
+        }),
         TokenSource::Credentials { access_key, token, authority } => {
             access::check(view, view.current()?, &authority.access_key, authority.access_version)?;
             let Some(token) = token else {
-                let nonce = access::get(view, access_key)?.0.nonce;
-                return Ok((TokenOrigin::Key(access_key.clone(), nonce), Vec::new()));
+                let key = access::get(view, access_key)?.0;
+                return Ok(SessionOrigin {
+                    obtained_by: format!(
+                        "{} with key {access_key}",
+                        principal::arn_of(view, &key)?
+                    ),
+                    origin: TokenOrigin::Key(access_key.clone(), key.nonce),
+                    role_ids: Vec::new(),
+                });
             };
-            let parent = om.sealer().open_token(access_key, token)?;
-            Ok((parent.origin, parent.role_ids))
+            let TokenClaims { origin, role_ids, session, .. } =
+                om.sealer().open_token(access_key, token)?;
+            Ok(SessionOrigin { origin, role_ids, obtained_by: session.obtained_by })
         }
     }
 }
@@ -339,8 +370,7 @@ fn origin_of(
 fn claims_of(
     view: &ReadView,
     request: IssueToken,
-    origin: TokenOrigin,
-    mut role_ids: Vec<String>,
+    SessionOrigin { origin, mut role_ids, obtained_by }: SessionOrigin,
     secret: Secret,
 ) -> Result<TokenClaims, StateError> {
     let IssueToken { source, role_id, session_name, issued_ms, mut expires_ms, .. } = request;
@@ -383,7 +413,7 @@ fn claims_of(
         origin,
         role_ids,
         is_chained,
-        session: TokenSession { name: session_name, issued_ms, web_identity },
+        session: TokenSession { name: session_name, issued_ms, web_identity, obtained_by },
         expires_ms,
         policy: request.policy,
         managed_policies: request.managed_policies.iter().map(managed).collect::<Result<_, _>>()?,

@@ -27,7 +27,7 @@ use crate::server::Om;
 use crate::state::command::{KeepWatch, SetTarget};
 use crate::state::schema::TargetRow;
 use crate::state::subscription::{self, StoredSubscription};
-use crate::state::{StateError, journal};
+use crate::state::{StateError, bucket, journal};
 
 /// How long a read waits for a change. After half a second the caller would ask another replica
 /// too.
@@ -141,6 +141,11 @@ impl Handle for ListTargets {
     }
 }
 
+/// Returns whether a bucket's deliveries are paused because the operator blocks it.
+fn is_blocked(view: &ReadView, id: BucketId) -> bool {
+    matches!(bucket::row_by_id(view, id), Ok(Some((_, row))) if row.settings.is_blocked())
+}
+
 fn status(
     view: &ReadView,
     memory: &LeaderMemory,
@@ -162,7 +167,10 @@ fn status(
         is_comparing: state.compared_until.is_some() || (state.is_replication && lost > 0),
         is_retrying: state.is_retrying,
         was_reached: state.found.is_some(),
-        last_error: memory.claims.lock().last_error(subscription.id, steady_ms()),
+        last_error: match is_blocked(view, subscription.bucket) {
+            true => Some("they are paused while the bucket is blocked".to_owned()),
+            false => memory.claims.lock().last_error(subscription.id, steady_ms()),
+        },
     })
 }
 
@@ -171,6 +179,9 @@ impl Handle for ClaimTargets {
         om.read_applied(|view| {
             let mut by_target = BTreeMap::<_, Vec<_>>::new();
             for subscription in subscription::list(view, None)? {
+                if is_blocked(view, subscription.bucket) {
+                    continue;
+                }
                 let reference = subscription.reference();
                 by_target.entry(subscription.row.state.target).or_default().push(reference);
             }
@@ -223,6 +234,10 @@ impl Handle for ReadChanges {
         let SubscriptionRef { bucket, id, .. } = self.subscription;
         let read = |from| {
             std::future::ready(om.read_applied(|view| {
+                // This ends the follower before its gateway renews its claims.
+                if is_blocked(view, bucket) {
+                    return Err(Rejection::ObjectChanged.into());
+                }
                 let state = subscription::get(view, self.subscription)?.row.state;
                 let journal = journal::existing(view, bucket)?;
                 let range = (journal.first, state.end.unwrap_or(journal.next));

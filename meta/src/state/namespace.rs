@@ -170,7 +170,7 @@ fn describe(
         replication: source.replication,
         source: row.source.map(|(volume, name)| (volume.as_str().to_owned(), name)),
         hidden,
-        is_blocked: source.settings.documents.contains(&wire::om::BLOCKED),
+        is_blocked: source.settings.is_blocked(),
     })
 }
 

@@ -578,6 +578,7 @@ impl UploadRow {
             replication: self.replication,
             checksum: self.checksum,
             initiator: self.options.initiator,
+            has_public_acl: self.options.settings.acl.is_some_and(|acl| acl.is_public()),
             encryption: self.attributes.encryption,
         }
     }

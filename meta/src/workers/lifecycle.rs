@@ -133,8 +133,8 @@ fn steady_ms() -> u64 {
     clock::steady_ns() / 1_000_000
 }
 
-/// Returns the buckets of S3 with rules, in the order of their names. Links are followed, so a
-/// bucket may be there twice.
+/// Returns the buckets of S3 with rules, in the order of their names. Blocked ones are left out.
+/// Links are followed, so a bucket may be there twice.
 fn buckets_with_rules(view: &ReadView) -> Result<Vec<BucketInfo>, StoreError> {
     let defaults = view.current()?.defaults;
     let first = bucket_row_key(S3_VOLUME, "");
@@ -147,7 +147,7 @@ fn buckets_with_rules(view: &ReadView) -> Result<Vec<BucketInfo>, StoreError> {
     let mut buckets_with_rules = Vec::new();
     for name in names {
         match bucket::resolve(view, bucket::s3_volume(), name.clone()) {
-            Ok((_, row)) if row.settings.documents.contains(&LIFECYCLE) => {
+            Ok((_, row)) if row.settings.is_active(&LIFECYCLE) => {
                 buckets_with_rules.push(row.info(name, defaults))
             }
             Ok(_) | Err(StateError::Reject(_) | StateError::Fault(StoreError::Corrupt { .. })) => {}

@@ -22,20 +22,21 @@ pub(crate) enum BucketCommand {
         #[arg(long)]
         account: Option<String>,
     },
-    /// Refuse all requests for a bucket, also those of its owner. Its lifecycle rules go on.
+    /// Refuse all requests for a bucket, also those of its owner, and pause its lifecycle rules,
+    /// events, replication, access log, website and CORS rules.
     Block {
         /// s3://BUCKET
         #[arg(value_parser = parse_bucket)]
         bucket: BucketName,
     },
-    /// Accept requests for a blocked bucket again.
+    /// Accept requests for a blocked bucket again, and resume what its settings do.
     Unblock {
         /// s3://BUCKET
         #[arg(value_parser = parse_bucket)]
         bucket: BucketName,
     },
-    /// Give a bucket and its objects to another account, and make it private. Object locks still
-    /// hold.
+    /// Give a bucket and its objects to another account, and make it private. Of its settings,
+    /// only object lock, versioning, encryption, tags and quota stay.
     TakeOver {
         /// s3://BUCKET
         #[arg(value_parser = parse_bucket)]
@@ -52,7 +53,7 @@ pub(crate) async fn run(context: &CliContext, command: BucketCommand) -> anyhow:
         BucketCommand::List { account } => return list(context, account).await,
         BucketCommand::Block { bucket } => {
             api.call(BlockBucket { bucket: bucket.clone(), is_blocked: true }).await?;
-            (bucket, "is blocked. Its data stays".to_owned())
+            (bucket, "is blocked. Its data stays, and its rules are paused".to_owned())
         }
         BucketCommand::Unblock { bucket } => {
             api.call(BlockBucket { bucket: bucket.clone(), is_blocked: false }).await?;
@@ -62,7 +63,7 @@ pub(crate) async fn run(context: &CliContext, command: BucketCommand) -> anyhow:
             let owner = account.as_ref().map(|name| format!("the account {name}"));
             let owner = owner.unwrap_or_else(|| "the first account".to_owned());
             api.call(TakeOverBucket { bucket: bucket.clone(), account }).await?;
-            (bucket, format!("belongs to {owner}. Its policy and its ACLs are removed"))
+            (bucket, format!("belongs to {owner}. Its policy, ACLs, rules and website are removed"))
         }
     };
     context.done(&(), &format!("The bucket {bucket} {done}."))

@@ -1,13 +1,16 @@
 //! `ferrozone admin user` and `ferrozone admin group`: manage IAM users, their groups, and what
 //! both may do in buckets.
 
-use admin_api::{BucketGrant, ListAccessKeys, ListEntities, Reason};
+use admin_api::{
+    BucketGrant, GetAccount, GetBucket, ListAccessKeys, ListEntities, Reason, Refusal,
+};
 use anyhow::Context;
 use clap::Subcommand;
 use wire::clock;
 use wire::names::BucketName;
 use wire::om::{Edit, Entity, EntityChange, EntityKind, PolicyRef};
 
+use super::bucket::s3_volume;
 use super::entity::{GrantArgs, group_permissions, own_permissions, policy_names, section};
 use super::{AccountEntities, InAccount, key};
 use crate::address::parse_bucket;
@@ -127,6 +130,7 @@ async fn run(
         }
         UserCommand::Grant { name, grant } => {
             let grant = grant.grant().context("name a bucket by --bucket")?;
+            check_owner(entities, &grant).await?;
             let document = grant.policy().into();
             let edit = Edit::PutInlinePolicy { name: grant.policy_name(), document };
             (name, vec![edit], format!("may {grant}"))
@@ -155,6 +159,26 @@ async fn run(
         refusal
     })?;
     context.done(&(), &printable(&format!("The {} {name} {done}.", kind.name())))
+}
+
+/// Refuses a grant that would have no effect, because the bucket belongs to another account.
+async fn check_owner(entities: &AccountEntities<'_>, grant: &BucketGrant) -> anyhow::Result<()> {
+    let (api, bucket) = (entities.api, &grant.bucket);
+    let found = api.call(GetBucket { volume: s3_volume(), bucket: bucket.clone() }).await;
+    let account = api.call(GetAccount { account: entities.account.clone() }).await;
+
+    // The bucket may come later, and the caller may lack the permission to look.
+    if let (Ok(found), Ok(account)) = (found, account)
+        && found.source.is_none()
+        && found.owner != account.canonical_id
+    {
+        let message = format!(
+            "the bucket {bucket} belongs to another account. A grant holds only in the own \
+             account, so use a policy for a bucket that is shared with it"
+        );
+        return Err(Refusal::conflict(message).into());
+    }
+    Ok(())
 }
 
 async fn show(

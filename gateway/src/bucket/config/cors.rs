@@ -88,7 +88,7 @@ pub(crate) async fn preflight(context: &Arc<RequestContext>, _: BodySource) -> H
             .with("ResourceType", resource))
     };
 
-    let bucket = context.target.bucket.as_ref().map(|_| context.bucket_name()).transpose()?;
+    let bucket = context.target.cors_bucket().map(|_| context.bucket_name()).transpose()?;
     let rules = match rules(&context.gateway, bucket).await {
         Err(CallError::Rejected(Rejection::NoSuchBucket)) => return refuse("Bucket not found"),
         rules => rules?,
@@ -133,7 +133,10 @@ impl CrossOrigin {
         let cors_request = cors_request(&parts.headers, &parts.method)?;
         let of_website = bucket_of_host(&parts.headers, &gateway.config.website_domains);
         let bucket = of_website
-            .or_else(|| RequestTarget::of(parts, &gateway.config.domains).ok()?.bucket)
+            .or_else(|| {
+                let target = RequestTarget::of(parts, &gateway.config.domains).ok()?;
+                target.cors_bucket().map(str::to_owned)
+            })
             .and_then(|bucket| BucketName::new(&bucket).ok());
         Some(Self { gateway: gateway.clone(), bucket, cors_request })
     }

@@ -80,7 +80,7 @@ impl XmlConfigKind {
     }
 
     /// Returns the document of a bucket as it is now, whoever asks. For kinds that gateways decide
-    /// by.
+    /// by. A blocked bucket has none.
     pub(crate) async fn fetch_current(
         &self,
         gateway: &Gateway,
@@ -88,6 +88,9 @@ impl XmlConfigKind {
     ) -> Result<Option<XmlElement>, CallError> {
         let read = async || {
             let info = gateway.fetch_bucket_info(bucket).await?;
+            if !info.settings.is_active(&self.name) {
+                return Ok(None);
+            }
             gateway.document(&info, &self.name).await
         };
         let document = match read().await {

@@ -10,6 +10,7 @@ use auth::Ownership;
 use http::StatusCode;
 use serde_bytes::ByteBuf;
 use wire::message_pack;
+use wire::om::TAKEN_OVER;
 
 use crate::access::permission::AuthorizedBucket;
 use crate::access::request::RequestContext;
@@ -61,7 +62,7 @@ pub(crate) async fn put(context: &Arc<RequestContext>, body: BodySource) -> Hand
         if ownership == Ownership::BucketOwnerEnforced && is_shared {
             return Err(acl::acl_conflicts_with_ownership());
         }
-        Ok(Some(document(Some(ownership))))
+        new_document(bucket, Some(ownership))
     };
     config::store(context, &OWNERSHIP, decide).await?;
     Ok(response::empty(StatusCode::OK))
@@ -70,8 +71,24 @@ pub(crate) async fn put(context: &Arc<RequestContext>, body: BodySource) -> Hand
 /// DeleteBucketOwnershipControls. The document remains and says that there are none, because a
 /// bucket without one has those of a new bucket.
 pub(crate) async fn delete(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
-    config::store(context, &OWNERSHIP, |_| Ok(Some(document(None)))).await?;
+    config::store(context, &OWNERSHIP, |bucket| new_document(bucket, None)).await?;
     Ok(response::empty(StatusCode::NO_CONTENT))
+}
+
+/// Returns the document for new controls. A bucket that was taken over never gets ACLs again,
+/// because its objects still have the owners and ACLs from before.
+fn new_document(
+    bucket: &AuthorizedBucket,
+    ownership: Option<Ownership>,
+) -> Result<Option<ByteBuf>, S3Error> {
+    let is_taken_over = bucket.info.settings.documents.contains(&TAKEN_OVER);
+    if is_taken_over && ownership != Some(Ownership::BucketOwnerEnforced) {
+        let message = "This bucket was taken over from another account. With ACLs, its former \
+                       owner would own its objects again. Share it by a bucket policy, or copy the \
+                       objects to a new bucket.";
+        return Err(S3Error::new("InvalidBucketState", StatusCode::CONFLICT, message));
+    }
+    Ok(Some(document(ownership)))
 }
 
 pub(super) fn read(root: &XmlElement) -> Result<Ownership, S3Error> {

@@ -3,7 +3,7 @@
 //! Not here: tags of objects (`object::settings`).
 
 use http::StatusCode;
-use wire::om::ConfigKind;
+use wire::om::TAGS;
 
 use crate::bucket::config::XmlConfigKind;
 use crate::protocol::error::S3Error;
@@ -15,7 +15,7 @@ const TAGS_MAX: usize = 50;
 
 /// `?tagging` of a bucket.
 pub(crate) static TAGGING: XmlConfigKind = XmlConfigKind {
-    name: ConfigKind::from_static("tagging"),
+    name: TAGS,
     missing: ("NoSuchTagSet", "The TagSet does not exist"),
     root: "Tagging",
     write,

@@ -24,6 +24,7 @@ use serde_json::json;
 use wire::om::{
     ChangeEntities, Edit, Entity, EntityChange, EntityKind, GetEntity, IAM_POLICY_BYTES_MAX,
     IamErrorKind, KeyEdit, KeySecret, PolicyDialect, PolicyRef, Rejection, Secret, UserId,
+    account_id,
 };
 
 use super::call::parse_apart;
@@ -86,7 +87,7 @@ struct Attachment {
 
 /// Returns the name of the call, if the path is one of MinIO's admin API.
 pub(crate) fn call_name(target: &RequestTarget) -> Option<&str> {
-    if target.is_virtual_host || target.bucket.as_deref() != Some("minio") {
+    if target.is_virtual_host() || target.bucket.as_deref() != Some("minio") {
         return None;
     }
     let path = target.key.as_ref()?.as_str();
@@ -96,12 +97,19 @@ pub(crate) fn call_name(target: &RequestTarget) -> Option<&str> {
 /// Answers a call of MinIO's admin API.
 pub(crate) async fn handle(context: &Arc<RequestContext>, body: BodySource) -> HandlerResult {
     let name = call_name(&context.target).unwrap_or_default();
-    let call = || RootCall::authorize(context);
+    let call = |operation| {
+        context.update_log_fields(|log| log.operation = Some(operation));
+        RootCall::authorize(context)
+    };
 
     let status = match (&context.parts.method, name) {
-        (&Method::PUT, "add-user") => call()?.add_user(body).await?,
-        (&Method::PUT, "add-canned-policy") => call()?.create_policy(body).await?,
-        (&Method::POST, "idp/builtin/policy/attach") => call()?.attach_policies(body).await?,
+        (&Method::PUT, "add-user") => call("MinioAddUser")?.add_user(body).await?,
+        (&Method::PUT, "add-canned-policy") => {
+            call("MinioCreatePolicy")?.create_policy(body).await?
+        }
+        (&Method::POST, "idp/builtin/policy/attach") => {
+            call("MinioAttachPolicy")?.attach_policies(body).await?
+        }
         _ => return Err(not_implemented(name)),
     };
     Ok(response::empty(status))
@@ -136,7 +144,7 @@ impl<'a> RootCall<'a> {
             Some((mode, caller))
                 if caller.access_key == mode.root_access_key && caller.iam().is_none() =>
             {
-                let actor = format!("{} with key {}", caller.arn(), caller.access_key);
+                let actor = caller.actor();
                 Ok(Self { context, mode, account: UserId(caller.user_id.clone()), actor })
             }
             _ => Err(S3Error::access_denied_openly(
@@ -244,6 +252,9 @@ impl<'a> RootCall<'a> {
 
     async fn change(&self, kind: EntityKind, name: &str, edits: Vec<Edit>) -> Result<(), S3Error> {
         let mut changes = vec![EntityChange { kind, name: name.to_owned(), edits }];
+        let arn = kind.arn(&account_id(&self.account.0), "/", name);
+        self.context.update_log_fields(|log| log.resource = Some(arn));
+        super::log_changes(self.context, &changes[0]);
         let changes = parse_apart(self.context, &self.context.caller, move || {
             auth::check_documents(&mut changes, PolicyDialect::Minio).map(|()| changes)
         })

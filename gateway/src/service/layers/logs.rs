@@ -38,7 +38,10 @@ impl LogGuard {
         let exchange = &self.0;
         let Exchange { gateway, connection, method, .. } = exchange.as_ref();
         // This leaves nothing for `drop` to log.
-        let state = std::mem::take(&mut *exchange.state());
+        let mut state = std::mem::take(&mut *exchange.state());
+        if let Some((context, _)) = state.running.clone() {
+            state.complete_summary(&context);
+        }
         let status = response.status();
         let completed = CompletedRequest {
             id: exchange.id,
@@ -46,6 +49,7 @@ impl LogGuard {
             summary: state.summary,
             address: connection.address,
             is_for_page: connection.is_console && method.is_safe() && !status.is_server_error(),
+            is_from_console: connection.is_console,
             answered_ms: wire::clock::now_ms(),
             took_us: exchange.elapsed_ns() / 1000,
             status,

@@ -31,6 +31,9 @@ use crate::error::clip;
 /// one is public.
 const IPV4_PREFIX_MIN: u8 = 8;
 const IPV6_PREFIX_MIN: u8 = 32;
+/// How many of these widest ranges the addresses of a policy may fill together. All private networks
+/// and the loopback fit. Without a limit, 256 ranges could list every address.
+const WIDEST_RANGES_MAX: f64 = 4.0;
 
 /// A condition.
 #[derive(Debug, Clone)]
@@ -150,7 +153,20 @@ impl Condition {
         if work.is_exceeded() {
             return false;
         }
-        let values = self.key.values(context);
+        // An implied value can cause a denial, but never a permission.
+        let implied = self.key.implied_values(context).iter();
+        let implied = implied.map(|text| KeyValues::One(ConditionValue::of_text(text)));
+        let all = std::iter::once(self.key.values(context)).chain(implied);
+        let mut each = all.map(|values| self.holds_for(&values, context, work));
+        if context.is_denial { each.any(identity) } else { each.all(identity) }
+    }
+
+    fn holds_for(
+        &self,
+        values: &KeyValues<'_>,
+        context: &PolicyContext<'_>,
+        work: &WorkBudget,
+    ) -> bool {
         work.add(values.steps());
 
         if let Comparison::Null(wanted) = &self.test {
@@ -175,13 +191,17 @@ impl Condition {
             }
         };
 
-        match (&values, self.set) {
+        match (values, self.set) {
             (KeyValues::Missing, Some(SetOperator::All)) => true,
             (KeyValues::Missing, Some(SetOperator::Any)) => self.if_exists,
             (KeyValues::Missing, None) => self.if_exists || self.is_negated,
             (KeyValues::One(value), _) => fulfils_in_set(value),
             (KeyValues::Either(spellings), _) if self.is_negated => spellings.iter().all(fulfils),
             (KeyValues::Either(spellings), _) => spellings.iter().any(fulfils),
+            (KeyValues::Spellings(texts), _) => {
+                let mut each = texts.iter().map(|text| fulfils(&ConditionValue::of_text(text)));
+                if self.is_negated { each.all(identity) } else { each.any(identity) }
+            }
             (KeyValues::Many(texts), set) => {
                 let mut each =
                     texts.iter().map(|text| fulfils_in_set(&ConditionValue::of_text(text)));
@@ -214,6 +234,17 @@ impl Condition {
         // `ForAllValues` and `...IfExists` are fulfilled without the key, too.
         let needs_match = !self.is_negated && !self.if_exists && self.set != Some(SetOperator::All);
         self.key.is_origin && needs_match && self.test.is_fixed()
+    }
+
+    /// Returns its ranges if it compares addresses.
+    pub(super) fn networks(&self) -> &[IpNet] {
+        if let Comparison::Address(ranges) = &self.test { ranges } else { &[] }
+    }
+
+    /// Returns whether only texts fulfil it that match a pattern for which `is_narrow` is true. It
+    /// is for keys that always have one value.
+    pub(super) fn limits_text(&self, is_narrow: impl Fn(&Pattern) -> bool) -> bool {
+        matches!(&self.test, Comparison::Text(all) if !self.is_negated && all.iter().all(is_narrow))
     }
 
     /// Returns [`Pattern::passes`] of all its patterns.
@@ -331,7 +362,7 @@ impl Comparison {
     fn is_fixed(&self) -> bool {
         match self {
             Self::Text(_) | Self::Arn(_) => self.patterns().all(Pattern::is_fixed),
-            Self::Address(ranges) => ranges.iter().all(is_narrow),
+            Self::Address(ranges) => are_narrow(ranges),
             Self::Number(..) | Self::Time(..) | Self::Bool(_) | Self::Binary(_) | Self::Null(_) => {
                 false
             }
@@ -377,8 +408,14 @@ fn parse_network(text: &str) -> Option<IpNet> {
     (network.addr().to_canonical() == network.addr()).then_some(network)
 }
 
-fn is_narrow(network: &IpNet) -> bool {
-    network.prefix_len() >= if network.addr().is_ipv4() { IPV4_PREFIX_MIN } else { IPV6_PREFIX_MIN }
+/// Returns whether no range is too wide, and neither are all together.
+pub(super) fn are_narrow(networks: &[IpNet]) -> bool {
+    let share = |network: &IpNet| {
+        let min = if network.addr().is_ipv4() { IPV4_PREFIX_MIN } else { IPV6_PREFIX_MIN };
+        0.5_f64.powi(i32::from(network.prefix_len()) - i32::from(min))
+    };
+    networks.iter().all(|network| share(network) <= 1.0)
+        && IpNet::aggregate(&networks.to_vec()).iter().map(share).sum::<f64>() <= WIDEST_RANGES_MAX
 }
 
 #[cfg(test)]

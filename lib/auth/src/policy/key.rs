@@ -71,8 +71,9 @@ const OF_CALLS: [&str; 4] =
 const TAGS_OF_CALLS: [&str; 3] = ["aws:requesttag", "aws:resourcetag", "iam:resourcetag"];
 
 /// Keys that tell where a request comes from. A policy that allows access only for a fixed value of
-/// one of them is not public.
-const ORIGINS: [&str; 15] = [
+/// one of them is not public. No caller can choose their values, as it can the name of an encryption
+/// key.
+const ORIGINS: [&str; 14] = [
     "aws:principalaccount",
     "aws:principalarn",
     "aws:principalorgid",
@@ -87,7 +88,6 @@ const ORIGINS: [&str; 15] = [
     "aws:userid",
     "s3:dataaccesspointaccount",
     "s3:dataaccesspointarn",
-    "s3:x-amz-server-side-encryption-aws-kms-key-id",
 ];
 
 /// Actions on an object that has tags.
@@ -140,6 +140,8 @@ pub(crate) struct PolicyContext<'a> {
     pub(crate) call: Option<&'a ServiceCall<'a>>,
     /// Whether a statement must name an IAM user or role itself, and not only its account.
     pub(crate) is_direct: bool,
+    /// Whether the statements are denials.
+    pub(crate) is_denial: bool,
     /// Whether the statements are denials of a bucket policy.
     pub(crate) is_bucket_denial: bool,
     /// Whether the policy is the requester's own, and not that of a bucket or a trust policy.
@@ -153,6 +155,7 @@ impl<'a> PolicyContext<'a> {
             owner,
             call: None,
             is_direct: false,
+            is_denial: false,
             is_bucket_denial: false,
             is_own_policy: false,
         }
@@ -249,6 +252,8 @@ pub(super) enum KeyValues<'a> {
     Many(&'a [String]),
     /// One value in two spellings.
     Either([ConditionValue<'a>; 2]),
+    /// One text in any number of spellings.
+    Spellings(&'a [String]),
 }
 
 impl KeyValues<'_> {
@@ -257,7 +262,7 @@ impl KeyValues<'_> {
         2 * match self {
             Self::One(ConditionValue::Text(text)) => text.len(),
             Self::TagKeys(tags) => tags.iter().map(|(key, _)| key.len()).sum(),
-            Self::Many(texts) => texts.iter().map(String::len).sum(),
+            Self::Many(texts) | Self::Spellings(texts) => texts.iter().map(String::len).sum(),
             Self::Either(_) => ACCOUNT_ID_STEPS,
             Self::Missing | Self::One(_) => 0,
         }
@@ -419,6 +424,10 @@ impl ConditionKey {
         )
     }
 
+    fn reads_acl(&self) -> bool {
+        matches!(self.attribute, RequestAttribute::CannedAcl | RequestAttribute::Grant(_))
+    }
+
     fn reads_upload(&self) -> bool {
         matches!(
             self.attribute,
@@ -457,7 +466,8 @@ impl ConditionKey {
         let PolicyContext { question, .. } = context;
         let is_missing = (question.object.is_none() && self.reads_existing_object())
             || (question.settings.is_none() && self.reads_settings())
-            || (question.writing.is_upload_unknown && self.reads_upload());
+            || (question.writing.is_upload_unknown && self.reads_upload())
+            || (question.writing.is_acl_unknown && self.reads_acl());
         is_missing && self.actions.contains(question.action)
     }
 
@@ -474,8 +484,33 @@ impl ConditionKey {
                 _ => KeyValues::Missing,
             };
         }
+        if let RequestAttribute::Grant(wanted) = &self.attribute {
+            let mut grants = question.writing.acl.iter().flat_map(|acl| &acl.grants);
+            let found = grants.find(|(permission, _)| permission == wanted);
+            return found.map_or(KeyValues::Missing, |(_, texts)| KeyValues::Spellings(texts));
+        }
         let values = self.values_of_identity(context);
         values.or_else(|| self.value(question).map(KeyValues::One)).unwrap_or(KeyValues::Missing)
+    }
+
+    /// Returns the values that the request does not give the key, although it has their effect.
+    pub(super) fn implied_values<'a>(&self, context: &PolicyContext<'a>) -> &'a [&'static str] {
+        let question = context.question;
+        match (&self.attribute, question.writing.acl) {
+            (RequestAttribute::CannedAcl, Some(acl)) if self.actions.contains(question.action) => {
+                &acl.implied
+            }
+            _ => &[],
+        }
+    }
+
+    /// Returns whether it is the claim or the key of calls with this name.
+    pub(super) fn is_named(&self, wanted: &str) -> bool {
+        matches!(
+            &self.attribute,
+            RequestAttribute::Claim(name) | RequestAttribute::OfCall(name)
+                if name.eq_ignore_ascii_case(wanted)
+        )
     }
 
     /// Returns the value that the key had for the account of an IAM user or role before there were
@@ -510,9 +545,9 @@ impl ConditionKey {
         let one = |text: &'a str| KeyValues::One(ConditionValue::of_text(text));
         let account =
             |id: &'a str| KeyValues::Either([ConditionValue::of_text(id), owned(account_id(id))]);
-        let of_call = |name: &str| {
+        let of_call = |is_meant: &dyn Fn(&str) -> bool| {
             let mut values = context.call?.values.iter();
-            match values.find(|(known, _)| known.eq_ignore_ascii_case(name))?.1.as_slice() {
+            match values.find(|(known, _)| is_meant(known))?.1.as_slice() {
                 [] => None,
                 [value] => Some(one(value)),
                 values => Some(KeyValues::Many(values)),
@@ -573,10 +608,15 @@ impl ConditionKey {
                 "/",
                 &web_identity?.provider,
             ))),
-            (RequestAttribute::OfCall(name), _) => of_call(name)?,
+            (RequestAttribute::OfCall(name), _) => {
+                of_call(&|known| known.eq_ignore_ascii_case(name))?
+            }
             // A session keeps two claims of the token with which it began.
             (RequestAttribute::Claim(name), _) => match (web_identity, name.rsplit_once(':')?) {
-                (None, _) => of_call(name)?,
+                (None, _) => {
+                    let (_, provider) = EntityKind::Provider.split_arn(context.call?.provider?)?;
+                    of_call(&|known| is_same_claim(known, name, provider))?
+                }
                 (Some(web), (provider, _)) if !web.provider.eq_ignore_ascii_case(provider) => {
                     return None;
                 }
@@ -602,6 +642,7 @@ impl ConditionKey {
         let value = match &self.attribute {
             RequestAttribute::Nothing
             | RequestAttribute::NewTagKeys
+            | RequestAttribute::Grant(_)
             | RequestAttribute::Owner
             | RequestAttribute::SourceAccount
             | RequestAttribute::UserAccount
@@ -643,10 +684,7 @@ impl ConditionKey {
                 WriteCondition::IfAbsent => ConditionValue::of_text("*"),
                 _ => return None,
             },
-            RequestAttribute::CannedAcl => ConditionValue::of_text(writing.canned_acl?),
-            RequestAttribute::Grant(wanted) => ConditionValue::of_text(
-                &writing.grants.iter().find(|(permission, _)| permission == wanted)?.1,
-            ),
+            RequestAttribute::CannedAcl => ConditionValue::of_text(writing.acl?.canned?),
             RequestAttribute::StorageClass => {
                 ConditionValue::of_text(writing.storage_class?.name())
             }
@@ -740,6 +778,16 @@ fn is_claim(name: &str) -> bool {
     (host.contains('.') || host == "localhost" || has_port_or_path) && !claim.is_empty()
 }
 
+/// Returns whether a policy's key means a claim of the provider's token. Both are `PROVIDER:CLAIM`.
+/// Unlike other keys, claims have case, because users of some issuers can add a claim `Groups` to
+/// their tokens. A token never has `sub` and `aud` in another case.
+fn is_same_claim(of_token: &str, of_policy: &str, provider: &str) -> bool {
+    of_token.eq_ignore_ascii_case(of_policy)
+        && of_token
+            .get(provider.len()..)
+            .is_some_and(|claim| matches!(claim, ":sub" | ":aud") || of_policy.ends_with(claim))
+}
+
 fn seconds(ms: u64) -> i64 {
     i64::try_from(ms / 1000).unwrap_or(i64::MAX)
 }
@@ -764,7 +812,7 @@ mod tests {
             KeyValues::One(value) | KeyValues::Either([value, _]) => {
                 Some(value.text().into_owned())
             }
-            KeyValues::Many(texts) => Some(texts.join(",")),
+            KeyValues::Many(texts) | KeyValues::Spellings(texts) => Some(texts.join(",")),
             KeyValues::TagKeys(tags) => {
                 Some(tags.iter().map(|(key, _)| key.as_str()).collect::<Vec<_>>().join(","))
             }

@@ -19,6 +19,7 @@ mod key;
 pub(crate) mod minio;
 mod parse;
 mod pattern;
+mod shared_issuer;
 mod statement;
 #[cfg(test)]
 pub(crate) mod testing;
@@ -30,7 +31,7 @@ use std::sync::Arc;
 
 use wire::om::{PolicyDialect, PrincipalBinding};
 
-use condition::Dependence;
+use condition::{Condition, Dependence};
 pub use error::PolicyError;
 pub(crate) use key::PolicyContext;
 use minio::MinioStatement;
@@ -85,10 +86,18 @@ impl Policy {
         Self::of_kind(document.trim_start().as_bytes(), PolicyKind::Trust)
     }
 
+    /// Like [`Self::parse_trust`], for a policy that is about to be stored. Also refuses one that
+    /// trusts other customers of a shared issuer. As on AWS, stored policies are not judged again.
+    pub fn parse_new_trust(document: &str) -> Result<Self, PolicyError> {
+        let policy = Self::parse_trust(document)?;
+        policy.statements.iter().try_for_each(shared_issuer::check)?;
+        Ok(policy)
+    }
+
     fn of_kind(document: &[u8], kind: PolicyKind<'_>) -> Result<Self, PolicyError> {
         let statements = parse::parse(document, kind)?;
         let (bucket, is_public) = match kind {
-            PolicyKind::Bucket(bucket) => (bucket, statements.iter().any(Statement::is_public)),
+            PolicyKind::Bucket(bucket) => (bucket, is_public(&statements)),
             PolicyKind::Identity | PolicyKind::Trust => ("", false),
         };
         Ok(Self {
@@ -232,8 +241,9 @@ impl Policy {
         work: &WorkBudget,
         mut batch: Option<&mut BatchBudget>,
     ) -> PolicyMatch {
-        let is_bucket_denial = effect == Effect::Deny && !self.bucket.is_empty();
-        let context = &PolicyContext { is_bucket_denial, ..*context };
+        let is_denial = effect == Effect::Deny;
+        let is_bucket_denial = is_denial && !self.bucket.is_empty();
+        let context = &PolicyContext { is_denial, is_bucket_denial, ..*context };
 
         let mut found = PolicyMatch::Nothing;
         for (position, statement) in self.statements.iter().enumerate() {
@@ -304,6 +314,20 @@ impl Policy {
     }
 }
 
+/// Returns whether statements give access to others than fixed users, accounts, addresses or
+/// networks.
+fn is_public(statements: &[Statement]) -> bool {
+    let mut networks = Vec::new();
+    for statement in statements.iter().filter(|statement| statement.is_for_everybody()) {
+        let limits = statement.conditions.iter().filter(|condition| condition.fixes_origin());
+        match limits.map(Condition::networks).min_by_key(|ranges| ranges.len()) {
+            Some(ranges) => networks.extend(ranges),
+            None => return true,
+        }
+    }
+    !condition::are_narrow(&networks)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -346,6 +370,7 @@ mod tests {
             (r#""ArnLike":{"aws:PrincipalArn":"arn:aws:iam::a:user/*"}"#, true),
             (r#""ArnLike":{"aws:PrincipalArn":"arn:aws:iam::a:user/a"}"#, false),
             (r#""StringEquals":{"aws:Referer":"http://example.org/"}"#, true),
+            (r#""StringEquals":{"s3:x-amz-server-side-encryption-aws-kms-key-id":"k"}"#, true),
             (r#""Bool":{"aws:SecureTransport":"true"}"#, true),
             (r#""IpAddress":{"aws:SourceIp":"10.0.0.0/32"}"#, false),
             (r#""IpAddress":{"aws:SourceIp":"10.0.0.0/8"}"#, false),

@@ -139,6 +139,7 @@ impl Pattern {
                         KeyValues::One(value) | KeyValues::Either([value, _]) => {
                             Some(Cow::Owned(value.text().into_owned()))
                         }
+                        KeyValues::Spellings(texts) => texts.first().cloned().map(Cow::Owned),
                         KeyValues::Missing | KeyValues::TagKeys(_) | KeyValues::Many(_) => None,
                     }
                 };
@@ -152,6 +153,21 @@ impl Pattern {
     pub(super) fn is_fixed(&self) -> bool {
         let PatternForm::Fixed(Glob(segments)) = &self.form else { return false };
         matches!(segments.as_slice(), [GlobSegment::Text(_)])
+    }
+
+    /// Returns a text with which all that it matches begins, whatever the request is.
+    pub(super) fn prefix(&self) -> String {
+        match &self.form {
+            PatternForm::Fixed(Glob(segments)) => match segments.first() {
+                Some(GlobSegment::Text(text)) => text.clone(),
+                Some(GlobSegment::Holes(holes)) => holes.iter().map_while(|hole| *hole).collect(),
+                None => String::new(),
+            },
+            PatternForm::Template(parts) => match parts.first() {
+                Some(PatternToken::Text(text)) => text.clone(),
+                _ => String::new(),
+            },
+        }
     }
 
     /// Returns the keys of its variables.

@@ -120,9 +120,7 @@ impl Statement {
             _ => resource.matches(context, work),
         };
 
-        has_action
-            && self.names_requester(context)
-            && self.resources.includes(names_resource)
+        has_action && self.names_requester(context) && self.resources.includes(names_resource)
     }
 
     /// Returns whether its principals include the requester.
@@ -170,11 +168,10 @@ impl Statement {
         if is_unknown { ConditionMatch::Unknown } else { ConditionMatch::Yes }
     }
 
-    /// Returns whether it gives access to others than fixed users, accounts, addresses or networks.
-    pub(super) fn is_public(&self) -> bool {
+    /// Returns whether it allows something to everybody who fulfils its conditions.
+    pub(super) fn is_for_everybody(&self) -> bool {
         self.effect == Effect::Allow
             && self.principals.includes(|principal| *principal == NamedPrincipal::Everybody)
-            && !self.conditions.iter().any(Condition::fixes_origin)
     }
 
     /// Returns [`Pattern::passes`] of all its patterns.

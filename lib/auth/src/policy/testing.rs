@@ -57,8 +57,12 @@ pub(crate) fn question(action: Action) -> AccessQuery<'static> {
         listing: ListingArguments { prefix: Some("home/"), delimiter: Some("/"), max_keys: None },
         writing: WriteArguments {
             condition: Some(&WriteCondition::IfAbsent),
-            canned_acl: Some("private"),
-            grants: leak([(Permission::Read, "id=reader".to_owned())]).as_slice(),
+            acl: Some(leak(crate::AclArguments {
+                canned: Some("private"),
+                implied: Vec::new(),
+                grants: vec![(Permission::Read, vec!["id=reader".to_owned()])],
+            })),
+            is_acl_unknown: false,
             copy_source: Some(("source", "a b c")),
             storage_class: Some(StorageClass::Standard),
             encryption: Some(&DataKeyHolder::Cluster),

@@ -244,9 +244,10 @@ pub struct ChangeAccount {
 /// What the operator does to a bucket of any account.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BucketIntervention {
-    /// Refuses all requests for the bucket, or ends that.
+    /// Refuses all requests for the bucket and pauses what its settings do, or ends that.
     SetBlocked(bool),
-    /// Gives the bucket and its objects to another account, and makes it private.
+    /// Gives the bucket and its objects to another account. Of its settings, only object lock,
+    /// versioning, encryption and tags stay.
     TakeOver(UserInfo),
 }
 

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
 use super::{
-    Authority, ChangeSource, ConfigKind, NOTIFICATION, ObjectLock, REPLICATION, UserId, UserInfo,
-    Versioning, WATCHED, WriteContext,
+    Authority, BLOCKED, ChangeSource, ConfigKind, NOTIFICATION, ObjectLock, REPLICATION, UserId,
+    UserInfo, Versioning, WATCHED, WriteContext,
 };
 use crate::block::Replication;
 use crate::clock::UnixMs;
@@ -103,6 +103,16 @@ impl BucketSettings {
     /// Whether nothing was set.
     pub fn is_default(&self) -> bool {
         *self == Self::default()
+    }
+
+    /// Whether the operator blocks the bucket.
+    pub fn is_blocked(&self) -> bool {
+        self.documents.contains(&BLOCKED)
+    }
+
+    /// Whether it has a document of this kind, and no block pauses what that document does.
+    pub fn is_active(&self, kind: &ConfigKind) -> bool {
+        self.documents.contains(kind) && !self.is_blocked()
     }
 
     /// Whether it has rules or a watch. Then the changes of its keys are written to a journal, unless

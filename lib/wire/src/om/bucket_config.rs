@@ -31,6 +31,16 @@ pub static LIFECYCLE: ConfigKind = ConfigKind::from_static("lifecycle");
 /// The kind of the document that a bucket has while the operator blocks it. It is empty.
 pub static BLOCKED: ConfigKind = ConfigKind::from_static("blocked");
 
+/// The kind of the document that a bucket has once the operator has taken it over. It is the time of
+/// the last take-over, a [`UnixMs`](crate::clock::UnixMs) in MessagePack.
+pub static TAKEN_OVER: ConfigKind = ConfigKind::from_static("taken-over");
+
+/// The kind of the document with a bucket's default encryption.
+pub const ENCRYPTION: ConfigKind = ConfigKind::from_static("encryption");
+
+/// The kind of the document with a bucket's tags.
+pub const TAGS: ConfigKind = ConfigKind::from_static("tagging");
+
 /// The kinds of the documents that say who may use a bucket: its policy, its ACL, its ownership
 /// controls and its block of public access. A bucket without them is private.
 pub static ACCESS_DOCUMENTS: [ConfigKind; 4] = [

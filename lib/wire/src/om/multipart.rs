@@ -75,6 +75,9 @@ pub struct UploadInfo {
     /// Who created it, if this is not the owner.
     #[serde(default)]
     pub initiator: Option<UserInfo>,
+    /// Whether the key will have a public ACL.
+    #[serde(default)]
+    pub has_public_acl: bool,
     /// How its parts are encrypted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encryption: Option<Encryption>,

@@ -213,6 +213,10 @@ pub struct TokenSession {
     pub issued_ms: UnixMs,
     /// Who began it, if it was begun with the token of a provider.
     pub web_identity: Option<WebIdentity>,
+    /// Who began the first session of its chain, for logs: an ARN with its access key, or the
+    /// subject of a provider's token. It is empty in tokens of 0.3.0.
+    #[serde(default)]
+    pub obtained_by: String,
 }
 
 /// A user of an OpenID Connect provider.
@@ -224,6 +228,13 @@ pub struct WebIdentity {
     pub subject: String,
     /// The client id for which the token was made.
     pub audience: String,
+}
+
+/// Names it for logs.
+impl std::fmt::Display for WebIdentity {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "subject {} of {}", self.subject, self.provider)
+    }
 }
 
 /// A policy that counts for a principal.

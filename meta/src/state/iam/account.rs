@@ -6,12 +6,15 @@
 
 use consensus::{Priority, Rows, StoreError};
 use serde_bytes::ByteBuf;
+use wire::message_pack;
 use wire::names::BucketName;
 use wire::om::{
     ACCESS_DOCUMENTS, Account, AccountEdit, AccountQuota, BLOCKED, BucketIntervention,
-    ChangeAccount, EntityCounts, IamErrorKind, InterveneInBucket, KEYS_PER_USER_MAX, ListAccounts,
-    NOTIFICATION, REPLICATION, Rejection, UserId, UserInfo, WATCHED, account_id,
+    ChangeAccount, ENCRYPTION, EntityCounts, IamErrorKind, InterveneInBucket, KEYS_PER_USER_MAX,
+    ListAccounts, NOTIFICATION, REPLICATION, Rejection, TAGS, TAKEN_OVER, UserId, UserInfo,
+    WATCHED, account_id,
 };
+use wire::upgrade::FeatureLevel;
 
 use super::keys;
 use super::rows::{self, account_key, id_key, no_such, refuse};
@@ -195,8 +198,9 @@ fn count_usage(
     usage::reset(txn, &row_key, total)
 }
 
-/// A bucket that is taken over gets the rules of a new one, because its policy and ACLs could keep
-/// it open to its former owner. Without ACLs, the bucket's owner owns all objects.
+/// A bucket that is taken over gets the settings of a new one, because those of its former owner
+/// could keep it open, or delete and send away its objects. What protects or only describes the data
+/// stays. Without ACLs, the bucket's owner owns all objects.
 impl Apply for InterveneInBucket {
     type Output = ();
     const PRIORITY: Priority = Priority::Freeing;
@@ -222,6 +226,15 @@ impl Apply for InterveneInBucket {
                 }
                 for kind in ACCESS_DOCUMENTS.iter().chain([&NOTIFICATION, &REPLICATION, &WATCHED]) {
                     bucket_config::remove(txn, row.id, &mut row.settings, kind)?;
+                }
+                if txn.level >= FeatureLevel::FIRST_RELEASE {
+                    for kind in row.settings.documents.clone() {
+                        if ![&BLOCKED, &ENCRYPTION, &TAGS].contains(&&kind) {
+                            bucket_config::remove(txn, row.id, &mut row.settings, &kind)?;
+                        }
+                    }
+                    let time = ByteBuf::from(message_pack::encode(&txn.now_ms));
+                    bucket_config::add(txn, row.id, &mut row.settings, TAKEN_OVER.clone(), time)?;
                 }
 
                 bucket::remove_from_owner(txn, &row.owner.id, &found.name)?;

@@ -114,6 +114,14 @@ pub(crate) fn of_key(
     Ok((key, Signer { account, credential: Some(credential) }))
 }
 
+/// Returns the ARN of the user or root who has a long-term key.
+pub(crate) fn arn_of(rows: &impl Rows, key: &AccessKeyRow) -> Result<String, StateError> {
+    Ok(match key.details.as_ref().and_then(|details| details.user_id.as_ref()) {
+        Some(id) => rows::by_id(rows, id)?.ok_or_else(gone)?.entity.arn(),
+        None => of_root(&key.user, "").principal.arn,
+    })
+}
+
 /// Returns who has a session token.
 pub(crate) fn of_token(rows: &impl Rows, claims: &TokenClaims) -> Result<Signer, StateError> {
     // Check what the session came from.
@@ -194,7 +202,9 @@ pub(crate) fn of_entity(rows: &impl Rows, row: &EntityRow) -> Result<Credential,
 
     // Groups often share policies. Each is read once, and each document counts once.
     let name_of = |policy: &PolicyRef| (policy.is_built_in, policy.name.clone());
-    let text_of = |policy: &EffectivePolicy| (policy.document.clone(), policy.dialect == PolicyDialect::Minio);
+    let text_of = |policy: &EffectivePolicy| {
+        (policy.document.clone(), policy.dialect == PolicyDialect::Minio)
+    };
     let mut known: BTreeSet<_> = policies.iter().map(text_of).collect();
     let mut read: BTreeSet<_> = entity.attached_policies.iter().map(name_of).collect();
     for mut group in rows::groups(rows, row)? {

@@ -372,6 +372,8 @@ impl Case {
             acl: self.object_acl.as_ref(),
             tags: &self.object_tags,
         };
+        let canned = self.sent.get("s3:x-amz-acl").copied();
+        let acl = auth::AclArguments { canned, ..Default::default() };
         let question = AccessQuery {
             requester: self.identity.as_ref().map_or(Requester::Anonymous, Requester::User),
             action: self.action,
@@ -386,7 +388,7 @@ impl Case {
                 max_keys: self.max_keys.and_then(|text| text.parse().ok()),
             },
             writing: WriteArguments {
-                canned_acl: self.sent.get("s3:x-amz-acl").copied(),
+                acl: Some(&acl),
                 copy_source: self
                     .sent
                     .get("s3:x-amz-copy-source")

@@ -76,6 +76,7 @@ async fn may_list(gateway: &Gateway, question: ListingQuestion<'_>) -> Result<bo
             payload: None,
             referer: None,
             user_agent: None,
+            head: None,
         };
         let query = AccessQuery {
             bucket: Some(name.as_str()),

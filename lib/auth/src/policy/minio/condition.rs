@@ -169,6 +169,7 @@ pub(super) fn substitute<'a>(
 fn value_on_aws(name: &str, context: &PolicyContext<'_>) -> Option<String> {
     match ConditionKey::parse(name)?.values(context) {
         KeyValues::One(value) | KeyValues::Either([value, _]) => Some(value.text().into_owned()),
+        KeyValues::Spellings(texts) => texts.first().cloned(),
         KeyValues::Missing | KeyValues::TagKeys(_) | KeyValues::Many(_) => None,
     }
 }

@@ -6,6 +6,11 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
+use wire::status::{Failure, Status};
+
+/// Maximum length of a queue. A gateway has 512 calls open to the leader at most, and one account's
+/// reads and changes must leave half of them to others.
+const WAITING_MAX: usize = 128;
 
 /// A queue for each account that has a turn or waits for one.
 #[derive(Default)]
@@ -15,9 +20,14 @@ pub(crate) struct AccountTurns(Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>
 pub(crate) type Turn = OwnedMutexGuard<()>;
 
 impl AccountTurns {
-    /// Waits for the turn of the account with this twelve-digit id.
-    pub(crate) async fn wait(&self, account: &str) -> Turn {
-        self.queue(account).lock_owned().await
+    /// Waits for the turn of the account with this twelve-digit id. Fails if too many wait.
+    pub(crate) async fn wait(&self, account: &str) -> Result<Turn, Failure> {
+        let queue = self.queue(account);
+        if Arc::strong_count(&queue) > WAITING_MAX {
+            // `Retry` would make the caller look for another leader.
+            return Err(Failure::new(Status::Refused, "too many calls of the account wait"));
+        }
+        Ok(queue.lock_owned().await)
     }
 
     fn queue(&self, account: &str) -> Arc<tokio::sync::Mutex<()>> {
@@ -42,7 +52,11 @@ mod tests {
         assert!(turns.wait("b").now_or_never().is_some());
         assert!(turns.wait("a").now_or_never().is_none());
 
-        drop(held);
+        let mut waiting: Vec<_> = (0..WAITING_MAX).map(|_| Box::pin(turns.wait("a"))).collect();
+        let refused = waiting.iter_mut().filter_map(FutureExt::now_or_never).count();
+        assert!((1..4).contains(&refused));
+
+        drop((waiting, held));
         let _held = turns.wait("c").await;
         assert_eq!(turns.0.lock().len(), 1);
     }

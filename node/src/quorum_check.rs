@@ -31,10 +31,10 @@ impl Worker for QuorumCheck {
     }
 
     async fn turn(&mut self, om: &Arc<OmClient>) -> Result<Progress, Failure> {
-        // A replica names a leader only while that has a quorum, and it answers however busy its
-        // disk is. If this one is cut off, the read makes the client look for the leader.
+        // A replica leads only while it has a quorum, and it answers however busy its disk is. If
+        // another one answers, the read makes the client look for the leader.
         let check = async {
-            call_om(&**om, GetGroup {}).await.is_ok_and(|group| group.leader.is_some())
+            call_om(&**om, GetGroup {}).await.is_ok_and(|group| group.leader == Some(group.raft_id))
                 || call_om(&**om, GetFeatureLevel {}).await.is_ok()
         };
         if timeout(CHECK_TIMEOUT, check).await == Ok(true) {

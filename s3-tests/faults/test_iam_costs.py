@@ -130,3 +130,14 @@ def test_a_full_account_can_still_revoke_and_delete(root):
     tenant.s3.delete_public_access_block(Bucket=bucket)
     tenant.s3.delete_bucket_policy(Bucket=bucket)
     tenant.remove_user(users[3])
+
+
+def test_an_account_far_beyond_its_quota_can_still_revoke(root):
+    tenant = root.new_account()
+    user = tenant.new_user(allow("s3:*"))
+    assert fill_metadata(tenant, iam_attacks.add_provider, 2_500_000)[1] == OK
+    root.operate("PUT", f"accounts/{tenant.name}", {"quota": {"bytes": QUOTA}})
+
+    assert outcome(iam_attacks.add_policy, tenant) == TOO_MUCH
+    denial = tenant.new_policy(iam_attacks.large(deny("s3:*")))
+    tenant.iam.attach_user_policy(UserName=user.name, PolicyArn=denial)

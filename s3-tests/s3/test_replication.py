@@ -360,6 +360,24 @@ def test_a_full_target_gets_everything_once_it_has_room(
     assert contents(remote, bucket) == contents(s3, bucket)
 
 
+def test_a_delete_marker_that_was_set_aside_arrives(first, second, s3, remote, versioned):
+    bucket = versioned
+    target = replicate(first, bucket, second, bucket)
+    version = s3.put_object(Bucket=bucket, Key="k", Body=b"x")["VersionId"]
+    target.wait_until_idle()
+
+    refuse = deny("s3:DeleteObject", s3_arn(f"{bucket}/*"), Principal="*")
+    remote.put_bucket_policy(Bucket=bucket, Policy=document(refuse))
+    s3.delete_object(Bucket=bucket, Key="k")
+    target.wait_for("the failure", lambda it: it["failures"] == 1)
+    s3.delete_object(Bucket=bucket, Key="k", VersionId=version)
+    target.wait_until_idle()
+
+    remote.delete_bucket_policy(Bucket=bucket)
+    target.wait_for("the retry", lambda it: it["failures"] == 0)
+    assert keys_of(remote, bucket) == []
+
+
 @pytest.mark.parametrize("cause", ["rule", "write", pytest.param("time", marks=pytest.mark.slow)])
 def test_a_target_that_is_set_up_anew_gets_everything(first, second, s3, remote, versioned, cause):
     bucket = versioned

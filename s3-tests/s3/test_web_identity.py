@@ -12,7 +12,7 @@ import pytest
 from harness import server as servers
 from harness.authority import Authority
 from harness.clients import error_of
-from harness.iam import DENIED, OK, Caller, allow, outcome, s3_arn, trust
+from harness.iam import DENIED, OK, Caller, allow, document, outcome, s3_arn, trust
 from harness.issuer import (
     CLIENT_ID,
     DISCOVERY,
@@ -108,6 +108,13 @@ def test_a_token_gets_what_its_role_allows(root, issuer):
     for claims in {"Groups": ["ops"], "groups": ["dev"]}, {"Groups": ["ops"]}:
         assert outcome(assume, root, of_group, issuer.token(**claims)) == DENIED
     assert outcome(assume, root, of_group, issuer.token(Groups=["dev"], groups=["ops"])) == OK
+
+    # A denial holds in any case, as it did before claims had one.
+    but_guests = {**trust_web(provider, "Groups", "guests"), "Effect": "Deny"}
+    policy = document(trust_web(provider), but_guests)
+    root.iam.update_assume_role_policy(RoleName=role["RoleName"], PolicyDocument=policy)
+    assert outcome(assume, root, role, issuer.token(groups=["dev"])) == OK
+    assert outcome(assume, root, role, issuer.token(groups=["guests"])) == DENIED
     assert issuer.requests == [DISCOVERY, "keys"]
 
 

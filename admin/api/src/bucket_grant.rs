@@ -1,7 +1,8 @@
 //! What an app may do in a bucket, in a few words, and the policy that says the same.
 //!
-//! Any account can create a bucket whose name is free. So the policy holds only while the bucket
-//! belongs to the app's own account.
+//! Any account can create a bucket whose name is free. So a gateway lets the policy hold only
+//! while the bucket belongs to the app's own account. That condition is not stored, so it also holds
+//! for the grants of earlier versions.
 
 use std::fmt;
 
@@ -47,21 +48,27 @@ pub struct BucketGrant {
 impl BucketGrant {
     /// Returns the grant that made an inline policy, or None if the policy was written otherwise.
     pub fn of_policy(name: &str, document: &str) -> Option<Self> {
-        let document: Value = serde_json::from_str(document).ok()?;
-        let grant = Self::guess(name, &document)?;
-        (serde_json::from_str::<Value>(&grant.policy()).ok()? == document).then_some(grant)
+        Self::of_document(document).filter(|grant| grant.policy_name() == name)
     }
 
-    /// Like [`Self::of_policy`], for a policy of 0.3.0, which holds for a bucket of any account.
-    pub fn of_former_policy(name: &str, document: &str) -> Option<Self> {
+    /// Returns the policy that decides requests in place of a grant's. It holds only for a bucket
+    /// of the user's own account. None if the policy was written otherwise.
+    pub fn bound_policy(document: &str) -> Option<String> {
+        let mut statements = Self::of_document(document)?.statements();
+        for statement in &mut statements {
+            statement["Condition"]["StringEquals"]["aws:ResourceAccount"] =
+                "${aws:PrincipalAccount}".into();
+        }
+        Some(policy_of(&statements).to_string())
+    }
+
+    fn of_document(document: &str) -> Option<Self> {
         let document: Value = serde_json::from_str(document).ok()?;
-        let grant = Self::guess(name, &document)?;
-        (json!({"Version": "2012-10-17", "Statement": grant.statements()}) == document)
-            .then_some(grant)
+        Self::guess(&document).filter(|grant| policy_of(&grant.statements()) == document)
     }
 
     /// Returns the only grant that can have made a policy.
-    fn guess(name: &str, document: &Value) -> Option<Self> {
+    fn guess(document: &Value) -> Option<Self> {
         let statements = document["Statement"].as_array()?;
         let right = |statement: &Value| {
             serde_json::from_value(statement["Sid"].as_str()?.to_lowercase().into()).ok()
@@ -80,7 +87,7 @@ impl BucketGrant {
             keys.strip_suffix('*')?.replace("${*}", "*").replace("${?}", "?").replace("${$}", "$");
 
         let grant = Self { allow, bucket: BucketName::new(bucket).ok()?, prefix };
-        (!grant.allow.is_empty() && grant.policy_name() == name).then_some(grant)
+        (!grant.allow.is_empty()).then_some(grant)
     }
 
     /// Returns the keys that it is about, such as `s3://builds/nightly/*`.
@@ -113,12 +120,7 @@ impl BucketGrant {
 
     /// Returns the JSON document of the policy.
     pub fn policy(&self) -> String {
-        let mut statements = self.statements();
-        for statement in &mut statements {
-            statement["Condition"]["StringEquals"]["aws:ResourceAccount"] =
-                "${aws:PrincipalAccount}".into();
-        }
-        json!({"Version": "2012-10-17", "Statement": statements}).to_string()
+        policy_of(&self.statements()).to_string()
     }
 
     fn statements(&self) -> Vec<Value> {
@@ -218,6 +220,10 @@ impl BucketGrant {
     }
 }
 
+fn policy_of(statements: &[Value]) -> Value {
+    json!({"Version": "2012-10-17", "Statement": statements})
+}
+
 /// Writes it in words, such as `list, read and write s3://builds/nightly/*`.
 impl fmt::Display for BucketGrant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -272,6 +278,7 @@ mod tests {
                 let (name, policy) = (grant.policy_name(), grant.policy());
                 let edited = policy.replace("s3:GetBucketLocation", "s3:*");
                 assert_eq!(BucketGrant::of_policy(&name, &edited), None);
+                assert!(BucketGrant::bound_policy(&policy).is_some());
                 assert_eq!(BucketGrant::of_policy(&name, &policy), Some(grant));
             }
         }

@@ -95,6 +95,8 @@ pub enum ProblemCode {
     BackupOverdue,
     /// Every node runs the new program, but the upgrade is not finalized.
     UpgradeNotFinalized,
+    /// The store is from before the first release, and its upgrade has not ended.
+    UpgradeRequired,
     /// Deliveries to a target fail.
     TargetFailing,
     /// Deliveries to a target are behind.

@@ -385,11 +385,7 @@ async fn check_no_other_grant(
     let found = context.om(om::GetEntity::of(account, EntityKind::User, user)).await?;
     let (name, text) = (grant.policy_name(), grant.policy());
     let mut policies = found.iter().flat_map(|entity| &entity.inline_policies);
-    let is_same = |old: &str| {
-        old == text
-            || BucketGrant::of_former_policy(&name, old).is_some_and(|it| it.policy() == text)
-    };
-    if policies.any(|(other, policy)| other.eq_ignore_ascii_case(&name) && !is_same(&policy.text)) {
+    if policies.any(|(other, policy)| other.eq_ignore_ascii_case(&name) && policy.text != text) {
         return Err(ApiError::Conflict(
             Reason::GrantDiffers,
             format!(

@@ -5,6 +5,8 @@
 //! every container has all its replicas in different ones. A server with two disks has no such
 //! majority, so its sentence says that it stops.
 
+use std::collections::BTreeMap;
+
 use admin_api::{ClusterStatus, DiskSetStatus, Problem, ProblemCode, Tolerance};
 use wire::block::Replication;
 use wire::domain::FailureDomain;
@@ -179,7 +181,18 @@ fn metadata_losses<'a, P: Ord>(
 }
 
 fn shares_device(status: &ClusterStatus) -> bool {
+    // Of another node, only the file systems are known.
+    let mut users = BTreeMap::new();
+    let mut has_other_user = |info: &DatanodeInfo| {
+        let Some(address) = &info.datanode.address else { return false };
+        let working = info.disks.iter().filter(|disk| !disk.is_failed);
+        working.filter_map(|disk| disk.file_system.clone()).any(|name| {
+            *users.entry((address.clone(), name)).or_insert(info.datanode.id) != info.datanode.id
+        })
+    };
     status.disk_set.as_ref().is_some_and(|set| !set.on_one_device.is_empty())
+        || (failure_domain(status) == FailureDomain::Disk
+            && status.datanodes.iter().any(&mut has_other_user))
 }
 
 fn failure_domain(status: &ClusterStatus) -> FailureDomain {

@@ -19,7 +19,7 @@ use crate::api::AdminContext;
 use crate::error::{ApiError, ApiResult};
 use crate::group;
 use crate::routes::Route;
-use crate::wording::warning;
+use crate::wording::{critical, warning};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![Route::new(get), Route::new(finalize)]
@@ -34,6 +34,8 @@ async fn get(context: &AdminContext, _: GetUpgrade) -> ApiResult<UpgradeStatus> 
     let mut status = compare(om_level, scm_level, expected, processes);
     if status.is_finalized() {
         status.obstacles.clear();
+    } else if om_level < FeatureLevel::FIRST_RELEASE {
+        status.obstacles.push("the nodes have not backed up the metadata yet".to_owned());
     }
     Ok(status)
 }
@@ -61,11 +63,20 @@ async fn finalize(context: &AdminContext, _: FinalizeUpgrade) -> ApiResult<Upgra
     Ok(UpgradeStatus { om_level: level, scm_level: level, ..status })
 }
 
-/// Returns a warning if only the finalization of an upgrade is left.
+/// Returns a problem if the store waits for its upgrade, or if only the finalization is left.
 pub(crate) async fn problem(context: &AdminContext) -> ApiResult<Option<Problem>> {
     let (om_level, scm_level) = levels(context).await?;
     if om_level.min(scm_level) >= FeatureLevel::NEWEST {
         return Ok(None);
+    }
+
+    if om_level < FeatureLevel::FIRST_RELEASE {
+        return Ok(Some(critical(
+            ProblemCode::UpgradeRequired,
+            "S3 is not served until the metadata is backed up and upgraded",
+            "if this lasts, read the log. All nodes need the new program, and backup.dir or the \
+             data directory needs room for a backup",
+        )));
     }
 
     let status = get(context, GetUpgrade {}).await?;

@@ -126,8 +126,7 @@ fn entity_fields(
 
     let (mut grants, mut inline) = (Vec::new(), Table::new());
     for (name, document) in &entity.inline_policies {
-        let former = || BucketGrant::of_former_policy(name, &document.text);
-        match BucketGrant::of_policy(name, &document.text).or_else(former) {
+        match BucketGrant::of_policy(name, &document.text) {
             Some(grant) => {
                 let mut table = Table::try_from(grant)?;
                 table.retain(|_, value| value.as_str() != Some(""));

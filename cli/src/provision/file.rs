@@ -245,7 +245,7 @@ impl FileReader<'_> {
             entity.inline_policies.insert(name, text.into());
         }
         if let Some(given) = table.trust_policy {
-            let text = self.policy(given, Policy::parse_new_trust).context("trust_policy")?;
+            let text = self.policy(given, Policy::parse_trust).context("trust_policy")?;
             entity.trust_policy = Some(text.into());
         }
         if let Some(given) = table.document {

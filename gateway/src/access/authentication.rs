@@ -350,6 +350,7 @@ pub(crate) async fn authenticate(
 /// reports all errors of the credentials.
 pub(crate) async fn claimed_account(
     gateway: &Gateway,
+    sender: ClientOrigin,
     parts: &Parts,
 ) -> Result<Option<String>, S3Error> {
     let presented = auth::parse(parts, wire::clock::now_ms(), &gateway.keys.settings);
@@ -358,10 +359,13 @@ pub(crate) async fn claimed_account(
     };
     let token = token.filter(|token| token.len() <= SESSION_TOKEN_BYTES_MAX).map(Secret);
 
-    let found = match presented {
+    let is_throttled = |access_key| gateway.config.throttle.begin(sender, access_key).is_err();
+    let found = match &presented {
         UnverifiedSignature::Anonymous(_) => Ok(None),
+        UnverifiedSignature::V4(presented) if is_throttled(presented.access_key()) => Ok(None),
+        UnverifiedSignature::V2(presented) if is_throttled(presented.access_key()) => Ok(None),
         UnverifiedSignature::V4(presented) => {
-            let scope = KeyScope::of(&presented, token);
+            let scope = KeyScope::of(presented, token);
             let key = match gateway.keys.cached.get(&scope) {
                 Some(cached) => Ok(Some(cached)),
                 None => fetch_signing_key(gateway, &scope).await,

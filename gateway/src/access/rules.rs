@@ -16,10 +16,12 @@ use wire::ids::BucketId;
 use wire::message_pack;
 use wire::names::BucketName;
 use wire::om::{ACCESS_DOCUMENTS, BLOCKED, BucketInfo, ConfigKind, PolicyDocument};
+use wire::status::{Failure, Status};
 
 use crate::access::byte_cache::ByteCache;
 use crate::access::gateway::Gateway;
 use crate::access::signer::COMPILED_SIZE;
+use crate::limits::payer::Payer;
 
 /// The bucket's policy. See [`encode_policy`].
 pub(crate) static POLICY: ConfigKind = ConfigKind::from_static("policy");
@@ -126,16 +128,19 @@ impl BucketRules {
 
 /// Maximum size of the cache in bytes.
 const CACHE_BYTES: usize = 64 << 20;
+/// Maximum size in bytes of a policy that a request parses itself. A longer one can take
+/// milliseconds, so it waits for its owner's turn on another thread.
+const SHORT_POLICY_BYTES: usize = 2048;
 
 /// The cache of rules, by bucket, version of its configuration, and name. The name matters for a
 /// policy that names a link.
 pub(super) struct BucketRulesCache {
-    cached: ByteCache<(BucketId, u64, BucketName), Arc<BucketRules>>,
+    cached: Arc<ByteCache<(BucketId, u64, BucketName), Arc<BucketRules>>>,
 }
 
 impl BucketRulesCache {
     pub(super) fn new() -> Self {
-        Self { cached: ByteCache::new(CACHE_BYTES) }
+        Self { cached: Arc::new(ByteCache::new(CACHE_BYTES)) }
     }
 }
 
@@ -168,12 +173,29 @@ impl Gateway {
             policy.meaning.principals = auth::principals::bindings_of(policy, find).await?;
             policy.meaning.dialect = policy.meaning.dialect.max(self.config.policy_dialect());
         }
-        let rules = Arc::new(parse(info, policy, acl, ownership, block));
+
+        let rules = if policy.as_ref().is_some_and(|policy| policy.text.len() > SHORT_POLICY_BYTES)
+        {
+            // Many requests can miss at once. Those after the first find its result.
+            let (payer, info) = (Payer::user(&info.owner.id.0), info.clone());
+            let (cache, name) = (self.rules.cached.clone(), name.clone());
+            let parse = move || {
+                cache.get(&name).unwrap_or_else(|| {
+                    let rules = Arc::new(parse(&info, policy, acl, ownership, block));
+                    cache.insert(name, rules.clone(), bytes);
+                    rules
+                })
+            };
+            let parsed = self.signers.parse_in_turn(&payer, parse).await;
+            parsed.ok_or_else(|| Failure::new(Status::Internal, "a policy could not be read"))?
+        } else {
+            let rules = Arc::new(parse(info, policy, acl, ownership, block));
+            self.rules.cached.insert(name, rules.clone(), bytes);
+            rules
+        };
         if rules.has_unknown_rule {
             tracing::error!(bucket = %info.name, "the bucket's access rules are not understood");
         }
-
-        self.rules.cached.insert(name, rules.clone(), bytes);
         Ok(rules)
     }
 }

@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use admin_api::BucketGrant;
 use auth::{AuthError, Permissions, Policy, UserIdentity};
 use parking_lot::Mutex;
 use wire::clock::UnixMs;
@@ -184,7 +185,8 @@ impl Signers {
 
 fn parse_cached(cache: &ByteCache<PolicyKey, Option<Policy>>, key: PolicyKey) -> Option<Policy> {
     cache.get(&key).unwrap_or_else(|| {
-        let (text, dialect) = &key;
+        let (bound, dialect) = (BucketGrant::bound_policy(&key.0), &key.1);
+        let text = bound.as_ref().unwrap_or(&key.0);
         let policy = Policy::parse_identity(text).ok().and_then(|it| it.in_dialect(*dialect, text));
         let bytes = (COMPILED_SIZE + 1) * text.len();
         cache.insert(key, policy.clone(), bytes);

@@ -12,6 +12,7 @@ use super::form::Form;
 use crate::access::authentication::{Caller, IdentityService};
 use crate::access::request::RequestContext;
 use crate::access::signer::Signer;
+use crate::limits::payer::Payer;
 use crate::protocol::error::{S3Error, clip};
 use crate::protocol::response::{self, Response};
 use crate::protocol::xml::{IAM_NAMESPACE, STS_NAMESPACE, XmlWriter};
@@ -49,8 +50,16 @@ pub(super) async fn parse_apart<T: Send + 'static>(
     caller: &Caller,
     parse: impl FnOnce() -> Result<T, PolicyError> + Send + 'static,
 ) -> Result<T, S3Error> {
-    let payer = context.connection.payer(caller, "");
-    let parsed = context.gateway.signers.parse_in_turn(&payer, parse).await;
+    parse_for(context, &context.connection.payer(caller, ""), parse).await
+}
+
+/// Like [`parse_apart`], in the turn of `payer`.
+pub(super) async fn parse_for<T: Send + 'static>(
+    context: &RequestContext,
+    payer: &Payer,
+    parse: impl FnOnce() -> Result<T, PolicyError> + Send + 'static,
+) -> Result<T, S3Error> {
+    let parsed = context.gateway.signers.parse_in_turn(payer, parse).await;
     let failed = || S3Error::internal("The policy could not be checked. Please try again.");
     parsed.ok_or_else(failed)?.map_err(|error| malformed(&error))
 }

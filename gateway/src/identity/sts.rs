@@ -15,9 +15,10 @@ use wire::om::{
     SESSION_DEFAULT_S, TemporaryCredentials, TokenSource, WebIdentity, account_id, provider_name,
 };
 
-use super::call::{CallTarget, ConditionValues, IdentityCall, parse_apart};
+use super::call::{CallTarget, ConditionValues, IdentityCall, parse_for};
 use super::form::{invalid, policy_of_arn};
 use crate::access::permission::AttemptError;
+use crate::limits::payer::Payer;
 use crate::protocol::error::{S3Error, clip};
 use crate::protocol::response::{Response, iso_date};
 use crate::protocol::xml::XmlWriter;
@@ -238,6 +239,15 @@ impl<'a> RoleSession<'a> {
         Ok(Self { arn, account, role_name, name })
     }
 
+    /// Returns in whose turn policies are parsed. A web identity has no account, so that of the role
+    /// has a turn for all of them.
+    fn payer(&self, call: &IdentityCall<'_>) -> Payer {
+        match call.caller.identity() {
+            Some(_) => call.context.connection.payer(call.caller, ""),
+            None => Payer::user(self.account),
+        }
+    }
+
     /// Returns the role if the caller may assume it.
     async fn authorize(
         &self,
@@ -260,7 +270,7 @@ impl<'a> RoleSession<'a> {
         let bindings = auth::principals::bindings_of(&document, |find| call.om(find)).await?;
         let parse =
             move || Ok(Policy::parse_trust(&document.text).ok().map(|it| it.bound_to(&bindings)));
-        let trust = parse_apart(call.context, call.caller, parse).await?;
+        let trust = parse_for(call.context, &self.payer(call), parse).await?;
         let target = CallTarget { action: call.action, resource: self.arn, values: &values };
         call.authorize_assumption(target, provider, trust.as_ref(), self.account)?;
         Ok(*role)
@@ -292,7 +302,8 @@ impl<'a> RoleSession<'a> {
             if text.len() > SESSION_POLICY_BYTES_MAX {
                 return Err(invalid("Policy must have at most 2048 characters.").into());
             }
-            parse_apart(call.context, call.caller, move || Policy::parse_identity(&text)).await?;
+            parse_for(call.context, &self.payer(call), move || Policy::parse_identity(&text))
+                .await?;
         }
         let arns = form.list("PolicyArns", ".arn")?;
         if arns.len() > ATTACHMENTS_MAX {

@@ -19,6 +19,7 @@
 //!
 //! Not here: other domains, under which every name is a bucket's (`protocol::target`).
 
+use client::http::ClientOrigin;
 use http::Method;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::request::Parts;
@@ -49,7 +50,11 @@ const UPLOAD_HEADERS: [&str; 4] =
 const CREATE_BUCKET_BYTES: std::ops::Range<usize> = "<CreateBucketConfiguration/>".len()..32 << 10;
 
 /// Notes in the request what its host means, if that is `NAME.localhost`.
-pub(crate) async fn resolve_bucket(gateway: &Gateway, parts: &mut Parts) -> Result<(), S3Error> {
+pub(crate) async fn resolve_bucket(
+    gateway: &Gateway,
+    sender: ClientOrigin,
+    parts: &mut Parts,
+) -> Result<(), S3Error> {
     let Some((name, "localhost")) = split_host(&parts.headers, &gateway.config.domains) else {
         return Ok(());
     };
@@ -59,11 +64,11 @@ pub(crate) async fn resolve_bucket(gateway: &Gateway, parts: &mut Parts) -> Resu
 
     let bucket = if let Some(bucket) = name.strip_suffix(".s3") {
         Some((bucket.to_owned(), Addressing::VirtualHost))
-    } else if is_known_bucket(gateway, parts, &name).await? {
+    } else if is_known_bucket(gateway, sender, parts, &name).await? {
         Some((name, Addressing::Localhost { is_known: true }))
     } else if (BucketName::new(&name).is_ok() && !fits_path_style(parts))
         // In path style, the key of such a request would name another bucket.
-        || is_known_bucket(gateway, parts, front).await?
+        || is_known_bucket(gateway, sender, parts, front).await?
     {
         Some((name, Addressing::Localhost { is_known: false }))
     } else {
@@ -76,18 +81,19 @@ pub(crate) async fn resolve_bucket(gateway: &Gateway, parts: &mut Parts) -> Resu
 /// Returns whether the first account or the signer's has a bucket with this name.
 pub(super) async fn is_known_bucket(
     gateway: &Gateway,
+    sender: ClientOrigin,
     parts: &Parts,
     name: &str,
 ) -> Result<bool, S3Error> {
     let Ok(name) = BucketName::new(name) else { return Ok(false) };
     let decide = async {
         if let Some(cached) = gateway.buckets.cached(&name)
-            && has_known_owner(gateway, parts, &cached).await?
+            && has_known_owner(gateway, sender, parts, &cached).await?
         {
             return Ok(true);
         }
         match gateway.fetch_bucket_info(&name).await.map_err(S3Error::from) {
-            Ok(info) => has_known_owner(gateway, parts, &info).await,
+            Ok(info) => has_known_owner(gateway, sender, parts, &info).await,
             Err(error) if error.code == "NoSuchBucket" => {
                 gateway.buckets.forget(&name);
                 Ok(false)
@@ -101,12 +107,13 @@ pub(super) async fn is_known_bucket(
 
 async fn has_known_owner(
     gateway: &Gateway,
+    sender: ClientOrigin,
     parts: &Parts,
     info: &BucketInfo,
 ) -> Result<bool, S3Error> {
     let owner = &info.owner.id.0;
     Ok(gateway.config.is_first_account(owner)
-        || claimed_account(gateway, parts).await?.as_ref() == Some(owner))
+        || claimed_account(gateway, sender, parts).await?.as_ref() == Some(owner))
 }
 
 /// Returns whether a client that uses path style could have sent the request.

@@ -84,7 +84,15 @@ async fn health_check(
         && matches!(context.parts.method, Method::GET | Method::HEAD);
 
     // If OM says whose the bucket is, it works.
-    if is_check && !localhost::is_known_bucket(&context.gateway, &context.parts, "minio").await? {
+    if is_check
+        && !localhost::is_known_bucket(
+            &context.gateway,
+            context.connection.sender,
+            &context.parts,
+            "minio",
+        )
+        .await?
+    {
         return Ok(OperationResponse(response::empty(StatusCode::OK)));
     }
     operation(request, body).await

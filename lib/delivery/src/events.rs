@@ -101,7 +101,7 @@ impl Notifier {
 
     /// Fails unless whoever has set the rules may still list their prefixes.
     pub(crate) async fn prepare(&self) -> anyhow::Result<()> {
-        // One request sets all rules of a bucket.
+        // One request sets all rules of a bucket, so only the first names it.
         let Some(author) = self.rules.first().and_then(|rule| rule.author.as_ref()) else {
             return Ok(());
         };

@@ -25,7 +25,7 @@ use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep};
 use wire::names::KeyName;
 use wire::om::{
-    AdvanceCursor, CHANGES_PER_PAGE, Change, ChangePage, FailedDelivery, FailureId,
+    AdvanceCursor, CHANGES_PER_PAGE, Change, ChangePage, EventType, FailedDelivery, FailureId,
     GetSubscription, GetTarget, ListFailures, ReadChanges, Rejection, Subscription,
     SubscriptionRef, SubscriptionRules, TargetKind,
 };
@@ -461,8 +461,16 @@ impl Follower {
         let (mut done, mut has_success, mut error) = (0, false, None);
         match &self.sink {
             Sink::Replicas(replicator) => {
-                let changes = group.iter().map(|at| self.items[*at].change.as_ref()).collect();
-                match replicator.replicate(&self.items[group[0]].key, changes).await {
+                // A failure has forgotten all of its changes but a delete marker.
+                let items = || group.iter().map(|at| &self.items[*at]);
+                let has_new_marker =
+                    items().any(|item| item.change.as_ref().is_some_and(is_marker));
+                let changes = items()
+                    .map(|item| item.change.as_ref().filter(|_| item.reason == Reason::Change));
+                match replicator
+                    .replicate(&self.items[group[0]].key, changes.collect(), has_new_marker)
+                    .await
+                {
                     Ok(is_sent) => (done, has_success) = (group.len(), is_sent),
                     Err(failure) => error = Some(failure),
                 }
@@ -600,7 +608,7 @@ impl Follower {
 
         self.passes.due.get_or_insert_with(|| Instant::now() + pause_after(1));
         if item.error.as_deref().map(cause_of) != Some(cause_of(error)) {
-            let change = item.change.clone().filter(|_| !is_replication);
+            let change = item.change.clone().filter(|change| !is_replication || is_marker(change));
             let (error, time_ms) = (error.to_owned(), wire::clock::now_ms());
             self.outcomes.push((id.clone(), Some(FailedDelivery { id, change, error, time_ms })));
         }
@@ -639,4 +647,9 @@ impl Follower {
             }
         }
     }
+}
+
+/// Returns whether a change has added a delete marker.
+fn is_marker(change: &Change) -> bool {
+    matches!(change.event, EventType::DeleteMarkerCreated | EventType::LifecycleDeleteMarkerCreated)
 }

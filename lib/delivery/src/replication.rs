@@ -263,6 +263,7 @@ impl Replicator {
         &self,
         key: &KeyName,
         changes: Vec<Option<&Change>>,
+        has_new_marker: bool,
     ) -> Result<bool, AttemptError> {
         if !self.wants(key) {
             return Ok(false);
@@ -276,6 +277,7 @@ impl Replicator {
             rules: &self.rules,
             key: key.as_str(),
             changes: changes.into_iter().collect(),
+            has_new_marker,
             has_locks: self.has_locks,
         };
         let _turn = self.target.turns.acquire().await;

@@ -87,6 +87,8 @@ pub struct KeyReplication<'a> {
     pub key: &'a str,
     /// What has happened to the key. None if that is not known, so that all is compared.
     pub changes: Option<Vec<&'a Change>>,
+    /// Whether one of its changes has added a delete marker. That can be known without the others.
+    pub has_new_marker: bool,
     /// Whether the source has an object lock.
     pub has_locks: bool,
 }
@@ -115,13 +117,9 @@ impl KeyReplication<'_> {
         let rule = self.rules.iter().find(|rule| rule.matches(self.key, &[]));
         let are_replicated = rule.is_some_and(|rule| rule.has_delete_markers);
         let changes = || self.changes.iter().flatten();
-        let is_marker = |change: &&Change| {
-            use EventType::{DeleteMarkerCreated, LifecycleDeleteMarkerCreated};
-            matches!(change.event, DeleteMarkerCreated | LifecycleDeleteMarkerCreated)
-        };
         let deletions = Deletions {
             are_replicated,
-            was_made: changes().any(is_marker),
+            was_made: self.has_new_marker,
             was_undone: changes().any(|it| it.event == EventType::Delete && it.content.is_none()),
             are_unknown: self.changes.is_none(),
         };

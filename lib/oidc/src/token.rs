@@ -99,7 +99,7 @@ impl<'a> Unverified<'a> {
         }
         let audience = audience_of(&claims, client_ids)?;
 
-        // Condition keys have no case, so a claim `SUB` could pass for the subject.
+        // The keys for these two have no case, so a claim `SUB` could pass for the subject.
         let is_other =
             |name: &str| !["sub", "aud"].iter().any(|own| name.eq_ignore_ascii_case(own));
         let others = claims.iter().filter(|(name, _)| is_other(name));

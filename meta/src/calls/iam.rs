@@ -50,7 +50,7 @@ impl Om {
         read: impl FnOnce(&ReadView) -> Result<T, StateError> + Send + 'static,
     ) -> Result<T, CallError> {
         // The thread keeps the turn, because it goes on if the caller hangs up.
-        let turn = memory.iam_reads.wait(account).await;
+        let turn = memory.iam_reads.wait(account).await?;
         self.read_apart(view, move |view| {
             let _turn = turn;
             read(view)
@@ -190,7 +190,7 @@ async fn review_and_propose(
     request: ChangeEntities,
     priority: Priority,
 ) -> Result<Option<Box<Entity>>, CallError> {
-    let turn = Arc::new(memory.iam_changes.wait(&account_id(&request.account.0)).await);
+    let turn = Arc::new(memory.iam_changes.wait(&account_id(&request.account.0)).await?);
 
     for _ in 0..REVIEWS_MAX {
         // The thread keeps the turn, because it goes on if the caller hangs up.

@@ -28,9 +28,6 @@ use crate::state::{RowsExt, StateError, Txn, bucket};
 /// Size in bytes up to which a document adds nothing to its bucket's footprint. The deletion of some
 /// settings stores such a document, and so does the operator's block.
 const UNCOUNTED_BYTES: usize = 32;
-/// Number of bytes by which a rule of access can grow and count as a revocation without a denial.
-/// It is enough for a further condition.
-const NARROWING_BYTES_MAX: usize = 512;
 
 /// Answers `GetBucketConfig`.
 pub(crate) fn get(
@@ -73,8 +70,8 @@ pub(crate) fn add(
     document: ByteBuf,
 ) -> Result<(), StateError> {
     let (old, new) = (stored_bytes(txn, bucket, &kind)?, counted_bytes(&kind, &document));
-    let may_revoke = ACCESS_DOCUMENTS.contains(&kind)
-        && (new <= old + NARROWING_BYTES_MAX || document.windows(4).any(|word| word == b"Deny"));
+    // OM does not read a rule of access, so any new one may be narrower than the old one.
+    let may_revoke = ACCESS_DOCUMENTS.contains(&kind);
     let purpose = if may_revoke { Purpose::Revocation } else { Purpose::Ordinary };
     footprint::resize_bucket(txn, bucket, [old, new], purpose)?;
 

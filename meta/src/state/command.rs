@@ -372,8 +372,6 @@ pub(crate) enum JournalAction {
     DropChanges(u64),
     /// Drop this many failures of a subscription, or as many as fit into one command.
     DropFailures(SubscriptionId, u64),
-    /// Compare all keys of a subscription, to find the failures that were dropped.
-    Compare(SubscriptionId),
 }
 
 /// Declares [`Command`] from the number and type of each kind. Each type must implement [`Apply`].

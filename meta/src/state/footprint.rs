@@ -68,8 +68,7 @@ pub(super) fn create(
         return Ok(());
     }
     let bytes = (bytes + OVERHEAD_BYTES) as u64 + OWN_RESERVE_BYTES;
-    check(txn, account, bytes, purpose)?;
-    Ok(store(txn, account, holder, 0, FootprintRow { bytes, reserve_used: 0 })?)
+    grow(txn, account, holder, bytes, purpose, 0)
 }
 
 /// Counts `new` bytes in place of `old` ones. Fails if they are more, and the account's quota does
@@ -85,16 +84,33 @@ pub(super) fn resize(
         return Ok(adjust(txn, account, holder, [old, new])?);
     }
 
-    let mut row = read(txn, &holder.row_key())?;
-    let (before, added) = (row.bytes, (new - old) as u64);
-    let is_prepaid = row.reserve_used + added <= OWN_RESERVE_BYTES;
-    match check(txn, account, added, purpose) {
-        Err(StateError::Reject(_)) if purpose == Purpose::Revocation && is_prepaid => {
-            row.reserve_used += added;
+    grow(txn, account, holder, (new - old) as u64, purpose, OWN_RESERVE_BYTES)
+}
+
+/// Counts `added` bytes within the quota, or else within a reserve. `own_reserve` is the size of the
+/// holder's.
+fn grow(
+    txn: &mut Txn<'_, '_>,
+    account: &UserId,
+    holder: Holder<'_>,
+    added: u64,
+    purpose: Purpose,
+    own_reserve: u64,
+) -> Result<(), StateError> {
+    let before = read(txn, &holder.row_key())?;
+    let mut row = FootprintRow { bytes: before.bytes + added, ..before };
+    match check(txn, account, added) {
+        Err(refusal @ StateError::Reject(_)) if purpose == Purpose::Revocation => {
+            if read(txn, &account_usage_key(account))?.shared_used + added <= RESERVE_BYTES {
+                row.shared_used += added;
+            } else if row.reserve_used + added <= own_reserve {
+                row.reserve_used += added;
+            } else {
+                return Err(refusal);
+            }
         }
         outcome => outcome?,
     }
-    row.bytes += added;
     Ok(store(txn, account, holder, before, row)?)
 }
 
@@ -109,11 +125,13 @@ fn adjust(
         return Ok(());
     }
     let before = read(txn, &holder.row_key())?;
+    let freed = old.saturating_sub(new) as u64;
     let row = FootprintRow {
         bytes: (before.bytes + new as u64).saturating_sub(old as u64),
-        reserve_used: before.reserve_used.saturating_sub(old.saturating_sub(new) as u64),
+        reserve_used: before.reserve_used.saturating_sub(freed),
+        shared_used: before.shared_used.saturating_sub(freed.saturating_sub(before.reserve_used)),
     };
-    store(txn, account, holder, before.bytes, row)
+    store(txn, account, holder, before, row)
 }
 
 /// Like [`resize`], for the bucket with this id. Does nothing if there is none.
@@ -147,7 +165,7 @@ pub(super) fn remove(
         return Ok(FootprintRow::default());
     }
     let row = read(txn, &holder.row_key())?;
-    store(txn, account, holder, row.bytes, FootprintRow::default())?;
+    store(txn, account, holder, row, FootprintRow::default())?;
     Ok(row)
 }
 
@@ -160,7 +178,13 @@ pub(super) fn transfer(
 ) -> Result<(), StoreError> {
     match remove(txn, from, Holder::Bucket(bucket))? {
         FootprintRow { bytes: 0, .. } => Ok(()),
-        row => store(txn, to, Holder::Bucket(bucket), 0, row),
+        row => store(
+            txn,
+            to,
+            Holder::Bucket(bucket),
+            FootprintRow::default(),
+            FootprintRow { shared_used: 0, ..row },
+        ),
     }
 }
 
@@ -173,21 +197,20 @@ fn owner_of(txn: &Txn<'_, '_>, bucket: BucketId) -> Result<Option<UserId>, Store
     Ok(txn.row::<BucketRow>(BUCKET, &row_key)?.map(|row| row.owner.id))
 }
 
+/// Returns the bytes of an account's footprint that count towards its quota.
+pub(crate) fn charged_bytes(rows: &impl Rows, account: &UserId) -> Result<u64, StoreError> {
+    Ok(read(rows, &account_usage_key(account))?.bytes.saturating_sub(METADATA_FREE_BYTES))
+}
+
 fn read(rows: &impl Rows, row_key: &[u8]) -> Result<FootprintRow, StoreError> {
     Ok(rows.row(FOOTPRINT, row_key)?.unwrap_or_default())
 }
 
 /// Refuses `added` bytes if they would take the account beyond its quota.
-fn check(
-    txn: &Txn<'_, '_>,
-    account: &UserId,
-    added: u64,
-    purpose: Purpose,
-) -> Result<(), StateError> {
+fn check(txn: &Txn<'_, '_>, account: &UserId, added: u64) -> Result<(), StateError> {
     let Some(limit) = usage::account_quota(txn, account)?.bytes else { return Ok(()) };
     let row_key = account_usage_key(account);
-    let free = METADATA_FREE_BYTES + if purpose == Purpose::Revocation { RESERVE_BYTES } else { 0 };
-    let charged = (read(txn, &row_key)?.bytes + added).saturating_sub(free);
+    let charged = (read(txn, &row_key)?.bytes + added).saturating_sub(METADATA_FREE_BYTES);
 
     let wanted = charged + usage::before_command(txn, &row_key)?.charged_bytes().max(0) as u64;
     if charged == 0 || wanted <= limit {
@@ -197,17 +220,21 @@ fn check(
     Err(Rejection::QuotaExceeded { of, unit, limit, wanted }.into())
 }
 
-/// Writes the footprint of a holder, which had `before` bytes, and that of its account.
+/// Writes the footprint of a holder, which was `before`, and that of its account.
 fn store(
     txn: &mut Txn<'_, '_>,
     account: &UserId,
     holder: Holder<'_>,
-    before: u64,
+    before: FootprintRow,
     row: FootprintRow,
 ) -> Result<(), StoreError> {
     let account_key = account_usage_key(account);
-    let bytes = (read(txn, &account_key)?.bytes + row.bytes).saturating_sub(before);
-    let sum = FootprintRow { bytes, reserve_used: 0 };
+    let old = read(txn, &account_key)?;
+    let sum = FootprintRow {
+        bytes: (old.bytes + row.bytes).saturating_sub(before.bytes),
+        reserve_used: 0,
+        shared_used: (old.shared_used + row.shared_used).saturating_sub(before.shared_used),
+    };
 
     for (row_key, row) in [(holder.row_key(), row), (account_key, sum)] {
         match row.bytes {

@@ -284,7 +284,6 @@ impl Apply for LimitJournal {
             JournalAction::DropFailures(id, count) => {
                 subscription::drop_failures(txn, bucket, id, count)
             }
-            JournalAction::Compare(id) => subscription::compare(txn, bucket, id),
         }?)
     }
 }

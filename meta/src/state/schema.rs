@@ -949,6 +949,8 @@ pub(crate) struct FootprintRow {
     pub(crate) bytes: u64,
     /// How many of them revocations have taken from the reserve of this bucket or entity.
     pub(crate) reserve_used: u64,
+    /// How many they have taken from the reserve of the account.
+    pub(crate) shared_used: u64,
 }
 
 /// A user, group, role, managed policy or provider.

@@ -29,7 +29,8 @@ use crate::state::schema::{
     TARGET, TargetRow, Work, encode, escape, pair,
 };
 use crate::state::{
-    Bucket, RowsExt, StateError, Txn, after, bucket, bucket_config, end_of, journal, work_queue,
+    Bucket, RowsExt, StateError, Txn, after, bucket, bucket_config, end_of, journal, usage,
+    work_queue,
 };
 
 /// Maximum number of targets.
@@ -38,6 +39,9 @@ const TARGETS_MAX: usize = 256;
 const SUBSCRIPTIONS_MAX: usize = 1024;
 /// Maximum number of subscriptions of one target. One command changes them all.
 const SUBSCRIPTIONS_PER_TARGET_MAX: usize = 100;
+/// Maximum number of ended subscriptions with which an account that has a quota can begin another.
+/// They keep their rules, which no bucket's footprint counts any more.
+const ENDED_PER_QUOTA_MAX: usize = 8;
 /// Maximum number of failures that one command drops.
 pub(crate) const FAILURES_DROPPED_MAX: u64 = 400;
 
@@ -289,7 +293,7 @@ impl Apply for SetBucketRules {
             };
             let mut id = new_id(txn, position);
             match old.map(|at| former.swap_remove(at)) {
-                None => check_count(txn, &state.target)?,
+                None => check_count(txn, &state)?,
                 Some(StoredSubscription { id: old_id, row, .. })
                     if (&row.rules, row.state.end) == (&rules, None)
                         && (&row.state.bucket, &row.state.owner)
@@ -331,9 +335,21 @@ impl Apply for SetBucketRules {
 }
 
 /// Fails if there is no room for another subscription of a target.
-fn check_count(rows: &impl Rows, target: &str) -> Result<(), StateError> {
-    let all = list(rows, None)?;
-    let of_target = all.iter().filter(|other| other.row.state.target == target).count();
+fn check_count(txn: &Txn<'_, '_>, new: &Subscription) -> Result<(), StateError> {
+    let all = list(txn, None)?;
+    let ended =
+        all.iter().map(|it| &it.row.state).filter(|it| it.end.is_some() && it.owner == new.owner);
+    if txn.level >= FeatureLevel::FIRST_RELEASE
+        && ended.count() >= ENDED_PER_QUOTA_MAX
+        && usage::account_quota(txn, &new.owner)?.bytes.is_some()
+    {
+        return Err(invalid(
+            "Too many removed rules of this account still have events that were not delivered. \
+             Wait for them, or ask the operator to discard them.",
+        ));
+    }
+
+    let of_target = all.iter().filter(|other| other.row.state.target == new.target).count();
     if all.len() >= SUBSCRIPTIONS_MAX || of_target >= SUBSCRIPTIONS_PER_TARGET_MAX {
         return Err(invalid(format!(
             "At most {SUBSCRIPTIONS_PER_TARGET_MAX} buckets can use one target, and at most \
@@ -369,7 +385,15 @@ impl Apply for AdvanceCursor {
             let is_full = !state.is_replication && state.failures >= journal.changes_max;
             match failure {
                 Some(_) if is_full && !is_known => state.dropped += 1,
-                Some(failure) => {
+                Some(mut failure) => {
+                    // A later failure of a key must not hide that it has got a delete marker.
+                    if is_known
+                        && failure.change.is_none()
+                        && txn.level >= FeatureLevel::FIRST_RELEASE
+                    {
+                        let known = txn.row::<FailedDelivery>(FAILURE, &row_key)?;
+                        failure.change = known.and_then(|known| known.change);
+                    }
                     let value = encode(&failure);
                     txn.put_bytes(FAILURE, &row_key, &value)?;
                     if txn.level >= FeatureLevel::FIRST_RELEASE {
@@ -412,17 +436,13 @@ impl Apply for AdvanceCursor {
     }
 }
 
-/// Begins a comparison of all keys, which also finds the failures that were dropped.
+/// Begins a comparison of all keys.
 fn begin_comparison(state: &mut Subscription, index: u64) {
-    (state.compared_until, state.dropped, state.revision) = (Some(String::new()), 0, index);
+    (state.compared_until, state.revision) = (Some(String::new()), index);
 }
 
 /// Begins a comparison for a subscription of replication, if it still exists.
-pub(super) fn compare(
-    txn: &mut Txn<'_, '_>,
-    bucket: BucketId,
-    id: SubscriptionId,
-) -> Result<(), StoreError> {
+fn compare(txn: &mut Txn<'_, '_>, bucket: BucketId, id: SubscriptionId) -> Result<(), StoreError> {
     let found = find(txn, bucket, id)?.filter(|found| found.row.state.is_replication);
     let Some(mut subscription) = found else { return Ok(()) };
     begin_comparison(&mut subscription.row.state, txn.index);
@@ -526,8 +546,7 @@ pub(crate) fn replication_status(
             continue;
         }
         let state = &subscription.row.state;
-        // Nobody knows to which keys the dropped failures belonged.
-        let is_pending = missing_count(state, &journal) + state.dropped > 0
+        let is_pending = missing_count(state, &journal) > 0
             || state.compared_until.as_deref().is_some_and(|last| key.as_str() > last)
             || oldest_pending(rows, &subscription, &journal)?.is_some_and(|change| {
                 change.index <= changed_index || Some(change.time_ms) <= until_ms

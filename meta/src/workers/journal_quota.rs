@@ -1,19 +1,21 @@
 //! Keeps the journals of an account, with their failures, within its quota.
 //!
-//! They may take what the account's objects leave of the quota, and [`ALLOWANCE_BYTES`] more. No
+//! They may take what the account's objects and metadata leave of the quota, and [`ALLOWANCE_BYTES`] more. No
 //! request is refused for them. Instead this worker drops, in this order:
 //!
 //! 1. changes that only a watch keeps,
-//! 2. failures, so that objects which a target refuses do not push out the changes of others,
+//! 2. failed events, so that objects which a target refuses do not push out the changes of others,
 //! 3. changes that wait for a target.
 //!
 //! Dropped events are counted. Replication loses nothing, because it compares all keys afterwards.
+//! Its failures do not count, because each belongs to a key.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use consensus::Rows;
+use consensus::{Rows, StoreError};
 use platform::worker::{Progress, Spec, Worker};
 use wire::ids::BucketId;
 use wire::om::UserId;
@@ -25,9 +27,9 @@ use super::spec;
 use crate::error::failure_of;
 use crate::server::Om;
 use crate::state::command::{JournalAction, LimitJournal};
-use crate::state::schema::{JOURNAL, JournalRow};
+use crate::state::schema::{CHANGE, FAILURE, JOURNAL, JournalRow, pair};
 use crate::state::subscription::{self, FAILURES_DROPPED_MAX, StoredSubscription};
-use crate::state::{RowsExt, StateError, bucket, journal, usage};
+use crate::state::{RowsExt, StateError, bucket, end_of, footprint, journal, usage};
 
 /// How many bytes the journals of an account may take beyond its quota.
 const ALLOWANCE_BYTES: u64 = 2_000_000;
@@ -35,19 +37,24 @@ const ALLOWANCE_BYTES: u64 = 2_000_000;
 const ROW_BYTES_MIN: u64 = 100;
 /// Milliseconds between two turns. A journal can exceed its bound for this long.
 const INTERVAL_MS: u64 = 1000;
-/// Number of turns from one search for dropped failures of replication to the next.
-const TURNS_PER_COMPARISON: u64 = 30;
+/// Maximum number of rows of an account that one turn reads to learn their sizes. The allowance has
+/// no room for more.
+const MEASURED_ROWS_MAX: u64 = ALLOWANCE_BYTES / ROW_BYTES_MIN;
 
-#[derive(Default)]
-pub(super) struct JournalQuota {
-    turns: u64,
-}
+pub(super) struct JournalQuota;
 
 /// A journal with its subscriptions.
 struct ChargedJournal {
     bucket: BucketId,
     row: JournalRow,
-    subscriptions: Vec<StoredSubscription>,
+    /// Those that send events.
+    notifying: Vec<StoredSubscription>,
+    /// The first change that a target needs.
+    first_waiting: u64,
+    /// The charge for such a change in bytes.
+    waiting_bytes: u64,
+    /// The charge for a failure in bytes.
+    failure_bytes: u64,
 }
 
 impl Worker for JournalQuota {
@@ -61,10 +68,8 @@ impl Worker for JournalQuota {
         if om.group().status().level < FeatureLevel::FIRST_RELEASE {
             return Ok(Progress::done(0));
         }
-        self.turns += 1;
-        let compares = self.turns.is_multiple_of(TURNS_PER_COMPARISON);
-        let commands = due(&om.applied_view()?, compares);
-        let commands = commands.map_err(|error| failure_of(om.state_error(error)))?;
+        let commands = om.read_apart(Arc::new(om.applied_view()?), due);
+        let commands = commands.await.map_err(failure_of)?;
 
         let count = commands.len() as u64;
         for command in commands {
@@ -74,26 +79,14 @@ impl Worker for JournalQuota {
     }
 }
 
-/// Returns the commands that bring all accounts within their bounds. With `compares`, replication
-/// also begins to search for the failures that it has lost.
-pub(crate) fn due(rows: &impl Rows, compares: bool) -> Result<Vec<LimitJournal>, StateError> {
+/// Returns the commands that bring all accounts within their bounds.
+pub(crate) fn due(rows: &impl Rows) -> Result<Vec<LimitJournal>, StateError> {
     let mut commands = Vec::new();
     let mut by_account = BTreeMap::<String, Vec<_>>::new();
     for (row_key, row) in rows.readable_rows::<JournalRow>(JOURNAL, &[], None, usize::MAX)?.rows {
         let Some(id) = row_key.first_chunk() else { continue };
         let bucket = BucketId(u64::from_be_bytes(*id));
         let subscriptions = subscription::list(rows, Some(bucket))?;
-
-        for StoredSubscription { id, row, .. } in &subscriptions {
-            let state = &row.state;
-            if compares
-                && state.is_replication
-                && state.dropped > 0
-                && state.compared_until.is_none()
-            {
-                commands.push(LimitJournal { bucket, action: JournalAction::Compare(*id) });
-            }
-        }
         if row.first == row.next && subscriptions.iter().all(|it| it.row.state.failures == 0) {
             continue;
         }
@@ -101,17 +94,26 @@ pub(crate) fn due(rows: &impl Rows, compares: bool) -> Result<Vec<LimitJournal>,
         // The last events of a bucket outlive it.
         let former = subscriptions.first().map(|it| it.row.state.owner.clone());
         if let Some(owner) = bucket::by_id(rows, bucket)?.map(|it| it.owner).or(former) {
-            let journal = ChargedJournal { bucket, row, subscriptions };
+            let journal = ChargedJournal::new(bucket, row, subscriptions);
             by_account.entry(owner.0).or_default().push(journal);
         }
     }
 
-    for (account, journals) in by_account {
+    for (account, mut journals) in by_account {
         let account = UserId(account);
         let Some(quota) = usage::account_quota(rows, &account)?.bytes else { continue };
         let used = usage::read(rows, &usage::account_usage_key(&account))?.charged_bytes();
-        let free = quota.saturating_sub(used.max(0) as u64);
-        shorten(journals, free.saturating_add(ALLOWANCE_BYTES), &mut commands);
+        let used = used.max(0) as u64 + footprint::charged_bytes(rows, &account)?;
+        let bytes_max = quota.saturating_sub(used).saturating_add(ALLOWANCE_BYTES);
+
+        // One long key must not make all the events that wait look large.
+        if journals.iter().map(ChargedJournal::needed_bytes).sum::<u64>() > bytes_max {
+            let mut rows_left = MEASURED_ROWS_MAX;
+            for journal in &mut journals {
+                journal.measure(rows, &mut rows_left)?;
+            }
+        }
+        shorten(journals, bytes_max, &mut commands);
     }
     Ok(commands)
 }
@@ -132,17 +134,12 @@ fn shorten(mut journals: Vec<ChargedJournal>, bytes_max: u64, commands: &mut Vec
 
     let mut firsts: Vec<u64> = journals.iter().map(|journal| journal.row.first).collect();
     for (journal, first) in journals.iter().zip(&mut firsts) {
-        let needed = journal
-            .subscriptions
-            .iter()
-            .map(|it| journal::first_needed(&it.row.state, &journal.row));
-        let history = needed.min().unwrap_or(journal.row.next).saturating_sub(*first);
-        *first += take(history, journal.change_bytes());
+        *first += take(journal.first_waiting - *first, journal.history_bytes());
     }
 
     for journal in &journals {
-        for StoredSubscription { bucket, id, row } in &journal.subscriptions {
-            let count = take(row.state.failures, journal.failure_bytes());
+        for StoredSubscription { bucket, id, row } in &journal.notifying {
+            let count = take(row.state.failures, journal.failure_bytes);
             for done in (0..count).step_by(FAILURES_DROPPED_MAX as usize) {
                 let action = JournalAction::DropFailures(*id, count - done);
                 commands.push(LimitJournal { bucket: *bucket, action });
@@ -151,7 +148,7 @@ fn shorten(mut journals: Vec<ChargedJournal>, bytes_max: u64, commands: &mut Vec
     }
 
     for (journal, mut first) in journals.iter().zip(firsts) {
-        first += take(journal.row.next - first, journal.change_bytes());
+        first += take(journal.row.next - first, journal.waiting_bytes);
         if first > journal.row.first {
             let action = JournalAction::DropChanges(first);
             commands.push(LimitJournal { bucket: journal.bucket, action });
@@ -160,16 +157,67 @@ fn shorten(mut journals: Vec<ChargedJournal>, bytes_max: u64, commands: &mut Vec
 }
 
 impl ChargedJournal {
-    fn change_bytes(&self) -> u64 {
+    /// Charges each row like the largest of its kind.
+    fn new(bucket: BucketId, row: JournalRow, mut subscriptions: Vec<StoredSubscription>) -> Self {
+        let needed = subscriptions.iter().map(|it| journal::first_needed(&it.row.state, &row));
+        let first_waiting = needed.min().unwrap_or(row.next).clamp(row.first, row.next);
+        subscriptions.retain(|it| !it.row.state.is_replication);
+        Self {
+            bucket,
+            notifying: subscriptions,
+            first_waiting,
+            waiting_bytes: row.largest.change.max(ROW_BYTES_MIN),
+            failure_bytes: row.largest.failure.max(ROW_BYTES_MIN),
+            row,
+        }
+    }
+
+    /// Charges the rows that targets need with their average size, if there are at most `rows_left`.
+    fn measure(&mut self, rows: &impl Rows, rows_left: &mut u64) -> Result<(), StoreError> {
+        let Some(left) = rows_left.checked_sub(self.waiting() + self.failures()) else {
+            return Ok(());
+        };
+        *rows_left = left;
+
+        let bytes_in = |table, from: &[u8], to: &[u8]| {
+            let mut bytes = 0;
+            let mut add = |row_key: &[u8], value: &[u8]| {
+                bytes += (row_key.len() + value.len()) as u64;
+                ControlFlow::Continue(())
+            };
+            rows.scan(table, from, Some(to), &mut add).map(|()| bytes)
+        };
+        let average = |bytes: u64, count: u64| bytes.div_ceil(count.max(1)).max(ROW_BYTES_MIN);
+
+        let [from, to] = [self.first_waiting, self.row.next].map(|at| pair(self.bucket.0, at));
+        self.waiting_bytes = average(bytes_in(CHANGE, &from, &to)?, self.waiting());
+        let mut bytes = 0;
+        for prefix in self.notifying.iter().map(|it| it.id.to_be_bytes()) {
+            bytes += bytes_in(FAILURE, &prefix, &end_of(&prefix))?;
+        }
+        self.failure_bytes = average(bytes, self.failures());
+        Ok(())
+    }
+
+    fn waiting(&self) -> u64 {
+        self.row.next - self.first_waiting
+    }
+
+    fn failures(&self) -> u64 {
+        self.notifying.iter().map(|it| it.row.state.failures).sum()
+    }
+
+    /// Returns the charge for a change that only a watch keeps.
+    fn history_bytes(&self) -> u64 {
         self.row.largest.change.max(ROW_BYTES_MIN)
     }
 
-    fn failure_bytes(&self) -> u64 {
-        self.row.largest.failure.max(ROW_BYTES_MIN)
+    /// Returns the charge for all that targets need.
+    fn needed_bytes(&self) -> u64 {
+        self.waiting() * self.waiting_bytes + self.failures() * self.failure_bytes
     }
 
     fn bytes(&self) -> u64 {
-        let failures: u64 = self.subscriptions.iter().map(|it| it.row.state.failures).sum();
-        (self.row.next - self.row.first) * self.change_bytes() + failures * self.failure_bytes()
+        (self.first_waiting - self.row.first) * self.history_bytes() + self.needed_bytes()
     }
 }

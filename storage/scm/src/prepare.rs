@@ -231,7 +231,9 @@ impl<R: Rows> ClusterView<'_, R> {
         let mut on_working_nodes = writable.clone();
         on_working_nodes.retain(|candidate| {
             let node = node_of(candidate.id);
-            request.avoid_datanodes.iter().filter(|id| node_of(**id) == node).count() < 2
+            let failed =
+                request.avoid_datanodes.iter().filter(|id| !request.full_datanodes.contains(id));
+            failed.filter(|id| node_of(**id) == node).count() < 2
         });
 
         let responsive_nodes = self.responsive_nodes();

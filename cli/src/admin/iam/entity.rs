@@ -39,11 +39,7 @@ fn parse_right(text: &str) -> Result<BucketRight, &'static str> {
 pub(super) fn own_permissions(entity: &Entity) -> Vec<String> {
     let inline = entity.inline_policies.iter().map(|(name, document)| {
         let grant = BucketGrant::of_policy(name, &document.text);
-        match (grant, BucketGrant::of_former_policy(name, &document.text)) {
-            (Some(grant), _) => grant.to_string(),
-            (_, Some(grant)) => format!("{grant}, in any account (grant it again to limit that)"),
-            (None, None) => format!("inline policy {name}"),
-        }
+        grant.map_or_else(|| format!("inline policy {name}"), |grant| grant.to_string())
     });
     inline.chain(entity.attached_policies.iter().map(|policy| policy_line(&policy.name))).collect()
 }

@@ -16,6 +16,7 @@ use crate::access::request::RequestContext;
 use crate::access::rules::{POLICY, decode_policy, encode_policy};
 use crate::body::request_body::{BodySource, read_whole};
 use crate::bucket::config;
+use crate::limits::budget::BudgetGrant;
 use crate::protocol::error::S3Error;
 use crate::protocol::response::{self, HandlerResult, Response};
 use crate::protocol::xml::XmlWriter;
@@ -29,6 +30,7 @@ const BODY_BYTES_MAX: usize = 64 << 10;
 /// deleted since.
 pub(crate) async fn get(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
     let policy = decode_policy(&config::load(context, &POLICY, MISSING).await?);
+    let _turn = take_turn(context).await?;
     let text = principals::shown(&policy, |request| context.gateway.session.call(request)).await?;
     let mut response = Response::new(bytes::Bytes::from(text).into());
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
@@ -40,11 +42,14 @@ pub(crate) async fn put(context: &Arc<RequestContext>, body: BodySource) -> Hand
     let info = context.fresh_bucket().await?.info;
     let body = read_whole(context, body, BODY_BYTES_MAX).await?;
 
+    let _turn = take_turn(context).await?;
+
     // Thousands of actions with wildcards take milliseconds.
     let (text, name) = (body.to_vec(), info.source_name().clone());
-    let parsed = platform::task::spawn_bulk(move || Policy::parse(&text, name.as_str())).await;
+    let parse = move || Policy::parse(&text, name.as_str());
+    let parsed = context.gateway.signers.parse_in_turn(&context.payer(), parse).await;
     let parsed = parsed
-        .map_err(|_| S3Error::internal("The policy could not be checked. Please try again."))?;
+        .ok_or_else(|| S3Error::internal("The policy could not be checked. Please try again."))?;
     let policy = parsed.map_err(|error| {
         let mut refusal = S3Error::from(error);
         if let Some(source) = &info.source {
@@ -65,6 +70,12 @@ pub(crate) async fn put(context: &Arc<RequestContext>, body: BodySource) -> Hand
     };
     config::store(context, &POLICY, decide).await?;
     Ok(response::empty(StatusCode::NO_CONTENT))
+}
+
+/// Waits like a call of IAM, because OM may have to read hundreds of users for one policy.
+async fn take_turn(context: &RequestContext) -> Result<BudgetGrant, S3Error> {
+    let turn = context.gateway.identity_calls.reserve(&context.payer().ungrouped(), 1, 1).await;
+    turn.map_err(|_| S3Error::slow_down("too many calls about policies wait"))
 }
 
 /// Returns a new policy with what its text means now. Refuses an unknown user or role.

@@ -74,8 +74,9 @@ pub(crate) async fn put_notification(
 
     let (mut targets, mut needed) = (Vec::new(), Vec::new());
     for (name, (arn, mut rules)) in rules.targets {
-        let author = author_of(context, &bucket)?;
-        rules.iter_mut().for_each(|rule| rule.author.clone_from(&author));
+        if let Some(first) = rules.first_mut() {
+            first.author = author_of(context, &bucket)?;
+        }
         let target = usable_target(context, &bucket, &name).await?;
         if target.is_none_or(|target| target.settings.kind == TargetKind::S3) {
             let message = "Unable to validate the following destination configurations";

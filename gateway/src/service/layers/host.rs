@@ -21,13 +21,13 @@ pub(crate) struct InvalidHost(pub(crate) S3Error);
 
 pub(crate) async fn resolve(request: Request, next: Next) -> Response {
     let (mut parts, body) = request.into_parts();
-    let gateway = &Exchange::of(&parts.extensions).gateway;
+    let Exchange { gateway, connection, .. } = &*Exchange::of(&parts.extensions);
 
     let mut resolved = head::normalize_host(&mut parts);
     if let Some(bucket) = bucket_of_host(&parts.headers, &gateway.config.website_domains) {
         parts.extensions.insert(WebsiteBucket(bucket));
     } else if resolved.is_ok() {
-        resolved = localhost::resolve_bucket(gateway, &mut parts).await;
+        resolved = localhost::resolve_bucket(gateway, connection.sender, &mut parts).await;
     }
     if let Err(error) = resolved {
         parts.extensions.insert(InvalidHost(error));

@@ -156,6 +156,7 @@ impl Condition {
         // An implied value can cause a denial, but never a permission.
         let implied = self.key.implied_values(context).iter();
         let implied = implied.map(|text| KeyValues::One(ConditionValue::of_text(text)));
+        let implied = implied.chain(self.key.values_in_other_case(context));
         let all = std::iter::once(self.key.values(context)).chain(implied);
         let mut each = all.map(|values| self.holds_for(&values, context, work));
         if context.is_denial { each.any(identity) } else { each.all(identity) }

@@ -504,6 +504,16 @@ impl ConditionKey {
         }
     }
 
+    /// Returns the values of a claim that the token has only in another case.
+    pub(super) fn values_in_other_case<'a>(
+        &self,
+        context: &PolicyContext<'a>,
+    ) -> Option<KeyValues<'a>> {
+        let RequestAttribute::Claim(name) = &self.attribute else { return None };
+        let is_missing = self.values_of_identity(context).is_none();
+        values_of_call(context, &|known| is_missing && known.eq_ignore_ascii_case(name))
+    }
+
     /// Returns whether it is the claim or the key of calls with this name.
     pub(super) fn is_named(&self, wanted: &str) -> bool {
         matches!(
@@ -545,14 +555,7 @@ impl ConditionKey {
         let one = |text: &'a str| KeyValues::One(ConditionValue::of_text(text));
         let account =
             |id: &'a str| KeyValues::Either([ConditionValue::of_text(id), owned(account_id(id))]);
-        let of_call = |is_meant: &dyn Fn(&str) -> bool| {
-            let mut values = context.call?.values.iter();
-            match values.find(|(known, _)| is_meant(known))?.1.as_slice() {
-                [] => None,
-                [value] => Some(one(value)),
-                values => Some(KeyValues::Many(values)),
-            }
-        };
+        let of_call = |is_meant: &dyn Fn(&str) -> bool| values_of_call(context, is_meant);
 
         let requester = context.question.requester;
         let user = requester.user();
@@ -776,6 +779,19 @@ fn is_claim(name: &str) -> bool {
     let has_port_or_path =
         matches!((rest.next(), rest.next()), (Some('/'), _) | (_, Some('0'..='9')));
     (host.contains('.') || host == "localhost" || has_port_or_path) && !claim.is_empty()
+}
+
+/// Returns the values of the first key of a call of IAM or STS that `is_meant` accepts.
+fn values_of_call<'a>(
+    context: &PolicyContext<'a>,
+    is_meant: &dyn Fn(&str) -> bool,
+) -> Option<KeyValues<'a>> {
+    let mut values = context.call?.values.iter();
+    match values.find(|(known, _)| is_meant(known))?.1.as_slice() {
+        [] => None,
+        [value] => Some(KeyValues::One(ConditionValue::of_text(value))),
+        values => Some(KeyValues::Many(values)),
+    }
 }
 
 /// Returns whether a policy's key means a claim of the provider's token. Both are `PROVIDER:CLAIM`.

@@ -355,7 +355,7 @@ pub struct FailureId {
 pub struct FailedDelivery {
     /// What has failed.
     pub id: FailureId,
-    /// The event. None in replication.
+    /// The event. Replication keeps only one that has added a delete marker.
     pub change: Option<Change>,
     /// The reason, for people.
     pub error: String,

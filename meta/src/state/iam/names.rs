@@ -10,6 +10,8 @@
 //!
 //! Not here: binding and showing a policy (auth).
 
+use std::collections::btree_map::{BTreeMap, Entry};
+
 use consensus::{Rows, StoreError};
 use wire::om::{EntityKind, FindPrincipals, FoundPrincipal, PrincipalLookup};
 use wire::upgrade::FeatureLevel;
@@ -23,12 +25,21 @@ pub(crate) fn find(
     rows: &impl Rows,
     request: &FindPrincipals,
 ) -> Result<Vec<Option<FoundPrincipal>>, StoreError> {
-    let find = |name: &String| match request.lookup {
-        PrincipalLookup::Arn => Ok(rows::by_arn(rows, name)?.as_ref().map(principal_of)),
-        PrincipalLookup::ArnAtUpgrade => at_upgrade(rows, name),
-        PrincipalLookup::Id => Ok(rows::by_id(rows, name)?.as_ref().map(principal_of)),
+    let find = |name: &String| -> Result<_, StoreError> {
+        match request.lookup {
+            PrincipalLookup::Arn => Ok(rows::by_arn(rows, name)?.as_ref().map(principal_of)),
+            PrincipalLookup::ArnAtUpgrade => at_upgrade(rows, name),
+            PrincipalLookup::Id => Ok(rows::by_id(rows, name)?.as_ref().map(principal_of)),
+        }
     };
-    request.names.iter().map(find).collect()
+
+    // A policy can name one user in hundreds of spellings, which all have the same id.
+    let mut known = BTreeMap::new();
+    let find_once = |name| match known.entry(name) {
+        Entry::Occupied(found) => Ok(Option::clone(found.get())),
+        Entry::Vacant(place) => Ok(place.insert(find(name)?).clone()),
+    };
+    request.names.iter().map(find_once).collect()
 }
 
 fn at_upgrade(rows: &impl Rows, arn: &str) -> Result<Option<FoundPrincipal>, StoreError> {

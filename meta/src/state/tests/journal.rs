@@ -239,8 +239,8 @@ impl Fixture {
     }
 
     /// Takes a turn of the worker that keeps journals within quotas. Returns what it has done.
-    fn limit(&mut self, compares: bool) -> Vec<JournalAction> {
-        let commands = journal_quota::due(&self.core.view(), compares).unwrap();
+    fn limit(&mut self) -> Vec<JournalAction> {
+        let commands = journal_quota::due(&self.core.view()).unwrap();
         for command in commands.clone() {
             assert_eq!(self.core.apply(command), Reply::Done);
         }
@@ -461,24 +461,24 @@ fn a_quota_takes_history_first_then_failures_and_then_changes_that_wait() {
     };
 
     // Journals may use what objects leave of a quota.
-    assert_eq!(fixture.limit(true), []);
+    assert_eq!(fixture.limit(), []);
     fixture.set_quota(1_000_000);
-    assert_eq!(fixture.limit(true), []);
+    assert_eq!(fixture.limit(), []);
 
     fixture.set_quota(1);
-    fixture.limit(true);
+    fixture.limit();
     assert!((1500..1800).contains(&fixture.changes().len()));
     assert_eq!(state(&fixture), (100, 0, 0));
 
     fixture.change_long_keys(1000);
-    fixture.limit(true);
+    fixture.limit();
     assert!((1800..2000).contains(&fixture.changes().len()));
     assert!(matches!(state(&fixture), (0, 100, 1..200)), "{:?}", state(&fixture));
-    assert_eq!(fixture.limit(true), []);
+    assert_eq!(fixture.limit(), []);
 }
 
 #[test]
-fn failures_of_replication_that_a_quota_drops_are_found_again() {
+fn a_quota_drops_no_failure_of_replication() {
     let mut fixture = Fixture::of(TestState::new());
     fixture.set_versioning(true);
     fixture.subscribe(&REPLICATION, 100);
@@ -488,20 +488,23 @@ fn failures_of_replication_that_a_quota_drops_are_found_again() {
         let key = |number| format!("{:01000}", page * 128 + number);
         fixture.advance("site", 1, (0..128).map(|number| failure(&key(number), 0)).collect());
     }
-    fixture.limit(false);
-    let state = fixture.subscription("site").row.state;
-    assert!(state.failures < 1000 && state.failures + state.dropped == 12 * 128);
+    assert_eq!(fixture.limit(), []);
+}
 
-    // Meanwhile no version counts as replicated, so lifecycle rules remove none.
-    let (view, key) = (fixture.core.view(), KeyName::new("a").unwrap());
-    let bucket = bucket::by_id(&view, fixture.id).unwrap().unwrap();
-    let row = version::current(&view, fixture.id, &key).unwrap().unwrap();
-    let status = subscription::replication_status(&view, &bucket, &key, &row, None).unwrap();
-    assert_eq!(status, Some(ReplicationStatus::Pending));
-
-    fixture.limit(true);
-    let state = fixture.subscription("site").row.state;
-    assert_eq!((state.compared_until.as_deref(), state.dropped), (Some(""), 0));
+#[test]
+fn one_long_key_costs_no_events() {
+    let mut fixture = Fixture::of(TestState::new());
+    fixture.subscribe(&NOTIFICATION, 10_000);
+    fixture.set_quota(1);
+    fixture.advance("hook", 0, vec![failure(&"k".repeat(1000), 0)]);
+    for page in 0..12 {
+        fixture.advance(
+            "hook",
+            0,
+            (0..128).map(|number| failure("k", page * 128 + number)).collect(),
+        );
+    }
+    assert_eq!(fixture.limit(), []);
 }
 
 #[test]

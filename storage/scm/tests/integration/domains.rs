@@ -309,3 +309,20 @@ async fn two_disks_hold_two_replicas_until_a_third_comes() {
     }
     fleet.cluster.scm.shutdown().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_node_with_two_full_disks_is_not_taken_for_down() {
+    let dir = tempfile::tempdir().unwrap();
+    let fleet = fleet_of(dir.path(), 12).await;
+    let request = GrantLease {
+        replication: Replication::Three,
+        request: 1,
+        avoid: Vec::new(),
+        avoid_datanodes: ids(&[9, 10]),
+        full_datanodes: ids(&[9, 10]),
+        held: Vec::new(),
+    };
+    let lease = call_scm(&*fleet.cluster.scm, request).await.unwrap();
+    assert_eq!(nodes_of(&sorted_members(&[lease])), [0, 1, 2]);
+    fleet.cluster.scm.shutdown().await;
+}

@@ -1,0 +1,117 @@
+"""Tenants attack replication, events, IAM, the console and their quota at once, for a minute."""
+
+import itertools
+import pathlib
+import re
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from harness import iam_attacks, tenant_attacks
+from harness.clients import body_of, keys_of, put, set_versioning
+from harness.console import address_of, send, session_of, sign_in
+from harness.iam import Caller, allow, deny, document, s3_arn
+from harness.replicas import contents, replicate, versioned_bucket
+from harness.targets import Target, Webhook, key_of, notify
+
+pytestmark = pytest.mark.slow
+
+ATTACK_S = 60
+RESIDENT_BYTES_MAX = 512 << 20
+
+
+def peak_resident_bytes(server):
+    status = pathlib.Path(f"/proc/{server.process.pid}/status").read_text()
+    return int(re.search(r"VmHWM:\s+(\d+) kB", status)[1]) * 1024
+
+
+def replicated_bucket(server, remote):
+    """Returns a bucket of the first account, the one that it is replicated to, and the target."""
+    bucket, copy = versioned_bucket(server), versioned_bucket(remote)
+    return bucket, copy, replicate(server, bucket, remote, copy)
+
+
+def attacks_on(server, remote, webhook):
+    """Sets up the attacks. Returns the target of the webhook, and a round of each by its name."""
+    root = Caller(server)
+
+    # Neither the replica's bucket nor the webhook ever accepts these objects.
+    odd, copy, _ = replicated_bucket(server, remote)
+    refuse = deny("s3:PutObject", s3_arn(f"{copy}/odd/*"), Principal="*")
+    Caller(remote).s3.put_bucket_policy(Bucket=copy, Policy=document(refuse))
+    writer = root.new_user(allow("s3:PutObject", s3_arn(f"{odd}/*")))
+    hook = Target(server, webhook.url, "--account", "*")
+    notify(root.s3, odd, hook.rule())
+
+    browsing = root.new_account()
+    browsed = browsing.new_bucket()
+
+    limited = root.new_account(bytes=100_000)
+    journal = limited.new_bucket()
+    notify(limited.s3, journal, hook.rule())
+    set_versioning(limited.s3, journal, "Enabled")
+    additions = itertools.cycle(iam_attacks.ADDITIONS)
+
+    return hook, {
+        "odd objects": lambda: tenant_attacks.upload_odd_objects(writer, odd),
+        "selections": lambda: tenant_attacks.keep_selections(browsing, browsed),
+        "journal": lambda: tenant_attacks.fill_journal(limited, journal),
+        "metadata": lambda: iam_attacks.fill_metadata(limited, next(additions)),
+    }
+
+
+@pytest.mark.timeout(600)
+def test_another_account_is_served_during_all_attacks(make_server):
+    server, remote = make_server().start(), make_server().start()
+    root, console = Caller(server), address_of(server, "console")
+    webhook = Webhook(lambda _, record: 200 if key_of(record).startswith("good") else 500)
+    hook, attacks = attacks_on(server, remote, webhook)
+    heavy, _ = iam_attacks.heavy_account(root)
+
+    bucket, copy, target = replicated_bucket(server, remote)
+    notify(root.s3, bucket, hook.rule())
+    victim = root.new_account()
+    own, copies = victim.new_bucket(), Caller(remote).s3
+    has_ended = threading.Event()
+
+    def repeat(attack):
+        for rounds in itertools.count(1):
+            attack()
+            if has_ended.is_set():
+                return rounds
+
+    # The clients do not retry, so every error fails the test.
+    times, backlog, end = [], 0, time.monotonic() + ATTACK_S
+    with iam_attacks.CallFlood(heavy, tag_user=300) as flood, ThreadPoolExecutor(4) as pool:
+        running = {name: pool.submit(repeat, attack) for name, attack in attacks.items()}
+        try:
+            while (begun := time.monotonic()) < end:
+                key = f"good{len(times)}"
+                put(victim.s3, own, key, key.encode())
+                assert body_of(victim.s3, own, key) == key.encode()
+                put(root.s3, bucket, key, key.encode())
+                victim.session()
+                session = session_of(sign_in(console, victim.access_key, victim.secret_key))
+                assert send(console, "GET", "/api/session", session).status == 200
+                times.append(time.monotonic() - begun)
+                if len(times) % 10 == 0:
+                    backlog = max(backlog, len(times) - len(keys_of(copies, copy)))
+        finally:
+            has_ended.set()
+        rounds = {name: attack.result() for name, attack in running.items()}
+        calls = flood.end()
+
+    peak = peak_resident_bytes(server)
+    print(f"attacks: {rounds}, {calls}")
+    print(f"victim: {len(times)} rounds, the slowest {max(times):.2f} s, {backlog} replicas behind")
+    print(f"server: at most {peak >> 20} MiB")
+    assert calls["tag_user: 200"] > 300
+    assert len(times) >= 20 and backlog <= max(5, len(times) / 10)
+    assert peak < RESIDENT_BYTES_MAX
+
+    assert target.wait_until_idle()["failures"] == 0
+    assert contents(copies, copy) == contents(root.s3, bucket)
+    assert len(webhook.wait_for(len(times))) == len(times)
+    webhook.close()

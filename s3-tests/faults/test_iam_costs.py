@@ -135,7 +135,7 @@ def test_a_full_account_can_still_revoke_and_delete(root):
 def test_an_account_far_beyond_its_quota_can_still_revoke(root):
     tenant = root.new_account()
     user = tenant.new_user(allow("s3:*"))
-    assert fill_metadata(tenant, iam_attacks.add_provider, 2_500_000)[1] == OK
+    assert fill_metadata(tenant, iam_attacks.add_tagged_user, 2_500_000)[1] == OK
     root.operate("PUT", f"accounts/{tenant.name}", {"quota": {"bytes": QUOTA}})
 
     assert outcome(iam_attacks.add_policy, tenant) == TOO_MUCH

@@ -257,7 +257,11 @@ impl AdminVerifier {
         } else {
             let token = auth::session_token(head).map_err(|_| wrong())?.map(Secret);
             let Some(found) = find_member(accounts, &presented, token, now_ms).await? else {
-                attempt.record_unknown_key()?;
+                // The console has checked the secret, and asks for each page whether its user is an
+                // operator. Counting that would shut a tenant's key out of S3.
+                if !sender.is_console {
+                    attempt.record_unknown_key()?;
+                }
                 return Err(wrong());
             };
             (auth::SigningKey::from_bytes(found.key), Some(found))

@@ -99,21 +99,27 @@ def test_a_scrub_names_the_damaged_keys_of_a_single_server(make_server):
     wait_until("the metric", lambda: metric(server, "disk_scrub_timestamp_seconds") == verified_s)
 
 
-def test_a_removed_file_of_a_single_server_is_reported_and_takes_no_more_blocks(make_server):
+def test_a_removed_file_of_a_single_server_is_reported_and_written_back(make_server):
     server = make_server(SMALL_SIZES).start()
     s3 = store(server)
-    for path in server.data.rglob("*.container"):
+    admin(server, "workers", "pause", "rewrite")
+    wait_until("the pause", lambda: metric(server, 'worker_paused{worker="rewrite"}') == 1)
+    files = list(server.data.rglob("*.container"))
+    for path in files:
         path.unlink()
 
     request = start_scrub(server)
     wait_until("the end of the scrub", lambda: has_completed(server, request))
-    wait_until("a problem", lambda: not is_healthy(server))
+    wait_until("a problem", lambda: any("damaged replica" in str(it) for it in problems(server)))
     # The open file is the last copy, so it is kept.
     assert {key: body_of(s3, "box", key) for key in BODIES} == BODIES
-
     s3.put_object(Bucket="box", Key="later", Body=b"later")
+
+    admin(server, "workers", "resume", "rewrite")
+    wait_until("the files", lambda: all(path.exists() for path in files) and is_healthy(server))
     server.stop()
-    assert body_of(client_of(server.start()), "box", "later") == b"later"
+    s3, bodies = client_of(server.start()), BODIES | {"later": b"later"}
+    assert {key: body_of(s3, "box", key) for key in bodies} == bodies
 
 
 @pytest.mark.slow

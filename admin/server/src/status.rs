@@ -382,10 +382,10 @@ fn check_containers(
         problems.push(warning(
             ProblemCode::ContainersBeyondRepair,
             count(repair.beyond_repair, "with a damaged replica that repair cannot restore"),
-            "no key that is left is known to be affected. But if a container's file was \
-             removed, a restart loses its keys. So copy what must not be lost before any restart: \
-             ferrozone admin container list --health unhealthy, then ferrozone admin container \
-             keys ID",
+            "no key that is left is known to be affected. If this lasts, copy what must not be \
+             lost before any restart, because a removed file that cannot be written back ends \
+             with it: ferrozone admin container list --health unhealthy, then ferrozone admin \
+             container keys ID",
         ));
     }
 

@@ -136,7 +136,7 @@ pub(crate) struct ContainerInner {
 /// What is left of a container file that was removed under the running process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RemovedFile {
-    /// The file is still open. It may be the last copy, so it stays open until it is replaced.
+    /// The file is still open. It may be the last copy, so it stays open until it is rewritten.
     Open,
     /// Nothing is left.
     Lost,
@@ -316,6 +316,12 @@ impl Container {
         };
         self.record_removal(removed)?;
         Ok(self.state.lock().removed)
+    }
+
+    /// Returns whether the file is open and has no name. This reads nothing from the disk.
+    pub(crate) fn has_unlinked_file(&self) -> bool {
+        let file = self.file.lock().clone();
+        file.is_some_and(|file| file.is_unlinked().unwrap_or(false))
     }
 
     /// Records whether the file was removed, and tells SCM of a change.

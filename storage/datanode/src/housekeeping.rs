@@ -98,8 +98,8 @@ fn run_round(node: &DatanodeInner, is_probe_due: bool) {
         if container.disk.is_failed() {
             continue;
         }
-        // Blocks that are written to a removed file are lost, so this cannot wait for the scrub.
-        if is_open && is_probe_due {
+        // A removed file is lost when it is closed, so this cannot wait for the scrub.
+        if is_probe_due && (is_open || container.has_unlinked_file()) {
             // A disk that fails here says so itself, and after other errors the next probe tells.
             let _ = container.check_name();
         }

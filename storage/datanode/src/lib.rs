@@ -20,7 +20,7 @@
 //! * `verify`: reading a block back from its disk, and checking that all live blocks are here.
 //! * `reconcile`: reporting the blocks that OM does not list as live.
 //! * `scrub`, `scrub_ledger`: reading all blocks of a disk regularly; `extent_check`: checking one.
-//! * `rewrite`, `rewrite_recovery`: freeing space on a disk that cannot punch holes.
+//! * `rewrite`, `rewrite_recovery`: freeing space without holes, and saving removed files.
 //! * `members`: the list of a datanode's disks, by which a missing disk is noticed.
 //!
 //! Not here: HTTP (`client::http` serves any `DatanodeService`), which blocks should live (OM),

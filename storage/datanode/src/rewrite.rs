@@ -1,5 +1,5 @@
-//! Frees the space of deleted blocks on a disk that cannot punch holes, by rewriting replicas that
-//! are mostly empty.
+//! Rewrites replicas. This frees the space of deleted blocks on a disk that cannot punch holes, and
+//! saves a file that somebody has removed while it is still open.
 //!
 //! ```text
 //! live blocks copied to <id>.rewrite -> sealed, synced -> read back
@@ -35,7 +35,7 @@ use wire::limits::CONTAINERS_PER_DISK_MIN;
 use wire::scrub::REWRITE_WORKER;
 use wire::status::{Failure, Status};
 
-use crate::container::{Container, ContainerInner, file_name};
+use crate::container::{Container, ContainerInner, RemovedFile, file_name};
 use crate::error::BlockError;
 use crate::extent::{ExtentHeader, ExtentTrailer, PAGE_BYTES, encode_crcs, encode_seal};
 use crate::extent_check::ExtentCheck;
@@ -61,6 +61,11 @@ const ROW_BYTES: u64 = 128;
 /// Returns whether a rewrite frees at least `minimum` bytes, and at least as many as it writes.
 fn is_mostly_dead(state: &ContainerInner, minimum: u64) -> bool {
     state.dead_bytes() >= state.live_bytes().max(minimum)
+}
+
+/// Returns the number of free bytes that a rewrite needs.
+fn room_needed(state: &ContainerInner) -> u64 {
+    state.live_bytes() + state.block_count * ROW_BYTES
 }
 
 /// Returns whether nothing is being added to a replica, and all its bytes that matter are in whole
@@ -107,7 +112,7 @@ fn take_turn(node: &DatanodeInner, current: &mut Option<Rewrite>) -> Result<Prog
     let more = |done| Progress { has_more: true, ..Progress::done(done) };
     let best = survey(node);
     let Some(mut rewrite) = current.take() else {
-        *current = best.map(Rewrite::begin).transpose()?;
+        *current = find_removed(node).or(best).map(Rewrite::begin).transpose()?;
         return Ok(Progress { has_more: current.is_some(), ..Progress::done(0) });
     };
 
@@ -125,6 +130,20 @@ fn take_turn(node: &DatanodeInner, current: &mut Option<Rewrite>) -> Result<Prog
         return Ok(progress);
     }
     Ok(Progress::done(0))
+}
+
+/// Returns a replica whose file was removed, if one can be saved now.
+fn find_removed(node: &DatanodeInner) -> Option<Arc<Container>> {
+    let containers: Vec<Arc<Container>> = node.containers.read().values().cloned().collect();
+    containers.into_iter().find(|container| {
+        let state = container.state.lock();
+        let is_due = state.removed == Some(RemovedFile::Open) && is_rewritable(&state);
+        let needed = room_needed(&state);
+        drop(state);
+
+        let disk = &container.disk;
+        is_due && !disk.is_failed() && disk.available_for_rewrite().is_ok_and(|room| needed <= room)
+    })
 }
 
 /// Has open replicas closed where that is due. Returns the sealed one whose rewrite frees the most,
@@ -147,7 +166,7 @@ fn survey(node: &DatanodeInner) -> Option<Arc<Container>> {
             let is_candidate = is_rewritable(&state)
                 && state.fetches == 0
                 && is_mostly_dead(&state, FREED_BYTES_MIN)
-                && state.live_bytes() + state.block_count * ROW_BYTES <= room;
+                && room_needed(&state) <= room;
             if is_candidate && state.dead_bytes() > best_bytes {
                 (best, best_bytes) = (Some(container.clone()), state.dead_bytes());
             }
@@ -358,6 +377,7 @@ impl Rewrite {
                 zeroed_end: self.end,
                 allocated_end: self.end,
                 is_full: false,
+                removed: None,
                 to_punch: deleted.iter().map(|block| (block.local, block.to)).collect(),
                 pins: Default::default(),
                 ..state.clone()

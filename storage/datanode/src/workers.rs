@@ -23,9 +23,7 @@ impl Datanode {
             workers.start(node, Housekeeping::new()),
             workers.start(node, IndexFlush),
             workers.start(node, Scrub::new(node)),
+            workers.start(node, Rewriter::default()),
         ]);
-        if node.disks.iter().any(|disk| !disk.can_punch) {
-            node.tasks.lock().push(workers.start(node, Rewriter::default()));
-        }
     }
 }

@@ -188,6 +188,7 @@ fn removed_files_are_reported_whether_or_not_they_are_open() {
         }
         node.restart(true).await;
         scrub(&node).await;
+        node.config.workers.report().set_paused(&["rewrite".to_owned()].into());
 
         // The scrub has left only the second file open.
         for container in [1, 2] {
@@ -209,5 +210,11 @@ fn removed_files_are_reported_whether_or_not_they_are_open() {
         node.command(1, DatanodeAction::DeleteReplica).await;
         node.until(|node| node.report_of(1).is_none_or(|it| it.block_count == 0)).await;
         assert!(!node.datanode.report().0[0].is_failed);
+
+        // The open file is written back, and survives a power cut.
+        node.config.workers.report().set_paused(&Default::default());
+        node.until(|node| !node.report_of(2).unwrap().is_unhealthy).await;
+        node.restart(true).await;
+        assert_eq!(node.read(&blocks[1], 0, 4).await.unwrap(), b"data");
     });
 }

@@ -360,7 +360,8 @@ def test_a_full_target_gets_everything_once_it_has_room(
     assert contents(remote, bucket) == contents(s3, bucket)
 
 
-def test_a_delete_marker_that_was_set_aside_arrives(first, second, s3, remote, versioned):
+@pytest.mark.parametrize("resyncs", [False, True])
+def test_a_delete_marker_that_was_set_aside_arrives(first, second, s3, remote, versioned, resyncs):
     bucket = versioned
     target = replicate(first, bucket, second, bucket)
     version = s3.put_object(Bucket=bucket, Key="k", Body=b"x")["VersionId"]
@@ -371,7 +372,9 @@ def test_a_delete_marker_that_was_set_aside_arrives(first, second, s3, remote, v
     s3.delete_object(Bucket=bucket, Key="k")
     target.wait_for("the failure", lambda it: it["failures"] == 1)
     s3.delete_object(Bucket=bucket, Key="k", VersionId=version)
-    target.wait_until_idle()
+    if resyncs:
+        target.command("resync")
+    assert target.wait_until_idle()["failures"] == 1
 
     remote.delete_bucket_policy(Bucket=bucket)
     target.wait_for("the retry", lambda it: it["failures"] == 0)

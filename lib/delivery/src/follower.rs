@@ -51,6 +51,9 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY_PAUSE_FACTOR: u32 = 4;
 /// The longest such pause.
 const RETRY_PAUSE_LONGEST: Duration = Duration::from_secs(300);
+/// A whole page of failures is tried only if the last attempts were shorter than this. Otherwise a
+/// target that hangs on them would hold up new changes for minutes.
+const QUICK_ATTEMPT: Duration = Duration::from_secs(1);
 /// The error of an event that is set aside without an attempt.
 const HELD: &str = "it waits for an earlier event of its key";
 
@@ -209,6 +212,8 @@ struct FailurePasses {
     fruitless: u32,
     /// Whether an operator waits for the end of the running pass.
     is_requested: bool,
+    /// Whether the last attempts were all quick.
+    is_quick: bool,
 }
 
 struct Follower {
@@ -410,6 +415,8 @@ impl Follower {
         self.listed_until = keys.last().map(|key| key.as_str().to_owned());
         if keys.is_empty() {
             self.compared_until = None;
+            // The comparison may have delivered keys that are still listed as failures.
+            self.passes.due = self.passes.due.map(|_| Instant::now());
         }
         self.items.extend(keys.into_iter().map(|key| Item::new(Reason::Comparison, key, 0, None)));
         Ok(())
@@ -421,9 +428,12 @@ impl Follower {
             return Ok(());
         }
         let request = ListFailures { id: self.subscription.id, after: self.passes.after.clone() };
-        let page = self.context.session.call(request).await?;
+        let mut page = self.context.session.call(request).await?;
 
         let passes = &mut self.passes;
+        if !passes.is_quick {
+            page.truncate(KEYS_AT_ONCE);
+        }
         if page.is_empty() {
             passes.fruitless = if passes.after.is_some() { passes.fruitless + 1 } else { 0 };
             passes.due =
@@ -521,6 +531,13 @@ impl Follower {
     fn pace_failures(&mut self, attempts: &[Attempt]) {
         let has_retry =
             |group: &[usize]| group.iter().any(|at| self.items[*at].reason == Reason::Retry);
+        let retried = attempts.iter().filter(|it| {
+            has_retry(&it.done) || it.failed.as_ref().is_some_and(|it| has_retry(&it.0))
+        });
+        if let Some(longest) = retried.map(|attempt| attempt.took).max() {
+            self.passes.is_quick = longest < QUICK_ATTEMPT;
+        }
+
         if attempts.iter().any(|attempt| has_retry(&attempt.done)) {
             self.passes.fruitless = 0;
             return;
@@ -598,9 +615,8 @@ impl Follower {
             sequence: if is_replication { 0 } else { item.sequence },
         };
         let Some(error) = error else {
-            // Only these have compared all of the key.
-            let is_compared = item.reason == Reason::Comparison && self.passes.due.is_some();
-            if item.reason == Reason::Retry || is_compared {
+            // Only a retry has compared all of the key and knows of its delete marker.
+            if item.reason == Reason::Retry {
                 self.outcomes.push((id, None));
             }
             return;

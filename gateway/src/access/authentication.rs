@@ -14,6 +14,7 @@
 //!
 //! Not here: signatures (auth), permission (see `permission`).
 
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
 use auth::{
@@ -24,8 +25,11 @@ use client::http::{AuthAttempt, ClientOrigin};
 use client::service::CallError;
 use http::request::Parts;
 use parking_lot::Mutex;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use wire::clock::UnixMs;
-use wire::om::{Authority, GetSigningKey, Rejection, SESSION_TOKEN_BYTES_MAX, Secret, SignV2};
+use wire::om::{
+    Authority, GetSigningKey, Rejection, SESSION_TOKEN_BYTES_MAX, Secret, SignV2, SignedV2,
+};
 
 use crate::access::byte_cache::ByteCache;
 use crate::access::gateway::Gateway;
@@ -38,6 +42,11 @@ use crate::protocol::target::RequestTarget;
 /// Maximum size of the cached signing keys and their policies in bytes. Each access key needs one
 /// for each day and region name, and a user with a usual policy takes about 8 KiB.
 const CACHE_BYTES: usize = 128 << 20;
+/// Maximum number of calls to OM that are open for one unverified name. OM refuses an account's
+/// calls if more than 128 wait, and anybody can name its access keys.
+const CALLS_PER_NAME_MAX: usize = 8;
+/// Number of queues for such calls. Names share them by their hash, so that they take no memory.
+const NAME_QUEUES: usize = 1024;
 
 /// The services that share the port of S3.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,6 +70,7 @@ pub(crate) struct SigningKeyCache {
     settings: SignatureSettings,
     cached: ByteCache<KeyScope, Arc<CachedSigningKey>>,
     lookups: SharedLookups<KeyScope, Arc<CachedSigningKey>>,
+    name_queues: Vec<Semaphore>,
 }
 
 /// What a signing key is valid for.
@@ -104,7 +114,20 @@ impl SigningKeyCache {
             sigv2_header: config.sigv2_header,
             ..SignatureSettings::default()
         };
-        Self { settings, cached: ByteCache::new(CACHE_BYTES), lookups: SharedLookups::new() }
+        Self {
+            settings,
+            cached: ByteCache::new(CACHE_BYTES),
+            lookups: SharedLookups::new(),
+            name_queues: (0..NAME_QUEUES).map(|_| Semaphore::new(CALLS_PER_NAME_MAX)).collect(),
+        }
+    }
+
+    /// Waits for a turn to ask OM about an access key or an account that a request only names.
+    pub(crate) async fn turn_for(&self, name: &str) -> SemaphorePermit<'_> {
+        let mut hasher = DefaultHasher::new();
+        name.hash(&mut hasher);
+        let queue = &self.name_queues[hasher.finish() as usize % NAME_QUEUES];
+        queue.acquire().await.expect("it is never closed")
     }
 
     /// Removes a signing key from the cache because OM called it outdated. Keeps it if it has been
@@ -318,7 +341,7 @@ pub(crate) async fn authenticate(
                     string_to_sign: string.clone(),
                     token: token.clone(),
                 };
-                let signed = match gateway.session.call(request).await {
+                let signed = match sign_v2(gateway, request).await {
                     Ok(signed) => signed,
                     Err(CallError::Rejected(Rejection::NoSuchAccessKey)) => {
                         return Err(unknown_key(attempt, presented.access_key(), || {
@@ -375,7 +398,7 @@ pub(crate) async fn claimed_account(
         UnverifiedSignature::V2(presented) => {
             let access_key = presented.access_key().to_owned();
             let request = SignV2 { access_key, string_to_sign: String::new(), token };
-            let signed = gateway.session.call(request).await;
+            let signed = sign_v2(gateway, request).await;
             signed.map(|signed| Some(signed.user.id.0)).map_err(S3Error::from)
         }
     };
@@ -396,6 +419,11 @@ fn unknown_key(
     }
 }
 
+async fn sign_v2(gateway: &Gateway, request: SignV2) -> Result<SignedV2, CallError> {
+    let _turn = gateway.keys.turn_for(&request.access_key).await;
+    gateway.session.call(request).await
+}
+
 /// Asks OM for a signing key and caches it. Returns None if the access key does not exist.
 pub(super) async fn fetch_signing_key(
     gateway: &Gateway,
@@ -410,8 +438,11 @@ pub(super) async fn fetch_signing_key(
             service: scope.service.to_owned(),
             token: scope.token.clone(),
         };
+        let turn = keys.turn_for(&scope.access_key).await;
         let wire::om::SigningKey { user, key, access_version, credential } =
             gateway.session.call(request).await?;
+        drop(turn);
+
         let signer = gateway.signers.of(&scope.access_key, user, credential, access_version).await;
         Ok(Arc::new(CachedSigningKey {
             key: SigningKey::from_bytes(key),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use admin::Readiness;
-use anyhow::{Context, bail};
+use anyhow::Context;
 use client::service::CallError;
 use client::session::Session;
 use gateway::{AccessLog, Gateway, GatewayConfig, KeyService, MinioMode};
@@ -149,8 +149,12 @@ async fn create_buckets(
         match session.command(make).await {
             Ok(_) => tracing::info!(bucket = %name, "created"),
             Err(CallError::Rejected(Rejection::BucketExists { owner: of })) if of == owner.id => {}
+            // A tenant's choice of a name must not keep the server from starting.
             Err(CallError::Rejected(Rejection::BucketExists { .. })) => {
-                bail!("bucket {name} of the configuration belongs to another user");
+                tracing::warn!(
+                    bucket = %name,
+                    "a bucket of the configuration was not made: another account has its name"
+                );
             }
             Err(CallError::Failed(failure)) if failure.status == Status::DiskFull => {
                 tracing::warn!(

@@ -12,6 +12,7 @@ import subprocess
 import pytest
 
 from harness.clients import body_of, client_of, keys_of, pattern
+from harness.iam import Caller
 from harness.raw import Connection, Raw, head_bytes
 from harness.server import ROOT_SECRET_KEY, SMALL_SIZES, binary
 from harness.waiting import wait_until
@@ -100,6 +101,16 @@ def test_buckets_are_made_at_start(make_server):
     assert names == ["one", "two"]
     server.stop()
     server.check_log()
+
+
+def test_a_tenants_bucket_does_not_prevent_a_start(make_server):
+    server = make_server(environment={"FERROZONE_BUCKETS": "one"}).start()
+    client_of(server).delete_bucket(Bucket="one")
+    Caller(server).new_account().s3.create_bucket(Bucket="one")
+    server.stop()
+
+    assert client_of(server.start()).list_buckets()["Buckets"] == []
+    assert "another account has its name" in server.log()
 
 
 @pytest.mark.cluster

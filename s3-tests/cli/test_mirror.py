@@ -17,6 +17,7 @@ from botocore.exceptions import ClientError
 
 from harness import server as servers
 from harness.clients import body_of, client_of, fresh_name, keys_of, pattern, set_versioning
+from harness.iam import DENIED, OK, Caller, allow, document, s3_arn
 
 # Objects in the interrupted run. The full measure is 20,000.
 OBJECTS = int(os.environ.get("FERROZONE_MIRROR_OBJECTS", "300"))
@@ -483,6 +484,24 @@ def test_settings_come_after_the_objects(mirror, source, s3, bucket):
     assert settings_of(s3, bucket) == {}
 
 
+def test_a_policy_is_copied_without_its_grants_to_deleted_users(mirror, old, root):
+    there = Caller(old)
+    bucket, kept, gone = there.new_bucket(), there.new_user(), there.new_user()
+    there.s3.put_object(Bucket=bucket, Key="k", Body=b"x")
+    grants = [
+        allow("s3:GetObject", s3_arn(f"{bucket}/*"), Principal={"AWS": arns})
+        for arns in ([kept.arn, gone.arn], gone.arn)
+    ]
+    there.s3.put_bucket_policy(Bucket=bucket, Policy=document(*grants))
+    there.remove_user(gone)
+
+    assert "Invalid principal" in reasons(mirror(f"s3://{bucket}", code=1))[""]
+    here = [root.new_user(name=user.name) for user in (kept, gone)]
+    assert mirror(f"s3://{bucket}")["updated"] == 1
+    assert [user.reads(bucket) for user in here] == [OK, DENIED]
+    assert mirror(f"s3://{bucket}")["updated"] == 0
+
+
 def test_all_else_that_was_left_is_named(mirror, source):
     bucket = fresh_name()
     source.create_bucket(Bucket=bucket, ObjectOwnership="ObjectWriter")
@@ -777,8 +796,8 @@ def test_unreadable_versioning_is_not_taken_for_none(mirror, old, source, s3):
         with proxy(old, lambda path, body: document if "?versioning" in path else body) as endpoint:
             return mirror("--source-endpoint", endpoint, f"s3://{bucket}", code=code)
 
-    for document in (b"", b"<html>Sign in</html>", b"<VersioningConfiguration><Status>En"):
-        assert answering(document, 1)["copied"] == 0
+    for body in (b"", b"<html>Sign in</html>", b"<VersioningConfiguration><Status>En"):
+        assert answering(body, 1)["copied"] == 0
     # Ferrozone behind a proxy is not taken for MinIO, which would add a note about CORS.
     report = answering(b"<ListBucketResult></ListBucketResult>", 0)
     assert (report["copied"], report["notes"]) == (1, [])

@@ -122,6 +122,35 @@ pub fn named_in(text: &str) -> Vec<String> {
     names.map(std::mem::take).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
+/// Returns a policy as it was shown, without what it allows to deleted users and roles. Another
+/// server would refuse their ids. None if nothing is left.
+pub fn without_void_grants(text: String) -> Option<String> {
+    let is_id = |name: &str| is_member_name(name) && !name.starts_with("arn:");
+    let mut json: Value = match serde_json::from_str(&text) {
+        Ok(json) if named_in(&text).iter().any(|name| is_id(name)) => json,
+        _ => return Some(text),
+    };
+    let into_list = |value| if let Value::Array(items) = value { items } else { vec![value] };
+
+    let mut statements = into_list(json["Statement"].take());
+    statements.retain_mut(|statement| {
+        let is_grant = statement["Effect"] == "Allow";
+        let kinds = statement.get_mut("Principal").and_then(Value::as_object_mut);
+        let Some(kinds) = kinds.filter(|_| is_grant) else { return true };
+
+        let mut names = kinds.remove("AWS").map(into_list).unwrap_or_default();
+        names.retain(|name| !name.as_str().is_some_and(is_id));
+        if !names.is_empty() {
+            kinds.insert("AWS".to_owned(), names.into());
+        }
+        !kinds.is_empty()
+    });
+
+    let is_empty = statements.is_empty();
+    json["Statement"] = statements.into();
+    (!is_empty).then(|| json.to_string())
+}
+
 /// Returns the principals of the kind `AWS` in all statements.
 fn principals_in(policy: &mut Value) -> Vec<&mut String> {
     fn items(value: Option<&mut Value>) -> &mut [Value] {

@@ -233,6 +233,9 @@ impl BucketMirror<'_> {
             self.report.note_once(note.to_owned())?;
         }
         let mut wanted = self.source.setting(name).await?;
+        if name == POLICY {
+            wanted = wanted.and_then(auth::principals::without_void_grants);
+        }
         let mut narrowed = Vec::new();
         if let Some(policy) = wanted.as_deref().filter(|_| name == POLICY && self.is_from_minio) {
             (wanted, narrowed) = minio::bucket_policy(policy, self.source.name)?;

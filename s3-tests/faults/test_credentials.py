@@ -13,7 +13,8 @@ import urllib.parse
 import pytest
 
 from harness.clients import client_of
-from harness.console import address_of, send, sign_in
+from harness.console import address_of, send, session_of, sign_in
+from harness.iam import Caller
 from harness.raw import Raw
 from harness.server import ALT_ACCESS_KEY, ALT_SECRET_KEY, ROOT_ACCESS_KEY, ROOT_SECRET_KEY, Server
 from harness.sigv4 import EMPTY_SHA256, Signer, amz_date, now, sha256
@@ -173,6 +174,15 @@ def test_expired_links_and_other_keys_do_not_count(server):
         )
         assert by_header(server, Signer(f"key{number}"), source=source).code == "InvalidAccessKeyId"
     assert by_header(server, Signer(), source=source).status == 200
+
+
+def test_page_loads_of_the_console_do_not_count(server):
+    tenant, console = Caller(server).new_account(), address_of(server, "console")
+    origin = {"source": "127.4.0.1"}
+    session = session_of(sign_in(console, tenant.access_key, tenant.secret_key, **origin))
+    for _ in range(CONSOLE_LIMIT + 2):
+        assert send(console, "GET", "/api/session", session, **origin).status == 200
+    assert by_header(server, tenant.signer(), **origin).status == 200
 
 
 def test_roots_secret_cannot_be_tried_under_another_access_key(server):

@@ -11,7 +11,8 @@ from harness import iam_attacks
 from harness.clients import fresh_name, put, refusal
 from harness.iam import DENIED, OK, Caller, allow, deny, document, outcome, s3_arn, trust
 from harness.iam_attacks import CallFlood, fill_metadata, heavy_account, request_bytes
-from harness.raw import Connection
+from harness.raw import Connection, head_bytes
+from harness.server import is_benchmark
 
 QUOTA = 100_000
 TOO_MUCH = (409, "LimitExceeded")
@@ -37,7 +38,8 @@ def test_a_write_does_not_wait_behind_the_calls_of_another_account(root):
     assert statuses == {200}
 
 
-@pytest.mark.slow
+@pytest.mark.benchmark
+@pytest.mark.skipif(not is_benchmark(), reason="it only compares speeds")
 @pytest.mark.parametrize("call", iam_attacks.CALLS)
 def test_more_calls_of_one_account_delay_others_no_more(make_server, call):
     root = Caller(make_server().start())
@@ -77,6 +79,44 @@ def test_the_keys_of_a_request_share_the_work_of_a_users_policies(root):
 def test_a_quota_bounds_all_that_an_account_adds(root, add):
     stored, last = fill_metadata(root.new_account(bytes=QUOTA), add)
     assert last in (TOO_MUCH, EXCEEDED) and 1_000_000 < stored < QUOTA + (2 << 20)
+
+
+@pytest.mark.parametrize("end", ["abort", "complete"])
+def test_empty_parts_count_until_their_upload_ends(root, end):
+    tenant = root.new_account(bytes=QUOTA)
+    s3, upload = tenant.s3, {"Bucket": tenant.new_bucket(), "Key": "k"}
+    upload["UploadId"] = s3.create_multipart_upload(**upload)["UploadId"]
+    other = upload | {"Key": "other"}
+    other["UploadId"] = s3.create_multipart_upload(Bucket=other["Bucket"], Key="other")["UploadId"]
+    first = s3.upload_part(**upload, PartNumber=1, Body=b"")["ETag"]
+    for number in range(2, 20):
+        s3.upload_part(**upload, PartNumber=number, Body=b"")
+    assert fill_metadata(tenant, iam_attacks.add_provider)[1] == TOO_MUCH
+
+    add_part = lambda number: outcome(s3.upload_part, **other, PartNumber=number, Body=b"")
+    refused = next(number for number in range(1, 200) if add_part(number) == EXCEEDED)
+    assert outcome(s3.upload_part, **upload, PartNumber=2, Body=b"") == OK
+
+    if end == "abort":
+        s3.abort_multipart_upload(**upload)
+    else:
+        parts = {"Parts": [{"PartNumber": 1, "ETag": first}]}
+        s3.complete_multipart_upload(**upload, MultipartUpload=parts)
+    assert {add_part(refused + number) for number in range(15)} == {OK}
+
+
+def test_many_downloads_by_one_link_of_signature_version_2_wait(root):
+    (tenant, user), address = heavy_account(root), root.server.address
+    where = {"Bucket": tenant.new_bucket(), "Key": "missing"}
+    link = user.client("s3", signature_version="s3").generate_presigned_url("get_object", where)
+    request = head_bytes("GET", "/" + link.split("/", 3)[3], [("Host", "localhost")])
+    with contextlib.ExitStack() as stack:
+        connections = [stack.enter_context(Connection(address)) for _ in range(300)]
+        for connection in connections:
+            connection.socket.settimeout(300)
+            connection.send(request)
+        codes = {connection.read_response("GET").code for connection in connections}
+    assert codes in ({"NoSuchKey"}, {"AccessDenied"})
 
 
 def test_metadata_and_objects_share_a_quota(root):

@@ -109,6 +109,9 @@ def test_nothing_is_upgraded_or_served_without_a_backup(make_server):
     server.launch()
     wait_until("the warning", lambda: "could not upgrade the metadata" in server.log())
     assert not server._ready_or_dead() and "upgrade was finalized" not in server.log()
+    assert "upgrade_required" in [problem["code"] for problem in problems(server)]
+    refused = run(server, "upgrade", "finalize")
+    assert refused.returncode != 0 and "not backed up" in refused.stderr, refused.stderr
 
     obstacle.unlink()
     wait_until("the start", server._ready_or_dead)

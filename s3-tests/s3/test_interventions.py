@@ -164,6 +164,23 @@ def test_a_take_over_keeps_only_what_protects_the_data(root, tenant):
     assert "aws:kms" in str(s3.get_bucket_encryption(**where))
 
 
+def test_a_take_over_removes_the_rules_of_events_and_replication(root, make_webhook):
+    tenant, target = root.new_account(), Target(root.server, make_webhook().url, "--account", "*")
+    bucket, copy = tenant.new_bucket(), root.new_bucket()
+    set_versioning(tenant.s3, bucket, "Enabled")
+    set_versioning(root.s3, copy, "Enabled")
+    notify(tenant.s3, bucket, target.rule())
+
+    take_over(root, bucket)
+    assert "QueueConfigurations" not in root.s3.get_bucket_notification_configuration(Bucket=bucket)
+    assert target.subscriptions() == []
+
+    replica = replicate(root.server, bucket, root.server, copy)
+    root.operate("PUT", f"buckets/{bucket}/owner", {"account": tenant.name})
+    assert refusal(tenant.s3.get_bucket_replication, Bucket=bucket)[0] == 404
+    assert replica.subscriptions() == []
+
+
 def test_the_former_owner_keeps_neither_uploads_nor_objects(root, tenant):
     bucket = tenant.new_bucket(ObjectOwnership="ObjectWriter")
     upload = {"Bucket": bucket, "Key": "big"}

@@ -508,6 +508,16 @@ pub(crate) mod tests {
     }
 
     #[test]
+    fn disks_of_another_node_on_one_file_system_count_as_one() {
+        let mut status = cluster(FailureDomain::Disk, "aabb", "aab");
+        assert!(!shares_device(&status));
+        for datanode in &mut status.datanodes[2..] {
+            datanode.disks[0].file_system = Some("shared".to_owned());
+        }
+        assert!(shares_device(&status));
+    }
+
+    #[test]
     fn no_node_may_fail_before_the_replicas_have_moved_apart() {
         let mut status = cluster(FailureDomain::Node, "aaaabc", "abc");
         let repair = status.repair.as_mut().unwrap();

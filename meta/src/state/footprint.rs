@@ -1,8 +1,9 @@
 //! Bounds what an account with a quota of bytes makes OM store beside its keys.
 //!
 //! Each IAM entity and each bucket has a *footprint*: the bytes of its rows. That of a bucket
-//! includes its documents and the rows of its multipart uploads. An account has the sum of them.
-//! Whatever exceeds [`METADATA_FREE_BYTES`] counts towards its quota, like the bytes of objects.
+//! includes its documents and the rows of its multipart uploads and their short parts. An account
+//! has the sum of them. Whatever exceeds [`METADATA_FREE_BYTES`] counts towards its quota,
+//! like the bytes of objects.
 //!
 //! A change that adds no bytes always passes. But access is also taken away by adding a denial, so
 //! there is space that only such *revocations* can use. The account has a reserve for them. Each

@@ -30,6 +30,7 @@ use wire::om::{
     AbortUpload, CommitPart, CompleteUpload, CompletedPart, CreateUpload, KeyCommitted, KeyHead,
     ListParts, PartPage, PartRun, Rejection, UploadCompleted, VersionName, WriteContext,
 };
+use wire::upgrade::FeatureLevel;
 
 use crate::state::checksum::{PartChecksums, combine, etag_of, value_of};
 use crate::state::command::{Apply, CountUploads, DirectCall, ExpireUploads};
@@ -119,6 +120,27 @@ fn stored_bytes(row: &UploadRow) -> usize {
     encode(row).len() + of_order + OVERHEAD_BYTES
 }
 
+/// Returns what a part of this size adds to its bucket's footprint. The row of a full part is
+/// negligible beside its bytes, which the quota counts.
+fn part_footprint(size: u64) -> usize {
+    if size < PART_BYTES_MIN { OVERHEAD_BYTES } else { 0 }
+}
+
+/// Returns what an upload in progress adds to its bucket's footprint, with its parts.
+fn footprint_with_parts(
+    txn: &Txn<'_, '_>,
+    upload: WriteId,
+    row: &UploadRow,
+) -> Result<usize, StoreError> {
+    let mut bytes = stored_bytes(row);
+    if txn.level >= FeatureLevel::FIRST_RELEASE {
+        let prefix = upload.to_row_key();
+        let parts = txn.rows::<PartRow>(PART, &prefix, Some(&end_of(&prefix)), usize::MAX)?;
+        bytes += parts.iter().map(|(_, part)| part_footprint(part.size)).sum::<usize>();
+    }
+    Ok(bytes)
+}
+
 /// Whether a new upload would replace an object for which no other upload is in progress.
 fn is_sole_overwrite(rows: &impl Rows, bucket: &Bucket, key: &KeyName) -> Result<bool, StoreError> {
     let [from, to] =
@@ -174,6 +196,9 @@ impl Apply for CommitPart {
         let old = txn.row::<PartRow>(PART, &row_key)?;
         let old_size = old.as_ref().map_or(0, |old| old.size);
         upload_usage::replace_part(txn, &bucket, self.upload, old_size, self.size)?;
+        let sizes =
+            [old.as_ref().map_or(0, |old| part_footprint(old.size)), part_footprint(self.size)];
+        footprint::resize(txn, &bucket.owner, Holder::Bucket(bucket.id), sizes, Purpose::Ordinary)?;
         loans.store(txn)?;
         block::own(txn, &self.blocks, self.upload, &bucket, &self.key)?;
 
@@ -328,7 +353,7 @@ fn finish(
     completed: UploadCompleted,
 ) -> Result<(), StoreError> {
     txn.delete(UPLOAD_ORDER, &upload_order_row_key(bucket, row.key.as_bytes(), row.created_index))?;
-    let old_bytes = stored_bytes(&row);
+    let old_bytes = footprint_with_parts(txn, upload, &row)?;
     let row = UploadRow { completed: Some(completed), attributes: Default::default(), ..row };
     footprint::adjust_bucket(txn, bucket, [old_bytes, stored_bytes(&row)])?;
     txn.put(UPLOAD, &upload_row_key(bucket, upload), &row)?;
@@ -511,7 +536,8 @@ impl Apply for AbortUpload {
         let bucket = bucket::check(txn, txn.current, &self.bucket)?;
         let row = get(txn, bucket.id, &self.key, self.upload)?;
         upload_usage::end(txn, &bucket, self.upload)?;
-        footprint::adjust_bucket(txn, bucket.id, [stored_bytes(&row), 0])?;
+        let bytes = footprint_with_parts(txn, self.upload, &row)?;
+        footprint::adjust_bucket(txn, bucket.id, [bytes, 0])?;
         drop_upload(txn, bucket.id, self.upload, &row)?;
         Ok(())
     }

@@ -63,10 +63,18 @@ impl StoredSubscription {
 
     /// Stores it, or deletes it if it has ended and has nothing to report.
     fn store(&self, txn: &mut Txn<'_, '_>) -> Result<(), StoreError> {
-        let Subscription { cursor, end, failures, dropped, .. } = self.row.state;
-        let row_key = pair(self.bucket.0, self.id.0);
-        if end.is_some_and(|end| cursor >= end) && failures == 0 && dropped == 0 {
+        let (state, row_key) = (&self.row.state, pair(self.bucket.0, self.id.0));
+        if is_finished(state) && state.dropped == 0 {
             return txn.delete(SUBSCRIPTION, &row_key).map(drop);
+        }
+        if is_finished(state) && txn.level >= FeatureLevel::FIRST_RELEASE {
+            // It only reports its dropped events, and no quota counts its rules.
+            let rules = SubscriptionRules::Notification(Vec::new());
+            return txn.put(
+                SUBSCRIPTION,
+                &row_key,
+                &SubscriptionRow { state: state.clone(), rules },
+            );
         }
         txn.put(SUBSCRIPTION, &row_key, &self.row)
     }
@@ -87,6 +95,11 @@ impl StoredSubscription {
         self.row.state.end.get_or_insert(journal.next);
         self.store(txn)
     }
+}
+
+/// Returns whether a subscription has ended and has nothing left to deliver.
+fn is_finished(state: &Subscription) -> bool {
+    state.end.is_some_and(|end| state.cursor >= end) && state.failures == 0
 }
 
 /// Returns the subscriptions of one bucket, or of all.
@@ -305,8 +318,10 @@ impl Apply for SetBucketRules {
                     }
                     continue;
                 }
-                // The new comparison finds the failures that remain.
-                Some(old) if is_replication => old.delete(txn)?,
+                Some(old) if is_replication && txn.level < FeatureLevel::FIRST_RELEASE => {
+                    old.delete(txn)?
+                }
+                // What waits is kept. A comparison would not find every delete marker.
                 Some(old) => {
                     let Subscription { cursor, end, is_retrying, failures, dropped, found, .. } =
                         old.row.state;
@@ -337,9 +352,10 @@ impl Apply for SetBucketRules {
 /// Fails if there is no room for another subscription of a target.
 fn check_count(txn: &Txn<'_, '_>, new: &Subscription) -> Result<(), StateError> {
     let all = list(txn, None)?;
-    let ended =
-        all.iter().map(|it| &it.row.state).filter(|it| it.end.is_some() && it.owner == new.owner);
+    let own = all.iter().map(|it| &it.row.state).filter(|it| it.owner == new.owner);
+    let ended = own.filter(|it| it.end.is_some() && !is_finished(it));
     if txn.level >= FeatureLevel::FIRST_RELEASE
+        && !new.is_replication
         && ended.count() >= ENDED_PER_QUOTA_MAX
         && usage::account_quota(txn, &new.owner)?.bytes.is_some()
     {

@@ -492,6 +492,51 @@ fn a_quota_drops_no_failure_of_replication() {
 }
 
 #[test]
+fn changed_rules_of_replication_keep_what_waits() {
+    let mut fixture = Fixture::of(TestState::new());
+    fixture.set_versioning(true);
+    fixture.subscribe(&REPLICATION, 100);
+    fixture.put("a");
+    fixture.put("b");
+    fixture.advance("site", 1, vec![failure("a", 0)]);
+    let before = fixture.subscription("site");
+
+    let SubscriptionRules::Replication { rules, .. } = replication_rules() else { panic!() };
+    let rules = SubscriptionRules::Replication { rules, access_key: "another".to_owned() };
+    assert_eq!(fixture.set_rules(&REPLICATION, vec![("site".to_owned(), rules)], 100), Reply::Done);
+    let StoredSubscription { id, row, .. } = fixture.subscription("site");
+    assert_eq!((id, row.state.cursor, row.state.failures), (before.id, before.row.state.cursor, 1));
+    assert_eq!(row.state.compared_until.as_deref(), Some(""));
+}
+
+#[test]
+fn only_removed_rules_whose_events_wait_count_against_a_quota() {
+    let mut fixture = Fixture::of(TestState::new());
+    fixture.set_versioning(true);
+    fixture.set_quota(1);
+    let subscribe = |fixture: &mut Fixture, number: u32| {
+        let name = format!("hook{number}");
+        fixture.core.apply(set_target(&name, TargetKind::Webhook));
+        fixture.set_rules(&NOTIFICATION, vec![(name, event_rules())], 10_000)
+    };
+    for number in 0..9 {
+        assert_eq!(subscribe(&mut fixture, number), Reply::Done);
+        fixture.change_long_keys(25);
+    }
+    assert_ne!(subscribe(&mut fixture, 9), Reply::Done);
+
+    // The first rule is left with nothing but a count of dropped events.
+    let end = fixture.subscription("hook0").row.state.end.unwrap();
+    let action = JournalAction::DropChanges(end);
+    assert_eq!(fixture.core.apply(LimitJournal { bucket: fixture.id, action }), Reply::Done);
+    fixture.core.work_off(false);
+    fixture.advance("hook0", 0, Vec::new());
+    let left = fixture.subscription("hook0").row;
+    assert_eq!((left.state.dropped, left.rules), (25, SubscriptionRules::Notification(Vec::new())));
+    assert_eq!(subscribe(&mut fixture, 9), Reply::Done);
+}
+
+#[test]
 fn one_long_key_costs_no_events() {
     let mut fixture = Fixture::of(TestState::new());
     fixture.subscribe(&NOTIFICATION, 10_000);

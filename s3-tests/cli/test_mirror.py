@@ -486,7 +486,7 @@ def test_settings_come_after_the_objects(mirror, source, s3, bucket):
 
 def test_a_policy_is_copied_without_its_grants_to_deleted_users(mirror, old, root):
     there = Caller(old)
-    bucket, kept, gone = there.new_bucket(), there.new_user(), there.new_user()
+    bucket, kept, gone = there.new_bucket(), there.new_user(), there.new_user(allow("s3:*"))
     there.s3.put_object(Bucket=bucket, Key="k", Body=b"x")
     grants = [
         allow("s3:GetObject", s3_arn(f"{bucket}/*"), Principal={"AWS": arns})

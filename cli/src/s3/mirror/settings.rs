@@ -103,6 +103,12 @@ fn sorted(json: serde_json::Value) -> serde_json::Value {
     }
 }
 
+/// Returns whether a server has refused a policy because it lacks a user or role.
+fn is_unknown_principal(error: &anyhow::Error) -> bool {
+    let refusal = error.downcast_ref::<s3_client::Error>().and_then(s3_client::Error::s3);
+    refusal.is_some_and(|it| it.code == "MalformedPolicy" && it.message.contains("principal"))
+}
+
 /// Returns an XML document as Ferrozone would store it, or why it would refuse it.
 fn normalized(text: &str) -> anyhow::Result<String> {
     let root = Element::parse(text).context("it is not XML")?.name;
@@ -248,8 +254,14 @@ impl BucketMirror<'_> {
         }
         let found = if self.is_absent { None } else { self.target.setting(name).await? };
 
-        let [new, old] = [&wanted, &found].map(|it| it.as_deref().and_then(SettingDocument::parse));
-        if new != old {
+        let adapted = match wanted.as_deref().filter(|_| name == POLICY) {
+            Some(policy) => self.with_target_account(policy).await,
+            None => None,
+        };
+
+        let [new, adapted_new, old] =
+            [&wanted, &adapted, &found].map(|it| it.as_deref().and_then(SettingDocument::parse));
+        if new != old && (adapted_new.is_none() || adapted_new != old) {
             ensure!(handling != Handling::Compared, "the target lacks it, and it cannot be copied");
             ensure!(
                 !self.has_foreign_objects.get(),
@@ -278,12 +290,38 @@ impl BucketMirror<'_> {
                 "it waits for a run in which every key is copied and its lock is compared"
             );
 
-            self.write_setting(name, wanted).await.context("it was not copied")?;
+            let mut written = self.write_setting(name, wanted).await;
+            if adapted.is_some() && written.as_ref().is_err_and(is_unknown_principal) {
+                written = self.write_setting(name, adapted).await;
+                if written.is_ok() {
+                    let what = "names the users and roles of its own account";
+                    self.report.note_once(format!("the policy of {} {what}", self.to))?;
+                }
+            }
+            written.context("it was not copied")?;
             self.report.updated(format!("the {shown} of {}", self.to))?;
         }
 
         ensure!(narrowed.is_empty(), "it allows less than in MinIO: {}", narrowed.join(", "));
         Ok(())
+    }
+
+    /// Returns a policy with the account of the target's owner in place of that of the source's.
+    /// Each server draws its own ids. None if that changes no user or role, or an owner is unknown.
+    async fn with_target_account(&self, policy: &str) -> Option<String> {
+        if self.is_absent || auth::principals::named_in(policy).is_empty() {
+            return None;
+        }
+        let account_of = async |bucket: RemoteBucket<'_>| {
+            let acl = bucket.xml(None, "acl").await.ok()?;
+            Some(wire::om::account_id(&acl.find(&["Owner", "ID"])?.text))
+        };
+        let (from, to) = (account_of(self.source).await?, account_of(self.target).await?);
+
+        // An id stands in an ARN or by itself.
+        let adapted = policy.replace(&format!("::{from}:"), &format!("::{to}:"));
+        let adapted = adapted.replace(&format!("\"{from}\""), &format!("\"{to}\""));
+        (adapted != policy).then_some(adapted)
     }
 
     async fn write_setting(&self, name: &str, document: Option<String>) -> anyhow::Result<()> {

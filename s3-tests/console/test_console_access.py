@@ -17,7 +17,7 @@ pytestmark = pytest.mark.clients
 DENIED = (403, "AccessDenied")
 UNKNOWN_KEY = (403, "InvalidAccessKeyId")
 MANY_USERS = 10_000
-USERS_PER_CALL = 100
+USERS_PER_CALL = 80
 
 
 def admin_of(server):

@@ -19,6 +19,7 @@ import pytest
 from harness import server as servers
 from harness.admin import admin, problems, run
 from harness.clients import body_of, client_of, pattern, put_by_upload, set_versioning
+from harness.iam import Caller
 from harness.ports import free_ports
 from harness.server import ROOT_ACCESS_KEY, ROOT_SECRET_KEY, SMALL_SIZES, binary, merged
 from harness.waiting import wait_until
@@ -106,12 +107,16 @@ def test_nothing_is_upgraded_or_served_without_a_backup(make_server):
     server = old_server(make_server, "0.3.0")
     obstacle = server.data / "before-upgrade"
     obstacle.touch()
+    (server.admin_port,) = free_ports(1)
     server.launch()
     wait_until("the warning", lambda: "could not upgrade the metadata" in server.log())
     assert not server._ready_or_dead() and "upgrade was finalized" not in server.log()
-    assert "upgrade_required" in [problem["code"] for problem in problems(server)]
-    refused = run(server, "upgrade", "finalize")
-    assert refused.returncode != 0 and "not backed up" in refused.stderr, refused.stderr
+
+    # The server publishes its addresses only when it is ready.
+    server.admin = f"http://127.0.0.1:{server.admin_port}"
+    found = Caller(server).operate("GET", "status")["problems"]
+    assert "upgrade_required" in [problem["code"] for problem in found]
+    assert "not backed up" in str(Caller(server).admin("POST", "upgrade/finalize", {}))
 
     obstacle.unlink()
     wait_until("the start", server._ready_or_dead)
@@ -273,7 +278,8 @@ def test_a_cluster_of_the_last_unpublished_version_is_upgraded(mixed, make_serve
         mixed.wait_until_ready(node)
     assert levels(mixed) == {NEWEST_LEVEL} and list(mixed.out.rglob("*-om.backup"))
     wait_until("a refusal", lambda: "was upgraded to feature level" in mixed.log("c"), DEADLINE_S)
-    mixed.running.pop("c").kill()
+    mixed.running["c"].kill()
+    mixed.running.pop("c").wait()
     mixed.launch("c", binary())
     mixed.wait_until_ready("c")
     check(mixed.client("c"))

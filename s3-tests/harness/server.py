@@ -140,7 +140,7 @@ class Server:
     """
 
     # With 0, each start takes another port.
-    s3_port = 0
+    s3_port = admin_port = 0
 
     def __init__(self, directory, config=None, environment=None):
         self.directory = pathlib.Path(directory)
@@ -174,7 +174,8 @@ class Server:
         with open(self.log_path, "ab") as log, open(self.out_path, "ab") as out:
             self.process = subprocess.Popen(
                 [binary(), "server", *self.directories(), "--config", str(self.config_path)]
-                + ["--s3-addr", f"127.0.0.1:{self.s3_port}", "--admin-addr", "127.0.0.1:0"],
+                + ["--s3-addr", f"127.0.0.1:{self.s3_port}"]
+                + ["--admin-addr", f"127.0.0.1:{self.admin_port}"],
                 stdin=subprocess.DEVNULL,
                 stdout=out,
                 stderr=log,

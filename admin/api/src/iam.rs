@@ -129,7 +129,7 @@ impl Endpoint for GetEntity {
 pub struct ChangeEntities {
     /// The account. The default is the first one.
     pub account: Option<String>,
-    /// The changes, in order. One call may write about 400 rows, and an edit writes up to three.
+    /// The changes, in order. One call may write about 400 rows, and an edit writes up to five.
     pub changes: Vec<EntityChange>,
 }
 

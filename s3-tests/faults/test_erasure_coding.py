@@ -103,10 +103,14 @@ def close_all(server):
             admin(server, "container", "close", str(found["container"]))
 
 
-def wait_for_code(server, code="rs-4-2"):
-    """Waits until all data is whole under this code, and no other replica is left."""
+def wait_for_code(server, code="rs-4-2", closes=False):
+    """Waits until all data is whole under this code, and no other replica is left. With `closes` it
+    closes the containers whose first blocks are reported meanwhile.
+    """
 
     def is_coded():
+        if closes:
+            close_all(server)
         found = containers(server)
         is_whole = lambda it: (
             (it["replication"], it["state"], it["health"]) == (code, "Closed", ["healthy"])
@@ -121,7 +125,7 @@ def wait_for_code(server, code="rs-4-2"):
 def code_all(server, code="rs-4-2"):
     close_all(server)
     admin(server, "coding", "set", code)
-    wait_for_code(server, code)
+    wait_for_code(server, code, closes=True)
 
 
 def shard_files(server, key):
@@ -179,7 +183,7 @@ def test_all_reads_without_each_pair_of_six_disks(make_disk_server):
     bodies = put_all_kinds(server)
     close_all(server)
     admin(server, "coding", "set", "auto", "--wait")
-    wait_for_code(server)
+    wait_for_code(server, closes=True)
 
     pairs = list(itertools.combinations(server.disks, 2))
     read_without(server, pairs, bodies)

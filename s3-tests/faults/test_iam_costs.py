@@ -31,7 +31,9 @@ def test_a_write_does_not_wait_behind_the_calls_of_another_account(root):
             waiting.register(connection.socket, select.POLLIN)
 
         before = len(waiting.poll())
-        put(root.s3, bucket, "empty", b"")
+        # Without turns, one write could still overtake half of the calls.
+        for _ in range(2):
+            put(root.s3, bucket, "empty", b"")
         assert len(waiting.poll()) - before < (len(connections) - before) / 2
 
         statuses = {connection.read_response("POST").status for connection in connections}

@@ -383,8 +383,8 @@ fn check_containers(
             ProblemCode::ContainersBeyondRepair,
             count(repair.beyond_repair, "with a damaged replica that repair cannot restore"),
             "no key that is left is known to be affected. If this lasts, copy what must not be \
-             lost before any restart, because a removed file that cannot be written back ends \
-             with it: ferrozone admin container list --health unhealthy, then ferrozone admin \
+             lost. Do that before a restart, which loses a removed file that was not written \
+             back: ferrozone admin container list --health unhealthy, then ferrozone admin \
              container keys ID",
         ));
     }

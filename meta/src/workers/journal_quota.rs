@@ -37,8 +37,8 @@ const ALLOWANCE_BYTES: u64 = 2_000_000;
 const ROW_BYTES_MIN: u64 = 100;
 /// Milliseconds between two turns. A journal can exceed its bound for this long.
 const INTERVAL_MS: u64 = 1000;
-/// Maximum number of rows of an account that one turn reads to learn their sizes. That takes about
-/// a tenth of a second. More rows are charged like the largest.
+/// Maximum number of rows of an account that one turn reads to learn their sizes. If there are
+/// more, each is charged like the largest.
 const MEASURED_ROWS_MAX: u64 = 200_000;
 
 pub(super) struct JournalQuota;

@@ -54,6 +54,8 @@ pub struct GatewayConfig {
     pub web_tokens: Option<Arc<dyn WebTokenVerifier>>,
     /// The canonical id of the first account, whose root is the root user.
     pub first_account: Option<UserId>,
+    /// Names that only the first account may give to a bucket.
+    pub reserved_buckets: Vec<String>,
     /// Domains under which `bucket.domain` names a bucket. The default is `localhost`, because
     /// resolvers send all its subdomains to the loopback address.
     pub domains: Vec<String>,
@@ -148,6 +150,7 @@ impl Default for GatewayConfig {
             key_service: None,
             web_tokens: None,
             first_account: None,
+            reserved_buckets: Vec::new(),
             domains: vec!["localhost".to_owned()],
             website_domains: vec!["s3-website.localhost".to_owned()],
             connections_max: 8192,
@@ -172,6 +175,12 @@ impl GatewayConfig {
     /// Returns whether this is the canonical id of the first account.
     pub(crate) fn is_first_account(&self, id: &str) -> bool {
         self.first_account.as_ref().is_some_and(|first| first.0 == id)
+    }
+
+    /// Returns the first account, if it has reserved this name of a bucket against `account`.
+    pub(crate) fn reserver_of(&self, bucket: &str, account: &UserId) -> Option<&UserId> {
+        let is_reserved = self.reserved_buckets.iter().any(|name| name == bucket);
+        self.first_account.as_ref().filter(|first| is_reserved && *first != account)
     }
 
     /// Returns the replication type of new keys with this storage class.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use admin::Readiness;
-use anyhow::Context;
+use anyhow::{Context, bail};
 use client::service::CallError;
 use client::session::Session;
 use gateway::{AccessLog, Gateway, GatewayConfig, KeyService, MinioMode};
@@ -63,6 +63,7 @@ pub(crate) async fn open_gateway(
             root_secret_key: Secret(root.secret_key.clone()),
         }),
         first_account: Some(root_user(cluster).id),
+        reserved_buckets: config.buckets.clone(),
         workers: roles.workers.clone(),
         ..gateway_config(config, roles, shared)?
     };
@@ -149,13 +150,11 @@ async fn create_buckets(
         match session.command(make).await {
             Ok(_) => tracing::info!(bucket = %name, "created"),
             Err(CallError::Rejected(Rejection::BucketExists { owner: of })) if of == owner.id => {}
-            // A tenant's choice of a name must not keep the server from starting.
-            Err(CallError::Rejected(Rejection::BucketExists { .. })) => {
-                tracing::warn!(
-                    bucket = %name,
-                    "a bucket of the configuration was not made: another account has its name"
-                );
-            }
+            // The gateway reserves these names, so the tenant had this one before it was configured.
+            Err(CallError::Rejected(Rejection::BucketExists { .. })) => bail!(
+                "bucket {name} of the configuration belongs to another account, which would \
+                 receive what you upload to it. Configure another name"
+            ),
             Err(CallError::Failed(failure)) if failure.status == Status::DiskFull => {
                 tracing::warn!(
                     bucket = %name,

@@ -103,14 +103,20 @@ def test_buckets_are_made_at_start(make_server):
     server.check_log()
 
 
-def test_a_tenants_bucket_does_not_prevent_a_start(make_server):
+def test_a_tenant_cannot_take_the_name_of_a_configured_bucket(make_server):
     server = make_server(environment={"FERROZONE_BUCKETS": "one"}).start()
     client_of(server).delete_bucket(Bucket="one")
-    Caller(server).new_account().s3.create_bucket(Bucket="one")
+    tenant = Caller(server).new_account().s3
+    with pytest.raises(tenant.exceptions.BucketAlreadyExists):
+        tenant.create_bucket(Bucket="one")
+    tenant.create_bucket(Bucket="two")
     server.stop()
 
-    assert client_of(server.start()).list_buckets()["Buckets"] == []
-    assert "another account has its name" in server.log()
+    assert [one["Name"] for one in client_of(server.start()).list_buckets()["Buckets"]] == ["one"]
+    server.stop()
+
+    assert not server.try_start({"FERROZONE_BUCKETS": "one,two"})
+    assert "bucket two of the configuration belongs to another account" in server.log()
 
 
 @pytest.mark.cluster

@@ -45,6 +45,7 @@ def cached_bytes(path):
 
 
 def test_a_start_reads_the_metadata_into_the_page_cache(make_server):
+    """Only an optimised server can fail this. With debug assertions, redb reads every page."""
     server = make_server().start()
     s3, metadata = client_of(server), {"text": "x" * 1900}
     s3.create_bucket(Bucket="box")

@@ -14,7 +14,7 @@
 //!
 //! Not here: signatures (auth), permission (see `permission`).
 
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
 use auth::{
@@ -30,12 +30,14 @@ use wire::clock::UnixMs;
 use wire::om::{
     Authority, GetSigningKey, Rejection, SESSION_TOKEN_BYTES_MAX, Secret, SignV2, SignedV2,
 };
+use wire::status::{Failure, Status};
 
 use crate::access::byte_cache::ByteCache;
 use crate::access::gateway::Gateway;
 use crate::access::lookups::SharedLookups;
 use crate::access::signer::Signer;
 use crate::config::GatewayConfig;
+use crate::limits::budget::RESERVE_TIMEOUT;
 use crate::protocol::error::S3Error;
 use crate::protocol::target::RequestTarget;
 
@@ -71,6 +73,8 @@ pub(crate) struct SigningKeyCache {
     cached: ByteCache<KeyScope, Arc<CachedSigningKey>>,
     lookups: SharedLookups<KeyScope, Arc<CachedSigningKey>>,
     name_queues: Vec<Semaphore>,
+    /// Its key is random, so that nobody can choose a name that shares the queue of another.
+    name_hasher: RandomState,
 }
 
 /// What a signing key is valid for.
@@ -119,15 +123,18 @@ impl SigningKeyCache {
             cached: ByteCache::new(CACHE_BYTES),
             lookups: SharedLookups::new(),
             name_queues: (0..NAME_QUEUES).map(|_| Semaphore::new(CALLS_PER_NAME_MAX)).collect(),
+            name_hasher: RandomState::new(),
         }
     }
 
     /// Waits for a turn to ask OM about an access key or an account that a request only names.
-    pub(crate) async fn turn_for(&self, name: &str) -> SemaphorePermit<'_> {
-        let mut hasher = DefaultHasher::new();
-        name.hash(&mut hasher);
-        let queue = &self.name_queues[hasher.finish() as usize % NAME_QUEUES];
-        queue.acquire().await.expect("it is never closed")
+    /// Fails with [`Status::Retry`] after a long wait.
+    pub(crate) async fn turn_for(&self, name: &str) -> Result<SemaphorePermit<'_>, CallError> {
+        let queue = &self.name_queues[self.name_hasher.hash_one(name) as usize % NAME_QUEUES];
+        let turn = tokio::time::timeout(RESERVE_TIMEOUT, queue.acquire()).await;
+        let turn =
+            turn.map_err(|_| Failure::new(Status::Retry, "too many look-ups of one name"))?;
+        Ok(turn.expect("it is never closed"))
     }
 
     /// Removes a signing key from the cache because OM called it outdated. Keeps it if it has been
@@ -420,7 +427,7 @@ fn unknown_key(
 }
 
 async fn sign_v2(gateway: &Gateway, request: SignV2) -> Result<SignedV2, CallError> {
-    let _turn = gateway.keys.turn_for(&request.access_key).await;
+    let _turn = gateway.keys.turn_for(&request.access_key).await?;
     gateway.session.call(request).await
 }
 
@@ -438,7 +445,7 @@ pub(super) async fn fetch_signing_key(
             service: scope.service.to_owned(),
             token: scope.token.clone(),
         };
-        let turn = keys.turn_for(&scope.access_key).await;
+        let turn = keys.turn_for(&scope.access_key).await?;
         let wire::om::SigningKey { user, key, access_version, credential } =
             gateway.session.call(request).await?;
         drop(turn);

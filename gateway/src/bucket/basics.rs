@@ -85,6 +85,10 @@ pub(crate) async fn create_bucket(
                     };
                 }
 
+                if let Some(first) = context.gateway.config.reserver_of(name.as_str(), &owner.id) {
+                    return Err(Rejection::BucketExists { owner: first.clone() }.into());
+                }
+
                 let make = |context| CreateBucket {
                     context,
                     name: name.clone(),

@@ -28,8 +28,8 @@ use tokio::sync::Notify;
 use crate::limits::payer::Payer;
 use crate::protocol::error::S3Error;
 
-/// How long a request waits for memory before it fails with SlowDown.
-const RESERVE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a request waits for memory or a turn before it fails with SlowDown.
+pub(crate) const RESERVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// An account may hold this many thirds of what stays free ...
 const MINIMUM_PARTS: usize = 9;
 /// ... and that of strangers this many ...

@@ -7,6 +7,7 @@ import urllib.request
 
 import pytest
 
+from harness.admin import admin
 from harness.clients import client_of
 from harness.cluster import Cluster
 from harness.waiting import wait_until
@@ -51,6 +52,8 @@ def test_a_start_reads_the_metadata_into_the_page_cache(make_server):
     s3.create_bucket(Bucket="box")
     for number in range(4000):
         s3.put_object(Bucket="box", Key=f"{number:01000}", Metadata=metadata)
+    # It reads all rows after a start too, but one page at a time.
+    admin(server, "workers", "pause", "inspection")
     server.stop()
 
     state = server.data / "om" / "state.redb"

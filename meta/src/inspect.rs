@@ -103,8 +103,7 @@ pub fn row(table: &str, row_key: &[u8], value: &[u8]) -> Option<String> {
 /// not know it.
 pub fn command(bytes: &[u8]) -> Option<String> {
     let (stamp, command) = Command::decode(bytes)?;
-    let floors = stamp.floors.map(|floors| format!(", {floors:?}")).unwrap_or_default();
-    Some(format!("at {}{floors}: {command:?}", stamp.wall_ms))
+    Some(format!("at {}, {:?}: {command:?}", stamp.wall_ms, stamp.floors))
 }
 
 fn text<T: DeserializeOwned + Debug>(

@@ -94,8 +94,6 @@ impl ClockReading {
             Ok(&[good_ms, ahead_ms, reached_ms]) => {
                 Ok(Some(Self { good_ms, ahead_ms, reached_ms }))
             }
-            // An earlier version wrote it.
-            Ok(&[good_ms, ahead_ms]) => Ok(Some(Self { good_ms, ahead_ms, reached_ms: good_ms })),
             _ => Err(io::ErrorKind::InvalidData.into()),
         }
     }
@@ -249,7 +247,7 @@ impl LockClock {
                 floors.time_ms = reached_ms;
             }
         }
-        Stamp { wall_ms, floors: Some(floors) }
+        Stamp { wall_ms, floors }
     }
 
     /// Returns the time by which retentions are judged.
@@ -535,7 +533,7 @@ mod tests {
     }
 
     fn floors(clock: &LockClock, commits_key: bool) -> (UnixMs, UnixMs) {
-        let floors = clock.stamp(clock::steady_ns(), commits_key, || false).floors.unwrap();
+        let floors = clock.stamp(clock::steady_ns(), commits_key, || false).floors;
         (floors.time_ms, floors.retention_ms)
     }
 

@@ -189,9 +189,8 @@ impl Roles {
             if network.stubs.is_none() {
                 datanodes.insert(opened.id(), opened.clone());
             }
-            served.datanodes = Some(Arc::new(move |id| {
-                id.is_none_or(|id| id == opened.id()).then(|| opened.clone() as _)
-            }));
+            served.datanodes =
+                Some(Arc::new(move |id| (id == opened.id()).then(|| opened.clone() as _)));
         }
 
         let clients = Self::of_clients(om, scm, datanodes, network, workers);
@@ -213,7 +212,7 @@ impl Roles {
             om: config.has_role(Role::Om).then(|| om_voters.clone() as _),
             scm: config.has_role(Role::Scm).then(|| scm_voters.clone() as _),
             peers: vec![om_voters.clone(), scm_voters.clone()],
-            datanodes: Some(Arc::new(move |id| local.local(id?))),
+            datanodes: Some(Arc::new(move |id| local.local(id))),
         };
 
         let om = network.om(config, served.om.clone());

@@ -10,7 +10,7 @@ use client::service::call_scm;
 use platform::worker::{Progress, Spec, Worker, Workers};
 use tokio::sync::Notify;
 use wire::host::HostPort;
-use wire::status::{Failure, Status};
+use wire::status::Failure;
 use wire::upgrade::{ProgramVersion, ReportProcess};
 use wire::worker::{REPORT_INTERVAL_MS, ReportWorkers};
 
@@ -38,12 +38,8 @@ impl Worker for WorkerReport {
             workers: report.statuses(),
         };
 
-        let request = ReportProcess { workers: workers.clone(), program: ProgramVersion::own() };
-        let paused = match call_scm(&**scm, request).await {
-            // An SCM from before 0.1.0 does not know that call.
-            Err(failure) if failure.status == Status::Invalid => call_scm(&**scm, workers).await?,
-            paused => paused?,
-        };
+        let request = ReportProcess { workers, program: ProgramVersion::own() };
+        let paused = call_scm(&**scm, request).await?;
         report.set_paused(&paused);
         Ok(Progress::done(1))
     }

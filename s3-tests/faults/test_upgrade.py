@@ -25,7 +25,7 @@ from harness.server import ROOT_ACCESS_KEY, ROOT_SECRET_KEY, SMALL_SIZES, binary
 from harness.waiting import wait_until
 
 DIRECTORIES = pathlib.Path(__file__).with_name("directories")
-RELEASES = ["0.0.0", "0.1.0", "0.2.0", "0.3.0"]
+RELEASES = ["0.3.0"]
 NEWEST_LEVEL = 5
 KEPT_CONFIG = merged(SMALL_SIZES, {"node": {"name": "kept"}})
 PREVIOUS = os.environ.get("FERROZONE_PREVIOUS_BIN")
@@ -101,6 +101,20 @@ def test_an_old_directory_is_backed_up_and_upgraded_at_the_start(make_server, re
     restore(binary(), om, scm, "--data-dir", server.data, "--replace")
     keys = client_of(server.start()).list_objects_v2(Bucket="kept")["Contents"]
     assert [key["Key"] for key in keys] == ["copy", "parts", "secret"]
+
+
+def test_a_directory_from_before_the_baseline_is_refused(make_server):
+    server = old_server(make_server, "0.2.0")
+    # redb marks a file in its header when it opens it. The harness removes the addresses.
+    is_compared = lambda path: path.is_file() and path.name not in ("state.redb", "endpoints.json")
+    files = lambda: {
+        path: path.read_bytes() for path in server.data.rglob("*") if is_compared(path)
+    }
+    before = files()
+
+    assert not server.try_start() and server.process.returncode == 78
+    assert "Start version 0.3.0 on it" in server.log()
+    assert files() == before
 
 
 def test_nothing_is_upgraded_or_served_without_a_backup(make_server):

@@ -36,7 +36,7 @@ pub struct UpgradeStatus {
     pub scm_level: FeatureLevel,
     /// The highest feature level that any node supports.
     pub newest_level: FeatureLevel,
-    /// All nodes, ordered by name. Empty while SCM's leader runs a program from before 0.1.0.
+    /// All nodes, ordered by name.
     pub nodes: Vec<NodeVersion>,
     /// What keeps the upgrade from being finalized, each as a phrase.
     pub obstacles: Vec<String>,
@@ -56,7 +56,7 @@ pub struct NodeVersion {
     pub node: String,
     /// Its internal address, if it has one.
     pub address: Option<HostPort>,
-    /// The version of its program. Absent if the node is silent or the program is from before 0.1.0.
+    /// The version of its program. Absent if the node is silent.
     pub version: Option<String>,
     /// The highest feature level that it supports. Absent if the node is silent.
     pub level: Option<FeatureLevel>,

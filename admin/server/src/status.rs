@@ -19,7 +19,7 @@ use wire::block::Replication;
 use wire::clock::{self, UnixMs};
 use wire::erasure::GetCoding;
 use wire::group::{GroupInfo, MemberRole};
-use wire::om::{ListTargets, TargetInfo};
+use wire::om::ListTargets;
 use wire::operator::{
     DamagedRow, DatanodeInfo, GetLifecyclePaused, GetOmOverview, GetRepair, GetScmOverview,
     ListDatanodes, LivenessInfo, OmOverview, OperationalInfo, Redundancy, RepairInfo,
@@ -71,9 +71,8 @@ pub(crate) async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<Clust
     let scm_group = with_timeout(group::info(context, Service::Scm));
     let scm_group = join(scm_group, with_timeout(context.scm(ListWorkers {})));
     let om = with_timeout(context.om(GetOmOverview {}));
-    let om = join(with_timeout(list_targets(context)), om);
+    let om = join(with_timeout(context.om(ListTargets {})), om);
     let scm = with_timeout(context.scm(GetScmOverview {}));
-    // An SCM from before 0.2.0 does not know this call.
     let scm = join(with_timeout(context.scm(GetCoding {})), scm);
     let datanodes = with_timeout(context.scm(ListDatanodes {}));
     let repair = with_timeout(crate::scm::get_repair(context, GetRepair {}));
@@ -167,11 +166,6 @@ pub(crate) async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<Clust
         targets,
     };
     Ok(diagnose(status, &paused, clock::now_ms(), context.disk_full_percent))
-}
-
-/// An OM from before 0.3.0 does not know the call, and has no targets.
-async fn list_targets(context: &AdminContext) -> ApiResult<Vec<TargetInfo>> {
-    Ok(upgrade::unless_unknown(context.om(ListTargets {}).await)?.unwrap_or_default())
 }
 
 async fn with_timeout<T>(call: impl Future<Output = Result<T, ApiError>>) -> Result<T, String> {

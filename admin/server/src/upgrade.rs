@@ -26,10 +26,9 @@ pub(crate) fn routes() -> Vec<Route> {
 }
 
 async fn get(context: &AdminContext, _: GetUpgrade) -> ApiResult<UpgradeStatus> {
-    // These calls also find the leaders. An old follower would refuse the next ones as unknown.
     let expected = expected_nodes(context).await?;
     let (om_level, scm_level) = levels(context).await?;
-    let processes = unless_unknown(context.scm(ListProcesses {}).await)?;
+    let processes = context.scm(ListProcesses {}).await?;
 
     let mut status = compare(om_level, scm_level, expected, processes);
     if status.is_finalized() {
@@ -91,17 +90,7 @@ pub(crate) async fn problem(context: &AdminContext) -> ApiResult<Option<Problem>
 
 /// Returns the levels of OM and SCM.
 async fn levels(context: &AdminContext) -> ApiResult<(FeatureLevel, FeatureLevel)> {
-    let om = unless_unknown(context.om(GetFeatureLevel {}).await)?;
-    let scm = unless_unknown(context.scm(GetFeatureLevel {}).await)?;
-    Ok((om.unwrap_or_default(), scm.unwrap_or_default()))
-}
-
-/// Returns `None` if an older program has refused a read that it does not know.
-pub(crate) fn unless_unknown<T>(outcome: ApiResult<T>) -> ApiResult<Option<T>> {
-    match outcome {
-        Err(ApiError::Conflict(Reason::Refused, _)) => Ok(None),
-        outcome => outcome.map(Some),
-    }
+    Ok((context.om(GetFeatureLevel {}).await?, context.scm(GetFeatureLevel {}).await?))
 }
 
 /// Returns the names of the nodes with a replica, a datanode or a gateway, by their addresses. What
@@ -132,20 +121,14 @@ fn compare(
     om_level: FeatureLevel,
     scm_level: FeatureLevel,
     mut expected: BTreeMap<HostPort, String>,
-    processes: Option<Vec<ProcessInfo>>,
+    processes: Vec<ProcessInfo>,
 ) -> UpgradeStatus {
     let mut newest_level = FeatureLevel::NEWEST;
-    let Some(processes) = processes else {
-        let obstacles = vec!["the leader of SCM runs a program from before 0.1.0".to_owned()];
-        return UpgradeStatus { om_level, scm_level, newest_level, nodes: Vec::new(), obstacles };
-    };
-
     let mut nodes = Vec::new();
     for ProcessInfo { node, address, program } in processes {
-        let level = program.as_ref().map_or(FeatureLevel::FIRST, |program| program.level);
+        let (version, level) = (Some(program.version), program.level);
         newest_level = newest_level.max(level);
         expected.retain(|other, _| Some(other) != address.as_ref());
-        let version = program.map(|program| program.version);
         nodes.push(NodeVersion { node, address, version, level: Some(level) });
     }
     for (address, node) in expected {
@@ -176,12 +159,11 @@ mod tests {
         let process = |(node, level): &(&str, u32)| ProcessInfo {
             node: (*node).to_owned(),
             address: Some(address(node)),
-            program: (*level > 1)
-                .then(|| ProgramVersion { level: FeatureLevel(*level), ..ProgramVersion::own() }),
+            program: ProgramVersion { level: FeatureLevel(*level), ..ProgramVersion::own() },
         };
         let expected = ["a", "b"].map(|node| (address(node), node.to_owned())).into();
-        let first = FeatureLevel::FIRST;
-        compare(first, first, expected, Some(reports.iter().map(process).collect())).obstacles
+        let first = FeatureLevel::BASELINE;
+        compare(first, first, expected, reports.iter().map(process).collect()).obstacles
     }
 
     #[test]
@@ -189,8 +171,8 @@ mod tests {
         let new = FeatureLevel::NEWEST.0;
         assert!(obstacles(&[("a", new), ("b", new)]).is_empty());
         assert_eq!(obstacles(&[("a", new)]), ["b does not report"]);
-        assert_eq!(obstacles(&[("a", 1), ("b", new)]), ["a runs an older program"]);
-        assert_eq!(obstacles(&[("a", new), ("b", new), ("c", 1)]), ["c runs an older program"]);
+        assert_eq!(obstacles(&[("a", 4), ("b", new)]), ["a runs an older program"]);
+        assert_eq!(obstacles(&[("a", new), ("b", new), ("c", 4)]), ["c runs an older program"]);
         assert_eq!(obstacles(&[("a", new), ("b", new + 1)]), ["a runs an older program"]);
     }
 }

@@ -23,11 +23,10 @@ pub(super) async fn run(context: &CliContext, command: UpgradeCommand) -> anyhow
 
 fn status_text(status: &UpgradeStatus) -> String {
     let rows = status.nodes.iter().map(|node| {
-        let unknown = if node.level.is_some() { "before 0.1.0" } else { "unknown" };
         vec![
             node.node.clone(),
             node.address.as_ref().map_or("-".to_owned(), ToString::to_string),
-            node.version.clone().unwrap_or_else(|| unknown.to_owned()),
+            node.version.clone().unwrap_or_else(|| "unknown".to_owned()),
             or_dash(node.level.map(|level| level.0.into()), |level| level.to_string()),
         ]
     });

@@ -99,11 +99,7 @@ impl<'a> Store<'a> {
 
         let buckets = all_buckets(self.api).await?;
         let buckets = buckets.into_iter().map(|bucket| (bucket.name.clone(), bucket)).collect();
-        // A node from before 0.3.0 has none.
-        let targets = match self.api.call(ListTargets {}).await {
-            Err(refusal) if refusal.is_conflict() || refusal.code == "no_route" => Vec::new(),
-            targets => targets?,
-        };
+        let targets = self.api.call(ListTargets {}).await?;
         Ok(Inventory { accounts, entities, keys, buckets, targets })
     }
 

@@ -12,6 +12,7 @@ use consensus::{Entry, GroupConfig, StateMachine, StoreError, Table, WriteBatch}
 use crc_fast::crc32_iscsi;
 use uuid::Uuid;
 use wire::message_pack::encode;
+use wire::upgrade::FeatureLevel;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::input::{SEPARATOR, damage, disk, piece_size, replace, sections, split};
@@ -60,8 +61,9 @@ pub(crate) fn run(input: &[u8]) -> Result<()> {
     let (stream, hash) = row_stream(rows.as_chunks().0);
     let head =
         replace(head, &encode(&HASH_PLACEHOLDER), &encode(&((hash >> 64) as u64, hash as u64)));
-    let head = frame(b"FZSNAPSH", &head);
-    let mut backup = [&frame(b"FZBACKUP", manifest)[..], &length(&head), &head, &stream].concat();
+    let head = frame(b"FZSNAPSH", FeatureLevel::BASELINE.0, &head);
+    let mut backup =
+        [&frame(b"FZBACKUP", 1, manifest)[..], &length(&head), &head, &stream].concat();
     damage(&mut backup, edits);
 
     let restore = |file: &mut dyn Read| {
@@ -93,8 +95,8 @@ fn row_stream(rows: &[[&[u8]; 2]]) -> (Vec<u8>, u128) {
     (stream, hash)
 }
 
-fn frame(magic: &[u8], body: &[u8]) -> Vec<u8> {
-    with_crc(&[magic, &1_u32.to_le_bytes(), &length(body), body])
+fn frame(magic: &[u8], version: u32, body: &[u8]) -> Vec<u8> {
+    with_crc(&[magic, &version.to_le_bytes(), &length(body), body])
 }
 
 fn with_crc(parts: &[&[u8]]) -> Vec<u8> {

@@ -95,7 +95,7 @@ pub struct GroupConfig {
     /// Identifies this program. A sole voter makes a new copy of its state when that changes,
     /// because another program may apply old entries differently. Default: the crate's version.
     pub program: String,
-    /// The feature level that a new group logs before its first command. Default: the first one,
+    /// The feature level that a new group logs before its first command. Default: the baseline,
     /// which needs no entry.
     pub first_level: FeatureLevel,
     /// The time from one scrub of the replica's files to the next. Default 24 h.
@@ -148,7 +148,7 @@ impl GroupConfig {
             marker: None,
             log_keep_entries: LOG_KEEP_ENTRIES,
             program: env!("CARGO_PKG_VERSION").to_owned(),
-            first_level: FeatureLevel::FIRST,
+            first_level: FeatureLevel::BASELINE,
             scrub_interval: Duration::from_secs(24 * 3600),
             workers: Arc::default(),
             worker_name: "state",

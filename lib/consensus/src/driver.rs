@@ -415,7 +415,7 @@ impl<R: Send + 'static> Driver<R> {
         if leads && (!led || before.0 != term) {
             self.shared.metrics.elections_won.increment(1);
             self.leads_since = self.now;
-            self.may_be_new = self.config.first_level > FeatureLevel::FIRST;
+            self.may_be_new = self.config.first_level > FeatureLevel::BASELINE;
             tracing::info!(group = %self.shared.name, term, "leading");
         } else if !leads {
             self.reads.refuse(self.leader_hint());
@@ -556,8 +556,8 @@ impl<R: Send + 'static> Driver<R> {
 
     // Proposals.
 
-    /// Logs the first level if the group has never logged a command. Each replica begins at level 1
-    /// and learns of another one only from the log, so all apply the same rules.
+    /// Logs the first level if the group has never logged a command. Each replica begins at the
+    /// baseline and learns of another one only from the log, so all apply the same rules.
     fn propose_first_level(&mut self) {
         let log = &self.node.raft.raft_log;
         if log.first_index() > 1 || log.last_index() > NEW_GROUP_ENTRIES_MAX {
@@ -573,7 +573,7 @@ impl<R: Send + 'static> Driver<R> {
         });
         let entry = crate::level::encode(self.config.first_level).to_vec();
         if is_new && let Err(error) = self.node.propose(Vec::new(), entry) {
-            tracing::warn!(group = %self.shared.name, %error, "a new group stays at feature level 1");
+            tracing::warn!(group = %self.shared.name, %error, "a new group keeps the oldest feature level");
         }
     }
 

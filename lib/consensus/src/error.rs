@@ -207,6 +207,17 @@ pub enum OpenError {
         /// The version this program writes.
         known: u32,
     },
+    /// The state is below the baseline.
+    #[error(
+        "{} was written by a version before 0.3.0, which this program cannot read. No data was \
+         changed. Start version 0.3.0 on it, run `ferrozone admin upgrade finalize`, and then \
+         start this program",
+        dir.display()
+    )]
+    TooOld {
+        /// The replica's directory.
+        dir: PathBuf,
+    },
     /// The state has tables that this program does not know.
     #[error(
         "{} has tables {found:?}, and this program does not know all of them: use the program that \
@@ -357,6 +368,12 @@ pub enum SnapshotError {
         /// The version this program knows.
         known: u32,
     },
+    /// It is below the baseline.
+    #[error(
+        "it was made by a version before 0.3.0. Restore it with version 0.3.0, and run \
+         `ferrozone admin upgrade finalize` there"
+    )]
+    TooOld,
     /// It belongs to another cluster.
     #[error("the snapshot is of cluster {found}")]
     Foreign {

@@ -148,6 +148,7 @@ fn failure_of(error: &SnapshotError) -> Failure {
         SnapshotError::Busy => Status::Retry,
         SnapshotError::Damaged(_) => Status::Corrupt,
         SnapshotError::Format { .. }
+        | SnapshotError::TooOld
         | SnapshotError::Foreign { .. }
         | SnapshotError::Tables { .. } => Status::Invalid,
         _ => Status::Internal,

@@ -45,9 +45,9 @@ mod tests {
 
     #[test]
     fn a_level_only_rises_and_only_as_far_as_this_program_goes() {
-        let mut level = FeatureLevel::FIRST;
+        let mut level = FeatureLevel::BASELINE;
         assert!(!apply(&mut level, 1, b"\0level").unwrap());
-        for new in [FeatureLevel::NEWEST, FeatureLevel::FIRST] {
+        for new in [FeatureLevel::NEWEST, FeatureLevel::BASELINE] {
             assert!(apply(&mut level, 2, &encode(new)).unwrap());
             assert_eq!(level, FeatureLevel::NEWEST);
         }

@@ -52,7 +52,7 @@ impl Drop for LogRecorder {
     }
 }
 
-/// Logs, each with a digest of all its state hashes at each feature level from the first on.
+/// Logs, each with a digest of all its state hashes at each feature level from the baseline on.
 #[derive(Serialize, Deserialize)]
 pub struct RecordedLogs(Vec<(Commands, Vec<u64>)>);
 
@@ -70,7 +70,7 @@ impl RecordedLogs {
         }
 
         let mut cases = BTreeSet::new();
-        for release in FeatureLevel::FIRST.0 + 1..=FeatureLevel::NEWEST.0 {
+        for release in FeatureLevel::BASELINE.0..=FeatureLevel::NEWEST.0 {
             let file = std::fs::read(path(release)).expect("each release has recorded logs");
             let logs: Self = message_pack::decode(&file).expect("the file holds logs");
             cases = logs.replay_all::<M>(describe);
@@ -107,7 +107,7 @@ impl RecordedLogs {
             log.truncate(last + 1);
 
             let digest = |level| replay::<M>(&log, FeatureLevel(level), describe).0;
-            let digests = (FeatureLevel::FIRST.0..=FeatureLevel::NEWEST.0).map(digest).collect();
+            let digests = (FeatureLevel::BASELINE.0..=FeatureLevel::NEWEST.0).map(digest).collect();
             chosen.push((log, digests));
         }
         Self(chosen)
@@ -117,7 +117,7 @@ impl RecordedLogs {
     fn replay_all<M: StateMachine + Default>(&self, describe: Describe<M>) -> BTreeSet<String> {
         let mut covered = BTreeSet::new();
         for (log, digests) in &self.0 {
-            for (level, recorded) in (FeatureLevel::FIRST.0..).map(FeatureLevel).zip(digests) {
+            for (level, recorded) in (FeatureLevel::BASELINE.0..).map(FeatureLevel).zip(digests) {
                 let (digest, cases) = replay::<M>(log, level, describe);
                 assert!(
                     digest == *recorded,

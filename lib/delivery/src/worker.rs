@@ -133,8 +133,6 @@ impl Worker for Delivery {
         let asked_at = Instant::now();
         let claimed = match context.session.call(request).await {
             Ok(claimed) => claimed,
-            // An OM from before 0.3.0 does not know the call.
-            Err(CallError::Failed(failure)) if failure.status == Status::Invalid => Vec::new(),
             Err(CallError::Failed(failure)) => return Err(failure),
             Err(error) => return Err(Failure::new(Status::Internal, error.to_string())),
         };

@@ -29,7 +29,7 @@ use crate::scrub::{GetScrubRequest, ScrubReport, StartScrub};
 use crate::upgrade::{
     FeatureLevel, GetFeatureLevel, ListProcesses, ProcessInfo, RaiseFeatureLevel, ReportProcess,
 };
-use crate::worker::{ListPausedWorkers, ListWorkers, NodeWorkers, PauseWorker, ReportWorkers};
+use crate::worker::{ListPausedWorkers, ListWorkers, NodeWorkers, PauseWorker};
 
 /// The state of a container. Apart from [`Self::Standby`], it only moves forward in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
@@ -289,7 +289,6 @@ service_calls! {
     once ConfirmRestore => bool,
     once LiveBlockList => (),
     once BlocksReadBack => (),
-    once ReportWorkers => BTreeSet<String>,
     read ListWorkers => Vec<NodeWorkers>,
     read ListPausedWorkers => BTreeSet<String>,
     change PauseWorker => (),

@@ -22,14 +22,9 @@ use crate::worker::ReportWorkers;
 pub struct FeatureLevel(pub u32);
 
 impl FeatureLevel {
-    /// The level of all builds before 0.1.0.
-    pub const FIRST: Self = Self(1);
-    /// The level of 0.1.0. OM stores replies without the wording of their rejections.
-    pub const REJECTION_CODES: Self = Self(2);
-    /// The level of 0.2.0. Containers can be erasure-coded.
-    pub const ERASURE_CODING: Self = Self(3);
-    /// The level of 0.3.0. Buckets can have a journal, for events and replication.
-    pub const JOURNAL: Self = Self(4);
+    /// The level of 0.3.0, which is the oldest that this program supports. Every replica begins
+    /// with it.
+    pub const BASELINE: Self = Self(4);
     /// The level of the first published release. All changes after 0.3.0 share it.
     pub const FIRST_RELEASE: Self = Self(5);
     /// The highest level that this program supports.
@@ -37,13 +32,13 @@ impl FeatureLevel {
 
     /// Returns whether this program can run at this level.
     pub fn is_supported(self) -> bool {
-        (Self::FIRST..=Self::NEWEST).contains(&self)
+        (Self::BASELINE..=Self::NEWEST).contains(&self)
     }
 }
 
 impl Default for FeatureLevel {
     fn default() -> Self {
-        Self::FIRST
+        Self::BASELINE
     }
 }
 
@@ -56,7 +51,7 @@ impl fmt::Display for FeatureLevel {
 /// The program that a process runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProgramVersion {
-    /// Its version, such as `0.1.0`.
+    /// Its version, such as `0.3.0`.
     pub version: String,
     /// The highest level that it supports.
     pub level: FeatureLevel,
@@ -70,7 +65,6 @@ impl ProgramVersion {
 }
 
 /// A process reports its workers and its program. The answer has the names of the paused workers.
-/// An SCM from before 0.1.0 knows only [`ReportWorkers`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReportProcess {
     /// Its name, its address and its workers.
@@ -90,8 +84,8 @@ pub struct ProcessInfo {
     pub node: String,
     /// Its internal address, if it has one.
     pub address: Option<HostPort>,
-    /// `None` for a program from before 0.1.0.
-    pub program: Option<ProgramVersion>,
+    /// Its program.
+    pub program: ProgramVersion,
 }
 
 /// Asks OM or SCM for the level of its group.

@@ -58,11 +58,11 @@ pub(crate) fn report(
     has_peers: bool,
 ) -> Result<ClockReport, StoreError> {
     let stamp = lock_clock.stamp(clock::steady_ns(), false, || has_peers);
-    let floors = stamp.floors.unwrap_or_default();
+    let floors = stamp.floors;
     let times = match view.row::<ClockRow>(META, META_CLOCK) {
         // Status must still answer. It names damaged rows elsewhere.
-        Err(StoreError::Corrupt { .. }) => ClockRow::default().times(),
-        row => row?.unwrap_or_default().times(),
+        Err(StoreError::Corrupt { .. }) => ClockRow::default(),
+        row => row?.unwrap_or_default(),
     };
 
     let if_later = |time_ms: UnixMs| {

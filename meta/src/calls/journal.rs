@@ -19,7 +19,6 @@ use wire::om::{
     SubscriptionStatus, Target, TargetInfo, TargetSettings, WatchChanges, WatchPage,
 };
 use wire::status::{Failure, Status};
-use wire::upgrade::FeatureLevel;
 
 use super::{Handle, check_bucket};
 use crate::leader_memory::LeaderMemory;
@@ -42,16 +41,6 @@ fn steady_ms() -> u64 {
 }
 
 impl Om {
-    /// Refuses the commands of this file until all nodes understand them.
-    fn require_journals(&self) -> Result<(), Rejection> {
-        if self.group().status().level >= FeatureLevel::JOURNAL {
-            return Ok(());
-        }
-        let message = "Events, watches and replication need a finalized upgrade: ferrozone admin \
-                       upgrade finalize";
-        Err(Rejection::Invalid(message.to_owned()))
-    }
-
     /// Reads what this replica has applied.
     fn read_applied<T>(
         &self,
@@ -98,7 +87,6 @@ impl Om {
 
 impl Handle for PutTarget {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<(), CallError> {
-        om.require_journals()?;
         let Self { name, settings, secret } = self;
         settings.check(&name, secret.as_ref()).map_err(Rejection::Invalid)?;
 
@@ -109,7 +97,6 @@ impl Handle for PutTarget {
 
 impl Handle for ChangeTarget {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<(), CallError> {
-        om.require_journals()?;
         om.propose(self).await
     }
 }
@@ -201,7 +188,6 @@ impl Handle for ClaimTargets {
 
 impl Handle for SetBucketRules {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<(), CallError> {
-        om.require_journals()?;
         let priority = if self.document.is_some() { Priority::Ordinary } else { Priority::Freeing };
         let changes_max = om.config().journal_changes_max;
         om.propose_with(Self { changes_max, ..self }, priority).await
@@ -262,7 +248,6 @@ impl Handle for ReadChanges {
 
 impl Handle for AdvanceCursor {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<(), CallError> {
-        om.require_journals()?;
         om.propose(self).await
     }
 }
@@ -275,7 +260,6 @@ impl Handle for ListFailures {
 
 impl Handle for WatchChanges {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<WatchPage, CallError> {
-        om.require_journals()?;
         let bucket = self.bucket.id;
         // Only the prefix can have blanks.
         let scope = format!("{} {} {}", self.bucket.name, self.watcher, self.prefix);

@@ -13,7 +13,6 @@ use wire::ids::{LeaseId, SessionId};
 use wire::om::{DegradeBlocks, EndSession, Loan, OpenSession, Rejection, RenewSession, TakeLoan};
 use wire::scm::{DegradeContainer, DegradeDecision};
 use wire::status::{Failure, Status};
-use wire::upgrade::FeatureLevel;
 
 use super::Handle;
 use crate::leader_memory::LeaderMemory;
@@ -56,14 +55,10 @@ impl Handle for EndSession {
 }
 
 impl Handle for GetWriteCoding {
-    async fn handle(
-        self,
-        om: &Om,
-        memory: &LeaderMemory,
-    ) -> Result<Option<WriteCoding>, CallError> {
+    async fn handle(self, _: &Om, memory: &LeaderMemory) -> Result<Option<WriteCoding>, CallError> {
         // The keys and the code come with the same answer of SCM.
         memory.wait_token_keys().await?;
-        Ok(memory.coding.lock().filter(|_| om.can_log_coded_leases()))
+        Ok(*memory.coding.lock())
     }
 }
 
@@ -78,10 +73,6 @@ impl Handle for TakeLoan {
             full_datanodes: &self.full_datanodes,
         };
 
-        if self.replication.code().is_some() && !om.can_log_coded_leases() {
-            let message = "erasure coding awaits `ferrozone admin upgrade finalize`";
-            return Err(Failure::new(Status::Refused, message).into());
-        }
         if !self.held.is_empty() || self.replication.code().is_some() {
             return om.lend_extra(memory, &self, filter).await;
         }
@@ -165,10 +156,6 @@ impl Handle for DegradeBlocks {
 }
 
 impl Om {
-    fn can_log_coded_leases(&self) -> bool {
-        self.group().status().level >= FeatureLevel::ERASURE_CODING
-    }
-
     async fn check_session(&self, session: SessionId) -> Result<(), CallError> {
         let row =
             self.read(|view| Ok(view.row::<SessionRow>(SESSION, &session.to_be_bytes())?)).await?;

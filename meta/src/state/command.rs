@@ -45,14 +45,13 @@ use crate::state::{Output, Reply, StateError, Txn};
 pub(crate) struct Stamp {
     /// Its wall clock.
     pub(crate) wall_ms: UnixMs,
-    /// None in the commands of earlier versions, which are applied by the rules of those versions.
-    pub(crate) floors: Option<Floors>,
+    pub(crate) floors: Floors,
 }
 
 impl Stamp {
     /// Returns the stamp of a proposer that knows only its wall clock.
     pub(crate) fn at(wall_ms: UnixMs) -> Self {
-        Self { wall_ms, floors: Some(Floors::default()) }
+        Self { wall_ms, floors: Floors::default() }
     }
 }
 
@@ -175,12 +174,6 @@ pub(crate) struct ExpireUploads {
     pub(crate) rows: Vec<ByteBuf>,
     /// Only uploads that were completed before this time.
     pub(crate) completed_before_ms: UnixMs,
-}
-
-/// Add uploads that an earlier version began to the counters of their buckets.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct CountUploads {
-    pub(crate) uploads: Vec<(BucketId, WriteId)>,
 }
 
 /// Declare a container empty, if it is.
@@ -467,7 +460,6 @@ commands! {
     41 => MoveVersions,
     42 => PauseLifecycle,
     43 => ConfirmTime,
-    44 => CountUploads,
     45 => FreeOrphans,
     46 => ConfirmRestore,
     47 => NoteSalvage,
@@ -484,33 +476,30 @@ commands! {
     58 => LimitJournal,
 }
 
-/// MessagePack's markers of arrays with two and three elements. The array around a body is written
+/// MessagePack's marker of an array with three elements. The array around a body is written
 /// by hand, because serde would generate the code of a generic struct again for each kind.
-const ARRAY_OF_2: u8 = 0x92;
 const ARRAY_OF_3: u8 = 0x93;
 
 impl Command {
     /// Encodes the command for the log.
     pub(crate) fn encode(&self, Stamp { wall_ms, floors }: Stamp) -> Bytes {
         let mut bytes = Vec::with_capacity(512);
-        bytes.extend([self.kind(), if floors.is_some() { ARRAY_OF_3 } else { ARRAY_OF_2 }]);
+        bytes.extend([self.kind(), ARRAY_OF_3]);
 
         message_pack::encode_to(&mut bytes, &wall_ms);
         self.encode_body(&mut bytes);
-        if let Some(floors) = floors {
-            message_pack::encode_to(&mut bytes, &floors);
-        }
+        message_pack::encode_to(&mut bytes, &floors);
         bytes.into()
     }
 
     /// Decodes the stamp and the command. Returns None if a newer version wrote it.
     pub(crate) fn decode(bytes: &[u8]) -> Option<(Stamp, Self)> {
-        let [kind, array @ (ARRAY_OF_2 | ARRAY_OF_3), elements @ ..] = bytes else { return None };
+        let [kind, ARRAY_OF_3, elements @ ..] = bytes else { return None };
 
         let mut decoder = Decoder::new(elements);
         let wall_ms = decoder.read().ok()?;
         let command = Self::decode_body(*kind, &mut decoder)?;
-        let floors = if *array == ARRAY_OF_3 { decoder.read().ok()? } else { None };
+        let floors = decoder.read().ok()?;
         Some((Stamp { wall_ms, floors }, command))
     }
 

@@ -300,8 +300,6 @@ pub(crate) struct Txn<'a, 'b> {
     pub(crate) retention_ms: UnixMs,
     /// The latest time of any command.
     order_ms: UnixMs,
-    /// Whether it was logged by an earlier version of this program, which did not count uploads.
-    is_legacy: bool,
     /// What calls are checked against.
     pub(crate) current: ClusterSettings,
     /// Changes of the counters by earlier commands that are not written to their rows yet.

@@ -33,7 +33,7 @@ use wire::om::{
 use wire::upgrade::FeatureLevel;
 
 use crate::state::checksum::{PartChecksums, combine, etag_of, value_of};
-use crate::state::command::{Apply, CountUploads, DirectCall, ExpireUploads};
+use crate::state::command::{Apply, DirectCall, ExpireUploads};
 use crate::state::footprint::{self, Holder, OVERHEAD_BYTES, Purpose};
 use crate::state::key::BlockTransfer;
 use crate::state::schema::{
@@ -147,25 +147,6 @@ fn is_sole_overwrite(rows: &impl Rows, bucket: &Bucket, key: &KeyName) -> Result
         [0, u64::MAX].map(|index| upload_order_row_key(bucket.id, key.as_bytes(), index));
     Ok(version::replaced(rows, bucket, key)?.is_some()
         && rows.seek(UPLOAD_ORDER, &from, Some(&to))?.is_none())
-}
-
-impl Apply for CountUploads {
-    type Output = u32;
-    const PRIORITY: Priority = Priority::Freeing;
-
-    fn apply(self, txn: &mut Txn) -> Result<u32, StateError> {
-        let mut counted = 0;
-        for (bucket, upload) in self.uploads.iter().copied().take(upload_usage::UPLOADS_COUNTED_MAX)
-        {
-            let row = txn.row::<UploadRow>(UPLOAD, &upload_row_key(bucket, upload))?;
-            if row.is_some_and(|row| row.completed.is_none())
-                && let Some(bucket) = bucket::by_id(txn, bucket)?
-            {
-                counted += u32::from(upload_usage::adopt(txn, &bucket, upload)?);
-            }
-        }
-        Ok(counted)
-    }
 }
 
 /// From now on the part's blocks belong to the upload.

@@ -95,15 +95,15 @@ pub(crate) const NULL_VERSION: Table = Table::new(27, "null_version");
 pub(crate) const SHARED_WRITE: Table = Table::new(28, "shared_write");
 
 /// bucket id -> [`JournalRow`].
-pub(crate) const JOURNAL: Table = Table::new(29, "journal").since(FeatureLevel::JOURNAL);
+pub(crate) const JOURNAL: Table = Table::new(29, "journal");
 /// bucket id, sequence number -> [`Change`](wire::om::Change).
-pub(crate) const CHANGE: Table = Table::new(30, "change").since(FeatureLevel::JOURNAL);
+pub(crate) const CHANGE: Table = Table::new(30, "change");
 /// name -> [`TargetRow`].
-pub(crate) const TARGET: Table = Table::new(31, "target").since(FeatureLevel::JOURNAL);
+pub(crate) const TARGET: Table = Table::new(31, "target");
 /// bucket id, subscription id -> [`SubscriptionRow`].
-pub(crate) const SUBSCRIPTION: Table = Table::new(32, "subscription").since(FeatureLevel::JOURNAL);
+pub(crate) const SUBSCRIPTION: Table = Table::new(32, "subscription");
 /// subscription id, escaped key, sequence number -> [`FailedDelivery`](wire::om::FailedDelivery).
-pub(crate) const FAILURE: Table = Table::new(33, "failure").since(FeatureLevel::JOURNAL);
+pub(crate) const FAILURE: Table = Table::new(33, "failure");
 /// 'a', canonical id | 'b', bucket id | 'e', unique id -> [`FootprintRow`].
 pub(crate) const FOOTPRINT: Table = Table::new(34, "footprint").since(FeatureLevel::FIRST_RELEASE);
 
@@ -178,17 +178,8 @@ pub(crate) const WORK_NOW: u8 = 0;
 pub(crate) const WORK_AFTER_GRACE: u8 = 1;
 
 /// What the applied commands have said about the time.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(untagged)]
-pub(crate) enum ClockRow {
-    /// The latest time of any command, while all of them are from earlier versions.
-    Latest(UnixMs),
-    Times(Times),
-}
-
-/// See [`ClockRow`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Times {
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ClockRow {
     /// The latest time of any command. It never goes back, because it orders versions.
     pub(crate) order_ms: UnixMs,
     /// No command is dated earlier.

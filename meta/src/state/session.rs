@@ -16,7 +16,6 @@ use std::ops::ControlFlow;
 use consensus::{Priority, Rows, StoreError};
 use wire::ids::{BlockId, SessionId, VersionId, WriteId};
 use wire::om::{KeyCommitted, Rejection, WriteContext};
-use wire::upgrade::FeatureLevel;
 
 use crate::state::command::{Apply, Command, EndSession, OpenSession};
 use crate::state::schema::{
@@ -133,7 +132,7 @@ pub(super) fn run_once(
     }
 
     let mut reply = command.run(txn)?;
-    if txn.level >= FeatureLevel::REJECTION_CODES && reply.messages().next().is_some() {
+    if reply.messages().next().is_some() {
         // Otherwise a program with another wording would get another state hash.
         let mut stored = reply.clone();
         stored.messages().for_each(String::clear);

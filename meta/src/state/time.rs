@@ -14,35 +14,13 @@ use wire::clock::UnixMs;
 use wire::operator::ConfirmTime;
 
 use crate::state::command::{Apply, Stamp};
-use crate::state::schema::{ClockRow, Times};
+use crate::state::schema::ClockRow;
 use crate::state::{StateError, Txn};
 
-impl Default for ClockRow {
-    fn default() -> Self {
-        Self::Latest(0)
-    }
-}
-
 impl ClockRow {
-    pub(crate) const fn times(self) -> Times {
-        match self {
-            // Earlier versions took any time, so theirs is no floor.
-            Self::Latest(latest_ms) => {
-                Times { order_ms: latest_ms, floor_ms: 0, seen_ms: latest_ms }
-            }
-            Self::Times(times) => times,
-        }
-    }
-
     /// Takes in the stamp of the next command, and returns the command's time.
     pub(super) fn advance(&mut self, stamp: Stamp) -> UnixMs {
-        let Times { order_ms, floor_ms, seen_ms } = self.times();
-        let Some(floors) = stamp.floors else {
-            let now_ms = stamp.wall_ms.max(order_ms);
-            *self = Self::Latest(now_ms);
-            return now_ms;
-        };
-
+        let (Self { order_ms, floor_ms, seen_ms }, floors) = (*self, stamp.floors);
         let floor_ms = floor_ms.max(floors.time_ms);
         // The floor lags by every downtime that nobody has confirmed. While the clock is known to
         // be far behind, the latest date counts, or a new retention could be over as soon as the
@@ -50,17 +28,13 @@ impl ClockRow {
         let is_far_behind = floors.retention_ms > 0 && floors.time_ms >= floors.retention_ms;
         let now_ms =
             stamp.wall_ms.max(if is_far_behind { floor_ms.max(seen_ms) } else { floor_ms });
-        *self = Self::Times(Times {
-            order_ms: order_ms.max(now_ms),
-            floor_ms,
-            seen_ms: seen_ms.max(now_ms),
-        });
+        *self = Self { order_ms: order_ms.max(now_ms), floor_ms, seen_ms: seen_ms.max(now_ms) };
         now_ms
     }
 
     /// Applies `ConfirmTime`.
     pub(super) fn confirm(&mut self, wall_ms: UnixMs) {
-        *self = Self::Times(Times { floor_ms: wall_ms, seen_ms: wall_ms, ..self.times() });
+        *self = Self { floor_ms: wall_ms, seen_ms: wall_ms, ..*self };
     }
 }
 

@@ -22,7 +22,6 @@ mod lifecycle;
 mod reclaim;
 mod reconciliation;
 mod retire;
-mod upload_count;
 mod watch_expiry;
 
 use std::sync::Arc;
@@ -59,7 +58,6 @@ pub(crate) fn start(om: &Arc<Om>, memory: Arc<LeaderMemory>) -> Vec<JoinHandle<(
         workers.start(om, reclaim::WorkQueue::default()),
         workers.start(om, reclaim::DeletionHandover::default()),
         workers.start(om, reclaim::UploadExpiry::default()),
-        workers.start(om, upload_count::UploadCount::default()),
         workers.start(om, retire::ContainerRetirement::default()),
         workers.start(om, lifecycle::LifecycleWorker),
         workers.start(om, watch_expiry::WatchExpiry),

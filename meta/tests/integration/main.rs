@@ -7,4 +7,3 @@ mod format_om;
 mod restore;
 mod service;
 mod support;
-mod upgrade;

@@ -850,7 +850,7 @@ impl Container {
             missing_blocks: state.missing_blocks.clone(),
             is_damaged: state.is_damaged,
             has_unlisted_damage: state.unlisted_damage > 0,
-            digest_sum: Some(state.digest_sum),
+            digest_sum: state.digest_sum,
             shard: self.header.shard,
         };
 
@@ -863,7 +863,7 @@ impl Container {
             row.suspect_pages = row.suspect_pages.saturating_sub(suspect);
             row.deletion_done = deletion.transaction;
             let digests = deletion.removed.iter().map(|(_, extent)| extent.digest.0);
-            row.digest_sum = Some(digests.fold(state.digest_sum, u64::wrapping_sub));
+            row.digest_sum = digests.fold(state.digest_sum, u64::wrapping_sub);
         }
         row
     }
@@ -901,7 +901,7 @@ impl Container {
         let row = self.row(&state, Some(deletion));
         (state.used_bytes, state.block_count) = (row.used_bytes, row.block_count);
         (state.suspect_pages, state.deletion_done) = (row.suspect_pages, row.deletion_done);
-        state.digest_sum = row.digest_sum.unwrap_or_default();
+        state.digest_sum = row.digest_sum;
         state.to_punch.extend(deletion.removed.iter().chain(&deletion.suspects));
         state.suspects.retain(|suspect| !deletion.suspects.contains(suspect));
     }

@@ -122,15 +122,15 @@ pub(crate) struct ContainerRow {
     /// Blocks that are missing.
     #[serde(default)]
     pub(crate) missing_blocks: BTreeSet<LocalId>,
-    /// Whether damage was found beyond `damaged_blocks`. Rows of earlier versions lack this field.
+    /// Whether damage was found beyond `damaged_blocks`.
     #[serde(default)]
     pub(crate) is_damaged: bool,
     /// Whether more blocks are damaged than `damaged_blocks` can name.
     #[serde(default)]
     pub(crate) has_unlisted_damage: bool,
-    /// The wrapping sum of the digests of the live blocks. Rows of earlier versions lack it.
+    /// The wrapping sum of the digests of the live blocks.
     #[serde(default)]
-    pub(crate) digest_sum: Option<u64>,
+    pub(crate) digest_sum: u64,
     /// Which shard the replica is, if its container is coded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) shard: Option<Shard>,
@@ -667,24 +667,5 @@ impl StorageBackend for IndexBackend {
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         self.record_error(self.checks.write(&*self.file, offset, data))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn rows_of_earlier_versions_are_read() {
-        let container = ContainerId(7);
-        let none = BTreeSet::<LocalId>::new();
-        // A row written before `is_damaged` existed.
-        let old = (Generation(2), Replication::One, 3, 4, 5, true, true, 6, 7, 8, 9, &none, &none);
-        let fields = message_pack::encode(&old);
-        let mut bytes = container_row_crc(container, &fields).to_le_bytes().to_vec();
-        bytes.extend_from_slice(&fields);
-        let row = decode_container(container, &bytes).unwrap();
-        assert_eq!((row.generation, row.is_unhealthy, row.deletion_done), (Generation(2), true, 9));
-        assert!(!row.is_damaged);
     }
 }

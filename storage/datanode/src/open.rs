@@ -35,7 +35,7 @@ use crate::error::{BlockError, OpenError};
 use crate::extent::{ContainerHeader, PAGE_BYTES, Salt, Seal, decode_seal};
 use crate::file_cache::FileCache;
 use crate::identity::{self, Identity};
-use crate::index::{ContainerRow, Extent, Index, IndexBatch, IndexError};
+use crate::index::{ContainerRow, Index, IndexBatch, IndexError};
 use crate::layout::{LAYOUT_CURRENT, layout};
 use crate::members;
 use crate::metrics;
@@ -530,12 +530,6 @@ fn recover_container(
         state.suspects.extend(disk.index.suspects_of(id).map_err(index_failed)?);
     }
 
-    if row.as_ref().is_some_and(|row| row.digest_sum.is_none()) {
-        let sum = &mut state.digest_sum;
-        let add = |_, extent: Extent| *sum = sum.wrapping_add(extent.digest.0);
-        disk.index.visit_blocks(id, add).map_err(index_failed)?;
-    }
-
     // A seal is written only after the index knows the whole container. So a row that knows less is
     // outdated, or a repair was interrupted after it had made the file longer.
     let sealed_end =
@@ -656,12 +650,9 @@ fn state_of(row: Option<&ContainerRow>, seal: Option<Seal>, first: u64) -> Conta
     ContainerInner {
         next_offset: row.next_offset,
         zeroed_end: row.zeroed_end,
-        // Rows of earlier versions lack `is_damaged`: there, unhealthy without damaged blocks means
-        // damage elsewhere.
-        is_damaged: row.is_damaged
-            || (row.is_unhealthy && row.damaged_blocks.is_empty() && !row.has_unlisted_damage),
+        is_damaged: row.is_damaged,
         unlisted_damage: u64::from(row.has_unlisted_damage),
-        digest_sum: row.digest_sum.unwrap_or_default(),
+        digest_sum: row.digest_sum,
         damaged_blocks: row.damaged_blocks.clone(),
         missing_blocks: row.missing_blocks.clone(),
         suspect_pages: row.suspect_pages,

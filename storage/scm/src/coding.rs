@@ -21,7 +21,6 @@ use wire::limits::CHUNK_BYTES;
 use wire::operator::{CodingInfo, ContainerHealth, StoredData};
 use wire::scm::{ContainerState, RawSpace, ReplicaCondition, ReplicaReport, space_shares};
 use wire::status::{Failure, Status};
-use wire::upgrade::FeatureLevel;
 
 use crate::command::{self, Command};
 use crate::error::store_failure;
@@ -50,8 +49,6 @@ const EXTENT_FRAME_BYTES: u64 = 128;
 const FREEING_NS: u64 = 10_000_000_000;
 /// Writers wait for conversions while a disk has room for fewer containers than this.
 const ROOM_CONTAINERS_MIN: u64 = 4;
-/// Why nothing is coded below the feature level.
-pub(crate) const AWAITS_FINALIZE: &str = "erasure coding awaits `ferrozone admin upgrade finalize`";
 
 /// The cluster's code, and which containers are due to be converted to it.
 #[derive(Debug, Clone, Copy)]
@@ -503,14 +500,9 @@ impl<R: Rows> ClusterView<'_, R> {
 }
 
 impl Scm {
-    /// Whether the feature level allows erasure coding.
-    pub(crate) fn may_code(&self) -> bool {
-        self.level() >= FeatureLevel::ERASURE_CODING
-    }
-
     /// Returns what writers must know of coding.
     pub(crate) fn write_coding(&self, cluster: &ClusterView<'_, impl Rows>) -> Option<WriteCoding> {
-        let code = cluster.code().filter(|_| self.may_code())?;
+        let code = cluster.code()?;
         Some(WriteCoding { code, is_freeing_space: cluster.is_freeing_space() })
     }
 
@@ -549,12 +541,9 @@ impl Scm {
         let (mut info, plan) = self.decide(leader, &view, |cluster| {
             let plan = cluster.coding_plan();
             let writable = cluster.candidates().into_iter().map(|candidate| candidate.id);
-            let hold = plan.and_then(|plan| match (self.may_code(), is_restored) {
-                (false, _) => Some(AWAITS_FINALIZE.to_owned()),
-                (true, true) => Some("the restore is not confirmed".to_owned()),
-                (true, false) => {
-                    cluster.lacks_for(plan.code, writable).map(|it| it + " than take writes")
-                }
+            let hold = plan.and_then(|plan| match is_restored {
+                true => Some("the restore is not confirmed".to_owned()),
+                false => cluster.lacks_for(plan.code, writable).map(|it| it + " than take writes"),
             });
 
             let code = plan.map(|plan| plan.code);

@@ -10,7 +10,6 @@ use wire::domain::FailureDomain;
 use wire::erasure::{ErasureCode, Shard, is_first};
 use wire::ids::{ContainerId, DatanodeId, Generation, LeaseId, LocalId};
 use wire::message_pack;
-use wire::upgrade::FeatureLevel;
 use wire::worker::PauseWorker;
 
 use crate::schema::{CodingPolicy, DiskRow, OperationalState};
@@ -347,18 +346,6 @@ impl Command {
     /// Returns the bytes that are logged.
     pub(crate) fn encode(&self) -> Vec<u8> {
         message_pack::encode(self)
-    }
-
-    /// Returns the feature level from which it may be logged. Other commands name shards only if one
-    /// of these came before.
-    pub(crate) fn level(&self) -> FeatureLevel {
-        let is_about_shards = match self {
-            Self::SetCoding(_) | Self::BeginCoding(_) => true,
-            Self::GrantLease(grant) => grant.replication.code().is_some(),
-            Self::AdoptReplicas(adopt) => adopt.replicas.iter().any(|found| found.shard.is_some()),
-            _ => false,
-        };
-        if is_about_shards { FeatureLevel::ERASURE_CODING } else { FeatureLevel::FIRST }
     }
 
     /// Decodes a command.

@@ -217,7 +217,7 @@ impl Worker for Coder {
         // Repair takes this lock too, so the two never begin copies at the same time.
         let _no_pass_meanwhile = leader.changing_datanode.lock().await;
         let Some(findings) = leader.findings() else { return Ok(Progress::done(0)) };
-        if !scm.may_code() || scm.is_restore_unconfirmed()? {
+        if scm.is_restore_unconfirmed()? {
             return Ok(Progress::done(0));
         }
 

@@ -38,10 +38,6 @@ impl Scm {
         for replicas in found.chunks(COMMAND_REPLICAS_MAX) {
             let (replicas, now_ms) = (replicas.to_vec(), self.clock().now_ms());
             let command = Command::AdoptReplicas(AdoptReplicas { datanode, replicas, now_ms });
-            // The backup may be from before an upgrade. Shards prove that the upgrade was finalized.
-            if command.level() > self.level() {
-                self.raise_level(command.level()).await?;
-            }
             self.propose(command, Priority::Freeing).await?;
         }
         if !found.is_empty() {

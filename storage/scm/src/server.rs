@@ -41,7 +41,6 @@ use wire::status::{Failure, Status};
 use wire::upgrade::{FeatureLevel, ProgramVersion, ReportProcess};
 use wire::worker::{PauseWorker, ReportWorkers};
 
-use crate::coding::AWAITS_FINALIZE;
 use crate::command::{self, Command};
 use crate::config::ScmConfig;
 use crate::error::{ScmError, propose_failure, read_failure, store_failure};
@@ -187,11 +186,6 @@ impl Scm {
 
     pub(crate) fn config(&self) -> &ScmConfig {
         &self.config
-    }
-
-    /// Returns the feature level of the group.
-    pub(crate) fn level(&self) -> FeatureLevel {
-        self.group.status().level
     }
 
     pub(crate) async fn raise_level(&self, level: FeatureLevel) -> Result<(), Failure> {
@@ -568,7 +562,7 @@ impl Scm {
         &self,
         leader: &ScmLeader,
         report: ReportWorkers,
-        program: Option<ProgramVersion>,
+        program: ProgramVersion,
     ) -> Result<BTreeSet<String>, Failure> {
         let paused = self.paused_workers().await?;
         leader.worker_reports.lock().insert(report, program, &paused, self.clock.steady_ns());
@@ -608,10 +602,6 @@ impl Scm {
         command: Command,
         priority: Priority,
     ) -> Result<Reply, Failure> {
-        // An older replica could not decode the command.
-        if command.level() > FeatureLevel::FIRST && command.level() > self.level() {
-            return Err(Failure::new(Status::Invalid, AWAITS_FINALIZE));
-        }
         let bytes = Bytes::from(command.encode());
         self.group.propose_with(bytes, priority).await.map_err(|error| self.propose_error(error))
     }
@@ -704,11 +694,8 @@ impl ScmService for Scm {
                 leader.fleet.lock().read_backs.record_result(reply, self.clock.steady_ns());
                 Ok(A::BlocksReadBack(()))
             }
-            Q::ReportWorkers(report) => {
-                self.report_workers(leader, report, None).await.map(A::ReportWorkers)
-            }
             Q::ReportProcess(ReportProcess { workers, program }) => {
-                self.report_workers(leader, workers, Some(program)).await.map(A::ReportProcess)
+                self.report_workers(leader, workers, program).await.map(A::ReportProcess)
             }
             Q::ListProcesses(_) => {
                 Ok(A::ListProcesses(leader.worker_reports.lock().processes(self.clock.steady_ns())))

@@ -31,8 +31,7 @@ pub(crate) struct WorkerReports {
 struct ProcessReport {
     received_ns: u64,
     workers: Vec<WorkerStatus>,
-    /// `None` for a program from before 0.1.0.
-    program: Option<ProgramVersion>,
+    program: ProgramVersion,
 }
 
 impl WorkerReports {
@@ -44,7 +43,7 @@ impl WorkerReports {
     pub(crate) fn insert(
         &mut self,
         report: ReportWorkers,
-        program: Option<ProgramVersion>,
+        program: ProgramVersion,
         paused: &BTreeSet<String>,
         now_ns: u64,
     ) {
@@ -129,17 +128,19 @@ mod tests {
     #[test]
     fn a_worker_that_is_told_to_resume_no_longer_counts_as_paused() {
         let mut reports = WorkerReports::new(0);
-        reports.insert(paused_repair(1), None, &["repair".to_owned()].into(), 0);
+        reports.insert(paused_repair(1), ProgramVersion::own(), &["repair".to_owned()].into(), 0);
         assert_eq!(reports.list(0)[0].workers[0].activity, WorkerActivity::Paused);
 
-        reports.insert(paused_repair(1), None, &BTreeSet::new(), 0);
+        reports.insert(paused_repair(1), ProgramVersion::own(), &BTreeSet::new(), 0);
         assert_eq!(reports.list(0)[0].workers[0].activity, WorkerActivity::Idle);
     }
 
     #[test]
     fn only_the_latest_and_current_report_names_a_program() {
         let mut reports = WorkerReports::new(0);
-        for program in [Some(ProgramVersion::own()), None] {
+        for program in ["0.3.0", "1.0.0"]
+            .map(|version| ProgramVersion { version: version.to_owned(), ..ProgramVersion::own() })
+        {
             reports.insert(paused_repair(1), program.clone(), &BTreeSet::new(), 0);
             assert_eq!(reports.processes(0)[0].program, program);
         }
@@ -150,12 +151,12 @@ mod tests {
     fn reports_are_bounded_and_forgotten() {
         let mut reports = WorkerReports::new(0);
         for node in 0..=PROCESSES_MAX {
-            reports.insert(paused_repair(node), None, &BTreeSet::new(), 0);
+            reports.insert(paused_repair(node), ProgramVersion::own(), &BTreeSet::new(), 0);
         }
         assert_eq!(reports.list(0).len(), PROCESSES_MAX);
 
         let later_ns = FORGET_MS * 1_000_000;
-        reports.insert(paused_repair(0), None, &BTreeSet::new(), later_ns);
+        reports.insert(paused_repair(0), ProgramVersion::own(), &BTreeSet::new(), later_ns);
         assert_eq!(reports.list(later_ns).len(), 1);
     }
 

@@ -12,7 +12,6 @@ use std::sync::Arc;
 
 use auth::Action;
 use bytes::Bytes;
-use client::service::CallError;
 use http::StatusCode;
 use http::header::CONTENT_TYPE;
 use serde_bytes::ByteBuf;
@@ -20,7 +19,6 @@ use wire::om::{
     ConfigKind, GetTarget, NOTIFICATION, REPLICATION, RuleAuthor, SetBucketRules,
     SubscriptionRules, Target, TargetKind, UserId,
 };
-use wire::status::Status;
 
 use crate::access::permission::{AttemptError, AuthorizedBucket};
 use crate::access::request::{RequestContext, detached};
@@ -188,11 +186,7 @@ async fn usable_target(
     bucket: &AuthorizedBucket,
     name: &str,
 ) -> Result<Option<Target>, S3Error> {
-    let target = match context.gateway.session.call(GetTarget { name: name.to_owned() }).await {
-        // An OM from before 0.3.0 does not know the call.
-        Err(CallError::Failed(failure)) if failure.status == Status::Invalid => None,
-        target => target?,
-    };
+    let target = context.gateway.session.call(GetTarget { name: name.to_owned() }).await?;
     Ok(target.filter(|target| target.settings.allows(&bucket.info.owner.id, &bucket.info.name)))
 }
 

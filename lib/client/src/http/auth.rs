@@ -366,9 +366,7 @@ impl Verifier {
             return Err(RpcAuthError::OtherReceiver(to.to_owned()));
         }
 
-        // Programs from before 0.1.0 do not send their level.
-        let theirs = text(LEVEL).ok().and_then(|level| level.parse().ok());
-        let theirs = theirs.map_or(FeatureLevel::FIRST, FeatureLevel);
+        let theirs = text(LEVEL)?.parse().map(FeatureLevel).unwrap_or_default();
         if theirs < FeatureLevel::NEWEST
             && let Some(own) = self.level.get().map(|level| level()).filter(|own| theirs < *own)
         {
@@ -529,9 +527,9 @@ mod tests {
     #[test]
     fn an_older_program_is_refused_once_the_level_is_raised() {
         let mut old = signed(&key(1), "om1:9002", NOW_MS, 4);
-        old.remove(LEVEL);
+        old.insert(LEVEL, FeatureLevel::BASELINE.0.into());
         let new = signed(&key(1), "om1:9002", NOW_MS, 5);
-        let (theirs, own) = (FeatureLevel::FIRST, FeatureLevel::NEWEST);
+        let (theirs, own) = (FeatureLevel::BASELINE, FeatureLevel::NEWEST);
 
         for (level, expected) in
             [(theirs, None), (own, Some(RpcAuthError::OlderProgram { theirs, own }))]

@@ -249,9 +249,8 @@ async fn read_short(
     Ok(ChunkRun { data: data.freeze(), crcs })
 }
 
-/// Finds the datanode that a call names. Callers of earlier versions name none.
-pub type DatanodeLookup =
-    dyn Fn(Option<DatanodeId>) -> Option<Arc<dyn DatanodeService>> + Send + Sync;
+/// Finds the datanode that a call names.
+pub type DatanodeLookup = dyn Fn(DatanodeId) -> Option<Arc<dyn DatanodeService>> + Send + Sync;
 
 /// Returns a router that passes all calls to one datanode, whichever they name.
 pub fn datanode_router(datanode: Arc<dyn DatanodeService>, verifier: Arc<Verifier>) -> Router {
@@ -276,8 +275,8 @@ struct DatanodeRouterState {
 
 impl DatanodeRouterState {
     fn datanode(&self, request: &Request<Body>) -> Result<Arc<dyn DatanodeService>, Failure> {
-        let id = request.uri().query().map(|id| id.parse().map(DatanodeId)).transpose();
-        let found = id.ok().and_then(|id| (self.lookup)(id));
+        let id = request.uri().query().and_then(|id| id.parse().ok());
+        let found = (self.lookup)(DatanodeId(id.unwrap_or_default()));
         found.ok_or_else(|| Failure::new(Status::Retry, "the datanode does not run on this node"))
     }
 }

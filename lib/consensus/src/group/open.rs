@@ -230,12 +230,8 @@ pub(super) fn start<M: StateMachine>(
 
     let status = status_at_start(&log, &progress);
     let me = config.me();
-    let mut membership =
+    let membership =
         Membership::new(progress.conf_state.clone(), &progress.members, &progress.former);
-    if membership.members.is_empty() && membership.is_alone(config.raft_id) {
-        // A state from before members were stored.
-        membership.members.insert(config.raft_id, me.clone());
-    }
     let alone = membership.is_alone(config.raft_id);
 
     let database = Arc::clone(state.database());

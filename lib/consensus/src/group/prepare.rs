@@ -164,6 +164,8 @@ fn usable_copy(config: &GroupConfig, log: &dyn Log) -> Result<Option<CopyInfo>, 
     let CopyReader { info, head, .. } = match CopyReader::open(&config.disk, COPY) {
         Ok(reader) => reader,
         Err(SnapshotError::File(error)) => return Err(error),
+        // 0.3.0 did not renew the copy when it finalized an upgrade.
+        Err(SnapshotError::TooOld) => return Ok(None),
         Err(error) => {
             tracing::warn!(
                 group,

@@ -104,9 +104,7 @@ struct ProgressRow {
     learners_next: Vec<u64>,
     auto_leave: bool,
     installed: bool,
-    #[serde(default)]
     members: Vec<Member>,
-    #[serde(default)]
     former: Vec<u64>,
 }
 
@@ -222,7 +220,7 @@ impl StateFile {
 
         let found: IdentityRow =
             state.get_row(IDENTITY).map_err(|error| unusable(config, error))?;
-        if !found.level.is_supported() {
+        if found.level > FeatureLevel::NEWEST {
             return Err(OpenError::Format {
                 path: config.path(),
                 found: found.level.0,
@@ -239,7 +237,16 @@ impl StateFile {
         }
 
         let progress = get_progress(&state).map_err(|error| unusable(config, error))?;
-        state.adopt_tables(config, &found.tables, found.level)?;
+        if !progress.level.is_supported() {
+            return Err(OpenError::TooOld { dir: config.dir() });
+        }
+        if progress.level != found.level {
+            let stored = state.write_durably(|txn| state.put_level(txn, progress.level));
+            stored.map_err(|error| unusable(config, error))?;
+        } else if found.tables != Table::names_at(config.tables, found.level) {
+            return Err(OpenError::Tables { path: config.path(), found: found.tables });
+        }
+
         if was_damaged {
             let are_intact = state.are_rows_intact().map_err(|error| unusable(config, error))?;
             let settled = state.db.health.settle(are_intact);
@@ -324,28 +331,6 @@ impl StateFile {
         Ok(())
     }
 
-    /// Accepts a stored list of tables that is a beginning of the program's, because builds before
-    /// 0.1.0 appended tables without a level.
-    fn adopt_tables(
-        &self,
-        config: &StateConfig,
-        found: &[String],
-        level: FeatureLevel,
-    ) -> Result<(), OpenError> {
-        let known = Table::names_at(config.tables, level);
-        if !known.iter().zip(found).all(|(known, found)| known == found)
-            || found.len() > known.len()
-        {
-            return Err(OpenError::Tables { path: config.path(), found: found.to_vec() });
-        }
-
-        if found.len() < known.len() {
-            self.write_durably(|txn| put_row(txn, IDENTITY, &identity_row(config, level)))
-                .map_err(|error| unusable(config, error))?;
-        }
-        Ok(())
-    }
-
     fn get_row<T: for<'de> Deserialize<'de>>(&self, row_key: &[u8]) -> Result<T, StoreError> {
         read_row(&self.db.begin_read()?.open_table(CONSENSUS)?, row_key)
     }
@@ -417,15 +402,16 @@ fn progress_of(row: ProgressRow, level: FeatureLevel) -> AppliedProgress {
         auto_leave: row.auto_leave,
         ..ConfState::default()
     };
+    let state_hash = u128::from(row.state_hash.0) << 64 | u128::from(row.state_hash.1);
     AppliedProgress {
         applied_index: row.applied_index,
         applied_term: row.applied_term,
-        state_hash: u128::from(row.state_hash.0) << 64 | u128::from(row.state_hash.1),
+        state_hash,
         conf_state,
         former: row.former,
         installed: row.installed,
         members: row.members,
-        level,
+        level: snapshot::level_of_file(level, state_hash),
     }
 }
 
@@ -678,11 +664,36 @@ mod tests {
     }
 
     #[test]
-    fn tables_may_be_appended_and_never_dropped() {
-        let disk = SimulatedDisk::new(64 << 20);
-        drop(StateFile::create(&config(&disk, TABLES)).unwrap());
-        drop(StateFile::open(&config(&disk, MORE_TABLES)).unwrap());
-        assert!(matches!(StateFile::open(&config(&disk, TABLES)), Err(OpenError::Tables { .. })));
+    fn other_tables_are_refused() {
+        for (stored, known) in [(TABLES, MORE_TABLES), (MORE_TABLES, TABLES)] {
+            let disk = SimulatedDisk::new(64 << 20);
+            drop(StateFile::create(&config(&disk, stored)).unwrap());
+            let opened = StateFile::open(&config(&disk, known));
+            assert!(matches!(opened, Err(OpenError::Tables { .. })));
+        }
+    }
+
+    #[test]
+    fn a_state_below_the_baseline_is_refused_unless_it_is_new() {
+        for (level, has_rows) in [(1, false), (1, true), (2, false), (3, true)] {
+            let disk = SimulatedDisk::new(64 << 20);
+            let state = StateFile::create(&config(&disk, TABLES)).unwrap();
+            if has_rows {
+                let mut progress = get_progress(&state).unwrap();
+                state.amend(&mut progress, |batch| batch.put(FRUIT, b"a", b"b")).unwrap();
+            }
+            state.write_durably(|txn| state.put_level(txn, FeatureLevel(level))).unwrap();
+            drop(state);
+
+            match StateFile::open(&config(&disk, TABLES)) {
+                Ok((state, _)) => {
+                    let IdentityRow { level: stored, .. } = state.get_row(IDENTITY).unwrap();
+                    assert_eq!((level, has_rows, stored), (1, false, FeatureLevel::BASELINE));
+                }
+                Err(OpenError::TooOld { .. }) => assert!(level > 1 || has_rows),
+                Err(other) => panic!("{other}"),
+            }
+        }
     }
 
     #[test]
@@ -1031,22 +1042,14 @@ mod tests {
         );
         let back: ProgressRow = message_pack::decode(&bytes).unwrap();
         assert_eq!((back.applied_index, back.state_hash), (300, (1, u64::MAX)));
-
-        // Rows from before members were stored.
-        let old = [
-            0x99, 0xcd, 1, 0x2c, 2, 0x92, 1, 0xcf, 255, 255, 255, 255, 255, 255, 255, 255, 0x91, 1,
-            0x90, 0x90, 0x90, 0xc2, 0xc2,
-        ];
-        let back: ProgressRow = message_pack::decode(&old).unwrap();
-        assert!(back.voters == [1] && back.members.is_empty() && back.former.is_empty());
     }
 
     #[test]
     fn identity_has_the_documented_bytes() {
         let disk = SimulatedDisk::new(64 << 20);
         let bytes =
-            message_pack::encode(&identity_row(&config(&disk, TABLES), FeatureLevel::FIRST));
+            message_pack::encode(&identity_row(&config(&disk, TABLES), FeatureLevel::BASELINE));
         let text: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-        assert_eq!(text, "9401c410000000000000000000000000000000050191a56672756974");
+        assert_eq!(text, "9404c410000000000000000000000000000000050191a56672756974");
     }
 }

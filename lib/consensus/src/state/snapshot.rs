@@ -117,6 +117,12 @@ struct HeadRow {
     former: Vec<u64>,
 }
 
+/// Returns the level of a state file or a snapshot with this format number and state hash. 0.3.0
+/// wrote the number 1 until a new replica had applied its first entries, and so had no rows.
+pub(super) fn level_of_file(format: FeatureLevel, state_hash: u128) -> FeatureLevel {
+    if format.0 == 1 && state_hash == 0 { FeatureLevel::BASELINE } else { format }
+}
+
 impl SnapshotHead {
     pub(crate) fn encode(&self) -> Bytes {
         let row = HeadRow {
@@ -157,18 +163,23 @@ impl SnapshotHead {
 
         let level =
             FeatureLevel(u32::from_le_bytes(checked[8..12].try_into().expect("four bytes")));
-        if !level.is_supported() {
+        if level > FeatureLevel::NEWEST {
             return Err(SnapshotError::Format { found: level.0, known: FeatureLevel::NEWEST.0 });
         }
 
         let row: HeadRow = message_pack::decode(&checked[16..]).map_err(|_| damaged())?;
+        let state_hash = u128::from(row.state_hash.0) << 64 | u128::from(row.state_hash.1);
+        let level = level_of_file(level, state_hash);
+        if !level.is_supported() {
+            return Err(SnapshotError::TooOld);
+        }
         Ok(SnapshotHead {
             level,
             cluster_id: row.cluster_id,
             tables: row.tables,
             applied_index: row.applied_index,
             applied_term: row.applied_term,
-            state_hash: u128::from(row.state_hash.0) << 64 | u128::from(row.state_hash.1),
+            state_hash,
             conf_state: ConfState {
                 voters: row.voters,
                 learners: row.learners,

@@ -117,7 +117,7 @@ async fn a_raised_level_reaches_all_replicas_by_the_log_or_a_snapshot() {
     let (mut net, leader, away) = behind().await;
     let later = FeatureLevel(FeatureLevel::NEWEST.0 + 1);
     assert!(matches!(leader.raise_level(later).await, Err(ProposeError::UnknownLevel(_))));
-    assert_eq!(leader.status().level, FeatureLevel::FIRST);
+    assert_eq!(leader.status().level, FeatureLevel::BASELINE);
 
     net.during(leader.raise_level(FeatureLevel::NEWEST)).await.unwrap();
     write_past(&net, &leader, leader.status().log_last_index).await;
@@ -144,7 +144,7 @@ async fn only_a_group_without_commands_begins_at_the_newest_level() {
     net.adjust = newest;
     net.start(1);
     set(&net, &net.leader().await, "a", "new").await.unwrap();
-    assert_eq!(net.group(1).status().level, FeatureLevel::FIRST);
+    assert_eq!(net.group(1).status().level, FeatureLevel::BASELINE);
 }
 
 #[tokio::test]

@@ -390,7 +390,7 @@ fn commands() -> Vec<Command> {
         }
         .into(),
         wire::operator::ConfirmTime {}.into(),
-        command::CountUploads { uploads: vec![(BucketId(3), upload)] }.into(),
+        wire::om::NoteKeyUse { uses: Vec::new() }.into(),
         command::FreeOrphans {
             container: ContainerId(8),
             blocks: vec![LocalId(300)],
@@ -485,31 +485,19 @@ fn rows_text(mut core: TestState) -> String {
 }
 
 #[test]
-fn the_log_of_an_earlier_version_gives_the_rows_of_that_version() {
+fn the_log_of_the_baseline_gives_the_rows_of_the_baseline() {
     let bytes_of = |text: &str| -> Vec<String> {
         text.lines().map(|line| line.split_once(" = ").unwrap().0.to_owned()).collect()
     };
 
     let mut core = TestState::new();
-    (core.stamp, core.level) = (super::legacy, FeatureLevel::JOURNAL);
-    for bytes in bytes_of(include_str!("../../../tests/fixtures/commands_3.txt")) {
-        let (stamp, command) = Command::decode(&hex::decode(bytes).unwrap()).unwrap();
-        assert_eq!(stamp, super::legacy(core.now_ms));
-        core.apply(command);
-    }
-    assert_eq!(
-        bytes_of(&rows_text(core)),
-        bytes_of(include_str!("../../../tests/fixtures/rows_3.txt"))
-    );
-
-    let mut core = TestState::new();
-    core.level = FeatureLevel::JOURNAL;
-    for bytes in bytes_of(include_str!("../../../tests/fixtures/commands_4.txt")) {
+    core.level = FeatureLevel::BASELINE;
+    for bytes in bytes_of(include_str!("../../../tests/fixtures/commands_7.txt")) {
         core.apply(Command::decode(&hex::decode(bytes).unwrap()).unwrap().1);
     }
     assert_eq!(
         bytes_of(&rows_text(core)),
-        bytes_of(include_str!("../../../tests/fixtures/rows_4.txt"))
+        bytes_of(include_str!("../../../tests/fixtures/rows_7.txt"))
     );
 }
 

@@ -259,7 +259,7 @@ fn an_account_without_entities_has_no_footprint() {
 #[test]
 fn the_holder_of_an_arn_at_the_upgrade_never_changes() {
     let mut core = TestState::new();
-    core.level = FeatureLevel::JOURNAL;
+    core.level = FeatureLevel::BASELINE;
     for command in commands("none").into_iter().take(2) {
         assert!(!matches!(core.apply(command), Reply::Rejected(_)));
     }

@@ -23,7 +23,7 @@ use crate::state::schema::{
     SessionRow, UPLOAD, USAGE, UploadRow, UsageRow, VERSION, VOLUME, VersionRow, VolumeRow, WORK,
     Work, WorkRow, bucket_of_row_key, document_row_key, version_order_of,
 };
-use crate::state::upload_usage::{part_bytes, upload_usage_key};
+use crate::state::upload_usage::upload_usage_key;
 use crate::state::usage::{account_quota, account_usage_key, bucket_usage_key, volume_usage_key};
 use crate::state::{RowsExt, end_of};
 
@@ -386,7 +386,9 @@ pub(super) fn check_usage(view: &ReadView) {
     {
         let bucket = BucketId(u64::from_be_bytes(*row_key.first_chunk().unwrap()));
         let upload = WriteId::from_row_key(*row_key.last_chunk().unwrap());
-        let share = UsageRow::of_uploads(1, part_bytes(view, upload).unwrap() as i64);
+        let parts = all::<PartRow>(view, PART).into_iter();
+        let own = parts.filter(|(row_key, _)| row_key.starts_with(&upload.to_row_key()));
+        let share = UsageRow::of_uploads(1, own.map(|(_, part)| part.size as i64).sum());
         expected.insert(upload_usage_key(upload), share);
         if view.contains(BUCKET_ID, &bucket.to_be_bytes()).unwrap() {
             expected.entry(bucket_usage_key(bucket)).or_default().add(&share);

@@ -132,7 +132,6 @@ fn other_commands(harness: &mut ModelHarness) -> Vec<Command> {
         .into(),
         command::NoteLifecycle { progress: Default::default() }.into(),
         PauseLifecycle { is_paused: true }.into(),
-        command::CountUploads { uploads: Vec::new() }.into(),
         free_known_blocks(harness).into(),
         command::NoteSalvage { leases: Vec::new() }.into(),
         wire::reconcile::ConfirmRestore {}.into(),

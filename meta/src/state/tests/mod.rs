@@ -13,7 +13,6 @@ mod orphans;
 mod recorded;
 mod script;
 mod time;
-mod upload_usage;
 mod versions;
 
 use consensus::{Entry, LogRecorder, MemoryStore, ReadView, StateMachine, StoreError};
@@ -39,12 +38,7 @@ use crate::state::{OmState, Reply, work};
 
 /// Returns a stamp that raises the floor to its time.
 pub(crate) fn believed(wall_ms: u64) -> Stamp {
-    Stamp { wall_ms, floors: Some(Floors { time_ms: wall_ms, retention_ms: 0 }) }
-}
-
-/// Returns the stamp of an earlier version.
-pub(crate) fn legacy(wall_ms: u64) -> Stamp {
-    Stamp { wall_ms, floors: None }
+    Stamp { wall_ms, floors: Floors { time_ms: wall_ms, retention_ms: 0 } }
 }
 
 /// OM's state machine without Raft.

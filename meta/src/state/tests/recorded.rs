@@ -4,7 +4,6 @@
 use consensus::RecordedLogs;
 use wire::limits::LOAN_IDS_MAX;
 use wire::om::{Rejection, ReleaseBlocks, WriteContext};
-use wire::upgrade::FeatureLevel;
 
 use super::{TestState, block_id};
 use crate::state::command::Command;
@@ -46,23 +45,16 @@ fn recorded_logs_give_the_recorded_rows() {
 }
 
 #[test]
-fn the_wording_of_a_rejection_is_stored_only_at_the_first_level() {
-    let replies = |level| {
-        let mut core = TestState::new();
-        core.level = level;
-        let session = core.open_session(1);
-        let context = WriteContext { session, sequence: 1, acknowledged: 0 };
-        let too_many = vec![block_id(1, 1); usize::from(LOAN_IDS_MAX) + 1];
-        [(); 2].map(|()| {
-            match core.apply(ReleaseBlocks { context, blocks: too_many.clone(), loan: None }) {
-                Reply::Rejected(Rejection::Invalid(message)) => message,
-                other => panic!("{other:?}"),
-            }
-        })
-    };
-
-    let [first, repeated] = replies(FeatureLevel::FIRST);
-    assert_eq!(first, repeated);
-    let [own, repeated] = replies(FeatureLevel::REJECTION_CODES);
-    assert!(own == first && repeated.contains("Send it again"), "{own}, {repeated}");
+fn the_wording_of_a_rejection_is_not_stored() {
+    let mut core = TestState::new();
+    let session = core.open_session(1);
+    let context = WriteContext { session, sequence: 1, acknowledged: 0 };
+    let too_many = vec![block_id(1, 1); usize::from(LOAN_IDS_MAX) + 1];
+    let [own, repeated] = [(); 2].map(|()| {
+        match core.apply(ReleaseBlocks { context, blocks: too_many.clone(), loan: None }) {
+            Reply::Rejected(Rejection::Invalid(message)) => message,
+            other => panic!("{other:?}"),
+        }
+    });
+    assert!(!own.contains("Send it again") && repeated.contains("Send it again"), "{repeated}");
 }

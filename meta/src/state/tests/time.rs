@@ -5,7 +5,7 @@ use wire::om::{CommitKey, KeyCommitted, VersionName};
 use wire::operator::ConfirmTime;
 
 use super::model::{self, Workload};
-use super::{believed, commit_key, invariants, legacy};
+use super::{believed, commit_key, invariants};
 use crate::state::command::{BeginHandover, EndSession, FinishHandover, Stamp};
 use crate::state::schema::VersionRow;
 use crate::state::time::Cutoff;
@@ -54,9 +54,6 @@ fn dates_come_back_and_versions_keep_their_order() {
         committed.modified_ms
     };
 
-    // An earlier version froze the time.
-    assert_eq!(date(&mut workload, legacy, FUTURE_MS), FUTURE_MS);
-    assert_eq!(date(&mut workload, legacy, NOW_MS), FUTURE_MS);
     assert_eq!(date(&mut workload, believed, NOW_MS), NOW_MS);
 
     // A time that was not believed is no floor.

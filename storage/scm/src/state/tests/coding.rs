@@ -4,7 +4,6 @@ use wire::block::Replication;
 use wire::erasure::{CodeChoice, ErasureCode, Shard};
 use wire::ids::{ContainerId, Generation};
 use wire::scm::{ContainerState, DegradeDecision};
-use wire::upgrade::FeatureLevel;
 
 use super::*;
 use crate::command::{AdoptReplicas, BeginCoding, EndCoding, FoundReplica, RebuildShard};
@@ -156,7 +155,6 @@ fn an_open_coded_container_is_never_degraded_and_closes_without_its_lost_shards(
     let mut core = TestScmState::new();
     let Command::GrantLease(lease) = grant(1, None, &[4, 1, 3, 2], 5) else { unreachable!() };
     let lease = command::GrantLease { replication: Replication::Coded(code()), ..lease };
-    assert_eq!(Command::GrantLease(lease.clone()).level(), FeatureLevel::ERASURE_CODING);
     let Reply::Lease(lease) = core.apply(&Command::GrantLease(lease)) else { panic!("no lease") };
     for shard in core.container(1).replicas {
         assert_eq!(lease.pipeline.members[usize::from(shard.index)].id, shard.datanode);

@@ -14,7 +14,7 @@ import pytest
 from harness import server as servers
 from harness.clients import client_of, fresh_name, set_versioning
 from harness.disk_set import QUICK_REPAIR, DiskServer, Nodes
-from harness.iam import Caller
+from harness.iam import Caller, with_alt
 from harness.raw import Raw
 from harness.targets import Webhook
 
@@ -31,7 +31,7 @@ def pytest_collection_modifyitems(config, items):
 
 @pytest.fixture(scope="session")
 def server(tmp_path_factory):
-    server = servers.make(tmp_path_factory.mktemp("server")).start()
+    server = with_alt(servers.make(tmp_path_factory.mktemp("server")).start())
     yield server
     try:
         assert server.is_alive(), f"the server died:\n{server.log()[-3000:]}"
@@ -118,7 +118,7 @@ def root(server):
 
 @pytest.fixture(scope="session")
 def alt_root(server):
-    """The root of a second account, which the configuration declares."""
+    """The root of a second account."""
     return Caller(server, servers.ALT_ACCESS_KEY, servers.ALT_SECRET_KEY)
 
 

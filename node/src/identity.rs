@@ -5,7 +5,7 @@
 //! passwords: without `FERROZONE_ROOT_USER` and `FERROZONE_ROOT_PASSWORD` (or MinIO's names for
 //! them) the credentials are random.
 //!
-//! Not here: other users (configuration); secrets stored by OM (`meta` encrypts them with the
+//! Not here: other users (IAM); secrets stored by OM (`meta` encrypts them with the
 //! cluster key).
 
 use std::fs;
@@ -66,7 +66,7 @@ impl ClusterIdentity {
             None => {
                 let mut generated = Self::random();
                 if let Some(id) = data_cluster {
-                    // The users' secrets are written again at each start. Encrypted objects need
+                    // The root user's secret is written again at each start. Encrypted objects need
                     // the former key.
                     generated.id = id;
                     tracing::warn!(

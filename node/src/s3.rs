@@ -1,4 +1,4 @@
-//! Opens the gateway, after it has made the users and buckets of the configuration known to OM.
+//! Opens the gateway, after it has made the root user and the configured buckets known to OM.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,15 +41,15 @@ pub(crate) async fn open_gateway(
     readiness.wait_for("the upgrade of the metadata");
     Upgrade::new(config, roles.backups()).run().await;
 
-    readiness.wait_for("the users of the configuration");
-    match put_users(config, cluster, root, &session).await {
+    readiness.wait_for("the root user");
+    match put_root_user(cluster, root, &session).await {
         Err(CallError::Failed(failure)) if failure.status == Status::DiskFull => {
             tracing::warn!(
-                "the disk is full: changes of users and access keys take effect at the next \
+                "the disk is full: a change of the root user's key takes effect at the next \
                  start with room"
             );
         }
-        outcome => outcome.context("make the users of the configuration known")?,
+        outcome => outcome.context("make the root user known")?,
     }
     create_buckets(config, cluster, &session).await?;
     session.close().await;
@@ -97,36 +97,20 @@ pub(crate) fn root_user(cluster: &ClusterIdentity) -> UserInfo {
     UserInfo { id: UserId(id), display_name: "root".to_owned(), email: None }
 }
 
-/// Registers the users of the configuration with OM, and drops access keys that it no longer names.
-async fn put_users(
-    config: &Config,
+/// Registers the root user with OM, and drops all other keys that a configuration has given it.
+async fn put_root_user(
     cluster: &ClusterIdentity,
     root: &Credentials,
     session: &Session,
 ) -> Result<(), CallError> {
-    let root = PutUser {
+    let put = PutUser {
         user: root_user(cluster),
         access_key: root.access_key.clone(),
         secret: Secret(root.secret_key.clone()),
         origin: KeyOrigin::Configuration,
     };
-    let others = config.users.iter().map(|user| PutUser {
-        user: UserInfo {
-            id: UserId(user.id.clone()),
-            display_name: user.display_name.clone(),
-            email: user.email.clone(),
-        },
-        access_key: user.access_key.clone(),
-        secret: Secret(user.secret_key.clone()),
-        origin: KeyOrigin::Configuration,
-    });
-
-    let users: Vec<PutUser> = std::iter::once(root).chain(others).collect();
-    let access_keys = users.iter().map(|user| user.access_key.clone()).collect();
-    for user in users {
-        session.call(user).await?;
-    }
-    session.call(RetainAccessKeys { access_keys }).await
+    session.call(put).await?;
+    session.call(RetainAccessKeys { access_keys: vec![root.access_key.clone()] }).await
 }
 
 async fn create_buckets(

@@ -11,7 +11,7 @@ from harness import admin as operator
 from harness import server as servers
 from harness.admin import admin
 from harness.clients import fresh_name
-from harness.iam import DENIED, OK, UNKNOWN_KEY, Caller, allow, document, outcome, s3_arn
+from harness.iam import DENIED, OK, UNKNOWN_KEY, Caller, allow, document, outcome, s3_arn, with_alt
 
 SECRET = "an-imported-secret"
 
@@ -229,7 +229,8 @@ def test_an_account_from_its_creation_to_its_deletion(server, root):
 
 
 def test_an_account_that_cannot_be_deleted_keeps_its_users(make_server):
-    server = make_server().start()
+    server = with_alt(make_server().start())
+    Caller(server, servers.ALT_ACCESS_KEY, servers.ALT_SECRET_KEY).new_bucket()
     for account in ["root", "alt"]:
         admin(server, "user", "create", "u", "--account", account)
         refused(server, 3, "account", "delete", account, "--force")

@@ -11,7 +11,7 @@ from harness import server as servers
 from harness.admin import admin
 from harness.authority import Authority
 from harness.cluster import START_DEADLINE_S, Cluster
-from harness.iam import DENIED, OK, UNKNOWN_KEY, Caller, allow, deny, document, outcome
+from harness.iam import DENIED, OK, UNKNOWN_KEY, Caller, allow, deny, document, outcome, with_alt
 from harness.waiting import wait_until
 
 MANUAL = (pathlib.Path(__file__).parents[2] / "docs/provisioning.md").read_text()
@@ -127,8 +127,68 @@ def make_store(tmp_path):
 @pytest.fixture
 def store(make_store):
     store = make_store()
-    store.server.start()
+    with_alt(store.server.start())
     return store
+
+
+ACCOUNT = """
+[accounts."R. Reports"]
+canonical_id = "reports"
+email = "reports@example.org"
+keys = [{ access_key = "reports-1", secret_env = "CI_SECRET" }]
+"""
+
+
+def test_an_account_is_declared_with_its_names_and_keys(store):
+    policy = {"Principal": {"AWS": "reports"}, **allow("s3:ListBucket", "arn:aws:s3:::shared")}
+    text = ACCOUNT + f"[buckets.shared]\npolicy = '{document(policy)}'\n"
+    assert "+ account R. Reports\n" in store.apply(text)
+    assert store.plan(text) == NOTHING
+    first = Caller(store.server, "reports-1", SECRET)
+    assert first.s3.list_buckets()["Owner"] == {"ID": "reports", "DisplayName": "R. Reports"}
+    assert outcome(first.s3.list_objects, Bucket="shared") == OK
+    by_email = store.root.new_bucket(
+        ObjectOwnership="ObjectWriter", GrantRead="emailAddress=reports@example.org"
+    )
+    assert outcome(first.s3.list_objects, Bucket=by_email) == OK
+
+    # It keeps its buckets under a new name. Its old key goes only with --prune.
+    own = first.new_bucket()
+    renamed = ACCOUNT.replace('"R. Reports"', "Sales").replace("reports-1", "reports-2")
+    store.apply(renamed)
+    # This request shows the gateway that it knows an old name.
+    assert first.writes(own) == OK
+    listed = first.s3.list_buckets()
+    assert (listed["Owner"]["DisplayName"], listed["Buckets"][0]["Name"]) == ("Sales", own)
+    assert "    - key reports-1\n" in store.apply(renamed, "--prune")
+    assert first.writes(own) == UNKNOWN_KEY
+    assert Caller(store.server, "reports-2", SECRET).writes(own) == OK
+
+
+def test_an_account_takes_nothing_of_another(store):
+    store.apply(ACCOUNT)
+    first_id = store.root.s3.list_buckets()["Owner"]["ID"]
+    for old, new, part in [
+        ('secret_env = "CI_SECRET"', 'secret_file = "secret"', "exists with another secret"),
+        ("reports-1", servers.ALT_ACCESS_KEY, "belongs to the account"),
+        ("reports-1", servers.ROOT_ACCESS_KEY, "key of the server's configuration"),
+        ('"R. Reports"', "ALT", "is taken by the account"),
+        ("reports@example.org", "alt@example.com", "is taken by the account"),
+        ('"reports"', f'"{first_id}"', "is the first account"),
+    ]:
+        assert part in store.apply(ACCOUNT.replace(old, new), code=3), new
+    anonymous = '[accounts.anybody]\ncanonical_id = "65a011a29cdf8ec533ec3d1ccaae921c"'
+    assert "meaning of its own" in store.apply(anonymous, code=1)
+    no_id = ACCOUNT.replace('canonical_id = "reports"', "")
+    assert "need a canonical_id" in store.apply(no_id, code=1)
+    assert store.plan(ACCOUNT) == NOTHING
+
+
+def test_a_conflict_at_the_start_does_not_lock_an_account_out(make_store):
+    store = make_store()
+    assert store.start_with(ACCOUNT + '[accounts.root]\ncanonical_id = "takes-a-name"\n')
+    assert "was not applied" in store.server.log()
+    assert outcome(Caller(store.server, "reports-1", SECRET).s3.list_buckets) == OK
 
 
 def test_policies_name_users_and_roles_of_the_same_file(store):

@@ -14,7 +14,7 @@ import pytest
 
 from harness.clients import client_of
 from harness.console import address_of, send, session_of, sign_in
-from harness.iam import Caller
+from harness.iam import Caller, with_alt
 from harness.raw import Raw
 from harness.server import ALT_ACCESS_KEY, ALT_SECRET_KEY, ROOT_ACCESS_KEY, ROOT_SECRET_KEY, Server
 from harness.sigv4 import EMPTY_SHA256, Signer, amz_date, now, sha256
@@ -38,7 +38,7 @@ def server(tmp_path_factory):
     server = Server(
         directory, config, {"RUST_LOG": "info,gateway=trace,admin=trace,web_console=trace"}
     ).start()
-    client_of(server).create_bucket(Bucket="box")
+    client_of(with_alt(server)).create_bucket(Bucket="box")
     yield server
     server.end()
 

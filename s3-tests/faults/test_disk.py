@@ -13,6 +13,7 @@ from harness.admin import problems
 from harness.clients import body_of, client_of, keys_of, pattern, set_versioning
 from harness.damage import find_on_disk, flip, read_outcome
 from harness.disks import small_disk
+from harness.iam import with_alt
 from harness.raw import Connection, Raw, head_bytes
 from harness.server import (
     ALT_ACCESS_KEY,
@@ -80,7 +81,7 @@ def test_a_full_disk_refuses_writes_and_recovers(make_server, tmp_path):
 @pytest.mark.parametrize("uploads", [1, pytest.param(24, marks=pytest.mark.slow)])
 def test_declared_bytes_take_no_space(make_server, tmp_path, uploads):
     with small_disk(tmp_path / "disk", 1024 * MIB) as disk, contextlib.ExitStack() as connections:
-        server = make_server(directory=disk / "server").start()
+        server = with_alt(make_server(directory=disk / "server").start())
         alt = client_of(server, ALT_ACCESS_KEY, ALT_SECRET_KEY)
         alt.create_bucket(Bucket="other")
         alt.put_object(Bucket="other", Key="small", Body=b"x")

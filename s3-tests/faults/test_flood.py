@@ -11,6 +11,7 @@ import pytest
 
 from harness.clients import client_of
 from harness.flood import Flood
+from harness.iam import with_alt
 from harness.raw import Connection, head_bytes
 from harness.server import ALT_ACCESS_KEY, ALT_SECRET_KEY, is_benchmark
 from harness.sigv4 import Signer, sha256
@@ -78,7 +79,7 @@ def p99(times):
 @pytest.mark.benchmark
 def test_a_flood_from_one_address_is_not_noticed_at_others(make_server):
     with open_files(1024):
-        server = make_server().start()
+        server = with_alt(make_server().start())
     client_of(server).create_bucket(Bucket="slow")
     client_of(server, ALT_ACCESS_KEY, ALT_SECRET_KEY).create_bucket(Bucket="fast")
     quiet, before = times_of_a_user(server, QUIET_S), server.resident_bytes()

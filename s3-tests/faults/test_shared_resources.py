@@ -16,6 +16,7 @@ import pytest
 from harness import attacks
 from harness.attacks import Attacks
 from harness.clients import client_of, pattern
+from harness.iam import with_alt
 from harness.raw import Connection, Raw, head_bytes
 from harness.server import (
     ALT_ACCESS_KEY,
@@ -47,7 +48,7 @@ pytestmark = pytest.mark.timeout(2 * WAIT_S)
 
 @pytest.fixture
 def attacked(make_server):
-    server = make_server().start()
+    server = with_alt(make_server().start())
     attacks.prepare(server)
     client_of(server, ALT_ACCESS_KEY, ALT_SECRET_KEY).create_bucket(Bucket="other")
     yield server
@@ -218,7 +219,9 @@ def test_a_download_without_memory_gets_the_right_bytes(attacked, encryption):
 
 
 def test_strangers_behind_a_proxy_leave_connections_to_users(make_server):
-    server = make_server({"s3": {"connections_max": 32, "trusted_proxies": ["127.0.0.2"]}}).start()
+    server = with_alt(
+        make_server({"s3": {"connections_max": 32, "trusted_proxies": ["127.0.0.2"]}}).start()
+    )
     client_of(server, ALT_ACCESS_KEY, ALT_SECRET_KEY).create_bucket(Bucket="other")
     with contextlib.ExitStack() as stack:
         for number in range(40):

@@ -142,7 +142,7 @@ class Cluster(Server):
         )
         for node in self.nodes:
             file = self.config_file(node)
-            # The gateways create users and buckets.
+            # Only gateways use the lists of tables.
             end = below if node.role == "gateway" else ""
             file.write_text(above + file.read_text() + end)
 

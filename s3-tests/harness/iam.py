@@ -12,7 +12,14 @@ import botocore.exceptions
 
 from harness.clients import fresh_name
 from harness.raw import Raw
-from harness.server import REGION, ROOT_ACCESS_KEY, ROOT_SECRET_KEY
+from harness.server import (
+    ALT_ACCESS_KEY,
+    ALT_ID,
+    ALT_SECRET_KEY,
+    REGION,
+    ROOT_ACCESS_KEY,
+    ROOT_SECRET_KEY,
+)
 from harness.sigv4 import Signer
 
 OK = (200, None)
@@ -239,3 +246,11 @@ class Caller:
         """Deletes a role that `new_role` has created with statements."""
         self.iam.delete_role_policy(RoleName=role["RoleName"], PolicyName="own")
         self.iam.delete_role(RoleName=role["RoleName"])
+
+
+def with_alt(server):
+    """Gives a running server the second account, and returns the server."""
+    key = {"access_key": ALT_ACCESS_KEY, "secret_key": ALT_SECRET_KEY}
+    account = {"canonical_id": ALT_ID, "name": "alt", "email": "alt@example.com", "keys": [key]}
+    Caller(server).operate("POST", "imported-accounts", account)
+    return server

@@ -113,15 +113,6 @@ def default_config():
         "s3": {"domains": ["localhost", DOMAIN], "bucket_log_interval": "300ms"},
         "datanode": {"growth_step": "8MiB"},
         "om": {"log_segment": "8MiB"},
-        "users": [
-            {
-                "id": ALT_ID,
-                "display_name": "alt",
-                "email": "alt@example.com",
-                "access_key": ALT_ACCESS_KEY,
-                "secret_key": ALT_SECRET_KEY,
-            }
-        ],
     }
 
 

@@ -95,14 +95,30 @@ def test_a_suspended_account_can_do_nothing(root):
     assert [caller.reads(bucket) for caller in callers] == [OK] * 4
 
 
-def test_the_first_account_and_configured_ones_stay(root, alt_root):
-    assert root.admin("PUT", f"accounts/{root.account}", {"is_suspended": True}).status in (
-        400,
-        409,
-    )
-    for account in (root.account, alt_root.account):
-        assert root.admin("DELETE", f"accounts/{account}").status in (400, 409)
-    assert outcome(root.s3.list_buckets) == outcome(alt_root.s3.list_buckets) == OK
+def test_the_first_account_stays(root):
+    assert root.admin("PUT", f"accounts/{root.account}", {"is_suspended": True}).status == 409
+    assert root.admin("DELETE", f"accounts/{root.account}").status == 409
+    first = {"canonical_id": root.s3.list_buckets()["Owner"]["ID"], "name": "other"}
+    assert root.admin("POST", "imported-accounts", first).status == 409
+    assert outcome(root.s3.list_buckets) == OK
+
+
+def test_an_imported_account_takes_no_name_of_another(root, alt_root):
+    def status(**given):
+        account = {"canonical_id": fresh_name(), "name": fresh_name(), **given}
+        return root.admin("POST", "imported-accounts", account).status
+
+    for taken in ("ALT", "ALT-USER-ID", alt_root.account, "alt@example.com"):
+        for field in ("canonical_id", "name", "email"):
+            assert status(**{field: taken}) == 409, (field, taken)
+    for wrong in ("", "a b", "arn:aws:iam::1:root", "x" * 257):
+        assert status(canonical_id=wrong) == 400, wrong
+    assert status(name="a\nb") == 400
+
+    # A key that is refused leaves no account.
+    key, name = {"access_key": alt_root.access_key, "secret_key": "long enough"}, fresh_name()
+    assert status(name=name, keys=[key]) == 409
+    assert status(name=name) in (200, 204)
 
 
 def test_only_an_empty_account_is_deleted(root):

@@ -12,6 +12,7 @@ import pytest
 
 from harness.bucket_logs import allow_log_delivery, enable_logging
 from harness.clients import body_of, client_of, fresh_name, keys_of, open_to_all, refusal
+from harness.iam import with_alt
 from harness.raw import Connection, Raw, exchange, head_bytes
 from harness.server import ALT_ACCESS_KEY, ALT_SECRET_KEY
 from harness.sigv4 import Signer, sha256
@@ -328,7 +329,7 @@ def test_a_bucket_can_log_into_itself_without_an_end(s3, target):
 
 @pytest.mark.slow
 def test_slow_uploads_of_a_user_do_not_hold_up_the_logs_of_others(make_server):
-    server = make_server(config={"s3": {"body_memory": "8MiB"}}).start()
+    server = with_alt(make_server(config={"s3": {"body_memory": "8MiB"}}).start())
     s3, alt = client_of(server), client_of(server, ALT_ACCESS_KEY, ALT_SECRET_KEY)
     logged = [(alt, f"busy-{number}") for number in range(70)] + [(s3, "shop")]
     for client, target in ((alt, "busy-logs"), (s3, "logs")):

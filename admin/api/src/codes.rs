@@ -149,10 +149,8 @@ pub enum Reason {
     NoSuchRequest,
     /// The path names something else that does not exist, such as a third Raft group.
     NoSuchResource,
-    /// The first account cannot be suspended or deleted.
+    /// The first account cannot be suspended, imported or deleted.
     FirstAccount,
-    /// The configuration has the account's root.
-    AccountConfigured,
     /// The account still has buckets.
     AccountHasBuckets,
     /// Only its users, groups, roles, policies or providers keep the account from being deleted.

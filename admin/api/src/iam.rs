@@ -44,6 +44,39 @@ impl Endpoint for CreateAccount {
     type Response = NewAccessKey;
 }
 
+/// Creates an account with a given canonical id, or changes the one that has it. That one keeps its
+/// buckets and its other keys. The first account cannot be changed in this way.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ImportAccount {
+    /// Its canonical id, by which S3 names owners.
+    pub canonical_id: String,
+    /// Its display name.
+    pub name: String,
+    /// The e-mail address by which ACLs can name it. By default it has none.
+    pub email: Option<String>,
+    /// New access keys of its root. The call is refused if anybody has one of their ids.
+    #[serde(default)]
+    pub keys: Vec<RootKey>,
+}
+
+impl Endpoint for ImportAccount {
+    const ROUTE: (Method, &str) = (Method::POST, "/api/v1/imported-accounts");
+    type Response = ();
+}
+
+/// An access key for the root of an account.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RootKey {
+    /// The access key id.
+    pub access_key: String,
+    /// The secret.
+    pub secret_key: Secret,
+    /// When it expires. By default it does not.
+    pub expires_ms: Option<UnixMs>,
+}
+
 /// Returns an account.
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub struct GetAccount {
@@ -242,7 +275,7 @@ impl Endpoint for ImportAccessKey {
     type Response = ();
 }
 
-/// Tells whether an IAM user's access key has this secret. That does not count as a use of the key.
+/// Tells whether an access key has this secret. That does not count as a use of the key.
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CompareAccessKey {
@@ -263,7 +296,7 @@ impl Endpoint for CompareAccessKey {
 pub enum KeyComparison {
     /// No key with this id is enabled in an account that is not suspended.
     Unknown,
-    /// It is a key of an account's root, whose secret is never compared.
+    /// It is a key of the first account's root, whose secret is never compared.
     Root,
     /// It has this secret.
     SameSecret,

@@ -87,7 +87,6 @@ impl ApiError {
                 IamErrorKind::DeleteConflict => conflict(Reason::EntityInUse),
                 IamErrorKind::LimitExceeded => conflict(Reason::LimitExceeded),
                 IamErrorKind::AccessDenied => conflict(Reason::RootOnly),
-                IamErrorKind::AccountConfigured => conflict(Reason::AccountConfigured),
             },
 
             Rejection::NoSuchVolume => absent(Reason::NoSuchVolume, "such volume"),

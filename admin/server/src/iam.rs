@@ -9,8 +9,8 @@
 use admin_api::{
     BlockBucket, BucketGrant, BuiltInPolicyInfo, ChangeEntities, CompareAccessKey, CreateAccessKey,
     CreateAccount, DeleteAccessKey, DeleteAccount, GetAccount, GetEntity, ImportAccessKey,
-    KeyComparison, ListAccessKeys, ListAccounts, ListBuiltInPolicies, ListEntities, NewAccessKey,
-    Page, Reason, SetAccessKey, SetAccount, TakeOverBucket,
+    ImportAccount, KeyComparison, ListAccessKeys, ListAccounts, ListBuiltInPolicies, ListEntities,
+    NewAccessKey, Page, Reason, RootKey, SetAccessKey, SetAccount, TakeOverBucket,
 };
 use auth::{PolicyError, principals};
 use client::service::{CallError, call_om};
@@ -36,6 +36,7 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(check_access),
         Route::new(list_accounts),
         Route::new(create_account),
+        Route::new(import_account),
         Route::new(get_account),
         Route::new(set_account),
         Route::new(delete_account),
@@ -198,6 +199,22 @@ async fn create_account(context: &AdminContext, request: CreateAccount) -> ApiRe
         AccountEdit::Key(add),
     ];
     edit_account(context, account, edits).await.map(|()| key)
+}
+
+async fn import_account(context: &AdminContext, request: ImportAccount) -> ApiResult<()> {
+    let ImportAccount { canonical_id, name, email, keys } = request;
+    let account = UserId(canonical_id);
+    if account == context.root_user {
+        let message = "the first account has the names and the key of the root user";
+        return Err(ApiError::Conflict(Reason::FirstAccount, message.to_owned()));
+    }
+
+    let add = |RootKey { access_key, secret_key, expires_ms }| {
+        let secret = KeySecret::Plain(secret_key);
+        AccountEdit::Key(KeyEdit::Add { access_key, secret, expires_ms })
+    };
+    let edits = [AccountEdit::Import { name, email }].into_iter().chain(keys.into_iter().map(add));
+    edit_account(context, account, edits.collect()).await
 }
 
 async fn get_account(context: &AdminContext, request: GetAccount) -> ApiResult<Account> {
@@ -453,10 +470,12 @@ async fn compare_key(
         signed => signed.map_err(ApiError::om)?,
     };
 
-    Ok(match signed.credential.map(|credential| credential.principal.kind) {
-        Some(om::PrincipalKind::User) if signed.signature == expected => KeyComparison::SameSecret,
-        Some(om::PrincipalKind::User) => KeyComparison::OtherSecret,
-        _ => KeyComparison::Root,
+    let is_user = signed.credential.is_some_and(|it| it.principal.kind == om::PrincipalKind::User);
+    let is_compared = is_user || signed.user.id != context.root_user;
+    Ok(match is_compared {
+        true if signed.signature == expected => KeyComparison::SameSecret,
+        true => KeyComparison::OtherSecret,
+        false => KeyComparison::Root,
     })
 }
 
@@ -489,8 +508,8 @@ async fn edit_key(
         None => Err(ApiError::NotFound(
             Reason::NoSuchAccessKey,
             format!(
-                "access key {access_key} in this account; keys of the configuration are changed \
-                 there"
+                "access key {access_key} in this account; the root user's key is changed in \
+                 the server's environment"
             ),
         )),
     }

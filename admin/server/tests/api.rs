@@ -314,6 +314,7 @@ impl OmService for FakeServices {
             }
             Q::ListAccounts(_) => OmReply::ListAccounts(Vec::new()),
             Q::GetAccount(get) => OmReply::GetAccount(om::Account {
+                email: None,
                 id: om::account_id(&get.account.0),
                 canonical_id: get.account,
                 name: "root".into(),
@@ -622,6 +623,13 @@ const CALLS: &[(&str, &str, &str, &str, &str)] = &[
         "/api/v1/access-keys",
         r#"{"user":"app"}"#,
         "om ChangeEntities",
+    ),
+    (
+        "POST",
+        "/api/v1/imported-accounts",
+        "/api/v1/imported-accounts",
+        r#"{"canonical_id":"backup","name":"Backup"}"#,
+        "om ChangeAccount",
     ),
     (
         "POST",

@@ -23,9 +23,15 @@ pub(super) async fn export(store: &Store<'_>) -> anyhow::Result<String> {
     for account in &inventory.accounts {
         let has_twin =
             inventory.accounts.iter().any(|it| it.name == account.name && it.id != account.id);
-        if let Some(line) = quota_line(account.quota.bytes, "buckets", account.quota.buckets) {
+        let mut lines = Vec::new();
+        if !has_twin && account.id != store.account.id {
+            lines.push(format!("canonical_id = {}", Value::from(account.canonical_id.0.as_str())));
+            lines.extend(account.email.as_deref().map(|it| format!("email = {}", Value::from(it))));
+        }
+        lines.extend(quota_line(account.quota.bytes, "buckets", account.quota.buckets));
+        if !lines.is_empty() {
             text += &heading("accounts", if has_twin { &account.id } else { &account.name });
-            text += &format!("{line}\n");
+            text.extend(lines.into_iter().map(|line| line + "\n"));
         }
     }
 

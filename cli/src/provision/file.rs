@@ -19,8 +19,8 @@ use toml::{Table, Value};
 use wire::clock::UnixMs;
 use wire::names::BucketName;
 use wire::om::{
-    AccountQuota, Entity, EntityKind, PolicyRef, PolicyVersion, SESSION_DEFAULT_S, Secret,
-    built_in_policy, provider_name,
+    AccountQuota, Entity, EntityKind, KEYS_PER_USER_MAX, PolicyRef, PolicyVersion,
+    SESSION_DEFAULT_S, Secret, built_in_policy, provider_name,
 };
 use wire::operator::Quota;
 
@@ -45,18 +45,43 @@ pub(super) const SECTIONS: [(EntityKind, &str); 5] = [
 pub(super) struct Declaration {
     /// In the order of [`SECTIONS`]. A path or a duration that is not given is empty or zero.
     pub(super) entities: Vec<Entity>,
-    /// The keys of all users, by their ids.
+    /// The keys of all users and roots, by their ids.
     pub(super) keys: BTreeMap<String, DeclaredKey>,
     pub(super) buckets: BTreeMap<BucketName, BucketSettings>,
     pub(super) targets: Vec<SetTarget>,
     /// The buckets that grants name.
     pub(super) granted_buckets: BTreeSet<BucketName>,
-    /// The quotas of accounts, by their names or ids.
-    pub(super) quotas: BTreeMap<String, AccountQuota>,
+    /// By the titles of their tables.
+    pub(super) accounts: BTreeMap<String, DeclaredAccount>,
+}
+
+impl Declaration {
+    /// Returns the titles of the accounts that have a canonical id.
+    pub(super) fn imported_accounts(&self) -> Vec<String> {
+        let imported = self.accounts.iter().filter(|(_, account)| account.canonical_id.is_some());
+        imported.map(|(title, _)| title.clone()).collect()
+    }
+
+    /// Returns the part that creates one account and gives it its keys.
+    pub(super) fn into_account(mut self, title: &str) -> Self {
+        self.accounts.retain(|other, _| other == title);
+        Self { accounts: self.accounts, keys: self.keys, ..Self::default() }
+    }
+}
+
+/// An account. What is `None` stays as it is.
+pub(super) struct DeclaredAccount {
+    /// With it, the title is the display name. Without it, the title names an existing account.
+    pub(super) canonical_id: Option<String>,
+    pub(super) email: Option<String>,
+    /// The ids of its root's keys.
+    pub(super) access_keys: Option<Vec<String>>,
+    pub(super) quota: Option<AccountQuota>,
 }
 
 pub(super) struct DeclaredKey {
-    pub(super) user: String,
+    /// None for the root of an account.
+    pub(super) user: Option<String>,
     /// None if the key must exist already.
     pub(super) secret: Option<Secret>,
     pub(super) expires_ms: Option<UnixMs>,
@@ -121,7 +146,10 @@ struct BucketQuotaTable {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct AccountTable {
-    quota: AccountQuotaTable,
+    canonical_id: Option<String>,
+    email: Option<String>,
+    keys: Option<Vec<Value>>,
+    quota: Option<AccountQuotaTable>,
 }
 
 #[derive(Deserialize)]
@@ -173,21 +201,37 @@ impl FileReader<'_> {
             self.add_bucket(&name, table).with_context(|| format!("buckets.{name}"))?;
         }
         for (name, table) in take_section(&mut root, "accounts")? {
-            let AccountTable { quota } =
-                parse(table).with_context(|| format!("accounts.{name}"))?;
-            let bytes = quota.bytes.map(|size| size.0);
-            self.declaration.quotas.insert(name, AccountQuota { bytes, buckets: quota.buckets });
+            self.add_account(&name, table).with_context(|| format!("accounts.{name}"))?;
         }
+        Ok(())
+    }
+
+    fn add_account(&mut self, name: &str, table: Table) -> anyhow::Result<()> {
+        check_keys_are_tables(&table)?;
+        let AccountTable { canonical_id, email, keys, quota } = parse(table)?;
+        let needs_id = email.is_some() || keys.is_some();
+        ensure!(canonical_id.is_some() || !needs_id, "email and keys need a canonical_id");
+        let mut ids = self.declaration.accounts.values().map(|other| &other.canonical_id);
+        let is_repeated = canonical_id.is_some() && ids.any(|other| *other == canonical_id);
+        ensure!(!is_repeated, "another account of this file has the same canonical_id");
+
+        let add_all = |keys: Vec<Value>| {
+            ensure!(keys.len() <= KEYS_PER_USER_MAX, "a root has at most {KEYS_PER_USER_MAX} keys");
+            keys.into_iter().map(|key| self.add_key(None, key)).collect()
+        };
+        let access_keys = keys.map(add_all).transpose().context("keys")?;
+        let quota = quota.map(|AccountQuotaTable { bytes, buckets }| AccountQuota {
+            bytes: bytes.map(|size| size.0),
+            buckets,
+        });
+        let account = DeclaredAccount { canonical_id, email, access_keys, quota };
+        self.declaration.accounts.insert(name.to_owned(), account);
         Ok(())
     }
 
     fn add_entity(&mut self, kind: EntityKind, title: &str, table: Table) -> anyhow::Result<()> {
         check_fields(&table, fields_of(kind))?;
-        // The parser's message about a value of another type would quote it.
-        let is_list =
-            |keys: &Value| keys.as_array().is_some_and(|it| it.iter().all(Value::is_table));
-        let form = "write keys = [{ access_key = \"ID\", secret_file = \"PATH\" }]";
-        ensure!(table.get("keys").is_none_or(is_list), form);
+        check_keys_are_tables(&table)?;
         let table: EntityTable = parse(table)?;
 
         // Check the name. That of a provider is a part of its URL.
@@ -254,7 +298,7 @@ impl FileReader<'_> {
         }
 
         for key in table.keys {
-            entity.access_keys.push(self.add_key(name, key).context("keys")?);
+            entity.access_keys.push(self.add_key(Some(name), key).context("keys")?);
         }
 
         meta::check_entity(&with_defaults(entity.clone())).map_err(|error| anyhow!(error))?;
@@ -268,7 +312,7 @@ impl FileReader<'_> {
     }
 
     /// Returns the key's id.
-    fn add_key(&mut self, user: &str, key: Value) -> anyhow::Result<String> {
+    fn add_key(&mut self, user: Option<&str>, key: Value) -> anyhow::Result<String> {
         let KeyTable { access_key, secret_file, secret_env, expires } = parse(key)?;
         let secret = match (secret_file, secret_env) {
             (Some(file), None) => Some(secret_of_file(&self.directory.join(file))?),
@@ -280,7 +324,7 @@ impl FileReader<'_> {
 
         let wrong = "write expires as 2030-01-31 or 2030-01-31T12:00:00Z";
         let expires_ms = expires.map(|given| parse_time(&given).context(wrong)).transpose()?;
-        let key = DeclaredKey { user: user.to_owned(), secret, expires_ms };
+        let key = DeclaredKey { user: user.map(str::to_owned), secret, expires_ms };
         let earlier = self.declaration.keys.insert(access_key.clone(), key);
         ensure!(earlier.is_none(), "the key {access_key} is declared twice");
         Ok(access_key)
@@ -364,6 +408,14 @@ fn parse<T: for<'de> Deserialize<'de>>(value: impl Into<Value>) -> anyhow::Resul
 fn take_section(root: &mut Table, section: &str) -> anyhow::Result<BTreeMap<String, Table>> {
     let Some(tables) = root.remove(section) else { return Ok(BTreeMap::new()) };
     parse(tables).ok().with_context(|| format!("write each of the {section} as [{section}.NAME]"))
+}
+
+/// Refuses `keys` of another form. The parser's message would quote them.
+fn check_keys_are_tables(table: &Table) -> anyhow::Result<()> {
+    let is_list = |keys: &Value| keys.as_array().is_some_and(|it| it.iter().all(Value::is_table));
+    let form = "write keys = [{ access_key = \"ID\", secret_file = \"PATH\" }]";
+    ensure!(table.get("keys").is_none_or(is_list), form);
+    Ok(())
 }
 
 /// Refuses fields that are not in a list with commas.

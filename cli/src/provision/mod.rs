@@ -1,5 +1,5 @@
 //! `ferrozone provision` and `ferrozone server --provision`: make a server match a file that
-//! declares its buckets, users, groups, roles, policies, providers and quotas.
+//! declares its accounts, buckets, users, groups, roles, policies, providers and quotas.
 //!
 //! ```text
 //!   file (read, check) --+
@@ -31,6 +31,7 @@ use node::{Node, SetupError};
 use s3_client::{Credentials, S3Client};
 use wire::cluster_key::ClusterKey;
 
+use self::file::Declaration;
 use self::plan::Change;
 use self::store::{Step, Store};
 use crate::admin::CliContext;
@@ -160,10 +161,23 @@ pub(crate) fn check(file: &Path, config: &Config) -> anyhow::Result<()> {
 /// Applies a file to the server in this process. Nothing is pruned.
 pub(crate) async fn apply_at_start(file: &Path, node: &Node) -> anyhow::Result<()> {
     let (api, s3) = own_clients(node)?;
+    // Each account comes first and alone, so that a conflict elsewhere does not lock its root out.
+    for title in file::load(file, ANY_ACCOUNT).context(SetupError)?.imported_accounts() {
+        apply_part(file, &api, &s3, |all| all.into_account(&title)).await?;
+    }
+    apply_part(file, &api, &s3, |all| all).await
+}
+
+async fn apply_part(
+    file: &Path,
+    api: &Client,
+    s3: &S3Client,
+    part: impl Fn(Declaration) -> Declaration,
+) -> anyhow::Result<()> {
     let mut steps_before = usize::MAX;
     loop {
-        let store = Store::open(&api, s3.clone()).await?;
-        let declaration = file::load(file, &store.account.id).context(SetupError)?;
+        let store = Store::open(api, s3.clone()).await?;
+        let declaration = part(file::load(file, &store.account.id).context(SetupError)?);
         let plan = match plan::make(&store, &declaration, false).await {
             // Users can cause a conflict, and that must not keep the store from starting.
             Err(error) if error.downcast_ref().is_some_and(Refusal::is_conflict) => {

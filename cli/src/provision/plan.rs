@@ -9,18 +9,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use admin_api::{CompareAccessKey, GetEntity, KeyComparison, Refusal, SetTarget};
+use admin_api::{
+    CompareAccessKey, DeleteAccessKey, GetEntity, ImportAccessKey, ImportAccount, KeyComparison,
+    Refusal, RootKey, SetTarget,
+};
 use auth::{Policy, principals};
 use serde::Serialize;
 use toml::Value;
 use wire::clock;
 use wire::names::BucketName;
-use wire::om::{Account, Edit, Entity, EntityKind, TargetInfo};
+use wire::om::{Account, Edit, Entity, EntityKind, Secret, TargetInfo, account_id};
 use wire::operator::{HiddenUsage, Quota};
 
 use super::entity;
 use super::export::quota_line;
-use super::file::{BucketSettings, Declaration, DeclaredKey};
+use super::file::{BucketSettings, Declaration, DeclaredAccount, DeclaredKey};
 use super::setting::{OBJECT_LOCK, POLICY, PUBLIC_ACCESS_BLOCK, SETTINGS, Setting, VERSIONING};
 use super::store::{Inventory, Step, Store};
 use crate::show::printable;
@@ -96,7 +99,7 @@ pub(super) async fn make(
         trust_steps: Vec::new(),
     };
 
-    planner.accounts();
+    planner.accounts().await?;
     planner.targets().await?;
     let mut existing: BTreeMap<_, _> =
         inventory.entities.iter().map(|entity| (identity(entity), entity)).collect();
@@ -170,17 +173,19 @@ impl Planner<'_> {
         }
     }
 
-    fn accounts(&mut self) {
+    async fn accounts(&mut self) -> anyhow::Result<()> {
         let mut seen = BTreeSet::new();
-        for (name, quota) in &self.declaration.quotas {
-            let is_named = |account: &&Account| {
-                [&account.name, &account.id, &account.canonical_id.0].contains(&name)
+        for (name, declared) in &self.declaration.accounts {
+            let is_named = |account: &&Account| match &declared.canonical_id {
+                Some(id) => account.canonical_id.0 == *id,
+                None => [&account.name, &account.id, &account.canonical_id.0].contains(&name),
             };
             let found: Vec<_> = self.inventory.accounts.iter().filter(is_named).collect();
-            let account = match found[..] {
-                [account] if seen.insert(&account.id) => account,
-                [] => {
-                    let advice = "`ferrozone admin account create` creates one";
+            let (id, existing) = match (&found[..], &declared.canonical_id) {
+                ([account], _) if seen.insert(&account.id) => (account.id.clone(), Some(*account)),
+                ([], Some(canonical_id)) => (account_id(canonical_id), None),
+                ([], None) => {
+                    let advice = "To create it, give it a canonical_id";
                     self.conflicts.push(format!("There is no account {name}. {advice}."));
                     continue;
                 }
@@ -191,14 +196,83 @@ impl Planner<'_> {
                 }
             };
 
-            if account.quota != *quota {
-                let [old, new] = [&account.quota, quota]
+            let (mut details, mut steps) = self.import_account(name, declared, existing).await?;
+            let old_quota = existing.map(|account| account.quota).unwrap_or_default();
+            if let Some(quota) = declared.quota.filter(|quota| *quota != old_quota) {
+                let [old, new] = [old_quota, quota]
                     .map(|quota| quota_line(quota.bytes, "buckets", quota.buckets));
-                let step = Step::SetAccountQuota(account.id.clone(), *quota);
-                let details = changed_lines(old, new);
-                self.add(Action::Update, format!("account {name}"), details, vec![step]);
+                details.extend(changed_lines(old, new));
+                steps.push(Step::SetAccountQuota(id, quota));
+            }
+
+            let action = if existing.is_some() { Action::Update } else { Action::Create };
+            self.add(action, format!("account {name}"), details, steps);
+        }
+        Ok(())
+    }
+
+    /// Returns the details and the steps that give an account its names and its root's keys.
+    async fn import_account(
+        &mut self,
+        name: &str,
+        declared: &DeclaredAccount,
+        existing: Option<&Account>,
+    ) -> anyhow::Result<(Vec<String>, Vec<Step>)> {
+        let (mut details, mut steps) = (Vec::new(), Vec::new());
+        let Some(canonical_id) = declared.canonical_id.clone() else { return Ok((details, steps)) };
+        let (id, subject) = (account_id(&canonical_id), format!("account {name}"));
+        if id == self.store.account.id {
+            let problem = "is the first account, which can have only a quota";
+            self.conflicts.push(format!("The {subject} {problem}."));
+        }
+
+        // Compare the names.
+        let old_email = existing.and_then(|old| old.email.as_deref());
+        let email = declared.email.as_deref().or(old_email);
+        for (field, old, new) in [
+            ("canonical_id", existing.map(|_| canonical_id.as_str()), Some(canonical_id.as_str())),
+            ("name", existing.map(|old| old.name.as_str()), Some(name)),
+            ("email", old_email, email),
+        ] {
+            let Some(new) = new.filter(|_| old != new) else { continue };
+            let has_it = |other: &&Account| {
+                let names = [&other.name, &other.id, &other.canonical_id.0];
+                names.into_iter().chain(&other.email).any(|known| known.eq_ignore_ascii_case(new))
+            };
+            let mut others = self.inventory.accounts.iter().filter(|other| other.id != id);
+            if let Some(Account { canonical_id: other, .. }) = others.find(has_it) {
+                let problem = format!("is taken by the account with the canonical_id {}", other.0);
+                self.conflicts.push(format!("The {field} of {subject} {problem}."));
+            }
+            let line = |value: &str| format!("{field} = {value:?}");
+            details.extend(changed_lines(old.map(line), Some(line(new))));
+        }
+
+        // Compare the keys.
+        let mut keys = Vec::new();
+        for access_key in declared.access_keys.iter().flatten() {
+            if let Some(secret_key) = self.missing_key(access_key, &id, &subject).await? {
+                details.push(format!("+ key {access_key}"));
+                let expires_ms = self.declaration.keys[access_key].expires_ms;
+                keys.push(RootKey { access_key: access_key.clone(), secret_key, expires_ms });
             }
         }
+        if !details.is_empty() {
+            let (name, email) = (name.to_owned(), email.map(str::to_owned));
+            steps.push(Step::ImportAccount(ImportAccount { canonical_id, name, email, keys }));
+        }
+
+        let Some(kept) = declared.access_keys.as_ref().filter(|_| self.prune) else {
+            return Ok((details, steps));
+        };
+        for (access_key, (account, key)) in &self.inventory.keys {
+            if *account == id && key.user.is_none() && !kept.contains(access_key) {
+                details.push(format!("- key {access_key}"));
+                let (account, access_key) = (Some(id.clone()), access_key.clone());
+                steps.push(Step::DeleteKey(DeleteAccessKey { account, access_key }));
+            }
+        }
+        Ok((details, steps))
     }
 
     async fn entity(&mut self, declared: &Entity, existing: Option<&Entity>) -> anyhow::Result<()> {
@@ -228,9 +302,15 @@ impl Planner<'_> {
             steps.push(Step::EditEntity(target.kind, target.name, edits));
         }
         for id in &declared.access_keys {
-            if let Some(import) = self.key(id, &self.declaration.keys[id]).await? {
+            if let Some(secret_key) = self.missing_key(id, &declared.account, &subject).await? {
                 details.push(format!("+ key {id}"));
-                steps.push(import);
+                steps.push(Step::ImportKey(ImportAccessKey {
+                    account: None,
+                    user: declared.name.clone(),
+                    access_key: id.clone(),
+                    secret_key,
+                    expires_ms: self.declaration.keys[id].expires_ms,
+                }));
             }
         }
 
@@ -264,9 +344,15 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Checks a key, and returns the step that imports it if it is missing.
-    async fn key(&mut self, id: &str, declared: &DeclaredKey) -> anyhow::Result<Option<Step>> {
-        let DeclaredKey { user, secret, expires_ms } = declared;
+    /// Checks a declared key of `subject`, which is in the account with this twelve-digit id. Returns
+    /// its secret if it must be imported.
+    async fn missing_key(
+        &mut self,
+        id: &str,
+        own_account: &str,
+        subject: &str,
+    ) -> anyhow::Result<Option<Secret>> {
+        let DeclaredKey { user, secret, expires_ms } = &self.declaration.keys[id];
         let comparison = match secret.clone() {
             Some(secret_key) => {
                 let request = CompareAccessKey { access_key: id.to_owned(), secret_key };
@@ -278,10 +364,10 @@ impl Planner<'_> {
 
         let Self { conflicts, plan: Plan { notes, .. }, .. } = self;
         let (list, finding) = match (self.inventory.keys.get(id), secret) {
-            (Some((account, _)), _) if *account != self.store.account.id => {
+            (Some((account, _)), _) if account != own_account => {
                 (conflicts, format!("belongs to the account {account}"))
             }
-            (Some((_, key)), _) if key.user.as_ref() != Some(user) => {
+            (Some((_, key)), _) if key.user != *user => {
                 (conflicts, format!("belongs to {}", key.user.as_deref().unwrap_or("the root")))
             }
             (Some(_), _) if comparison == KeyComparison::OtherSecret => {
@@ -303,17 +389,9 @@ impl Planner<'_> {
             (None, None) => {
                 (conflicts, "does not exist, so it needs secret_file or secret_env".to_owned())
             }
-            (None, Some(secret)) => {
-                let (user, access_key, secret) = (user.clone(), id.to_owned(), secret.clone());
-                return Ok(Some(Step::ImportKey {
-                    user,
-                    access_key,
-                    secret,
-                    expires_ms: *expires_ms,
-                }));
-            }
+            (None, Some(secret)) => return Ok(Some(secret.clone())),
         };
-        list.push(format!("The key {id} of user {user} {finding}."));
+        list.push(format!("The key {id} of {subject} {finding}."));
         Ok(None)
     }
 
@@ -497,8 +575,11 @@ impl Planner<'_> {
         let split = |kind: EntityKind| Some((kind, kind.split_arn(principal)?));
         let member = split(EntityKind::User).or(split(EntityKind::Role));
         let Some((kind, (account, name))) = member.or_else(of_session) else {
-            let mut accounts = self.inventory.accounts.iter();
-            return Ok(accounts.any(|it| it.id == principal || it.canonical_id.0 == principal));
+            let existing = self.inventory.accounts.iter().map(|it| &it.canonical_id.0);
+            let declared = self.declaration.accounts.values().flat_map(|it| &it.canonical_id);
+            return Ok(existing
+                .chain(declared)
+                .any(|id| id == principal || account_id(id) == principal));
         };
 
         let request = GetEntity { account: Some(account.to_owned()), kind, name: name.to_owned() };

@@ -3,18 +3,17 @@
 use std::collections::BTreeMap;
 
 use admin_api::{
-    Client, DeleteBucket, GetAccount, ImportAccessKey, ListAccessKeys, ListAccounts, SetAccount,
-    SetBucketQuota, SetTarget,
+    Client, DeleteAccessKey, DeleteBucket, GetAccount, ImportAccessKey, ImportAccount,
+    ListAccessKeys, ListAccounts, SetAccount, SetBucketQuota, SetTarget,
 };
 use anyhow::Context;
 use futures_util::future::try_join_all;
 use s3_client::S3Client;
 use toml::Value;
-use wire::clock::UnixMs;
 use wire::names::BucketName;
 use wire::om::{
     AccessKeyInfo, Account, AccountQuota, ChangeTarget, Edit, Entity, EntityKind, ListTargets,
-    Secret, TargetAction, TargetInfo,
+    TargetAction, TargetInfo,
 };
 use wire::operator::{NamespaceBucket, Quota};
 
@@ -46,12 +45,9 @@ pub(super) struct Inventory {
 /// One call that changes a server.
 pub(super) enum Step {
     EditEntity(EntityKind, String, Vec<Edit>),
-    ImportKey {
-        user: String,
-        access_key: String,
-        secret: Secret,
-        expires_ms: Option<UnixMs>,
-    },
+    ImportKey(ImportAccessKey),
+    DeleteKey(DeleteAccessKey),
+    ImportAccount(ImportAccount),
     CreateBucket(BucketName),
     /// None deletes the setting.
     WriteSetting(BucketName, &'static Setting, Option<Value>),
@@ -124,11 +120,9 @@ impl<'a> Store<'a> {
         let api = self.api;
         match step {
             Step::EditEntity(kind, name, edits) => self.entities().edit(kind, &name, edits).await?,
-            Step::ImportKey { user, access_key, secret: secret_key, expires_ms } => {
-                let account = None;
-                api.call(ImportAccessKey { account, user, access_key, secret_key, expires_ms })
-                    .await?;
-            }
+            Step::ImportKey(request) => api.call(request).await?,
+            Step::DeleteKey(request) => api.call(request).await?,
+            Step::ImportAccount(request) => api.call(request).await?,
             Step::SetTarget(request) => drop(api.call(*request).await?),
             Step::DeleteTarget(name) => {
                 api.call(ChangeTarget { name, action: TargetAction::Delete }).await?

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use harness::{Cluster, Program, Role, Server, Stopwatch, Topology};
+use harness::{Cluster, Output, Program, Role, Server, Stopwatch, Topology};
 use xtask::counts::{self, Case, Outcome};
 use xtask::process;
 use xtask::venv::Venv;
@@ -144,13 +144,12 @@ enum ServerProcesses {
 impl Target {
     fn start_one(binary: &Path, directory: &Path, template: &str, day: &str) -> Result<Self> {
         let config = directory.join("server.toml");
-        let users = server_config(template)?;
-        let text =
-            format!("[s3]\nnew_buckets_open = true\n[om]\nlifecycle_day = \"{day}\"\n{users}");
+        let text = format!("[s3]\nnew_buckets_open = true\n[om]\nlifecycle_day = \"{day}\"\n");
         std::fs::write(&config, text).context("write the server's configuration")?;
 
-        let server =
-            Server::start(&Program::new(binary, &[]), directory.to_owned(), Some(&config))?;
+        let accounts = declare_accounts(template, directory)?;
+        let program = Program::new(binary, &[("FERROZONE_PROVISION", &accounts)]);
+        let server = Server::start(&program, directory.to_owned(), Some(&config))?;
         let log = server.process.log.clone();
         server.wait_ready()?;
 
@@ -171,10 +170,14 @@ impl Target {
         let settings =
             [("FERROZONE_S3__NEW_BUCKETS_OPEN", "true"), ("FERROZONE_OM__LIFECYCLE_DAY", day)];
         let mut cluster = Cluster::create(binary, directory, topology, &settings)?;
-        cluster.configure(Role::Gateway, &server_config(template)?)?;
         cluster.start_all()?;
 
         let gateway = &cluster.names(Role::Gateway)[0];
+        let accounts = declare_accounts(template, directory)?;
+        let mut provision = Command::new(binary);
+        provision.args(["provision", "--config"]).arg(cluster.file(gateway, "node.toml"));
+        provision.arg("--data-dir").arg(cluster.data(gateway)).args(["apply", &accounts]);
+        Output::of(&mut provision).good();
         create_keys(template, |words| {
             let mut command = Command::new(binary);
             cluster.admin(&mut command, gateway, words);
@@ -299,25 +302,25 @@ fn short_name(test: &str) -> &str {
     test.rsplit("::").next().unwrap_or(test)
 }
 
-/// Returns the users of the suite's configuration in our format.
-fn server_config(template: &str) -> Result<String> {
-    let mut config = String::new();
+/// Writes a provisioning file with the accounts of the suite's configuration, and returns its path.
+fn declare_accounts(template: &str, directory: &Path) -> Result<String> {
+    let mut text = String::new();
     for section in ACCOUNTS {
         let field = |name: &str| {
             ini_field(template, section, name).with_context(|| format!("[{section}] has no {name}"))
         };
-        config.push_str("[[users]]\n");
-        for (ours, theirs) in [
-            ("id", "user_id"),
-            ("display_name", "display_name"),
-            ("email", "email"),
-            ("access_key", "access_key"),
-            ("secret_key", "secret_key"),
-        ] {
-            config.push_str(&format!("{ours} = {:?}\n", field(theirs)?));
-        }
+        let (name, id, email) = (field("display_name")?, field("user_id")?, field("email")?);
+        let (key, secret_file) = (field("access_key")?, format!("{id}.secret"));
+        std::fs::write(directory.join(&secret_file), field("secret_key")?)?;
+        text += &format!(
+            "[accounts.{name:?}]\ncanonical_id = {id:?}\nemail = {email:?}\n\
+             keys = [{{ access_key = {key:?}, secret_file = {secret_file:?} }}]\n"
+        );
     }
-    Ok(config)
+
+    let file = directory.join("accounts.toml");
+    std::fs::write(&file, text).context("write the provisioning file")?;
+    Ok(file.display().to_string())
 }
 
 /// Returns how long a day lasts for the suite's tests of lifecycle rules.
@@ -427,11 +430,15 @@ mod tests {
 
     #[test]
     fn users_of_the_suite_become_ours() {
-        let config = server_config(INI).unwrap();
-        let first = "[[users]]\nid = \"main-user-id\"\ndisplay_name = \"main\"\n";
-        assert!(config.starts_with(first), "{config}");
-        assert_eq!(config.matches("[[users]]").count(), 5);
-        assert!(server_config("[s3 main]\n").is_err());
+        let directory = tempfile::tempdir().unwrap();
+        let text =
+            std::fs::read_to_string(declare_accounts(INI, directory.path()).unwrap()).unwrap();
+        assert!(
+            text.starts_with("[accounts.\"main\"]\ncanonical_id = \"main-user-id\"\n"),
+            "{text}"
+        );
+        assert_eq!(text.matches("[accounts.").count(), 5);
+        assert!(declare_accounts("[s3 main]\n", directory.path()).is_err());
     }
 
     #[test]

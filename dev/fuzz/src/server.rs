@@ -12,9 +12,13 @@ use http::{Request, Response, StatusCode};
 use http_client::{Body, Client};
 use md5::{Digest, Md5};
 use node::Node;
-use node::config::{Config, User};
+use node::config::Config;
+use node::files::write_json;
+use node::identity::{ClusterIdentity, Credentials};
 use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
+use uuid::Uuid;
+use wire::ids::ClusterId;
 
 use crate::signature::{self, ACCESS_KEY, SECRET};
 
@@ -41,13 +45,16 @@ impl Server {
         config.om.log_segment.0 = 4 << 20;
         config.datanode.reserve.0 = 16 << 20;
         config.datanode.growth_step.0 = 4 << 20;
-        config.users.push(User {
-            id: "fuzzer".into(),
-            display_name: "Fuzzer".into(),
-            email: None,
-            access_key: ACCESS_KEY.into(),
-            secret_key: SECRET.into(),
-        });
+
+        let root = Credentials { access_key: ACCESS_KEY.into(), secret_key: SECRET.into() };
+        config.cluster.credentials_file = Some(directory.path().join("credentials.json"));
+        write_json(&config.credentials_file(), &root)?;
+
+        // The seeds name the root's canonical id, which is the cluster's id twice.
+        let mut cluster = ClusterIdentity::random();
+        cluster.id = ClusterId(Uuid::max());
+        config.cluster.key_file = Some(directory.path().join("cluster.json"));
+        write_json(&config.cluster_file(), &cluster)?;
 
         let runtime = Builder::new_multi_thread()
             .worker_threads(1)

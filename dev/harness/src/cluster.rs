@@ -158,18 +158,6 @@ impl Cluster {
         Output::of(command.current_dir(self.directory()))
     }
 
-    /// Appends `text` to the configuration of every node of a role. Call this before they start.
-    pub fn configure(&self, role: Role, text: &str) -> Result<()> {
-        for name in self.names(role) {
-            let file = self.file(&name, "node.toml");
-            let kept = std::fs::read_to_string(&file)
-                .with_context(|| format!("read {}", file.display()))?;
-            std::fs::write(&file, kept + text)
-                .with_context(|| format!("write {}", file.display()))?;
-        }
-        Ok(())
-    }
-
     /// Returns the nodes of the topology. A cluster made by [`Self::init`] has none.
     pub fn nodes(&self) -> &[Node] {
         &self.nodes

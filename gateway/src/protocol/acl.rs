@@ -40,12 +40,7 @@ const GROUPS: [(&str, Grantee); 3] = [
     ("http://acs.amazonaws.com/groups/s3/LogDelivery", Grantee::LogDelivery),
 ];
 
-/// The canonical id of the user who owns what anonymous clients write, as on AWS.
-pub(crate) const ANONYMOUS_ID: &str = "65a011a29cdf8ec533ec3d1ccaae921c";
-/// The canonical id of the service that starts virtual machines. `aws-exec-read` is for it. No
-/// request comes from it.
-pub(crate) const MACHINES_ID: &str =
-    "6aa5a366c34c1cbe25dc49211496e913e0351eb0e8c37aa3477e40942ec6b97c";
+pub(crate) use wire::om::{ANONYMOUS_ID, MACHINES_ID};
 
 /// An ACL with a name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -493,7 +493,7 @@ impl From<Rejection> for S3Error {
                 IamErrorKind::EntityAlreadyExists => {
                     Self::new("EntityAlreadyExists", StatusCode::CONFLICT, message)
                 }
-                IamErrorKind::DeleteConflict | IamErrorKind::AccountConfigured => {
+                IamErrorKind::DeleteConflict => {
                     Self::new("DeleteConflict", StatusCode::CONFLICT, message)
                 }
                 IamErrorKind::LimitExceeded => {

@@ -119,19 +119,11 @@ impl Handle for FindPrincipals {
 impl Handle for ChangeAccount {
     async fn handle(mut self, om: &Om, _: &LeaderMemory) -> Result<(), CallError> {
         let account = self.account.clone();
-        if self.edits.contains(&AccountEdit::Delete) {
-            let id = account.clone();
-            if om.read_many(false, move |view| Ok(account::is_configured(view, &id)?)).await? {
-                let message = "The configuration has this account's root. Remove it there first.";
-                let kind = IamErrorKind::AccountConfigured;
-                return Err(Rejection::Iam(kind, message.to_owned()).into());
-            }
-        }
-
         let mut summaries = Vec::new();
         for edit in &mut self.edits {
             summaries.push(match edit {
                 AccountEdit::Create(name) => format!("create as {name}"),
+                AccountEdit::Import { name, .. } => format!("import as {name:?}"),
                 AccountEdit::SetSuspended(true) => "suspend".to_owned(),
                 AccountEdit::SetSuspended(false) => "resume".to_owned(),
                 AccountEdit::SetQuota(_) => "set quota".to_owned(),

@@ -33,7 +33,7 @@ impl Handle for PutUser {
             }
             Ok((row, user)) => {
                 let secret = om.sealer().open(&self.access_key, &row);
-                // The configured users are sent again at every start. If nothing has changed, the
+                // The root user is sent again at every start. If nothing has changed, the
                 // version stays the same.
                 let is_same_key =
                     secret.as_deref() == Some(&self.secret.0) && row.origin == self.origin;

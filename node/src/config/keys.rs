@@ -281,11 +281,6 @@ pub(super) const KEYS: &[(&str, &str)] = &[
     ),
     ("backup.interval", "time between two scheduled backups"),
     ("backup.keep", "how many scheduled backups of this node are kept"),
-    ("users.id", "[[users]]: canonical id, as in <Owner><ID>"),
-    ("users.display_name", "[[users]]: as in <Owner><DisplayName>"),
-    ("users.email", "[[users]]: e-mail address, optional"),
-    ("users.access_key", "[[users]]: access key id"),
-    ("users.secret_key", "[[users]]: secret access key"),
     (
         "oidc_issuers.url",
         "[[oidc_issuers]]: URL of an OpenID Connect issuer that may be internal or use http",

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail};
 
 use super::keys::{KEYS, check_keys, nearest};
-use super::minio;
 use super::sections::Config;
+use super::{minio, removed};
 
 /// Prefix of environment variables that set a key.
 const ENVIRONMENT_PREFIX: &str = "FERROZONE_";
@@ -34,7 +34,8 @@ impl Config {
                     .with_context(|| format!("read configuration {}", file.display()))?;
                 let table: toml::Table = toml::from_str(&text)
                     .with_context(|| format!("parse configuration {}", file.display()))?;
-                check_keys("", &table)
+                removed::refuse_users(&table)
+                    .and_then(|()| check_keys("", &table))
                     .with_context(|| format!("configuration {}", file.display()))?;
                 table
             }
@@ -144,7 +145,7 @@ pub(super) fn set_default(table: &mut toml::Table, dotted: &str, value: toml::Va
 fn set(table: &mut toml::Table, path: &str, value: &str) -> anyhow::Result<()> {
     let dotted = path.replace("__", ".");
     if !KEYS.iter().any(|(key, _)| *key == dotted)
-        || ["users.", "meta.", "oidc_issuers."].iter().any(|list| dotted.starts_with(list))
+        || ["meta.", "oidc_issuers."].iter().any(|list| dotted.starts_with(list))
     {
         bail!("unknown key `{dotted}`; did you mean `{}`?", nearest(&dotted));
     }

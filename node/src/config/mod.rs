@@ -14,6 +14,7 @@ mod disks;
 mod keys;
 mod load;
 mod minio;
+mod removed;
 mod sections;
 mod topology;
 mod units;
@@ -22,7 +23,7 @@ mod validate;
 pub(crate) use minio::ADMIN_PORT as MINIO_ADMIN_PORT;
 pub use sections::{
     Admin, Backup, ClusterFiles, Compat, Config, Console, Datanode, Internal, Node, OidcIssuer, Om,
-    Replicas, S3, Scm, Secret, Transport, User, Vault,
+    Replicas, S3, Scm, Secret, Transport, Vault,
 };
 pub use topology::{Group, GroupMembership, MetaNode, Role};
 pub use units::{Size, Span};
@@ -102,14 +103,6 @@ mod tests {
             address: HostPort::new("a:1").unwrap(),
             incarnation: Uuid::nil(),
         });
-        let user = User {
-            id: "u".into(),
-            display_name: "u".into(),
-            email: Some("e".into()),
-            access_key: "a".into(),
-            secret_key: "s".into(),
-        };
-        config.users.push(user);
 
         let table = toml::Table::try_from(&config).unwrap();
         let mut seen = Vec::new();
@@ -232,11 +225,6 @@ mod tests {
             ("[s3]\ncors_origins = [\"*.*\"]", "at most one *"),
             ("[console]\noidc_client_id = \"c\"", "set all of console.oidc_issuer"),
             ("[console]\noidc_session_duration = \"13h\"", "must be 15m to 12h"),
-            (
-                "[[users]]\nid = \"u\"\ndisplay_name = \"u\"\naccess_key = \"k\"\nsecret_key = \
-                 \"s\"",
-                "needs 3 characters",
-            ),
         ] {
             let error = format!("{:#}", load(text, &[]).unwrap_err());
             assert!(error.contains(part), "{error}");

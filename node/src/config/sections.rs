@@ -41,7 +41,6 @@ pub struct Config {
     pub datanode: Datanode,
     pub backup: Backup,
     pub meta: Vec<MetaNode>,
-    pub users: Vec<User>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub oidc_issuers: Vec<OidcIssuer>,
     /// Not a key: the variables of MinIO that are set and have no effect.
@@ -72,7 +71,6 @@ impl Default for Config {
             datanode: Datanode::default(),
             backup: Backup::default(),
             meta: Vec::new(),
-            users: Vec::new(),
             oidc_issuers: Vec::new(),
             ignored_variables: Vec::new(),
             is_temporary: false,
@@ -502,24 +500,6 @@ pub struct Backup {
 impl Default for Backup {
     fn default() -> Self {
         Self { dir: None, interval: Span(Duration::from_secs(86_400)), keep: 7 }
-    }
-}
-
-/// A user other than the root user.
-#[derive(Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct User {
-    pub id: String,
-    pub display_name: String,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub email: Option<String>,
-    pub access_key: String,
-    pub secret_key: String,
-}
-
-impl fmt::Debug for User {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "User({}, {}, ***)", self.id, self.access_key)
     }
 }
 

@@ -67,16 +67,6 @@ impl Config {
         if self.s3.body_memory.0 < 8 << 20 {
             bail!("s3.body_memory must be at least 8MiB");
         }
-
-        let mut access_keys = BTreeSet::new();
-        for user in &self.users {
-            if user.access_key.len() < 3 || user.secret_key.len() < 8 {
-                bail!("user {}: the access key needs 3 characters and the secret key 8", user.id);
-            }
-            if !access_keys.insert(&user.access_key) {
-                bail!("access key {} is given to two users", user.access_key);
-            }
-        }
         Ok(())
     }
 

@@ -24,6 +24,12 @@ pub const KEY_USE_INTERVAL_MS: u64 = 15 * 60 * 1000;
 /// Maximum number of access keys in one [`NoteKeyUse`].
 pub const KEY_USES_PER_COMMAND: usize = 256;
 
+/// The canonical id of the user who owns what anonymous clients write, as on AWS.
+pub const ANONYMOUS_ID: &str = "65a011a29cdf8ec533ec3d1ccaae921c";
+/// The canonical id of the service that starts virtual machines. `aws-exec-read` is for it. No
+/// request comes from it.
+pub const MACHINES_ID: &str = "6aa5a366c34c1cbe25dc49211496e913e0351eb0e8c37aa3477e40942ec6b97c";
+
 /// Returns whether a text has the form of an account id.
 pub fn is_account_id(text: &str) -> bool {
     text.len() == 12 && text.bytes().all(|byte| byte.is_ascii_digit())
@@ -96,6 +102,8 @@ pub struct Account {
     pub canonical_id: UserId,
     /// Its display name.
     pub name: String,
+    /// The e-mail address by which ACLs can name it.
+    pub email: Option<String>,
     /// Whether all its keys and tokens are refused.
     pub is_suspended: bool,
     /// Its limits.
@@ -226,6 +234,14 @@ pub enum AccountEdit {
     Key(KeyEdit),
     /// Deletes it and the keys of its root. It must have nothing else.
     Delete,
+    /// Sets its names, and creates it if it does not exist. No other account may have a name that
+    /// is new.
+    Import {
+        /// Its display name.
+        name: String,
+        /// Its e-mail address.
+        email: Option<String>,
+    },
 }
 
 /// Changes an account. All edits take effect, or none.

@@ -420,8 +420,6 @@ pub enum IamErrorKind {
     ValidationError,
     /// Only the account's root or the operator may do this.
     AccessDenied,
-    /// The account cannot be deleted, because the configuration has its root.
-    AccountConfigured,
 }
 
 /// Returns the name of the provider with this URL, or None if it is no HTTP URL.

@@ -9,25 +9,28 @@ use serde_bytes::ByteBuf;
 use wire::message_pack;
 use wire::names::BucketName;
 use wire::om::{
-    ACCESS_DOCUMENTS, Account, AccountEdit, AccountQuota, BLOCKED, BucketIntervention,
-    ChangeAccount, ENCRYPTION, EntityCounts, IamErrorKind, InterveneInBucket, KEYS_PER_USER_MAX,
-    ListAccounts, NOTIFICATION, REPLICATION, Rejection, TAGS, TAKEN_OVER, UserId, UserInfo,
-    WATCHED, account_id,
+    ACCESS_DOCUMENTS, ANONYMOUS_ID, Account, AccountEdit, AccountQuota, BLOCKED,
+    BucketIntervention, ChangeAccount, ENCRYPTION, EntityCounts, IamErrorKind, InterveneInBucket,
+    KEYS_PER_USER_MAX, ListAccounts, MACHINES_ID, NOTIFICATION, REPLICATION, Rejection, TAGS,
+    TAKEN_OVER, UserId, UserInfo, WATCHED, account_id,
 };
 use wire::upgrade::FeatureLevel;
 
 use super::keys;
 use super::rows::{self, account_key, id_key, no_such, refuse};
-use super::rules::{at_most, check_name};
+use super::rules::{at_most, check_name, invalid};
 use crate::state::command::Apply;
 use crate::state::schema::{
-    ACCESS, ACCESS_KEY, ACCESS_USER, AccessKeyRow, AccountRow, IdRow, OWNER, USAGE, UsageRow,
-    UserRow, access_row_key, owner_row_key,
+    ACCESS, ACCESS_USER, AccountRow, IdRow, OWNER, USAGE, UsageRow, UserRow, access_row_key,
+    owner_row_key,
 };
 use crate::state::usage::{self, account_usage_key, bucket_usage_key};
 use crate::state::{
     RowsExt, StateError, Txn, access, after, bucket, bucket_config, end_of, footprint, subscription,
 };
+
+/// Maximum length in bytes of an imported canonical id, display name or e-mail address.
+const IMPORTED_NAME_BYTES_MAX: usize = 256;
 
 /// Returns the names of an account, or refuses the call.
 pub(crate) fn existing(rows: &impl Rows, account: &UserId) -> Result<UserRow, StateError> {
@@ -66,6 +69,7 @@ pub(crate) fn describe(rows: &impl Rows, user: UserRow) -> Result<Account, Store
     Ok(Account {
         id: account_id(&user.id.0),
         name: user.display_name,
+        email: user.email,
         is_suspended,
         quota,
         buckets: bucket::owned_count(rows, &user.id)?,
@@ -98,13 +102,6 @@ fn total_usage(
     Ok(total)
 }
 
-/// Returns whether the configuration gives the account's root a key.
-pub(crate) fn is_configured(rows: &impl Rows, account: &UserId) -> Result<bool, StoreError> {
-    let prefix = access_row_key(ACCESS_KEY, "");
-    let keys = rows.rows::<AccessKeyRow>(ACCESS, &prefix, Some(&end_of(&prefix)), usize::MAX)?;
-    Ok(keys.iter().any(|(_, key)| key.user == *account && key.details.is_none()))
-}
-
 impl Apply for ChangeAccount {
     type Output = ();
     // A key must be revocable while the disk is full. An account has only a few rows.
@@ -117,14 +114,19 @@ impl Apply for ChangeAccount {
         let user_key = access_row_key(ACCESS_USER, &account.0);
 
         for edit in edits {
-            if let AccountEdit::Create(name) = &edit {
-                create(txn, &account, name)?;
+            match &edit {
+                AccountEdit::Create(name) => create(txn, &account, name)?,
+                AccountEdit::Import { name, email } => {
+                    let (id, display_name, email) = (account.clone(), name.clone(), email.clone());
+                    import(txn, UserInfo { id, display_name, email })?;
+                }
+                _ => {}
             }
             let user = existing(txn, &account)?;
             let mut row = rows::account(txn, &account)?;
 
             match edit {
-                AccountEdit::Create(_) => {}
+                AccountEdit::Create(_) | AccountEdit::Import { .. } => {}
                 AccountEdit::SetSuspended(is_suspended) => {
                     row.is_suspended = is_suspended;
                     txn.put(ACCESS, &user_key, &UserRow { access_version, ..user })?;
@@ -162,6 +164,57 @@ fn create(txn: &mut Txn<'_, '_>, account: &UserId, name: &str) -> Result<(), Sta
     let user = UserInfo { id: account.clone(), display_name: name.to_owned(), email: None };
     let row = UserRow::new(user, txn.current.access_version);
     Ok(txn.put(ACCESS, &access_row_key(ACCESS_USER, &account.0), &row)?)
+}
+
+/// Creates an account with the operator's canonical id, or gives the one with that id its names.
+fn import(txn: &mut Txn<'_, '_>, user: UserInfo) -> Result<(), StateError> {
+    let (own, others): (Vec<_>, Vec<_>) = all(txn)?.into_iter().partition(|it| it.id == user.id);
+    let old = own.into_iter().next().map(UserRow::into_info);
+    if old.as_ref() == Some(&user) {
+        return Ok(());
+    }
+
+    // The configuration of 0.3.0 allowed any names, so only new ones are checked.
+    let number = account_id(&user.id.0);
+    let mut new_names = Vec::new();
+    if old.is_none() {
+        if user.id.0.starts_with("arn:") || !user.id.0.bytes().all(|it| it.is_ascii_graphic()) {
+            return Err(invalid(
+                "A canonical id has only visible ASCII characters, and is no ARN.",
+            ));
+        }
+        if [ANONYMOUS_ID, MACHINES_ID].contains(&user.id.0.as_str()) {
+            return Err(invalid("This canonical id has a meaning of its own in ACLs."));
+        }
+        new_names.extend([&user.id.0, &number]);
+    }
+    if old.as_ref().is_none_or(|old| old.display_name != user.display_name) {
+        new_names.push(&user.display_name);
+    }
+    if old.as_ref().is_none_or(|old| old.email != user.email) {
+        new_names.extend(&user.email);
+    }
+
+    for name in new_names {
+        if !(1..=IMPORTED_NAME_BYTES_MAX).contains(&name.len()) || name.contains(char::is_control) {
+            return Err(invalid(format!(
+                "Each name of an account has 1 to {IMPORTED_NAME_BYTES_MAX} bytes, and no control \
+                 character."
+            )));
+        }
+        let is_taken = |other: &UserRow| {
+            let names = [&other.id.0, &other.display_name, &account_id(&other.id.0)];
+            names.into_iter().chain(&other.email).any(|known| known.eq_ignore_ascii_case(name))
+        };
+        if others.iter().any(is_taken) {
+            let message = format!("Another account has the name {name}.");
+            return Err(refuse(IamErrorKind::EntityAlreadyExists, message));
+        }
+    }
+
+    raise(txn, &user.id)?;
+    let row_key = access_row_key(ACCESS_USER, &user.id.0);
+    Ok(txn.put(ACCESS, &row_key, &UserRow::new(user, txn.current.access_version))?)
 }
 
 fn delete(txn: &mut Txn<'_, '_>, user: &UserRow, row: &AccountRow) -> Result<(), StateError> {

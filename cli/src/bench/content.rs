@@ -9,6 +9,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 use s3_client::Payload;
 use sha2::{Digest, Sha256};
 
@@ -63,8 +65,8 @@ impl BodyGenerator {
     }
 
     fn tail(&self, object: u64, write: u64) -> Bytes {
-        let mut mix = SplitMix64::new(self.seed ^ object.rotate_left(32) ^ write);
-        let words = [object, write, mix.next(), mix.next()];
+        let mut mix = SplitMix64::seed_from_u64(self.seed ^ object.rotate_left(32) ^ write);
+        let words = [object, write, mix.next_u64(), mix.next_u64()];
         let bytes: Vec<u8> = words.iter().flat_map(|word| word.to_le_bytes()).collect();
         Bytes::from(bytes).slice(..TAIL_BYTES.min(self.size as usize))
     }
@@ -107,34 +109,11 @@ impl BodyVerifier {
     }
 }
 
-/// SplitMix64 random numbers: small, fast, and the same on every machine.
-#[derive(Debug, Clone)]
-pub(super) struct SplitMix64(u64);
-
-impl SplitMix64 {
-    pub(super) fn new(seed: u64) -> Self {
-        Self(seed)
-    }
-
-    pub(super) fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut word = self.0;
-        word = (word ^ (word >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        word = (word ^ (word >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        word ^ (word >> 31)
-    }
-
-    /// Returns a number below `limit`, which must not be 0.
-    pub(super) fn below(&mut self, limit: u64) -> u64 {
-        self.next() % limit
-    }
-}
-
 fn pattern(seed: u64, length: usize) -> Bytes {
-    let mut random = SplitMix64::new(seed);
+    let mut random = SplitMix64::seed_from_u64(seed);
     let mut bytes = Vec::with_capacity(length + 8);
     while bytes.len() < length {
-        bytes.extend_from_slice(&random.next().to_le_bytes());
+        bytes.extend_from_slice(&random.next_u64().to_le_bytes());
     }
     bytes.truncate(length);
     Bytes::from(bytes)

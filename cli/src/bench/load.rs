@@ -10,10 +10,12 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use platform::watch;
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 use tokio::task::JoinSet;
 use wire::clock::steady_ns;
 
-use super::content::{BodyGenerator, SplitMix64};
+use super::content::BodyGenerator;
 use super::plan::{BenchCell, BenchOperation};
 use super::stats::{OperationFailure, OperationOutput, OperationStats};
 use super::target::BenchTarget;
@@ -201,7 +203,8 @@ impl LoadWorker {
         if shared.cell.operation == BenchOperation::Mixed {
             live = (number as u64..shared.cell.objects).step_by(shared.cell.connections).collect();
         }
-        let random = SplitMix64::new(SplitMix64::new(target.seed() ^ number as u64).next());
+        let random =
+            SplitMix64::from_rng(&mut SplitMix64::seed_from_u64(target.seed() ^ number as u64));
 
         Self {
             shared,
@@ -264,7 +267,7 @@ impl LoadWorker {
             }
             BenchOperation::List => Some((BenchOperation::List, 0)),
             operation @ (BenchOperation::Get | BenchOperation::Head) => {
-                Some((operation, self.random.below(objects)))
+                Some((operation, self.random.next_u64() % objects))
             }
             BenchOperation::Mixed => Some(self.choose_mixed()),
         }
@@ -273,15 +276,15 @@ impl LoadWorker {
     /// Chooses only among this worker's own objects, so that no other worker has just deleted what
     /// this one reads.
     fn choose_mixed(&mut self) -> (BenchOperation, u64) {
-        let percent = self.random.below(100);
+        let percent = self.random.next_u64() % 100;
         if self.live.is_empty() {
             return (
                 BenchOperation::Put,
-                self.gone[self.random.below(self.gone.len() as u64) as usize],
+                self.gone[self.random.next_u64() as usize % self.gone.len()],
             );
         }
 
-        let live = self.live[self.random.below(self.live.len() as u64) as usize];
+        let live = self.live[self.random.next_u64() as usize % self.live.len()];
         if percent < MIXED_GET {
             (BenchOperation::Get, live)
         } else if percent < MIXED_GET + MIXED_HEAD {

@@ -40,6 +40,8 @@ use clap::Args;
 use harness::{Cluster, Role, Stopwatch, Topology, wait_until_every};
 use http::{HeaderMap, HeaderValue};
 use md5::{Digest, Md5};
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 use s3_client::{Error, ListRequest, Payload, S3Client};
 use tokio::runtime::Runtime;
 use wire::checksum::Etag;
@@ -968,19 +970,16 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().expect("no client panics while it holds this")
 }
 
-/// SplitMix64 random numbers, so that the same seed gives the same faults.
-struct ChaosRng(u64);
+/// Random numbers from a seed, so that the same seed gives the same faults.
+struct ChaosRng(SplitMix64);
 
 impl ChaosRng {
     fn new(seed: u64) -> Self {
-        Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15))
+        Self(SplitMix64::from_rng(&mut SplitMix64::seed_from_u64(seed)))
     }
 
     fn below(&mut self, bound: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (mixed ^ (mixed >> 31)) % bound
+        self.0.next_u64() % bound
     }
 }
 

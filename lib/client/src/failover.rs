@@ -30,6 +30,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
@@ -527,7 +528,7 @@ struct FailoverCall {
     in_flight: BTreeMap<PeerRoute, Instant>,
     /// When the next peer may be asked.
     next_at: Instant,
-    pause: Duration,
+    pauses: ExponentialBackoff,
     /// Whether no answer in this round gave hope that waiting helps.
     is_denied_by_all: bool,
     /// Whether a try ended without saying if it took effect.
@@ -542,7 +543,11 @@ impl FailoverCall {
             asked: BTreeSet::new(),
             in_flight: BTreeMap::new(),
             next_at: Instant::now(),
-            pause: PAUSE_FIRST,
+            pauses: ExponentialBuilder::new()
+                .with_min_delay(PAUSE_FIRST)
+                .with_max_delay(PAUSE_LONGEST)
+                .without_max_times()
+                .build(),
             is_denied_by_all: true,
             may_have_happened: false,
             last: None,
@@ -560,8 +565,7 @@ impl FailoverCall {
         self.queue = queue;
         self.asked.clear();
         self.is_denied_by_all = true;
-        self.next_at = Instant::now() + jittered(self.pause);
-        self.pause = (self.pause * 2).min(PAUSE_LONGEST);
+        self.next_at = Instant::now() + jittered(self.pauses.next().unwrap_or(PAUSE_LONGEST));
     }
 
     /// Tries this route next, unless it was already tried in this round. Hints may be wrong or lead
@@ -623,7 +627,8 @@ impl FailoverCall {
     }
 }
 
-/// Returns a random time between half of `pause` and all of it.
+/// Returns a random time between half of `pause` and all of it. The backoff's own jitter would not
+/// repeat in the simulator.
 fn jittered(pause: Duration) -> Duration {
     const PARTS: u64 = 1024;
     let half = pause / 2;

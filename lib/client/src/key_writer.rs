@@ -46,6 +46,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use bytes::{Bytes, BytesMut};
 use tokio::time::Instant;
 use wire::block::{BlockEntry, Replication};
@@ -113,9 +114,10 @@ const FAILED_NODE_TTL: Duration = Duration::from_secs(10);
 /// it adds up to 2.5 seconds.
 const BACKOFF_FIRST: Duration = Duration::from_millis(40);
 
-/// The longest of these pauses.
-const BACKOFF_MAX: Duration =
-    Duration::from_millis(BACKOFF_FIRST.as_millis() as u64 * (1 << (BLOCKS_TRIED_MAX - 2)));
+/// Returns `count` pauses that begin with [`BACKOFF_FIRST`] and double.
+fn backoff(count: u32) -> ExponentialBackoff {
+    ExponentialBuilder::new().with_min_delay(BACKOFF_FIRST).with_max_times(count as usize).build()
+}
 
 /// Memory in bytes that a body of this length takes here while it is written.
 pub const fn body_memory(length: Option<u64>) -> usize {
@@ -333,7 +335,7 @@ impl KeyWriter {
         written: &mut WrittenBlocks,
     ) -> Result<OpenBlock, Failure> {
         let replication = open.lent.pipeline.replication;
-        let mut pause = BACKOFF_FIRST;
+        let mut pauses = backoff(BLOCKS_TRIED_MAX);
         for attempt in 0..BLOCKS_TRIED_MAX {
             let (lent, why) = match open.advance(closes).await {
                 WriteOutcome::Reached => {
@@ -371,15 +373,13 @@ impl KeyWriter {
                         if failure.status == Status::Refused {
                             self.loans.return_all(replication);
                         }
-                        tokio::time::sleep(pause).await;
-                        pause *= 2;
+                        tokio::time::sleep(pauses.next().unwrap_or_default()).await;
                     }
                     (self.loans.take(replication, open.capacity).await?, "refused")
                 }
                 WriteOutcome::Lost(failure) => {
                     open.check_held(&failure)?;
-                    tokio::time::sleep(pause).await;
-                    pause *= 2;
+                    tokio::time::sleep(pauses.next().unwrap_or_default()).await;
                     match self.block_elsewhere(&open.lent, open.capacity, written).await {
                         Some(lent) => (lent, "failed"),
                         // SCM may still open another container.
@@ -438,7 +438,7 @@ impl KeyWriter {
 
     /// Closes a block, and adds it to `written` once it may be committed.
     async fn close(&self, mut open: OpenBlock, written: &mut WrittenBlocks) -> Result<(), Failure> {
-        let mut pause = BACKOFF_FIRST;
+        let mut pauses = backoff(BLOCKS_TRIED_MAX - 1);
         for _ in 0..BLOCKS_TRIED_MAX {
             open = self.advance(open, true, written).await?;
             let failed = open.write.failed();
@@ -469,10 +469,11 @@ impl KeyWriter {
             // They could not be excluded, so write the block elsewhere.
             open.check_held(&failure)?;
             let mut lent = self.block_elsewhere(&open.lent, open.capacity, written).await;
-            while lent.is_none() && pause <= BACKOFF_MAX {
+            while lent.is_none()
+                && let Some(pause) = pauses.next()
+            {
                 // The container is closing, and SCM will open another in a moment.
                 tokio::time::sleep(pause).await;
-                pause *= 2;
                 lent = self.block_elsewhere(&open.lent, open.capacity, written).await;
             }
             open = self.rewrite(

@@ -10,6 +10,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use backon::{BackoffBuilder, ExponentialBuilder};
 use tokio::time::Instant;
 use wire::names::KeyName;
 
@@ -19,6 +20,8 @@ const STRIKES_MAX: u32 = 5;
 const PAUSE_FIRST: Duration = Duration::from_millis(100);
 /// The longest pause between two attempts.
 const PAUSE_LONGEST: Duration = Duration::from_secs(10);
+/// Number of failures in a row after which the pause is known to be the longest.
+const DOUBLINGS_MAX: usize = 16;
 
 /// Whose fault a failed attempt is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -127,7 +130,10 @@ impl Retries {
 
 /// Returns the pause after this many failures in a row.
 pub(crate) fn pause_after(failures: u32) -> Duration {
-    PAUSE_FIRST.saturating_mul(1 << failures.saturating_sub(1).min(16)).min(PAUSE_LONGEST)
+    let pauses =
+        ExponentialBuilder::new().with_min_delay(PAUSE_FIRST).with_max_delay(PAUSE_LONGEST);
+    let mut pauses = pauses.with_max_times(DOUBLINGS_MAX).build();
+    pauses.nth(failures.saturating_sub(1) as usize).unwrap_or(PAUSE_LONGEST)
 }
 
 #[cfg(test)]

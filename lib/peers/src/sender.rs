@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use bytes::Bytes;
 use client::http::{PEER_MESSAGES_PATH, PEER_SNAPSHOT_PATH, Transport, UploadTarget};
 use client::service::ChunkStream;
@@ -79,7 +80,7 @@ impl HttpPeers {
             batches,
             queued_bytes: queued_bytes.clone(),
             is_unreachable: false,
-            backoff: BACKOFF_MIN,
+            backoff: backoff(),
         };
 
         let _inside = self.runtime.enter();
@@ -181,7 +182,7 @@ struct PeerSender {
     batches: mpsc::Receiver<Bytes>,
     queued_bytes: Arc<AtomicUsize>,
     is_unreachable: bool,
-    backoff: Duration,
+    backoff: ExponentialBackoff,
 }
 
 impl PeerSender {
@@ -231,8 +232,8 @@ impl PeerSender {
 
     fn note_delivered(&mut self, count: usize) {
         metrics::batches_sent(&self.group, count);
-        self.backoff = BACKOFF_MIN;
         if std::mem::take(&mut self.is_unreachable) {
+            self.backoff = backoff();
             tracing::info!(
                 group = self.group,
                 member = %self.to.address,
@@ -257,7 +258,13 @@ impl PeerSender {
             dropped += 1;
         }
         metrics::batches_dropped(&self.group, "away", dropped);
-        sleep(self.backoff).await;
-        self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
+        sleep(self.backoff.next().unwrap_or(BACKOFF_MAX)).await;
     }
+}
+
+/// Returns the pauses after failures in a row.
+fn backoff() -> ExponentialBackoff {
+    let doubling =
+        ExponentialBuilder::new().with_min_delay(BACKOFF_MIN).with_max_delay(BACKOFF_MAX);
+    doubling.without_max_times().build()
 }

@@ -19,6 +19,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 
 use crate::disk::{BlockFile, DiskIo, DiskSpace, OpenMode};
 
@@ -190,14 +192,14 @@ impl FileContents {
 
     fn crash(&mut self, random: &mut SplitMix64) {
         for number in std::mem::take(&mut self.dirty) {
-            if random.toss() {
+            if toss(random) {
                 match self.pages.get(&number) {
                     Some(page) => self.durable_pages.insert(number, page.clone()),
                     None => self.durable_pages.remove(&number),
                 };
             }
         }
-        if random.toss() {
+        if toss(random) {
             self.durable_length = self.length;
         }
 
@@ -214,25 +216,14 @@ impl FileContents {
     }
 }
 
-/// SplitMix64, a small random generator that repeats from its seed.
-struct SplitMix64(u64);
-
-impl SplitMix64 {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
-    }
-
-    fn toss(&mut self) -> bool {
-        self.next() >> 63 == 1
-    }
+/// Returns true or false with equal chance.
+fn toss(random: &mut SplitMix64) -> bool {
+    random.next_u64() >> 63 == 1
 }
 
 impl SimulatedDiskState {
     fn crash(&mut self, seed: u64) {
-        let mut random = SplitMix64(seed);
+        let mut random = SplitMix64::seed_from_u64(seed);
         for contents in self.files.values_mut() {
             contents.crash(&mut random);
         }
@@ -242,7 +233,7 @@ impl SimulatedDiskState {
         for name in changed {
             let (now, durable) =
                 (self.names.get(&name).copied(), self.durable_names.get(&name).copied());
-            if now != durable && random.toss() {
+            if now != durable && toss(&mut random) {
                 match now {
                     Some(file) => self.durable_names.insert(name, file),
                     None => self.durable_names.remove(&name),
@@ -275,7 +266,7 @@ impl SimulatedDiskState {
 
     fn record_trace(&mut self, trace: &[u64]) {
         for word in trace {
-            self.trace = SplitMix64(self.trace ^ word).next();
+            self.trace = SplitMix64::seed_from_u64(self.trace ^ word).next_u64();
         }
     }
 

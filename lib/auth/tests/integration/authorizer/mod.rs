@@ -16,6 +16,8 @@ use auth::{
 };
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 use serde_json::{Value, json};
 use wire::om::{DataKeyHolder, KeySettings, Retention, RetentionMode};
 
@@ -69,16 +71,12 @@ enum ReferenceDecision {
     ImplicitlyDenied,
 }
 
-/// Draws the same choices on every machine (SplitMix64).
-struct SeededRandom(u64);
+/// Draws the same choices on every machine.
+struct SeededRandom(SplitMix64);
 
 impl SeededRandom {
     fn below(&mut self, limit: usize) -> usize {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        usize::try_from((mixed ^ (mixed >> 31)) % limit as u64).unwrap()
+        usize::try_from(self.0.next_u64() % limit as u64).unwrap()
     }
 
     fn percent(&mut self, chance: usize) -> bool {
@@ -593,7 +591,7 @@ mod slow {
     fn the_authorizer_agrees_with_the_reference() {
         let questions: usize =
             std::env::var("QUESTIONS").map_or(20_000, |count| count.parse().unwrap());
-        let mut random = SeededRandom(1);
+        let mut random = SeededRandom(SplitMix64::seed_from_u64(1));
         let mut answers = [0; 3];
         let mut needed_object = 0;
         let mut decided: BTreeMap<String, usize> = BTreeMap::new();

@@ -124,13 +124,13 @@ async fn find_among(
 async fn set(
     context: &AdminContext,
     id: &str,
-    wish: DatanodeChange,
+    change: DatanodeChange,
     force: bool,
 ) -> ApiResult<DatanodeChanged> {
     let is_preferred =
-        |datanode: &DatanodeInfo| is_removable(datanode) == (wish == DatanodeChange::Forget);
+        |datanode: &DatanodeInfo| is_removable(datanode) == (change == DatanodeChange::Forget);
     let datanode = find_among(context, id, is_preferred).await?.datanode.id;
-    context.scm(SetDatanode { datanode, wish, force }).await?;
+    context.scm(SetDatanode { datanode, change, force }).await?;
     Ok(DatanodeChanged { datanode })
 }
 
@@ -145,8 +145,8 @@ async fn maintenance(
     context: &AdminContext,
     request: StartMaintenance,
 ) -> ApiResult<DatanodeChanged> {
-    let wish = DatanodeChange::Maintenance { until_ms: request.until_ms };
-    set(context, &request.id, wish, request.force).await
+    let change = DatanodeChange::Maintenance { until_ms: request.until_ms };
+    set(context, &request.id, change, request.force).await
 }
 
 async fn recommission(

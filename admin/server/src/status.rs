@@ -895,7 +895,7 @@ pub(crate) mod tests {
             containers_needing_it: 1,
         };
         let with_free_space =
-            DatanodeInfo { node: "roomy".to_owned(), disks: vec![empty], ..datanode.clone() };
+            DatanodeInfo { node: "spacious".to_owned(), disks: vec![empty], ..datanode.clone() };
 
         for (keys, action) in [
             (

@@ -644,8 +644,10 @@ async fn decommission_any(run: &Rc<Run>, pause: Duration, rng: &mut ChaCha8Rng) 
 
 async fn decommission(run: &Rc<Run>, datanode: DatanodeId, pause: Duration) {
     let scm = run.cluster.scm();
-    let begin =
-        call_scm(&*scm, SetDatanode { datanode, wish: DatanodeChange::Decommission, force: false });
+    let begin = call_scm(
+        &*scm,
+        SetDatanode { datanode, change: DatanodeChange::Decommission, force: false },
+    );
     let _ = tokio::time::timeout(OPERATOR_TIMEOUT, begin).await;
     tokio::time::sleep(pause * 2).await;
 
@@ -653,7 +655,7 @@ async fn decommission(run: &Rc<Run>, datanode: DatanodeId, pause: Duration) {
     for _ in 0..RECOMMISSION_TRIES {
         let end = call_scm(
             &*scm,
-            SetDatanode { datanode, wish: DatanodeChange::Recommission, force: false },
+            SetDatanode { datanode, change: DatanodeChange::Recommission, force: false },
         );
         if let Ok(Ok(_)) = tokio::time::timeout(OPERATOR_TIMEOUT, end).await {
             return;

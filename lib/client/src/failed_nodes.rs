@@ -49,7 +49,7 @@ impl FailedNodes {
     fn avoid(&self, datanode: DatanodeId) {
         let until = Instant::now() + self.ttl;
         if self.until.lock().insert(datanode, until).is_none() {
-            tracing::info!(%datanode, "going round a datanode that failed");
+            tracing::info!(%datanode, "began to avoid a datanode that failed");
         }
     }
 

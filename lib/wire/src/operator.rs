@@ -128,7 +128,7 @@ pub struct SetDatanode {
     /// The datanode.
     pub datanode: DatanodeId,
     /// The change.
-    pub wish: DatanodeChange,
+    pub change: DatanodeChange,
     /// Do it even if data would be lost or have too few replicas.
     pub force: bool,
 }
@@ -393,7 +393,7 @@ pub struct CodingInfo {
     pub hold: Option<String>,
     /// What is stored, for each replication type that has containers.
     pub stored: Vec<StoredData>,
-    /// The number of closed containers that are still to be converted to the code.
+    /// The number of containers that are still to be converted to the code.
     pub waiting_containers: u64,
     /// About how many bytes of data they hold.
     pub waiting_bytes: u64,
@@ -403,6 +403,8 @@ pub struct CodingInfo {
     pub raw_bytes: u64,
     /// Their free space in bytes.
     pub raw_free_bytes: u64,
+    /// Why none of the waiting containers can be converted now. It names the first of them.
+    pub blocked: Option<String>,
 }
 
 /// The containers of one replication type.

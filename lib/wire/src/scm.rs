@@ -634,16 +634,3 @@ pub struct RepairSource {
     /// Whether it has other blocks than the replica under repair, by the sums of their digests.
     pub has_other_blocks: bool,
 }
-
-/// A container as operators see it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ContainerInfo {
-    /// Its id.
-    pub container: ContainerId,
-    /// Its state.
-    pub state: ContainerState,
-    /// When it was opened.
-    pub created_ms: UnixMs,
-    /// Its replication type.
-    pub replication: Replication,
-}

@@ -656,7 +656,7 @@ impl DiskSet {
             // It may have failed before the server became a node of a cluster.
             let had_path = known.datanode.address.is_none() && disk.path == Path::new(&known.node);
             if (known.node == disk.name() || had_path) && !running.contains(&datanode) {
-                let forget = SetDatanode { datanode, wish: DatanodeChange::Forget, force: true };
+                let forget = SetDatanode { datanode, change: DatanodeChange::Forget, force: true };
                 call_scm(&*self.scm, forget).await?;
             }
         }

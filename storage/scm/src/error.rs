@@ -37,12 +37,13 @@ pub(crate) fn read_failure(error: ReadError) -> Failure {
         ReadError::NotLeader { .. } => Failure::new(Status::NotLeader, format!("scm: {error}")),
         ReadError::TimedOut => Failure::new(Status::Retry, format!("scm: {error}")),
         ReadError::Stopped => Failure::new(Status::Retry, "scm is stopping"),
-        ReadError::Store(error) => store_failure(&error),
+        ReadError::Store(error) => store_failure(error),
     }
 }
 
 /// Converts the error of a row for the caller.
-pub(crate) fn store_failure(error: &StoreError) -> Failure {
+#[allow(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
+pub(crate) fn store_failure(error: StoreError) -> Failure {
     let status = match error {
         StoreError::Corrupt { .. } => Status::Corrupt,
         StoreError::Redb(_) | StoreError::UnknownEntry { .. } => Status::Internal,

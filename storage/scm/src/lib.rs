@@ -3,66 +3,49 @@
 //! ```text
 //!   OM, operators --calls------+
 //!                              v
-//!   datanode --heartbeat--> server --prepare, replication--> command --raft--> state (redb),
-//!                             |  ^                                             on every replica
+//!   datanode --heartbeat--> server --decisions--> command --raft--> state (redb, on every replica)
+//!                             |  ^
 //!      orders <---------------+  +-- fleet (memory of one term: when datanodes reported, and what)
 //! ```
 //!
-//! * `state/`: the core, one file per noun. `command`: what the log holds. `schema`: tables and
-//!   rows.
-//! * `prepare`: the leader's decisions about leases and closing. `replication`: those about
-//!   replicas. `placement`: which datanodes hold them. `orders`: what datanodes must do. All of
-//!   these depend only on rows and reports.
-//! * `topology`: judges placements by failure domains. `spreading`: which domain applies, and which
-//!   replicas must move apart.
-//! * `coding`: which containers are erasure-coded. `shards`: how their shards are rebuilt and moved.
-//! * `block_repair`: which replicas must fetch single blocks from the others.
-//! * `balancer`: which replicas move from full datanodes to empty ones.
-//! * `read_back`: the proof that a replica can be given up. `checks`: which blocks cannot be read.
-//! * `fleet`: liveness and reports. `leader`: the memory and regular work of one term. `server`:
-//!   calls in and out. `operator`: operators' calls. `status`: what operators see.
-//! * `orphans`: blocks that OM did not list. `restore`: adopting replicas after a restore.
-//! * `worker_reports`: what all processes have said about their workers.
+//! Each module imports only those below it, and `cargo xtask tidy` refuses a cycle:
+//!
+//! * `server/`: calls from OM, datanodes and operators, and the leader's workers. Only this module
+//!   waits, reads the clock and proposes commands.
+//! * `orders`: what a datanode is told in the answer to its heartbeat.
+//! * `replication/`: the planner that says what a container needs, and the queue that begins it.
+//! * `deletion/`: deletion transactions, orphans, and containers that may be empty.
+//! * `containers/`: which replicas of a container count, leases, and closing.
+//! * `placement/`: which datanodes get a new container, and which erasure code applies.
+//! * `nodes/`: liveness, reports, and the states that operators set.
+//! * `state/`: the state machine. `command` is what its log holds, `schema` has its tables, and
+//!   `topology` counts failure domains.
 //!
 //! Not here: which blocks are in use (only OM knows), the data of blocks (`datanode`).
 
-mod balancer;
-mod block_repair;
-mod checks;
-mod coding;
 mod command;
 mod config;
+mod containers;
+mod deletion;
 mod error;
-mod fleet;
-mod leader;
 mod metrics;
-mod operator;
+mod nodes;
 mod orders;
-mod orphans;
 mod placement;
-mod prepare;
-mod read_back;
 mod replication;
-mod restore;
-mod salvage;
 mod schema;
 mod server;
-mod shards;
-mod spreading;
 mod state;
-mod status;
 #[cfg(test)]
 mod tests;
 mod topology;
-mod worker_reports;
 
 pub use config::ScmConfig;
 pub use error::ScmError;
-pub use fleet::Liveness;
-pub use salvage::StoppedScm;
-pub use schema::OperationalState;
-pub use server::{Scm, restore};
-pub use status::{DatanodeStatus, ScmStatus};
+
+pub use server::Scm;
+pub use server::open::restore;
+pub use server::salvage::StoppedScm;
 
 /// Returns whether the bytes decode as a command or as any kind of row. For fuzzing.
 #[doc(hidden)]

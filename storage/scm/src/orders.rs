@@ -16,10 +16,9 @@
 //!
 //! Not here: deciding what becomes of replicas (`replication`).
 
-use std::ops::ControlFlow;
-
 use consensus::{Rows, StoreError};
 use wire::block::{BlockClaim, BlockOperation, BlockToken, ReplicaLocation, TokenKey};
+use wire::erasure::Shard;
 use wire::ids::{ContainerId, DatanodeId, Generation, LocalId, SessionId};
 use wire::limits::{BLOCK_TOKEN_LIFE_MS, LEASE_IDS};
 use wire::scm::{
@@ -27,14 +26,14 @@ use wire::scm::{
     RepairSource, ReplicaCondition,
 };
 
-use crate::command::{Command, KeepReplica};
-use crate::fleet::{Fleet, OrderKind, StoredReplicaId};
-use crate::prepare::ClusterView;
-use crate::replication::CopyCounts;
+use crate::containers::ContainerView;
+use crate::deletion::transactions::deletion_orders;
+use crate::nodes::{ClusterView, Fleet, OrderKind, StoredReplicaId};
+use crate::replication::block_repair::due_repair;
+use crate::replication::{Activity, DiskSlots};
 use crate::schema::{
-    ContainerRow, DELETION, DeletionRow, META, ReplicaRow, ReplicaState, active_containers,
-    container, containers_with_deletions, deletion_key, load, meta, parse_deletion_key, scan,
-    tended_containers,
+    ContainerRow, META, ReplicaRow, ReplicaState, active_containers, container,
+    containers_with_deletions, load, meta, replicating_containers,
 };
 use crate::state::{address, location, serving};
 
@@ -42,10 +41,6 @@ use crate::state::{address, location, serving};
 const HEARTBEAT_DELETIONS_MAX: usize = 16;
 /// Maximum number of other orders sent to a datanode per heartbeat.
 const HEARTBEAT_ORDERS_MAX: usize = 64;
-/// Maximum number of reported replicas looked up per heartbeat. The rest wait for the next one.
-const HEARTBEAT_SUSPECTS_MAX: usize = 512;
-/// An order that has not shown effect is repeated after this many nanoseconds.
-const REPEAT_NS: u64 = 5_000_000_000;
 
 /// What one answer to a datanode contains.
 #[derive(Debug, Default)]
@@ -59,62 +54,52 @@ pub(crate) struct DatanodeOrders {
     pub(crate) never_opened: Vec<StoredReplicaId>,
 }
 
-/// The term and the key with which a leader gives orders.
-pub(crate) struct CommandSigner<'a> {
+/// Collects the orders for one datanode.
+pub(crate) struct OrderWriter<'a, R> {
+    pub(crate) cluster: &'a ClusterView<'a>,
+    pub(crate) rows: &'a R,
+    pub(crate) activity: &'a Activity,
     pub(crate) term: u64,
     /// The key that signs permissions to copy.
     pub(crate) key: Option<&'a TokenKey>,
+    pub(crate) datanode: DatanodeId,
+    /// Empty at first.
+    pub(crate) orders: DatanodeOrders,
 }
 
-impl<R: Rows> ClusterView<'_, R> {
-    /// Returns the orders for a datanode at this time. The caller records them with
-    /// [`note_orders`].
-    pub(crate) fn orders(
-        &self,
-        datanode: DatanodeId,
-        signer: &CommandSigner<'_>,
-    ) -> Result<DatanodeOrders, StoreError> {
-        let mut orders = DatanodeOrders::default();
-        if self.fleet.node(datanode).is_none() {
-            return Ok(orders);
+impl<R: Rows> OrderWriter<'_, R> {
+    /// Returns the orders at this time. The caller records them with [`note_orders`].
+    pub(crate) fn write(mut self) -> Result<DatanodeOrders, StoreError> {
+        let Self { cluster, rows, datanode, term, .. } = self;
+        if cluster.fleet.node(datanode).is_none() {
+            return Ok(self.orders);
         }
 
-        self.close_orders(datanode, signer, &mut orders)?;
-        self.tended_orders(datanode, signer, &mut orders)?;
-        self.stray_orders(datanode, signer, &mut orders)?;
-        self.read_back_orders(datanode, signer, &mut orders);
-        self.repair_orders(datanode, signer, &mut orders)?;
+        self.close_orders()?;
+        self.copy_and_drop_orders()?;
+        self.stray_orders()?;
+        self.read_back_orders();
+        self.repair_orders()?;
 
         let mut budget = HEARTBEAT_DELETIONS_MAX;
         for id in containers_with_deletions(self.rows)? {
             if budget == 0 {
                 break;
             }
-            let deletions = self.deletion_orders(datanode, id, signer.term, budget)?;
+            let deletions = deletion_orders(cluster, rows, datanode, id, term, budget)?;
             budget -= deletions.len();
-            orders.commands.extend(deletions);
+            self.orders.commands.extend(deletions);
         }
-        Ok(orders)
+        Ok(self.orders)
     }
 
-    fn close_orders(
-        &self,
-        datanode: DatanodeId,
-        signer: &CommandSigner<'_>,
-        orders: &mut DatanodeOrders,
-    ) -> Result<(), StoreError> {
+    fn close_orders(&mut self) -> Result<(), StoreError> {
+        let (fleet, datanode) = (self.cluster.fleet, self.datanode);
         for id in active_containers(self.rows)? {
-            let Some(row) =
-                container(self.rows, id)?.filter(|row| row.state == ContainerState::Closing)
-            else {
-                continue;
-            };
-            let Some(replica) = row.replicas.iter().find(|replica| replica.datanode == datanode)
-            else {
-                continue;
-            };
+            let Some(row) = container(self.rows, id)? else { continue };
+            let Some(replica) = row.on(datanode) else { continue };
 
-            let report = self.fleet.report(datanode, id, replica.generation);
+            let report = fleet.report(datanode, id, replica.generation);
             let needs_it = report.is_none_or(|report| {
                 !report.is_sealed
                     && matches!(
@@ -122,37 +107,32 @@ impl<R: Rows> ClusterView<'_, R> {
                         ReplicaCondition::Whole | ReplicaCondition::CopyVerified
                     )
             });
-            if needs_it
-                && self.may_order(datanode, (id, replica.generation), OrderKind::Close, orders)
+            if row.state == ContainerState::Closing
+                && needs_it
+                && self.may_order((id, replica.generation), OrderKind::Close)
             {
-                orders.push(id, &row, replica, signer.term, DatanodeAction::Close);
+                self.push(
+                    (id, replica.generation),
+                    row.shard_of(id, replica),
+                    DatanodeAction::Close,
+                );
             }
         }
         Ok(())
     }
 
-    fn tended_orders(
-        &self,
-        datanode: DatanodeId,
-        signer: &CommandSigner<'_>,
-        orders: &mut DatanodeOrders,
-    ) -> Result<(), StoreError> {
-        let tended = tended_containers(self.rows)?;
-        let mut copies = None;
-        for id in &tended {
-            let Some(row) = container(self.rows, *id)? else { continue };
-            let Some(replica) = row.replicas.iter().find(|replica| replica.datanode == datanode)
-            else {
-                continue;
-            };
+    fn copy_and_drop_orders(&mut self) -> Result<(), StoreError> {
+        let (fleet, datanode, mut slots) = (self.cluster.fleet, self.datanode, None);
+        for (id, row) in replicating_containers(self.rows)? {
+            let Some(replica) = row.on(datanode) else { continue };
 
-            let replica_id = (*id, replica.generation);
-            let report = self.fleet.report(datanode, *id, replica.generation);
+            let (replica_id, shard) = ((id, replica.generation), row.shard_of(id, replica));
+            let report = fleet.report(datanode, id, replica.generation);
             match replica.state {
                 ReplicaState::Deleting => {
-                    let is_there = self.fleet.has_up_to(datanode, *id, replica.generation);
-                    if is_there && self.may_order(datanode, replica_id, OrderKind::Drop, orders) {
-                        orders.push(*id, &row, replica, signer.term, DatanodeAction::DeleteReplica);
+                    let is_there = fleet.has_up_to(datanode, id, replica.generation);
+                    if is_there && self.may_order(replica_id, OrderKind::Drop) {
+                        self.push(replica_id, shard, DatanodeAction::DeleteReplica);
                     }
                 }
                 // Repeated even while the copy is under way. The datanode may have forgotten the
@@ -161,15 +141,17 @@ impl<R: Rows> ClusterView<'_, R> {
                     let is_over = report.is_some_and(|report| {
                         !matches!(report.condition, ReplicaCondition::Copying { .. })
                     });
-                    if is_over || !self.may_order(datanode, replica_id, OrderKind::Copy, orders) {
+                    if is_over || !self.may_order(replica_id, OrderKind::Copy) {
                         continue;
                     }
-                    let busy = match &copies {
-                        Some(busy) => busy,
-                        None => copies.insert(self.copy_counts()?),
+                    let slots = match &slots {
+                        Some(slots) => slots,
+                        None => {
+                            slots.insert(DiskSlots::load(self.cluster, self.rows, self.activity)?)
+                        }
                     };
-                    if let Some(action) = self.copy_action(*id, &row, replica, signer, busy)? {
-                        orders.push(*id, &row, replica, signer.term, action);
+                    if let Some(action) = self.copy_action(id, &row, replica, slots)? {
+                        self.push(replica_id, shard, action);
                     }
                 }
                 ReplicaState::Valid | ReplicaState::Invalid => {}
@@ -183,11 +165,11 @@ impl<R: Rows> ClusterView<'_, R> {
         id: ContainerId,
         row: &ContainerRow,
         replica: &ReplicaRow,
-        signer: &CommandSigner<'_>,
-        busy: &CopyCounts,
+        slots: &DiskSlots<'_>,
     ) -> Result<Option<DatanodeAction>, StoreError> {
-        let Some(key) = signer.key else { return Ok(None) };
-        let per_disk = |datanode| busy.of(datanode).div_ceil(self.disk_count(datanode));
+        let Some(key) = self.key else { return Ok(None) };
+        let per_disk =
+            |datanode| slots.transfers(datanode).div_ceil(self.cluster.disk_count(datanode));
         let at_source = replica.source.map_or(0, |(source, _)| per_disk(source));
         let bytes_per_second =
             self.bandwidth_share(at_source.max(per_disk(replica.datanode)) as u64);
@@ -215,7 +197,10 @@ impl<R: Rows> ClusterView<'_, R> {
     ) -> Result<Option<DatanodeAction>, StoreError> {
         let (source_id, source) = serving(self.rows, id, row.clone())?;
         let mut replicas: Vec<&ReplicaRow> = match source.is_coded() {
-            true => self.readable(source_id, &source).into_iter().map(|(it, _)| it).collect(),
+            true => ContainerView::new(self.cluster, source_id, &source)
+                .readable()
+                .map(|(it, _)| it.row)
+                .collect(),
             // Any replica may have a block that the others lack.
             false => source.valid().collect(),
         };
@@ -225,7 +210,7 @@ impl<R: Rows> ClusterView<'_, R> {
         }
 
         // The file that the shard replaces may have chunks that cannot be decoded without it.
-        let older = self.stored(id, shard).filter(|older| {
+        let older = self.cluster.fleet.stored(shard.datanode, id).filter(|older| {
             older.is_sealed
                 && older.generation < shard.generation
                 && older.shard == row.shard_of(id, shard)
@@ -240,20 +225,17 @@ impl<R: Rows> ClusterView<'_, R> {
         })))
     }
 
-    fn repair_orders(
-        &self,
-        datanode: DatanodeId,
-        signer: &CommandSigner<'_>,
-        orders: &mut DatanodeOrders,
-    ) -> Result<(), StoreError> {
-        let Some(key) = signer.key else { return Ok(()) };
-        let under_way = self.fleet.repairs.len().min(self.config.repair_copies_max) as u64;
+    fn repair_orders(&mut self) -> Result<(), StoreError> {
+        let Some(key) = self.key else { return Ok(()) };
+        let Some(repairs) = self.activity.repairs.get(&self.datanode) else { return Ok(()) };
+        let under_way = repairs.len().min(self.cluster.config.repair_copies_max) as u64;
 
-        for id in self.fleet.repairs.iter().copied() {
+        for id in repairs.iter().copied() {
             let Some(row) = container(self.rows, id)? else { continue };
-            let Some(repair) = self.due_repair(id, &row, datanode) else { continue };
+            let container = ContainerView::new(self.cluster, id, &row);
+            let Some(repair) = due_repair(&container, self.datanode) else { continue };
             let (generation, ticket) = (repair.replica.generation, repair.ticket);
-            if !self.may_order(datanode, (id, generation), OrderKind::Repair(ticket), orders) {
+            if !self.may_order((id, generation), OrderKind::Repair(ticket)) {
                 continue;
             }
 
@@ -274,13 +256,8 @@ impl<R: Rows> ClusterView<'_, R> {
                 purged: row.purged_deletion,
                 bytes_per_second: self.bandwidth_share(under_way),
             };
-            orders.push(
-                id,
-                &row,
-                repair.replica,
-                signer.term,
-                DatanodeAction::RepairReplica(order),
-            );
+            let shard = row.shard_of(id, repair.replica);
+            self.push((id, generation), shard, DatanodeAction::RepairReplica(order));
         }
         Ok(())
     }
@@ -302,143 +279,96 @@ impl<R: Rows> ClusterView<'_, R> {
             count: LEASE_IDS,
             session: SessionId(0),
             length_max: u64::MAX,
-            expires_ms: self.now_ms.saturating_add(BLOCK_TOKEN_LIFE_MS),
+            expires_ms: self.cluster.now_ms.saturating_add(BLOCK_TOKEN_LIFE_MS),
         };
         BlockToken::sign(claim, key)
     }
 
     /// Returns the bytes per second for each of `count` transfers of one disk, or 0 for no limit.
     fn bandwidth_share(&self, count: u64) -> u64 {
-        match self.config.repair_bandwidth {
+        match self.cluster.config.repair_bandwidth {
             0 => 0,
             limit => (limit / count.max(1)).max(1),
         }
     }
 
-    fn read_back_orders(
-        &self,
-        datanode: DatanodeId,
-        signer: &CommandSigner<'_>,
-        orders: &mut DatanodeOrders,
-    ) {
-        for (page, ticket, generation) in self.fleet.read_backs.pages_for(datanode) {
-            let container = page.container;
-            if self.may_order(
-                datanode,
-                (container, generation),
-                OrderKind::ReadBack(ticket),
-                orders,
-            ) {
+    fn read_back_orders(&mut self) {
+        for (page, ticket, generation) in self.activity.read_backs.pages_for(self.datanode) {
+            let replica_id = (page.container, generation);
+            if self.may_order(replica_id, OrderKind::ReadBack(ticket)) {
                 let action = DatanodeAction::ReadBack { ticket, blocks: page.clone() };
-                orders.commands.push(DatanodeCommand {
-                    container,
-                    generation,
-                    term: signer.term,
-                    action,
-                    shard: None,
-                });
+                self.push(replica_id, None, action);
             }
         }
-    }
-
-    /// Returns the commands that list readable replicas without a row, such as those of a forgotten
-    /// node that is back.
-    pub(crate) fn keep_unlisted(&self) -> Result<Vec<Command>, StoreError> {
-        let mut commands = Vec::new();
-        for datanode in self.nodes.keys().copied() {
-            let Some(node) = self.fleet.node(datanode) else { continue };
-            for (id, generation) in node.suspects().take(HEARTBEAT_SUSPECTS_MAX) {
-                let Some(row) = container(self.rows, id)? else { continue };
-                if let Some(report) = self.fleet.stored(datanode, id)
-                    && report.generation == generation
-                    && !row.is_retired()
-                    && generation <= row.last_generation()
-                    && row.replicas.iter().all(|replica| replica.datanode != datanode)
-                {
-                    commands.push(Command::KeepReplica(KeepReplica {
-                        container: id,
-                        replica: (datanode, generation),
-                        index: report.shard.map_or(0, |shard| shard.index),
-                    }));
-                }
-            }
-        }
-        Ok(commands)
     }
 
     /// Orders the deletion of replicas that do not belong to their container.
-    fn stray_orders(
-        &self,
-        datanode: DatanodeId,
-        signer: &CommandSigner<'_>,
-        orders: &mut DatanodeOrders,
-    ) -> Result<(), StoreError> {
-        let Some(node) = self.fleet.node(datanode) else { return Ok(()) };
+    fn stray_orders(&mut self) -> Result<(), StoreError> {
+        let (fleet, datanode) = (self.cluster.fleet, self.datanode);
+        let Some(node) = fleet.node(datanode) else { return Ok(()) };
         let last: u64 = load(self.rows, META, meta::LAST_CONTAINER)?.unwrap_or(0);
-        let suspects: Vec<StoredReplicaId> = node.suspects().take(HEARTBEAT_SUSPECTS_MAX).collect();
 
-        for replica_id in suspects {
+        for replica_id in node.suspects() {
             let (id, generation) = replica_id;
             let Some(row) = container(self.rows, id)? else {
                 // A later leader may have opened a container that this view does not know. So
                 // nothing is ordered.
                 if id.0 > last {
-                    orders.never_opened.push(replica_id);
+                    self.orders.never_opened.push(replica_id);
                 }
-                orders.cleared.push(replica_id);
+                self.orders.cleared.push(replica_id);
                 continue;
             };
 
-            let there = row.replicas.iter().find(|replica| replica.datanode == datanode);
+            let there = row.on(datanode);
             let is_ours = there.is_some_and(|replica| replica.generation == generation);
             // A shard stays a suspect until it is sealed. Its container may be closed while it is
             // away, and it does not report again when it is back.
             if let Some(shard) = there.filter(|_| is_ours && row.is_coded())
                 && shard.state == ReplicaState::Valid
-                && self.stored(id, shard).is_some_and(|report| !report.is_sealed)
+                && self
+                    .cluster
+                    .fleet
+                    .stored(datanode, id)
+                    .is_some_and(|it| it.generation == generation && !it.is_sealed)
             {
                 if matches!(row.state, ContainerState::Closed | ContainerState::Standby)
-                    && self.may_order(datanode, replica_id, OrderKind::Close, orders)
+                    && self.may_order(replica_id, OrderKind::Close)
                 {
-                    orders.push(id, &row, shard, signer.term, DatanodeAction::Close);
+                    self.push(replica_id, row.shard_of(id, shard), DatanodeAction::Close);
                 }
                 continue;
             }
             if is_ours || generation > row.last_generation() {
-                orders.cleared.push(replica_id);
+                self.orders.cleared.push(replica_id);
                 continue;
             }
             if row.kept_on(datanode).is_some() {
                 // This is what a copy is to replace, or the report of a failed copy. It goes with
                 // the listed replica.
-                orders.cleared.push(replica_id);
+                self.orders.cleared.push(replica_id);
                 continue;
             }
             if generation == GENERATION_UNKNOWN && row.state != ContainerState::Deleted {
                 // This file cannot be read now. It may be the last replica, and readable after the
                 // next start.
-                orders.cleared.push(replica_id);
+                self.orders.cleared.push(replica_id);
                 continue;
             }
 
-            let report = self.fleet.report(datanode, id, generation);
+            let report = fleet.report(datanode, id, generation);
             let is_readable = self
+                .cluster
                 .fleet
                 .stored(datanode, id)
                 .is_some_and(|stored| stored.generation <= generation);
             match report.map(|report| report.condition) {
-                None | Some(ReplicaCondition::Dropped) => orders.stale.push(replica_id),
+                None | Some(ReplicaCondition::Dropped) => self.orders.stale.push(replica_id),
                 // It stays a suspect, so that `keep_unlisted` finds it.
                 Some(_) if !row.is_retired() && is_readable => {}
                 Some(_) => {
-                    if self.may_order(datanode, replica_id, OrderKind::Drop, orders) {
-                        orders.commands.push(DatanodeCommand {
-                            container: id,
-                            generation,
-                            term: signer.term,
-                            action: DatanodeAction::DeleteReplica,
-                            shard: None,
-                        });
+                    if self.may_order(replica_id, OrderKind::Drop) {
+                        self.push(replica_id, None, DatanodeAction::DeleteReplica);
                     }
                 }
             }
@@ -446,99 +376,21 @@ impl<R: Rows> ClusterView<'_, R> {
         Ok(())
     }
 
-    /// Returns the transactions of a container that the datanode has not done, unless they were
-    /// sent just now.
-    fn deletion_orders(
-        &self,
-        datanode: DatanodeId,
-        id: ContainerId,
-        term: u64,
-        budget: usize,
-    ) -> Result<Vec<DatanodeCommand>, StoreError> {
-        let mut orders = Vec::new();
-        let Some(row) = container(self.rows, id)? else { return Ok(orders) };
-        if self.is_being_converted(id, &row) {
-            return Ok(orders);
-        }
-
-        // A replica that does not belong to the container is not the right one to delete from. An
-        // INVALID one is dropped as a whole.
-        let Some(replica) = row.valid().find(|replica| replica.datanode == datanode) else {
-            return Ok(orders);
-        };
-        let Some(report) = self.fleet.report(datanode, id, replica.generation) else {
-            return Ok(orders);
-        };
-        if !matches!(report.condition, ReplicaCondition::Whole | ReplicaCondition::CopyVerified) {
-            return Ok(orders);
-        }
-
-        // In order and without gaps, because the datanode records only the last one. So nothing
-        // more is sent until what was sent is done, or its answer counts as lost.
-        let sent = self.fleet.node(datanode).and_then(|node| node.deletion_sent.get(&id));
-        if sent
-            .is_some_and(|(through, at)| *through > report.deletion_done && !self.is_overdue(*at))
-        {
-            return Ok(orders);
-        }
-
-        let from = deletion_key(id, report.deletion_done + 1);
-        let to = deletion_key(ContainerId(id.0 + 1), 0);
-        scan(self.rows, DELETION, &from, Some(&to), |row_key, deletion: DeletionRow| {
-            let (_, transaction) = parse_deletion_key(row_key)?;
-            orders.push(DatanodeCommand {
-                container: id,
-                generation: report.generation,
-                term,
-                action: DatanodeAction::DeleteBlocks {
-                    transaction,
-                    blocks: deletion.blocks,
-                    purged: row.purged_deletion,
-                },
-                shard: row.shard_of(id, replica),
-            });
-            Ok(if orders.len() < budget {
-                ControlFlow::Continue(())
-            } else {
-                ControlFlow::Break(())
-            })
-        })?;
-        Ok(orders)
+    /// Whether the answer has room for an order, and it was not sent just now.
+    fn may_order(&self, replica_id: StoredReplicaId, kind: OrderKind) -> bool {
+        let node = self.cluster.fleet.node(self.datanode);
+        self.orders.commands.len() < HEARTBEAT_ORDERS_MAX
+            && node.is_none_or(|node| !node.awaits_order(replica_id, kind, self.cluster.now_ns))
     }
 
-    fn may_order(
-        &self,
-        datanode: DatanodeId,
-        replica_id: StoredReplicaId,
-        kind: OrderKind,
-        orders: &DatanodeOrders,
-    ) -> bool {
-        let sent = self.fleet.node(datanode).and_then(|node| node.ordered_ns(replica_id, kind));
-        orders.commands.len() < HEARTBEAT_ORDERS_MAX
-            && sent.is_none_or(|sent| self.is_overdue(sent))
-    }
-
-    fn is_overdue(&self, sent_ns: u64) -> bool {
-        self.now_ns.saturating_sub(sent_ns) >= REPEAT_NS
-    }
-}
-
-impl DatanodeOrders {
     fn push(
         &mut self,
-        container: ContainerId,
-        row: &ContainerRow,
-        replica: &ReplicaRow,
-        term: u64,
+        (container, generation): StoredReplicaId,
+        shard: Option<Shard>,
         action: DatanodeAction,
     ) {
-        self.commands.push(DatanodeCommand {
-            container,
-            generation: replica.generation,
-            term,
-            action,
-            shard: row.shard_of(container, replica),
-        });
+        let command = DatanodeCommand { container, generation, term: self.term, action, shard };
+        self.orders.commands.push(command);
     }
 }
 
@@ -551,7 +403,7 @@ pub(crate) fn note_orders(
 ) {
     let Some(node) = fleet.node_mut(datanode) else { return };
     // Old orders are either done or will be repeated. Forgetting them keeps the records small.
-    node.trim_orders(now_ns, REPEAT_NS);
+    node.trim_orders(now_ns);
     for replica_id in orders.cleared.iter().chain(&orders.never_opened) {
         node.clear_suspect(*replica_id);
     }
@@ -568,7 +420,7 @@ pub(crate) fn note_orders(
             DatanodeAction::CopyReplica { .. } | DatanodeAction::BuildShard(_) => OrderKind::Copy,
             DatanodeAction::ReadBack { ticket, .. } => OrderKind::ReadBack(*ticket),
             DatanodeAction::RepairReplica(order) => OrderKind::Repair(order.ticket),
-            // These are never among the orders (see `checks`).
+            // These are never among the orders (see `containers::checks`).
             DatanodeAction::CheckBlocks(_) => continue,
             DatanodeAction::DeleteBlocks { transaction, .. } => {
                 node.deletion_sent.insert(order.container, (*transaction, now_ns));

@@ -5,6 +5,7 @@
 //!
 //! Not here: what changes them (`state`).
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use consensus::{Rows, StoreError, Table, WriteBatch};
@@ -36,12 +37,22 @@ pub(crate) const DELETION: Table = Table::new(7, "deletion");
 /// Block token keys by id.
 pub(crate) const TOKEN_KEY: Table = Table::new(8, "token_key");
 
-/// Ids of containers with a COPYING or DELETING replica, where the replication manager is at work.
-pub(crate) const TENDED: Table = Table::new(9, "tended");
+/// Ids of containers with a COPYING or DELETING replica. The stored name is part of the format.
+pub(crate) const REPLICATING: Table = Table::new(9, "tended");
 
 /// Every table, in order.
-pub(crate) const TABLES: &[Table] =
-    &[META, CONTAINER, ACTIVE, DATANODE, PIPELINE, LEASE, REQUEST, DELETION, TOKEN_KEY, TENDED];
+pub(crate) const TABLES: &[Table] = &[
+    META,
+    CONTAINER,
+    ACTIVE,
+    DATANODE,
+    PIPELINE,
+    LEASE,
+    REQUEST,
+    DELETION,
+    TOKEN_KEY,
+    REPLICATING,
+];
 
 /// Names of the rows in [`META`].
 pub(crate) mod meta {
@@ -148,13 +159,13 @@ pub(crate) struct CodingPolicy {
     /// The code that the choice meant then. Coded containers are converted only to this one, so
     /// that a cluster that grows does not rewrite all its data unasked.
     pub(crate) code: Option<ErasureCode>,
-    /// When it was chosen. Containers that were closed by then do not wait to be coded.
+    /// When it was chosen. Containers that existed then do not wait to be coded.
     pub(crate) set_ms: UnixMs,
 }
 
 /// The state that operators have set for a datanode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum OperationalState {
+pub(crate) enum OperationalState {
     /// Takes writes.
     InService,
     /// Is being emptied.
@@ -339,9 +350,51 @@ pub(crate) fn active_containers(rows: &impl Rows) -> Result<Vec<ContainerId>, St
     ids_in(rows, ACTIVE)
 }
 
-/// Returns the ids in [`TENDED`], ascending.
-pub(crate) fn tended_containers(rows: &impl Rows) -> Result<Vec<ContainerId>, StoreError> {
-    ids_in(rows, TENDED)
+/// Returns the containers that have a COPYING or DELETING replica, ascending.
+pub(crate) fn replicating_containers(
+    rows: &impl Rows,
+) -> Result<Vec<(ContainerId, ContainerRow)>, StoreError> {
+    let mut found = Vec::new();
+    for id in ids_in(rows, REPLICATING)? {
+        found.extend(container(rows, id)?.map(|row| (id, row)));
+    }
+    Ok(found)
+}
+
+/// Calls `visit` for every container after `after`, ascending, until it breaks.
+pub(crate) fn each_container(
+    rows: &impl Rows,
+    after: ContainerId,
+    mut visit: impl FnMut(ContainerId, ContainerRow) -> Result<ControlFlow<()>, StoreError>,
+) -> Result<(), StoreError> {
+    let from = ContainerId(after.0.saturating_add(1)).to_be_bytes();
+    scan(rows, CONTAINER, &from, None, |row_key, row| {
+        visit(ContainerId(parse_number(CONTAINER, row_key)?), row)
+    })
+}
+
+/// Returns the first `max` containers after `after`.
+pub(crate) fn containers_after(
+    rows: &impl Rows,
+    after: ContainerId,
+    max: usize,
+) -> Result<Vec<(ContainerId, ContainerRow)>, StoreError> {
+    let mut found = Vec::new();
+    each_container(rows, after, |id, row| {
+        found.push((id, row));
+        Ok(if found.len() < max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+    })?;
+    Ok(found)
+}
+
+/// Returns all datanodes by id.
+pub(crate) fn datanodes(rows: &impl Rows) -> Result<BTreeMap<DatanodeId, DatanodeRow>, StoreError> {
+    let mut nodes = BTreeMap::new();
+    scan(rows, DATANODE, &[], None, |row_key, row: DatanodeRow| {
+        nodes.insert(parse_datanode(row_key)?, row);
+        Ok(ControlFlow::Continue(()))
+    })?;
+    Ok(nodes)
 }
 
 fn ids_in(rows: &impl Rows, table: Table) -> Result<Vec<ContainerId>, StoreError> {

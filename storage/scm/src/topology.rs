@@ -7,11 +7,12 @@
 //! preference: new replicas go to as many as possible, and old ones move until they are in two.
 //!
 //! A failure domain may hold as many shards of a coded container as may be lost. Shards go to the
-//! least crowded racks and nodes ([`Crowding`]).
+//! racks and nodes that have the fewest ([`ShardCounts`]).
 //!
 //! Invariant: this module is pure, so `apply` can use it.
 //!
-//! Not here: choosing among equally good datanodes (`placement`), moving replicas (`spreading`).
+//! Not here: choosing among equally good datanodes (`placement`), mis-replicated
+//! containers (`containers::spread`).
 
 use std::collections::BTreeMap;
 
@@ -53,12 +54,12 @@ impl Spread {
 }
 
 /// How many shards of a container each domain holds.
-pub(crate) struct Crowding<'a> {
+pub(crate) struct ShardCounts<'a> {
     topology: Topology<'a>,
     counts: BTreeMap<(FailureDomain, DomainId<'a>), usize>,
 }
 
-impl Crowding<'_> {
+impl ShardCounts<'_> {
     fn count(&self, kind: FailureDomain, id: DatanodeId) -> usize {
         self.counts.get(&(kind, self.topology.domain_of(kind, id))).copied().unwrap_or(0)
     }
@@ -136,12 +137,12 @@ impl<'a> Topology<'a> {
     }
 
     /// Counts the shards that `holders` have in each domain.
-    pub(crate) fn crowding(self, holders: &[DatanodeId]) -> Crowding<'a> {
+    pub(crate) fn shard_counts(self, holders: &[DatanodeId]) -> ShardCounts<'a> {
         let mut counts = BTreeMap::new();
         for (kind, id) in holders.iter().flat_map(|id| FailureDomain::ALL.map(|kind| (kind, *id))) {
             *counts.entry((kind, self.domain_of(kind, id))).or_default() += 1;
         }
-        Crowding { topology: self, counts }
+        ShardCounts { topology: self, counts }
     }
 
     /// Whether a datanode is in another failure domain than all `holders`.

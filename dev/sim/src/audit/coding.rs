@@ -91,8 +91,8 @@ pub(super) async fn decommission(run: &Rc<Run>) {
     let all = call_scm(&*scm, ListDatanodes {}).await.unwrap_or_default();
     let chosen = all.choose(&mut seed::stream(run.seed, "last decommission"));
     let Some(datanode) = chosen.map(|info| info.datanode.id) else { return };
-    let change = |wish| call_scm(&*scm, SetDatanode { datanode, wish, force: false });
-    if change(DatanodeChange::Decommission).await.is_err() {
+    let set = |change| call_scm(&*scm, SetDatanode { datanode, change, force: false });
+    if set(DatanodeChange::Decommission).await.is_err() {
         return;
     }
 
@@ -109,7 +109,7 @@ pub(super) async fn decommission(run: &Rc<Run>) {
     })
     .await;
     // The other checks hold without the datanode too.
-    let _ = change(DatanodeChange::Recommission).await;
+    let _ = set(DatanodeChange::Recommission).await;
 }
 
 /// Checks the files of all VALID shards against pieces that are computed anew. Clients read parity

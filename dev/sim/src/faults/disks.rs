@@ -148,6 +148,6 @@ async fn replace(run: &Rc<Run>, datanode: NodeIndex, rng: &mut ChaCha8Rng) {
 async fn forget(run: &Run, datanode: DatanodeId) -> bool {
     let scm = run.cluster.scm();
     let Ok(known) = call_scm(&*scm, ListDatanodes {}).await else { return false };
-    let request = SetDatanode { datanode, wish: DatanodeChange::Forget, force: true };
+    let request = SetDatanode { datanode, change: DatanodeChange::Forget, force: true };
     known.iter().all(|info| info.datanode.id != datanode) || call_scm(&*scm, request).await.is_ok()
 }

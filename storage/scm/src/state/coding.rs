@@ -2,7 +2,7 @@
 //!
 //! The ids of blocks name their *origin*, the container that they were written to. Coding copies
 //! them into a new container, which the origin's row lists. The origin and the containers that it
-//! lists are a *family*. One of them serves the blocks, and the others are on STANDBY.
+//! lists are *related*. One of them serves the blocks, and the others are on STANDBY.
 //!
 //! ```text
 //!   begin():    origin CLOSED       coded STANDBY, its shards COPYING
@@ -13,13 +13,13 @@
 //! ```
 //!
 //! Invariants:
-//! * Exactly one container of a family serves, until OM has retired the origin.
+//! * Exactly one of the related containers serves, until OM has retired the origin.
 //! * OM knows only origins. A container with another origin is never retired by itself.
 //! * Replicas are given up for shards only when all of these are built, and placed so that no
 //!   failure domain has more of them than may be lost.
 //! * No command leaves fewer different VALID shards than are needed to read.
 //!
-//! Not here: when a container is coded (`crate::coding`), the rules of shards (`crate::shards`).
+//! Not here: when a container is converted, and when shards are reconstructed (`replication`).
 
 use consensus::{Rows, StoreError, WriteBatch};
 use wire::block::Replication;
@@ -51,8 +51,8 @@ pub(super) fn set_policy(
     Ok(Reply::Done)
 }
 
-/// Returns the family of a container, the origin first.
-pub(crate) fn family(
+/// Returns a container and those that are related to it, the origin first.
+pub(crate) fn related(
     rows: &impl Rows,
     id: ContainerId,
     row: &ContainerRow,
@@ -75,7 +75,7 @@ pub(crate) fn serving(
     if row.state != ContainerState::Standby {
         return Ok((id, row));
     }
-    let found = family(rows, id, &row)?.into_iter().find(|(_, row)| !row.is_standby());
+    let found = related(rows, id, &row)?.into_iter().find(|(_, row)| !row.is_standby());
     found.ok_or_else(|| corrupt(CONTAINER, &id.to_be_bytes()))
 }
 
@@ -100,8 +100,8 @@ pub(super) fn begin(
     if source.last_deletion != command.last_deletion {
         return Ok(Reply::Refused("the container has new deletions"));
     }
-    let mut family = family(batch, command.container, &source)?;
-    if family.iter().any(|(_, row)| row.is_standby() && row.has_kept_replicas()) {
+    let mut related = related(batch, command.container, &source)?;
+    if related.iter().any(|(_, row)| row.is_standby() && row.has_kept_replicas()) {
         return Ok(Reply::Refused("the container is being coded"));
     }
     let replication = Replication::Coded(command.code);
@@ -112,7 +112,7 @@ pub(super) fn begin(
     }
 
     let now_ms = advance_clock(batch, command.now_ms)?;
-    let (origin, mut origin_row) = family.remove(0);
+    let (origin, mut origin_row) = related.remove(0);
     let mut row = new_row(batch, replication, command.members.clone(), FIRST_GENERATION, now_ms)?;
     row.coding.origin = Some(origin);
     (row.state, row.closing_ms) = (ContainerState::Standby, source.closing_ms);
@@ -183,7 +183,7 @@ pub(super) fn discard(batch: &mut WriteBatch<'_>, id: ContainerId) -> Result<Rep
         return Ok(Reply::Done);
     };
     if row.coding.origin.is_some() {
-        let (origin, mut origin_row) = family(batch, id, &row)?.remove(0);
+        let (origin, mut origin_row) = related(batch, id, &row)?.remove(0);
         origin_row.coding.coded.retain(|coded| *coded != id);
         save_container(batch, origin, &origin_row)?;
         row.state = ContainerState::Deleting;

@@ -20,11 +20,12 @@
 //!   domains.
 //! * CLOSED means that every VALID replica has durably sealed, and that there is at least one. Of a
 //!   coded container, enough shards to read it have. No block is committed without them.
-//! * A container is in `active` exactly while it is OPEN or CLOSING. It is in `tended` exactly
+//! * A container is in `ACTIVE` exactly while it is OPEN or CLOSING. It is in `REPLICATING` exactly
 //!   while one of its replicas is COPYING or DELETING.
 //! * Only OM makes a container DELETING, unless another one serves its blocks (`coding`).
 //!
-//! Not here: why a container is closed (`prepare`), what becomes of its replicas (`replica`).
+//! Not here: why a container is closed (`containers::closing`), what becomes of its replicas
+//! (`replica`).
 
 use consensus::{Rows, StoreError, WriteBatch};
 use wire::block::{ContainerLocation, DatanodeAddress, ReplicaLocation, Replication};
@@ -38,8 +39,8 @@ use crate::command::{
     CloseContainers, DegradeContainer, MakeUpForLoss, RaiseContainers, SealContainer,
 };
 use crate::schema::{
-    ACTIVE, CONTAINER, CodingLinks, ContainerRow, DATANODE, DatanodeRow, META, ReplicaRow,
-    ReplicaState, TENDED, active_containers, container, load, meta, save,
+    ACTIVE, CONTAINER, CodingLinks, ContainerRow, DATANODE, DatanodeRow, META, REPLICATING,
+    ReplicaRow, ReplicaState, active_containers, container, load, meta, save,
 };
 
 /// The generation of a new container's replicas. A copy made later has a higher one.
@@ -214,7 +215,7 @@ pub(super) fn retire(batch: &mut WriteBatch<'_>, id: ContainerId) -> Result<Repl
         ContainerState::Closing | ContainerState::Closed | ContainerState::Standby => {}
     }
 
-    for (id, mut row) in coding::family(batch, id, &row)? {
+    for (id, mut row) in coding::related(batch, id, &row)? {
         row.state = ContainerState::Deleting;
         row.delete_replicas();
         save_container(batch, id, &row)?;
@@ -279,7 +280,7 @@ pub(super) fn make_up_for_loss(
     Ok(Reply::Done)
 }
 
-/// Writes a container's row, and its entries in `active` and `tended`.
+/// Writes a container's row, and its entries in `ACTIVE` and `REPLICATING`.
 pub(super) fn save_container(
     batch: &mut WriteBatch<'_>,
     id: ContainerId,
@@ -287,12 +288,12 @@ pub(super) fn save_container(
 ) -> Result<(), StoreError> {
     let row_key = id.to_be_bytes();
     let is_active = matches!(row.state, ContainerState::Open | ContainerState::Closing);
-    let is_tended = row
+    let is_replicating = row
         .replicas
         .iter()
         .any(|replica| matches!(replica.state, ReplicaState::Copying | ReplicaState::Deleting));
 
-    for (table, is_in) in [(ACTIVE, is_active), (TENDED, is_tended)] {
+    for (table, is_in) in [(ACTIVE, is_active), (REPLICATING, is_replicating)] {
         let was_in = batch.get(table, &row_key)?.is_some();
         match (was_in, is_in) {
             (false, true) => save(batch, table, &row_key, &())?,

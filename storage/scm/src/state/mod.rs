@@ -1,10 +1,10 @@
 //! The core: applies logged commands to rows. Pure: it uses no clock, no randomness and no
 //! settings.
 //!
-//! There is one file per noun. `apply` checks again what `prepare` saw, because the state may have
+//! There is one file per noun. `apply` checks again what the leader saw, because the state may have
 //! changed in between. A command that is applied twice has the same effect as if applied once.
 //!
-//! Not here: liveness and reports (`prepare`), the calls (`server`).
+//! Not here: liveness and reports (`nodes`), the calls (`server`).
 
 mod coding;
 mod container;
@@ -25,7 +25,7 @@ use wire::clock::UnixMs;
 use wire::scm::{DegradeDecision, Lease};
 use wire::worker::PauseWorker;
 
-pub(crate) use self::coding::{Member, family, find_serving, policy, serving};
+pub(crate) use self::coding::{find_serving, policy, related, serving};
 pub(crate) use self::container::{FIRST_GENERATION, address, locate, location, replicas_min};
 pub(crate) use self::datanode::logged_domain;
 pub(crate) use self::restore::{is_unconfirmed, last_restore};

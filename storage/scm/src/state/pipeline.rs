@@ -4,7 +4,7 @@
 //! * No datanode is in a pipeline twice.
 //! * The same members with the same replication type are the same pipeline for ever.
 //!
-//! Not here: choosing the members (`prepare`).
+//! Not here: choosing the members (`placement`).
 
 use std::ops::ControlFlow;
 

@@ -203,11 +203,14 @@ impl ContainerRow {
         matches!(self.state, ContainerState::Deleting | ContainerState::Deleted)
     }
 
+    /// Returns the replica on a datanode, in any state.
+    pub(crate) fn on(&self, datanode: DatanodeId) -> Option<&ReplicaRow> {
+        self.replicas.iter().find(|replica| replica.datanode == datanode)
+    }
+
     /// Returns the replica on a datanode, unless it is being deleted.
     pub(crate) fn kept_on(&self, datanode: DatanodeId) -> Option<&ReplicaRow> {
-        self.replicas
-            .iter()
-            .find(|replica| replica.datanode == datanode && replica.state != ReplicaState::Deleting)
+        self.on(datanode).filter(|replica| replica.state != ReplicaState::Deleting)
     }
 
     /// Adds a COPYING replica with a new generation.

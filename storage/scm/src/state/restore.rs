@@ -184,7 +184,7 @@ pub(super) fn adopt(
     Ok(Reply::Done)
 }
 
-/// Returns the row of a container that the backup did not know, and enters it into its family. None
+/// Returns the row of a container that the backup did not know, and links it to its origin. None
 /// if its origin is retired.
 fn adopt_container(
     batch: &mut WriteBatch<'_>,

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a key's id is never given to another secret.
 //!
-//! Not here: who makes the secret, and when (`leader`).
+//! Not here: who makes the secret, and when (`server::token_keys`).
 
 use std::ops::ControlFlow;
 

@@ -11,9 +11,8 @@
 //! any step, and every container must then end on all three nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::ControlFlow;
 
-use consensus::MemoryStore;
+use consensus::{MemoryStore, ReadView, StoreError};
 use proptest::prelude::*;
 use wire::block::{DatanodeAddress, Replication, TokenKey};
 use wire::domain::FailureDomain;
@@ -24,16 +23,18 @@ use wire::scm::{
     RepairReport, ReplicaCondition, ReplicaReport,
 };
 
-use crate::block_repair::choose_repairs;
 use crate::command::{self, Command};
 use crate::config::ScmConfig;
-use crate::fleet::{DatanodeReport, Fleet, StoredReplicaId};
-use crate::orders::{CommandSigner, note_orders};
-use crate::prepare::{ClusterView, datanodes, split_deletions};
-use crate::replication::{ReplicationFindings, next_operational, watch_copies};
+use crate::containers::leases::grant;
+use crate::deletion::transactions::split_deletions;
+use crate::nodes::{ClusterView, DatanodeReport, Fleet, StoredReplicaId, next_operational};
+use crate::orders::{OrderWriter, note_orders};
+use crate::replication::ReplicationManager;
+use crate::replication::findings::ReplicationFindings;
+use crate::replication::unlisted::keep_unlisted;
 use crate::schema::{
-    CONTAINER, ContainerRow, OperationalState, ReplicaRow, ReplicaState, TABLES, active_containers,
-    containers_with_deletions, parse_number, scan, tended_containers,
+    ContainerRow, OperationalState, ReplicaRow, ReplicaState, TABLES, active_containers,
+    containers_after, containers_with_deletions, datanodes, replicating_containers,
 };
 use crate::state::{Reply, apply, logged_domain};
 
@@ -90,6 +91,7 @@ struct ClusterModel {
     store: MemoryStore,
     config: ScmConfig,
     fleet: Fleet,
+    manager: ReplicationManager,
     term: u64,
     now_ns: u64,
     seed: u64,
@@ -134,6 +136,7 @@ impl ClusterModel {
             store: MemoryStore::new(TABLES),
             config,
             fleet: Fleet::new(SECOND_NS),
+            manager: ReplicationManager::default(),
             term: 1,
             now_ns: SECOND_NS,
             seed: 1,
@@ -154,13 +157,7 @@ impl ClusterModel {
     }
 
     fn rows(&self) -> Vec<(ContainerId, ContainerRow)> {
-        let mut rows = Vec::new();
-        scan(&self.store.view(), CONTAINER, &[], None, |row_key, row: ContainerRow| {
-            rows.push((ContainerId(parse_number(CONTAINER, row_key)?), row));
-            Ok(ControlFlow::Continue(()))
-        })
-        .unwrap();
-        rows
+        containers_after(&self.store.view(), ContainerId(0), usize::MAX).unwrap()
     }
 
     fn row(&self, id: ContainerId) -> ContainerRow {
@@ -171,18 +168,26 @@ impl ClusterModel {
         logged_domain(&self.store.view()).unwrap().unwrap_or_default()
     }
 
-    fn decide<T>(&self, decide: impl FnOnce(&ClusterView<'_, consensus::ReadView>) -> T) -> T {
-        let view = self.store.view();
-        let cluster = ClusterView {
-            rows: &view,
-            fleet: &self.fleet,
-            config: &self.config,
-            nodes: datanodes(&view).unwrap(),
-            domain: self.domain(),
-            now_ms: self.now_ns / 1_000_000,
-            now_ns: self.now_ns,
-        };
-        decide(&cluster)
+    fn decide<T>(
+        &mut self,
+        decide: impl FnOnce(
+            &mut ReplicationManager,
+            &ClusterView<'_>,
+            &ReadView,
+        ) -> Result<T, StoreError>,
+    ) -> T {
+        let (rows, now_ms) = (self.store.view(), self.now_ns / 1_000_000);
+        let cluster =
+            ClusterView::load(&rows, &self.fleet, &self.config, now_ms, self.now_ns).unwrap();
+        decide(&mut self.manager, &cluster, &rows).unwrap()
+    }
+
+    fn reconcile(&mut self, containers: BTreeSet<ContainerId>) {
+        for command in
+            self.decide(|manager, cluster, rows| manager.reconcile(cluster, rows, containers))
+        {
+            self.apply(command);
+        }
     }
 
     fn apply(&mut self, command: Command) -> Reply {
@@ -333,15 +338,17 @@ impl ClusterModel {
             };
             self.apply(Command::RegisterDatanode(command));
             self.fleet.register(address, node_report(all), self.now_ns);
+            self.manager.activity.backoff.reset();
         }
 
-        for command in self.decide(|cluster| cluster.reconcile_commands(named).unwrap()) {
-            self.apply(command);
-        }
+        self.reconcile(named);
 
         let key = TokenKey { id: 1, secret: [1; 32], expires_ms: u64::MAX };
-        let signer = CommandSigner { term: self.term, key: Some(&key) };
-        let orders = self.decide(|cluster| cluster.orders(id, &signer).unwrap());
+        let term = self.term;
+        let orders = self.decide(|manager, cluster, rows| {
+            let (activity, key, orders) = (&manager.activity, Some(&key), Default::default());
+            OrderWriter { cluster, rows, activity, term, key, datanode: id, orders }.write()
+        });
         note_orders(&mut self.fleet, id, &orders, self.now_ns);
         assert!(orders.never_opened.is_empty());
         for command in orders.commands {
@@ -414,7 +421,7 @@ impl ClusterModel {
                     unreadable,
                     intact_chunks,
                 };
-                self.fleet.read_backs.record_result(reply, self.now_ns);
+                self.manager.activity.read_backs.record_result(reply, self.now_ns);
             }
             DatanodeAction::RepairReplica(order) => self.repair(id, replica_id, &order),
             DatanodeAction::DeleteReplica => {
@@ -575,7 +582,7 @@ impl ClusterModel {
     /// Answers SCM's questions as OM, with at most two blocks in a list.
     fn list_live_blocks(&mut self) {
         for BlockListRequest { container, first, ticket } in
-            self.fleet.read_backs.wanted_lists(self.now_ns)
+            self.manager.activity.read_backs.wanted_lists(self.now_ns)
         {
             let live = self
                 .acknowledged
@@ -585,7 +592,10 @@ impl ClusterModel {
             let live: Vec<_> = live.take(2).map(|local| (LocalId(*local), 1)).collect();
             let last = live.get(1).map_or(LocalId(u64::MAX), |(local, _)| *local);
             let blocks = CheckBlocks { container, first, last, live };
-            self.fleet.read_backs.record_list(LiveBlockList { ticket, blocks }, self.now_ns);
+            self.manager
+                .activity
+                .read_backs
+                .record_list(LiveBlockList { ticket, blocks }, self.now_ns);
         }
     }
 
@@ -620,36 +630,27 @@ impl ClusterModel {
     }
 
     fn tick(&mut self) {
-        for command in self.decide(|cluster| cluster.keep_unlisted().unwrap()) {
+        for command in self.decide(|_, cluster, rows| keep_unlisted(cluster, rows)) {
             if let Command::KeepReplica(keep) = &command {
                 self.relisted.insert((keep.replica.0, (keep.container, keep.replica.1)));
             }
             self.apply(command);
         }
 
-        watch_copies(&mut self.fleet, &self.store.view(), self.now_ns).unwrap();
+        self.manager.watch(&mut self.fleet, &self.store.view(), self.now_ns).unwrap();
         let view = self.store.view();
         let mut busy: BTreeSet<ContainerId> =
             active_containers(&view).unwrap().into_iter().collect();
-        busy.extend(tended_containers(&view).unwrap());
+        busy.extend(replicating_containers(&view).unwrap().into_iter().map(|(id, _)| id));
         busy.extend(containers_with_deletions(&view).unwrap());
         drop(view);
-        for command in self.decide(|cluster| cluster.reconcile_commands(busy).unwrap()) {
-            self.apply(command);
-        }
+        self.reconcile(busy);
 
-        let rows = self.rows();
-        let (commands, findings) = self.decide(|cluster| {
-            let mut findings = ReplicationFindings::default();
-            let mut commands = Vec::new();
-            for (id, row) in &rows {
-                findings.add(cluster, *id, row);
-                commands.extend(cluster.replica_commands(*id, row));
-            }
-            (commands, findings)
-        });
-        for command in commands {
-            self.apply(command);
+        let (batch, mut findings) = (self.rows(), ReplicationFindings::default());
+        for id in self.decide(|manager, cluster, rows| {
+            Ok(manager.audit(cluster, rows, &batch, &mut findings))
+        }) {
+            self.reconcile([id].into());
         }
 
         for (id, row) in datanodes(&self.store.view()).unwrap() {
@@ -663,21 +664,23 @@ impl ClusterModel {
 
         self.seed += 1;
         let seed = self.seed;
-        let plan =
-            self.decide(|cluster| cluster.plan_read_backs(&findings.to_read_back, seed).unwrap());
-        self.fleet.read_backs.update(plan, self.now_ns);
+        self.decide(|manager, cluster, rows| manager.begin_read_backs(cluster, rows, seed));
+
         self.list_live_blocks();
-        self.fleet.repairs = choose_repairs(&findings.to_repair, seed);
+        self.decide(|manager, cluster, rows| manager.choose_repairs(cluster, rows, seed));
         for command in
-            self.decide(|cluster| cluster.begin_copies(&findings.shortages, seed).unwrap())
+            self.decide(|manager, cluster, rows| manager.begin_copies(cluster, rows, seed))
         {
             self.apply(command);
         }
 
-        let plan = self.decide(|cluster| cluster.balance(seed).unwrap());
-        self.fleet.moves = plan.moves;
-        for copy in plan.copies {
-            self.apply(Command::BeginCopy(copy));
+        // Without the pauses after failed moves, the balancer does as much as it ever could.
+        let backoff = std::mem::take(&mut self.manager.activity.backoff);
+        let (copies, _) =
+            self.decide(|manager, cluster, rows| manager.begin_moves(cluster, rows, seed));
+        self.manager.activity.backoff = backoff;
+        for copy in copies {
+            self.apply(copy);
         }
     }
 
@@ -692,7 +695,7 @@ impl ClusterModel {
             held: Vec::new(),
         };
         let seed = self.seed;
-        let grant = self.decide(|cluster| cluster.grant(&request, seed).unwrap());
+        let grant = self.decide(|_, cluster, rows| grant(cluster, rows, &request, seed));
         let Reply::Lease(lease) = self.apply(Command::GrantLease(grant.command)) else { return };
 
         self.next_block += 1;
@@ -845,7 +848,8 @@ impl ClusterModel {
             19 => self.now_ns += u64::from(b) * SECOND_NS,
             20 => {
                 self.term += 1;
-                self.fleet = Fleet::new(self.now_ns);
+                (self.fleet, self.manager) =
+                    (Fleet::new(self.now_ns), ReplicationManager::default());
             }
             21 => self.delete_block(usize::from(b)),
             22 => self.break_disk(id, b.is_multiple_of(2)),

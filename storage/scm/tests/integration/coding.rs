@@ -1,6 +1,9 @@
-//! Tests of when containers are closed so that they can be coded.
+//! Tests of when containers are closed so that they can be coded, and of what holds them up.
 
+use client::service::call_scm;
 use wire::block::Replication;
+use wire::erasure::{CodeChoice, GetCoding, SetCoding};
+use wire::ids::LocalId;
 use wire::scm::{ContainerState, ReplicaReport};
 
 use crate::harness::{TestFleet, members_of, replica};
@@ -35,4 +38,37 @@ async fn a_container_closes_when_it_takes_more_than_its_disks_have_left() {
 async fn a_container_that_would_not_be_coded_stays_open() {
     assert!(stays_open(6, 2000, 7 * MIB).await, "its objects are small");
     assert!(stays_open(3, 8, 7 * MIB).await, "three disks have no code");
+}
+
+#[tokio::test]
+async fn choosing_a_code_closes_open_containers_and_names_what_cannot_be_converted() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut fleet = TestFleet::open(dir.path(), 6).await;
+    let lease = fleet.cluster.grant(Replication::Three, 1, &[]).await.unwrap();
+    let report = ReplicaReport { used_bytes: 8 * MIB, block_count: 8, ..replica(lease.container) };
+    for member in members_of(&lease) {
+        fleet.held.insert((member, lease.container.0), report.clone());
+    }
+    fleet.beat().await;
+    let scm = fleet.cluster.scm.clone();
+
+    assert_eq!(call_scm(&*scm, GetCoding {}).await.unwrap().waiting_containers, 0);
+
+    fleet.cluster.clock.advance_ms(1);
+    call_scm(&*scm, SetCoding { choice: CodeChoice::Auto }).await.unwrap();
+    assert_eq!(call_scm(&*scm, GetCoding {}).await.unwrap().waiting_containers, 1);
+
+    // The test's datanodes build no shards, so the replicas are damaged before they are sealed.
+    let is_closing = async || fleet.details(lease.container).await.state == ContainerState::Closing;
+    while !is_closing().await {
+        tokio::task::yield_now().await;
+    }
+    fleet.held.values_mut().for_each(|report| report.unreadable = vec![LocalId(1)]);
+    fleet.until(lease.container, |details| details.state == ContainerState::Closed).await;
+    let blocked = call_scm(&*scm, GetCoding {}).await.unwrap().blocked.unwrap();
+    assert_eq!(
+        blocked,
+        "container 1 waits, because one of its replicas has a damaged or unfinished block"
+    );
+    scm.shutdown().await;
 }

@@ -12,7 +12,8 @@ use wire::block::{BlockOperation, DatanodeAddress, Replication};
 use wire::clock::Clock;
 use wire::ids::{ClusterId, ContainerId, DatanodeId, Generation, LeaseId, LocalId};
 use wire::operator::{
-    CloseContainer, ContainerDetails, DatanodeChange, GetContainers, ListDatanodes, SetDatanode,
+    CloseContainer, ContainerDetails, DatanodeChange, GetContainers, GetScmOverview, ListDatanodes,
+    ScmOverview, SetDatanode,
 };
 use wire::scm::{
     BlockListRequest, BlocksReadBack, CheckBlocks, ContainerState, DatanodeAction,
@@ -147,6 +148,10 @@ impl TestScm {
     pub(crate) async fn ends(&self, held: &[&Lease]) -> Vec<LeaseId> {
         let held = held.iter().map(|lease| lease.id).collect();
         call_scm(&*self.scm, SyncLeases { held, ended: Vec::new() }).await.unwrap().end
+    }
+
+    pub(crate) async fn overview(&self) -> ScmOverview {
+        call_scm(&*self.scm, GetScmOverview {}).await.unwrap()
     }
 
     /// Leaves this datanode out of the lease's container, as a writer does.
@@ -420,11 +425,11 @@ impl TestFleet {
     pub(crate) async fn set_datanode(
         &self,
         number: u128,
-        wish: DatanodeChange,
+        change: DatanodeChange,
         force: bool,
     ) -> Result<(), Failure> {
         let datanode = DatanodeId(Uuid::from_u128(number));
-        call_scm(&*self.cluster.scm, SetDatanode { datanode, wish, force }).await
+        call_scm(&*self.cluster.scm, SetDatanode { datanode, change, force }).await
     }
 
     pub(crate) async fn info(&self, number: u128) -> wire::operator::DatanodeInfo {

@@ -107,7 +107,7 @@ async fn full_container_is_sealed_and_its_leases_end() {
 
     report.is_sealed = true;
     assert!(cluster.heartbeat(1, 10, vec![report]).await.commands.is_empty());
-    let status = cluster.scm.status().unwrap();
+    let status = cluster.overview().await;
     assert_eq!((status.open, status.closing, status.closed, status.leases), (1, 0, 1, 1));
     cluster.scm.shutdown().await;
 }
@@ -492,7 +492,7 @@ async fn deletions_reach_the_datanode_until_it_has_passed_them() {
     call_scm(&*cluster.scm, batch).await.unwrap();
     // After a crash, OM may use a number again for other blocks. None of them is lost.
     call_scm(&*cluster.scm, LogDeletions { batch: 1, blocks: vec![block(4)] }).await.unwrap();
-    assert_eq!(cluster.scm.status().unwrap().deletions, 2);
+    assert_eq!(cluster.overview().await.deletions_pending, 2);
 
     let mut report = replica(lease.container);
     let reply = cluster.heartbeat(1, 10, vec![report.clone()]).await;
@@ -515,7 +515,7 @@ async fn deletions_reach_the_datanode_until_it_has_passed_them() {
     assert_eq!(actions, [delete(2, &[4], 1), delete(3, &[5], 1)]);
     report.deletion_done = 3;
     assert!(cluster.heartbeat(1, 10, vec![report]).await.commands.is_empty());
-    assert_eq!(cluster.scm.status().unwrap().deletions, 0);
+    assert_eq!(cluster.overview().await.deletions_pending, 0);
     cluster.scm.shutdown().await;
 }
 
@@ -528,7 +528,7 @@ async fn dead_datanodes_containers_close_and_nothing_is_lost() {
 
     cluster.clock.advance_ms(60_000);
     cluster.register(2, 20).await;
-    let status = cluster.scm.status().unwrap();
+    let status = cluster.overview().await;
     assert_eq!((status.open, status.closing), (0, 1));
     let located = LocateContainers { containers: vec![lease.container, ContainerId(99)] };
     let located = call_scm(&*cluster.scm, located).await.unwrap();

@@ -48,7 +48,7 @@ async fn looks_at_all_containers_let_others_have_their_turn() {
     };
     let none = ListContainers { health: Some(ContainerHealth::Missing), ..all.clone() };
     let datanode = DatanodeId(Uuid::from_u128(1));
-    let decommission = SetDatanode { datanode, wish: DatanodeChange::Decommission, force: false };
+    let decommission = SetDatanode { datanode, change: DatanodeChange::Decommission, force: false };
 
     let (listed, listing) = turns(call_scm(scm, ListDatanodes {})).await;
     assert_eq!(listed.unwrap()[0].containers, CONTAINERS as u64);

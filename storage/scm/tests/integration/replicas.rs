@@ -259,7 +259,7 @@ async fn decommissioned_node_is_emptied_then_forgotten() {
     let scm = fleet.cluster.scm.clone();
     let datanode = DatanodeId(Uuid::from_u128(leaving));
     let forgetting =
-        call_scm(&*scm, SetDatanode { datanode, wish: DatanodeChange::Forget, force: false });
+        call_scm(&*scm, SetDatanode { datanode, change: DatanodeChange::Forget, force: false });
     let silence = async {
         for _ in 0..5 {
             tokio::time::sleep(std::time::Duration::from_secs(1)).await;

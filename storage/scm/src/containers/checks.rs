@@ -1,0 +1,203 @@
+//! Finds blocks that replicas cannot return, for operators.
+//!
+//! ```text
+//!   OM --CheckBlocks--> [waits here] --heartbeat response--> each datanode with a VALID replica
+//!                                                                       |
+//!   operator <--ListUnreadableBlocks-- what no replica can read <-- its reports
+//! ```
+//!
+//! Only the leader's memory holds this. OM asks again each day and after each change of its leader,
+//! and datanodes keep what they found, so nothing needs to be logged here.
+//!
+//! Not here: what becomes of damaged replicas (`replication`), which keys have these blocks (OM).
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use consensus::Rows;
+use wire::ids::{ContainerId, DatanodeId, LocalId};
+use wire::scm::{
+    CheckBlocks, ContainerState, DatanodeAction, DatanodeCommand, UNREADABLE_BLOCKS_MAX,
+};
+use wire::status::{Failure, Status};
+
+use crate::nodes::ClusterView;
+use crate::schema::{ReplicaRow, container};
+
+/// Maximum number of checks that wait for their datanodes. OM sends further ones later.
+const WAITING_MAX: usize = 256;
+/// A check is dropped after this many milliseconds. Its datanodes are away, and its list is getting
+/// old.
+const CHECK_TIMEOUT_MS: u64 = 60_000;
+/// Maximum number of checks in the answer to one heartbeat.
+const HEARTBEAT_CHECKS_MAX: usize = 4;
+/// Maximum number of containers to remember that are gone although blocks in them are in use.
+const GONE_MAX: usize = 10_000;
+
+/// What a leader remembers of checks.
+#[derive(Default)]
+pub(crate) struct BlockChecks {
+    waiting: VecDeque<PendingBlockCheck>,
+    /// Blocks that OM uses, in containers that SCM does not have. Only an old backup of OM leads to
+    /// that.
+    pub(crate) gone: BTreeMap<ContainerId, BTreeSet<LocalId>>,
+}
+
+struct PendingBlockCheck {
+    check: CheckBlocks,
+    since_ms: u64,
+    sent_to: BTreeSet<DatanodeId>,
+}
+
+impl BlockChecks {
+    /// Queues a check for the datanodes of its container.
+    pub(crate) fn push(&mut self, check: CheckBlocks, now_ns: u64) -> Result<(), Failure> {
+        if self.waiting.len() >= WAITING_MAX {
+            return Err(Failure::new(
+                Status::Retry,
+                "datanodes are still looking for other blocks",
+            ));
+        }
+        let since_ms = now_ns / 1_000_000;
+        self.waiting.push_back(PendingBlockCheck { check, since_ms, sent_to: BTreeSet::new() });
+        Ok(())
+    }
+
+    /// Whether a check waits for a datanode.
+    pub(crate) fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    /// Records live blocks of a container that SCM does not have.
+    pub(crate) fn note_gone(&mut self, check: &CheckBlocks) {
+        if self.gone.len() >= GONE_MAX && !self.gone.contains_key(&check.container) {
+            return;
+        }
+        let locals = self.gone.entry(check.container).or_default();
+        locals.retain(|local| !(check.first..=check.last).contains(local));
+        let room = UNREADABLE_BLOCKS_MAX.saturating_sub(locals.len());
+        locals.extend(check.live_ids().take(room));
+        if locals.is_empty() {
+            self.gone.remove(&check.container);
+        }
+    }
+
+    /// Returns the orders for the checks that were not sent to a datanode yet. Drops the checks
+    /// that are over.
+    pub(crate) fn due(
+        &mut self,
+        cluster: &ClusterView<'_>,
+        rows: &impl Rows,
+        datanode: DatanodeId,
+        term: u64,
+    ) -> Vec<DatanodeCommand> {
+        let mut commands = Vec::new();
+        self.waiting.retain_mut(|waiting| {
+            let id = waiting.check.container;
+            let row = match container(rows, id) {
+                Ok(Some(row)) => row,
+                Ok(None) => return false,
+                // The other checks and the heartbeat must not fail with this one. OM asks for it
+                // again.
+                Err(error) => {
+                    tracing::error!(
+                        container = %id,
+                        %error,
+                        "the blocks of a container cannot be checked"
+                    );
+                    return false;
+                }
+            };
+
+            let here = row.valid().find(|replica| replica.datanode == datanode);
+            // Only this check shows whether an unreported replica of an open container is lost, or
+            // was never written to.
+            let is_checkable = |here: &&ReplicaRow| {
+                cluster.fleet.report(datanode, id, here.generation).is_some()
+                    || (row.state == ContainerState::Open && cluster.fleet.node(datanode).is_some())
+            };
+            if let Some(here) = here.filter(is_checkable)
+                && commands.len() < HEARTBEAT_CHECKS_MAX
+                && waiting.sent_to.insert(datanode)
+            {
+                commands.push(DatanodeCommand {
+                    container: id,
+                    generation: here.generation,
+                    term,
+                    action: DatanodeAction::CheckBlocks(waiting.check.clone()),
+                    shard: row.shard_of(id, here),
+                });
+            }
+
+            let is_sent = row.valid().all(|replica| waiting.sent_to.contains(&replica.datanode));
+            !is_sent
+                && (cluster.now_ns / 1_000_000).saturating_sub(waiting.since_ms) < CHECK_TIMEOUT_MS
+        });
+        commands
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use consensus::MemoryStore;
+    use wire::block::Replication;
+    use wire::ids::{ClusterId, Generation};
+
+    use super::*;
+    use crate::config::ScmConfig;
+    use crate::nodes::Fleet;
+    use crate::schema::{CONTAINER, ContainerRow, ReplicaState, TABLES, save};
+
+    #[test]
+    fn a_corrupt_row_costs_only_the_check_of_its_container() {
+        let datanode = DatanodeId::default();
+        let replica = ReplicaRow {
+            datanode,
+            generation: Generation(1),
+            index: 0,
+            state: ReplicaState::Valid,
+            source: None,
+        };
+        let row = ContainerRow {
+            state: ContainerState::Closed,
+            replication: Replication::One,
+            pipeline: Default::default(),
+            generation: Generation(1),
+            created_ms: 0,
+            next_local: LocalId(1),
+            last_deletion: 0,
+            purged_deletion: 0,
+            replicas: vec![replica],
+            closing_ms: 0,
+            last_generation: Generation(1),
+            coding: Default::default(),
+        };
+
+        let mut store = MemoryStore::new(TABLES);
+        let mut checks = BlockChecks::default();
+        for id in (1..=3).map(ContainerId) {
+            store.write(|batch| save(batch, CONTAINER, &id.to_be_bytes(), &row)).unwrap();
+            let check = CheckBlocks {
+                container: id,
+                first: LocalId(0),
+                last: LocalId(1),
+                live: Vec::new(),
+            };
+            checks.waiting.push_back(PendingBlockCheck {
+                check,
+                since_ms: 0,
+                sent_to: BTreeSet::new(),
+            });
+        }
+
+        store.corrupt_row(CONTAINER, &ContainerId(2).to_be_bytes());
+        let (rows, fleet) = (store.view(), Fleet::new(0));
+        let config = ScmConfig::new("unused".into(), ClusterId::default());
+        let cluster = ClusterView::load(&rows, &fleet, &config, 0, 0).unwrap();
+
+        // The datanode has not reported its replicas yet, so the checks wait for it.
+        assert!(checks.due(&cluster, &rows, datanode, 1).is_empty());
+        let left: Vec<u64> =
+            checks.waiting.iter().map(|waiting| waiting.check.container.0).collect();
+        assert_eq!(left, [1, 3]);
+    }
+}

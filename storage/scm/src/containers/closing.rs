@@ -1,0 +1,121 @@
+//! Decides when an open container is closed, and when a closing one counts as sealed.
+//!
+//! Not here: the orders to seal (`orders`), what the commands do (`state`).
+
+use wire::limits::{LEASE_IDS, container_share_bytes};
+use wire::scm::ContainerState;
+
+use super::coding::must_close_for_conversion;
+use super::spread::better_places;
+use super::view::{ContainerView, Replica};
+use crate::command::{Command, SealContainer};
+use crate::nodes::Liveness;
+use crate::placement::{cluster_code, with_free_space};
+use crate::schema::OperationalState;
+
+/// Milliseconds after which a container with fewer members than possible is replaced by a wider
+/// one. Until then, one more failure among its members costs the long bodies that are being written
+/// to it. This is less than nodes usually take to fail one after the other, and more than a
+/// restart.
+const NARROW_MS: u64 = 6_000;
+/// The same if many containers were opened lately. Otherwise a single writer that cannot reach a
+/// datanode, though all others can, would have containers opened and closed all the time.
+const NARROW_BUSY_MS: u64 = 60_000;
+
+/// Whether a container is OPEN and should take no more blocks.
+pub(crate) fn must_close(container: &ContainerView<'_>) -> bool {
+    let ContainerView { cluster, row, .. } = container;
+    if row.state != ContainerState::Open {
+        return false;
+    }
+
+    let width = row.replication.width();
+    let is_narrow = row.valid().count() < width;
+    let can_be_wider = is_narrow
+        && is_settled(container)
+        && cluster.width_on(&cluster.candidates(), row.replication) >= width;
+
+    can_be_wider
+        || row
+            .replication
+            .code()
+            .is_some_and(|code| is_narrow || cluster_code(cluster) != Some(code))
+        || is_placed_badly(container)
+        || has_full_member(container)
+        || must_close_for_conversion(container)
+        || !row.can_grant(LEASE_IDS)
+        || container.valid().any(|replica| takes_no_blocks(container, replica))
+}
+
+/// Returns the command that marks a CLOSING container as CLOSED, if its replicas are sealed.
+pub(crate) fn seal(container: &ContainerView<'_>) -> Option<Command> {
+    let row = container.row;
+    if row.state != ContainerState::Closing {
+        return None;
+    }
+
+    let sealed = container.valid().filter(|it| it.report.is_some_and(|report| report.is_sealed));
+    let sealed: Vec<_> = sealed.map(|replica| replica.key()).collect();
+    // The rows allow a coded container to close without some shards. Those must be out of reach.
+    let is_awaited =
+        |it: &Replica<'_>| it.is_reachable() && it.stored.is_none_or(|report| !report.is_sealed);
+    let awaits_shard = row.is_coded() && container.valid().any(is_awaited);
+
+    (row.is_sealed_by(&sealed) && !awaits_shard)
+        .then_some(Command::SealContainer(SealContainer { container: container.id, sealed }))
+}
+
+/// Whether a replica is full, damaged or sealed, or its datanode is dead or out of service.
+fn takes_no_blocks(container: &ContainerView<'_>, replica: &Replica<'_>) -> bool {
+    let ContainerView { cluster, id, row, .. } = container;
+    let node = cluster.fleet.node(replica.datanode);
+    let is_away = replica.liveness == Liveness::Dead
+        || node.is_some_and(|node| node.available_bytes().is_none())
+        || cluster.operational(replica.datanode) != OperationalState::InService;
+    let Some(report) = replica.report else { return is_away };
+
+    // Only a sealed container is repaired.
+    let is_damaged = report.is_unhealthy
+        || !report.unreadable.is_empty()
+        || report.shard != row.shard_of(*id, replica);
+
+    // The share counts only stored bytes, because clients can declare any length.
+    let full_at = cluster.config.container_bytes_max - cluster.config.free_bytes_min();
+    let capacity = node.and_then(|node| node.disk_bytes(report));
+    let share = container_share_bytes(capacity.unwrap_or(u64::MAX));
+    let is_full = report.written_bytes >= full_at || report.used_bytes >= share;
+
+    is_away || report.is_sealed || is_damaged || is_full
+}
+
+/// Whether a container is old enough that the shortage in which it was opened may have passed.
+fn is_settled(container: &ContainerView<'_>) -> bool {
+    let wait_ms = if container.cluster.opens_often { NARROW_BUSY_MS } else { NARROW_MS };
+    container.cluster.now_ms >= container.row.created_ms.saturating_add(wait_ms)
+}
+
+/// Whether a member is full while others could take the writes. New containers are exempt,
+/// because the others may have failed the writer for which it was opened.
+fn has_full_member(container: &ContainerView<'_>) -> bool {
+    let ContainerView { cluster, row, .. } = container;
+    let mut free = row.valid().filter_map(|replica| cluster.available_bytes(replica.datanode));
+    free.any(|bytes| bytes < cluster.config.free_bytes_min())
+        && with_free_space(cluster, &cluster.candidates(), row.replication).is_some()
+        && is_settled(container)
+}
+
+/// Whether members share a failure domain, or all share a wider domain while a new container would
+/// not. In the second case new containers are exempt, because the other domain may have failed the
+/// writer for which it was opened.
+fn is_placed_badly(container: &ContainerView<'_>) -> bool {
+    let ContainerView { cluster, row, .. } = container;
+    let members = row.valid().map(|replica| replica.datanode);
+    if cluster.topology().slots(members, row.replication) < row.valid().count() {
+        return true;
+    }
+
+    better_places(container).is_some_and(|is_better| {
+        let others = with_free_space(cluster, &cluster.candidates(), row.replication);
+        is_settled(container) && others.iter().flatten().any(|other| is_better(other.id))
+    })
+}

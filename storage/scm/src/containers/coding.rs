@@ -1,0 +1,150 @@
+//! Decides which containers should be converted to the cluster's erasure code, and when.
+//!
+//! Not here: which code applies (`placement`), converting (`replication::conversion`).
+
+use wire::block::Replication;
+use wire::erasure::ErasureCode;
+use wire::limits::CHUNK_BYTES;
+use wire::scm::{ContainerState, ReplicaReport};
+
+use super::view::ContainerView;
+use crate::nodes::ClusterView;
+use crate::placement::{cluster_code, missing_disks};
+
+/// About how many bytes an extent takes on a disk beyond its length.
+const EXTENT_OVERHEAD_BYTES: u64 = 4096;
+/// Size in bytes of the pages to which extents are rounded up (docs/formats/container.md).
+const PAGE_BYTES: u64 = 4096;
+/// Size in bytes of an extent's header and trailer.
+const EXTENT_FRAME_BYTES: u64 = 128;
+
+/// The cluster's code, and which containers are due to be converted to it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct CodingGoal {
+    pub(crate) code: ErasureCode,
+    /// Whether containers with another code are converted too.
+    recodes: bool,
+    /// Containers that were closed up to this time are due.
+    closed_until_ms: u64,
+    /// When the operator chose the code. Containers that were open then do not wait to be full.
+    chosen_ms: u64,
+}
+
+impl CodingGoal {
+    /// Returns what is to be converted, if the cluster has a code.
+    pub(crate) fn of(cluster: &ClusterView<'_>) -> Option<Self> {
+        let (policy, code) = (cluster.coding?, cluster_code(cluster)?);
+        let delay_ms = if cluster.is_space_short() { 0 } else { cluster.config.coding_delay_ms };
+        let closed_until_ms = cluster.now_ms.saturating_sub(delay_ms).max(policy.set_ms);
+        let (recodes, chosen_ms) = (policy.code == Some(code), policy.set_ms);
+        Some(Self { code, recodes, closed_until_ms, chosen_ms })
+    }
+
+    /// Whether a container is to be converted now.
+    pub(crate) fn is_due(&self, container: &ContainerView<'_>) -> bool {
+        let row = container.row;
+        row.state == ContainerState::Closed
+            && (row.is_coded()
+                || row.closing_ms <= self.closed_until_ms
+                || row.created_ms < self.chosen_ms)
+            && self.includes(container)
+    }
+
+    /// Whether a container is to be converted sooner or later.
+    pub(crate) fn includes(&self, container: &ContainerView<'_>) -> bool {
+        let state = container.row.state;
+        let is_closed = state == ContainerState::Closed;
+        // The open containers among them are about to be closed.
+        let is_active = matches!(state, ContainerState::Open | ContainerState::Closing);
+
+        match container.row.replication {
+            Replication::One => false,
+            Replication::Three => {
+                (is_closed || (is_active && container.row.created_ms < self.chosen_ms))
+                    && saves_a_fifth(self.code, Contents::of(container))
+            }
+
+            Replication::Coded(code) => {
+                (is_closed || is_active) && self.recodes && code != self.code
+            }
+        }
+    }
+}
+
+/// The data in a container.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Contents {
+    pub(crate) bytes: u64,
+    pub(crate) blocks: u64,
+}
+
+impl Contents {
+    /// Returns the data in a container, by the reports of its replicas.
+    pub(crate) fn of(container: &ContainerView<'_>) -> Self {
+        let (mut total, mut count) = (Self::default(), 0);
+        for report in container.valid().filter_map(|replica| replica.stored) {
+            total.bytes += report.used_bytes;
+            total.blocks = total.blocks.max(report.block_count);
+            count += 1;
+        }
+        let data_pieces = container.row.replication.needed() as u64;
+        Self { bytes: total.bytes / count.max(1) * data_pieces, ..total }
+    }
+}
+
+/// Whether an open container of replicas is worth coding, and must not wait until it is full. Only
+/// closed containers are converted.
+///
+/// That holds if it is older than the operator's choice of the code. It also holds if it takes more
+/// of a disk than that disk has left, because it might never fill. So containers get small only
+/// when little space is left, where a fixed limit would close every new one.
+pub(super) fn must_close_for_conversion(container: &ContainerView<'_>) -> bool {
+    if container.row.replication != Replication::Three {
+        return false;
+    }
+
+    let (cluster, contents) = (container.cluster, Contents::of(container));
+    let mut free = container.valid().filter_map(|it| cluster.available_bytes(it.datanode));
+    let is_older = cluster.coding.is_some_and(|policy| container.row.created_ms < policy.set_ms);
+    (is_older || free.any(|bytes| bytes < contents.bytes))
+        && cluster_code(cluster).is_some_and(|code| {
+            let writable = cluster.candidates().into_iter().map(|candidate| candidate.id);
+            saves_a_fifth(code, contents) && missing_disks(cluster, code, writable).is_none()
+        })
+}
+
+/// Returns about how many bytes the live blocks of a replica take. The last page of an extent is
+/// half empty on average. Most pieces of a shard are whole chunks, so theirs is nearly empty.
+pub(crate) fn bytes_on_disk(report: &ReplicaReport) -> u64 {
+    let extra = match report.replication {
+        Replication::Coded(_) => EXTENT_OVERHEAD_BYTES,
+        _ => EXTENT_FRAME_BYTES + PAGE_BYTES / 2,
+    };
+    (report.used_bytes + report.block_count * extra).max(report.block_count * PAGE_BYTES)
+}
+
+/// Whether shards would take at most four fifths of the space of three replicas. Each block takes an
+/// extent in every shard, and its parity is rounded up to whole chunks.
+fn saves_a_fifth(code: ErasureCode, Contents { bytes, blocks }: Contents) -> bool {
+    let [data, parity, shards] = [code.data(), code.parity(), code.shards()].map(u64::from);
+    let rounding = bytes.min(blocks * CHUNK_BYTES as u64) * (data - 1) / data;
+    let coded = bytes / data * shards + parity * rounding + blocks * shards * EXTENT_OVERHEAD_BYTES;
+    bytes > 0 && 5 * coded <= 4 * 3 * (bytes + blocks * EXTENT_OVERHEAD_BYTES)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn containers_of_small_objects_keep_their_replicas() {
+        let saves = |code: &str, kib: u64| {
+            saves_a_fifth(
+                code.parse().unwrap(),
+                Contents { bytes: 1000 * (kib << 10), blocks: 1000 },
+            )
+        };
+        assert!(!saves("rs-4-2", 0) && !saves("rs-4-2", 4) && !saves("rs-4-2", 64));
+        assert!(saves("rs-4-2", 256) && saves("rs-2-2", 1024) && saves("rs-5-4", 1024));
+    }
+}

@@ -1,0 +1,343 @@
+//! Decides which container a lease comes from, and which leases must end.
+//!
+//! `apply` checks every proposal again.
+//!
+//! Not here: choosing the members of a new container (`placement`), closing (`closing`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+
+use consensus::{Rows, StoreError};
+use wire::block::Replication;
+use wire::domain::FailureDomain;
+use wire::ids::{ContainerId, DatanodeId, LeaseId};
+use wire::limits::LEASE_IDS;
+use wire::scm::{ContainerState, GrantLease};
+
+use super::closing::must_close;
+use super::view::ContainerView;
+use crate::command::{self, Command};
+use crate::nodes::{ClusterView, PlacementCandidate};
+use crate::placement::{cluster_code, must_await_conversions, place, with_free_space};
+use crate::schema::{
+    CONTAINER, ContainerRow, DatanodeRow, LEASE, LeaseRow, OperationalState, ReplicaRow,
+    active_containers, container, corrupt, load, parse_number, scan,
+};
+use crate::state::replicas_min;
+
+/// Maximum number of leases returned in a command. Each is two rows.
+const RETURNS_MAX: usize = 128;
+/// Milliseconds within which running datanodes register with a new leader.
+const REGISTRATION_MS: u64 = 1_500;
+/// Maximum number of open containers of one kind that load can call for. Every heartbeat visits
+/// them.
+const SPREAD_CONTAINERS_MAX: usize = 256;
+
+/// What a grant needs: containers to close first, and the command.
+#[derive(Debug)]
+pub(crate) struct GrantPlan {
+    pub(crate) close: Vec<ContainerId>,
+    pub(crate) command: command::GrantLease,
+    /// What is missing, if there is neither a container nor enough datanodes for one.
+    pub(crate) awaited: String,
+    /// Whether disk space is what is missing.
+    pub(crate) is_full: bool,
+}
+
+/// Chooses the container of a lease, or the datanodes of a new one.
+pub(crate) fn grant(
+    cluster: &ClusterView<'_>,
+    rows: &impl Rows,
+    request: &GrantLease,
+    seed: u64,
+) -> Result<GrantPlan, StoreError> {
+    let open = open_containers(rows, request.replication)?;
+    let avoid: BTreeSet<_> = request.avoid.iter().collect();
+
+    // Find the writable nodes, and prefer those with free space.
+    let writable_nodes = writable_nodes(cluster, request);
+    let width = width_if_empty(cluster, request, &writable_nodes);
+    let has_width =
+        |nodes: &[PlacementCandidate]| cluster.width_on(nodes, request.replication) >= width;
+    let mut with_any_space = writable_nodes.clone();
+    with_any_space.retain(|candidate| {
+        candidate.available_bytes > 0 && !request.full_datanodes.contains(&candidate.id)
+    });
+    let is_held = request.replication == Replication::Three && must_await_conversions(cluster);
+    let is_full =
+        is_held || (width >= replicas_min(request.replication) && !has_width(&with_any_space));
+    let with_space = with_free_space(cluster, &with_any_space, request.replication);
+    let candidates = match with_space.filter(|nodes| has_width(nodes)) {
+        Some(nodes) => nodes,
+        None if is_full => writable_nodes,
+        None => with_any_space,
+    };
+
+    // Find the open containers that fit.
+    let members: BTreeSet<_> = candidates.iter().map(|candidate| candidate.id).collect();
+    let mut fitting: Vec<ContainerId> = open
+        .iter()
+        .filter(|(id, row)| {
+            // Skip containers whose leases the next comparison would end. Old write failures do
+            // not affect new ones.
+            let is_usable =
+                takes_leases(cluster, *id, row, &members) && !has_failing_member(cluster, row);
+            !avoid.contains(id) && !is_held && is_usable && row.valid().count() >= width
+        })
+        .map(|(id, _)| *id)
+        .collect();
+
+    // Place a new container.
+    let disks: usize = candidates.iter().map(|candidate| cluster.disk_count(candidate.id)).sum();
+    let candidates = with_open_containers(candidates, &open, &fitting, |id| cluster.disk_count(id));
+    let is_extra = !request.held.is_empty();
+    let placed =
+        if request.replication.code().is_some_and(|code| cluster_code(cluster) != Some(code)) {
+            Err("the cluster has another code".to_owned())
+        } else if is_full {
+            // A new container would take the remaining space and then refuse every block.
+            Err("the disks of the datanodes are full".to_owned())
+        } else if is_extra && !adds_disks(&candidates, request.replication, fitting.len(), disks) {
+            Err("all disks are in use".to_owned())
+        } else if width < request.replication.width() && awaits_datanode(cluster, request) {
+            Err("a datanode is about to register".to_owned())
+        } else {
+            place(cluster.topology(), request.replication, candidates, seed)
+        };
+    let (members, awaited) = match placed {
+        Ok(members) => (members, String::new()),
+        Err(awaited) => (Vec::new(), awaited),
+    };
+
+    // Below the wanted number of open containers a new one is preferred, if datanodes can hold
+    // it.
+    let is_short = open.len() < cluster.config.open_containers && !members.is_empty();
+    fitting.retain(|id| !request.held.contains(id));
+    let choice =
+        (!fitting.is_empty() && !is_short).then(|| fitting[(seed % fitting.len() as u64) as usize]);
+    let open_max = cluster.config.open_containers_max.max(2 * disks.min(SPREAD_CONTAINERS_MAX));
+    let close = match choice {
+        None if open.len() >= open_max && !(is_extra && members.is_empty()) => {
+            fullest(cluster, &open).into_iter().collect()
+        }
+        _ => Vec::new(),
+    };
+
+    let command = command::GrantLease {
+        request: request.request,
+        replication: request.replication,
+        container: choice,
+        members,
+        count: LEASE_IDS,
+        now_ms: cluster.now_ms,
+    };
+    Ok(GrantPlan { close, command, awaited, is_full })
+}
+
+/// Returns the leases of `held` that must end, and the leases that OM names neither as held nor
+/// as ended.
+pub(crate) fn compare_leases(
+    cluster: &ClusterView<'_>,
+    rows: &impl Rows,
+    held: &[LeaseId],
+    ended: &[LeaseId],
+) -> Result<(Vec<LeaseId>, Vec<LeaseId>), StoreError> {
+    let mut end = Vec::new();
+    for id in held {
+        let lease: Option<LeaseRow> = load(rows, LEASE, &id.to_be_bytes())?;
+        let row = match &lease {
+            Some(lease) => container(rows, lease.container)?,
+            None => None,
+        };
+        if row.is_none_or(|row| {
+            row.state != ContainerState::Open || has_failing_member(cluster, &row)
+        }) {
+            end.push(*id);
+        }
+    }
+
+    let named: BTreeSet<_> = held.iter().chain(ended).copied().collect();
+    let mut unknown = Vec::new();
+    scan(rows, LEASE, &[], None, |row_key, _: LeaseRow| {
+        let id = LeaseId(parse_number(LEASE, row_key)?);
+        if !named.contains(&id) {
+            unknown.push(id);
+        }
+        Ok(ControlFlow::Continue(()))
+    })?;
+    Ok((end, unknown))
+}
+
+/// Returns how many members a new container could have if no datanode lacked space. Only
+/// failures may lower the redundancy of new objects, so a narrower one is never used.
+fn width_if_empty(
+    cluster: &ClusterView<'_>,
+    request: &GrantLease,
+    writable_nodes: &[PlacementCandidate],
+) -> usize {
+    let mut left_out = cluster.responsive_nodes();
+    left_out.retain(|node| writable_nodes.iter().all(|writable| writable.id != node.id));
+    let (mut full, failed): (Vec<_>, Vec<_>) = left_out
+        .into_iter()
+        .partition(|node| node.available_bytes == 0 || request.full_datanodes.contains(&node.id));
+
+    // A full disk beside a failed one is probably down too.
+    let failed: Vec<DatanodeId> = failed.iter().map(|node| node.id).collect();
+    full.retain(|node| cluster.topology().is_apart(&failed, node.id));
+
+    let working = [writable_nodes, &full].concat();
+    request.replication.width().min(cluster.width_on(&working, request.replication))
+}
+
+/// Whether this leader is so new that a known datanode may just not have registered yet. A
+/// container that is opened without it would have to be copied there.
+fn awaits_datanode(cluster: &ClusterView<'_>, request: &GrantLease) -> bool {
+    let is_awaited = |(id, row): (&DatanodeId, &DatanodeRow)| {
+        row.operational == OperationalState::InService
+            && cluster.fleet.node(*id).is_none()
+            && !request.avoid_datanodes.contains(id)
+    };
+    cluster.fleet.age_ms(cluster.now_ns) < REGISTRATION_MS && cluster.nodes.iter().any(is_awaited)
+}
+
+/// Returns the datanodes that this writer may use. Those that failed it are left out if enough
+/// others remain. Nearly full ones are then accepted, but not full ones. Those that failed
+/// another writer but still send heartbeats are accepted too, before the one that has just
+/// failed this writer. If several disks of a node failed it, the node is probably down, so its
+/// other disks are left out too if that is possible.
+fn writable_nodes(cluster: &ClusterView<'_>, request: &GrantLease) -> Vec<PlacementCandidate> {
+    let min = replicas_min(request.replication);
+    let writable = cluster.candidates();
+    let is_avoided =
+        |candidate: &PlacementCandidate| request.avoid_datanodes.contains(&candidate.id);
+    let is_enough = |candidates: &[PlacementCandidate]| {
+        cluster.width_on(candidates, request.replication) >= min
+    };
+    if is_enough(&writable) && !writable.iter().any(is_avoided) {
+        return writable;
+    }
+
+    let node_of = |id| cluster.topology().domain_of(FailureDomain::Node, id);
+    let mut on_working_nodes = writable.clone();
+    on_working_nodes.retain(|candidate| {
+        let node = node_of(candidate.id);
+        let failed =
+            request.avoid_datanodes.iter().filter(|id| !request.full_datanodes.contains(id));
+        failed.filter(|id| node_of(**id) == node).count() < 2
+    });
+
+    let responsive_nodes = cluster.responsive_nodes();
+    for mut others in [on_working_nodes, writable.clone(), responsive_nodes.clone()] {
+        others.retain(|candidate| !is_avoided(candidate) && candidate.available_bytes > 0);
+        if is_enough(&others) {
+            return others;
+        }
+    }
+    if is_enough(&writable) { writable } else { responsive_nodes }
+}
+
+/// Whether a member of an open container is silent or has failed a writer, while others could
+/// hold a new container. Its leases then end, so that not every gateway finds out for itself.
+/// It stays open, so that bodies being written can still be degraded, and is granted again when
+/// the member is back. A write failure older than the container does not count: nothing better
+/// was available when it was opened (see [`writable_nodes`]).
+fn has_failing_member(cluster: &ClusterView<'_>, row: &ContainerRow) -> bool {
+    let min = replicas_min(row.replication);
+    let age_ms = cluster.now_ms.saturating_sub(row.created_ms);
+    let is_silent = |replica: &ReplicaRow| {
+        // A new leader may not have heard from the member yet. It will report, or be given up.
+        cluster.fleet.node(replica.datanode).is_some()
+            && !cluster.fleet.is_responsive(cluster.config, replica.datanode, cluster.now_ns)
+    };
+    let has_failed = |replica: &ReplicaRow| {
+        let write_failure_age_ms =
+            cluster.fleet.write_failure_age_ms(cluster.config, replica.datanode, cluster.now_ns);
+        write_failure_age_ms.is_some_and(|write_failure_age_ms| write_failure_age_ms < age_ms)
+    };
+
+    if row.is_coded() {
+        // Every block needs every shard, and writers can use replicas meanwhile.
+        return row.valid().any(is_silent);
+    }
+    (row.valid().any(is_silent)
+        && cluster.width_on(&cluster.responsive_nodes(), row.replication) >= min)
+        || (row.valid().any(has_failed)
+            && cluster.width_on(&cluster.candidates(), row.replication) >= min)
+}
+
+fn open_containers(
+    rows: &impl Rows,
+    replication: Replication,
+) -> Result<Vec<(ContainerId, ContainerRow)>, StoreError> {
+    let mut open = Vec::new();
+    for id in active_containers(rows)? {
+        let row = container(rows, id)?.ok_or_else(|| corrupt(CONTAINER, &id.to_be_bytes()))?;
+        if row.state == ContainerState::Open && row.replication == replication {
+            open.push((id, row));
+        }
+    }
+    Ok(open)
+}
+
+/// Whether a lease of this OPEN container is useful now: it has ids and space left, and all
+/// members are `writable_nodes`.
+fn takes_leases(
+    cluster: &ClusterView<'_>,
+    id: ContainerId,
+    row: &ContainerRow,
+    writable_nodes: &BTreeSet<DatanodeId>,
+) -> bool {
+    row.can_grant(LEASE_IDS)
+        && row.valid().all(|replica| writable_nodes.contains(&replica.datanode))
+        && !must_close(&ContainerView::new(cluster, id, row))
+}
+
+fn fullest(cluster: &ClusterView<'_>, open: &[(ContainerId, ContainerRow)]) -> Option<ContainerId> {
+    let written = |id: ContainerId, row: &ContainerRow| {
+        let reports = row
+            .valid()
+            .filter_map(|replica| cluster.fleet.report(replica.datanode, id, replica.generation));
+        reports.map(|report| report.written_bytes).max().unwrap_or(0)
+    };
+    open.iter()
+        .max_by_key(|(id, row)| (written(*id, row), std::cmp::Reverse(*id)))
+        .map(|(id, _)| *id)
+}
+
+/// Sets the candidates' write load from the `counted` ones of the open containers.
+fn with_open_containers(
+    mut candidates: Vec<PlacementCandidate>,
+    open: &[(ContainerId, ContainerRow)],
+    counted: &[ContainerId],
+    disk_count: impl Fn(DatanodeId) -> usize,
+) -> Vec<PlacementCandidate> {
+    let mut replicas: BTreeMap<DatanodeId, usize> = BTreeMap::new();
+    for (_, row) in open.iter().filter(|(id, _)| counted.contains(id)) {
+        row.valid().for_each(|replica| *replicas.entry(replica.datanode).or_default() += 1);
+    }
+    for candidate in &mut candidates {
+        candidate.write_load = replicas.get(&candidate.id).unwrap_or(&0) / disk_count(candidate.id);
+    }
+    candidates
+}
+
+/// Whether one more open container would spread writes more evenly over the disks. Four disks need
+/// four containers of three replicas for that, and six disks need two.
+fn adds_disks(
+    candidates: &[PlacementCandidate],
+    replication: Replication,
+    open: usize,
+    disks: usize,
+) -> bool {
+    let loads = candidates.iter().map(|candidate| candidate.write_load);
+    let (least, most) = (loads.clone().min(), loads.max());
+    let is_uneven = least == Some(0) || least < most;
+    is_uneven && candidates.len() >= replication.width() && open < disks.min(SPREAD_CONTAINERS_MAX)
+}
+
+/// Splits the return of leases into commands of bounded size.
+pub(crate) fn split_returns(ended: &[LeaseId]) -> Vec<Command> {
+    let cut = ended.chunks(RETURNS_MAX);
+    cut.map(|leases| Command::ReturnLeases(command::ReturnLeases { leases: leases.to_vec() }))
+        .collect()
+}

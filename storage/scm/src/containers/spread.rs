@@ -1,0 +1,167 @@
+//! Judges how the replicas of a container are spread over racks, nodes and disks.
+//!
+//! A *mis-replicated* container has replicas that should be in other domains. Operators see it as
+//! `misplaced`. It gets one more copy in a better place, and the planner then drops a replica after
+//! the same read-back as for any surplus.
+//!
+//! Plain replicas should be in as many domains as possible. Shards often outnumber the domains, so
+//! each should be in a domain with as few others as possible.
+//!
+//! Not here: counting domains (`topology`), copying and dropping (`replication`).
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use wire::domain::FailureDomain;
+use wire::ids::DatanodeId;
+
+use super::view::{ContainerView, Replica, Standing};
+use crate::topology::{ShardCounts, Spread};
+
+/// A test of whether a replica on a datanode would improve the spread of a container.
+pub(crate) type PlaceTest<'a> = Box<dyn Fn(DatanodeId) -> bool + 'a>;
+
+/// How much a replica adds to the spread of its container. The most dispensable one sorts first.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Contribution {
+    /// The spread of the other replicas.
+    Plain(Reverse<Spread>),
+    /// The numbers of other shards in its domains.
+    Shard(Reverse<(usize, usize)>),
+}
+
+/// Whether the replicas of a container should be in other domains.
+pub(crate) fn is_mis_replicated(container: &ContainerView<'_>) -> bool {
+    if !container.row.is_coded() {
+        return !lacking_domains(container).is_empty();
+    }
+
+    let (replication, holders) =
+        (container.row.replication, container.datanodes(Replica::is_counted));
+    let fitting = container.cluster.topology().slots(holders.iter().copied(), replication);
+    fitting < holders.len().min(replication.width()) || mis_replicated_shard(container).is_some()
+}
+
+/// Returns a test for the datanodes that would improve the spread. `None` if nothing should move.
+pub(crate) fn better_places<'a>(container: &'a ContainerView<'_>) -> Option<PlaceTest<'a>> {
+    if container.row.is_coded() {
+        let shard = mis_replicated_shard(container)?;
+        let others = other_shards(container, shard.index);
+        let here = others.at(shard.datanode);
+        return Some(Box::new(move |target| {
+            container.row.kept_on(target).is_none() && others.at(target) < here
+        }));
+    }
+
+    let lacking = lacking_domains(container);
+    if lacking.is_empty() {
+        return None;
+    }
+    let (topology, holders) =
+        (container.cluster.topology(), container.datanodes(Replica::is_counted));
+    let before = topology.spread(holders.iter().copied());
+    Some(Box::new(move |target| {
+        let after = topology.spread_with(&holders, target);
+        lacking.iter().any(|kind| after.of(*kind) > before.of(*kind))
+    }))
+}
+
+/// Whether a copy that is under way will improve the spread.
+pub(crate) fn is_improved_by(container: &ContainerView<'_>, copy: &Replica<'_>) -> bool {
+    if !container.row.is_coded() {
+        return better_places(container).is_some_and(|is_better| is_better(copy.datanode));
+    }
+
+    let others = other_shards(container, copy.index);
+    let mut twins = container.shard(copy.index).filter(|twin| twin.is_healthy());
+    twins.all(|twin| others.at(copy.datanode) < others.at(twin.datanode))
+}
+
+/// Whether the spread gets worse if a VALID replica moves to another datanode.
+pub(crate) fn is_worsened_by(
+    container: &ContainerView<'_>,
+    moved: &Replica<'_>,
+    to: DatanodeId,
+) -> bool {
+    if container.row.is_coded() {
+        let others = other_shards(container, moved.index);
+        let (before, after) = (others.at(moved.datanode), others.at(to));
+        return after.0 > before.0 || after.1 > before.1;
+    }
+
+    let topology = container.cluster.topology();
+    let before = container.valid().map(|replica| replica.datanode);
+    let after = before.clone().map(|holder| if holder == moved.datanode { to } else { holder });
+    topology.spread(after).is_worse_than(topology.spread(before))
+}
+
+/// Returns what one of `twins` adds to the spread. These are replicas of the same shard.
+pub(crate) fn contribution(
+    container: &ContainerView<'_>,
+    replica: &Replica<'_>,
+    twins: &[&Replica<'_>],
+) -> Contribution {
+    if container.row.is_coded() {
+        let others = other_shards(container, replica.index);
+        return Contribution::Shard(Reverse(others.at(replica.datanode)));
+    }
+
+    let others = twins.iter().map(|twin| twin.datanode).filter(|id| *id != replica.datanode);
+    Contribution::Plain(Reverse(container.cluster.topology().spread(others)))
+}
+
+/// Returns the datanodes whose replicas count now, or are expected to count again. A copy should be
+/// as far from them as possible.
+pub(crate) fn expected_holders(container: &ContainerView<'_>) -> Vec<DatanodeId> {
+    container.datanodes(|replica| replica.standing != Standing::Uncounted)
+}
+
+/// Counts the shards other than `index` that each domain holds, or is expected to hold.
+pub(crate) fn other_shards<'a>(container: &ContainerView<'a>, index: u8) -> ShardCounts<'a> {
+    let holders = container.datanodes(|it| it.standing != Standing::Uncounted && it.index != index);
+    container.cluster.topology().shard_counts(&holders)
+}
+
+/// Returns a shard that a datanode in service would take into a domain with fewer shards.
+pub(crate) fn mis_replicated_shard<'a>(container: &ContainerView<'a>) -> Option<Replica<'a>> {
+    let ContainerView { cluster, row, .. } = container;
+    let all = cluster.topology().shard_counts(&expected_holders(container));
+    let counted = container.valid().filter(|replica| replica.is_counted());
+    let worst = counted.max_by_key(|replica| all.at(replica.datanode))?;
+    if all.at(worst.datanode) <= (1, 1) || row.distinct(row.valid()) < row.valid().count() {
+        return None;
+    }
+
+    let others = other_shards(container, worst.index);
+    let here = others.at(worst.datanode);
+    let mut free = cluster.alive_in_service().filter(|other| row.kept_on(*other).is_none());
+    free.any(|other| others.at(other) < here && others.has_room(other, row.replication))
+        .then_some(*worst)
+}
+
+/// Returns how many domains of one kind may be lost, if those with the most confirmed replicas are.
+pub(crate) fn losses_survived(container: &ContainerView<'_>, kind: FailureDomain) -> u32 {
+    let mut by_domain = BTreeMap::new();
+    for datanode in container.datanodes(Replica::is_confirmed) {
+        *by_domain.entry(container.cluster.topology().domain_of(kind, datanode)).or_insert(0) += 1;
+    }
+    let mut counts: Vec<usize> = by_domain.into_values().collect();
+    counts.sort_unstable();
+
+    let needed = container.row.replication.needed();
+    let mut spare = container.count(Replica::is_confirmed).checked_sub(needed);
+    let is_survived = |count: &&usize| {
+        spare = spare.and_then(|spare| spare.checked_sub(**count));
+        spare.is_some()
+    };
+    counts.iter().rev().take_while(is_survived).count() as u32
+}
+
+/// Returns the kinds of domain of which plain replicas are in too few.
+fn lacking_domains(container: &ContainerView<'_>) -> Vec<FailureDomain> {
+    // A replica in maintenance will count again, so nothing moves because of its absence.
+    let holders = container
+        .datanodes(|it| matches!(it.standing, Standing::Counted | Standing::InMaintenance));
+    let ContainerView { cluster, row, .. } = container;
+    cluster.topology().lacking(&holders, row.replication.width(), cluster.alive_in_service())
+}

@@ -1,0 +1,139 @@
+//! Carries the blocks that OM did not list from the datanodes back to OM.
+//!
+//! OM alone decides whether such a block is an orphan. SCM only leaves out the blocks whose
+//! deletion it has logged already, and ids that it has never granted.
+//!
+//! Only the leader's memory holds this. OM's next pass finds again what a change of leader loses.
+//!
+//! Not here: sending OM's lists to the datanodes (`containers::checks`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+
+use consensus::{Rows, StoreError};
+use wire::ids::{BlockId, ContainerId, DatanodeId, LocalId};
+use wire::reconcile::{ORPHAN_CANDIDATES_MAX, OrphanCandidates, UnlistedBlocks};
+use wire::scm::ContainerState;
+use wire::status::{Failure, Status};
+
+use crate::config::ScmConfig;
+use crate::error::store_failure;
+use crate::nodes::{Fleet, Liveness};
+use crate::schema::{DELETION, DeletionRow, container, deletion_key, scan};
+
+/// Number of waiting blocks from which further pages are refused. They take about 8 MiB.
+const WAITING_BLOCKS_MAX: usize = 1 << 18;
+/// Number of awaited answers from which further lists are refused.
+const AWAITED_MAX: usize = 1024;
+/// Nanoseconds after which an answer is no longer awaited. `checks` drops a list after as long.
+const ANSWER_TIMEOUT_NS: u64 = 60_000_000_000;
+
+/// Names an answer by its datanode, its container and the first id of the list.
+pub(crate) type AnswerId = (DatanodeId, ContainerId, LocalId);
+
+/// The datanodes' answers to OM's lists.
+#[derive(Default)]
+pub(crate) struct UnlistedQueue {
+    blocks: BTreeSet<BlockId>,
+    /// Since when each answer is awaited.
+    awaited: BTreeMap<AnswerId, u64>,
+    /// Number of answers that were given up since OM last asked.
+    unanswered: u64,
+}
+
+impl UnlistedQueue {
+    /// Notes that answers are awaited from now on.
+    pub(crate) fn expect(&mut self, answers: &[AnswerId], now_ns: u64) -> Result<(), Failure> {
+        if self.awaited.len() >= AWAITED_MAX {
+            return Err(Failure::new(Status::Retry, "datanodes have yet to answer other lists"));
+        }
+        self.awaited.extend(answers.iter().map(|answer| (*answer, now_ns)));
+        Ok(())
+    }
+
+    /// Stops waiting for the answers to a list that was not sent.
+    pub(crate) fn cancel(&mut self, answers: &[AnswerId]) {
+        self.awaited.retain(|answer, _| !answers.contains(answer));
+    }
+
+    /// Queues a page of a datanode's answer.
+    pub(crate) fn push(
+        &mut self,
+        rows: &impl Rows,
+        page: &UnlistedBlocks,
+        now_ns: u64,
+    ) -> Result<(), Failure> {
+        let answer = (page.datanode, page.container, page.first);
+        self.awaited.entry(answer).and_modify(|since_ns| *since_ns = now_ns);
+        if !page.blocks.is_empty() {
+            if self.blocks.len() >= WAITING_BLOCKS_MAX {
+                return Err(Failure::new(Status::Retry, "om has yet to judge other blocks"));
+            }
+            self.blocks.extend(candidates(rows, page).map_err(store_failure)?);
+        }
+
+        if page.is_last {
+            self.awaited.remove(&answer);
+        }
+        Ok(())
+    }
+
+    /// Forgets blocks whose deletion has just been logged.
+    pub(crate) fn forget(&mut self, blocks: &[BlockId]) {
+        for block in blocks {
+            self.blocks.remove(block);
+        }
+    }
+
+    /// Stops waiting for answers that will not come.
+    pub(crate) fn give_up(&mut self, fleet: &Fleet, config: &ScmConfig, now_ns: u64) {
+        self.awaited.retain(|(datanode, id, _), since_ns| {
+            let liveness = fleet.liveness(config, *datanode, now_ns);
+            // A replica that its datanode does not have holds no orphans.
+            if liveness == Liveness::Live && fleet.stored(*datanode, *id).is_none() {
+                return false;
+            }
+
+            let is_late = matches!(liveness, Liveness::Stale | Liveness::Dead)
+                || now_ns.saturating_sub(*since_ns) >= ANSWER_TIMEOUT_NS;
+            self.unanswered += u64::from(is_late);
+            !is_late
+        });
+    }
+
+    /// Takes the next blocks, all of one container.
+    pub(crate) fn take(&mut self) -> OrphanCandidates {
+        let unanswered = std::mem::take(&mut self.unanswered);
+        let container = self.blocks.first().map(|block| block.container).unwrap_or_default();
+        let mut blocks = Vec::new();
+        while blocks.len() < ORPHAN_CANDIDATES_MAX
+            && self.blocks.first().is_some_and(|block| block.container == container)
+        {
+            blocks.extend(self.blocks.pop_first().map(|block| block.local));
+        }
+
+        let has_more = !self.blocks.is_empty() || !self.awaited.is_empty();
+        OrphanCandidates { container, blocks, leases: Vec::new(), has_more, unanswered }
+    }
+}
+
+/// Returns the blocks of a page that OM should judge.
+fn candidates(rows: &impl Rows, page: &UnlistedBlocks) -> Result<Vec<BlockId>, StoreError> {
+    let id = page.container;
+    let Some(row) = container(rows, id)?.filter(|row| !row.is_retired()) else {
+        return Ok(Vec::new());
+    };
+
+    // An id that is granted later must not be deleted then, whatever a datanode says now.
+    let is_granted = |local: &LocalId| row.state != ContainerState::Open || *local < row.next_local;
+    let mut blocks: BTreeSet<LocalId> = page.blocks.iter().copied().filter(is_granted).collect();
+
+    let (from, to) = (deletion_key(id, 0), deletion_key(id, u64::MAX));
+    scan(rows, DELETION, &from, Some(&to), |_, deletion: DeletionRow| {
+        for local in &deletion.blocks {
+            blocks.remove(local);
+        }
+        Ok(ControlFlow::Continue(()))
+    })?;
+    Ok(blocks.into_iter().map(|local| BlockId { container: row.origin(id), local }).collect())
+}

@@ -1,0 +1,144 @@
+//! Splits OM's batches into deletion transactions, sends these to datanodes, and decides when they
+//! are done.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+
+use consensus::{Rows, StoreError};
+use wire::ids::{ContainerId, DatanodeId, LocalId};
+use wire::scm::{DatanodeAction, DatanodeCommand, LogDeletions, ReplicaCondition};
+
+use crate::command::{self, Command, DeletionPart};
+use crate::containers::{ContainerView, Replica, ReplicaHealth};
+use crate::nodes::ClusterView;
+use crate::schema::{
+    ContainerRow, DELETION, DeletionRow, container, deletion_key, parse_deletion_key, scan,
+};
+use crate::state::related;
+
+/// Maximum number of blocks in a deletion transaction, which a datanode makes durable in one step.
+const DELETION_BLOCKS_MAX: usize = 1024;
+/// Maximum number of transactions in a command. Each writes two rows, and the command stays far
+/// below 1 MiB.
+const COMMAND_DELETIONS_MAX: usize = 64;
+
+/// Splits OM's batch into commands of bounded size. The same batch is always split alike.
+pub(crate) fn split_deletions(request: &LogDeletions) -> Vec<Command> {
+    let mut by_container: BTreeMap<ContainerId, BTreeSet<LocalId>> = BTreeMap::new();
+    for block in &request.blocks {
+        by_container.entry(block.container).or_default().insert(block.local);
+    }
+    let fingerprint = fingerprint(&by_container);
+
+    let mut parts = Vec::new();
+    for (container, blocks) in by_container {
+        let blocks: Vec<LocalId> = blocks.into_iter().collect();
+        parts.extend(
+            blocks
+                .chunks(DELETION_BLOCKS_MAX)
+                .map(|blocks| DeletionPart { container, blocks: blocks.to_vec() }),
+        );
+    }
+
+    let commands = parts.chunks(COMMAND_DELETIONS_MAX).zip(0..);
+    commands
+        .map(|(deletions, part)| {
+            let (batch, deletions) = (request.batch, deletions.to_vec());
+            Command::LogDeletions(command::LogDeletions { batch, fingerprint, part, deletions })
+        })
+        .collect()
+}
+
+/// Returns the transactions of a container that the datanode has not done, unless they were
+/// sent just now.
+pub(crate) fn deletion_orders(
+    cluster: &ClusterView<'_>,
+    rows: &impl Rows,
+    datanode: DatanodeId,
+    id: ContainerId,
+    term: u64,
+    budget: usize,
+) -> Result<Vec<DatanodeCommand>, StoreError> {
+    let mut orders = Vec::new();
+    let Some(row) = container(rows, id)? else { return Ok(orders) };
+    if is_being_converted(rows, id, &row) {
+        return Ok(orders);
+    }
+
+    // A replica that does not belong to the container is not the right one to delete from. An
+    // INVALID one is dropped as a whole.
+    let Some(replica) = row.valid().find(|replica| replica.datanode == datanode) else {
+        return Ok(orders);
+    };
+    let Some(report) = cluster.fleet.report(datanode, id, replica.generation) else {
+        return Ok(orders);
+    };
+    if !matches!(report.condition, ReplicaCondition::Whole | ReplicaCondition::CopyVerified) {
+        return Ok(orders);
+    }
+
+    // In order and without gaps, because the datanode records only the last one. So nothing
+    // more is sent until what was sent is done, or its answer counts as lost.
+    let node = cluster.fleet.node(datanode);
+    if node.is_some_and(|node| node.awaits_deletion(id, report.deletion_done, cluster.now_ns)) {
+        return Ok(orders);
+    }
+
+    let from = deletion_key(id, report.deletion_done + 1);
+    let to = deletion_key(ContainerId(id.0 + 1), 0);
+    scan(rows, DELETION, &from, Some(&to), |row_key, deletion: DeletionRow| {
+        let (_, transaction) = parse_deletion_key(row_key)?;
+        orders.push(DatanodeCommand {
+            container: id,
+            generation: report.generation,
+            term,
+            action: DatanodeAction::DeleteBlocks {
+                transaction,
+                blocks: deletion.blocks,
+                purged: row.purged_deletion,
+            },
+            shard: row.shard_of(id, replica),
+        });
+        Ok(if orders.len() < budget { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+    })?;
+    Ok(orders)
+}
+
+/// Returns the command that removes the transactions which all replicas have done, if there are
+/// any.
+pub(crate) fn pass_deletions(container: &ContainerView<'_>) -> Option<Command> {
+    let row = container.row;
+    if row.purged_deletion == row.last_deletion {
+        return None;
+    }
+
+    let last_done = |replica: &Replica<'_>| {
+        // A lost shard stays VALID until there is a disk to rebuild it on. If it turns up again,
+        // reconciliation finds the blocks that it has missed to delete.
+        let is_lost = (row.is_coded() || row.is_standby()) && replica.health == ReplicaHealth::Gone;
+        let done = if is_lost { row.last_deletion } else { replica.report?.deletion_done };
+        Some((replica.datanode, replica.generation, done))
+    };
+    let done: Vec<_> = container.replicas.iter().filter_map(last_done).collect();
+
+    (row.passed_by_all(&done) > row.purged_deletion)
+        .then_some(Command::PassDeletions(command::PassDeletions { container: container.id, done }))
+}
+
+/// Whether the shards of another container are being built from this one. Its deletions are held
+/// back meanwhile, so that all targets find the same blocks.
+fn is_being_converted(rows: &impl Rows, id: ContainerId, row: &ContainerRow) -> bool {
+    !row.coding.is_empty()
+        && related(rows, id, row).is_ok_and(|all| all.iter().any(|(_, it)| it.is_being_built()))
+}
+
+/// FNV-1a over the sorted blocks. It tells batches apart, but is no protection against tampering.
+fn fingerprint(by_container: &BTreeMap<ContainerId, BTreeSet<LocalId>>) -> u64 {
+    let numbers = by_container.iter().flat_map(|(container, blocks)| {
+        std::iter::once(container.0).chain(blocks.iter().map(|block| block.0))
+    });
+    let bytes = numbers.flat_map(u64::to_be_bytes);
+    bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
+        (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3)
+    })
+}

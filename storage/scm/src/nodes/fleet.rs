@@ -1,0 +1,503 @@
+//! What the leader of one term remembers of datanodes: when each last reported, and what. Never
+//! logged.
+//!
+//! A new leader starts with an empty fleet. It knows nothing of a node until the node has
+//! registered with it, so it never acts on a report from an earlier term. All times are of the
+//! steady clock and are passed in.
+//!
+//! A registration reports everything, so what a registered node does not report is not there.
+//!
+//! Not here: who the datanodes are (`state`), what follows from reports (`containers`).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use wire::block::DatanodeAddress;
+use wire::ids::{ContainerId, DatanodeId, Generation};
+pub(crate) use wire::operator::LivenessInfo as Liveness;
+use wire::scm::{DiskReport, ReplicaCondition, ReplicaReport};
+
+use crate::config::ScmConfig;
+
+/// Number of reports in a row that must show a wrong clock. A single one may have been delayed.
+const CLOCK_OFF_MIN: u32 = 3;
+
+/// Maximum number of suspect replicas of a datanode that are looked up at a time.
+const SUSPECTS_MAX: usize = 512;
+
+/// An order that has not shown effect is repeated after this many nanoseconds.
+const REPEAT_NS: u64 = 5_000_000_000;
+
+/// Names a replica on a datanode: its container and its generation.
+pub(crate) type StoredReplicaId = (ContainerId, Generation);
+
+/// A datanode as this leader knows it, since the datanode's last start.
+#[derive(Debug)]
+pub(crate) struct RegisteredDatanode {
+    pub(crate) incarnation: u64,
+    pub(crate) address: DatanodeAddress,
+    last_report_ns: u64,
+    /// The number of the newest report received.
+    sequence: u64,
+    /// When a writer last failed there.
+    failed_ns: Option<u64>,
+    /// Number of reports in a row that showed a wall clock far from ours.
+    clock_off: u32,
+    pub(crate) disks: Vec<DiskReport>,
+    replicas: BTreeMap<StoredReplicaId, ReplicaReport>,
+    /// Reported replicas that may not belong to their container. This is still to be checked.
+    suspects: BTreeSet<StoredReplicaId>,
+    /// When an order about a replica was last sent to it, by kind of order.
+    ordered_ns: BTreeMap<(StoredReplicaId, OrderKind), u64>,
+    /// The last deletion transaction sent to it, and when.
+    pub(crate) deletion_sent: BTreeMap<ContainerId, (u64, u64)>,
+}
+
+/// Orders that are repeated until they show effect.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum OrderKind {
+    Close,
+    Copy,
+    Drop,
+    /// With its ticket.
+    ReadBack(u64),
+    /// With its ticket.
+    Repair(u64),
+}
+
+/// A copy under way, as this leader has watched it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct CopyProgress {
+    received_bytes: u64,
+    /// When bytes last arrived.
+    moved_ns: u64,
+}
+
+/// All datanodes that have registered in this term.
+#[derive(Debug)]
+pub(crate) struct Fleet {
+    /// When this leader began. Silence counts from then.
+    since_ns: u64,
+    nodes: BTreeMap<DatanodeId, RegisteredDatanode>,
+    copies: BTreeMap<(DatanodeId, StoredReplicaId), CopyProgress>,
+    /// When replicas were last seen being converted to a code, on the steady clock.
+    pub(crate) converting_ns: Option<u64>,
+}
+
+/// What a datanode reports of itself, in registrations and heartbeats alike.
+#[derive(Debug)]
+pub(crate) struct DatanodeReport {
+    pub(crate) incarnation: u64,
+    pub(crate) disks: Vec<DiskReport>,
+    pub(crate) replicas: Vec<ReplicaReport>,
+    /// Its wall clock is far from ours.
+    pub(crate) is_clock_off: bool,
+    /// The number of the report since the datanode's start. 0 if it was not sent.
+    pub(crate) sequence: u64,
+}
+
+impl RegisteredDatanode {
+    /// Whether a newer report has arrived before. The network may deliver a report late, or twice.
+    fn is_outdated(&self, node_report: &DatanodeReport) -> bool {
+        node_report.sequence > 0 && node_report.sequence <= self.sequence
+    }
+}
+
+impl Fleet {
+    /// Creates the empty fleet of a leader that begins now.
+    pub(crate) fn new(now_ns: u64) -> Self {
+        Self {
+            since_ns: now_ns,
+            nodes: BTreeMap::new(),
+            copies: BTreeMap::new(),
+            converting_ns: None,
+        }
+    }
+
+    /// Records the full report of a datanode that has started, or that registers again.
+    pub(crate) fn register(
+        &mut self,
+        address: DatanodeAddress,
+        node_report: DatanodeReport,
+        now_ns: u64,
+    ) {
+        let id = address.id;
+        // Failures before a restart say nothing about the time after it.
+        let same_incarnation =
+            self.nodes.get(&id).filter(|node| node.incarnation == node_report.incarnation);
+        if same_incarnation.is_some_and(|node| node.is_outdated(&node_report)) {
+            return;
+        }
+
+        let failed_ns = same_incarnation.and_then(|node| node.failed_ns);
+        let mut node = RegisteredDatanode {
+            incarnation: node_report.incarnation,
+            address,
+            last_report_ns: now_ns,
+            sequence: node_report.sequence,
+            failed_ns,
+            clock_off: u32::from(node_report.is_clock_off),
+            disks: node_report.disks,
+            replicas: BTreeMap::new(),
+            suspects: BTreeSet::new(),
+            ordered_ns: BTreeMap::new(),
+            deletion_sent: BTreeMap::new(),
+        };
+
+        for report in node_report.replicas {
+            node.record(report);
+        }
+        self.nodes.insert(id, node);
+    }
+
+    /// Records reported changes. Returns false if this start of the datanode is unknown here: it
+    /// must register again.
+    pub(crate) fn heartbeat(
+        &mut self,
+        id: DatanodeId,
+        node_report: DatanodeReport,
+        now_ns: u64,
+    ) -> bool {
+        let found =
+            self.nodes.get_mut(&id).filter(|node| node.incarnation == node_report.incarnation);
+        let Some(node) = found else { return false };
+        if node.is_outdated(&node_report) {
+            return true;
+        }
+
+        node.last_report_ns = now_ns;
+        node.sequence = node_report.sequence;
+        node.disks = node_report.disks;
+        node.clock_off =
+            if node_report.is_clock_off { node.clock_off.saturating_add(1) } else { 0 };
+        for report in node_report.replicas {
+            node.record(report);
+        }
+        true
+    }
+
+    /// Records that a writer failed there. The datanode gets no new writes for a while, unless too
+    /// few others are left.
+    pub(crate) fn record_write_failure(&mut self, id: DatanodeId, now_ns: u64) {
+        if let Some(node) = self.nodes.get_mut(&id) {
+            node.failed_ns = Some(now_ns);
+        }
+    }
+
+    /// Returns the node, if it has registered in this term.
+    pub(crate) fn node(&self, id: DatanodeId) -> Option<&RegisteredDatanode> {
+        self.nodes.get(&id)
+    }
+
+    /// Like `node`, to record what was sent to it.
+    pub(crate) fn node_mut(&mut self, id: DatanodeId) -> Option<&mut RegisteredDatanode> {
+        self.nodes.get_mut(&id)
+    }
+
+    /// Returns what the datanode reported of a replica in this term.
+    pub(crate) fn report(
+        &self,
+        id: DatanodeId,
+        container: ContainerId,
+        generation: Generation,
+    ) -> Option<&ReplicaReport> {
+        self.nodes.get(&id)?.replicas.get(&(container, generation))
+    }
+
+    /// Returns the report of the datanode's replica of a container, of any generation, if it can be
+    /// read at least in part.
+    pub(crate) fn stored(&self, id: DatanodeId, container: ContainerId) -> Option<&ReplicaReport> {
+        let replicas = self.nodes.get(&id)?.replicas.range((container, Generation(0))..);
+        let mut reports =
+            replicas.map(|(_, report)| report).take_while(|report| report.container == container);
+        reports.find(|report| {
+            matches!(report.condition, ReplicaCondition::Whole | ReplicaCondition::CopyVerified)
+        })
+    }
+
+    /// Whether the datanode's reports in this term still show anything of the container up to this
+    /// generation: a replica, a copy under way or failed, or what is left of a lost one.
+    pub(crate) fn has_up_to(
+        &self,
+        id: DatanodeId,
+        container: ContainerId,
+        generation: Generation,
+    ) -> bool {
+        let Some(node) = self.nodes.get(&id) else { return false };
+        let mut replicas =
+            node.replicas.range((container, Generation(0))..=(container, generation));
+        replicas.any(|(_, report)| report.condition != ReplicaCondition::Dropped)
+    }
+
+    /// Whether a replica or copy of the container takes space on the datanode, by its reports.
+    pub(crate) fn has_allocated(&self, id: DatanodeId, container: ContainerId) -> bool {
+        let Some(node) = self.nodes.get(&id) else { return false };
+        let all = (container, Generation(0))..=(container, Generation(u64::MAX));
+        node.replicas.range(all).any(|(_, report)| match report.condition {
+            ReplicaCondition::Whole | ReplicaCondition::CopyVerified => true,
+            ReplicaCondition::Copying { received_bytes } => received_bytes > 0,
+            _ => false,
+        })
+    }
+
+    /// Forgets the datanode.
+    pub(crate) fn remove(&mut self, id: DatanodeId) {
+        self.nodes.remove(&id);
+    }
+
+    /// Returns how long the datanode has been silent. If it is silent since this leader began,
+    /// counts from then.
+    pub(crate) fn silence_ms(&self, id: DatanodeId, now_ns: u64) -> u64 {
+        let last_report_ns = self.nodes.get(&id).map_or(self.since_ns, |node| node.last_report_ns);
+        now_ns.saturating_sub(last_report_ns) / 1_000_000
+    }
+
+    /// Returns how many milliseconds ago this leader began.
+    pub(crate) fn age_ms(&self, now_ns: u64) -> u64 {
+        now_ns.saturating_sub(self.since_ns) / 1_000_000
+    }
+
+    /// Classifies how long the datanode has been silent.
+    pub(crate) fn liveness(&self, config: &ScmConfig, id: DatanodeId, now_ns: u64) -> Liveness {
+        let silence_ms = self.silence_ms(id, now_ns);
+        if silence_ms >= config.dead_silence_ms {
+            Liveness::Dead
+        } else if !self.nodes.contains_key(&id) {
+            Liveness::Unknown
+        } else if silence_ms >= config.stale_silence_ms {
+            Liveness::Stale
+        } else if silence_ms >= config.write_silence_ms {
+            Liveness::Silent
+        } else {
+            Liveness::Live
+        }
+    }
+
+    /// Whether new writes may go there: it has just reported, its clock is right, and no writer has
+    /// just failed there.
+    pub(crate) fn is_writable(&self, config: &ScmConfig, id: DatanodeId, now_ns: u64) -> bool {
+        self.is_responsive(config, id, now_ns)
+            && self.write_failure_age_ms(config, id, now_ns).is_none()
+    }
+
+    /// Returns how many milliseconds ago a writer failed there. None if never, or too long ago
+    /// to count.
+    pub(crate) fn write_failure_age_ms(
+        &self,
+        config: &ScmConfig,
+        id: DatanodeId,
+        now_ns: u64,
+    ) -> Option<u64> {
+        let failed_ns = self.nodes.get(&id)?.failed_ns?;
+        Some(now_ns.saturating_sub(failed_ns) / 1_000_000)
+            .filter(|ago_ms| *ago_ms < config.failed_writer_ms)
+    }
+
+    /// Like `is_writable`, but a writer may just have failed there.
+    pub(crate) fn is_responsive(&self, config: &ScmConfig, id: DatanodeId, now_ns: u64) -> bool {
+        let Some(node) = self.nodes.get(&id) else { return false };
+        self.liveness(config, id, now_ns) == Liveness::Live && node.clock_off < CLOCK_OFF_MIN
+    }
+
+    /// Records the progress of a copy.
+    pub(crate) fn watch_copy(&mut self, id: DatanodeId, replica_id: StoredReplicaId, now_ns: u64) {
+        let received_bytes =
+            match self.report(id, replica_id.0, replica_id.1).map(|report| report.condition) {
+                Some(ReplicaCondition::Copying { received_bytes }) => received_bytes,
+                _ => 0,
+            };
+        let progress = self
+            .copies
+            .entry((id, replica_id))
+            .or_insert(CopyProgress { received_bytes, moved_ns: now_ns });
+        if received_bytes != progress.received_bytes {
+            *progress = CopyProgress { received_bytes, moved_ns: now_ns };
+        }
+    }
+
+    /// Returns how long a copy has made no progress, in milliseconds.
+    pub(crate) fn copy_stalled_ms(
+        &self,
+        id: DatanodeId,
+        replica_id: StoredReplicaId,
+        now_ns: u64,
+    ) -> u64 {
+        let moved_ns =
+            self.copies.get(&(id, replica_id)).map_or(now_ns, |progress| progress.moved_ns);
+        now_ns.saturating_sub(moved_ns) / 1_000_000
+    }
+
+    /// Forgets copies that have ended.
+    pub(crate) fn keep_copies(&mut self, is_copy: impl Fn(DatanodeId, StoredReplicaId) -> bool) {
+        self.copies.retain(|(id, replica_id), _| is_copy(*id, *replica_id));
+    }
+}
+
+impl RegisteredDatanode {
+    /// Returns the disks that are in service.
+    pub(crate) fn working_disks(&self) -> impl Iterator<Item = &DiskReport> {
+        self.disks.iter().filter(|disk| !disk.is_failed)
+    }
+
+    /// Returns the free bytes on working disks. None if no disk works.
+    pub(crate) fn available_bytes(&self) -> Option<u64> {
+        self.working_disks().map(|disk| disk.available_bytes).reduce(u64::saturating_add)
+    }
+
+    /// Returns the total size of the working disks.
+    pub(crate) fn capacity_bytes(&self) -> u64 {
+        self.working_disks().map(|disk| disk.capacity_bytes).fold(0, u64::saturating_add)
+    }
+
+    /// Returns the size of the disk that holds a replica, if that disk works.
+    pub(crate) fn disk_bytes(&self, replica: &ReplicaReport) -> Option<u64> {
+        self.working_disks().find(|disk| disk.path == replica.disk).map(|disk| disk.capacity_bytes)
+    }
+
+    /// Returns all reported replicas, beginning at a container that `seed` chooses.
+    pub(crate) fn replicas_from_random(&self, seed: u64) -> impl Iterator<Item = &ReplicaReport> {
+        let index = seed.checked_rem(self.replicas.len() as u64).unwrap_or(0) as usize;
+        self.replicas.values().skip(index).chain(self.replicas.values().take(index))
+    }
+
+    /// Returns the first reported replicas that may not belong to their container.
+    pub(crate) fn suspects(&self) -> impl Iterator<Item = StoredReplicaId> {
+        self.suspects.iter().copied().take(SUSPECTS_MAX)
+    }
+
+    /// Records that a suspect replica has been checked.
+    pub(crate) fn clear_suspect(&mut self, replica_id: StoredReplicaId) {
+        self.suspects.remove(&replica_id);
+    }
+
+    /// Forgets what it reported of a replica.
+    pub(crate) fn forget(&mut self, replica_id: StoredReplicaId) {
+        self.replicas.remove(&replica_id);
+    }
+
+    /// Whether this order was sent to it so recently that it is not repeated yet.
+    pub(crate) fn awaits_order(
+        &self,
+        replica_id: StoredReplicaId,
+        kind: OrderKind,
+        now_ns: u64,
+    ) -> bool {
+        self.ordered_ns.get(&(replica_id, kind)).is_some_and(|sent| is_recent(*sent, now_ns))
+    }
+
+    /// Whether a deletion transaction after `done` was sent to it recently.
+    pub(crate) fn awaits_deletion(&self, id: ContainerId, done: u64, now_ns: u64) -> bool {
+        let sent = self.deletion_sent.get(&id);
+        sent.is_some_and(|(through, sent)| *through > done && is_recent(*sent, now_ns))
+    }
+
+    /// Records that an order was sent.
+    pub(crate) fn note_order(&mut self, replica_id: StoredReplicaId, kind: OrderKind, now_ns: u64) {
+        self.ordered_ns.insert((replica_id, kind), now_ns);
+    }
+
+    /// Forgets the orders that may be repeated.
+    pub(crate) fn trim_orders(&mut self, now_ns: u64) {
+        self.ordered_ns.retain(|_, sent| is_recent(*sent, now_ns));
+        self.deletion_sent.retain(|_, (_, sent)| is_recent(*sent, now_ns));
+    }
+
+    fn record(&mut self, report: ReplicaReport) {
+        let (container, generation) = (report.container, report.generation);
+        let is_alone = matches!(
+            report.condition,
+            ReplicaCondition::Whole | ReplicaCondition::CopyVerified | ReplicaCondition::Dropped
+        );
+        if is_alone {
+            // A verified copy replaces what was there before, and a drop removes everything up to
+            // its generation.
+            let older = self.replicas.range((container, Generation(0))..(container, generation));
+            let older: Vec<StoredReplicaId> = older.map(|(replica_id, _)| *replica_id).collect();
+            for replica_id in older {
+                self.replicas.remove(&replica_id);
+            }
+        } else {
+            // If this is a failed copy, the replica that it was to replace must be checked again.
+            let older = self.replicas.range((container, Generation(0))..(container, generation));
+            let older: Vec<StoredReplicaId> = older.map(|(replica_id, _)| *replica_id).collect();
+            self.suspects.extend(older);
+        }
+
+        self.suspects.insert((container, generation));
+        self.replicas.insert((container, generation), report);
+    }
+}
+
+fn is_recent(sent_ns: u64, now_ns: u64) -> bool {
+    now_ns.saturating_sub(sent_ns) < REPEAT_NS
+}
+
+#[cfg(test)]
+mod tests {
+    use uuid::Uuid;
+    use wire::block::Replication;
+    use wire::scm::ReplicaCondition;
+
+    use super::*;
+
+    fn node_report(sequence: u64, block_count: u64) -> DatanodeReport {
+        let report = ReplicaReport {
+            container: ContainerId(1),
+            generation: Generation(1),
+            replication: Replication::Three,
+            is_sealed: false,
+            written_bytes: 0,
+            used_bytes: 0,
+            block_count,
+            deletion_done: 0,
+            is_unhealthy: false,
+            condition: ReplicaCondition::Whole,
+            disk: String::new(),
+            unreadable: Vec::new(),
+            repair: Default::default(),
+            shard: None,
+        };
+        DatanodeReport {
+            incarnation: 7,
+            disks: Vec::new(),
+            replicas: vec![report],
+            is_clock_off: false,
+            sequence,
+        }
+    }
+
+    #[test]
+    fn report_that_comes_late_changes_nothing() {
+        let id = DatanodeId(Uuid::from_u128(1));
+        let address = DatanodeAddress { id, address: None };
+        let mut fleet = Fleet::new(0);
+        fleet.register(address.clone(), node_report(1, 0), 1);
+        assert!(fleet.heartbeat(id, node_report(3, 1), 2));
+        assert!(fleet.heartbeat(id, node_report(2, 0), 3), "it is answered as ever");
+        fleet.register(address, node_report(1, 0), 4);
+        let report = fleet.report(id, ContainerId(1), Generation(1)).unwrap();
+        assert_eq!(report.block_count, 1);
+        assert!(fleet.heartbeat(id, node_report(4, 2), 5));
+        assert_eq!(fleet.report(id, ContainerId(1), Generation(1)).unwrap().block_count, 2);
+    }
+
+    #[test]
+    fn one_report_that_was_long_on_its_way_tells_no_wrong_clock() {
+        let id = DatanodeId(Uuid::from_u128(1));
+        let config = ScmConfig::new("unused".into(), wire::ids::ClusterId(Uuid::from_u128(9)));
+        let mut fleet = Fleet::new(0);
+        fleet.register(DatanodeAddress { id, address: None }, node_report(1, 0), 1);
+        let mut is_writable_after = |sequence, is_clock_off| {
+            fleet.heartbeat(
+                id,
+                DatanodeReport { is_clock_off, ..node_report(sequence, 0) },
+                sequence,
+            );
+            fleet.is_writable(&config, id, sequence)
+        };
+        assert!(is_writable_after(2, true));
+        assert!(is_writable_after(3, false));
+        assert!(is_writable_after(4, true) && is_writable_after(5, true));
+        assert!(!is_writable_after(6, true), "three tell it");
+        assert!(is_writable_after(7, false), "it was set");
+    }
+}

@@ -1,0 +1,12 @@
+//! What the leader knows of datanodes: their liveness, their reports, and the states that operators
+//! have set.
+//!
+//! Not here: what follows from this for a container (`containers`).
+
+mod fleet;
+mod operational;
+mod view;
+
+pub(crate) use self::fleet::{DatanodeReport, Fleet, Liveness, OrderKind, StoredReplicaId};
+pub(crate) use self::operational::next_operational;
+pub(crate) use self::view::{ClusterView, PlacementCandidate};

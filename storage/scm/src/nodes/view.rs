@@ -1,0 +1,178 @@
+//! The leader's view of all datanodes at one moment.
+//!
+//! It is loaded once for each decision and cannot reach the rows afterwards. So a function that
+//! takes only views does no I/O.
+
+use std::collections::BTreeMap;
+
+use consensus::{Rows, StoreError};
+use wire::block::Replication;
+use wire::clock::UnixMs;
+use wire::domain::FailureDomain;
+use wire::ids::{ContainerId, DatanodeId};
+
+use super::fleet::{Fleet, Liveness, RegisteredDatanode};
+use crate::config::ScmConfig;
+use crate::schema::{
+    CodingPolicy, DatanodeRow, META, OperationalState, container, datanodes, load, meta,
+};
+use crate::state::{logged_domain, policy};
+use crate::topology::Topology;
+
+/// Containers are opened often if more than this number were opened within `OFTEN_MS`.
+const OFTEN_CONTAINERS: u64 = 16;
+/// The period for `OFTEN_CONTAINERS`, in milliseconds.
+const OFTEN_MS: u64 = 10 * 60_000;
+
+/// The datanodes, their reports and the cluster's settings at one moment.
+pub(crate) struct ClusterView<'a> {
+    pub(crate) fleet: &'a Fleet,
+    pub(crate) config: &'a ScmConfig,
+    /// All datanodes.
+    pub(crate) nodes: BTreeMap<DatanodeId, DatanodeRow>,
+    pub(crate) domain: FailureDomain,
+    /// What operators have chosen about erasure coding. `None` if its row is damaged, which shows
+    /// up elsewhere.
+    pub(crate) coding: Option<CodingPolicy>,
+    /// Whether many containers were opened lately.
+    pub(crate) opens_often: bool,
+    pub(crate) now_ms: UnixMs,
+    pub(crate) now_ns: u64,
+}
+
+/// A datanode that may be written to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct PlacementCandidate {
+    pub(crate) id: DatanodeId,
+    pub(crate) available_bytes: u64,
+    /// The number of open containers per disk, rounded down. 0 if that does not matter.
+    pub(crate) write_load: usize,
+}
+
+impl<'a> ClusterView<'a> {
+    /// Reads the datanodes and the logged settings.
+    pub(crate) fn load(
+        rows: &impl Rows,
+        fleet: &'a Fleet,
+        config: &'a ScmConfig,
+        now_ms: UnixMs,
+        now_ns: u64,
+    ) -> Result<Self, StoreError> {
+        Ok(Self {
+            fleet,
+            config,
+            nodes: datanodes(rows)?,
+            domain: logged_domain(rows)?.unwrap_or_default(),
+            coding: policy(rows).ok(),
+            opens_often: opens_often(rows, now_ms),
+            now_ms,
+            now_ns,
+        })
+    }
+
+    pub(crate) fn topology(&self) -> Topology<'_> {
+        Topology { domain: self.domain, nodes: &self.nodes }
+    }
+
+    pub(crate) fn liveness(&self, id: DatanodeId) -> Liveness {
+        self.fleet.liveness(self.config, id, self.now_ns)
+    }
+
+    /// Returns the state that operators have set for a datanode.
+    pub(crate) fn operational(&self, id: DatanodeId) -> OperationalState {
+        self.nodes.get(&id).map_or(OperationalState::InService, |node| node.operational)
+    }
+
+    /// Whether a datanode is being decommissioned, or has been.
+    pub(crate) fn is_leaving(&self, id: DatanodeId) -> bool {
+        matches!(
+            self.operational(id),
+            OperationalState::Decommissioning | OperationalState::Decommissioned
+        )
+    }
+
+    /// Whether an operator has had the node forgotten. A container's last VALID replica stays in
+    /// its row even then.
+    pub(crate) fn is_forgotten(&self, node: DatanodeId) -> bool {
+        !self.nodes.contains_key(&node)
+    }
+
+    /// Whether a datanode has a disk that is out of service, and another one that can take copies.
+    pub(crate) fn has_failed_disk(&self, datanode: DatanodeId) -> bool {
+        self.fleet.node(datanode).is_some_and(|node| {
+            node.disks.iter().any(|disk| disk.is_failed)
+                && node.disks.iter().any(|disk| !disk.is_failed)
+        })
+    }
+
+    /// Returns the number of working disks of a datanode, but at least 1.
+    pub(crate) fn disk_count(&self, id: DatanodeId) -> usize {
+        self.fleet.node(id).map_or(0, |node| node.working_disks().count()).max(1)
+    }
+
+    /// Returns the free space of a datanode. `None` if it has not reported, or no disk works.
+    pub(crate) fn available_bytes(&self, id: DatanodeId) -> Option<u64> {
+        self.fleet.node(id)?.available_bytes()
+    }
+
+    /// Returns the size of a datanode's working disks.
+    pub(crate) fn capacity_bytes(&self, id: DatanodeId) -> u64 {
+        self.fleet.node(id).map_or(0, RegisteredDatanode::capacity_bytes)
+    }
+
+    /// Whether a datanode in service has less than a tenth of its space left.
+    pub(crate) fn is_space_short(&self) -> bool {
+        self.responsive_nodes()
+            .iter()
+            .any(|it| it.available_bytes < self.capacity_bytes(it.id) / 10)
+    }
+
+    /// Returns the datanodes in service that are not known to be dead.
+    pub(crate) fn alive_in_service(&self) -> impl Iterator<Item = DatanodeId> + Clone {
+        let alive = self.nodes.iter().filter(|(id, row)| {
+            row.operational == OperationalState::InService && self.liveness(**id) != Liveness::Dead
+        });
+        alive.map(|(id, _)| *id)
+    }
+
+    /// Returns how many replicas or shards of a container fit on these candidates.
+    pub(crate) fn width_on(
+        &self,
+        candidates: &[PlacementCandidate],
+        replication: Replication,
+    ) -> usize {
+        self.topology().slots(candidates.iter().map(|candidate| candidate.id), replication)
+    }
+
+    /// Returns the datanodes that take writes, with their free bytes.
+    pub(crate) fn candidates(&self) -> Vec<PlacementCandidate> {
+        self.in_service(|id| self.fleet.is_writable(self.config, id, self.now_ns))
+    }
+
+    /// Returns the candidates, and datanodes that still send heartbeats although a writer has just
+    /// failed there.
+    pub(crate) fn responsive_nodes(&self) -> Vec<PlacementCandidate> {
+        self.in_service(|id| self.fleet.is_responsive(self.config, id, self.now_ns))
+    }
+
+    fn in_service(&self, is_wanted: impl Fn(DatanodeId) -> bool) -> Vec<PlacementCandidate> {
+        let nodes = self.nodes.iter();
+        nodes
+            .filter(|(id, row)| row.operational == OperationalState::InService && is_wanted(**id))
+            .filter_map(|(id, _)| {
+                let available_bytes = self.available_bytes(*id)?;
+                Some(PlacementCandidate { id: *id, available_bytes, write_load: 0 })
+            })
+            .collect()
+    }
+}
+
+/// Whether many containers were opened lately. Errors count as no, because they show up elsewhere.
+fn opens_often(rows: &impl Rows, now_ms: UnixMs) -> bool {
+    let last = load::<u64>(rows, META, meta::LAST_CONTAINER).ok().flatten().unwrap_or(0);
+    let Some(earlier) = last.checked_sub(OFTEN_CONTAINERS).filter(|earlier| *earlier > 0) else {
+        return false;
+    };
+    let row = container(rows, ContainerId(earlier)).ok().flatten();
+    row.is_some_and(|row| now_ms.abs_diff(row.created_ms) < OFTEN_MS)
+}

@@ -1,0 +1,83 @@
+//! Chooses the cluster's erasure code from the operator's choice and the failure domains.
+//!
+//! Not here: which containers are converted to it (`containers::coding`).
+
+use wire::block::Replication;
+use wire::domain::FailureDomain;
+use wire::erasure::{CodeChoice, ErasureCode};
+use wire::ids::DatanodeId;
+
+use crate::nodes::ClusterView;
+
+/// Returns the cluster's code, if it has one.
+pub(crate) fn cluster_code(cluster: &ClusterView<'_>) -> Option<ErasureCode> {
+    code_of(cluster, cluster.coding?.choice)
+}
+
+/// Returns the datanodes that are in service or will be again, whether they are alive or not. The
+/// code must not change because a disk is away.
+pub(crate) fn permanent_nodes(
+    cluster: &ClusterView<'_>,
+) -> impl Iterator<Item = DatanodeId> + Clone {
+    cluster.nodes.keys().copied().filter(|id| !cluster.is_leaving(*id))
+}
+
+/// Returns the code that a choice means in this cluster.
+pub(crate) fn code_of(cluster: &ClusterView<'_>, choice: CodeChoice) -> Option<ErasureCode> {
+    let nodes = cluster.topology().spread(permanent_nodes(cluster)).of(FailureDomain::Node);
+    match choice {
+        CodeChoice::Off => None,
+        CodeChoice::Code(code) => Some(code),
+        // Replicas survive the loss of one of two nodes, and no code that saves space does.
+        CodeChoice::Auto if nodes == 2 => None,
+        CodeChoice::Auto => {
+            default_code(&cluster.topology().disks_by_domain(permanent_nodes(cluster)))
+        }
+    }
+}
+
+/// Returns what is missing if these datanodes cannot hold a code.
+pub(crate) fn missing_disks(
+    cluster: &ClusterView<'_>,
+    code: ErasureCode,
+    datanodes: impl Iterator<Item = DatanodeId> + Clone,
+) -> Option<String> {
+    let slots = cluster.topology().slots(datanodes.clone(), Replication::Coded(code));
+    let missing = usize::from(code.shards()).checked_sub(slots).filter(|missing| *missing > 0)?;
+    let noun = if missing == 1 { "disk" } else { "disks" };
+    let lacks = format!("{code} needs {} disks, which is {missing} more {noun}", code.shards());
+    Some(match slots == datanodes.count() {
+        true => lacks,
+        false => format!("{lacks}: only {} in each {} count", code.parity(), cluster.domain),
+    })
+}
+
+/// Returns the code that survives the loss of one failure domain and one more disk, if there is one
+/// that saves space. `disks` has the number of disks in each domain.
+fn default_code(disks: &[usize]) -> Option<ErasureCode> {
+    let (data, parity) = match disks.len() {
+        3 if disks.iter().all(|disks| *disks >= 3) => (5, 4),
+        0..=3 => return None,
+        4 => (2, 2),
+        5 => (3, 2),
+        6..=9 => (4, 2),
+        _ => (6, 3),
+    };
+    ErasureCode::new(data, parity).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_default_code_survives_a_domain_and_a_disk() {
+        let code = |disks: &[usize]| default_code(disks).map(|code| code.to_string());
+        assert_eq!(code(&[1; 3]), None);
+        assert_eq!(code(&[3, 3, 2]), None);
+        assert_eq!(code(&[3, 4, 9]).unwrap(), "rs-5-4");
+        for (domains, expected) in [(4, "rs-2-2"), (5, "rs-3-2"), (9, "rs-4-2"), (10, "rs-6-3")] {
+            assert_eq!(code(&vec![1; domains]).unwrap(), expected);
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! Decides whether the datanodes have enough free space for new containers.
+
+use wire::block::Replication;
+
+use super::code::{cluster_code, missing_disks};
+use crate::nodes::{ClusterView, PlacementCandidate};
+use crate::state::replicas_min;
+
+/// Nanoseconds after a conversion for which full disks are expected to get room.
+const FREEING_NS: u64 = 10_000_000_000;
+/// Writers wait for conversions while a disk has room for fewer containers than this.
+const ROOM_CONTAINERS_MIN: u64 = 4;
+
+/// Returns the candidates with space for at least one block, if they allow as wide a
+/// container as all of them do. One with a full datanode would refuse one block after the other.
+pub(crate) fn with_free_space(
+    cluster: &ClusterView<'_>,
+    candidates: &[PlacementCandidate],
+    replication: Replication,
+) -> Option<Vec<PlacementCandidate>> {
+    let has_space = |candidate: &&PlacementCandidate| {
+        candidate.available_bytes >= cluster.config.free_bytes_min()
+    };
+    let with_free_space: Vec<PlacementCandidate> =
+        candidates.iter().filter(has_space).cloned().collect();
+    let width = cluster.width_on(candidates, replication);
+    let width = width.clamp(replicas_min(replication), replication.width());
+    (cluster.width_on(&with_free_space, replication) >= width).then_some(with_free_space)
+}
+
+/// Whether enough datanodes take writes for a container, but too few of them have room for a
+/// block.
+pub(crate) fn lacks_space(cluster: &ClusterView<'_>, replication: Replication) -> bool {
+    let candidates = cluster.candidates();
+    cluster.width_on(&candidates, replication) >= replicas_min(replication)
+        && with_free_space(cluster, &candidates, replication).is_none()
+}
+
+/// Whether replicas are being converted, so that full disks will soon have room.
+pub(crate) fn is_freeing_space(cluster: &ClusterView<'_>) -> bool {
+    let is_recent = |at_ns: u64| cluster.now_ns.saturating_sub(at_ns) < FREEING_NS;
+    cluster.fleet.converting_ns.is_some_and(is_recent)
+}
+
+/// Whether new replicas must wait for conversions. A conversion takes space on more disks than it
+/// frees. If writers took all that it frees, the other disks would soon have none for the next.
+pub(crate) fn must_await_conversions(cluster: &ClusterView<'_>) -> bool {
+    let Some(code) = is_freeing_space(cluster).then(|| cluster_code(cluster)).flatten() else {
+        return false;
+    };
+
+    let wanted = cluster.config.container_bytes_max.saturating_mul(ROOM_CONTAINERS_MIN);
+    let mut with_space = cluster.candidates();
+    with_space.retain(|it| it.available_bytes >= wanted.min(cluster.capacity_bytes(it.id) / 10));
+    missing_disks(cluster, code, with_space.iter().map(|it| it.id)).is_some()
+        && cluster.is_space_short()
+}

@@ -1,0 +1,84 @@
+//! Delays work that keeps failing.
+//!
+//! An attempt is recorded when it begins, because work that succeeds is not needed again. The pause
+//! doubles with each attempt. All times are of the steady clock.
+
+use std::collections::BTreeMap;
+
+use wire::ids::{ContainerId, DatanodeId};
+
+const SECOND_NS: u64 = 1_000_000_000;
+/// The first pause in nanoseconds.
+const PAUSE_FIRST_NS: u64 = 2 * SECOND_NS;
+/// The longest pause between copies in nanoseconds. It is short, because a copy is cheap and the
+/// next one may have another target.
+const COPY_PAUSE_MAX_NS: u64 = 30 * SECOND_NS;
+/// The longest pause between builds of shards in nanoseconds. It is long, because a build reads
+/// several times what it writes.
+const BUILD_PAUSE_MAX_NS: u64 = 900 * SECOND_NS;
+/// How long a datanode gets no moves after one has failed, in nanoseconds.
+const MOVE_PAUSE_NS: u64 = 300 * SECOND_NS;
+/// Nanoseconds after which attempts are forgotten.
+const FORGET_NS: u64 = 2 * BUILD_PAUSE_MAX_NS;
+
+/// Work that may have to be repeated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Attempt {
+    /// A copy of a plain replica, or of the shard with this number.
+    Copy(ContainerId, u8),
+    /// The reconstruction of the shard with this number.
+    Reconstruction(ContainerId, u8),
+    Conversion(ContainerId),
+    /// A move of the balancer to this datanode. It is recorded only when it has failed.
+    MoveTo(DatanodeId),
+}
+
+/// The number of recent attempts at each piece of work, and the time of the last.
+#[derive(Debug, Default)]
+pub(crate) struct Backoff(BTreeMap<Attempt, (u32, u64)>);
+
+impl Attempt {
+    /// Returns the pause in nanoseconds after `count` attempts.
+    fn pause_ns(self, count: u32) -> u64 {
+        let doubled = |times: u32| PAUSE_FIRST_NS << times.min(16);
+        match self {
+            // A container that has one replica left needs two copies at once.
+            Self::Copy(..) if count < 2 => 0,
+            Self::Copy(..) => doubled(count - 2).min(COPY_PAUSE_MAX_NS),
+            Self::Reconstruction(..) | Self::Conversion(_) => {
+                doubled(count - 1).min(BUILD_PAUSE_MAX_NS)
+            }
+            Self::MoveTo(_) => MOVE_PAUSE_NS,
+        }
+    }
+}
+
+impl Backoff {
+    /// Whether the pause after the last attempt is over.
+    pub(crate) fn is_due(&self, attempt: Attempt, now_ns: u64) -> bool {
+        self.0
+            .get(&attempt)
+            .is_none_or(|(count, last_ns)| now_ns >= last_ns + attempt.pause_ns(*count))
+    }
+
+    /// Whether the last attempt was not the first.
+    pub(crate) fn is_repeated(&self, attempt: Attempt) -> bool {
+        self.0.get(&attempt).is_some_and(|(count, _)| *count > 1)
+    }
+
+    pub(crate) fn record(&mut self, attempt: Attempt, now_ns: u64) {
+        let (count, last_ns) = self.0.entry(attempt).or_default();
+        (*count, *last_ns) = (count.saturating_add(1), now_ns);
+    }
+
+    /// Forgets the attempts that are long ago.
+    pub(crate) fn expire(&mut self, now_ns: u64) {
+        self.0.retain(|_, (_, last_ns)| now_ns < *last_ns + FORGET_NS);
+    }
+
+    /// Forgets the attempts at containers, because what made them fail may have changed. The
+    /// balancer is in no hurry, so its pauses stay.
+    pub(crate) fn reset(&mut self) {
+        self.0.retain(|attempt, _| matches!(attempt, Attempt::MoveTo(_)));
+    }
+}

@@ -1,0 +1,100 @@
+//! Decides which replicas must repair single blocks.
+//!
+//! A sealed replica needs a repair if it reports damaged or missing blocks, or if another one has
+//! done the same deletions and has a different sum of digests. It then fetches what it lacks from
+//! the other VALID replicas. This changes no row and gives nothing up, so it is not logged.
+//!
+//! The *ticket* of an order is a hash of everything that the outcome depends on. A datanode reports
+//! the ticket of its last finished repair. If that is still the current one, what is left cannot be
+//! repaired, and no order is sent until something changes.
+//!
+//! Not here: the repair itself (`datanode`), replacing whole replicas (`planner`).
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use wire::ids::DatanodeId;
+use wire::scm::{ContainerState, ReplicaReport};
+
+use crate::containers::ContainerView;
+use crate::schema::ReplicaRow;
+
+/// Milliseconds after which a repair that could not help is tried again. A sector may have become
+/// readable, or more chunks of a damaged block may have been lost.
+const RETRY_MS: u64 = 24 * 3600 * 1000;
+
+/// A repair that a replica has not finished yet.
+pub(crate) struct DueRepair<'a> {
+    pub(crate) replica: &'a ReplicaRow,
+    pub(crate) ticket: u64,
+    /// The other readable replicas, and whether each has other blocks.
+    pub(crate) sources: Vec<(&'a ReplicaRow, bool)>,
+}
+
+/// Returns the datanodes whose replicas have a repair to do.
+pub(crate) fn repairing_datanodes(container: &ContainerView<'_>) -> Vec<DatanodeId> {
+    container.datanodes(|replica| due_repair(container, replica.datanode).is_some())
+}
+
+/// Whether a replica of the container has a repair to do.
+pub(crate) fn is_repair_due(container: &ContainerView<'_>) -> bool {
+    !repairing_datanodes(container).is_empty()
+}
+
+/// Whether a repair is due and will finish by itself. That of a broken replica may never.
+pub(crate) fn awaits_repair(container: &ContainerView<'_>) -> bool {
+    container.readable().any(|(replica, report)| {
+        !report.repair.needs_replacement && due_repair(container, replica.datanode).is_some()
+    })
+}
+
+/// Whether repair has done all that it can: every VALID replica that may still exist can be read,
+/// and none has a repair to do.
+pub(crate) fn is_repair_exhausted(container: &ContainerView<'_>) -> bool {
+    container.row.state == ContainerState::Closed
+        && container.valid().all(|it| it.is_reachable() == it.readable().is_some())
+        && !is_repair_due(container)
+}
+
+/// Returns the repair that the replica on `datanode` has to do.
+pub(crate) fn due_repair<'a>(
+    container: &ContainerView<'a>,
+    datanode: DatanodeId,
+) -> Option<DueRepair<'a>> {
+    let row = container.row;
+    if row.state != ContainerState::Closed {
+        return None;
+    }
+    let readable: Vec<_> = container.readable().map(|(it, report)| (it.row, report)).collect();
+    let (replica, ours) = *readable.iter().find(|(replica, _)| replica.datanode == datanode)?;
+
+    // Deleting a block that both have leaves the difference as it is.
+    let deletions = |report: &ReplicaReport| report.deletion_done.max(row.purged_deletion);
+    let difference = |theirs: &ReplicaReport| match deletions(theirs) == deletions(ours) {
+        // Shards have different digests, but each has a piece of every block.
+        true if row.is_coded() => theirs.block_count.saturating_sub(ours.block_count),
+        true => theirs.repair.digest_sum.wrapping_sub(ours.repair.digest_sum),
+        false => 0,
+    };
+    // What only a few shards have cannot be decoded. They missed a deletion, or a write failed.
+    let enough = row.replication.code().map_or(1, |code| code.data().min(code.parity() + 1));
+    let different = readable.iter().filter(|(_, theirs)| difference(theirs) != 0);
+    let differs = different.count() >= usize::from(enough);
+    let is_planted = (wire::planted::damaged_replica_dropped() && ours.is_unhealthy)
+        || (wire::planted::missing_block_spreads() && !ours.is_unhealthy);
+    if is_planted || (!differs && !ours.is_unhealthy && ours.unreadable.is_empty()) {
+        return None;
+    }
+
+    let mut hasher = DefaultHasher::new();
+    (container.cluster.now_ms / RETRY_MS).hash(&mut hasher);
+    for (replica, report) in &readable {
+        let state = (&report.unreadable, report.repair.changed_blocks, difference(report));
+        (replica.key(), state).hash(&mut hasher);
+    }
+    let ticket = hasher.finish() | 1;
+
+    let others = readable.iter().filter(|(other, _)| other.datanode != datanode);
+    let sources =
+        others.map(|(other, report)| (*other, differs && difference(report) != 0)).collect();
+    (ticket != ours.repair.finished_ticket).then_some(DueRepair { replica, ticket, sources })
+}

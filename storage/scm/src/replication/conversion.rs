@@ -1,0 +1,186 @@
+//! Decides when a conversion to shards may begin, when it ends, and what becomes of containers on
+//! STANDBY.
+//!
+//! Invariants:
+//! * A conversion begins only when every source has done every logged deletion. Later deletions
+//!   are held back until it ends, so all targets find the same blocks.
+//! * A container on STANDBY is discarded only while the one that serves can be read.
+//!
+//! Not here: which containers should be coded (`containers::coding`), what the commands do
+//! (`state::coding`).
+
+use std::collections::BTreeSet;
+
+use consensus::Rows;
+use wire::block::Replication;
+use wire::erasure::ErasureCode;
+use wire::ids::DatanodeId;
+use wire::scm::{ContainerState, ReplicaCondition};
+
+use super::activity::Activity;
+use super::backoff::Attempt;
+use super::block_repair::is_repair_due;
+use super::copies::has_failed;
+use super::health::is_damaged;
+use super::queue::TaskKind;
+use super::slots::DiskSlots;
+use crate::command::{Command, EndCoding};
+use crate::containers::coding::{CodingGoal, Contents};
+use crate::containers::{ContainerView, Replica};
+use crate::nodes::Liveness;
+use crate::placement::place;
+use crate::schema::ReplicaState;
+use crate::state::related;
+
+/// Returns why a CLOSED container cannot be converted now. It must be at rest, and its
+/// sources must be whole and have done all deletions. Shards may be lost, because a cluster that
+/// has shrunk gets its redundancy back by a narrower code.
+pub(super) fn obstacle(container: &ContainerView<'_>, activity: &Activity) -> Option<&'static str> {
+    let ContainerView { cluster, id, row, .. } = container;
+    let reports = || container.readable().map(|(_, report)| report);
+    let wanted = if row.is_coded() { row.replication.needed() } else { row.replicas.len().max(2) };
+
+    if row.valid().count() < row.replicas.len() || activity.moves.contains_key(id) {
+        Some("one of its replicas is being replaced or moved")
+    } else if container.count(|replica| replica.readable().is_some()) < wanted {
+        Some("too few of its replicas can be read")
+    } else if reports().any(|it| it.deletion_done.max(row.purged_deletion) != row.last_deletion) {
+        Some("its replicas are still deleting blocks")
+    } else if reports().any(|it| it.is_unhealthy || !it.unreadable.is_empty()) {
+        Some("one of its replicas has a damaged or unfinished block")
+    } else if reports().zip(reports().skip(1)).any(|(a, b)| a.block_count != b.block_count)
+        || is_repair_due(container)
+    {
+        Some("its replicas have different blocks")
+    } else if !activity.backoff.is_due(Attempt::Conversion(*id), cluster.now_ns) {
+        Some("its last conversion failed")
+    } else {
+        None
+    }
+}
+
+/// Whether a related container still has replicas. A damaged row counts as one that has.
+pub(super) fn has_standby(rows: &impl Rows, container: &ContainerView<'_>) -> bool {
+    let related = related(rows, container.id, container.row);
+    !related.is_ok_and(|all| {
+        all.iter().all(|(id, row)| *id == container.id || !row.has_kept_replicas())
+    })
+}
+
+/// Returns why a container that is to be converted waits for more than free slots, for operators.
+pub(crate) fn why_blocked(
+    rows: &impl Rows,
+    container: &ContainerView<'_>,
+    goal: CodingGoal,
+    activity: &Activity,
+) -> Option<&'static str> {
+    let idle = DiskSlots::idle(container.cluster);
+    if container.row.state != ContainerState::Closed {
+        Some("it is not closed yet")
+    } else if !goal.is_due(container) {
+        Some("it was closed less than scm.coding_delay ago")
+    } else if has_standby(rows, container) {
+        Some("an earlier conversion has not ended")
+    } else if choose_members(container, goal.code, &idle, 0).is_none() {
+        Some("too few disks have space for its shards")
+    } else {
+        obstacle(container, activity)
+    }
+}
+
+/// Chooses the datanodes of the new shards. `None` if too few have space and a free slot.
+pub(super) fn choose_members(
+    container: &ContainerView<'_>,
+    code: ErasureCode,
+    slots: &DiskSlots<'_>,
+    seed: u64,
+) -> Option<Vec<DatanodeId>> {
+    // Replicas are converted into the room that each disk keeps for this.
+    let shard_bytes = Contents::of(container).bytes / u64::from(code.data());
+    let mut candidates = container.cluster.candidates();
+    candidates.retain(|it| !container.row.is_coded() || it.available_bytes > shard_bytes);
+    candidates.retain(|it| slots.has(TaskKind::Convert, it.id));
+    place(container.cluster.topology(), Replication::Coded(code), candidates, seed).ok()
+}
+
+/// Returns the command that the reports call for in a container on STANDBY. `serving` is the
+/// container that serves its blocks.
+pub(super) fn standby_command(
+    standby: &ContainerView<'_>,
+    serving: &ContainerView<'_>,
+) -> Option<Command> {
+    let ContainerView { cluster, id, row, .. } = *standby;
+    let is_served = serving.can_read_from(Replica::is_reachable);
+    if row.is_being_built() {
+        let command = end_conversion(standby, serving)?;
+        return (is_served || matches!(command, Command::EndCoding(_))).then_some(command);
+    }
+
+    // The rest happens after a restore, or when a forgotten datanode is back. A container was made
+    // from those with lower ids, so it has all their live blocks. An older one may be an empty
+    // stand-in for replicas that were deleted.
+    let (ours, theirs) = (Contents::of(standby).blocks, Contents::of(serving).blocks);
+    if standby.can_read_from(|replica| replica.readable().is_some())
+        && (id > serving.id || (!is_served && ours > 0))
+    {
+        return Some(Command::ActivateContainer(id));
+    }
+
+    let is_known = |replica: &Replica<'_>| {
+        cluster.is_forgotten(replica.datanode) || cluster.fleet.node(replica.datanode).is_some()
+    };
+    let is_covered = id < serving.id || (standby.replicas.iter().all(is_known) && ours <= theirs);
+    let is_empty = |replica: &Replica<'_>| {
+        is_known(replica)
+            && !cluster.has_failed_disk(replica.datanode)
+            && replica.stored.is_none_or(|report| report.block_count == 0)
+    };
+    let has_nothing = id < serving.id && is_served && standby.replicas.iter().all(is_empty);
+    (has_nothing || (is_covered && is_whole(serving))).then_some(Command::DiscardStandby(id))
+}
+
+/// Whether all replicas of a sealed container are healthy and lack no block.
+fn is_whole(container: &ContainerView<'_>) -> bool {
+    container.row.state == ContainerState::Closed
+        && container.count(Replica::is_healthy) >= container.row.replication.width()
+        && !is_damaged(container)
+        && container.readable().all(|(_, report)| report.unreadable.is_empty())
+}
+
+/// Ends a conversion whose shards are all built, or gives up one that has failed.
+fn end_conversion(new: &ContainerView<'_>, source: &ContainerView<'_>) -> Option<Command> {
+    let ContainerView { cluster, id, row, .. } = *new;
+    let (mut built, mut block_counts) = (Vec::new(), BTreeSet::new());
+    let members = row.replicas.iter().map(|shard| shard.datanode);
+    // A replica that has turned up since the beginning may have a block that the others lack.
+    let mut is_failed = cluster.topology().slots(members, row.replication)
+        < row.replication.width()
+        || source.in_state(ReplicaState::Invalid).next().is_some();
+
+    for shard in &new.replicas {
+        match shard.report.filter(|report| report.condition == ReplicaCondition::CopyVerified) {
+            Some(report) if report.is_unhealthy || !report.unreadable.is_empty() => {
+                is_failed = true
+            }
+            Some(report) if shard.liveness == Liveness::Live => {
+                built.push(shard.key());
+                block_counts.insert(report.block_count);
+            }
+            Some(_) => is_failed |= shard.liveness == Liveness::Dead,
+            None => is_failed |= has_failed(new, shard),
+        }
+        is_failed |= cluster.is_leaving(shard.datanode);
+    }
+
+    // The last report of a dead datanode counts blocks that have been deleted since.
+    let blocks = source.readable().map(|(_, report)| report.block_count).max().unwrap_or(0);
+    let lacks_blocks =
+        block_counts.iter().any(|count| *count < blocks) && !wire::planted::shards_from_om_list();
+    if is_failed || block_counts.len() > 1 || lacks_blocks {
+        return Some(Command::DiscardStandby(id));
+    }
+
+    let is_early = wire::planted::coding_ends_early() && !built.is_empty();
+    (built.len() == row.replicas.len() || is_early)
+        .then_some(Command::EndCoding(EndCoding { container: id, shards: built }))
+}

@@ -1,0 +1,291 @@
+//! Chooses the source and the target of a new replica, and says when a copy has failed.
+//!
+//! A replica that can be read is copied. A shard that cannot is reconstructed from the others, if
+//! need be on the datanode that has lost it.
+//!
+//! Invariants:
+//! * Only replicas that were reported as sealed in this term are copied. A copy takes what is
+//!   intact, and `block_repair` adds the rest.
+//! * A copy overwrites a plain replica only after a read-back.
+//! * No plain replica goes to a failure domain that has one that counts. So while one of three
+//!   nodes is dead, its containers stay at two replicas.
+//! * No shard goes to a failure domain that already has as many as may be lost, unless it cannot be
+//!   read and no other domain takes it.
+//!
+//! Not here: when copies are begun and ended (`planner`).
+
+use std::cmp::Reverse;
+
+use wire::ids::DatanodeId;
+use wire::scm::ReplicaCondition;
+
+use super::activity::Activity;
+use super::backoff::Attempt;
+use super::queue::{Deferral, TaskKind};
+use super::slots::DiskSlots;
+use crate::command::{BeginCopy, Command, RebuildShard};
+use crate::containers::spread::{
+    better_places, expected_holders, mis_replicated_shard, other_shards,
+};
+use crate::containers::{ContainerView, Replica, ReplicaHealth, Standing};
+use crate::nodes::{Liveness, PlacementCandidate};
+use crate::placement::{choose, choose_one, farthest};
+use crate::schema::ReplicaState;
+
+/// A new replica that can begin now.
+#[derive(Debug)]
+pub(super) struct NewReplica {
+    pub(super) command: Command,
+    pub(super) attempt: Attempt,
+    /// The datanodes on which it takes a slot.
+    pub(super) datanodes: Vec<DatanodeId>,
+}
+
+/// Returns the shards that need one more replica now. Those that cannot be read come first.
+pub(super) fn lacking_shards(container: &ContainerView<'_>) -> Vec<u8> {
+    // If no more may be lost, do not wait for dead nodes to return.
+    let can_wait = container.spare() > 0;
+    let is_in_service = |replica: &Replica<'_>| match replica.standing {
+        Standing::Counted | Standing::Copying => true,
+        Standing::Awaited => can_wait,
+        Standing::InMaintenance | Standing::Uncounted => false,
+    };
+
+    // Replicas in maintenance are not replaced while enough others are in service.
+    let has_enough = container.count(is_in_service) >= container.in_service_min();
+    let is_kept = |replica: &&Replica<'_>| {
+        is_in_service(replica) || (has_enough && replica.standing == Standing::InMaintenance)
+    };
+
+    let row = container.row;
+    let is_lacking =
+        |index: &u8| container.shard(*index).filter(is_kept).count() < row.replicas_per_shard();
+    let mut lacking: Vec<u8> = (0..row.shard_count()).filter(is_lacking).collect();
+    lacking.sort_by_key(|index| container.shard(*index).any(Replica::is_reachable));
+    lacking
+}
+
+/// Whether a container is mis-replicated and a datanode could take the copy that spreads it. Plain
+/// replicas must be exactly three and healthy. With more, one is dropped first.
+pub(super) fn can_spread(container: &ContainerView<'_>) -> bool {
+    better_places(container).is_some_and(|is_better| {
+        container.row.is_coded()
+            || (container.count(Replica::is_healthy) == container.row.replication.width()
+                && replica_targets(container, 0).iter().any(|target| is_better(target.id)))
+    })
+}
+
+/// Whether some datanode could take a replica that the container lacks.
+pub(super) fn has_target(container: &ContainerView<'_>) -> bool {
+    if !container.row.is_coded() {
+        return !replica_targets(container, 0).is_empty();
+    }
+    (0..container.row.shard_count()).any(|index| {
+        !container.shard(index).any(Replica::is_counted)
+            && !shard_targets(container, index, 0).is_empty()
+    })
+}
+
+/// Whether a copy has failed or stalled, or its datanode is dead or has no working disk.
+pub(super) fn has_failed(container: &ContainerView<'_>, copy: &Replica<'_>) -> bool {
+    use ReplicaCondition::{CopyFailed, Dropped, Lost};
+
+    let ContainerView { cluster, id, .. } = container;
+    let is_reported = copy.report.is_some_and(|report| {
+        report.repair.needs_replacement || matches!(report.condition, CopyFailed | Lost | Dropped)
+    });
+    let stalled_ms =
+        cluster.fleet.copy_stalled_ms(copy.datanode, (*id, copy.generation), cluster.now_ns);
+
+    is_reported
+        || cluster.fleet.node(copy.datanode).is_some_and(|node| node.available_bytes().is_none())
+        || stalled_ms >= cluster.config.copy_silence_ms
+        || copy.liveness == Liveness::Dead
+}
+
+/// Chooses one more replica for an under-replicated or mis-replicated container.
+pub(super) fn choose_new_replica(
+    container: &ContainerView<'_>,
+    activity: &Activity,
+    slots: &DiskSlots<'_>,
+    seed: u64,
+) -> Result<NewReplica, Deferral> {
+    if !container.row.is_coded() {
+        return copy_replica(container, activity, slots, seed);
+    }
+
+    let mut indexes = lacking_shards(container);
+    if indexes.is_empty() {
+        indexes.extend(mis_replicated_shard(container).map(|shard| shard.index));
+    }
+
+    let mut deferral = Deferral::Blocked;
+    for index in indexes {
+        match copy_or_reconstruct_shard(container, index, activity, slots, seed) {
+            Ok(new) => return Ok(new),
+            Err(Deferral::Busy) => deferral = Deferral::Busy,
+            Err(Deferral::Blocked) => {}
+        }
+    }
+    Err(deferral)
+}
+
+fn copy_replica(
+    container: &ContainerView<'_>,
+    activity: &Activity,
+    slots: &DiskSlots<'_>,
+    seed: u64,
+) -> Result<NewReplica, Deferral> {
+    let ContainerView { cluster, id, row, .. } = container;
+    if !activity.backoff.is_due(Attempt::Copy(*id, 0), cluster.now_ns) {
+        return Err(Deferral::Blocked);
+    }
+
+    // A copy does not wait for a read-back, so it takes the replica that looks most complete.
+    let load = |datanode| slots.transfers(datanode) / cluster.disk_count(datanode);
+    let source = container.readable().min_by_key(|(replica, report)| {
+        let lacks = (report.unreadable.len(), report.is_unhealthy, Reverse(report.block_count));
+        let lacks = (!wire::planted::missing_block_spreads()).then_some(lacks);
+        (lacks, load(replica.datanode), replica.datanode)
+    });
+    let (source, report) = source.ok_or(Deferral::Blocked)?;
+    if !slots.has(TaskKind::Replicate, source.datanode) {
+        return Err(Deferral::Busy);
+    }
+
+    // The copy overwrites what its target has of the container, now or when a disk comes back.
+    let mut targets = replica_targets(container, report.written_bytes);
+    targets.retain(|target| {
+        let may_overwrite = cluster.fleet.stored(target.id, *id).is_some()
+            || (cluster.has_failed_disk(target.id) && row.kept_on(target.id).is_some());
+        !may_overwrite || activity.read_backs.may_give_up(container, target.id, &[source])
+    });
+
+    // With enough replicas, one more is useful only in a domain that the container lacks.
+    if container.count(Replica::is_healthy) >= row.replication.width() {
+        let is_better = better_places(container).ok_or(Deferral::Blocked)?;
+        targets.retain(|target| is_better(target.id));
+    }
+    if targets.is_empty() {
+        return Err(Deferral::Blocked);
+    }
+
+    // Prefer the best spread, even if the copy must wait for it, and then an idle node.
+    let holders = expected_holders(container);
+    let mut targets = farthest(cluster.topology(), &holders, &targets);
+    targets.retain(|target| slots.has(TaskKind::Replicate, target.id));
+    targets.iter_mut().for_each(|target| target.write_load = load(target.id));
+    let target =
+        choose(cluster.topology(), 1, targets, holders, seed).pop().ok_or(Deferral::Busy)?;
+    Ok(copy_of(container, source, target))
+}
+
+fn copy_or_reconstruct_shard(
+    container: &ContainerView<'_>,
+    index: u8,
+    activity: &Activity,
+    slots: &DiskSlots<'_>,
+    seed: u64,
+) -> Result<NewReplica, Deferral> {
+    let ContainerView { cluster, id, row, .. } = container;
+    let attempts = [Attempt::Copy(*id, index), Attempt::Reconstruction(*id, index)];
+    if !attempts.into_iter().all(|attempt| activity.backoff.is_due(attempt, cluster.now_ns)) {
+        return Err(Deferral::Blocked);
+    }
+
+    // Find out what the shard can be made from.
+    let bytes = container.readable().map(|(_, it)| it.used_bytes).max().ok_or(Deferral::Blocked)?;
+    let source = container
+        .shard(index)
+        .find(|it| it.readable().is_some() && it.health != ReplicaHealth::Broken);
+    let can_decode = container.can_read_from(|it| it.readable().is_some() && it.index != index);
+    if source.is_none() && !can_decode {
+        return Err(Deferral::Blocked);
+    }
+
+    // Prefer the domain with the fewest other shards, even if the copy must wait for it.
+    let has_row = |target: DatanodeId| row.kept_on(target).is_some();
+    let mut targets = shard_targets(container, index, bytes);
+    targets.retain(|target| can_decode || !has_row(target.id));
+    let others = other_shards(container, index);
+    let best = targets.iter().map(|target| others.at(target.id)).min().ok_or(Deferral::Blocked)?;
+    if source.is_some_and(|source| source.is_counted() && others.at(source.datanode) <= best) {
+        return Err(Deferral::Blocked);
+    }
+
+    targets.retain(|it| others.at(it.id) == best && slots.has(TaskKind::Replicate, it.id));
+    targets.iter_mut().for_each(|target| target.write_load = slots.transfers(target.id));
+    let target = choose_one(targets, 1, seed).ok_or(Deferral::Busy)?;
+
+    match source.filter(|_| !has_row(target)) {
+        Some(source) if slots.has(TaskKind::Replicate, source.datanode) => {
+            Ok(copy_of(container, source, target))
+        }
+        Some(_) => Err(Deferral::Busy),
+        None => Ok(NewReplica {
+            command: Command::RebuildShard(RebuildShard { container: *id, index, target }),
+            attempt: Attempt::Reconstruction(*id, index),
+            datanodes: vec![target],
+        }),
+    }
+}
+
+fn copy_of(container: &ContainerView<'_>, source: &Replica<'_>, target: DatanodeId) -> NewReplica {
+    NewReplica {
+        command: Command::BeginCopy(BeginCopy {
+            container: container.id,
+            source: source.key(),
+            target,
+        }),
+        attempt: Attempt::Copy(container.id, source.index),
+        datanodes: vec![source.datanode, target],
+    }
+}
+
+/// Returns the datanodes in free failure domains that can take a plain replica of `bytes` bytes.
+/// These have no replica of the container. If there are none, they have an INVALID one, which the
+/// copy replaces.
+fn replica_targets(container: &ContainerView<'_>, bytes: u64) -> Vec<PlacementCandidate> {
+    let occupied =
+        container.datanodes(|it| matches!(it.standing, Standing::Counted | Standing::Copying));
+    let topology = container.cluster.topology();
+    let mut targets = container.cluster.candidates();
+    targets.retain(|it| it.available_bytes > bytes && topology.is_apart(&occupied, it.id));
+
+    let state_on = |target: &PlacementCandidate| container.on(target.id).map(|there| there.state);
+    let has_empty = targets.iter().any(|target| state_on(target).is_none());
+    let wanted = if has_empty { None } else { Some(ReplicaState::Invalid) };
+    targets.retain(|target| state_on(target) == wanted);
+    targets
+}
+
+/// Returns the datanodes that can take a replica of a shard, of `bytes` bytes.
+fn shard_targets(container: &ContainerView<'_>, index: u8, bytes: u64) -> Vec<PlacementCandidate> {
+    let ContainerView { cluster, id, row, .. } = container;
+
+    // A datanode checks itself that the new replica has all that the one which it replaces had. It
+    // cannot if that one is on a disk that has failed.
+    let may_replace = |there: &Replica<'_>| {
+        let is_invalid = there.state == ReplicaState::Invalid;
+        let is_lost =
+            is_invalid || matches!(there.health, ReplicaHealth::Gone | ReplicaHealth::Broken);
+        let is_empty = is_invalid && there.stored.is_none();
+        is_lost && (there.index == index || is_empty) && !cluster.has_failed_disk(there.datanode)
+    };
+    let mut targets = cluster.candidates();
+    targets.retain(|target| {
+        let is_free = match container.on(target.id) {
+            Some(there) => may_replace(there),
+            None => cluster.fleet.stored(target.id, *id).is_none(),
+        };
+        is_free && target.available_bytes > bytes
+    });
+
+    // A shard in a domain that has too many is better than none.
+    let others = other_shards(container, index);
+    let has_room = |target: &PlacementCandidate| others.has_room(target.id, row.replication);
+    if targets.iter().any(has_room) || container.shard(index).any(Replica::is_reachable) {
+        targets.retain(has_room);
+    }
+    targets
+}

@@ -1,0 +1,363 @@
+//! Runs the planner, keeps its tasks in the queue, and begins those for which disks have slots.
+//!
+//! Whatever judges a container replaces its tasks: a report that names it, the pass over all
+//! containers, or a turn that finds it in the queue.
+//!
+//! Invariant: a task begins only if the planner asks for it again, from the present row and
+//! reports.
+//!
+//! Not here: the workers that call this, and proposing the commands (`server`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+use consensus::{Rows, StoreError};
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+use wire::ids::{ContainerId, DatanodeId};
+
+use super::activity::Activity;
+use super::backoff::Attempt;
+use super::block_repair::repairing_datanodes;
+use super::conversion::{choose_members, has_standby};
+use super::copies::choose_new_replica;
+use super::findings::ReplicationFindings;
+use super::planner::{Plan, awaits_read_back, plan};
+use super::queue::{Deferral, TaskKind, TaskQueue};
+use super::read_back::readers_of;
+use super::rebalance::rebalance;
+use super::slots::DiskSlots;
+use crate::command::{BeginCoding, CloseContainers, Command};
+use crate::containers::ContainerView;
+use crate::containers::coding::CodingGoal;
+use crate::nodes::{ClusterView, Fleet};
+use crate::schema::{ContainerRow, ReplicaRow, ReplicaState, container, replicating_containers};
+use crate::state::serving;
+
+/// Maximum number of commands that one call returns. The rest wait for the next one.
+const COMMANDS_MAX: usize = 64;
+/// Maximum number of tasks looked at in one turn. Heartbeats wait meanwhile.
+const VISITS_MAX: usize = 4096;
+/// The same for conversions. Only a few can begin in a turn, and hardly any is blocked.
+const CONVERSION_VISITS_MAX: usize = 256;
+/// A conversion without progress for this many milliseconds is not expected to free space soon.
+const CONVERSION_STALLED_MS: u64 = 60_000;
+
+/// The waiting and the running work of one term.
+#[derive(Debug, Default)]
+pub(crate) struct ReplicationManager {
+    queue: TaskQueue,
+    pub(crate) activity: Activity,
+}
+
+impl ReplicationManager {
+    /// Judges containers, and returns the commands that the reports call for.
+    pub(crate) fn reconcile(
+        &mut self,
+        cluster: &ClusterView<'_>,
+        rows: &impl Rows,
+        containers: impl IntoIterator<Item = ContainerId>,
+    ) -> Result<Vec<Command>, StoreError> {
+        let goal = CodingGoal::of(cluster);
+        let (mut commands, mut close) = (Vec::new(), Vec::new());
+        for id in containers {
+            if commands.len() + close.len() >= COMMANDS_MAX {
+                break;
+            }
+            let Some(row) = container(rows, id)? else { continue };
+            let plan = self.judge(&ContainerView::new(cluster, id, &row), rows, goal);
+            close.extend(plan.must_close.then_some(id));
+            commands.extend(plan.commands);
+        }
+
+        if !close.is_empty() {
+            let close = CloseContainers { containers: close, now_ms: cluster.now_ms };
+            commands.push(Command::CloseContainers(close));
+        }
+        Ok(commands)
+    }
+
+    /// Judges the next containers of the regular pass, and adds them to its findings. Returns those
+    /// that need commands.
+    pub(crate) fn audit(
+        &mut self,
+        cluster: &ClusterView<'_>,
+        rows: &impl Rows,
+        batch: &[(ContainerId, ContainerRow)],
+        findings: &mut ReplicationFindings,
+    ) -> Vec<ContainerId> {
+        let goal = CodingGoal::of(cluster);
+        let mut to_reconcile = Vec::new();
+        for (id, row) in batch {
+            let container = ContainerView::new(cluster, *id, row);
+            let plan = self.judge(&container, rows, goal);
+            to_reconcile.extend((!plan.commands.is_empty()).then_some(*id));
+
+            findings.add(&container, &self.activity);
+            for task in plan.tasks {
+                findings.repair_backlog += u64::from(task.kind <= TaskKind::RepairBlocks);
+                findings.conversion_backlog += u64::from(task.kind == TaskKind::Convert);
+            }
+        }
+        to_reconcile
+    }
+
+    /// Begins copies and reconstructions, at most one for each container.
+    pub(crate) fn begin_copies(
+        &mut self,
+        cluster: &ClusterView<'_>,
+        rows: &impl Rows,
+        seed: u64,
+    ) -> Result<Vec<Command>, StoreError> {
+        let kinds = TaskKind::Replicate..=TaskKind::Spread;
+        let mut slots = DiskSlots::load(cluster, rows, &self.activity)?;
+        let (mut commands, mut random) = (Vec::new(), SplitMix64::seed_from_u64(seed));
+
+        let next = self.next(&kinds, VISITS_MAX);
+        self.offer(cluster, rows, &kinds, next, |activity, container| {
+            if commands.len() >= COMMANDS_MAX {
+                return Err(Deferral::Busy);
+            }
+            let new = choose_new_replica(container, activity, &slots, random.next_u64())?;
+            slots.take(TaskKind::Replicate, new.datanodes);
+            activity.backoff.record(new.attempt, cluster.now_ns);
+            commands.push(new.command);
+            Ok(())
+        })?;
+        Ok(commands)
+    }
+
+    /// Chooses anew which replicas get orders to repair blocks. It begins at a random container, so
+    /// that repairs that never finish do not hold up the others.
+    pub(crate) fn choose_repairs(
+        &mut self,
+        cluster: &ClusterView<'_>,
+        rows: &impl Rows,
+        seed: u64,
+    ) -> Result<(), StoreError> {
+        let kind = TaskKind::RepairBlocks;
+        let mut next = self.next(&(kind..=kind), usize::MAX);
+        let first = seed.checked_rem(next.len() as u64).unwrap_or(0);
+        next.rotate_left(first as usize);
+        next.truncate(VISITS_MAX);
+
+        let mut slots = DiskSlots::idle(cluster);
+        self.activity.repairs.clear();
+        self.offer(cluster, rows, &(kind..=kind), next, |activity, container| {
+            for datanode in repairing_datanodes(container) {
+                if slots.has(kind, datanode) {
+                    slots.take(kind, [datanode]);
+                    activity.repairs.entry(datanode).or_default().push(container.id);
+                }
+            }
+            Ok(())
+        })
+    }
+
+    /// Ends the read-backs that no longer count or are not needed, and begins new ones.
+    pub(crate) fn begin_read_backs(
+        &mut self,
+        cluster: &ClusterView<'_>,
+        rows: &impl Rows,
+        seed: u64,
+    ) -> Result<(), StoreError> {
+        for id in self.activity.read_backs.containers() {
+            // A result is kept during a copy, so that a copy that fails again and again is not read
+            // for each time.
+            let is_kept = container(rows, id)?.is_some_and(|row| {
+                let container = ContainerView::new(cluster, id, &row);
+                (container.is_copying() || awaits_read_back(&container, &self.activity))
+                    && self.activity.read_backs.is_current(&container)
+            });
+            if !is_kept {
+                self.activity.read_backs.end(id);
+            }
+        }
+        self.activity.read_backs.time_out(cluster.now_ns);
+
+        let kind = TaskKind::ReadBack;
+        let mut slots = DiskSlots::load(cluster, rows, &self.activity)?;
+        let mut random = SplitMix64::seed_from_u64(seed);
+        let next = self.next(&(kind..=kind), VISITS_MAX);
+        self.offer(cluster, rows, &(kind..=kind), next, |activity, container| {
+            let readers = readers_of(container);
+            if !readers.iter().all(|reader| slots.has(kind, *reader)) {
+                return Err(Deferral::Busy);
+            }
+            slots.take(kind, readers);
+            activity.read_backs.begin(container, random.next_u64());
+            Ok(())
+        })
+    }
+
+    /// Begins conversions to the cluster's code.
+    pub(crate) fn begin_conversions(
+        &mut self,
+        cluster: &ClusterView<'_>,
+        rows: &impl Rows,
+        seed: u64,
+    ) -> Result<Vec<Command>, StoreError> {
+        let (kind, mut commands) = (TaskKind::Convert, Vec::new());
+        let next = self.next(&(kind..=kind), CONVERSION_VISITS_MAX);
+        let Some(goal) = CodingGoal::of(cluster).filter(|_| !next.is_empty()) else {
+            return Ok(commands);
+        };
+
+        // Find the containers that have no other copy on STANDBY, and whose disks repair does not
+        // use.
+        let mut slots = DiskSlots::load(cluster, rows, &self.activity)?;
+        let mut found = Vec::new();
+        self.offer(cluster, rows, &(kind..=kind), next, |_, container| {
+            if has_standby(rows, container) {
+                return Err(Deferral::Blocked);
+            }
+            if container.valid().any(|replica| slots.is_replicating(replica.datanode)) {
+                return Err(Deferral::Busy);
+            }
+            found.push((container.id, container.row.clone()));
+            Ok(())
+        })?;
+
+        // The fullest disks come first. Replicas that are about to be deleted count as free space.
+        let freeing = bytes_being_freed(cluster, rows)?;
+        let free = |replica: &ReplicaRow| {
+            Some(
+                cluster.available_bytes(replica.datanode)?
+                    + freeing.get(&replica.datanode).unwrap_or(&0),
+            )
+        };
+        found.sort_by_cached_key(|(_, row)| {
+            let free = row.valid().filter_map(free);
+            (free.clone().min(), free.sum::<u64>())
+        });
+
+        let mut random = SplitMix64::seed_from_u64(seed);
+        for (id, row) in found.into_iter().take(COMMANDS_MAX) {
+            let container = ContainerView::new(cluster, id, &row);
+            let Some(members) = choose_members(&container, goal.code, &slots, random.next_u64())
+            else {
+                break;
+            };
+
+            slots.take(kind, members.iter().copied());
+            self.activity.backoff.record(Attempt::Conversion(id), cluster.now_ns);
+            let (code, last_deletion, now_ms) = (goal.code, row.last_deletion, cluster.now_ms);
+            let begin = BeginCoding { container: id, code, members, last_deletion, now_ms };
+            commands.push(Command::BeginCoding(begin));
+        }
+        Ok(commands)
+    }
+
+    /// Begins moves from full datanodes to empty ones. Returns their commands and their bytes.
+    pub(crate) fn begin_moves(
+        &mut self,
+        cluster: &ClusterView<'_>,
+        rows: &impl Rows,
+        seed: u64,
+    ) -> Result<(Vec<Command>, u64), StoreError> {
+        let copies = rebalance(cluster, rows, &mut self.activity, COMMANDS_MAX, seed)?;
+        let bytes = copies.iter().map(|copy| self.activity.moves[&copy.container].bytes).sum();
+        Ok((copies.into_iter().map(Command::BeginCopy).collect(), bytes))
+    }
+
+    /// Records the progress of the copies and conversions under way.
+    pub(crate) fn watch(
+        &mut self,
+        fleet: &mut Fleet,
+        rows: &impl Rows,
+        now_ns: u64,
+    ) -> Result<(), StoreError> {
+        self.activity.backoff.expire(now_ns);
+
+        let mut copies = BTreeSet::new();
+        for (id, row) in replicating_containers(rows)? {
+            let copying =
+                row.replicas.iter().filter(|replica| replica.state == ReplicaState::Copying);
+            copies.extend(copying.map(|copy| (copy.datanode, (id, copy.generation))));
+            if !row.is_being_built() {
+                continue;
+            }
+
+            // Shards that are built from replicas free space, if they will probably be ready soon.
+            let is_progressing = row.replicas.iter().any(|shard| {
+                fleet.copy_stalled_ms(shard.datanode, (id, shard.generation), now_ns)
+                    < CONVERSION_STALLED_MS
+            });
+            let (source, source_row) = serving(rows, id, row)?;
+            let is_repeated = self.activity.backoff.is_repeated(Attempt::Conversion(source));
+            if is_progressing && !source_row.is_coded() && !is_repeated {
+                fleet.converting_ns = Some(now_ns);
+            }
+        }
+
+        for (datanode, replica_id) in &copies {
+            fleet.watch_copy(*datanode, *replica_id, now_ns);
+        }
+        fleet.keep_copies(|datanode, replica_id| copies.contains(&(datanode, replica_id)));
+        Ok(())
+    }
+
+    /// Runs the planner on a container, and replaces its tasks in the queue.
+    fn judge(
+        &mut self,
+        container: &ContainerView<'_>,
+        rows: &impl Rows,
+        goal: Option<CodingGoal>,
+    ) -> Plan {
+        // A damaged row of the serving container leaves this one as it is. It shows up elsewhere.
+        let ContainerView { cluster, id, row, .. } = *container;
+        let is_compared = row.is_standby() && row.has_kept_replicas();
+        let other = is_compared.then(|| serving(rows, id, row.clone()).ok()).flatten();
+        let other = other.as_ref().map(|(id, row)| ContainerView::new(cluster, *id, row));
+
+        let plan = plan(container, other.as_ref(), goal, &self.activity);
+        self.queue.set(id, &plan.tasks);
+        plan
+    }
+
+    /// Returns the containers of the `max` most urgent tasks of some kinds.
+    fn next(&self, kinds: &RangeInclusive<TaskKind>, max: usize) -> Vec<ContainerId> {
+        self.queue.of(kinds).take(max).map(|task| task.container).collect()
+    }
+
+    /// Judges each container again, and calls `begin` if it still has a task of these kinds.
+    fn offer(
+        &mut self,
+        cluster: &ClusterView<'_>,
+        rows: &impl Rows,
+        kinds: &RangeInclusive<TaskKind>,
+        containers: Vec<ContainerId>,
+        mut begin: impl FnMut(&mut Activity, &ContainerView<'_>) -> Result<(), Deferral>,
+    ) -> Result<(), StoreError> {
+        let goal = CodingGoal::of(cluster);
+        for id in containers {
+            let Some(row) = container(rows, id)? else {
+                self.queue.set(id, &[]);
+                continue;
+            };
+
+            let container = ContainerView::new(cluster, id, &row);
+            let mut tasks = self.judge(&container, rows, goal).tasks;
+            let is_wanted = tasks.iter().any(|task| kinds.contains(&task.kind));
+            if is_wanted && begin(&mut self.activity, &container) == Err(Deferral::Blocked) {
+                tasks.retain(|task| !kinds.contains(&task.kind));
+                self.queue.set(id, &tasks);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns how many bytes the DELETING replicas of each datanode still take.
+fn bytes_being_freed(
+    cluster: &ClusterView<'_>,
+    rows: &impl Rows,
+) -> Result<BTreeMap<DatanodeId, u64>, StoreError> {
+    let mut freeing = BTreeMap::new();
+    for (id, row) in replicating_containers(rows)? {
+        for old in ContainerView::new(cluster, id, &row).in_state(ReplicaState::Deleting) {
+            *freeing.entry(old.datanode).or_default() += old.stored.map_or(0, |it| it.used_bytes);
+        }
+    }
+    Ok(freeing)
+}

@@ -1,0 +1,37 @@
+//! The replication manager: keeps every container at its redundancy, and moves and converts data.
+//!
+//! ```text
+//!   row + reports --planner--> commands (proposed at once)
+//!                          \-> tasks --> queue, by risk --manager--> a free slot on each disk
+//! ```
+//!
+//! * `planner`: says what one container needs. `health` says what operators see of it.
+//! * `queue`, `slots`, `backoff`: which task is next, and whether it may begin. `manager` joins
+//!   them.
+//! * `copies`, `block_repair`, `read_back`, `conversion`, `rebalance`: one kind of task each.
+//!
+//! Decisions depend only on rows, reports, settings, a seed and the time. `apply` checks them
+//! again. See design 0046.
+//!
+//! Not here: which replicas count (`containers`), orders to datanodes (`orders`).
+
+mod activity;
+mod backoff;
+pub(crate) mod block_repair;
+pub(crate) mod conversion;
+mod copies;
+pub(crate) mod findings;
+pub(crate) mod health;
+mod manager;
+mod planner;
+mod queue;
+mod read_back;
+mod rebalance;
+mod slots;
+#[cfg(test)]
+mod tests;
+pub(crate) mod unlisted;
+
+pub(crate) use self::activity::Activity;
+pub(crate) use self::manager::ReplicationManager;
+pub(crate) use self::slots::DiskSlots;

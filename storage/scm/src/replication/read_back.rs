@@ -1,0 +1,546 @@
+//! Read-backs: the proof that a replica can be given up without losing a chunk.
+//!
+//! ```text
+//!   Listing --OM sends a page of live blocks--> Reading
+//!   Reading --every replica has read them--> Listing (the next page), or Confirming
+//!   Confirming --OM says which of the unreadable blocks are still live--> Done
+//! ```
+//!
+//! A report shows only the damage that somebody has met, and only OM knows which blocks a replica
+//! should have. So all reachable replicas of a sealed container read OM's live blocks from their
+//! disks. The result is a list of *gaps*: blocks with chunks that some replicas could not read,
+//! grouped by the replicas that could. A block can be in several gaps.
+//!
+//! Only shards with several replicas are read, and each replica is compared with the others of its
+//! shard. All plain replicas belong to one shard.
+//!
+//! Only the leader's memory holds this. A new leader reads again before it gives anything up.
+//!
+//! Invariants:
+//! * A replica that has not answered for every page proves nothing, and may hold any block.
+//! * A result counts only while the replicas and their nodes are as they were when the read-back
+//!   began. So it is never older than the reason to give a replica up.
+//! * An answer counts only for the ticket that it was asked with.
+//!
+//! Not here: which replicas should go (`planner`), the daily check that blocks exist
+//! (`containers::checks`).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use wire::ids::{ContainerId, DatanodeId, Generation, LocalId};
+use wire::scm::{
+    BlockListRequest, BlocksReadBack, CheckBlocks, LiveBlockList, UNREADABLE_BLOCKS_MAX,
+};
+
+use super::block_repair::awaits_repair;
+use crate::containers::{ContainerView, Replica};
+use crate::nodes::Liveness;
+use crate::schema::{OperationalState, ReplicaState};
+
+const SECOND_NS: u64 = 1_000_000_000;
+/// Maximum number of lists that OM is asked for at once.
+const LISTS_MAX: usize = 8;
+/// Nanoseconds after which a read-back goes on without a replica that has not read its page. Its
+/// disk may hang.
+const PAGE_TIMEOUT_NS: u64 = 15 * 60 * SECOND_NS;
+/// Maximum age in nanoseconds of a result by which a replica is given up.
+const RESULT_AGE_MAX_NS: u64 = 3600 * SECOND_NS;
+/// Nanoseconds after which OM is asked again whether the blocks of a gap are live. Their keys may
+/// have been deleted.
+const CONFIRM_INTERVAL_NS: u64 = 10 * SECOND_NS;
+
+/// The read-backs of one leader: those under way, and results that are still needed.
+#[derive(Debug, Default)]
+pub(crate) struct ReadBacks(BTreeMap<ContainerId, ReadBack>);
+
+/// The read-back of one container.
+#[derive(Debug)]
+struct ReadBack {
+    /// The container under which OM knows the blocks.
+    origin: ContainerId,
+    /// The replicas as they were at the beginning.
+    replicas: BTreeMap<DatanodeId, ReplicaFacts>,
+    /// The replicas that have read every page so far.
+    readers: BTreeMap<DatanodeId, Generation>,
+    /// Names the present question to OM or the datanodes. It begins at a random number and changes
+    /// with each question.
+    ticket: u64,
+    stage: ReadBackStage,
+    /// When the stage began.
+    since_ns: u64,
+    /// The gaps, by the datanodes that could read their blocks.
+    gaps: BTreeMap<BTreeSet<DatanodeId>, ReadBackGap>,
+}
+
+/// The facts about a replica on which a result depends.
+#[derive(Debug, PartialEq, Eq)]
+struct ReplicaFacts {
+    /// The generation of the file that its datanode has.
+    stored: Option<Generation>,
+    needs_replacement: bool,
+    /// Damage that was found after the read-back is not in its result.
+    unreadable: Vec<LocalId>,
+    /// A repair may have closed a gap.
+    changed_blocks: u64,
+    /// A datanode may lose blocks when it restarts and rebuilds its index.
+    incarnation: Option<u64>,
+    is_reachable: bool,
+    is_dead: bool,
+    operational: OperationalState,
+}
+
+#[derive(Debug)]
+enum ReadBackStage {
+    /// Waits for OM's page that begins with this id.
+    Listing(LocalId),
+    /// Waits until each reader has said which blocks of the page it cannot read.
+    Reading {
+        page: CheckBlocks,
+        unreadable: BTreeMap<DatanodeId, UnreadableBlocks>,
+    },
+    /// Waits until OM has confirmed each gap. A block that was deleted after it was listed looks
+    /// missing too.
+    Confirming,
+    Done,
+}
+
+/// The blocks that a replica could not read whole, each with its intact chunks.
+type UnreadableBlocks = BTreeMap<LocalId, BTreeSet<u32>>;
+
+/// Live blocks with a chunk that the same replicas could not read.
+#[derive(Debug, Default)]
+struct ReadBackGap {
+    /// The first `UNREADABLE_BLOCKS_MAX` of them.
+    blocks: BTreeSet<LocalId>,
+    is_truncated: bool,
+    /// When OM last listed one of them as live, after they were read.
+    confirmed_ns: Option<u64>,
+}
+
+impl ReadBacks {
+    /// Whether the replicas in `staying` have read back every live chunk that the one on `leaving`
+    /// may still read. Every decision that gives up a replica with data asks this.
+    pub(crate) fn may_give_up(
+        &self,
+        container: &ContainerView<'_>,
+        leaving: DatanodeId,
+        staying: &[&Replica<'_>],
+    ) -> bool {
+        let ContainerView { cluster, id, row, .. } = container;
+        let is_unhealthy =
+            || cluster.fleet.stored(leaving, *id).is_some_and(|report| report.is_unhealthy);
+        if (wire::planted::damaged_replica_dropped() && is_unhealthy())
+            || (wire::planted::missing_block_spreads() && cluster.is_leaving(leaving))
+        {
+            return true;
+        }
+
+        let Some(result) = self.result(container) else { return false };
+        let index = row.kept_on(leaving).map_or(0, |replica| replica.index);
+        let staying: BTreeSet<DatanodeId> = staying
+            .iter()
+            .filter(|replica| replica.index == index)
+            .map(|replica| replica.datanode)
+            .filter(|datanode| *datanode != leaving && result.has_read(*datanode))
+            .collect();
+
+        // A repair may still recover chunks that could not be checked because their list is damaged.
+        let may_hold_any = !result.has_read(leaving) || awaits_repair(container);
+        let would_be_lost = |holders: &BTreeSet<DatanodeId>| {
+            holders.is_disjoint(&staying) && (holders.contains(&leaving) || may_hold_any)
+        };
+        result.age_ns(cluster.now_ns) < RESULT_AGE_MAX_NS
+            && !staying.is_empty()
+            && !result.gaps.keys().any(would_be_lost)
+    }
+
+    /// Whether a replica has read back a live chunk that no VALID replica can read.
+    pub(crate) fn has_last_copy(
+        &self,
+        container: &ContainerView<'_>,
+        replica: &Replica<'_>,
+    ) -> bool {
+        let Some(result) = self.result(container) else { return false };
+        let valid = || container.valid().filter(|it| it.index == replica.index);
+        let is_last = |holders: &BTreeSet<DatanodeId>| {
+            holders.contains(&replica.datanode) && !valid().any(|it| holders.contains(&it.datanode))
+        };
+
+        valid().all(|it| result.has_read(it.datanode) || !it.is_reachable())
+            && valid().any(|it| result.has_read(it.datanode))
+            && result.gaps.keys().any(is_last)
+    }
+
+    /// Returns the margin of a new read-back in the queue. `None` if one is under way or has a
+    /// recent result. Outdated results come last, so that containers which cannot be repaired do
+    /// not hold up the others.
+    pub(crate) fn margin(&self, container: &ContainerView<'_>) -> Option<u64> {
+        let Some(known) = self.current(container) else { return Some(container.spare() as u64) };
+        let is_outdated = known.age_ns(container.cluster.now_ns) >= RESULT_AGE_MAX_NS;
+        (known.is_done() && is_outdated).then_some(u64::from(u8::MAX) + known.since_ns)
+    }
+
+    /// Begins a read-back. It replaces an earlier one of the container.
+    pub(crate) fn begin(&mut self, container: &ContainerView<'_>, ticket: u64) {
+        let ContainerView { cluster, id, row, .. } = container;
+        let origin = if wire::planted::read_back_of_coded_id() { *id } else { row.origin(*id) };
+        self.0.insert(*id, ReadBack::new(origin, facts(container), ticket, cluster.now_ns));
+    }
+
+    /// Ends the read-back of a container, or discards its result.
+    pub(crate) fn end(&mut self, id: ContainerId) {
+        self.0.remove(&id);
+    }
+
+    /// Returns the containers that have a read-back or its result.
+    pub(crate) fn containers(&self) -> Vec<ContainerId> {
+        self.0.keys().copied().collect()
+    }
+
+    /// Whether a container has a read-back, and its replicas are as they were when that began.
+    pub(crate) fn is_current(&self, container: &ContainerView<'_>) -> bool {
+        self.current(container).is_some()
+    }
+
+    /// Returns each datanode once for every read-back under way that it takes part in.
+    pub(crate) fn busy_readers(&self) -> impl Iterator<Item = DatanodeId> {
+        self.0.values().filter(|it| !it.is_done()).flat_map(|it| it.readers.keys().copied())
+    }
+
+    /// Stops waiting for replicas that take too long.
+    pub(crate) fn time_out(&mut self, now_ns: u64) {
+        for read_back in self.0.values_mut() {
+            if let ReadBackStage::Reading { unreadable, .. } = &read_back.stage
+                && read_back.age_ns(now_ns) >= PAGE_TIMEOUT_NS
+            {
+                read_back.readers.retain(|datanode, _| unreadable.contains_key(datanode));
+                read_back.end_page(now_ns);
+            }
+        }
+    }
+
+    /// Returns the lists to ask OM for. Read-backs under way come first, then the gaps that have
+    /// waited longest.
+    pub(crate) fn wanted_lists(&self, now_ns: u64) -> Vec<BlockListRequest> {
+        let wanted = self.0.values().filter_map(|read_back| {
+            let (confirmed_ns, first) = match read_back.stage {
+                ReadBackStage::Listing(first) => (None, first),
+                ReadBackStage::Reading { .. } => return None,
+                ReadBackStage::Confirming | ReadBackStage::Done => {
+                    let gap = read_back.gaps.values().min_by_key(|gap| gap.confirmed_ns)?;
+                    (gap.confirmed_ns, *gap.blocks.first()?)
+                }
+            };
+            let is_due =
+                confirmed_ns.is_none_or(|at| now_ns.saturating_sub(at) >= CONFIRM_INTERVAL_NS);
+            is_due.then_some((
+                confirmed_ns,
+                BlockListRequest { container: read_back.origin, first, ticket: read_back.ticket },
+            ))
+        });
+
+        let mut wanted: Vec<_> = wanted.collect();
+        wanted.sort_by_key(|(confirmed_ns, _)| *confirmed_ns);
+        wanted.into_iter().map(|(_, list)| list).take(LISTS_MAX).collect()
+    }
+
+    /// Records a list that OM was asked for.
+    pub(crate) fn record_list(&mut self, list: LiveBlockList, now_ns: u64) {
+        let asked = self.0.iter_mut().find(|(_, read_back)| {
+            (read_back.origin, read_back.ticket) == (list.blocks.container, list.ticket)
+        });
+        let Some((&id, read_back)) = asked else { return };
+        let page = CheckBlocks { container: id, ..list.blocks };
+        match read_back.stage {
+            ReadBackStage::Listing(first) if first == page.first => {
+                read_back
+                    .enter(ReadBackStage::Reading { page, unreadable: BTreeMap::new() }, now_ns);
+                read_back.end_page(now_ns);
+            }
+            ReadBackStage::Listing(_) | ReadBackStage::Reading { .. } => {}
+            ReadBackStage::Confirming | ReadBackStage::Done => {
+                if !read_back.confirm(&page, now_ns) {
+                    self.0.remove(&id);
+                }
+            }
+        }
+    }
+
+    /// Returns the pages that a datanode has yet to read, each with its ticket and the generation
+    /// of the replica.
+    pub(crate) fn pages_for(
+        &self,
+        datanode: DatanodeId,
+    ) -> impl Iterator<Item = (&CheckBlocks, u64, Generation)> {
+        self.0.values().filter_map(move |read_back| match &read_back.stage {
+            ReadBackStage::Reading { page, unreadable } if !unreadable.contains_key(&datanode) => {
+                Some((page, read_back.ticket, *read_back.readers.get(&datanode)?))
+            }
+            _ => None,
+        })
+    }
+
+    /// Records which blocks of a page a datanode could not read.
+    pub(crate) fn record_result(&mut self, reply: BlocksReadBack, now_ns: u64) {
+        if let Some(read_back) = self.asked(reply.container, reply.ticket)
+            && read_back.readers.get(&reply.datanode) == Some(&reply.generation)
+            && let ReadBackStage::Reading { unreadable, .. } = &mut read_back.stage
+        {
+            let mut blocks: UnreadableBlocks =
+                reply.unreadable.into_iter().map(|local| (local, BTreeSet::new())).collect();
+            for (local, chunks) in reply.intact_chunks {
+                blocks.entry(local).or_default().extend(chunks);
+            }
+            unreadable.insert(reply.datanode, blocks);
+            read_back.end_page(now_ns);
+        }
+    }
+
+    fn current(&self, container: &ContainerView<'_>) -> Option<&ReadBack> {
+        self.0.get(&container.id).filter(|read_back| read_back.replicas == facts(container))
+    }
+
+    /// Returns the container's read-back, if it is complete and still counts.
+    fn result(&self, container: &ContainerView<'_>) -> Option<&ReadBack> {
+        self.current(container).filter(|read_back| read_back.is_done())
+    }
+
+    fn asked(&mut self, id: ContainerId, ticket: u64) -> Option<&mut ReadBack> {
+        self.0.get_mut(&id).filter(|read_back| read_back.ticket == ticket)
+    }
+}
+
+impl ReadBack {
+    fn new(
+        origin: ContainerId,
+        replicas: BTreeMap<DatanodeId, ReplicaFacts>,
+        ticket: u64,
+        now_ns: u64,
+    ) -> Self {
+        let readers = readers(&replicas);
+        let stage = ReadBackStage::Listing(LocalId(0));
+        Self { origin, replicas, readers, ticket, stage, since_ns: now_ns, gaps: BTreeMap::new() }
+    }
+
+    fn is_done(&self) -> bool {
+        matches!(self.stage, ReadBackStage::Done)
+    }
+
+    fn has_read(&self, datanode: DatanodeId) -> bool {
+        self.readers.contains_key(&datanode)
+    }
+
+    fn age_ns(&self, now_ns: u64) -> u64 {
+        now_ns.saturating_sub(self.since_ns)
+    }
+
+    fn enter(&mut self, stage: ReadBackStage, now_ns: u64) {
+        (self.stage, self.since_ns, self.ticket) = (stage, now_ns, self.ticket.wrapping_add(1));
+    }
+
+    /// Records the gaps of the page and goes on, if all readers have answered.
+    fn end_page(&mut self, now_ns: u64) {
+        let ReadBackStage::Reading { page, unreadable } = &self.stage else { return };
+        if unreadable.len() < self.readers.len() {
+            return;
+        }
+
+        let damaged: BTreeSet<LocalId> =
+            unreadable.values().flat_map(BTreeMap::keys).copied().collect();
+        for local in damaged {
+            for holders in chunk_holders(unreadable, local) {
+                let gap = self.gaps.entry(holders).or_default();
+                if gap.blocks.len() < UNREADABLE_BLOCKS_MAX {
+                    gap.blocks.insert(local);
+                } else {
+                    gap.is_truncated = true;
+                }
+            }
+        }
+
+        let next = match page.last.0.checked_add(1) {
+            Some(first) => ReadBackStage::Listing(LocalId(first)),
+            None if self.gaps.is_empty() => ReadBackStage::Done,
+            None => ReadBackStage::Confirming,
+        };
+        self.enter(next, now_ns);
+    }
+
+    /// Removes from the gaps what OM no longer lists. Returns false if the container must be read
+    /// again.
+    fn confirm(&mut self, page: &CheckBlocks, now_ns: u64) -> bool {
+        let live: BTreeSet<LocalId> = page.live_ids().collect();
+        let was_done = self.is_done();
+        for gap in self.gaps.values_mut() {
+            gap.blocks
+                .retain(|local| live.contains(local) || !(page.first..=page.last).contains(local));
+            if !gap.blocks.is_disjoint(&live) {
+                gap.confirmed_ns = Some(now_ns);
+            }
+            // The gap may have further blocks, or a replica that it has held back would go by an
+            // old result.
+            if gap.blocks.is_empty() && (gap.is_truncated || was_done) {
+                return false;
+            }
+        }
+
+        self.gaps.retain(|_, gap| !gap.blocks.is_empty());
+        if !was_done && self.gaps.values().all(|gap| gap.confirmed_ns.is_some()) {
+            self.enter(ReadBackStage::Done, now_ns);
+        }
+        true
+    }
+}
+
+/// Returns the datanodes that would read in a read-back of the container.
+pub(crate) fn readers_of(container: &ContainerView<'_>) -> Vec<DatanodeId> {
+    readers(&facts(container)).into_keys().collect()
+}
+
+fn readers(replicas: &BTreeMap<DatanodeId, ReplicaFacts>) -> BTreeMap<DatanodeId, Generation> {
+    let reachable = replicas.iter().filter(|(_, facts)| facts.is_reachable);
+    reachable.filter_map(|(datanode, facts)| Some((*datanode, facts.stored?))).collect()
+}
+
+/// Returns the facts about the replicas that a read-back compares.
+fn facts(container: &ContainerView<'_>) -> BTreeMap<DatanodeId, ReplicaFacts> {
+    let holders = container.replicas.iter().filter(|replica| match replica.state {
+        ReplicaState::Valid | ReplicaState::Invalid => true,
+        ReplicaState::Copying => replica.stored.is_some(),
+        ReplicaState::Deleting => false,
+    });
+    let is_compared =
+        |replica: &&Replica<'_>| holders.clone().filter(|it| it.index == replica.index).count() > 1;
+
+    let facts = holders.clone().filter(is_compared).map(|replica| {
+        let (datanode, stored) = (replica.datanode, replica.stored);
+        let facts = ReplicaFacts {
+            stored: stored.map(|report| report.generation),
+            needs_replacement: stored.is_some_and(|report| report.repair.needs_replacement),
+            unreadable: stored.map(|report| report.unreadable.clone()).unwrap_or_default(),
+            changed_blocks: stored.map_or(0, |report| report.repair.changed_blocks),
+            incarnation: container.cluster.fleet.node(datanode).map(|node| node.incarnation),
+            is_reachable: replica.is_reporting(),
+            is_dead: replica.liveness == Liveness::Dead,
+            operational: container.cluster.operational(datanode),
+        };
+        (datanode, facts)
+    });
+    facts.collect()
+}
+
+/// Returns the different sets of datanodes that can read a chunk of the block. The set of those that
+/// have all of it is always among them, and stands for the chunks that no damaged replica has.
+fn chunk_holders(
+    unreadable: &BTreeMap<DatanodeId, UnreadableBlocks>,
+    local: LocalId,
+) -> BTreeSet<BTreeSet<DatanodeId>> {
+    let holders = |chunk: Option<u32>| {
+        let has_chunk = |intact: &BTreeSet<u32>| chunk.is_some_and(|chunk| intact.contains(&chunk));
+        let holding =
+            unreadable.iter().filter(|(_, blocks)| blocks.get(&local).is_none_or(has_chunk));
+        holding.map(|(datanode, _)| *datanode).collect()
+    };
+    let intact = unreadable.values().filter_map(|blocks| blocks.get(&local)).flatten();
+    intact.copied().map(Some).chain([None]).map(holders).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ID: ContainerId = ContainerId(1);
+
+    fn node(number: u128) -> DatanodeId {
+        DatanodeId(uuid::Uuid::from_u128(number))
+    }
+
+    /// Begins a read-back on the datanodes 1 and 2.
+    fn begin() -> ReadBacks {
+        let mut read_back = ReadBack::new(ID, BTreeMap::new(), u64::MAX, 0);
+        read_back.readers = [1, 2].map(|number| (node(number), Generation(1))).into();
+        ReadBacks([(ID, read_back)].into())
+    }
+
+    /// Answers as OM. Returns the ticket that the datanodes get.
+    fn list(all: &mut ReadBacks, live: &[(u64, u32)], last: u64) -> u64 {
+        let BlockListRequest { container, first, ticket } =
+            all.wanted_lists(CONFIRM_INTERVAL_NS)[0];
+        let live = live.iter().map(|(first, count)| (LocalId(*first), *count)).collect();
+        let blocks = CheckBlocks { container, first, last: LocalId(last), live };
+        all.record_list(LiveBlockList { ticket, blocks }, 0);
+        ticket.wrapping_add(1)
+    }
+
+    fn reply(
+        all: &mut ReadBacks,
+        number: u128,
+        ticket: u64,
+        unreadable: impl IntoIterator<Item = u64>,
+    ) {
+        let (datanode, unreadable) = (node(number), unreadable.into_iter().map(LocalId).collect());
+        all.record_result(
+            BlocksReadBack {
+                datanode,
+                container: ID,
+                generation: Generation(1),
+                ticket,
+                unreadable,
+                intact_chunks: Vec::new(),
+            },
+            0,
+        );
+    }
+
+    #[test]
+    fn every_page_is_read_and_only_live_blocks_make_gaps() {
+        let mut all = begin();
+        let first = list(&mut all, &[(1, 5)], 5);
+        reply(&mut all, 1, first, [2]);
+        reply(&mut all, 2, first, []);
+        let second = list(&mut all, &[(6, 5)], u64::MAX);
+        reply(&mut all, 1, second, []);
+        reply(&mut all, 2, first, []);
+        assert_eq!(all.pages_for(node(2)).count(), 1, "the answer was for the page before");
+        reply(&mut all, 2, second, [7]);
+        assert!(!all.0[&ID].is_done());
+
+        // Block 2 was deleted after it was listed.
+        list(&mut all, &[(7, 4)], u64::MAX);
+        list(&mut all, &[(3, 8)], u64::MAX);
+        assert!(all.0[&ID].is_done());
+        assert!(all.0[&ID].gaps.keys().eq([&BTreeSet::from([node(1)])]));
+
+        list(&mut all, &[(8, 3)], u64::MAX);
+        assert!(all.0.is_empty(), "the container is read again once block 7 is deleted too");
+    }
+
+    #[test]
+    fn a_gap_does_not_end_with_the_blocks_that_it_names() {
+        let mut all = begin();
+        let ticket = list(&mut all, &[(1, 2000)], u64::MAX);
+        reply(&mut all, 1, ticket, 1..=2000);
+        reply(&mut all, 2, ticket, []);
+        list(&mut all, &[(2000, 1)], u64::MAX);
+        assert!(all.0.is_empty());
+    }
+
+    #[test]
+    fn a_block_that_is_damaged_everywhere_has_holders_for_its_chunks() {
+        let damaged = |intact: &[u32]| [(LocalId(7), intact.iter().copied().collect())].into();
+        let unreadable =
+            [(node(1), damaged(&[0, 1])), (node(2), damaged(&[0])), (node(3), damaged(&[]))];
+        let expected = [BTreeSet::new(), [node(1)].into(), [node(1), node(2)].into()];
+        assert_eq!(chunk_holders(&unreadable.into(), LocalId(7)), expected.into());
+    }
+
+    #[test]
+    fn a_replica_that_never_answers_has_not_read() {
+        let mut all = begin();
+        let ticket = list(&mut all, &[(1, 5)], u64::MAX);
+        reply(&mut all, 1, ticket, []);
+        all.time_out(PAGE_TIMEOUT_NS);
+        let result = &all.0[&ID];
+        assert!(result.is_done() && result.has_read(node(1)) && !result.has_read(node(2)));
+    }
+}

@@ -1,0 +1,207 @@
+//! The balancer moves sealed replicas from full datanodes to empty ones.
+//!
+//! A *move* is an ordinary copy that makes a container one replica too wide. The planner then
+//! drops the replica that the move names, after the same read-back as for any surplus replica.
+//! So the balancer itself deletes nothing.
+//!
+//! Moves are not logged. A new leader gives up the copies that it does not know, and drops the
+//! replica on the fullest datanode where a copy was complete.
+//!
+//! Invariants:
+//! * A move never makes its target fuller than its source, so no replica moves back.
+//! * A move never leaves a container in fewer racks or nodes.
+//! * No move begins while any other copy or a conversion is under way (`slots`).
+//!
+//! Not here: copying and dropping (`planner`), the disks within one datanode.
+
+use std::collections::BTreeMap;
+
+use consensus::{Rows, StoreError};
+use wire::ids::DatanodeId;
+use wire::scm::ContainerState;
+
+use super::activity::{Activity, ReplicaMove};
+use super::backoff::Attempt;
+use super::block_repair::is_repair_due;
+use super::copies::can_spread;
+use super::queue::TaskKind;
+use super::slots::DiskSlots;
+use crate::command::BeginCopy;
+use crate::containers::spread::is_worsened_by;
+use crate::containers::{ContainerView, Replica};
+use crate::nodes::ClusterView;
+use crate::schema::{ReplicaState, container};
+
+/// Replicas move between datanodes whose used space differs by more than this part of their size.
+const USAGE_DIFFERENCE_MAX: f64 = 0.10;
+/// Maximum number of containers looked at in one round. Heartbeats wait meanwhile.
+const VISITS_MAX: usize = 4096;
+/// Maximum number of containers looked at for one pair of datanodes.
+const PAIR_VISITS_MAX: usize = 128;
+/// About how many bytes a block takes on a disk beyond its length.
+const BLOCK_OVERHEAD_BYTES: u64 = 4096;
+
+/// The space of a datanode once the moves under way are done.
+#[derive(Debug, Clone, Copy)]
+struct DatanodeUsage {
+    id: DatanodeId,
+    capacity_bytes: u64,
+    available_bytes: u64,
+}
+
+impl DatanodeUsage {
+    /// Returns the part of its size that is used, from 0 to 1.
+    fn used(&self) -> f64 {
+        1.0 - self.share(self.available_bytes)
+    }
+
+    fn share(&self, bytes: u64) -> f64 {
+        bytes as f64 / self.capacity_bytes.max(1) as f64
+    }
+}
+
+/// Forgets the moves that have ended, and begins up to `max` new ones. Returns their copies.
+pub(super) fn rebalance(
+    cluster: &ClusterView<'_>,
+    rows: &impl Rows,
+    activity: &mut Activity,
+    max: usize,
+    seed: u64,
+) -> Result<Vec<BeginCopy>, StoreError> {
+    end_moves(rows, activity, cluster.now_ns)?;
+    let mut slots = DiskSlots::load(cluster, rows, activity)?;
+
+    // Pair the fullest datanodes with the emptiest ones.
+    let mut nodes = usages(cluster, activity);
+    nodes.retain(|node| slots.has(TaskKind::Rebalance, node.id));
+    nodes.sort_by(|a, b| b.used().total_cmp(&a.used()));
+    let (mut copies, mut visits_left) = (Vec::new(), VISITS_MAX);
+
+    // Pairs between which nothing may move could use up all visits. So if there are enough of them
+    // for that, the first source changes with each round.
+    let has_many_pairs = nodes.len().pow(2) / 2 > VISITS_MAX / PAIR_VISITS_MAX;
+    let first = if has_many_pairs { seed as usize % nodes.len() } else { 0 };
+    for from in (first..nodes.len()).chain(0..first) {
+        for to in (from + 1..nodes.len()).rev() {
+            let pair @ [source, target] = [nodes[from], nodes[to]];
+            let may_begin = source.used() - target.used() > USAGE_DIFFERENCE_MAX
+                && activity.backoff.is_due(Attempt::MoveTo(target.id), cluster.now_ns)
+                && pair.iter().all(|node| slots.has(TaskKind::Rebalance, node.id));
+            if !may_begin {
+                continue;
+            }
+            let found = find_move(cluster, rows, activity, pair, seed, &mut visits_left)?;
+            let Some((copy, bytes)) = found else { continue };
+
+            // The move is known before its copy is logged. Otherwise the copy would be given up.
+            nodes[from].available_bytes += bytes;
+            nodes[to].available_bytes -= bytes;
+            slots.take(TaskKind::Rebalance, [source.id, target.id]);
+            activity
+                .moves
+                .insert(copy.container, ReplicaMove { from: source.id, to: target.id, bytes });
+            copies.push(copy);
+            if copies.len() >= max {
+                return Ok(copies);
+            }
+        }
+    }
+    Ok(copies)
+}
+
+/// Keeps the moves whose containers are still too wide and on both datanodes, and pauses the
+/// targets of those that have failed.
+fn end_moves(rows: &impl Rows, activity: &mut Activity, now_ns: u64) -> Result<(), StoreError> {
+    let mut moves = BTreeMap::new();
+    for (id, moved) in &activity.moves {
+        let Some(row) = container(rows, *id)? else { continue };
+        let is_too_wide = row.replicas.len() > row.replication.width();
+        let has_target = row.replicas.iter().any(|replica| {
+            replica.datanode == moved.to
+                && matches!(replica.state, ReplicaState::Copying | ReplicaState::Valid)
+        });
+        let has_source = row.replicas.iter().any(|replica| replica.datanode == moved.from);
+
+        if is_too_wide && has_target && has_source {
+            moves.insert(*id, *moved);
+        } else if !has_target {
+            activity.backoff.record(Attempt::MoveTo(moved.to), now_ns);
+        }
+    }
+    activity.moves = moves;
+    Ok(())
+}
+
+/// Returns the usage of the datanodes that take writes.
+fn usages(cluster: &ClusterView<'_>, activity: &Activity) -> Vec<DatanodeUsage> {
+    let candidates = cluster.candidates().into_iter().map(|candidate| {
+        let (id, available_bytes) = (candidate.id, candidate.available_bytes);
+        (id, DatanodeUsage { id, capacity_bytes: cluster.capacity_bytes(id), available_bytes })
+    });
+    let mut usages: BTreeMap<DatanodeId, DatanodeUsage> = candidates.collect();
+
+    for (container, moved) in &activity.moves {
+        for id in [moved.from, moved.to] {
+            let Some(usage) = usages.get_mut(&id) else { continue };
+
+            // A copy takes all its space before the target first reports any received bytes.
+            let is_stored = cluster.fleet.has_allocated(id, *container);
+            if moved.from == id && is_stored {
+                usage.available_bytes += moved.bytes;
+            } else if moved.to == id && !is_stored {
+                usage.available_bytes = usage.available_bytes.saturating_sub(moved.bytes);
+            }
+        }
+    }
+    usages.into_values().collect()
+}
+
+/// Looks for a replica that can move between two datanodes. Returns the copy and its bytes.
+fn find_move(
+    cluster: &ClusterView<'_>,
+    rows: &impl Rows,
+    activity: &Activity,
+    [from, to]: [DatanodeUsage; 2],
+    seed: u64,
+    visits_left: &mut usize,
+) -> Result<Option<(BeginCopy, u64)>, StoreError> {
+    let Some(node) = cluster.fleet.node(from.id) else { return Ok(None) };
+    for report in node.replicas_from_random(seed).take(PAIR_VISITS_MAX.min(*visits_left)) {
+        *visits_left -= 1;
+        let id = report.container;
+        let bytes = report.used_bytes + report.block_count * BLOCK_OVERHEAD_BYTES;
+        let fits = bytes > 0
+            && report.written_bytes < to.available_bytes
+            && bytes < to.available_bytes
+            && from.used() - from.share(bytes) >= to.used() + to.share(bytes);
+        if !fits || activity.moves.contains_key(&id) {
+            continue;
+        }
+
+        let Some(row) = container(rows, id)? else { continue };
+        let source = (from.id, report.generation);
+        if row.is_valid(source) && may_move(&ContainerView::new(cluster, id, &row), from.id, to.id)
+        {
+            return Ok(Some((BeginCopy { container: id, source, target: to.id }, bytes)));
+        }
+    }
+    Ok(None)
+}
+
+/// Whether a container is whole and at rest, and loses nothing if its replica moves.
+fn may_move(container: &ContainerView<'_>, from: DatanodeId, to: DatanodeId) -> bool {
+    let ContainerView { cluster, id, row, .. } = container;
+    let is_intact = |replica: &Replica<'_>| {
+        replica.is_healthy()
+            && replica.stored.is_some_and(|it| !it.is_unhealthy && it.unreadable.is_empty())
+    };
+    let is_at_rest = row.state == ContainerState::Closed
+        && row.replicas.len() == row.replication.width()
+        && container.replicas.iter().all(is_intact)
+        && !is_repair_due(container)
+        && !can_spread(container);
+
+    // A copy would overwrite whatever the target has of the container.
+    let is_new = container.on(to).is_none() && cluster.fleet.stored(to, *id).is_none();
+    is_at_rest && is_new && container.on(from).is_some_and(|it| !is_worsened_by(container, it, to))
+}

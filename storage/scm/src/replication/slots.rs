@@ -1,0 +1,136 @@
+//! Limits how much work each datanode takes part in. All limits are in [`DiskSlots::free`].
+//!
+//! Copies, reconstructions, conversions and moves are *transfers*, and share the slots of a disk.
+//! The less urgent kinds may fill only a part of them. Repairs of blocks and read-backs have slots
+//! of their own, because they may wait long for OM or a peer and must not hold up a copy.
+
+use std::collections::BTreeMap;
+
+use consensus::{Rows, StoreError};
+use wire::ids::DatanodeId;
+
+use super::activity::Activity;
+use super::queue::TaskKind;
+use crate::nodes::ClusterView;
+use crate::schema::{ReplicaState, replicating_containers};
+
+/// Maximum number of tasks of one kind that a datanode takes part in. It would ignore further
+/// orders.
+const DATANODE_TASKS_MAX: usize = 64;
+/// Maximum number of read-backs that a datanode takes part in. It reads two at once, and the others
+/// wait for OM or for their turn.
+const DATANODE_READ_BACKS_MAX: usize = 8;
+/// A conversion writes only to disks with fewer transfers than this. More would only make them
+/// seek.
+const DISK_CONVERSIONS_MAX: usize = 1;
+/// Maximum number of moves that one disk takes part in. The second hides the pauses of the first.
+const DISK_MOVES_MAX: usize = 2;
+
+/// The work that one datanode takes part in.
+#[derive(Debug, Clone, Copy, Default)]
+struct DatanodeLoad {
+    /// Transfers, as source or as target. A shard that is computed counts only at its target.
+    transfers: usize,
+    /// Whether one of them is for an under-replicated or mis-replicated container.
+    is_replicating: bool,
+    /// Moves. Each counts until its source is dropped, so that copies do not outrun the read-backs.
+    moves: usize,
+    repairs: usize,
+    read_backs: usize,
+}
+
+/// The slots that are taken on each datanode.
+pub(crate) struct DiskSlots<'a> {
+    cluster: &'a ClusterView<'a>,
+    loads: BTreeMap<DatanodeId, DatanodeLoad>,
+    /// Whether a transfer is under way that is no move.
+    has_other_transfers: bool,
+}
+
+impl<'a> DiskSlots<'a> {
+    /// Returns the slots of a cluster in which nothing is under way.
+    pub(crate) fn idle(cluster: &'a ClusterView<'a>) -> Self {
+        Self { cluster, loads: BTreeMap::new(), has_other_transfers: false }
+    }
+
+    /// Counts the work under way. Repairs of blocks are not counted, because they get their slots
+    /// anew in each turn.
+    pub(crate) fn load(
+        cluster: &'a ClusterView<'a>,
+        rows: &impl Rows,
+        activity: &Activity,
+    ) -> Result<Self, StoreError> {
+        let mut slots = Self::idle(cluster);
+        for (id, row) in replicating_containers(rows)? {
+            let kind = if row.is_standby() { TaskKind::Convert } else { TaskKind::Replicate };
+            for copy in row.replicas.iter().filter(|it| it.state == ReplicaState::Copying) {
+                let datanodes =
+                    copy.source.map(|(source, _)| source).into_iter().chain([copy.datanode]);
+                if activity.moves.contains_key(&id) {
+                    datanodes.for_each(|id| slots.loads.entry(id).or_default().transfers += 1);
+                } else {
+                    slots.take(kind, datanodes);
+                }
+            }
+        }
+
+        slots.take(TaskKind::Rebalance, activity.moves.values().flat_map(|it| [it.from, it.to]));
+        slots.take(TaskKind::ReadBack, activity.read_backs.busy_readers());
+        Ok(slots)
+    }
+
+    /// Returns how many more tasks of a kind a datanode may take part in.
+    pub(crate) fn free(&self, kind: TaskKind, id: DatanodeId) -> usize {
+        let (load, disks) = (self.of(id), self.cluster.disk_count(id));
+        let copies_max = self.cluster.config.repair_copies_max;
+
+        let (limit, taken) = match kind {
+            TaskKind::Replicate | TaskKind::Spread => (copies_max * disks, load.transfers),
+            TaskKind::RepairBlocks => (DATANODE_TASKS_MAX, load.repairs),
+            TaskKind::ReadBack => (DATANODE_READ_BACKS_MAX, load.read_backs),
+            TaskKind::Convert if load.is_replicating => return 0,
+            TaskKind::Convert => (DISK_CONVERSIONS_MAX * disks, load.transfers),
+            // Any other transfer changes how full the disks are, and may read what would be moved.
+            TaskKind::Rebalance if self.has_other_transfers => return 0,
+            TaskKind::Rebalance => (DISK_MOVES_MAX.min(copies_max) * disks, load.moves),
+        };
+        limit.min(DATANODE_TASKS_MAX).saturating_sub(taken)
+    }
+
+    /// Whether a datanode may take part in one more task of a kind.
+    pub(crate) fn has(&self, kind: TaskKind, id: DatanodeId) -> bool {
+        self.free(kind, id) > 0
+    }
+
+    /// Takes one slot on each of the datanodes.
+    pub(crate) fn take(&mut self, kind: TaskKind, datanodes: impl IntoIterator<Item = DatanodeId>) {
+        for id in datanodes {
+            let load = self.loads.entry(id).or_default();
+            match kind {
+                TaskKind::Replicate | TaskKind::Spread | TaskKind::Convert => {
+                    load.transfers += 1;
+                    load.is_replicating |= kind != TaskKind::Convert;
+                    self.has_other_transfers = true;
+                }
+                TaskKind::RepairBlocks => load.repairs += 1,
+                TaskKind::ReadBack => load.read_backs += 1,
+                TaskKind::Rebalance => load.moves += 1,
+            }
+        }
+    }
+
+    /// Returns the number of transfers that a datanode takes part in.
+    pub(crate) fn transfers(&self, id: DatanodeId) -> usize {
+        self.of(id).transfers
+    }
+
+    /// Whether a datanode sends or receives a copy for an under-replicated or mis-replicated
+    /// container.
+    pub(crate) fn is_replicating(&self, id: DatanodeId) -> bool {
+        self.of(id).is_replicating
+    }
+
+    fn of(&self, id: DatanodeId) -> DatanodeLoad {
+        self.loads.get(&id).copied().unwrap_or_default()
+    }
+}

@@ -1,0 +1,566 @@
+//! Passes each call to its handler, and handles those of OM and datanodes.
+//!
+//! Every replica answers `GetGroup`. Other calls are answered by the leader alone. The others only
+//! name the leader.
+
+use std::collections::BTreeSet;
+
+use async_trait::async_trait;
+use client::service::ScmService;
+use consensus::Priority;
+use wire::block::ContainerLocation;
+use wire::clock::UnixMs;
+use wire::failpoint;
+use wire::host::HostPort;
+use wire::ids::{ContainerId, DatanodeId};
+use wire::limits::CLOCK_SKEW_MS;
+use wire::scm::{
+    DatanodeCommand, DegradeContainer, DegradeDecision, GrantLease, Heartbeat, HeartbeatReply,
+    Lease, LeasesSynced, ListRetirable, LocateContainers, LogDeletions, RegisterDatanode,
+    RegistrationReply, RetireContainer, ScmReply, ScmRequest, SyncLeases,
+};
+use wire::status::{Failure, Status};
+use wire::upgrade::{ProgramVersion, ReportProcess};
+use wire::worker::{PauseWorker, ReportWorkers};
+
+use super::Scm;
+use super::coding::write_coding;
+use super::leader::ScmLeader;
+use crate::command::{self, Command};
+use crate::containers::leases;
+use crate::deletion::retirement::retirable;
+use crate::deletion::transactions::split_deletions;
+use crate::error::store_failure;
+use crate::metrics;
+use crate::nodes::{DatanodeReport, Liveness};
+use crate::orders::{OrderWriter, note_orders};
+use crate::schema::{DATANODE, DatanodeRow, DiskRow, META, load, meta};
+use crate::state::{Reply, locate, paused_workers, scrub_request};
+
+/// Maximum number of attempts to grant a lease. One fails if its container is closed before it is
+/// applied.
+const GRANT_ATTEMPTS: usize = 3;
+
+impl Scm {
+    async fn grant_lease(&self, leader: &ScmLeader, request: GrantLease) -> Result<Lease, Failure> {
+        let _one_at_a_time = leader.granting.lock().await;
+        for _ in 0..GRANT_ATTEMPTS {
+            let view = self.read().await?;
+            let seed = wire::random::u64();
+            let grant = self
+                .decide(leader, &view, |cluster| leases::grant(cluster, &*view, &request, seed))?;
+            if !grant.close.is_empty() {
+                let close = command::CloseContainers {
+                    containers: grant.close,
+                    now_ms: self.clock.now_ms(),
+                };
+                self.propose(Command::CloseContainers(close), Priority::Freeing).await?;
+            }
+
+            // Busy gateways ask for extra containers again and again, which should cost no entry.
+            let has_nothing = grant.command.container.is_none() && grant.command.members.is_empty();
+            if has_nothing && (!request.held.is_empty() || request.replication.code().is_some()) {
+                return Err(Failure::new(Status::Refused, grant.awaited));
+            }
+
+            let reply =
+                self.propose(Command::GrantLease(grant.command), Priority::Ordinary).await?;
+            if let Reply::Lease(lease) = reply {
+                metrics::lease_granted();
+                tracing::debug!(
+                    lease = lease.id.0,
+                    container = lease.container.0,
+                    "granted a lease"
+                );
+                return Ok(*lease);
+            }
+            if !grant.awaited.is_empty() {
+                metrics::lease_refused();
+                let status = if grant.is_full { Status::DiskFull } else { Status::Retry };
+                return Err(Failure::new(status, grant.awaited));
+            }
+        }
+        Err(Failure::new(Status::Retry, "containers close faster than they are granted"))
+    }
+
+    async fn sync_leases(
+        &self,
+        leader: &ScmLeader,
+        request: SyncLeases,
+    ) -> Result<LeasesSynced, Failure> {
+        for command in leases::split_returns(&request.ended) {
+            self.propose(command, Priority::Freeing).await?;
+        }
+
+        let view = self.read().await?;
+        let ((end, unknown_to_om), is_space_short) = self.decide(leader, &view, |cluster| {
+            let compared = leases::compare_leases(cluster, &*view, &request.held, &request.ended)?;
+            Ok((compared, cluster.is_space_short()))
+        })?;
+
+        // In a fresh cluster, OM may call before the worker has made the first key.
+        self.checking_keys(leader).await?;
+        let token_keys = self.signing_keys(&self.view()?)?;
+        let wanted_lists =
+            leader.replication.lock().activity.read_backs.wanted_lists(self.clock.steady_ns());
+        let last_lease = load::<u64>(&*view, META, meta::LAST_LEASE);
+        let is_unused = last_lease.map_err(store_failure)?.is_none();
+        let coding = self.decide(leader, &view, |cluster| Ok(write_coding(cluster)))?;
+        Ok(LeasesSynced {
+            end,
+            unknown_to_om,
+            token_keys,
+            is_space_short,
+            wanted_lists,
+            is_unused,
+            coding,
+        })
+    }
+
+    async fn log_deletions(
+        &self,
+        leader: &ScmLeader,
+        request: LogDeletions,
+    ) -> Result<(), Failure> {
+        for command in split_deletions(&request) {
+            let why = match self.propose(command, Priority::Freeing).await? {
+                Reply::OutOfOrder => "two deletion batches of one number met",
+                Reply::Refused(why) => why,
+                _ => continue,
+            };
+            return Err(Failure::new(Status::Retry, why));
+        }
+
+        leader.unlisted.lock().forget(&request.blocks);
+        failpoint::hit("scm_deletion_logged");
+        metrics::deletions_logged(request.blocks.len());
+        Ok(())
+    }
+
+    async fn locate_containers(
+        &self,
+        request: LocateContainers,
+    ) -> Result<Vec<ContainerLocation>, Failure> {
+        let view = self.read().await?;
+        let mut locations = Vec::new();
+        for id in request.containers {
+            locations.extend(locate(&*view, id).map_err(store_failure)?);
+        }
+        Ok(locations)
+    }
+
+    async fn degrade_container(
+        &self,
+        leader: &ScmLeader,
+        request: DegradeContainer,
+    ) -> Result<DegradeDecision, Failure> {
+        let DegradeContainer { container, generation, acknowledged, failed } = request;
+        let now_ns = self.clock.steady_ns();
+        {
+            let mut fleet = leader.fleet.lock();
+            for datanode in failed.iter().filter(|datanode| !acknowledged.contains(datanode)) {
+                fleet.record_write_failure(*datanode, now_ns);
+            }
+        }
+
+        let now_ms = self.clock.now_ms();
+        let command = command::DegradeContainer { container, generation, acknowledged, now_ms };
+        let degraded =
+            match self.propose(Command::DegradeContainer(command), Priority::Freeing).await? {
+                Reply::Degraded(degraded) => degraded,
+                _ => DegradeDecision::Refused,
+            };
+
+        metrics::degraded(degraded == DegradeDecision::Accepted);
+        tracing::info!(
+            container = container.0,
+            ?failed,
+            ?degraded,
+            "a writer leaves out datanodes"
+        );
+        Ok(degraded)
+    }
+
+    async fn retire_container(&self, request: RetireContainer) -> Result<(), Failure> {
+        let id = request.container;
+        let command = Command::RetireContainer(command::RetireContainer { container: id });
+        match self.propose(command, Priority::Freeing).await? {
+            Reply::Refused(why) => {
+                Err(Failure::new(Status::Retry, format!("container {id} stays: {why}")))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    async fn list_retirable(
+        &self,
+        leader: &ScmLeader,
+        request: ListRetirable,
+    ) -> Result<Vec<ContainerId>, Failure> {
+        let view = self.read().await?;
+        self.decide(leader, &view, |cluster| retirable(cluster, &*view, request.after, request.max))
+    }
+
+    async fn register_datanode(
+        &self,
+        leader: &ScmLeader,
+        request: RegisterDatanode,
+    ) -> Result<RegistrationReply, Failure> {
+        let id = request.datanode.id;
+        if request.cluster != self.config.cluster {
+            let (theirs, ours) = (request.cluster, self.config.cluster);
+            let message = format!(
+                "datanode {id} is of cluster {theirs}, this is {ours}: give it the configuration \
+                 of this cluster and empty disks"
+            );
+            return Err(Failure::new(Status::Invalid, message));
+        }
+        if let Some(off_ms) = self.clock_off_ms(request.now_ms) {
+            let message = format!(
+                "the clock of datanode {id} is {} s from that of the container manager: set both \
+                 by NTP, then it registers by itself",
+                off_ms / 1000
+            );
+            return Err(Failure::new(Status::Invalid, message));
+        }
+        self.check_duplicate_id(leader, &request)?;
+
+        // Log the registration, unless the row says the same already.
+        let disks: Vec<DiskRow> = request
+            .disks
+            .iter()
+            .map(|disk| DiskRow { path: disk.path.clone(), capacity_bytes: disk.capacity_bytes })
+            .collect();
+        let view = self.read().await?;
+        let known: Option<DatanodeRow> =
+            load(&*view, DATANODE, id.0.as_bytes()).map_err(store_failure)?;
+        let newest: Option<u64> =
+            load(&*view, META, meta::LAST_CONTAINER).map_err(store_failure)?;
+        drop(view);
+        let is_logged = known.is_some_and(|row| {
+            row.incarnation == request.incarnation
+                && row.address == request.datanode.address
+                && row.disks == disks
+                && row.node == request.node
+                && row.rack == request.rack
+        });
+        if !is_logged {
+            let command = command::RegisterDatanode {
+                datanode: request.datanode.clone(),
+                incarnation: request.incarnation,
+                disks,
+                now_ms: self.clock.now_ms(),
+                node: request.node,
+                rack: request.rack,
+            };
+            self.propose(Command::RegisterDatanode(command), Priority::Freeing).await?;
+        }
+        tracing::info!(datanode = %id, replicas = request.replicas.len(), "datanode registered");
+        self.adopt(id, &request.replicas).await?;
+
+        let node_report = DatanodeReport {
+            incarnation: request.incarnation,
+            disks: request.disks,
+            replicas: request.replicas,
+            is_clock_off: false,
+            sequence: request.sequence,
+        };
+        leader.fleet.lock().register(request.datanode, node_report, self.clock.steady_ns());
+        leader.replication.lock().activity.backoff.reset();
+        self.raise_failure_domain(leader).await?;
+        self.reconcile(leader, None).await?;
+
+        Ok(RegistrationReply {
+            token_keys: self.checking_keys(leader).await?,
+            heartbeat_interval_ms: self.config.heartbeat_interval_ms,
+            commands: self.orders(leader, id)?,
+            newest_container: ContainerId(newest.unwrap_or(0)),
+        })
+    }
+
+    /// Refuses a second process with the same datanode id, because SCM could not tell the two
+    /// apart. The one that sends heartbeats stays. The newcomer is refused until the other has been
+    /// silent for a while.
+    fn check_duplicate_id(
+        &self,
+        leader: &ScmLeader,
+        request: &RegisterDatanode,
+    ) -> Result<(), Failure> {
+        let id = request.datanode.id;
+        let fleet = leader.fleet.lock();
+        let Some(node) = fleet.node(id) else { return Ok(()) };
+        let is_other = node.incarnation != request.incarnation && node.address != request.datanode;
+        let is_reporting =
+            fleet.liveness(&self.config, id, self.clock.steady_ns()) == Liveness::Live;
+        if !(is_other && is_reporting) {
+            return Ok(());
+        }
+
+        let at = |address: &Option<HostPort>| {
+            address.as_ref().map_or("its own process".to_owned(), HostPort::to_string)
+        };
+        let message = format!(
+            "datanode {id} lives at {}: another one with its id wants in from {}. Stop one of \
+             the two; if disks were copied, wipe the copy. If it has moved, this passes as soon \
+             as the former is silent",
+            at(&node.address.address),
+            at(&request.datanode.address),
+        );
+        Err(Failure::new(Status::Invalid, message))
+    }
+
+    /// Returns how far a clock is from ours, if that is too far. A time of 0 means that none was
+    /// sent.
+    fn clock_off_ms(&self, their_ms: UnixMs) -> Option<u64> {
+        let off_ms = their_ms.abs_diff(self.clock.now_ms());
+        (their_ms != 0 && off_ms > CLOCK_SKEW_MS).then_some(off_ms)
+    }
+
+    async fn heartbeat(
+        &self,
+        leader: &ScmLeader,
+        request: Heartbeat,
+    ) -> Result<HeartbeatReply, Failure> {
+        metrics::heartbeat();
+        let id = request.datanode;
+        let off_ms = self.clock_off_ms(request.now_ms);
+        if let Some(off_ms) = off_ms {
+            tracing::warn!(
+                datanode = %id,
+                off_ms,
+                "the clock of a datanode is off: it gets no new writes; set it by NTP"
+            );
+        }
+
+        let incarnation = leader.fleet.lock().node(id).map(|node| node.incarnation);
+        if incarnation == Some(request.incarnation) {
+            self.adopt(id, &request.replicas).await?;
+        }
+
+        let named: BTreeSet<ContainerId> =
+            request.replicas.iter().map(|report| report.container).collect();
+        let node_report = DatanodeReport {
+            incarnation: request.incarnation,
+            disks: request.disks,
+            replicas: request.replicas,
+            is_clock_off: off_ms.is_some(),
+            sequence: request.sequence,
+        };
+        let is_known = leader.fleet.lock().heartbeat(id, node_report, self.clock.steady_ns());
+        if !is_known {
+            return Ok(HeartbeatReply {
+                register_again: true,
+                token_keys: Vec::new(),
+                commands: Vec::new(),
+                scrub_request: 0,
+            });
+        }
+
+        if !named.is_empty() {
+            self.reconcile(leader, Some(named)).await?;
+        }
+        Ok(HeartbeatReply {
+            register_again: false,
+            token_keys: self.checking_keys(leader).await?,
+            commands: self.orders(leader, id)?,
+            // A damaged row must not fail the heartbeat. Operators see the error when they ask.
+            scrub_request: scrub_request(&self.view()?).unwrap_or(0),
+        })
+    }
+
+    /// Logs a request for a scrub and returns its number. Datanodes get it with their heartbeats.
+    async fn start_scrub(&self) -> Result<u64, Failure> {
+        self.propose(Command::StartScrub(self.clock.now_ms()), Priority::Freeing).await?;
+        tracing::info!("an operator started a scrub");
+        self.scrub_request().await
+    }
+
+    async fn scrub_request(&self) -> Result<u64, Failure> {
+        scrub_request(&*self.read().await?).map_err(store_failure)
+    }
+
+    /// Returns the names of the paused workers. The view is linearizable, so that a deposed leader
+    /// resumes none.
+    async fn paused_workers(&self) -> Result<BTreeSet<String>, Failure> {
+        paused_workers(&*self.read().await?).map_err(store_failure)
+    }
+
+    async fn report_workers(
+        &self,
+        leader: &ScmLeader,
+        report: ReportWorkers,
+        program: ProgramVersion,
+    ) -> Result<BTreeSet<String>, Failure> {
+        let paused = self.paused_workers().await?;
+        leader.worker_reports.lock().insert(report, program, &paused, self.clock.steady_ns());
+        Ok(paused)
+    }
+
+    async fn pause_worker(&self, leader: &ScmLeader, request: PauseWorker) -> Result<(), Failure> {
+        // A paused worker can be resumed even if no process runs it now.
+        let was_paused = self.paused_workers().await?.contains(&request.name);
+        if !was_paused {
+            leader.worker_reports.lock().check(&request, self.clock.steady_ns())?;
+        }
+
+        if was_paused != request.is_paused {
+            self.propose(Command::PauseWorker(request.clone()), Priority::Freeing).await?;
+            let PauseWorker { name: worker, is_paused } = request;
+            tracing::info!(worker, is_paused, "an operator paused or resumed a worker");
+        }
+        Ok(())
+    }
+
+    /// Returns the orders for a datanode.
+    pub(crate) fn orders(
+        &self,
+        leader: &ScmLeader,
+        datanode: DatanodeId,
+    ) -> Result<Vec<DatanodeCommand>, Failure> {
+        let view = self.view()?;
+        let keys = self.signing_keys(&view)?;
+        let orders = self.decide(leader, &view, |cluster| {
+            let (activity, term) = (&leader.replication.lock().activity, leader.term);
+            let (key, orders) = (keys.last(), Default::default());
+            OrderWriter { cluster, rows: &view, activity, term, key, datanode, orders }.write()
+        })?;
+
+        for (container, generation) in &orders.never_opened {
+            let (container, generation) = (container.0, generation.0);
+            tracing::error!(
+                %datanode,
+                container,
+                generation,
+                "a replica of a container that was never opened: left alone"
+            );
+        }
+        note_orders(&mut leader.fleet.lock(), datanode, &orders, self.clock().steady_ns());
+        let mut commands = orders.commands;
+        commands.extend(self.due_checks(leader, datanode)?);
+        self.restored_orders(leader, datanode, commands)
+    }
+}
+
+#[async_trait]
+impl ScmService for Scm {
+    async fn handle(&self, request: ScmRequest) -> Result<ScmReply, Failure> {
+        use ScmReply as A;
+        use ScmRequest as Q;
+        if let Q::GetGroup(_) = request {
+            let info = self.group.info();
+            // A replica that was removed, or waits to be added, knows nothing of the group. Callers
+            // must ask others.
+            if !info.is_member() {
+                self.leading()?;
+            }
+            return Ok(A::GetGroup(info));
+        }
+
+        let leader = &*self.leading()?;
+        match request {
+            Q::GetGroup(_) => Ok(A::GetGroup(self.group.info())),
+            Q::GrantLease(request) => self.grant_lease(leader, request).await.map(A::GrantLease),
+            Q::SyncLeases(request) => self.sync_leases(leader, request).await.map(A::SyncLeases),
+            Q::LogDeletions(request) => {
+                self.log_deletions(leader, request).await.map(A::LogDeletions)
+            }
+            Q::LocateContainers(request) => {
+                self.locate_containers(request).await.map(A::LocateContainers)
+            }
+            Q::DegradeContainer(request) => {
+                self.degrade_container(leader, request).await.map(A::DegradeContainer)
+            }
+            Q::RetireContainer(request) => {
+                self.retire_container(request).await.map(A::RetireContainer)
+            }
+            Q::ListRetirable(request) => {
+                self.list_retirable(leader, request).await.map(A::ListRetirable)
+            }
+            Q::RegisterDatanode(request) => {
+                self.register_datanode(leader, request).await.map(A::RegisterDatanode)
+            }
+            Q::Heartbeat(request) => self.heartbeat(leader, request).await.map(A::Heartbeat),
+            Q::ListDatanodes(_) => self.list_datanodes(leader).await.map(A::ListDatanodes),
+            Q::SetDatanode(request) => self.set_datanode(leader, request).await.map(A::SetDatanode),
+            Q::ListContainers(request) => {
+                self.list_containers(leader, request).await.map(A::ListContainers)
+            }
+            Q::GetContainers(request) => {
+                self.get_containers(leader, request).await.map(A::GetContainers)
+            }
+            Q::CloseContainer(request) => {
+                self.close_container(request).await.map(A::CloseContainer)
+            }
+            Q::RaiseReplication(request) => {
+                self.raise_replication(request).await.map(A::RaiseReplication)
+            }
+            Q::ListPipelines(_) => self.list_pipelines().await.map(A::ListPipelines),
+            Q::GetRepair(_) => self.get_repair(leader).await.map(A::GetRepair),
+            Q::StartScrub(_) => self.start_scrub().await.map(A::StartScrub),
+            Q::GetScrubRequest(_) => self.scrub_request().await.map(A::GetScrubRequest),
+            Q::GetScmOverview(_) => self.get_overview(leader).await.map(A::GetScmOverview),
+            Q::CheckBlocks(request) => {
+                self.check_and_await(leader, request).await.map(A::CheckBlocks)
+            }
+            Q::UnlistedBlocks(page) => self.queue_unlisted(leader, &page).map(A::UnlistedBlocks),
+            Q::TakeOrphanCandidates(_) => {
+                self.take_orphan_candidates(leader).await.map(A::TakeOrphanCandidates)
+            }
+            Q::GetRestoreUnconfirmed(_) => {
+                self.get_restore_unconfirmed().await.map(A::GetRestoreUnconfirmed)
+            }
+            Q::ConfirmRestore(_) => self.confirm_restore().await.map(A::ConfirmRestore),
+            Q::ListUnreadableBlocks(request) => {
+                self.list_unreadable(leader, request).await.map(A::ListUnreadableBlocks)
+            }
+            Q::LiveBlockList(list) => {
+                leader
+                    .replication
+                    .lock()
+                    .activity
+                    .read_backs
+                    .record_list(list, self.clock.steady_ns());
+                Ok(A::LiveBlockList(()))
+            }
+            Q::BlocksReadBack(reply) => {
+                leader
+                    .replication
+                    .lock()
+                    .activity
+                    .read_backs
+                    .record_result(reply, self.clock.steady_ns());
+                Ok(A::BlocksReadBack(()))
+            }
+            Q::ReportProcess(ReportProcess { workers, program }) => {
+                self.report_workers(leader, workers, program).await.map(A::ReportProcess)
+            }
+            Q::ListProcesses(_) => {
+                Ok(A::ListProcesses(leader.worker_reports.lock().processes(self.clock.steady_ns())))
+            }
+            Q::GetFeatureLevel(_) => {
+                self.read().await.map(|_| A::GetFeatureLevel(self.group.status().level))
+            }
+            Q::RaiseFeatureLevel(request) => {
+                self.raise_level(request.level).await.map(A::RaiseFeatureLevel)
+            }
+            Q::SetCoding(request) => self.set_coding(leader, request).await.map(A::SetCoding),
+            Q::GetCoding(_) => self.get_coding(leader).await.map(A::GetCoding),
+            Q::ListWorkers(_) => {
+                Ok(A::ListWorkers(leader.worker_reports.lock().list(self.clock.steady_ns())))
+            }
+            Q::ListPausedWorkers(_) => self.paused_workers().await.map(A::ListPausedWorkers),
+            Q::PauseWorker(request) => self.pause_worker(leader, request).await.map(A::PauseWorker),
+            Q::SetFailureDomain(request) => {
+                self.set_failure_domain(leader, request).await.map(A::SetFailureDomain)
+            }
+            Q::MembershipChange(change) => {
+                self.group.change_membership(change).await?;
+                Ok(A::MembershipChange(()))
+            }
+            Q::TransferLeadership(request) => {
+                self.group.hand_over(request.raft_id).await?;
+                Ok(A::TransferLeadership(()))
+            }
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! Handles the calls that compare OM's blocks with those on the datanodes.
+//!
+//! Not here: the lists that wait for datanodes (`containers::checks`), their answers
+//! (`deletion::orphans`).
+
+use std::ops::ControlFlow;
+
+use wire::ids::{BlockId, ContainerId, DatanodeId, LeaseId, LocalId};
+use wire::operator::{DamageScope, ListUnreadableBlocks, PAGE_MAX};
+use wire::reconcile::{OrphanCandidates, UNLISTED_BLOCKS_MAX, UnlistedBlocks};
+use wire::scm::{CheckBlocks, DatanodeCommand};
+use wire::status::{Failure, Status};
+
+use super::Scm;
+use super::leader::ScmLeader;
+use crate::error::store_failure;
+use crate::replication::health::damaged_blocks;
+use crate::schema::{LEASE, LeaseRow, parse_number, scan};
+use crate::state::find_serving;
+
+impl Scm {
+    /// Accepts a list of blocks from OM, for the datanodes that should have them.
+    pub(crate) async fn check_blocks(
+        &self,
+        leader: &ScmLeader,
+        check: CheckBlocks,
+    ) -> Result<(), Failure> {
+        let view = self.read().await?;
+        let serving = find_serving(&*view, check.container).map_err(store_failure)?;
+
+        let mut checks = leader.checks.lock();
+        let Some((container, _)) = serving.filter(|(_, row)| !row.is_retired()) else {
+            checks.note_gone(&check);
+            return Ok(());
+        };
+
+        // The container may have been adopted since the last list.
+        checks.gone.remove(&check.container);
+        checks.push(CheckBlocks { container, ..check }, self.clock().steady_ns())
+    }
+
+    /// Returns the checks that were not sent to a datanode yet.
+    pub(crate) fn due_checks(
+        &self,
+        leader: &ScmLeader,
+        datanode: DatanodeId,
+    ) -> Result<Vec<DatanodeCommand>, Failure> {
+        if !leader.checks.lock().has_waiting() {
+            return Ok(Vec::new());
+        }
+        let view = self.view()?;
+        self.decide(leader, &view, |cluster| {
+            Ok(leader.checks.lock().due(cluster, &view, datanode, leader.term))
+        })
+    }
+
+    pub(crate) async fn list_unreadable(
+        &self,
+        leader: &ScmLeader,
+        request: ListUnreadableBlocks,
+    ) -> Result<Vec<BlockId>, Failure> {
+        let view = self.read().await?;
+        let max = request.max.clamp(1, PAGE_MAX) as usize;
+        let is_wanted = |block: &BlockId| request.after.is_none_or(|after| *block > after);
+        // The container of `after` may have more of them.
+        let before = request.after.map_or(0, |after| after.container.0.saturating_sub(1));
+        let in_containers = |id: ContainerId, locals: Vec<LocalId>| {
+            locals.into_iter().map(move |local| BlockId { container: id, local })
+        };
+
+        let mut found: Vec<BlockId> = leader
+            .checks
+            .lock()
+            .gone
+            .range(ContainerId(before)..)
+            .filter(|_| request.scope == DamageScope::AllReplicas)
+            .flat_map(|(id, locals)| in_containers(*id, locals.iter().copied().collect()))
+            .filter(is_wanted)
+            .take(max)
+            .collect();
+
+        let mut count = 0;
+        self.visit_serving(leader, &view, ContainerId(before), |container| {
+            let origin = container.row.origin(container.id);
+            let blocks =
+                in_containers(origin, damaged_blocks(container, request.scope)).filter(is_wanted);
+            let known = found.len();
+            found.extend(blocks.take(max - count));
+            count += found.len() - known;
+            if count < max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })
+        .await?;
+
+        found.sort_unstable();
+        found.truncate(max);
+        Ok(found)
+    }
+
+    /// Accepts a list of live blocks from OM, and notes which datanodes must answer it.
+    pub(crate) async fn check_and_await(
+        &self,
+        leader: &ScmLeader,
+        check: CheckBlocks,
+    ) -> Result<(), Failure> {
+        let serving = find_serving(&self.view()?, check.container).map_err(store_failure)?;
+        let replicas =
+            serving.iter().flat_map(|(id, row)| row.valid().map(move |it| (it.datanode, *id)));
+        let keys: Vec<_> = replicas.map(|(datanode, id)| (datanode, id, check.first)).collect();
+
+        // The note comes first, because an answer may arrive as soon as the list is queued.
+        leader.unlisted.lock().expect(&keys, self.clock().steady_ns())?;
+
+        let accepted = self.check_blocks(leader, check).await;
+        if accepted.is_err() {
+            leader.unlisted.lock().cancel(&keys);
+        }
+        accepted
+    }
+
+    /// Queues a datanode's answer for OM.
+    pub(crate) fn queue_unlisted(
+        &self,
+        leader: &ScmLeader,
+        page: &UnlistedBlocks,
+    ) -> Result<(), Failure> {
+        if page.blocks.len() > UNLISTED_BLOCKS_MAX {
+            let message = format!("at most {UNLISTED_BLOCKS_MAX} unlisted blocks at once");
+            return Err(Failure::new(Status::Invalid, message));
+        }
+
+        // The lock comes before the view. So a deletion is either in the view, or it finds its
+        // blocks in the queue.
+        let mut queue = leader.unlisted.lock();
+        queue.push(&self.view()?, page, self.clock().steady_ns())
+    }
+
+    /// Hands the next unlisted blocks to OM.
+    pub(crate) async fn take_orphan_candidates(
+        &self,
+        leader: &ScmLeader,
+    ) -> Result<OrphanCandidates, Failure> {
+        let mut taken = {
+            let (fleet, mut queue) = (leader.fleet.lock(), leader.unlisted.lock());
+            queue.give_up(&fleet, self.config(), self.clock().steady_ns());
+            queue.take()
+        };
+        if taken.blocks.is_empty() {
+            return Ok(taken);
+        }
+
+        let view = self.read().await?;
+        scan(&*view, LEASE, &[], None, |row_key, lease: LeaseRow| {
+            if lease.container == taken.container {
+                taken.leases.push(LeaseId(parse_number(LEASE, row_key)?));
+            }
+            Ok(ControlFlow::Continue(()))
+        })
+        .map_err(store_failure)?;
+        Ok(taken)
+    }
+}

@@ -1,0 +1,90 @@
+//! Sets the failure domain, by itself or for an operator.
+//!
+//! Invariant: the failure domain rises by itself only once, from disk to node, and never falls by
+//! itself.
+//!
+//! Not here: counting domains (`topology`), mis-replicated containers (`containers::spread`).
+
+use consensus::Priority;
+use wire::block::Replication;
+use wire::domain::{FailureDomain, SetFailureDomain};
+use wire::status::{Failure, Status};
+
+use super::Scm;
+use super::leader::ScmLeader;
+use crate::command::{self, Command};
+use crate::error::store_failure;
+use crate::nodes::ClusterView;
+use crate::state::logged_domain;
+
+/// Minimum number of nodes or racks for them to become the failure domain: one for each replica.
+const DOMAINS_MIN: usize = Replication::Three.width();
+
+impl Scm {
+    /// Makes nodes the failure domain if three of them take writes and none was logged before.
+    pub(crate) async fn raise_failure_domain(&self, leader: &ScmLeader) -> Result<(), Failure> {
+        let view = self.view()?;
+        if logged_domain(&view).map_err(store_failure)?.is_some() {
+            return Ok(());
+        }
+        let spread = self.decide(leader, &view, |cluster| {
+            Ok(cluster.topology().spread(cluster.candidates().iter().map(|candidate| candidate.id)))
+        })?;
+        drop(view);
+
+        if spread.of(FailureDomain::Node) >= DOMAINS_MIN {
+            self.log_failure_domain(FailureDomain::Node, true).await?;
+        }
+        Ok(())
+    }
+
+    /// Handles an operator's choice of the failure domain.
+    pub(crate) async fn set_failure_domain(
+        &self,
+        leader: &ScmLeader,
+        request: SetFailureDomain,
+    ) -> Result<(), Failure> {
+        let _no_change_meanwhile = leader.changing_datanode.lock().await;
+        let view = self.read().await?;
+        let refusal =
+            self.decide(leader, &view, |cluster| Ok(refuse_domain(cluster, request.domain)))?;
+        drop(view);
+        if let Some(refusal) = refusal {
+            return Err(Failure::new(Status::Invalid, refusal));
+        }
+
+        let logged = self.log_failure_domain(request.domain, false).await;
+        leader.restart_pass();
+        logged
+    }
+
+    async fn log_failure_domain(
+        &self,
+        domain: FailureDomain,
+        is_automatic: bool,
+    ) -> Result<(), Failure> {
+        let command = command::SetFailureDomain { domain, is_automatic };
+        self.propose(Command::SetFailureDomain(command), Priority::Freeing).await?;
+        tracing::info!(%domain, is_automatic, "set the failure domain");
+        Ok(())
+    }
+}
+
+/// Returns why a failure domain cannot be chosen.
+fn refuse_domain(cluster: &ClusterView<'_>, domain: FailureDomain) -> Option<String> {
+    let without_rack = cluster.alive_in_service().find(|id| cluster.nodes[id].rack.is_empty());
+    if let Some(id) = without_rack.filter(|_| domain == FailureDomain::Rack) {
+        return Some(format!(
+            "datanode {id} names no rack, so nothing was changed. Set node.rack on every node \
+             with a datanode, and restart these nodes"
+        ));
+    }
+
+    let count = cluster.topology().spread(cluster.alive_in_service()).of(domain);
+    (domain > FailureDomain::Disk && count < DOMAINS_MIN).then(|| {
+        format!(
+            "three replicas need three {domain}s, but this cluster has {count} in service, so \
+             nothing was changed. Add or start nodes first"
+        )
+    })
+}

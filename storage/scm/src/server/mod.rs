@@ -1,0 +1,235 @@
+//! SCM's service: turns calls into commands, proposes them, and answers.
+//!
+//! * `calls`: the calls of OM and datanodes. `operator`, `coding`, `domains`, `checks` and
+//!   `restore` handle those about their topics.
+//! * `leader`: the memory of one term. `workers`, `monitor` and `token_keys` do its regular work.
+//! * `open`: starts a replica. `salvage`: repairs a stopped one. `status`: what operators see.
+//!
+//! Invariants:
+//! * Whatever OM acts on (a lease, a degrade, the acceptance of a deletion) is applied before it is
+//!   answered.
+//! * Views that decide an answer to OM or an operator are linearizable.
+//! * A heartbeat needs no quorum, because what it is answered stays true for ever (see `orders`).
+//!
+//! Not here: decisions (`containers`, `replication`, `deletion`), effects (`state`).
+
+mod calls;
+mod checks;
+mod coding;
+mod domains;
+mod leader;
+mod monitor;
+pub(crate) mod open;
+mod operator;
+mod restore;
+pub(crate) mod salvage;
+mod status;
+mod token_keys;
+mod worker_reports;
+mod workers;
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use consensus::{
+    Group, LeaderTask, Leadership, PeerEndpoint, Priority, ProposeError, ReadError, ReadView,
+    SnapshotStream, StoreError,
+};
+use parking_lot::RwLock;
+use platform::watch;
+use wire::clock::Clock;
+use wire::host::HostPort;
+use wire::ids::ContainerId;
+
+use wire::status::{Failure, Status};
+use wire::upgrade::FeatureLevel;
+
+use self::leader::ScmLeader;
+
+use crate::command::Command;
+use crate::config::ScmConfig;
+use crate::containers::ContainerView;
+use crate::error::{propose_failure, read_failure, store_failure};
+use crate::nodes::ClusterView;
+use crate::schema::containers_after;
+use crate::state::{Reply, ScmState, serving};
+
+/// One replica of the Storage Container Manager (SCM).
+pub struct Scm {
+    group: Group<ScmState>,
+    config: ScmConfig,
+    clock: Arc<dyn Clock>,
+    leadership: watch::Receiver<Leadership>,
+    /// What the leader knows, of the term that this replica leads or led last.
+    leader: RwLock<Arc<ScmLeader>>,
+    leader_task: LeaderTask,
+}
+
+impl Scm {
+    /// Returns a backup of what this replica has applied, as a stream of bytes.
+    pub fn backup(&self) -> SnapshotStream {
+        self.group.backup_stream()
+    }
+
+    /// Follows which replica leads.
+    pub fn leadership(&self) -> watch::Receiver<Leadership> {
+        self.leadership.clone()
+    }
+
+    /// Returns the endpoint that receives messages from this replica's peers.
+    pub fn peer_endpoint(&self) -> Arc<dyn PeerEndpoint> {
+        Arc::new(self.group.clone())
+    }
+
+    /// Resolves when this replica leads and has applied an entry of its term. A sole voter does so
+    /// after its replay, a replica of several perhaps never.
+    ///
+    /// # Errors
+    /// If it has stopped.
+    pub async fn wait_ready(&self) -> Result<(), Failure> {
+        let mut leadership = self.leadership.clone();
+        match leadership.wait_for(|now| now.is_leading).await {
+            Ok(_) => Ok(()),
+            Err(_) => Err(Failure::new(Status::Retry, "scm has stopped")),
+        }
+    }
+
+    /// Stops the workers and closes the group after a durable checkpoint. Calls under way end with
+    /// a failure.
+    pub async fn shutdown(&self) {
+        self.leader_task.stop().await;
+        self.group.shutdown().await;
+    }
+
+    pub(crate) fn config(&self) -> &ScmConfig {
+        &self.config
+    }
+
+    pub(crate) async fn raise_level(&self, level: FeatureLevel) -> Result<(), Failure> {
+        self.group.raise_level(level).await.map_err(|error| self.propose_error(error))
+    }
+
+    pub(crate) fn clock(&self) -> &dyn Clock {
+        &*self.clock
+    }
+
+    /// Returns what the leader of `term` knows, which is nothing if the term is new.
+    pub(crate) fn leader_of(&self, term: u64) -> Arc<ScmLeader> {
+        let known = self.leader.read().clone();
+        if known.term == term {
+            return known;
+        }
+        let mut leader = self.leader.write();
+        // A late call for an earlier term must not erase what the later leader has learnt.
+        if leader.term < term {
+            *leader = Arc::new(ScmLeader::new(term, self.clock.steady_ns()));
+        }
+        leader.clone()
+    }
+
+    /// Returns what the leader knows, if this replica leads.
+    pub(crate) fn leading(&self) -> Result<Arc<ScmLeader>, Failure> {
+        let Leadership { term, is_leading, leader } = *self.leadership.borrow();
+        if is_leading { Ok(self.leader_of(term)) } else { Err(self.not_leader(leader)) }
+    }
+
+    pub(crate) fn not_leader(&self, leader: Option<u64>) -> Failure {
+        let address: Option<HostPort> =
+            leader.and_then(|leader| self.group.member(leader)).map(|member| member.address);
+        Failure::not_leader(address)
+    }
+
+    /// Returns a view of this replica's newest rows.
+    pub(crate) fn view(&self) -> Result<ReadView, Failure> {
+        self.group.view().map_err(store_failure)
+    }
+
+    /// Returns a linearizable view.
+    pub(crate) async fn read(&self) -> Result<Arc<ReadView>, Failure> {
+        self.group.read().await.map_err(|error| match error {
+            ReadError::NotLeader { hint } => self.not_leader(hint),
+            error => read_failure(error),
+        })
+    }
+
+    pub(crate) async fn propose(
+        &self,
+        command: Command,
+        priority: Priority,
+    ) -> Result<Reply, Failure> {
+        let bytes = Bytes::from(command.encode());
+        self.group.propose_with(bytes, priority).await.map_err(|error| self.propose_error(error))
+    }
+
+    fn propose_error(&self, error: ProposeError) -> Failure {
+        match error {
+            ProposeError::NotLeader { hint } => self.not_leader(hint),
+            error => propose_failure(error),
+        }
+    }
+
+    /// Runs a decision on a view and the present state of the fleet.
+    pub(crate) fn decide<T>(
+        &self,
+        leader: &ScmLeader,
+        view: &ReadView,
+        decide: impl FnOnce(&ClusterView<'_>) -> Result<T, StoreError>,
+    ) -> Result<T, Failure> {
+        let fleet = leader.fleet.lock();
+        let (now_ms, now_ns) = (self.clock.now_ms(), self.clock.steady_ns());
+        ClusterView::load(view, &fleet, &self.config, now_ms, now_ns)
+            .and_then(|cluster| decide(&cluster))
+            .map_err(store_failure)
+    }
+
+    /// Calls `visit` for every container after `after`, ascending, until it breaks. Works in steps.
+    /// Between them the fleet is unlocked and other tasks can run, so that heartbeats are answered.
+    pub(crate) async fn visit_containers(
+        &self,
+        leader: &ScmLeader,
+        view: &ReadView,
+        mut after: ContainerId,
+        mut visit: impl FnMut(&ContainerView<'_>) -> ControlFlow<()> + Send,
+    ) -> Result<(), Failure> {
+        loop {
+            let batch_size = self.config.scan_batch_size;
+            let rows = containers_after(view, after, batch_size).map_err(store_failure)?;
+            let flow = self.decide(leader, view, |cluster| {
+                Ok(rows
+                    .iter()
+                    .try_for_each(|(id, row)| visit(&ContainerView::new(cluster, *id, row))))
+            })?;
+            match rows.last() {
+                Some((last, _)) if rows.len() == batch_size && flow.is_continue() => after = *last,
+                _ => return Ok(()),
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Like [`Self::visit_containers`], for the containers that operators and OM know. In place of one
+    /// that was coded, `visit` gets the one that serves its blocks.
+    pub(crate) async fn visit_serving(
+        &self,
+        leader: &ScmLeader,
+        view: &ReadView,
+        after: ContainerId,
+        mut visit: impl FnMut(&ContainerView<'_>) -> ControlFlow<()> + Send,
+    ) -> Result<(), Failure> {
+        let mut outcome = Ok(());
+        self.visit_containers(leader, view, after, |container| match container.row.coding.origin {
+            Some(_) => ControlFlow::Continue(()),
+            None if !container.row.is_standby() => visit(container),
+            None => match serving(view, container.id, container.row.clone()) {
+                Ok((id, row)) => visit(&ContainerView::new(container.cluster, id, &row)),
+                Err(error) => {
+                    outcome = Err(store_failure(error));
+                    ControlFlow::Break(())
+                }
+            },
+        })
+        .await?;
+        outcome
+    }
+}

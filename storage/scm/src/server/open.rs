@@ -1,0 +1,95 @@
+//! Opens a replica of SCM, or creates one from a backup.
+
+use std::io::Read;
+use std::sync::Arc;
+
+use consensus::{BackupInfo, Group, GroupConfig, LeaderTask, OpenError, RestoreError};
+use parking_lot::RwLock;
+use platform::task;
+use wire::clock::{Clock, SystemClock};
+
+use super::leader::ScmLeader;
+use super::{Scm, workers};
+use crate::config::ScmConfig;
+use crate::error::ScmError;
+use crate::state::ScmState;
+
+impl Scm {
+    /// Opens or creates a replica of SCM. Its workers run while it leads; see [`Self::wait_ready`].
+    ///
+    /// # Errors
+    /// Says what the operator can do.
+    pub async fn open(config: ScmConfig) -> Result<Arc<Self>, ScmError> {
+        Self::open_with(config, Arc::new(SystemClock)).await
+    }
+
+    /// Like [`Self::open`], with another clock.
+    ///
+    /// # Errors
+    /// Says what the operator can do.
+    pub async fn open_with(
+        config: ScmConfig,
+        clock: Arc<dyn Clock>,
+    ) -> Result<Arc<Self>, ScmError> {
+        check(&config)?;
+        let group_config = group_config(&config)?;
+        let opened = task::spawn_blocking(move || Group::open(group_config, ScmState)).await;
+        let group = opened.map_err(|_| ScmError::Died)??;
+
+        let scm = Arc::new(Self {
+            leadership: group.leadership(),
+            leader: RwLock::new(Arc::new(ScmLeader::new(0, clock.steady_ns()))),
+            group,
+            config,
+            clock,
+            leader_task: LeaderTask::default(),
+        });
+
+        let weak = Arc::downgrade(&scm);
+        scm.leader_task.start(scm.leadership.clone(), |terms| workers::follow(weak, terms));
+        Ok(scm)
+    }
+}
+
+/// Creates a fresh directory of SCM from a backup. Blocking.
+///
+/// # Errors
+/// Says what the operator can do.
+pub fn restore(config: &ScmConfig, file: &mut dyn Read) -> Result<BackupInfo, RestoreError> {
+    consensus::restore::<ScmState>(&group_config(config)?, file)
+}
+
+pub(crate) fn group_config(config: &ScmConfig) -> Result<GroupConfig, OpenError> {
+    let disk = match &config.disk {
+        Some(disk) => Arc::clone(disk),
+        None => consensus::directory(&config.dir)?,
+    };
+    let mut group_config = GroupConfig::new("scm", disk, config.cluster.0);
+    config.replica.configure(&mut group_config);
+    group_config.log_segment_bytes = config.log_segment_bytes;
+    group_config.cache_bytes = config.cache_bytes;
+    group_config.workers = config.workers.clone();
+    group_config.worker_name = wire::worker::SCM_STATE_WORKER;
+    Ok(group_config)
+}
+
+fn check(config: &ScmConfig) -> Result<(), ScmError> {
+    if config.container_bytes_max == 0 {
+        return Err(ScmError::Config("a container must hold some bytes"));
+    }
+    if config.open_containers == 0 || config.open_containers_max < config.open_containers {
+        return Err(ScmError::Config(
+            "open_containers must be at least 1 and at most open_containers_max",
+        ));
+    }
+    if config.heartbeat_interval_ms == 0 || config.token_key_rotation_ms == 0 {
+        return Err(ScmError::Config("intervals must not be 0"));
+    }
+    if config.stale_silence_ms > config.dead_silence_ms {
+        return Err(ScmError::Config("a datanode is stale before it is dead"));
+    }
+    if config.repair_copies_max == 0 {
+        return Err(ScmError::Config("without any copy at once nothing would ever be repaired"));
+    }
+    Ok(())
+}

@@ -1,0 +1,392 @@
+//! Handles the calls with which operators change the states of datanodes and containers.
+//!
+//! Invariants:
+//! * A request that would take redundancy away is refused with what would be lost, unless forced.
+//! * Forgetting a datanode never removes a container's last VALID replica, forced or not.
+//! * A datanode that sends heartbeats is not forgotten, forced or not: it would register again at
+//!   once, in service.
+//! * A request granted because of the number of other datanodes in service is not applied once
+//!   fewer are.
+//!
+//! Not here: the repairs that follow (`replication`), showing states (`status`).
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use consensus::{Priority, ReadView};
+use wire::block::Replication;
+use wire::ids::{ContainerId, DatanodeId};
+use wire::operator::{
+    CloseContainer, DatanodeChange, PAGE_MAX, RaiseReplication, ReplicationRaised, SetDatanode,
+};
+use wire::status::{Failure, Status};
+
+use super::Scm;
+use super::leader::ScmLeader;
+use crate::command::{self, Command};
+use crate::containers::ContainerView;
+use crate::error::store_failure;
+use crate::nodes::{ClusterView, Liveness};
+use crate::replication::health::is_lost_without;
+use crate::schema::{OperationalState, container, each_container};
+use crate::state::Reply;
+
+/// Maximum number of containers named in a refusal.
+const NAMED_MAX: usize = 5;
+/// Maximum number of containers in a command. Each is a few rows.
+const COMMAND_CONTAINERS_MAX: usize = 100;
+/// Maximum number of attempts to check and propose a request while requests for other datanodes
+/// interfere.
+const CHANGE_ATTEMPTS: usize = 8;
+/// How long to wait until a datanode that is to be forgotten is silent: it may have just been
+/// switched off. More than the default of `write_silence_ms`, less than callers wait for an answer.
+const SILENCE_TIMEOUT_MS: u64 = 6000;
+/// How often its silence is checked meanwhile.
+const SILENCE_POLL_MS: u64 = 200;
+/// How often to look again for other replicas before containers are called lost, and the pause
+/// before each look.
+const LOSS_RECHECKS: u32 = 6;
+const LOSS_RECHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+impl Scm {
+    pub(crate) async fn set_datanode(
+        &self,
+        leader: &ScmLeader,
+        request: SetDatanode,
+    ) -> Result<(), Failure> {
+        let id = request.datanode;
+        let now_ms = self.clock().now_ms();
+        let (operational, maintenance_until_ms) = match request.change {
+            DatanodeChange::Decommission => (OperationalState::Decommissioning, None),
+            DatanodeChange::Maintenance { until_ms: Some(until_ms) } if until_ms <= now_ms => {
+                return Err(Failure::new(
+                    Status::Invalid,
+                    "the maintenance would end before it begins",
+                ));
+            }
+            DatanodeChange::Maintenance { until_ms } if request.force => {
+                (OperationalState::Maintenance, until_ms)
+            }
+            DatanodeChange::Maintenance { until_ms } => {
+                (OperationalState::EnteringMaintenance, until_ms)
+            }
+            DatanodeChange::Recommission => (OperationalState::InService, None),
+            DatanodeChange::Forget => {
+                self.check_change(leader, &request).await?;
+                self.wait_for_silence(leader, id).await?;
+                // Meanwhile it may have become the last one to hold something.
+                self.check_change(leader, &request).await?;
+                return self.forget_datanode(leader, id).await;
+            }
+        };
+
+        {
+            let _no_step_meanwhile = leader.changing_datanode.lock().await;
+            let proposed =
+                self.propose_change(leader, &request, operational, maintenance_until_ms).await;
+            // A pass under way has counted by the old state. So start anew, even if the proposal's
+            // outcome is unknown.
+            leader.restart_pass();
+            proposed?;
+        }
+
+        tracing::info!(
+            datanode = %id,
+            ?operational,
+            is_forced = request.force,
+            "an operator changed the state of a datanode"
+        );
+        self.reconcile(leader, None).await
+    }
+
+    /// Refuses a request that would take redundancy away, unless forced. Returns the number of
+    /// others in service.
+    async fn check_change(
+        &self,
+        leader: &ScmLeader,
+        request: &SetDatanode,
+    ) -> Result<u64, Failure> {
+        let id = request.datanode;
+        let view = self.read().await?;
+        let (is_known, others) = self.decide(leader, &view, |cluster| {
+            Ok((cluster.nodes.contains_key(&id), others_in_service(cluster, id)))
+        })?;
+        if !is_known {
+            return Err(Failure::new(Status::NotFound, format!("datanode {id} is not known")));
+        }
+
+        let refusal = if request.force {
+            None
+        } else {
+            self.refusal(leader, &view, id, request.change).await?
+        };
+        match refusal {
+            Some(refusal) => Err(Failure::new(Status::Invalid, refusal)),
+            None => Ok(others),
+        }
+    }
+
+    /// Checks and proposes a request. Repeats this if other datanodes were taken out of service in
+    /// between.
+    async fn propose_change(
+        &self,
+        leader: &ScmLeader,
+        request: &SetDatanode,
+        operational: OperationalState,
+        maintenance_until_ms: Option<u64>,
+    ) -> Result<(), Failure> {
+        let takes_out = operational != OperationalState::InService && !request.force;
+        for _ in 0..CHANGE_ATTEMPTS {
+            let others = self.check_change(leader, request).await?;
+            let command = command::SetDatanode {
+                datanode: request.datanode,
+                operational,
+                maintenance_until_ms,
+                others_in_service: takes_out.then_some(others),
+            };
+            let reply = self.propose(Command::SetDatanode(command), Priority::Freeing).await?;
+            if !matches!(reply, Reply::Refused(_)) {
+                return Ok(());
+            }
+        }
+
+        Err(Failure::new(
+            Status::Retry,
+            "other datanodes are taken out of service at the same time: try again",
+        ))
+    }
+
+    /// Waits until a datanode has been silent as long as a switched-off one. Fails if it sends a
+    /// heartbeat.
+    async fn wait_for_silence(&self, leader: &ScmLeader, id: DatanodeId) -> Result<(), Failure> {
+        let mut silence_before_ms = 0;
+        for _ in 0..SILENCE_TIMEOUT_MS / SILENCE_POLL_MS {
+            let silence_ms = leader.fleet.lock().silence_ms(id, self.clock().steady_ns());
+            if silence_ms >= self.config().write_silence_ms {
+                return Ok(());
+            }
+            if silence_ms < silence_before_ms {
+                // A heartbeat has just arrived.
+                break;
+            }
+            silence_before_ms = silence_ms;
+            tokio::time::sleep(Duration::from_millis(SILENCE_POLL_MS)).await;
+        }
+
+        let message = format!(
+            "datanode {id} still speaks and would register again at once: switch it off first, \
+             then forget it"
+        );
+        Err(Failure::new(Status::Invalid, message))
+    }
+
+    async fn forget_datanode(&self, leader: &ScmLeader, id: DatanodeId) -> Result<(), Failure> {
+        leader.fleet.lock().remove(id);
+
+        let view = self.read().await?;
+        let mut containers = Vec::new();
+        each_container(&*view, ContainerId(0), |container, row| {
+            if row.replicas.iter().any(|replica| replica.datanode == id) {
+                containers.push(container);
+            }
+            Ok(ControlFlow::Continue(()))
+        })
+        .map_err(store_failure)?;
+        drop(view);
+
+        for part in containers.chunks(COMMAND_CONTAINERS_MAX) {
+            let command =
+                command::ForgetDatanode { datanode: id, containers: part.to_vec(), is_last: false };
+            self.propose_checked(Command::ForgetDatanode(command)).await?;
+        }
+        let command =
+            command::ForgetDatanode { datanode: id, containers: Vec::new(), is_last: true };
+        self.propose_checked(Command::ForgetDatanode(command)).await?;
+
+        // A heartbeat may have arrived in between.
+        leader.fleet.lock().remove(id);
+        leader.restart_pass();
+        tracing::info!(datanode = %id, containers = containers.len(), "datanode forgotten");
+        Ok(())
+    }
+
+    pub(crate) async fn close_container(&self, request: CloseContainer) -> Result<(), Failure> {
+        let id = request.container;
+        let view = self.read().await?;
+        if container(&*view, id).map_err(store_failure)?.is_none() {
+            return Err(Failure::new(Status::NotFound, format!("container {id} was never opened")));
+        }
+
+        drop(view);
+        let close =
+            command::CloseContainers { containers: vec![id], now_ms: self.clock().now_ms() };
+        self.propose_checked(Command::CloseContainers(close)).await
+    }
+
+    pub(crate) async fn raise_replication(
+        &self,
+        request: RaiseReplication,
+    ) -> Result<ReplicationRaised, Failure> {
+        let view = self.read().await?;
+        let max = request.max.clamp(1, PAGE_MAX) as usize;
+
+        let mut containers = Vec::new();
+        let mut next = None;
+        each_container(&*view, request.after, |id, row| {
+            if row.replication != Replication::One || row.is_retired() {
+                return Ok(ControlFlow::Continue(()));
+            }
+            if containers.len() == max {
+                next = containers.last().copied();
+                return Ok(ControlFlow::Break(()));
+            }
+            containers.push(id);
+            Ok(ControlFlow::Continue(()))
+        })
+        .map_err(store_failure)?;
+        drop(view);
+
+        for part in containers.chunks(COMMAND_CONTAINERS_MAX) {
+            let command = command::RaiseContainers {
+                containers: part.to_vec(),
+                now_ms: self.clock().now_ms(),
+            };
+            self.propose_checked(Command::RaiseContainers(command)).await?;
+        }
+        Ok(ReplicationRaised { containers: containers.len() as u64, next })
+    }
+
+    /// Returns why a request should be refused, with what would be lost.
+    async fn refusal(
+        &self,
+        leader: &ScmLeader,
+        view: &ReadView,
+        id: DatanodeId,
+        change: DatanodeChange,
+    ) -> Result<Option<String>, Failure> {
+        match change {
+            DatanodeChange::Recommission => return Ok(None),
+            DatanodeChange::Forget => return self.refuse_to_forget(leader, view, id).await,
+            DatanodeChange::Decommission | DatanodeChange::Maintenance { .. } => {}
+        }
+
+        // The other nodes must be able to hold what is here.
+        let (others, unit) = self.decide(leader, view, |cluster| {
+            let others = cluster.alive_in_service().filter(|other| *other != id);
+            let domains = cluster.topology().domains(others.clone());
+            let unit = match domains == others.count() {
+                true => "other datanodes".to_owned(),
+                false => format!("{}s with other datanodes", cluster.domain),
+            };
+            Ok((domains, unit))
+        })?;
+        let (mut short, mut slots) = (Vec::new(), BTreeMap::new());
+        let mut remedy = "";
+        self.visit_serving(leader, view, ContainerId(0), |container| {
+            let ContainerView { cluster, row, .. } = container;
+            let wanted = match change {
+                DatanodeChange::Decommission => row.replication.width(),
+                _ => container.in_service_min(),
+            };
+            let slots = slots.entry(row.replication).or_insert_with(|| {
+                let others = cluster.alive_in_service().filter(|other| *other != id);
+                cluster.topology().slots(others, row.replication)
+            });
+            if !row.is_retired() && *slots < wanted && row.valid().any(|it| it.datanode == id) {
+                short.push(row.origin(container.id));
+                if row.is_coded() {
+                    remedy = ", choose a narrower code with `ferrozone admin coding set`";
+                }
+            }
+            ControlFlow::Continue(())
+        })
+        .await?;
+
+        Ok((!short.is_empty()).then(|| {
+            format!(
+                "{} would stay below their redundancy: {others} {unit} are in service. Add \
+                 datanodes{remedy}, or force it",
+                named(&short)
+            )
+        }))
+    }
+
+    async fn refuse_to_forget(
+        &self,
+        leader: &ScmLeader,
+        view: &ReadView,
+        id: DatanodeId,
+    ) -> Result<Option<String>, Failure> {
+        let is_gone = self.decide(leader, view, |cluster| {
+            Ok(cluster.liveness(id) == Liveness::Dead
+                || cluster.operational(id) == OperationalState::Decommissioned)
+        })?;
+        if !is_gone {
+            return Ok(Some(format!(
+                "datanode {id} is neither dead nor decommissioned: decommission it first, or \
+                 stop it and wait"
+            )));
+        }
+
+        // A new leader has not received the reports of all replicas yet.
+        let mut lost = self.only_on(leader, view, id).await?;
+        for _ in 0..LOSS_RECHECKS {
+            if lost.is_empty() {
+                break;
+            }
+            tokio::time::sleep(LOSS_RECHECK_INTERVAL).await;
+            lost = self.only_on(leader, view, id).await?;
+        }
+
+        Ok((!lost.is_empty()).then(|| {
+            format!(
+                "{} have no other replica that can be read in full: keys would be lost. To \
+                 forget the datanode anyway, force it",
+                named(&lost)
+            )
+        }))
+    }
+
+    /// Returns the containers with blocks that no other datanode can read.
+    async fn only_on(
+        &self,
+        leader: &ScmLeader,
+        view: &ReadView,
+        id: DatanodeId,
+    ) -> Result<Vec<ContainerId>, Failure> {
+        let mut lost = Vec::new();
+        self.visit_serving(leader, view, ContainerId(0), |container| {
+            if is_lost_without(container, id) {
+                lost.push(container.row.origin(container.id));
+            }
+            ControlFlow::Continue(())
+        })
+        .await?;
+        Ok(lost)
+    }
+
+    async fn propose_checked(&self, command: Command) -> Result<(), Failure> {
+        match self.propose(command, Priority::Freeing).await? {
+            Reply::Refused(why) => Err(Failure::new(Status::Invalid, why)),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Counts dead datanodes too, as `apply` does.
+fn others_in_service(cluster: &ClusterView<'_>, id: DatanodeId) -> u64 {
+    let others = cluster.nodes.iter().filter(|(other, _)| **other != id);
+    others.filter(|(_, row)| row.operational == OperationalState::InService).count() as u64
+}
+
+/// Formats containers as `3 containers (1, 2, 7)`.
+fn named(containers: &[ContainerId]) -> String {
+    let mut ids: Vec<String> =
+        containers.iter().take(NAMED_MAX).map(ContainerId::to_string).collect();
+    if containers.len() > NAMED_MAX {
+        ids.push("...".to_owned());
+    }
+    let noun = if containers.len() == 1 { "container" } else { "containers" };
+    format!("{} {noun} ({})", containers.len(), ids.join(", "))
+}

@@ -1,0 +1,136 @@
+//! What the leader of a restored SCM does: it adopts what datanodes hold, and it holds back
+//! whatever deletes or moves data until an operator confirms the restore.
+//!
+//! Invariant: a report is adopted before it enters the fleet. So no other decision takes a replica
+//! from after the backup for a stray.
+//!
+//! Not here: the rows and the rules of adoption (`state::restore`).
+
+use consensus::{Priority, Rows, StoreError};
+use wire::ids::DatanodeId;
+use wire::scm::{DatanodeAction, DatanodeCommand, ReplicaCondition, ReplicaReport};
+use wire::status::Failure;
+
+use super::Scm;
+use super::leader::ScmLeader;
+use crate::command::{AdoptReplicas, Command, FoundReplica};
+use crate::error::store_failure;
+use crate::schema::container;
+use crate::state::{is_unconfirmed, last_restore};
+
+/// Maximum number of replicas in a command. Each takes a few rows.
+const COMMAND_REPLICAS_MAX: usize = 64;
+
+impl Scm {
+    /// Logs the reported replicas that are newer than the restored rows.
+    pub(crate) async fn adopt(
+        &self,
+        datanode: DatanodeId,
+        reports: &[ReplicaReport],
+    ) -> Result<(), Failure> {
+        if reports.is_empty() {
+            return Ok(());
+        }
+        let found = to_adopt(&self.view()?, datanode, reports).map_err(store_failure)?;
+
+        for replicas in found.chunks(COMMAND_REPLICAS_MAX) {
+            let (replicas, now_ms) = (replicas.to_vec(), self.clock().now_ms());
+            let command = Command::AdoptReplicas(AdoptReplicas { datanode, replicas, now_ms });
+            self.propose(command, Priority::Freeing).await?;
+        }
+        if !found.is_empty() {
+            tracing::info!(%datanode, replicas = found.len(), "adopted replicas after a restore");
+        }
+        Ok(())
+    }
+
+    /// Whether a restore waits for its confirmation, by this replica's newest rows.
+    pub(crate) fn is_restore_unconfirmed(&self) -> Result<bool, Failure> {
+        is_unconfirmed(&self.view()?).map_err(store_failure)
+    }
+
+    /// Like [`Self::is_restore_unconfirmed`], from a linearizable view.
+    pub(crate) async fn get_restore_unconfirmed(&self) -> Result<bool, Failure> {
+        is_unconfirmed(&*self.read().await?).map_err(store_failure)
+    }
+
+    /// Confirms a restore. Returns whether one was waiting.
+    pub(crate) async fn confirm_restore(&self) -> Result<bool, Failure> {
+        let was_awaited = self.get_restore_unconfirmed().await?;
+        if was_awaited {
+            self.propose(Command::ConfirmRestore, Priority::Freeing).await?;
+            tracing::info!("an operator confirmed the restore");
+        }
+        Ok(was_awaited)
+    }
+
+    /// Adapts the orders for a datanode to a restore, if there was one.
+    pub(crate) fn restored_orders(
+        &self,
+        leader: &ScmLeader,
+        datanode: DatanodeId,
+        mut orders: Vec<DatanodeCommand>,
+    ) -> Result<Vec<DatanodeCommand>, Failure> {
+        if orders.is_empty() {
+            return Ok(orders);
+        }
+        let restore = last_restore(&self.view()?).map_err(store_failure)?;
+        let Some(restore) = restore else { return Ok(orders) };
+
+        // A datanode that kept running refuses terms below the last one of the lost group.
+        for order in &mut orders {
+            order.term += restore.floor;
+        }
+        if restore.is_confirmed {
+            return Ok(orders);
+        }
+
+        // A datanode creates an empty replica if it is told to close one that it lacks. The
+        // container may have moved instead, so the other datanodes get time to report it.
+        let fleet = leader.fleet.lock();
+        let is_early = fleet.age_ms(self.clock().steady_ns()) < self.config().dead_silence_ms;
+        orders.retain(|order| match order.action {
+            DatanodeAction::DeleteReplica => false,
+            DatanodeAction::Close if is_early => {
+                fleet.report(datanode, order.container, order.generation).is_some()
+            }
+            _ => true,
+        });
+        Ok(orders)
+    }
+}
+
+/// Returns the reported replicas that would change a row.
+fn to_adopt(
+    rows: &impl Rows,
+    datanode: DatanodeId,
+    reports: &[ReplicaReport],
+) -> Result<Vec<FoundReplica>, StoreError> {
+    let mut adopted = Vec::new();
+    let Some(restore) = last_restore(rows)? else { return Ok(adopted) };
+
+    for report in reports {
+        let is_readable = match report.condition {
+            ReplicaCondition::Whole | ReplicaCondition::CopyVerified => true,
+            ReplicaCondition::Lost => false,
+            _ => continue,
+        };
+        let found = FoundReplica {
+            container: report.container,
+            generation: report.generation,
+            replication: report.replication,
+            is_readable,
+            is_sealed: report.is_sealed,
+            deletion_done: report.deletion_done,
+            shard: report.shard,
+        };
+
+        if restore.predates(&found) {
+            let row = container(rows, found.container)?;
+            if restore.adoption(row.as_ref(), datanode, &found).is_some() {
+                adopted.push(found);
+            }
+        }
+    }
+    Ok(adopted)
+}

@@ -1,0 +1,153 @@
+//! The workers that run while this replica leads.
+//!
+//! When the term ends, they are aborted at whatever step they are. That is harmless, because every
+//! step is a logged command that `apply` checks.
+//!
+//! `repair`, `erasure-coding` and `balancer` each begin their kinds of task, so that operators can
+//! pause them separately. They take turns under one lock, because each must count the copies that
+//! the others have begun.
+//!
+//! Not here: the queue and its limits (`replication`).
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use consensus::LeaderTerms;
+use platform::worker::{self, Progress, Spec, Worker};
+use tokio::sync::Notify;
+use wire::status::Failure;
+
+use super::Scm;
+use super::leader::ScmLeader;
+use crate::replication::ReplicationManager;
+
+/// The name of the worker that begins conversions.
+pub(super) const CODER: &str = "erasure-coding";
+
+/// Runs the workers whenever this replica leads, until SCM is stopped or dropped.
+pub(crate) async fn follow(scm: Weak<Scm>, mut terms: LeaderTerms) {
+    while let Some(term) = terms.begun().await {
+        let Some(leading) = scm.upgrade() else { return };
+        let leader = leading.leader_of(term);
+        let workers = &leading.config().workers;
+        let running = vec![
+            workers.start(&leading, ContainerMonitor(leader.clone())),
+            workers.start(&leading, Repair(leader.clone())),
+            workers.start(&leading, Coder(leader.clone())),
+            workers.start(&leading, Balancer(leader)),
+        ];
+        drop(leading);
+        tracing::info!(term, "scm leads");
+
+        let goes_on = terms.ended(term).await;
+        worker::stop(running).await;
+        if !goes_on {
+            return;
+        }
+        tracing::info!(term, "scm leads no longer");
+    }
+}
+
+/// Describes a worker of SCM. It takes a turn in each heartbeat interval.
+fn spec(scm: &Scm, name: &'static str, unit: &'static str) -> Spec {
+    let interval = Duration::from_millis(scm.config().heartbeat_interval_ms);
+    Spec { aborts_on_panic: true, ..Spec::new(name, unit, interval) }
+}
+
+/// Rotates token keys, acts on the datanodes' reports, and passes over all containers.
+struct ContainerMonitor(Arc<ScmLeader>);
+
+impl Worker for ContainerMonitor {
+    type Owner = Scm;
+
+    fn spec(&self, scm: &Scm) -> Spec {
+        let essential = Some("writes need fresh token keys and containers on live datanodes");
+        Spec { essential, ..spec(scm, "container-monitor", "rounds") }
+    }
+
+    async fn turn(&mut self, scm: &Arc<Scm>) -> Result<Progress, Failure> {
+        scm.tick(&self.0).await.map(|()| Progress::done(1))
+    }
+}
+
+/// Begins copies for under-replicated and mis-replicated containers, and repairs of damaged or
+/// missing blocks.
+struct Repair(Arc<ScmLeader>);
+
+impl Worker for Repair {
+    type Owner = Scm;
+
+    fn spec(&self, scm: &Scm) -> Spec {
+        spec(scm, "repair", "copies")
+    }
+
+    async fn turn(&mut self, scm: &Arc<Scm>) -> Result<Progress, Failure> {
+        let leader = &*self.0;
+        let _one_at_a_time = leader.changing_datanode.lock().await;
+        let may_copy = !scm.is_restore_unconfirmed()?;
+        let copies = scm.manage(leader, |manager, cluster, rows, seed| {
+            manager.choose_repairs(cluster, rows, seed)?;
+            if may_copy { manager.begin_copies(cluster, rows, seed) } else { Ok(Vec::new()) }
+        })?;
+
+        let begun = copies.len() as u64;
+        scm.propose_all(copies).await?;
+        let backlog = leader.findings().map(|found| found.repair_backlog.saturating_sub(begun));
+        Ok(Progress { backlog, ..Progress::done(begun) })
+    }
+
+    fn wake_signal(&self) -> Option<&Notify> {
+        Some(&self.0.pass_ended)
+    }
+}
+
+/// Begins to convert closed containers to the cluster's erasure code.
+struct Coder(Arc<ScmLeader>);
+
+impl Worker for Coder {
+    type Owner = Scm;
+
+    fn spec(&self, scm: &Scm) -> Spec {
+        spec(scm, CODER, "containers")
+    }
+
+    async fn turn(&mut self, scm: &Arc<Scm>) -> Result<Progress, Failure> {
+        let leader = &*self.0;
+        let _one_at_a_time = leader.changing_datanode.lock().await;
+        // Until a pass has ended, the queue may lack repairs and the containers on the fullest
+        // disks.
+        let Some(findings) = leader.findings() else { return Ok(Progress::done(0)) };
+        if scm.is_restore_unconfirmed()? {
+            return Ok(Progress::done(0));
+        }
+
+        let conversions = scm.manage(leader, ReplicationManager::begin_conversions)?;
+        let begun = conversions.len() as u64;
+        scm.propose_all(conversions).await?;
+        Ok(Progress { backlog: Some(findings.conversion_backlog), ..Progress::done(begun) })
+    }
+}
+
+/// Moves replicas from full datanodes to empty ones.
+struct Balancer(Arc<ScmLeader>);
+
+impl Worker for Balancer {
+    type Owner = Scm;
+
+    fn spec(&self, scm: &Scm) -> Spec {
+        spec(scm, "balancer", "bytes")
+    }
+
+    async fn turn(&mut self, scm: &Arc<Scm>) -> Result<Progress, Failure> {
+        let leader = &*self.0;
+        let _one_at_a_time = leader.changing_datanode.lock().await;
+        if scm.is_restore_unconfirmed()? {
+            return Ok(Progress::done(0));
+        }
+
+        let (copies, begun) = scm.manage(leader, ReplicationManager::begin_moves)?;
+        let moving = leader.replication.lock().activity.moves.values().map(|it| it.bytes).sum();
+        scm.propose_all(copies).await?;
+        Ok(Progress { backlog: Some(moving), ..Progress::done(begun) })
+    }
+}

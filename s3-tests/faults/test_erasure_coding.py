@@ -338,6 +338,24 @@ def test_a_code_is_refused_if_the_disks_cannot_hold_it(make_disk_server):
 
 
 @pytest.mark.slow
+def test_choosing_a_code_waits_for_open_containers_but_not_for_ever(make_disk_server):
+    server = make_disk_server(6).start()
+    admin(server, "coding", "set", "off")
+    bodies = put(server, [900_000] * 4)
+    wait_until("the reports", lambda: containers(server))
+    assert all(found["state"] == "Open" for found in containers(server))
+
+    admin(server, "workers", "pause", "erasure-coding")
+    held = run(server, "coding", "set", "auto", "--wait")
+    assert held.returncode != 0 and "erasure-coding is paused" in held.stderr
+
+    admin(server, "workers", "resume", "erasure-coding")
+    admin(server, "coding", "set", "auto", "--wait")
+    assert {found["replication"] for found in containers(server)} == {"rs-4-2"}
+    check(server, bodies)
+
+
+@pytest.mark.slow
 def test_the_code_follows_a_store_that_grows_and_shrinks(make_disk_server):
     server = make_disk_server(4).start()
     bodies = put(server, SIZES)

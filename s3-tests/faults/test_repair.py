@@ -2,6 +2,7 @@
 copy of a chunk.
 """
 
+import concurrent.futures
 import itertools
 import json
 import pathlib
@@ -385,6 +386,24 @@ def test_a_decommission_that_must_wait_names_the_keys(make_cluster):
     assert "switch it off" in admin(cluster, "datanode", "decommission", a.name, "--wait")
     a.process.kill()
     check_all_keys(cluster)
+
+
+@pytest.mark.slow
+def test_a_decommission_is_awaited_across_changes_of_the_leader(make_disk_server):
+    server = make_disk_server(6).start()
+    server.wait_for_redundancy(server.disks, 5)
+    admin(server, "coding", "set", "off")
+    s3 = client_of(server)
+    s3.create_bucket(Bucket="box")
+    s3.put_object(Bucket="box", Key="x", Body=BODIES["x"])
+    [leader] = [it for it in server.status()["scm_group"]["members"] if it["is_leader"]]
+
+    with concurrent.futures.ThreadPoolExecutor(1) as pool:
+        transfers = [pool.submit(run, server, "scm", "transfer-leader") for _ in range(10)]
+        output = admin(server, "datanode", "decommission", leader["member"]["node"], "--wait")
+    assert "switch it off" in output
+    assert any(transfer.result().returncode == 0 for transfer in transfers)
+    assert body_of(s3, "box", "x") == BODIES["x"]
 
 
 def test_three_replicas_are_refused_on_one_datanode(make_server):

@@ -8,6 +8,7 @@ use wire::erasure::{CodeChoice, GetCoding, SetCoding};
 use wire::operator::CodingInfo;
 
 use super::CliContext;
+use super::datanode::call_retrying;
 use crate::show::{count, fields, redundancy, size, table};
 
 /// How often `--wait` asks for the progress.
@@ -19,13 +20,13 @@ const HOLDS_MAX: u32 = 30;
 pub(super) enum CodingCommand {
     /// Show the code, how data is stored, and what is still to be converted.
     Status,
-    /// Choose the code, and convert all closed containers to it without delay.
+    /// Choose the code, and convert all containers to it without delay.
     Set {
         /// A code such as rs-4-2 (four data shards, two parity shards), `auto` for one that suits the
         /// disks, or `off` to code nothing more.
         #[arg(value_name = "CODE")]
         choice: CodeChoice,
-        /// Show the progress until all closed containers are converted.
+        /// Show the progress until all containers are converted, or none can be.
         #[arg(long)]
         wait: bool,
     },
@@ -33,7 +34,7 @@ pub(super) enum CodingCommand {
 
 pub(super) async fn run(context: &CliContext, command: CodingCommand) -> anyhow::Result<()> {
     if let CodingCommand::Set { choice, wait } = command {
-        context.api.call(SetCoding { choice }).await?;
+        call_retrying(context, wait, || SetCoding { choice }).await?;
         if matches!(choice, CodeChoice::Code(code) if code.parity() == 1) {
             eprintln!("warning: with one parity shard, a bad sector during a rebuild loses data");
         }
@@ -47,12 +48,13 @@ pub(super) async fn run(context: &CliContext, command: CodingCommand) -> anyhow:
 async fn wait_until_converted(context: &CliContext) -> anyhow::Result<()> {
     let (mut shown, mut holds) = (0, 0);
     loop {
-        let info = context.api.call(GetCoding {}).await?;
+        let info = call_retrying(context, true, || GetCoding {}).await?;
         if info.waiting_containers == 0 {
             return Ok(());
         }
-        holds = if info.hold.is_some() { holds + 1 } else { 0 };
-        if let Some(hold) = info.hold.as_ref().filter(|_| holds >= HOLDS_MAX) {
+        let hold = info.hold.as_ref().or(info.blocked.as_ref());
+        holds = if hold.is_some() { holds + 1 } else { 0 };
+        if let Some(hold) = hold.filter(|_| holds >= HOLDS_MAX) {
             bail!("the code is chosen, but nothing is converted now: {hold}");
         }
 
@@ -92,6 +94,7 @@ fn text(info: &CodingInfo) -> String {
             if is_done { "nothing to convert".to_owned() } else { progress(info) },
         ));
     }
+    lines.extend(info.blocked.clone().filter(|_| info.hold.is_none()).map(|why| ("waiting", why)));
     lines.push((
         "raw space",
         format!("{} of {} free", size(info.raw_free_bytes), size(info.raw_bytes)),

@@ -154,16 +154,19 @@ async fn change<E: Endpoint<Response = DatanodeChanged>>(
     waiting: WaitArgs,
     target_state: OperationalInfo,
 ) -> anyhow::Result<()> {
-    let all = context.api.call(ListDatanodes {}).await?;
+    let retries = waiting.should_wait();
+    let all = call_retrying(context, retries, || ListDatanodes {}).await?;
     let disks = disks_of_node(&all, &id);
     if disks.is_empty() {
-        let changed = context.api.call(request(id)).await?;
+        let changed = call_retrying(context, retries, || request(id.clone())).await?;
         return await_state(context, changed.datanode, waiting, target_state).await;
     }
 
     let id_of = |disk: &DatanodeInfo| disk.datanode.id.to_string();
     for (done, disk) in disks.iter().enumerate() {
-        let Err(refusal) = context.api.call(request(id_of(disk))).await else { continue };
+        let Err(refusal) = call_retrying(context, retries, || request(id_of(disk))).await else {
+            continue;
+        };
         for disk in &disks[..done] {
             if disk.operational == OperationalInfo::InService {
                 context.api.call(RecommissionDatanode { id: id_of(disk) }).await?;
@@ -233,6 +236,29 @@ async fn await_state(
             return Err(Refusal::new("unavailable", message).into());
         }
         tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Makes a call that may be repeated. With `retries`, it repeats the call while the leader changes.
+pub(super) async fn call_retrying<E: Endpoint>(
+    context: &CliContext,
+    retries: bool,
+    request: impl Fn() -> E,
+) -> Result<E::Response, Refusal> {
+    let began = tokio::time::Instant::now();
+    loop {
+        match context.api.call(request()).await {
+            // A node that cannot be reached at all was probably named wrongly.
+            Err(error)
+                if retries
+                    && is_transient(&error)
+                    && error.code != "unreachable"
+                    && began.elapsed() < UNAVAILABLE_TIMEOUT =>
+            {
+                tokio::time::sleep(POLL_INTERVAL).await
+            }
+            result => return result,
+        }
     }
 }
 

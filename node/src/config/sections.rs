@@ -444,22 +444,21 @@ pub struct Scm {
 
 impl Default for Scm {
     fn default() -> Self {
+        let defaults = scm::ScmConfig::new(PathBuf::new(), wire::ids::ClusterId::default());
+        let span = |ms| Span(Duration::from_millis(ms));
         Self {
             raft_id: None,
             join: false,
             incarnation: None,
             dir: None,
-            container_size: Size(5 << 30),
-            open_containers: 1,
-            stale_after: Span(Duration::from_secs(15)),
-            dead_after: Span(Duration::from_secs(60)),
-            // Long enough for a node to restart or to have a disk replaced.
-            repair_delay: Span(Duration::from_secs(300)),
-            // A tenth of a 10 Gbit/s network, which leaves the rest for users' traffic.
-            repair_bandwidth: Size(128 << 20),
-            copies_max: 4,
-            // Much data is deleted soon after it was written.
-            coding_delay: Span(Duration::from_secs(3600)),
+            container_size: Size(defaults.container_bytes_max),
+            open_containers: defaults.open_containers,
+            stale_after: span(defaults.stale_silence_ms),
+            dead_after: span(defaults.dead_silence_ms),
+            repair_delay: span(defaults.repair_delay_ms),
+            repair_bandwidth: Size(defaults.repair_bandwidth),
+            copies_max: defaults.repair_copies_max,
+            coding_delay: span(defaults.coding_delay_ms),
         }
     }
 }

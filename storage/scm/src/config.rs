@@ -48,8 +48,8 @@ pub struct ScmConfig {
     pub repair_delay_ms: u64,
     /// Maximum number of copies that one disk takes part in, as source or target. 4.
     pub repair_copies_max: usize,
-    /// Bytes per second that the copies of one disk may use together, 0 for no limit. 256 MiB leaves
-    /// most of a 10 Gbit/s link.
+    /// Bytes per second that the copies of one disk may use together, 0 for no limit. 128 MiB is a
+    /// tenth of a 10 Gbit/s link, which leaves the rest for users.
     pub repair_bandwidth: u64,
     /// A copy without progress for this long is given up. 2 min: datanodes give up a silent source
     /// after 30 s.
@@ -90,7 +90,7 @@ impl ScmConfig {
             failed_writer_ms: 15_000,
             repair_delay_ms: 5 * 60 * 1000,
             repair_copies_max: 4,
-            repair_bandwidth: 256 << 20,
+            repair_bandwidth: 128 << 20,
             copy_silence_ms: 2 * 60 * 1000,
             maintenance_replicas: 2,
             coding_delay_ms: 60 * 60 * 1000,

@@ -21,11 +21,12 @@ use std::path::PathBuf;
 use anyhow::{Context, bail};
 use clap::Args;
 use consensus::BackupInfo;
+use node::SetupError;
 use node::backup_file::{BackupPair, REPLACED_PREFIX, is_beside_metadata};
-use node::config::Config;
+use node::config::{Config, Group};
 use node::disk_set::RestoreTarget;
 use node::identity::ClusterIdentity;
-use node::{SetupError, offline};
+use node::offline::StoppedReplica;
 use wire::clock;
 
 use crate::show::time;
@@ -98,11 +99,12 @@ pub(crate) fn restore(args: &RestoreArgs) -> anyhow::Result<String> {
     one_of_several.as_ref().map(RestoreTarget::begin).transpose()?;
     let moved = make_room(&config, args.replace)?;
 
-    let scm_config = offline::scm_config(&config, &cluster)?;
+    let scm_replica = StoppedReplica::first(&config, Group::Scm)?;
+    let scm_config = scm_replica.scm_config(&config, &cluster);
     scm::restore(&scm_config, &mut pair.scm()).context("restore SCM")?;
-    let om_config = offline::om_config(&config, &cluster)?;
+    let om_config = StoppedReplica::first(&config, Group::Om)?.om_config(&config, &cluster)?;
     meta::restore(&om_config, &mut pair.om()).with_context(|| {
-        format!("restore OM (empty {} before you try again)", config.scm_dir().display())
+        format!("restore OM (empty {} before you try again)", scm_replica.dir.display())
     })?;
 
     let is_joining = om.members.len() > 1 && one_of_several.is_none();
@@ -121,7 +123,8 @@ pub(crate) fn restore(args: &RestoreArgs) -> anyhow::Result<String> {
 /// the old metadata went.
 fn make_room(config: &Config, may_replace: bool) -> anyhow::Result<String> {
     let mut occupied = Vec::new();
-    for dir in [config.om_dir(), config.scm_dir()].into_iter().filter(|dir| dir.is_dir()) {
+    let dirs = [Group::Om, Group::Scm].map(|group| config.replica_dir(group));
+    for dir in dirs.into_iter().filter(|dir| dir.is_dir()) {
         // The lock is held until `disk` is dropped.
         let disk = consensus::directory(&dir)?;
         if !disk.lock().with_context(|| format!("lock {}", dir.display()))? {

@@ -334,7 +334,7 @@ fn adopt_server(
     let dir = &dir.canonicalize().with_context(|| format!("find {}", dir.display()))?;
     plan.directories = Some(match node::disk_set::directories_of(dir)? {
         None => format!("data_dir = {}", toml_path(dir)),
-        Some((disks, metadata_dirs)) => {
+        Some([disks, metadata_dirs]) => {
             let list = |dirs: Vec<PathBuf>| {
                 toml::Value::Array(dirs.iter().map(|dir| toml_path(dir)).collect())
             };
@@ -352,7 +352,7 @@ fn from_server_summary(out: &Path, plan: &NodePlan) -> String {
     let (dir, name) = (out.display(), &plan.name);
     format!(
         "Made {dir} with the server's keys.\nCopy the server's own settings into \
-         {dir}/{name}/node.toml, above all its users, and check its directories.\nStop the server, and from \
+         {dir}/{name}/node.toml, and check its directories.\nStop the server, and from \
          now on run: ferrozone server --config {dir}/{name}/node.toml\nThen add nodes: ferrozone \
          cluster add-node --from {dir} (docs/disks.md)\n"
     )

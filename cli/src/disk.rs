@@ -1,4 +1,4 @@
-//! `ferrozone disk`: commands about the disks of a server that has several.
+//! `ferrozone disk`: commands about the disks of a server.
 //!
 //! They work on the directory itself, so it does not matter whether the server runs.
 

@@ -17,9 +17,10 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail};
 use clap::Args;
 use meta::StoppedOm;
-use node::config::Config;
+use node::SetupError;
+use node::config::{Config, Group};
 use node::identity::ClusterIdentity;
-use node::{SetupError, offline};
+use node::offline::StoppedReplica;
 use scm::StoppedScm;
 
 use crate::data_dir::DataDirArgs;
@@ -46,24 +47,24 @@ pub(crate) fn run(args: &SalvageArgs) -> anyhow::Result<String> {
     if let Some(data_dir) = args.data_dir.given() {
         config.data_dir = data_dir.to_owned();
     }
-    node::disk_set::refuse_member(&config.data_dir)
-        .context("a server with several disks replaces damaged metadata by itself")?;
+    let om_replica = StoppedReplica::only(&config, Group::Om)?;
+    let scm_replica = StoppedReplica::only(&config, Group::Scm)?;
     let cluster = ClusterIdentity::load(&config.cluster_file()).context(SetupError)?;
-    for dir in [config.om_dir(), config.scm_dir()] {
+    for dir in [&om_replica.dir, &scm_replica.dir] {
         if !dir.is_dir() {
             bail!("{} does not exist: is its disk mounted?", dir.display());
         }
     }
 
-    let om_config = offline::om_config(&config, &cluster)?;
-    let scm_config = offline::scm_config(&config, &cluster)?;
+    let om_config = om_replica.om_config(&config, &cluster)?;
+    let scm_config = scm_replica.scm_config(&config, &cluster);
     let om = StoppedOm::open(&om_config).context("look at OM")?;
     let scm = StoppedScm::open(&scm_config).context("look at SCM")?;
     if om.damage().is_none() && scm.damage().is_none() {
         return Ok("There is nothing to salvage: the server can be started.\n".to_owned());
     }
 
-    print!("{}{}", om_damage_text(&om, &config.om_dir()), scm_damage_text(&scm, &config.scm_dir()));
+    print!("{}{}", om_damage_text(&om, &om_replica.dir), scm_damage_text(&scm, &scm_replica.dir));
     if !args.yes && !is_confirmed()? {
         bail!("nothing was given up. To go on, run the command again with --yes");
     }
@@ -73,11 +74,11 @@ pub(crate) fn run(args: &SalvageArgs) -> anyhow::Result<String> {
     let mut aside = Vec::new();
     if om.damage().is_some() {
         let names = om.salvage().context("salvage OM")?;
-        aside.extend(names.iter().map(|name| config.om_dir().join(name)));
+        aside.extend(names.iter().map(|name| om_replica.dir.join(name)));
     }
     if scm.damage().is_some() {
         let names = scm.salvage(leases, containers).context("salvage SCM")?;
-        aside.extend(names.iter().map(|name| config.scm_dir().join(name)));
+        aside.extend(names.iter().map(|name| scm_replica.dir.join(name)));
     }
 
     let aside: String = aside.iter().map(|path| format!("  {}\n", path.display())).collect();

@@ -245,14 +245,14 @@ async fn announce(node: &Node) -> anyhow::Result<()> {
     let roles: Vec<&str> = config.node.roles.iter().map(|role| role.name()).collect();
     let roles = if config.is_cluster() {
         format!("{} of cluster node {}", roles.join(", "), config.node.name)
-    } else if !config.disks.is_empty() {
-        format!("all roles on {} disks", config.disks.len())
+    } else if config.data_disk_count() > 1 {
+        format!("all roles on {} disks", config.data_disk_count())
     } else {
         "all roles in one process".to_owned()
     };
 
     let mut text = format!("ferrozone {}  {roles}, data {data_dir}\n", env!("CARGO_PKG_VERSION"));
-    if !config.disks.is_empty() && !config.is_cluster() {
+    if !config.has_one_directory() && !config.is_cluster() {
         text += &format!("  Disks    {}\n", node.summary().await?);
     }
     if let Some(console) = &endpoints.console {

@@ -53,9 +53,6 @@ impl TemporaryStore {
         ensure!(config.data_dir == self.dir, "TMPDIR must not look like a range of disks");
 
         let elsewhere = [
-            ("om.dir", config.om.dir.is_some()),
-            ("scm.dir", config.scm.dir.is_some()),
-            ("datanode.dirs", !config.datanode.dirs.is_empty()),
             ("backup.dir", config.backup.dir.is_some()),
             ("s3.access_log", config.s3.access_log.is_some()),
             ("cluster.key_file", config.cluster.key_file.is_some()),

@@ -8,10 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use admin::{BackupStream, Backups};
-use client::service::{OmService, ScmService, call_om, call_scm};
+use client::service::{OmService, ScmService};
 use futures_util::{StreamExt, stream};
 use tokio::time::{sleep, timeout};
-use wire::operator::GetGroup;
 use wire::status::{Failure, Status};
 
 use crate::config::Group;
@@ -26,9 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The replicas of this process.
 #[derive(Clone)]
 pub(crate) struct LocalBackups {
-    pub(crate) om: Option<Arc<meta::Om>>,
-    pub(crate) scm: Option<Arc<scm::Scm>>,
-    pub(crate) disk_set: Option<Arc<DiskSet>>,
+    pub(crate) disk_set: Arc<DiskSet>,
     /// Client of OM, wherever its leader runs.
     pub(crate) om_client: Arc<dyn OmService>,
     /// Client of SCM, wherever its leader runs.
@@ -39,20 +36,13 @@ impl LocalBackups {
     /// Returns the bytes of a backup, or `None` if this process has no replica of the group.
     pub(crate) fn stream(&self, group: Group, needs_leader: bool) -> Option<BackupStream> {
         // This stream reads nothing until it is polled.
-        let pieces = match (group, &self.disk_set) {
-            (_, Some(set)) => set.voters(group).backup()?,
-            (Group::Om, None) => self.om.as_ref()?.backup(),
-            (Group::Scm, None) => self.scm.as_ref()?.backup(),
-        };
+        let pieces = self.disk_set.voters(group).backup()?;
 
         let backups = self.clone();
         let begin = async move {
             match backups.catch_up(group, needs_leader).await {
                 // Another of several disks may have taken the lead meanwhile.
-                Ok(()) => {
-                    let current = backups.disk_set.and_then(|set| set.voters(group).backup());
-                    current.unwrap_or(pieces)
-                }
+                Ok(()) => backups.disk_set.voters(group).backup().unwrap_or(pieces),
                 Err(failure) => Box::pin(stream::iter([Err(failure)])),
             }
         };
@@ -80,12 +70,7 @@ impl LocalBackups {
     }
 
     async fn applied_index(&self, group: Group) -> Option<u64> {
-        let info = match (group, &self.disk_set) {
-            (_, Some(set)) => set.voters(group).info().await.ok()?,
-            (Group::Om, None) => call_om(&**self.om.as_ref()?, GetGroup {}).await.ok()?,
-            (Group::Scm, None) => call_scm(&**self.scm.as_ref()?, GetGroup {}).await.ok()?,
-        };
-        Some(info.applied_index)
+        Some(self.disk_set.voters(group).info().await.ok()?.applied_index)
     }
 }
 

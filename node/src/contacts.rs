@@ -39,7 +39,8 @@ const CONTACTS_MAX: usize = 10;
 /// Returns the file with the remembered addresses.
 pub(crate) fn file(config: &Config) -> PathBuf {
     // Any one of several disks may hang.
-    let dir = if config.disks.is_empty() { config.data_dir.clone() } else { config.marker_dir() };
+    let dir =
+        if config.has_one_directory() { config.data_dir.clone() } else { config.marker_dir() };
     dir.join("contacts.json")
 }
 

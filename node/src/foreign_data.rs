@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use anyhow::bail;
 use datanode::identity::IDENTITY_NAME;
 
-use crate::config::Config;
+use crate::config::{Config, STORE_NAMES};
 use crate::endpoints::Endpoints;
 
 /// Files and directories by which the data of other stores is recognised.
@@ -30,8 +30,8 @@ const ENTRIES_MAX: usize = 1000;
 /// Checks every directory that the server would write to. Call this before anything is created or
 /// changed there.
 pub(crate) fn check(config: &Config) -> anyhow::Result<()> {
-    let mut dirs = vec![config.data_dir.clone(), config.om_dir(), config.scm_dir()];
-    dirs.extend(config.disk_dirs());
+    let mut dirs = vec![config.data_dir.clone()];
+    dirs.extend(STORE_NAMES.map(|name| config.data_dir.join(name)));
     let has_data = |dir: &PathBuf| {
         [dir.join(IDENTITY_NAME), dir.join(consensus::IDENTITY), Endpoints::file(dir)]
             .iter()

@@ -15,7 +15,7 @@ use anyhow::{Context, bail};
 use serde::{Deserialize, Serialize};
 use wire::ids::ClusterId;
 
-use crate::config::Config;
+use crate::config::{Config, Group};
 use crate::files::{
     check_private, credentials_file, is_in_read_only_directory, read_json, write_json,
     write_unless_disk_full,
@@ -110,7 +110,8 @@ impl ClusterIdentity {
 /// Returns the cluster whose data this node holds, according to its own directories.
 pub(crate) fn cluster_of_data(config: &Config) -> Option<ClusterId> {
     // Skip an empty directory, because it may be a mount point in which nothing must be created.
-    let dirs = [config.om_dir(), config.scm_dir()]
+    let dirs = [Group::Om, Group::Scm]
+        .map(|group| config.replica_dir(group))
         .into_iter()
         .filter(|dir| dir.join(consensus::IDENTITY).is_file());
     dirs.filter_map(|dir| consensus::cluster_of(&*consensus::directory(&dir).ok()?))

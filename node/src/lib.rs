@@ -9,10 +9,10 @@
 //! Code map:
 //! * `node`: the order of start and stop;
 //! * [`config`], [`identity`], `endpoints`, [`files`]: what a node is told, and what it keeps;
-//! * `data_dir`, `foreign_data`, `mount_check`: checks of directories before a start;
-//! * `roles`, `network`, `role_config`, `contacts`, [`offline`]: OM, SCM and the datanode, and their
-//!   links to other nodes;
-//! * [`disk_set`]: the roles of a server with several disks;
+//! * `data_dir`, `foreign_data`: checks of directories before a start;
+//! * `roles`, `network`, `role_config`, `contacts`, [`offline`]: the settings of these roles, and
+//!   their links to other nodes;
+//! * [`disk_set`]: the node's directories, and the replicas and datanodes that run on them;
 //! * [`backup_file`], `backup_schedule`: the file of a backup, and making one regularly;
 //! * `web_identity`: the OpenID Connect issuers of STS and the console;
 //! * `worker_report`: tells SCM about the background workers, and pauses those that it names;
@@ -36,7 +36,6 @@ pub mod files;
 mod foreign_data;
 pub mod identity;
 mod listeners;
-mod mount_check;
 mod network;
 mod node;
 pub mod offline;

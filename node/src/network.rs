@@ -13,18 +13,17 @@ use client::http::{
 };
 use client::relay::Relay;
 use client::service::{DatanodeService, Datanodes, GatewayService, OmService, ScmService};
-use consensus::{PeerEndpoint, PeerTransport, ReplicaConfig};
+use consensus::PeerEndpoint;
 use peers::{HttpPeers, peer_router};
 use wire::block::DatanodeAddress;
 use wire::cluster_key::ClusterKey;
 use wire::host::HostPort;
 use wire::upgrade::FeatureLevel;
 
-use crate::config::{Config, Group};
-use crate::{contacts, role_config};
+use crate::config::Config;
+use crate::contacts;
 
 /// What this process serves to other nodes, apart from its gateway.
-#[derive(Default)]
 pub(crate) struct ServedRoles {
     pub(crate) om: Option<Arc<dyn OmService>>,
     pub(crate) scm: Option<Arc<dyn ScmService>>,
@@ -57,16 +56,6 @@ impl Network {
         let stubs = bound.map(|_| Stubs::of_node(transport.clone()));
         let peers = config.is_cluster().then(|| HttpPeers::new(Stubs::of_node(transport)));
         Ok(Self { tls, stubs, peers, advertised })
-    }
-
-    /// Returns the settings of this node's replica in a group.
-    pub(crate) fn replica_config(
-        &self,
-        config: &Config,
-        group: Group,
-    ) -> anyhow::Result<ReplicaConfig> {
-        let transport = self.peers.clone().map(|peers| peers as Arc<dyn PeerTransport>);
-        Ok(ReplicaConfig { transport, ..role_config::replica_config(config, group)? })
     }
 
     /// Returns the routes of the internal port.

@@ -1,7 +1,7 @@
 //! The life of a node: starts the roles in order, and stops callers before those they call.
 //!
 //! ```text
-//!   start:     data directory -> identity -> listeners bound -> roles opened -> admin API
+//!   start:     disks surveyed -> identity -> listeners bound -> roles opened -> admin API
 //!   ready:     datanode registered -> OM has a leader -> upgrade -> users -> buckets -> gateway
 //!   shutdown:  gateway finishes requests -> OM -> datanode -> SCM -> operators' port
 //! ```
@@ -31,13 +31,12 @@ use crate::config::{Config, Role};
 use crate::console::{self, LocalGateway, SpaceHistory};
 use crate::endpoints::Endpoints;
 use crate::error::SetupError;
-use crate::files::write_unless_disk_full;
 use crate::identity::{ClusterIdentity, Credentials, CredentialsOrigin};
 use crate::listeners::{Certificates, Listeners, scheme};
 use crate::roles::{RoleContext, Roles};
 use crate::upgrade::Upgrade;
 use crate::web_identity::WebIdentity;
-use crate::{data_dir, disk_set, mount_check, s3};
+use crate::{disk_set, s3};
 
 /// The task that serves a port.
 type ServerTask = JoinHandle<io::Result<()>>;
@@ -83,15 +82,7 @@ impl Node {
     /// The error contains [`SetupError`] if the configuration or a directory is at fault.
     pub async fn start(mut config: Config) -> anyhow::Result<Self> {
         config.check_files().context(SetupError)?;
-        let survey = if config.disks.is_empty() {
-            disk_set::refuse_member(&config.data_dir).context(SetupError)?;
-            data_dir::prepare(&config).context(SetupError)?;
-            mount_check::check(&config).context(SetupError)?;
-            None
-        } else {
-            Some(disk_set::survey(&mut config).await.context(SetupError)?)
-        };
-
+        let survey = disk_set::survey(&mut config).await.context(SetupError)?;
         config.buckets.extend(config.directory_buckets());
 
         let cluster = ClusterIdentity::establish(&config).context(SetupError)?;
@@ -154,9 +145,6 @@ impl Node {
         let context =
             RoleContext { config: &config, cluster: &cluster, tls, workers, readiness: &readiness };
         let roles = Roles::start(context, survey, gateway.clone(), &stopping).await?;
-        if roles.disk_set.is_none() {
-            mount_check::record(&config)?;
-        }
 
         let node = Self {
             config,
@@ -206,19 +194,14 @@ impl Node {
         self.open_s3().await?;
         last_step(self).await?;
 
-        match &self.roles.disk_set {
-            Some(set) => set.publish(&self.endpoints).await?,
-            None => {
-                write_unless_disk_full(&Endpoints::file(&self.config.data_dir), &self.endpoints)?;
-            }
-        }
+        self.roles.disk_set.publish(&self.endpoints).await?;
         self.readiness.set_ready();
         Ok(())
     }
 
     async fn open_s3(&mut self) -> anyhow::Result<()> {
         let Self { config, cluster, root, roles, readiness, draining, .. } = self;
-        roles.wait_ready(readiness).await?;
+        roles.disk_set.wait_ready(readiness).await.context(SetupError)?;
 
         if self.s3_listener.is_some() {
             let shared = GatewayConfig {
@@ -284,7 +267,7 @@ impl Node {
             task.await.context("console task")?.context("serve the console")?;
         }
 
-        self.roles.stop().await;
+        self.roles.disk_set.stop().await;
 
         drop(self.stop_guard);
         self.admin_task.await.context("operators' task")?.context("serve the operators' port")
@@ -314,8 +297,9 @@ impl Node {
         }
         operators.set_backups(self.backups.clone());
         operators.set_gateways(roles.gateways(gateway.clone()));
-        if let Some(set) = roles.disk_set.clone() {
-            operators.set_disk_set(Box::new(move || set.status()));
+        if !config.has_one_directory() {
+            let set = roles.disk_set.clone();
+            operators.set_disk_set(roles.address.clone(), Box::new(move || set.status()));
         }
         Ok(operators)
     }

@@ -1,6 +1,6 @@
 //! Turns a node's configuration into the settings of OM, SCM and the datanode.
 //!
-//! Not here: starting them (`roles`, `disk_set`).
+//! Not here: starting them (`disk_set`).
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ use wire::lifecycle::Day;
 use wire::limits::BLOCK_BYTES_MAX;
 use wire::upgrade::FeatureLevel;
 
-use crate::config::{Config, Group};
+use crate::config::{Config, Group, Replicas};
 use crate::error::SetupError;
 use crate::files::is_in_read_only_directory;
 use crate::identity::ClusterIdentity;
@@ -71,7 +71,7 @@ pub(crate) fn markers(config: &Config) -> anyhow::Result<ReplicaMarkers> {
 /// read-only. A node with several disks has no such fallback, since any of them may be missing.
 pub(crate) fn has_no_place_for_markers(config: &Config) -> bool {
     config.cluster.marker_dir.is_none()
-        && config.disks.is_empty()
+        && config.has_one_directory()
         && is_in_read_only_directory(&config.cluster_file())
 }
 
@@ -107,7 +107,7 @@ pub(crate) fn with_peers(config: &Config) -> ReplicaConfig {
     ReplicaConfig { log_first_segment_bytes: Some(config.om.log_segment.0), ..sole_voter(config) }
 }
 
-pub(crate) fn scm_config(config: &Config, cluster: &ClusterIdentity) -> ScmConfig {
+pub(crate) fn scm_config(config: &Config, cluster: &ClusterIdentity, dir: PathBuf) -> ScmConfig {
     ScmConfig {
         container_bytes_max: config.scm.container_size.0,
         open_containers: config.scm.open_containers,
@@ -120,7 +120,7 @@ pub(crate) fn scm_config(config: &Config, cluster: &ClusterIdentity) -> ScmConfi
         repair_bandwidth: config.scm.repair_bandwidth.0,
         repair_copies_max: config.scm.copies_max,
         coding_delay_ms: config.scm.coding_delay.as_ms(),
-        ..ScmConfig::new(config.scm_dir(), cluster.id)
+        ..ScmConfig::new(dir, cluster.id)
     }
 }
 
@@ -129,7 +129,7 @@ pub(crate) fn datanode_config(
     cluster: &ClusterIdentity,
     address: Option<HostPort>,
 ) -> DatanodeConfig {
-    let defaults = DatanodeConfig::new(config.disk_dirs(), cluster.id);
+    let defaults = DatanodeConfig::new(cluster.id);
     DatanodeConfig {
         keeps_room_for_shard: address.is_some() || config.disks.len() > 2,
         address,
@@ -140,7 +140,7 @@ pub(crate) fn datanode_config(
         reserve_bytes: config.datanode.reserve.0,
         ballast_bytes: if config.is_temporary { 0 } else { defaults.ballast_bytes },
         scrub_period_ms: config.datanode.scrub_period.as_ms(),
-        open_files_max: share(defaults.open_files_max, 8),
+        open_files_max: share(defaults.open_files_max, 8).div_ceil(config.disks.len().max(1)),
         ..defaults
     }
 }
@@ -148,10 +148,9 @@ pub(crate) fn datanode_config(
 pub(crate) fn om_config(
     config: &Config,
     cluster: &ClusterIdentity,
-    key: [u8; 32],
+    dir: &Path,
 ) -> anyhow::Result<OmConfig> {
-    let dir = config.om_dir();
-    let disk = Directory::open_own(&dir)
+    let disk = Directory::open_own(dir)
         .with_context(|| format!("open {}", dir.display()))
         .context(SetupError)?;
 
@@ -164,6 +163,8 @@ pub(crate) fn om_config(
         );
     }
 
+    let is_redundant_server = !config.is_cluster() && config.data_disk_count() > 1;
+    let replication = if is_redundant_server { Replicas::Three } else { config.om.replication };
     Ok(OmConfig {
         cache_bytes: config.om.cache.0 as usize,
         log_segment_bytes: config.om.log_segment.0,
@@ -175,8 +176,8 @@ pub(crate) fn om_config(
         lifecycle_day,
         single_replica_classes: config.single_replica_classes()?,
         block_bytes_max: block_bytes_max(config),
-        default_replication: config.om.replication.into(),
-        ..OmConfig::new(Arc::new(disk), cluster.id, key)
+        default_replication: replication.into(),
+        ..OmConfig::new(Arc::new(disk), cluster.id, cluster.key()?)
     })
 }
 

@@ -1,20 +1,14 @@
 //! Starts the roles that the configuration names, and connects them to each other and to other
 //! nodes.
 //!
-//! ```text
-//!   internal listener bound -> SCM, OM opened -> served to other nodes
-//!       -> datanode opened, registers -> clients
-//! ```
-//!
 //! A role in this process is called directly, one in another process through a stub. Both stand
 //! behind the same clients, which find the leader. A server with all roles is a cluster of one.
 //!
-//! Invariants:
-//! * The internal port answers before anything waits, because peers that start together need it to
-//!   elect a leader.
-//! * Callers stop before the services that they call.
+//! Invariant: the internal port answers before anything waits for a leader, because peers that start
+//! together need it to elect one.
 //!
-//! Not here: what the roles do; the clients and routes (`network`); the gateway and the operators' port (`node`).
+//! Not here: what runs on each disk (`disk_set`); the clients and routes (`network`); the gateway
+//! and the operators' port (`node`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,15 +20,13 @@ use client::failover::{OmClient, ScmClient};
 use client::http::tls::Tls;
 use client::http::{self, GatewayStub, OmStub, ScmStub, Transport as Stubs, TransportConfig};
 use client::service::{Datanodes, GatewayService, call_om, call_scm};
-use datanode::DatanodeConfig;
 use futures_util::future::join_all;
-use meta::OmConfig;
 use platform::worker::Workers;
-use scm::ScmConfig;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use wire::cluster_key::ClusterKey;
+use wire::domain::NodeHardware;
 use wire::group::GroupInfo;
 use wire::host::HostPort;
 use wire::operator::GetGroup;
@@ -42,14 +34,13 @@ use wire::operator::GetGroup;
 use crate::backup::LocalBackups;
 use crate::config::{Config, Group, Role, Transport};
 use crate::contacts::{self, Contacts};
-use crate::disk_set::{DiskSet, DiskSetLinks, Survey, Voters};
+use crate::disk_set::{DiskSet, DiskSetLinks, Survey, Voters, is_empty};
 use crate::error::SetupError;
 use crate::identity::ClusterIdentity;
 use crate::listeners::bind;
-use crate::mount_check;
 use crate::network::{Network, ServedRoles};
 use crate::quorum_check::QuorumCheck;
-use crate::role_config::{datanode_config, has_no_place_for_markers, om_config, scm_config};
+use crate::role_config::has_no_place_for_markers;
 use crate::worker_report::WorkerReport;
 
 /// How long to wait for an answer from a second replica with this node's raft id. The same network
@@ -68,11 +59,8 @@ pub(crate) struct RoleContext<'a> {
 
 /// The roles that run in this process, and clients of all services.
 pub(crate) struct Roles {
-    scm_role: Option<Arc<scm::Scm>>,
-    om_role: Option<Arc<meta::Om>>,
-    datanode: Option<Arc<datanode::Datanode>>,
-    /// Set on a server with several disks. It then holds all replicas and datanodes.
-    pub(crate) disk_set: Option<Arc<DiskSet>>,
+    /// The disks, with all replicas and datanodes of this process.
+    pub(crate) disk_set: Arc<DiskSet>,
     /// Client of OM, wherever its leader runs.
     pub(crate) om: Arc<OmClient>,
     /// Client of SCM, wherever its leader runs.
@@ -85,15 +73,15 @@ pub(crate) struct Roles {
     /// The workers of all roles.
     pub(crate) workers: Arc<Workers>,
     /// The workers that belong to no role. They end with the node.
-    node_workers: Vec<AbortOnDropHandle<()>>,
+    _node_workers: Vec<AbortOnDropHandle<()>>,
 }
 
 impl Roles {
-    /// Opens the roles, on the disks of `survey` if the server has several. When it returns, other
-    /// nodes can reach them, but the groups may still have no leader.
+    /// Opens the roles, on the disks of `survey`. When it returns, other nodes can reach them,
+    /// but the groups may still have no leader.
     pub(crate) async fn start(
         context: RoleContext<'_>,
-        survey: Option<Survey>,
+        survey: Survey,
         gateway: Arc<dyn GatewayService>,
         stopping: &CancellationToken,
     ) -> anyhow::Result<Self> {
@@ -107,41 +95,7 @@ impl Roles {
         };
         let bound = listener.as_ref().map(TcpListener::local_addr).transpose()?;
         let network = Network::new(config, cluster_key.clone(), tls.clone(), bound)?;
-        let (mut roles, served) = match survey {
-            None => Self::open(&context, &network).await?,
-            Some(survey) => Self::open_on_disks(&context, &network, survey).await?,
-        };
-
-        let (node, address) = (config.node.name.clone(), network.advertised.clone());
-        let report = WorkerReport { workers: workers.clone(), node, address };
-        let mut node_workers = vec![workers.start(&roles.scm, report)];
-        node_workers.push(workers.start(&roles.om, QuorumCheck((*readiness).clone())));
-        if config.is_cluster() {
-            let configured = config.meta.iter().map(|meta| meta.address.clone()).collect();
-            let contacts = Contacts::new(roles.om.clone(), configured, contacts::file(config));
-            node_workers.push(workers.start(&roles.scm, contacts));
-        }
-        roles.node_workers = node_workers.into_iter().map(AbortOnDropHandle::new).collect();
-
-        if let Some(listener) = listener {
-            let gateway = config.has_role(Role::Gateway).then_some(gateway);
-            let router = network.router(served, gateway, cluster_key);
-            let stopped = stopping.clone().cancelled_owned();
-            tokio::spawn(http::serve(listener, network.tls.clone(), router, stopped));
-        }
-        if let Some(datanode) = &roles.datanode {
-            datanode.start(roles.scm.clone(), roles.datanodes.clone());
-        }
-        Ok(roles)
-    }
-
-    /// Opens the roles of a server with one data directory.
-    async fn open(
-        context: &RoleContext<'_>,
-        network: &Network,
-    ) -> anyhow::Result<(Self, ServedRoles)> {
-        let RoleContext { config, cluster, workers, readiness, .. } = context;
-        let mut served = ServedRoles::default();
+        let address = network.advertised.clone().filter(|_| network.stubs.is_some());
         if config.is_cluster() && config.groups().count() > 0 && has_no_place_for_markers(config) {
             tracing::warn!(
                 "{} is read-only, so the record that this node has voted is kept with its data. \
@@ -151,100 +105,55 @@ impl Roles {
             );
         }
 
-        readiness.wait_for("the storage container manager");
-        let mut scm_role = None;
-        if config.has_role(Role::Scm) {
-            let (replica, workers) = (network.replica_config(config, Group::Scm)?, workers.clone());
-            let opened =
-                scm::Scm::open(ScmConfig { replica, workers, ..scm_config(config, cluster) });
-            let opened = opened.await.context("start SCM").context(SetupError)?;
-            served.peers.push(opened.peer_endpoint());
-            served.scm = Some(opened.clone());
-            scm_role = Some(opened);
-        }
-        let scm = network.scm(config, served.scm.clone());
+        let (links, served) = link(config, &network, address.clone());
+        let (om, scm, datanodes) = (links.om.clone(), links.scm.clone(), links.datanodes.clone());
+        let disk_set = DiskSet::start(config, cluster, survey, links, workers, readiness).await;
+        let disk_set = disk_set.context(SetupError)?;
 
-        readiness.wait_for("the ozone manager");
-        let mut om_role = None;
-        if config.has_role(Role::Om) {
-            let (replica, workers) = (network.replica_config(config, Group::Om)?, workers.clone());
-            let config =
-                OmConfig { replica, workers, ..om_config(config, cluster, cluster.key()?)? };
-            let opened = meta::Om::open(config, scm.clone()).await;
-            let opened = opened.context("start OM").context(SetupError)?;
-            served.peers.push(opened.peer_endpoint());
-            served.om = Some(opened.clone());
-            om_role = Some(opened);
-        }
-        let om = network.om(config, served.om.clone());
-
-        readiness.wait_for("the datanode");
-        let (datanodes, mut datanode) = (Arc::new(network.datanodes()), None);
-        if config.has_role(Role::Datanode) {
-            let config = datanode_config(config, cluster, network.advertised.clone());
-            let opened =
-                open_datanode(DatanodeConfig { workers: workers.clone(), ..config }).await?;
-            datanode = Some(opened.clone());
-            // It is called directly, unless all calls go over HTTP.
-            if network.stubs.is_none() {
-                datanodes.insert(opened.id(), opened.clone());
-            }
-            served.datanodes =
-                Some(Arc::new(move |id| (id == opened.id()).then(|| opened.clone() as _)));
-        }
-
-        let clients = Self::of_clients(om, scm, datanodes, network, workers);
-        Ok((Self { scm_role, om_role, datanode, ..clients }, served))
-    }
-
-    /// Starts the roles of a server with several disks.
-    async fn open_on_disks(
-        context: &RoleContext<'_>,
-        network: &Network,
-        survey: Survey,
-    ) -> anyhow::Result<(Self, ServedRoles)> {
-        let RoleContext { config, cluster, workers, .. } = context;
-        let [om_voters, scm_voters] =
-            [Group::Om, Group::Scm].map(|group| Voters::new(group, network.peers.clone()));
-        let datanodes = Arc::new(network.datanodes());
-        let local = datanodes.clone();
-        let served = ServedRoles {
-            om: config.has_role(Role::Om).then(|| om_voters.clone() as _),
-            scm: config.has_role(Role::Scm).then(|| scm_voters.clone() as _),
-            peers: vec![om_voters.clone(), scm_voters.clone()],
-            datanodes: Some(Arc::new(move |id| local.local(id))),
+        let (set, rack, has_several) =
+            (disk_set.clone(), config.node.rack.clone(), !config.has_one_directory());
+        let hardware = move || NodeHardware {
+            rack: rack.clone(),
+            disk_set: has_several.then(|| set.status()),
         };
+        let report = WorkerReport {
+            workers: workers.clone(),
+            node: config.node.name.clone(),
+            address: address.clone(),
+            hardware: Box::new(hardware),
+        };
+        let mut node_workers = vec![workers.start(&scm, report)];
+        node_workers.push(workers.start(&om, QuorumCheck((*readiness).clone())));
+        if config.is_cluster() {
+            let configured = config.meta.iter().map(|meta| meta.address.clone()).collect();
+            let contacts = Contacts::new(om.clone(), configured, contacts::file(config));
+            node_workers.push(workers.start(&scm, contacts));
+        }
 
-        let om = network.om(config, served.om.clone());
-        let scm = network.scm(config, served.scm.clone());
-        let clients =
-            Self::of_clients(om.clone(), scm.clone(), datanodes.clone(), network, workers);
-        let address = network.advertised.clone().filter(|_| config.is_cluster());
-        let links = DiskSetLinks { om_voters, scm_voters, om, scm, datanodes, address };
-        let set = DiskSet::start(config, cluster, survey, links, workers).await;
-        Ok((Self { disk_set: Some(set.context(SetupError)?), ..clients }, served))
-    }
-
-    /// Returns a process that has only clients.
-    fn of_clients(
-        om: Arc<OmClient>,
-        scm: Arc<ScmClient>,
-        datanodes: Arc<Datanodes>,
-        network: &Network,
-        workers: &Arc<Workers>,
-    ) -> Self {
-        Self {
-            scm_role: None,
-            om_role: None,
-            datanode: None,
-            disk_set: None,
+        if let Some(listener) = listener {
+            let gateway = config.has_role(Role::Gateway).then_some(gateway);
+            let router = network.router(served, gateway, cluster_key);
+            let stopped = stopping.clone().cancelled_owned();
+            tokio::spawn(http::serve(listener, network.tls.clone(), router, stopped));
+        }
+        Ok(Self {
+            disk_set,
             om,
             scm,
             datanodes,
-            address: network.advertised.clone().filter(|_| network.stubs.is_some()),
-            stubs: network.stubs.clone(),
+            address,
+            stubs: network.stubs,
             workers: workers.clone(),
-            node_workers: Vec::new(),
+            _node_workers: node_workers.into_iter().map(AbortOnDropHandle::new).collect(),
+        })
+    }
+
+    /// Returns the backups of the replicas in this process.
+    pub(crate) fn backups(&self) -> LocalBackups {
+        LocalBackups {
+            disk_set: self.disk_set.clone(),
+            om_client: self.om.clone(),
+            scm_client: self.scm.clone(),
         }
     }
 
@@ -257,34 +166,37 @@ impl Roles {
             })),
         }
     }
+}
 
-    /// Waits until the datanodes of this process, if any, have registered with SCM.
-    pub(crate) async fn wait_ready(&self, readiness: &Readiness) -> anyhow::Result<()> {
-        if let Some(set) = &self.disk_set {
-            set.wait_ready(readiness).await.context(SetupError)?;
-        }
-        if let Some(datanode) = &self.datanode {
-            readiness.wait_for("the datanode's registration with SCM");
-            datanode.wait_registered().await;
-        }
-        Ok(())
-    }
+/// Returns how the roles on the disks call services, and how other nodes call these roles.
+fn link(
+    config: &Config,
+    network: &Network,
+    address: Option<HostPort>,
+) -> (DiskSetLinks, ServedRoles) {
+    let [om_voters, scm_voters] =
+        [Group::Om, Group::Scm].map(|group| Voters::new(group, network.peers.clone()));
+    let voters_of = |group| if group == Group::Om { &om_voters } else { &scm_voters };
 
-    /// Stops callers before the services that they call, so that no call fails meanwhile.
-    pub(crate) async fn stop(&self) {
-        if let Some(set) = &self.disk_set {
-            set.stop().await;
-        }
-        if let Some(om_role) = &self.om_role {
-            om_role.shutdown().await;
-        }
-        if let Some(datanode) = &self.datanode {
-            datanode.shutdown().await;
-        }
-        if let Some(scm_role) = &self.scm_role {
-            scm_role.shutdown().await;
-        }
-    }
+    // A node calls its own datanodes directly, unless a single server is told to use HTTP.
+    let datanodes = Arc::new(network.datanodes());
+    let local_datanodes = match network.stubs.is_some() && !config.is_cluster() {
+        true => Arc::new(Datanodes::local_only()),
+        false => datanodes.clone(),
+    };
+
+    let local = local_datanodes.clone();
+    let served = ServedRoles {
+        om: config.has_role(Role::Om).then(|| om_voters.clone() as _),
+        scm: config.has_role(Role::Scm).then(|| scm_voters.clone() as _),
+        peers: config.groups().map(|group| voters_of(group).clone() as _).collect(),
+        datanodes: config
+            .has_role(Role::Datanode)
+            .then(|| Arc::new(move |id| local.local(id)) as _),
+    };
+    let om = network.om(config, served.om.clone());
+    let scm = network.scm(config, served.scm.clone());
+    (DiskSetLinks { om_voters, scm_voters, om, scm, datanodes, local_datanodes, address }, served)
 }
 
 /// Refuses to start a replica if another process already runs under its raft id. Two such replicas,
@@ -348,10 +260,11 @@ async fn refuse_duplicate_replica(
 /// helps when the markers were lost with the data. It does not replace them, because a leader knows
 /// only what happened since its election.
 fn refuse_wiped_replica(config: &Config, group: &GroupInfo, raft_id: u64) -> anyhow::Result<()> {
-    let dir = if group.group == Group::Om.name() { config.om_dir() } else { config.scm_dir() };
+    let dir =
+        config.replica_dir(if group.group == Group::Om.name() { Group::Om } else { Group::Scm });
     let own = group.members.iter().find(|info| info.member.raft_id == raft_id);
     let stored = own.and_then(|info| info.match_index).unwrap_or(0);
-    if stored > 0 && config.disks.is_empty() && mount_check::is_empty(&dir) {
+    if stored > 0 && config.has_one_directory() && is_empty(&dir) {
         anyhow::bail!(
             "{} is empty, but replica {raft_id} has lived on this node: the leader of {} knows \
              that it stored {stored} log entries. It must not begin anew, because it has \
@@ -399,26 +312,4 @@ fn duplicate_replica_error(
          of its own is made by `ferrozone cluster add-node`",
         config.data_dir.display()
     )
-}
-
-impl Roles {
-    /// Returns the backups of the replicas in this process.
-    pub(crate) fn backups(&self) -> LocalBackups {
-        LocalBackups {
-            om: self.om_role.clone(),
-            scm: self.scm_role.clone(),
-            disk_set: self.disk_set.clone(),
-            om_client: self.om.clone(),
-            scm_client: self.scm.clone(),
-        }
-    }
-}
-
-/// Opens the datanode on a thread for blocking work, because recovery reads disks and may take
-/// long.
-async fn open_datanode(config: DatanodeConfig) -> anyhow::Result<Arc<datanode::Datanode>> {
-    let opened = platform::task::spawn_blocking(move || datanode::Datanode::open(config)).await;
-    Ok(Arc::new(
-        opened.context("start the datanode")?.context("start the datanode").context(SetupError)?,
-    ))
 }

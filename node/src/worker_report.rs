@@ -1,4 +1,4 @@
-//! Reports the workers and the program of this node to SCM, and pauses the workers that SCM names.
+//! Reports the workers, the program and the disks of this node to SCM, and pauses the workers that SCM names.
 //!
 //! While SCM does not answer, every worker stays as it is.
 
@@ -9,6 +9,7 @@ use client::failover::ScmClient;
 use client::service::call_scm;
 use platform::worker::{Progress, Spec, Worker, Workers};
 use tokio::sync::Notify;
+use wire::domain::NodeHardware;
 use wire::host::HostPort;
 use wire::status::Failure;
 use wire::upgrade::{ProgramVersion, ReportProcess};
@@ -18,6 +19,7 @@ pub(crate) struct WorkerReport {
     pub(crate) workers: Arc<Workers>,
     pub(crate) node: String,
     pub(crate) address: Option<HostPort>,
+    pub(crate) hardware: Box<dyn Fn() -> NodeHardware + Send + Sync>,
 }
 
 impl Worker for WorkerReport {
@@ -38,7 +40,8 @@ impl Worker for WorkerReport {
             workers: report.statuses(),
         };
 
-        let request = ReportProcess { workers, program: ProgramVersion::own() };
+        let hardware = (self.hardware)();
+        let request = ReportProcess { workers, program: ProgramVersion::own(), hardware };
         let paused = call_scm(&**scm, request).await?;
         report.set_paused(&paused);
         Ok(Progress::done(1))

@@ -29,7 +29,7 @@ def test_the_directory_of_another_store_is_refused_and_untouched(make_server, ma
 
 def test_a_drive_of_minio_is_refused_as_a_disk(make_server, tmp_path):
     (tmp_path / "drive/.minio.sys").mkdir(parents=True)
-    server = make_server({"datanode": {"dirs": [str(tmp_path / "drive")]}})
+    server = make_server({"metadata_dirs": [str(tmp_path / "drive")]})
     assert not server.try_start() and "MinIO" in server.log()
 
 

@@ -4,7 +4,6 @@ import concurrent.futures
 import json
 import os
 import pathlib
-import shutil
 import signal
 import stat
 import subprocess
@@ -175,30 +174,6 @@ def test_a_missing_directory_is_not_begun_anew(make_server, tmp_path):
         place.rmdir()
         (tmp_path / "aside").rename(place)
 
-    server.start()
-    assert body_of(client_of(server), "box", "k") == b"kept"
-    server.stop()
-
-
-def test_a_data_directory_is_not_begun_anew_beside_its_metadata(make_server, tmp_path):
-    elsewhere = {
-        group: {**SMALL_SIZES[group], "dir": str(tmp_path / "ssd" / group)}
-        for group in ("om", "scm")
-    }
-    server = make_server({**SMALL_SIZES, **elsewhere}).start()
-    client_of(server).create_bucket(Bucket="box")
-    client_of(server).put_object(Bucket="box", Key="k", Body=b"kept")
-    server.stop()
-
-    server.data.rename(tmp_path / "aside")
-    for _ in range(2):
-        assert not server.try_start(), "started without the disk"
-        assert server.process.returncode == 78
-    assert "disk1 is missing or empty" in server.log()
-    assert not (server.data / "cluster.json").exists()
-
-    shutil.rmtree(server.data)
-    (tmp_path / "aside").rename(server.data)
     server.start()
     assert body_of(client_of(server), "box", "k") == b"kept"
     server.stop()

@@ -156,6 +156,15 @@ def test_a_lost_disk_of_a_server_is_reported_and_has_no_space(tmp_path):
 
     try:
         wait_for_scrape(server.start(), "three disks", has_disks(3))
+
+        # Each datanode and each voter has its own series.
+        client_of(server).create_bucket(Bucket="box")
+        client_of(server).put_object(Bucket="box", Key="k", Body=b"x")
+        text = scrape(server.admin)
+        for disk in disks:
+            assert values(text, "ferrozone_datanode_blocks_written_total", disk=disk) == [1]
+            assert len(values(text, "ferrozone_consensus_applied_index", disk=disk)) == 2
+
         disks[2].rename(tmp_path / "away")
         wait_for_scrape(server, "two disks", has_disks(2))
     finally:

@@ -103,7 +103,7 @@ def test_the_wheel_s_fixtures_run_the_manual_s_tests(packages, tmp_path):
         "AWS_ACCESS_KEY_ID": "other",
         "AWS_SECRET_ACCESS_KEY": "other",
         "AWS_SESSION_TOKEN": "other",
-        "FERROZONE_OM__DIR": str(tmp_path / "other"),
+        "FERROZONE_BACKUP__DIR": str(tmp_path / "other"),
     }
     done = docker.run(python, "-m", "pytest", "-W", "error", cwd=tmp_path, env=environment)
     assert " 6 passed " in done.stdout

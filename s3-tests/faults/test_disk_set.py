@@ -201,6 +201,13 @@ def test_a_node_of_a_cluster_replaces_the_voter_of_a_lost_disk(nodes):
     wait_until("a new voter", lambda: list((nodes.out / b).glob("d*/om.*")), DEADLINE_S)
     nodes.wait_for_one_voter_each()
 
+    # Every node knows the disks of the others.
+    nodes.asked = c
+    unused = lambda: {disk["path"].split(":")[0] for disk in nodes.status()["disk_set"]["unused"]}
+    wait_until("the unused disks of both", lambda: unused() == {a, b}, DEADLINE_S)
+    assert len(nodes.status()["disk_set"]["on_one_device"]) == 3
+    nodes.asked = b
+
     # The two new voters are a majority. A node whose disks are not mounted does not start.
     nodes.kill(c)
     check(gateway, bodies | fill(gateway))
@@ -232,6 +239,14 @@ def test_two_disks_lose_nothing_with_one(make_disk_server, lost):
 
     wait_until("two replicas of everything", is_mirrored, DEADLINE_S)
     assert len(json.loads((server.disks[0] / "disks.json").read_text())["paths"]) == 2
+
+    # Two replicas are all that this server can have.
+    def containers(health):
+        return json.loads(admin(server, "container", "list", "--health", health, "--json"))["items"]
+
+    wait_until("both replicas", lambda: not containers("under-replicated"), DEADLINE_S)
+    assert containers("healthy")
+    admin(server, "om", "set-replication", "three")
     server.stop()
 
     # The old disk comes back as a third, and its metadata does not count.
@@ -343,18 +358,6 @@ def test_a_changed_key_and_lost_files_are_taken_from_other_disks(make_disk_serve
     check(server.start(), bodies)
     assert json.loads(file.read_text()) == right
     assert "no list of disks" in server.status()["disk_set"]["unused"][0]["why"]
-
-
-def test_a_server_with_data_elsewhere_does_not_grow(make_disk_server, tmp_path):
-    blocks = tmp_path / "blocks"
-    server = make_disk_server(1, config={"datanode": {"dirs": [str(blocks)]}}).start()
-    server.stop()
-
-    (first,) = server.disks
-    for third in blocks, tmp_path / "d3":
-        grown = make_disk_server([first, tmp_path / "d2", third], "grown")
-        assert "cannot get several disks" in grown.refusal()
-    assert not (first / "disks.json").exists()
 
 
 def test_a_damaged_replica_is_replaced_on_its_own_disk(make_disk_server):

@@ -322,7 +322,8 @@ def test_an_om_that_begins_anew_frees_nothing_without_a_confirmation(make_server
     bodies = put(with_bucket(server), numbered("key", 3))
     server.stop()
     shutil.rmtree(server.data / "om")
-    (server.data / "lived.json").write_text('["scm", "disk disk1"]')
+    (server.data / "om").mkdir()
+    subprocess.run([binary(), "disk", "replace", server.data / "om"], check=True)
 
     put(with_bucket(server.start()), ["new"])
     server.stop()

@@ -47,9 +47,13 @@ def disk(tmp_path, disk_mib):
     image.unlink()
 
 
-def server_on(make_server, disk):
-    quick_deletion = {"delete_grace": "1s", "deletion_interval": "100ms"}
-    return make_server({"om": quick_deletion, "datanode": {"dirs": [str(disk / "blocks")]}})
+def server_on(make_disk_server, disk):
+    config = {
+        "disks": [str(disk / "blocks")],
+        "metadata_dirs": [str(disk.with_name("metadata"))],
+        "om": {"delete_grace": "1s", "deletion_interval": "100ms"},
+    }
+    return make_disk_server([disk / "blocks"], config=config)
 
 
 def used_mib(disk):
@@ -59,8 +63,8 @@ def used_mib(disk):
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("disk_mib", [1024])
-def test_overwrites_do_not_fill_the_disk(make_server, disk):
-    server = server_on(make_server, disk).start()
+def test_overwrites_do_not_fill_the_disk(make_disk_server, disk):
+    server = server_on(make_disk_server, disk).start()
     s3 = client_of(server)
     s3.create_bucket(Bucket="box")
 
@@ -109,8 +113,8 @@ def test_overwrites_do_not_fill_the_disk(make_server, disk):
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-def test_a_full_disk_names_the_cause_and_recovers(make_server, disk):
-    server = server_on(make_server, disk).start()
+def test_a_full_disk_names_the_cause_and_recovers(make_disk_server, disk):
+    server = server_on(make_disk_server, disk).start()
     s3 = client_of(server)
     s3.create_bucket(Bucket="box")
     body, stored = os.urandom(MIB), []
@@ -131,8 +135,8 @@ def test_a_full_disk_names_the_cause_and_recovers(make_server, disk):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("step", ["synced", "indexed", "named"])
-def test_a_crash_during_a_rewrite_loses_nothing(make_server, disk, step):
-    server = server_on(make_server, disk)
+def test_a_crash_during_a_rewrite_loses_nothing(make_disk_server, disk, step):
+    server = server_on(make_disk_server, disk)
     s3 = client_of(server.start({"FERROZONE_FAILPOINT": f"datanode_rewrite_{step}"}))
     s3.create_bucket(Bucket="box")
     bodies = {"dead": pattern(10 * MIB), "live": pattern(MIB, seed=1)}

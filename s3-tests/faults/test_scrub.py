@@ -307,7 +307,7 @@ def test_status_while_datanodes_are_away(cluster):
 
 @pytest.mark.slow
 @pytest.mark.skipif("FERROZONE_SCRUB_DISK" not in os.environ, reason="a measurement: see its text")
-def test_latency_during_a_scrub(make_server):
+def test_latency_during_a_scrub(make_disk_server, tmp_path):
     """Prints the p99 of reads from the medium and of writes, without and during a scrub.
 
         FERROZONE_SCRUB_DISK=DIR pytest faults/test_scrub.py -s -k latency
@@ -318,13 +318,14 @@ def test_latency_during_a_scrub(make_server):
     count = int(os.environ.get("FERROZONE_SCRUB_MIB", "512")) // 4
     period = os.environ.get("FERROZONE_SCRUB_PERIOD", "14d")
     with tempfile.TemporaryDirectory(dir=os.environ["FERROZONE_SCRUB_DISK"]) as disk:
-        server = make_server({"datanode": {"dirs": [disk], "scrub_period": period}}).start()
+        config = {"metadata_dirs": [str(tmp_path / "meta")], "datanode": {"scrub_period": period}}
+        server = make_disk_server([disk], config=config).start()
         admin(server, "workers", "pause", "scrub")
         s3 = store(server)
         for number in range(count):
             s3.put_object(Bucket="box", Key=f"{number}", Body=os.urandom(4 * MIB))
 
-        load = Load(server, count, pathlib.Path(disk))
+        load = Load(server, count, pathlib.Path(disk, "disk1"))
         times = {(phase, verb): [] for phase in ("quiet", "scrub") for verb in ("GET", "PUT")}
         try:
             # The phases alternate, so that other work on the machine affects both.

@@ -60,7 +60,8 @@ class DiskServer(Server):
         """Starts the server, which must refuse, and returns its message."""
         assert not self.try_start(), "it started"
         assert self.process.returncode == 78, self.log()[-2000:]
-        return self.log().splitlines()[-1]
+        # A replica may still log its end.
+        return self.log().rpartition("ferrozone: ")[2].splitlines()[0]
 
     def status(self):
         return json.loads(admin(self, "status", "--json"))

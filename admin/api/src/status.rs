@@ -1,11 +1,12 @@
 //! Endpoints for the cluster's problems and for damaged data.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use http::Method;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use wire::domain::FailureDomain;
+use wire::domain::{DiskSetStatus, FailureDomain};
 use wire::group::GroupInfo;
 use wire::om::TargetInfo;
 use wire::operator::{
@@ -94,9 +95,12 @@ pub struct ClusterStatus {
     /// The disks of all datanodes.
     #[serde(default)]
     pub disks: DiskTotals,
-    /// Set if this is one server with several disks. Each of them is then a datanode.
+    /// The disks of all nodes that have several directories. `None` if there is no such node.
     #[serde(default)]
     pub disk_set: Option<DiskSetStatus>,
+    /// The rack of each running node that has one, by its internal address.
+    #[serde(default)]
+    pub racks: BTreeMap<String, String>,
     /// The erasure code, and how data is stored.
     #[serde(default)]
     pub coding: Option<CodingInfo>,
@@ -146,30 +150,6 @@ impl DiskTotals {
         let noun = if self.count == 1 { "disk" } else { "disks" };
         (self.failed > 0).then(|| format!("{} of {} {noun} failed", self.failed, self.count))
     }
-}
-
-/// What a server with several disks knows about them.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct DiskSetStatus {
-    /// The number of disks that it was given, including unused ones.
-    #[serde(default)]
-    pub disks: usize,
-    /// The number of further directories that hold only metadata.
-    #[serde(default)]
-    pub metadata_dirs: usize,
-    /// The directories that it was given and does not use.
-    pub unused: Vec<UnusedDisk>,
-    /// Groups of directories that lie on the same device, and so fail together.
-    pub on_one_device: Vec<Vec<String>>,
-}
-
-/// A directory whose disk was left out at the start, or has failed since.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct UnusedDisk {
-    /// The directory.
-    pub path: String,
-    /// The reason, for people.
-    pub why: String,
 }
 
 /// What is known to be damaged.

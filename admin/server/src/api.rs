@@ -4,12 +4,14 @@
 
 use std::sync::{Arc, OnceLock};
 
-use admin_api::DiskSetStatus;
 use client::service::{OmService, ScmService, call_om, call_scm};
 use wire::cluster_key::ClusterKey;
+use wire::domain::DiskSetStatus;
+use wire::host::HostPort;
 use wire::om::{OmCall, UserId};
 use wire::operator::PAGE_MAX;
 use wire::scm::ScmCall;
+use wire::upgrade::ProcessInfo;
 
 use crate::access::Gateways;
 use crate::backup::Backups;
@@ -31,8 +33,8 @@ pub struct AdminContext {
     backups: OnceLock<Arc<dyn Backups>>,
     /// How gateways are reached.
     gateways: OnceLock<Gateways>,
-    /// Describes the disks of this process, if it has several.
-    disk_set: OnceLock<DiskSetSource>,
+    /// The internal address of this process and the state of its disks, if it has several.
+    disk_set: OnceLock<(Option<HostPort>, DiskSetSource)>,
     /// The dialect in which policies are stored, unless it is the default.
     policy_dialect: OnceLock<wire::om::PolicyDialect>,
 }
@@ -79,10 +81,11 @@ impl AdminContext {
         let _ = self.gateways.set(gateways);
     }
 
-    /// Sets where the state of this process's several disks is read. Only the first call counts.
-    pub fn set_disk_set(&self, source: DiskSetSource) {
+    /// Sets where the state of this process's several disks is read, and the internal address
+    /// under which it reports them to SCM. Only the first call counts.
+    pub fn set_disk_set(&self, address: Option<HostPort>, source: DiskSetSource) {
         // If it is already set, the first value stays.
-        let _ = self.disk_set.set(source);
+        let _ = self.disk_set.set((address, source));
     }
 
     /// Sets the dialect in which policies are stored. Only the first call counts.
@@ -95,8 +98,23 @@ impl AdminContext {
         self.policy_dialect.get().copied().unwrap_or_default()
     }
 
+    /// Returns the disks of this process, if it has several.
     pub(crate) fn disk_set(&self) -> Option<DiskSetStatus> {
-        self.disk_set.get().map(|source| source())
+        self.disk_set.get().map(|(_, source)| source())
+    }
+
+    /// Returns the disks of all nodes that have several. This process knows its own without SCM.
+    pub(crate) fn all_disk_sets(&self, processes: Vec<ProcessInfo>) -> Option<DiskSetStatus> {
+        let own = self.disk_set.get().map(|(address, _)| address);
+        let others = processes.into_iter().filter(|process| Some(&process.address) != own);
+        let sets = others.filter_map(|process| process.hardware.disk_set);
+        self.disk_set().into_iter().chain(sets).reduce(|mut all, set| {
+            all.disks += set.disks;
+            all.metadata_dirs += set.metadata_dirs;
+            all.unused.extend(set.unused);
+            all.on_one_device.extend(set.on_one_device);
+            all
+        })
     }
 
     /// Returns this process's challenge, which signatures must contain.

@@ -65,7 +65,6 @@ mod wording;
 mod workers;
 
 pub use access::{GatewayConnector, Gateways};
-pub use admin_api::{DiskSetStatus, UnusedDisk};
 pub use api::AdminContext;
 pub use backup::{BackupStream, Backups};
 pub use dispatch::{SecureTransport, api_router};

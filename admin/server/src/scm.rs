@@ -11,9 +11,9 @@ use wire::domain::SetFailureDomain;
 use wire::erasure::{GetCoding, SetCoding};
 use wire::ids::{ContainerId, DatanodeId, LocalId};
 use wire::operator::{
-    self, CodingInfo, ContainerDetails, DamageScope, DatanodeChange, DatanodeInfo, GetContainers,
-    GetRepair, GetScmOverview, ListDatanodes, ListPipelines, LivenessInfo, OperationalInfo,
-    PAGE_MAX, RepairInfo, ReplicaInfo, ReplicationRaised, SetDatanode,
+    self, CodingInfo, ContainerDetails, ContainerHealth, DamageScope, DatanodeChange, DatanodeInfo,
+    GetContainers, GetRepair, GetScmOverview, ListDatanodes, ListPipelines, LivenessInfo,
+    OperationalInfo, PAGE_MAX, RepairInfo, ReplicaInfo, ReplicationRaised, SetDatanode,
 };
 use wire::scm::ContainerState;
 
@@ -71,12 +71,29 @@ pub(crate) async fn get_repair(
     request: GetRepair,
 ) -> ApiResult<RepairInfo> {
     let mut repair = context.scm(request).await?;
-    if let Some(set) = context.disk_set().filter(|set| set.disks == 2)
-        && tolerance::has_two_disks(Some(&set), &context.scm(ListDatanodes {}).await?)
-    {
+    if is_pair(context).await? {
         repair.under_replicated = repair.under_replicated.min(repair.redundancy.below_two);
     }
     Ok(repair)
+}
+
+/// Returns whether this is a server with two disks, on which two replicas count as enough.
+async fn is_pair(context: &AdminContext) -> ApiResult<bool> {
+    let Some(set) = context.disk_set().filter(|set| set.disks == 2) else { return Ok(false) };
+    Ok(tolerance::has_two_disks(Some(&set), &context.scm(ListDatanodes {}).await?))
+}
+
+/// Removes `under_replicated` from the health of a container that is on both of two disks.
+fn accept_two_replicas(container: &mut ContainerDetails) {
+    let counts = |replica: &&ReplicaInfo| {
+        replica.state == "valid" && !replica.is_unhealthy && replica.liveness == LivenessInfo::Live
+    };
+    if container.replicas.iter().filter(counts).count() >= 2 {
+        container.health.retain(|health| *health != ContainerHealth::UnderReplicated);
+    }
+    if container.health.is_empty() {
+        container.health.push(ContainerHealth::Healthy);
+    }
 }
 
 async fn get_datanode(context: &AdminContext, request: GetDatanode) -> ApiResult<DatanodeInfo> {
@@ -216,6 +233,7 @@ pub(crate) async fn check_three_datanodes(context: &AdminContext) -> ApiResult<(
     };
     match all.iter().filter(is_usable).count() {
         3.. => Ok(()),
+        2 if is_pair(context).await? => Ok(()),
         usable => Err(ApiError::Conflict(
             Reason::TooFewDatanodes,
             format!(
@@ -274,10 +292,17 @@ async fn list_containers(
 ) -> ApiResult<Page<ContainerDetails>> {
     let ListContainers { after, max, state, datanode, health } = request;
     let (after, max) = (after.unwrap_or_default(), page_size(max));
-    let request = operator::ListContainers { after, max, state, datanode, health };
-    let items = context.scm(request).await?;
+    let is_pair = is_pair(context).await?;
+    let by_scm = health.filter(|_| !is_pair);
+    let request = operator::ListContainers { after, max, state, datanode, health: by_scm };
+    let mut items = context.scm(request).await?;
     let is_full = items.len() >= max as usize;
     let next = items.last().map(|last| last.container.0.to_string()).filter(|_| is_full);
+
+    if is_pair {
+        items.iter_mut().for_each(accept_two_replicas);
+        items.retain(|item| health.is_none_or(|health| item.health.contains(&health)));
+    }
     Ok(Page { items, next })
 }
 
@@ -286,7 +311,10 @@ async fn get_container(
     request: GetContainer,
 ) -> ApiResult<ContainerDetails> {
     let id = request.id;
-    let found = context.scm(GetContainers { containers: vec![id] }).await?;
+    let mut found = context.scm(GetContainers { containers: vec![id] }).await?;
+    if is_pair(context).await? {
+        found.iter_mut().for_each(accept_two_replicas);
+    }
     found
         .into_iter()
         .next()

@@ -26,6 +26,7 @@ use wire::operator::{
 };
 use wire::scm::DiskReport;
 use wire::scrub::{REWRITE_WORKER, SCRUB_WORKER};
+use wire::upgrade::ListProcesses;
 use wire::worker::{LIFECYCLE_WORKER, ListPausedWorkers, ListWorkers};
 
 use crate::api::AdminContext;
@@ -75,6 +76,7 @@ pub(crate) async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<Clust
     let scm = with_timeout(context.scm(GetScmOverview {}));
     let scm = join(with_timeout(context.scm(GetCoding {})), scm);
     let datanodes = with_timeout(context.scm(ListDatanodes {}));
+    let datanodes = join(datanodes, with_timeout(context.scm(ListProcesses {})));
     let repair = with_timeout(crate::scm::get_repair(context, GetRepair {}));
     let damage = with_timeout(damage::find(context, KEYS_NAMED_MAX));
     let paused = with_timeout(context.scm(ListPausedWorkers {}));
@@ -84,8 +86,7 @@ pub(crate) async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<Clust
     let ((om_group, (scm_group, workers)), om, scm, datanodes, repair, paused, lifecycle, damage) =
         join!(join(om_group, scm_group), om, scm, datanodes, repair, paused, lifecycle, damage);
     let ((lifecycle, restore), (paused, upgrade), (coding, scm)) = (lifecycle, paused, scm);
-
-    let (targets, om) = om;
+    let ((targets, om), (datanodes, processes)) = (om, datanodes);
 
     let mut problems = unresponsive_services(&[
         ("om", om_group.as_ref().err()),
@@ -94,6 +95,7 @@ pub(crate) async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<Clust
         ("scm", scm_group.as_ref().err()),
         ("scm", scm.as_ref().err()),
         ("scm", datanodes.as_ref().err()),
+        ("scm", processes.as_ref().err()),
         ("scm", repair.as_ref().err()),
     ]);
 
@@ -149,6 +151,12 @@ pub(crate) async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<Clust
         problems.push(paused_worker(LIFECYCLE_WORKER));
     }
 
+    let processes = processes.unwrap_or_default();
+    let in_racks = processes.iter().filter(|process| !process.hardware.rack.is_empty());
+    let racks = in_racks.filter_map(|process| {
+        Some((process.address.as_ref()?.to_string(), process.hardware.rack.clone()))
+    });
+
     let status = ClusterStatus {
         problems,
         om_group: om_group.ok(),
@@ -161,7 +169,8 @@ pub(crate) async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<Clust
         summary: String::new(),
         tolerance: None,
         disks: Default::default(),
-        disk_set: context.disk_set(),
+        racks: racks.collect(),
+        disk_set: context.all_disk_sets(processes),
         coding: coding.ok(),
         targets,
     };
@@ -854,6 +863,7 @@ pub(crate) mod tests {
             tolerance: None,
             disks: Default::default(),
             disk_set: None,
+            racks: Default::default(),
             coding: Default::default(),
             targets: Vec::new(),
         }

@@ -7,9 +7,9 @@
 
 use std::collections::BTreeMap;
 
-use admin_api::{ClusterStatus, DiskSetStatus, Problem, ProblemCode, Tolerance};
+use admin_api::{ClusterStatus, Problem, ProblemCode, Tolerance};
 use wire::block::Replication;
-use wire::domain::FailureDomain;
+use wire::domain::{DiskSetStatus, FailureDomain};
 use wire::group::{GroupInfo, MemberInfo, MemberRole};
 use wire::operator::{DatanodeInfo, RepairInfo, StoredData};
 
@@ -181,7 +181,7 @@ fn metadata_losses<'a, P: Ord>(
 }
 
 fn shares_device(status: &ClusterStatus) -> bool {
-    // Of another node, only the file systems are known.
+    // The file systems are known also of a node that has not reported to this leader of SCM yet.
     let mut users = BTreeMap::new();
     let mut has_other_user = |info: &DatanodeInfo| {
         let Some(address) = &info.datanode.address else { return false };
@@ -205,7 +205,12 @@ fn are_on_one_node(datanodes: &[DatanodeInfo]) -> bool {
 
 /// Whether the cluster is one server with several disks.
 pub(crate) fn is_lone_server(status: &ClusterStatus) -> bool {
-    status.disk_set.is_some() && are_on_one_node(&status.datanodes)
+    let node = status.datanodes.first().and_then(|info| info.datanode.address.as_ref());
+    let is_there = |voter: &MemberInfo| {
+        voter.member.has_no_address() || node.is_none_or(|node| *node == voter.member.address)
+    };
+    let mut all_voters = status.om_group.iter().chain(&status.scm_group).flat_map(voters);
+    status.disk_set.is_some() && are_on_one_node(&status.datanodes) && all_voters.all(is_there)
 }
 
 /// Whether the cluster is one server with two disks, which is whole with two replicas and voters.
@@ -236,12 +241,13 @@ fn widest_survived(
         && repair.redundancy.sharing_node == 0
         && metadata_losses(groups, |voter| &voter.member.address) > 0;
 
-    // Only datanodes tell their rack, so a voter without one may be in any rack.
+    // A voter whose rack is not known may be in any.
     let rack_of = |voter: &MemberInfo| {
         let mut datanodes = status.datanodes.iter();
         let beside =
             datanodes.find(|info| info.datanode.address.as_ref() == Some(&voter.member.address));
-        beside.map(|info| info.rack.as_str()).filter(|rack| !rack.is_empty())
+        let reported = status.racks.get(&voter.member.address.to_string());
+        reported.or(beside.map(|info| &info.rack)).filter(|rack| !rack.is_empty())
     };
     let survives_rack = failure_domain(status) == FailureDomain::Rack
         && repair.misplaced == 0
@@ -304,14 +310,15 @@ pub(crate) fn voter_problem(status: &ClusterStatus, group: &GroupInfo) -> Option
 pub(crate) fn disk_problems(status: &ClusterStatus) -> Vec<Problem> {
     let Some(set) = &status.disk_set else { return Vec::new() };
     let unused = set.unused.iter().map(|disk| {
+        // In a cluster, the name of a disk begins with that of its node.
+        let dir = disk.path.find('/').map_or(disk.path.as_str(), |at| &disk.path[at..]);
         warning(
             ProblemCode::DiskUnused,
             format!("disk {} is not in use: {}", disk.path, disk.why),
             format!(
                 "if it can be mounted or mended, do that and restart the server. Otherwise mount \
-                 an empty disk there, and keep the old one until repair is done: ferrozone disk \
-                 replace {}",
-                disk.path
+                 an empty disk there, and keep the old one until all its data is elsewhere. On \
+                 its node, run: ferrozone disk replace {dir}"
             ),
         )
     });
@@ -610,7 +617,7 @@ pub(crate) mod tests {
         let failures = |status: &ClusterStatus| concluded(status).disks.failures();
         assert_eq!(failures(&status), None);
 
-        let disk = admin_api::UnusedDisk { path: "a:/d1".to_owned(), why: String::new() };
+        let disk = wire::domain::UnusedDisk { path: "a:/d1".to_owned(), why: String::new() };
         status.disk_set.as_mut().unwrap().unused.push(disk);
         assert_eq!(failures(&status).unwrap(), "1 of 4 disks failed");
         status.datanodes[0].disks[0].is_failed = true;

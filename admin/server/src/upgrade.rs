@@ -125,7 +125,7 @@ fn compare(
 ) -> UpgradeStatus {
     let mut newest_level = FeatureLevel::NEWEST;
     let mut nodes = Vec::new();
-    for ProcessInfo { node, address, program } in processes {
+    for ProcessInfo { node, address, program, .. } in processes {
         let (version, level) = (Some(program.version), program.level);
         newest_level = newest_level.max(level);
         expected.retain(|other, _| Some(other) != address.as_ref());
@@ -160,6 +160,7 @@ mod tests {
             node: (*node).to_owned(),
             address: Some(address(node)),
             program: ProgramVersion { level: FeatureLevel(*level), ..ProgramVersion::own() },
+            hardware: Default::default(),
         };
         let expected = ["a", "b"].map(|node| (address(node), node.to_owned())).into();
         let first = FeatureLevel::BASELINE;

@@ -266,6 +266,7 @@ pub(super) mod tests {
             tolerance: None,
             disks: Default::default(),
             disk_set: None,
+            racks: Default::default(),
             coding: Default::default(),
             targets: Vec::new(),
         };

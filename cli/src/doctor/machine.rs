@@ -91,16 +91,13 @@ pub(super) fn open_files(config: &Config) -> Finding {
 /// Checks that the data directories can be written, are on real disks with room, and how long a
 /// sync takes.
 pub(super) fn disks(config: &Config) -> Vec<Finding> {
-    let mut dirs: Vec<(&str, PathBuf)> = Vec::new();
-    dirs.extend(config.has_role(Role::Om).then(|| ("om.dir", config.om_dir())));
-    dirs.extend(config.has_role(Role::Scm).then(|| ("scm.dir", config.scm_dir())));
-    if config.has_role(Role::Datanode) {
-        dirs.extend(config.disk_dirs().into_iter().map(|dir| ("datanode.dirs", dir)));
-    }
-
-    if !config.disks.is_empty() {
-        dirs = config.all_disks().map(|dir| ("disks", dir.clone())).collect();
-    }
+    let key_of = |dir| match config.metadata_dirs.contains(dir) {
+        true => "metadata_dirs",
+        false if config.has_one_directory() => "data_dir",
+        false => "disks",
+    };
+    let stores_data = config.data_disk_count() > 0 || config.groups().next().is_some();
+    let dirs = config.all_disks().filter(|_| stores_data).map(|dir| (key_of(dir), dir));
 
     let mut findings = Vec::new();
     // The directories of each file system are measured once.
@@ -117,12 +114,12 @@ pub(super) fn disks(config: &Config) -> Vec<Finding> {
         let present = if present.as_os_str().is_empty() { PathBuf::from(".") } else { present };
         let device = present.metadata().map(|found| found.dev()).unwrap_or_default();
 
-        if key == "datanode.dirs" {
+        if key != "metadata_dirs" && config.has_role(Role::Datanode) {
             findings.extend(hole_punching(&about, &present));
         }
 
         if let Some(former) = measured.insert(device, key) {
-            if key == "datanode.dirs" && former == key {
+            if former == key {
                 findings.push(Finding::warning(
                     &about,
                     format!("{} is on the same disk as another of its directories", dir.display()),
@@ -204,8 +201,8 @@ fn disk(about: &str, dir: &Path, times: Vec<Duration>, full_percent: u64) -> Vec
         true => Finding::warning(
             about,
             format!("{found}, and every write waits for one"),
-            "use an SSD, or a disk whose cache survives a power failure; at least for om.dir and \
-             scm.dir",
+            "use an SSD, or a disk whose cache survives a power failure; at least for the \
+             metadata (metadata_dirs)",
         ),
         false => Finding::ok(about, found),
     });

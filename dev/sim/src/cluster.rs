@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   meta nodes  1 ..   OM and SCM     a disk each
-//!   datanodes  11 ..   two disks
+//!   datanodes  11 ..   one disk
 //!   gateways   21 ..   no disk
 //!   0                  the operator and the clients, outside
 //! ```
@@ -233,7 +233,7 @@ pub(crate) struct Cluster {
     initial_voters: Vec<Member>,
     /// The present identity of the replicas on each meta node.
     members: RefCell<BTreeMap<NodeIndex, Member>>,
-    /// Disks by node. Meta nodes have one for `om` and one for `scm`, datanodes have data disks.
+    /// Disks by node. Meta nodes have one for `om` and one for `scm`, datanodes have one.
     disks: RefCell<BTreeMap<NodeIndex, Vec<SimulatedDisk>>>,
     gateways: RefCell<BTreeMap<NodeIndex, Arc<SimulatedGateway>>>,
     /// How often each node was started.
@@ -266,8 +266,7 @@ impl Cluster {
             );
         }
         for index in DATANODE_FIRST..DATANODE_FIRST + shape.datanodes {
-            let count = if shape.machines.is_some() { 1 } else { 2 };
-            disks.insert(index, (0..count).map(|_| SimulatedDisk::new(DATA_DISK_BYTES)).collect());
+            disks.insert(index, vec![SimulatedDisk::new(DATA_DISK_BYTES)]);
         }
 
         for disk in &disks[&DATANODE_FIRST] {
@@ -493,9 +492,7 @@ impl Cluster {
     /// cable.
     pub(crate) fn end_broken(&self, run: &Rc<Run>) {
         for index in self.datanodes() {
-            let disks =
-                self.datanode(index).map(|datanode| datanode.report().0).unwrap_or_default();
-            if disks.iter().any(|disk| disk.is_failed) {
+            if self.datanode(index).is_some_and(|datanode| datanode.has_failed()) {
                 self.end(index, CrashKind::Killed, run.seed);
             }
         }
@@ -611,7 +608,7 @@ impl Cluster {
                     open_meta(disks, &knobs, member, initial_voters, peers, scm).await
                 }
                 DATANODE_FIRST..GATEWAY_FIRST => {
-                    open_datanode(index, address, disks, &knobs, datanodes, scm).await
+                    open_datanode(index, address, disks[0].clone(), &knobs, datanodes, scm).await
                 }
                 _ => open_gateway(om, datanodes, history, &knobs).await,
             }
@@ -863,7 +860,7 @@ async fn open_meta(
 async fn open_datanode(
     index: NodeIndex,
     address: HostPort,
-    disks: Vec<SimulatedDisk>,
+    disk: SimulatedDisk,
     knobs: &NodeSettings,
     datanodes: Arc<Datanodes>,
     scm: Arc<dyn ScmService>,
@@ -878,11 +875,10 @@ async fn open_datanode(
         closing_timeout_ms: CLOSING_TIMEOUT_MS,
         scrub_period_ms: knobs.check_period_ms,
         node: format!("datanode-{index}"),
-        ..DatanodeConfig::new(Vec::new(), CLUSTER)
+        ..DatanodeConfig::new(CLUSTER)
     };
 
-    let ios = disks.into_iter().map(|disk| Arc::new(disk) as Arc<dyn DiskIo>).collect();
-    let datanode = Datanode::open_on(config, ios).map_err(|error| start_failure(&error))?;
+    let datanode = Datanode::open(config, Arc::new(disk)).map_err(|error| start_failure(&error))?;
     let datanode = Arc::new(datanode);
     datanode.start(scm, datanodes);
     Ok(StartedNode {

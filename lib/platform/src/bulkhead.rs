@@ -8,6 +8,9 @@
 //! thread never runs again, so none of its destructors can write. The other threads cannot tell this
 //! from a very slow thread, which they must tolerate anyway.
 //!
+//! A node with one directory has nothing to protect from its disk. Its bulkheads are
+//! [inline](Bulkhead::inline), which saves two changes of thread in every call.
+//!
 //! Not here: a panic in a vital task, which still ends the process, because it shows a bug.
 
 use std::cell::RefCell;
@@ -26,16 +29,42 @@ use crate::watch;
 /// Maximum number of threads for blocking work in one bulkhead. A disk gains nothing from more.
 const BLOCKING_THREADS_MAX: usize = 64;
 
-/// Holds why a bulkhead has stopped, once it has.
-pub(crate) type StopSignal = Arc<watch::Sender<Option<String>>>;
-
-thread_local! {
-    static CURRENT: RefCell<Option<StopSignal>> = const { RefCell::new(None) };
+/// What the threads of a bulkhead know about it.
+pub(crate) struct Scope {
+    /// The directory of the disk that they work on.
+    disk: Arc<str>,
+    /// Why the bulkhead has stopped, once it has.
+    stop_reason: watch::Sender<Option<String>>,
 }
 
-/// Returns the signal of the bulkhead that this thread belongs to.
-pub(crate) fn current() -> Option<StopSignal> {
+impl Scope {
+    fn new(disk: &str) -> Arc<Self> {
+        Arc::new(Self { disk: disk.into(), stop_reason: watch::Sender::new(None) })
+    }
+
+    fn stop(&self, why: &str) {
+        let set = |reason: &mut Option<_>| reason.is_none() && reason.replace(why.into()).is_none();
+        self.stop_reason.send_if_modified(set);
+    }
+
+    fn is_stopped(&self) -> bool {
+        self.stop_reason.borrow().is_some()
+    }
+}
+
+thread_local! {
+    static CURRENT: RefCell<Option<Arc<Scope>>> = const { RefCell::new(None) };
+}
+
+/// Returns the scope of the bulkhead that this thread belongs to.
+pub(crate) fn current() -> Option<Arc<Scope>> {
     CURRENT.with_borrow(Clone::clone)
+}
+
+/// Returns the disk of the bulkhead that this thread belongs to.
+pub fn current_disk() -> Option<Arc<str>> {
+    // Metrics ask for this, and a destructor may record one while its thread ends.
+    CURRENT.try_with(|scope| Some(scope.borrow().as_ref()?.disk.clone())).ok()?
 }
 
 /// Returns whether this thread belongs to a bulkhead. Such a thread cannot use sockets, because a
@@ -45,14 +74,14 @@ pub fn is_inside() -> bool {
 }
 
 /// Makes this thread a part of a bulkhead, or of none.
-pub(crate) fn join(signal: Option<StopSignal>) {
-    CURRENT.set(signal);
+pub(crate) fn join(scope: Option<Arc<Scope>>) {
+    CURRENT.set(scope);
 }
 
 /// Stops this thread's bulkhead and parks the thread for ever. Returns if it belongs to none.
 pub(crate) fn stop_current(why: &str) {
-    let Some(signal) = current() else { return };
-    stop(&signal, why);
+    let Some(scope) = current() else { return };
+    scope.stop(why);
     loop {
         std::thread::park();
     }
@@ -60,32 +89,28 @@ pub(crate) fn stop_current(why: &str) {
 
 /// Fails if this thread's bulkhead has stopped. Its paths may lead to another disk by now.
 pub(crate) fn check_fence() -> io::Result<()> {
-    let is_stopped = |signal: &StopSignal| signal.borrow().is_some();
-    match CURRENT.with_borrow(|signal| signal.as_ref().is_some_and(is_stopped)) {
+    match CURRENT.with_borrow(|scope| scope.as_deref().is_some_and(Scope::is_stopped)) {
         true => Err(io::Error::other("the disk is out of service")),
         false => Ok(()),
     }
 }
 
-fn stop(signal: &StopSignal, why: &str) {
-    signal.send_if_modified(|reason| reason.is_none() && reason.replace(why.to_owned()).is_none());
-}
-
 /// A group of threads. Dropping it ends its tasks, but waits for none of them.
 pub struct Bulkhead {
-    handle: Handle,
+    /// `None` if the bulkhead is inline.
+    handle: Option<Handle>,
     runtime: Mutex<Option<Runtime>>,
-    signal: StopSignal,
+    scope: Arc<Scope>,
 }
 
 impl Bulkhead {
-    /// Starts a bulkhead with this many threads for tasks.
+    /// Starts a bulkhead for work on `disk`, with this many threads for tasks.
     ///
     /// # Errors
     /// If the system cannot start threads.
-    pub fn start(name: &str, threads: usize) -> io::Result<Self> {
-        let signal = Arc::new(watch::Sender::new(None));
-        let of_threads = signal.clone();
+    pub fn start(name: &str, disk: &str, threads: usize) -> io::Result<Self> {
+        let scope = Scope::new(disk);
+        let of_threads = scope.clone();
         let runtime = Builder::new_multi_thread()
             .enable_time()
             .worker_threads(threads)
@@ -93,7 +118,19 @@ impl Bulkhead {
             .thread_name(name)
             .on_thread_start(move || join(Some(of_threads.clone())))
             .build()?;
-        Ok(Self { handle: runtime.handle().clone(), runtime: Mutex::new(Some(runtime)), signal })
+        let handle = Some(runtime.handle().clone());
+        Ok(Self { handle, runtime: Mutex::new(Some(runtime)), scope })
+    }
+
+    /// Returns a bulkhead without threads. Work runs in the caller's task, so an abort ends the
+    /// process, and nothing is left behind if it hangs.
+    pub fn inline() -> Self {
+        Self { handle: None, runtime: Mutex::new(None), scope: Scope::new("") }
+    }
+
+    /// Returns whether it has no threads of its own.
+    pub fn is_inline(&self) -> bool {
+        self.handle.is_none()
     }
 
     /// Runs `work` in the bulkhead. Returns `None` if the bulkhead stops first. Dropping the future
@@ -105,7 +142,8 @@ impl Bulkhead {
         if self.is_stopped() {
             return None;
         }
-        let mut task = CancelOnDrop(self.handle.spawn(work));
+        let Some(handle) = &self.handle else { return Some(work.await) };
+        let mut task = CancelOnDrop(handle.spawn(work));
         tokio::select! {
             biased;
             done = &mut task.0 => done.ok(),
@@ -120,6 +158,9 @@ impl Bulkhead {
         items: BoxStream<'static, Result<T, E>>,
         stopped: E,
     ) -> BoxStream<'static, Result<T, E>> {
+        if self.is_inline() {
+            return items;
+        }
         Box::pin(stream::unfold(Some((self, items, stopped)), async |state| {
             let (bulkhead, items, stopped) = state?;
             match bulkhead.run(items.into_future()).await {
@@ -131,33 +172,37 @@ impl Bulkhead {
 
     /// Stops the bulkhead, so that it takes no more work from callers. Its own tasks go on.
     pub fn stop(&self, why: &str) {
-        stop(&self.signal, why);
+        self.scope.stop(why);
     }
 
     /// Returns whether it has stopped.
     pub fn is_stopped(&self) -> bool {
-        self.signal.borrow().is_some()
+        self.scope.is_stopped()
     }
 
     /// Returns why it has stopped, if it has.
     pub fn stop_reason(&self) -> Option<String> {
-        self.signal.borrow().clone()
+        self.scope.stop_reason.borrow().clone()
     }
 
     /// Resolves when it has stopped.
     pub async fn stopped(&self) {
         // This fails only if the sender was dropped, and `self` holds it.
-        let _ = self.signal.subscribe().wait_for(Option::is_some).await;
+        let _ = self.scope.stop_reason.subscribe().wait_for(Option::is_some).await;
     }
 
     /// Gives `last_work` at most `limit`, even if the bulkhead has stopped. Then ends all its tasks.
+    /// An inline bulkhead has no limit.
     pub async fn close(
         &self,
         limit: Duration,
         last_work: impl Future<Output = ()> + Send + 'static,
     ) {
-        // Work that hangs is left behind.
-        let _ = tokio::time::timeout(limit, self.handle.spawn(last_work)).await;
+        match &self.handle {
+            // Work that hangs is left behind.
+            Some(handle) => drop(tokio::time::timeout(limit, handle.spawn(last_work)).await),
+            None => last_work.await,
+        }
         self.stop("it was closed");
         self.end_tasks();
     }
@@ -215,7 +260,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_abort_stops_only_its_bulkhead_and_runs_no_destructor() {
-        let (failing, other) = (Bulkhead::start("a", 1).unwrap(), Bulkhead::start("b", 1).unwrap());
+        let [failing, other] = ["/d1", "/d2"].map(|disk| Bulkhead::start("a", disk, 1).unwrap());
         let (witness, mut dropped) = oneshot::channel::<()>();
         let outcome = failing.run(async move {
             let (sender, inbox) = mpsc::channel(1);
@@ -231,7 +276,7 @@ mod tests {
         assert_eq!(outcome.await, None);
         assert_eq!(failing.stop_reason().as_deref(), Some("a sync failed"));
         assert_eq!(failing.run(async { 1 }).await, None);
-        assert_eq!(other.run(async { 1 }).await, Some(1));
+        assert_eq!(other.run(async { current_disk() }).await, Some(Some("/d2".into())));
         assert_eq!(dropped.try_recv(), Err(oneshot::error::TryRecvError::Empty));
     }
 

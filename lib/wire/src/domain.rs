@@ -77,3 +77,36 @@ pub struct SetFailureDomain {
     /// The new failure domain.
     pub domain: FailureDomain,
 }
+
+/// What a node with several directories knows about them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DiskSetStatus {
+    /// The number of disks that it was given, including unused ones.
+    #[serde(default)]
+    pub disks: usize,
+    /// The number of further directories that hold only metadata.
+    #[serde(default)]
+    pub metadata_dirs: usize,
+    /// The directories that it was given and does not use.
+    pub unused: Vec<UnusedDisk>,
+    /// Groups of directories that lie on the same device, and so fail together.
+    pub on_one_device: Vec<Vec<String>>,
+}
+
+/// A directory whose disk was left out at the start, or has failed since.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct UnusedDisk {
+    /// The directory.
+    pub path: String,
+    /// The reason, for people.
+    pub why: String,
+}
+
+/// Where a process runs, as it tells SCM.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeHardware {
+    /// Its rack. Empty if it has none.
+    pub rack: String,
+    /// Its disks, if it has several directories.
+    pub disk_set: Option<DiskSetStatus>,
+}

@@ -340,10 +340,6 @@ pub struct RegistrationReply {
     pub heartbeat_interval_ms: u64,
     /// The first commands to carry out.
     pub commands: Vec<DatanodeCommand>,
-    /// The newest container that exists. Newer ones cannot have been on a disk that is
-    /// missing at the datanode's start.
-    #[serde(default)]
-    pub newest_container: ContainerId,
 }
 
 /// A datanode's regular report. It contains what has changed since the last report that SCM

@@ -10,6 +10,7 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::domain::NodeHardware;
 use crate::host::HostPort;
 use crate::worker::ReportWorkers;
 
@@ -71,6 +72,8 @@ pub struct ReportProcess {
     pub workers: ReportWorkers,
     /// Its program.
     pub program: ProgramVersion,
+    /// Its rack and its disks.
+    pub hardware: NodeHardware,
 }
 
 /// Asks SCM for the processes that have reported in the last seconds.
@@ -86,6 +89,8 @@ pub struct ProcessInfo {
     pub address: Option<HostPort>,
     /// Its program.
     pub program: ProgramVersion,
+    /// Its rack and its disks.
+    pub hardware: NodeHardware,
 }
 
 /// Asks OM or SCM for the level of its group.

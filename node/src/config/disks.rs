@@ -9,29 +9,55 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail};
 
 use super::sections::{Config, Transport};
-use super::topology::Role;
+use super::topology::{Group, Role};
 
+/// The name of the datanode's directory on a disk.
+pub(crate) const DATANODE_NAME: &str = "disk1";
+/// The names of the directories that hold a store with one disk.
+pub(crate) const STORE_NAMES: [&str; 3] = ["om", "scm", DATANODE_NAME];
 /// Maximum number of disks of one server. Each has its own threads and caches.
 const DISKS_MAX: usize = 256;
 
 impl Config {
-    /// Returns all directories of a server with several disks. Those for metadata come first.
+    /// Returns whether the data directory is the node's only directory. `disks` and `metadata_dirs`
+    /// are then empty.
+    pub fn has_one_directory(&self) -> bool {
+        self.disks.is_empty() && self.metadata_dirs.is_empty()
+    }
+
+    /// Returns all directories of the node. Those for metadata come first.
     pub fn all_disks(&self) -> impl Iterator<Item = &PathBuf> {
-        self.metadata_dirs.iter().chain(&self.disks)
+        let only = self.has_one_directory().then_some(&self.data_dir);
+        self.metadata_dirs.iter().chain(&self.disks).chain(only)
+    }
+
+    /// Returns the number of the node's datanodes, each of which has a disk.
+    pub fn data_disk_count(&self) -> usize {
+        if self.has_role(Role::Datanode) { self.disks.len().max(1) } else { 0 }
+    }
+
+    /// Returns whether the node has one data disk and one directory for metadata. It then keeps one
+    /// voter of each group, because a second one would make every change wait for the slower disk.
+    pub(crate) fn has_one_voter(&self) -> bool {
+        self.disks.len() == 1 && self.metadata_dirs.len() == 1
     }
 
     /// Expands the ranges in `disks` and `metadata_dirs`. A single directory becomes the data
     /// directory.
     pub(super) fn expand_disks(&mut self) -> anyhow::Result<()> {
-        let disks = expand_all(&std::mem::take(&mut self.disks))?;
-        let metadata_dirs = expand_all(&self.metadata_dirs)?;
+        let mut disks = expand_all(&std::mem::take(&mut self.disks))?;
+        let metadata_dirs = expand_all(&std::mem::take(&mut self.metadata_dirs))?;
+        if !metadata_dirs.is_empty() && self.groups().next().is_none() {
+            bail!("metadata_dirs needs the role om or scm in node.roles");
+        }
+        if !metadata_dirs.is_empty() && disks.is_empty() && self.has_role(Role::Datanode) {
+            disks.push(self.data_dir.clone());
+        }
+
         if let Some(first) = metadata_dirs.iter().chain(&disks).next() {
             self.data_dir = first.clone();
         }
-        if disks.len() < 2 {
-            if !metadata_dirs.is_empty() {
-                bail!("metadata_dirs needs two or more disks. With one, set om.dir and scm.dir");
-            }
+        if metadata_dirs.len() + disks.len() < 2 {
             return Ok(());
         }
 
@@ -43,22 +69,40 @@ impl Config {
         self.check_disks()
     }
 
+    /// Refuses `metadata_dirs` that would make a node without a datanode forget the voters in its
+    /// former data directory.
+    pub(super) fn refuse_abandoned(&self, data_dir: &Path) -> anyhow::Result<()> {
+        let real = |dir: &Path| dir.canonicalize().ok();
+        let has_voter =
+            |group: Group| data_dir.join(group.name()).join(consensus::IDENTITY).exists();
+        if !self.has_role(Role::Datanode)
+            && self.groups().any(has_voter)
+            && self.all_disks().all(|dir| real(dir) != real(data_dir))
+        {
+            bail!(
+                "{} holds this node's metadata, but a node without a datanode uses only its \
+                 metadata_dirs. Name that directory among them, or move all that it holds into the \
+                 first of them",
+                data_dir.display()
+            );
+        }
+        Ok(())
+    }
+
     fn check_disks(&self) -> anyhow::Result<()> {
         let mut seen = BTreeSet::new();
         if let Some(twice) = self.all_disks().find(|disk| !seen.insert(*disk)) {
             bail!("{} is named twice. Name each disk once", twice.display());
         }
 
-        let uses_http = self.internal.transport != Transport::InProcess;
-        let conflicts = [
-            ("om.dir", self.om.dir.is_some()),
-            ("scm.dir", self.scm.dir.is_some()),
-            ("datanode.dirs", !self.datanode.dirs.is_empty()),
-            ("internal.transport", uses_http && !self.is_cluster()),
-            ("node.roles", !self.has_role(Role::Datanode)),
-        ];
-        if let Some((key, _)) = conflicts.into_iter().find(|(_, is_set)| *is_set) {
-            bail!("a server with several disks cannot have the setting {key} (docs/disks.md)");
+        if self.internal.transport != Transport::InProcess && !self.is_cluster() {
+            bail!("a single server with several directories cannot have internal.transport");
+        }
+        if !self.disks.is_empty() && !self.has_role(Role::Datanode) {
+            bail!(
+                "node.roles leaves out datanode, so the node has no disks for objects. Name all its \
+                 directories in metadata_dirs (docs/disks.md)"
+            );
         }
         Ok(())
     }
@@ -110,7 +154,7 @@ mod tests {
         assert_eq!(disks, ["/d09/a1", "/d09/a2", "/d10/a1", "/d10/a2", "/e"].map(PathBuf::from));
 
         let single = load(&["data"]).unwrap();
-        assert!(single.disks.is_empty() && single.data_dir == Path::new("data"));
+        assert!(single.has_one_directory() && single.data_dir == Path::new("data"));
     }
 
     #[test]

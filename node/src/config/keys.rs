@@ -7,7 +7,7 @@ use anyhow::bail;
 pub(super) const KEYS: &[(&str, &str)] = &[
     ("data_dir", "directory of everything that is not placed elsewhere by another key"),
     ("disks", "in place of data_dir: one directory on each of two or more disks"),
-    ("metadata_dirs", "with disks: directories on faster disks, which hold only metadata"),
+    ("metadata_dirs", "directories on faster disks, which hold only metadata"),
     ("buckets", "buckets to create at start, owned by the root user"),
     ("log", "log filter as RUST_LOG has it: info, gateway=debug ..."),
     ("node.name", "this node's name, for people; [[meta]] entries are matched by it"),
@@ -210,7 +210,6 @@ pub(super) const KEYS: &[(&str, &str)] = &[
         "replicas of keys of class STANDARD, one or three, until an operator sets the cluster's \
          default; the same on all nodes",
     ),
-    ("om.dir", "directory of OM's log and state"),
     ("om.cache", "memory for OM's state"),
     (
         "om.delete_grace",
@@ -249,7 +248,6 @@ pub(super) const KEYS: &[(&str, &str)] = &[
         "scm.incarnation",
         "with scm.join: UUID of this replica's life; `ferrozone cluster add-node` draws it",
     ),
-    ("scm.dir", "directory of SCM's log and state"),
     ("scm.container_size", "a container is closed at this size: 2GiB to 16GiB; smaller for tests"),
     ("scm.open_containers", "minimum number of open containers; load opens more"),
     ("scm.stale_after", "a datanode silent for so long is stale"),
@@ -269,7 +267,6 @@ pub(super) const KEYS: &[(&str, &str)] = &[
          limit",
     ),
     ("scm.copies_max", "copies of containers that each disk sends or receives at once"),
-    ("datanode.dirs", "one directory per disk"),
     ("datanode.reserve", "free space left on each disk"),
     ("datanode.growth_step", "container files grow by this"),
     ("datanode.heartbeat_interval", "how often the datanode reports to SCM"),

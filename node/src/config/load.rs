@@ -28,12 +28,14 @@ impl Config {
         environment: impl Iterator<Item = (String, String)>,
         directories: &[PathBuf],
     ) -> anyhow::Result<Self> {
+        let mut removed_dirs = removed::DirSettings::default();
         let mut table = match file {
             Some(file) => {
                 let text = std::fs::read_to_string(file)
                     .with_context(|| format!("read configuration {}", file.display()))?;
-                let table: toml::Table = toml::from_str(&text)
+                let mut table: toml::Table = toml::from_str(&text)
                     .with_context(|| format!("parse configuration {}", file.display()))?;
+                removed_dirs.take_from(&mut table);
                 removed::refuse_users(&table)
                     .and_then(|()| check_keys("", &table))
                     .with_context(|| format!("configuration {}", file.display()))?;
@@ -50,6 +52,9 @@ impl Config {
             else {
                 continue;
             };
+            if removed_dirs.take_variable(&path.to_lowercase(), value) {
+                continue;
+            }
             set(&mut table, &path.to_lowercase(), value)
                 .with_context(|| format!("environment variable {name}"))?;
         }
@@ -72,7 +77,10 @@ impl Config {
         if !directories.is_empty() {
             config.disks = directories;
         }
+        let given_data_dir = data_dir_is_given.then(|| config.data_dir.clone());
         config.expand_disks()?;
+        given_data_dir.map_or(Ok(()), |dir| config.refuse_abandoned(&dir))?;
+        removed_dirs.refuse(&config, file.and_then(Path::parent).unwrap_or(Path::new("")))?;
         config.check()?;
         Ok(config)
     }
@@ -102,11 +110,9 @@ impl Config {
             &mut self.internal.certificate,
             &mut self.internal.key,
             &mut self.internal.ca,
-            &mut self.om.dir,
-            &mut self.scm.dir,
             &mut self.backup.dir,
         ];
-        let lists = [&mut self.datanode.dirs, &mut self.disks, &mut self.metadata_dirs];
+        let lists = [&mut self.disks, &mut self.metadata_dirs];
         let issuers = self.oidc_issuers.iter_mut();
         let of_issuers = issuers.flat_map(|issuer| [&mut issuer.ca, &mut issuer.keys_file]);
         let optional = single.into_iter().chain(of_issuers);

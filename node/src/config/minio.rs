@@ -15,6 +15,7 @@ use anyhow::{Context, bail};
 use toml::{Table, Value};
 use wire::names::BucketName;
 
+use super::disks::STORE_NAMES;
 use super::load::{get, set_default};
 use super::sections::{Compat, Config};
 
@@ -185,11 +186,10 @@ impl Config {
 
     /// Returns the buckets that directories stand for, as after `mkdir -p /data/bucket`.
     pub(crate) fn directory_buckets(&self) -> Vec<String> {
-        if !self.is_minio() || !self.disks.is_empty() {
+        if !self.is_minio() || !self.has_one_directory() {
             return Vec::new();
         }
-        let mut own = self.disk_dirs();
-        own.extend([self.om_dir(), self.scm_dir()]);
+        let mut own = Vec::from(STORE_NAMES.map(|name| self.data_dir.join(name)));
         own.extend([&self.backup.dir, &self.s3.access_log].into_iter().flatten().cloned());
         own.extend([&self.s3.certificate, &self.cluster.marker_dir].into_iter().flatten().cloned());
 

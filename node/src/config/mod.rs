@@ -20,7 +20,9 @@ mod topology;
 mod units;
 mod validate;
 
+pub(crate) use disks::{DATANODE_NAME, STORE_NAMES};
 pub(crate) use minio::ADMIN_PORT as MINIO_ADMIN_PORT;
+pub(crate) use removed::SEVERAL_DISKS_ADVICE;
 pub use sections::{
     Admin, Backup, ClusterFiles, Compat, Config, Console, Datanode, Internal, Node, OidcIssuer, Om,
     Replicas, S3, Scm, Secret, Transport, Vault,
@@ -52,8 +54,6 @@ mod tests {
     #[test]
     fn every_key_is_documented_and_every_documented_key_exists() {
         let mut config = Config::default();
-        config.om.dir = Some("om".into());
-        config.scm.dir = Some("scm".into());
         let path = Some(PathBuf::from("p"));
         for option in [
             &mut config.cluster.key_file,
@@ -169,14 +169,14 @@ mod tests {
         let environment = [
             ("FERROZONE_NODE__NAME", "17"),
             ("FERROZONE_NODE__RACK", "true"),
-            ("FERROZONE_OM__DIR", "0x10"),
+            ("FERROZONE_BACKUP__DIR", "0x10"),
             ("FERROZONE_S3__REGION", "\"quoted\""),
             ("FERROZONE_S3__CONNECTIONS_MAX", "17"),
         ];
         let config = load("", &environment).unwrap();
 
         assert_eq!((config.node.name.as_str(), config.node.rack.as_str()), ("17", "true"));
-        assert!(config.om_dir().ends_with("0x10"));
+        assert!(config.backup.dir.unwrap().ends_with("0x10"));
         assert_eq!((config.s3.region.as_str(), config.s3.connections_max), ("quoted", 17));
 
         let error =

@@ -16,7 +16,7 @@ use wire::host::HostPort;
 use wire::ids::ClusterId;
 use wire::om::StorageClass;
 
-use super::topology::{MetaNode, Role};
+use super::topology::{Group, MetaNode, Role};
 use super::units::{Size, Span};
 use crate::files::credentials_file;
 
@@ -383,8 +383,6 @@ pub struct Om {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub incarnation: Option<Uuid>,
     pub replication: Replicas,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub dir: Option<PathBuf>,
     pub cache: Size,
     pub delete_grace: Span,
     pub open_key_expire_after: Span,
@@ -404,7 +402,6 @@ impl Default for Om {
             join: false,
             incarnation: None,
             replication: Replicas::One,
-            dir: None,
             // Memory is taken only as it is used, and the kernel's page cache holds the rest.
             cache: Size(64 << 20),
             // Longer than a token is valid: 30 minutes plus clock skew.
@@ -430,8 +427,6 @@ pub struct Scm {
     pub join: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub incarnation: Option<Uuid>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub dir: Option<PathBuf>,
     pub container_size: Size,
     pub open_containers: usize,
     pub stale_after: Span,
@@ -450,7 +445,6 @@ impl Default for Scm {
             raft_id: None,
             join: false,
             incarnation: None,
-            dir: None,
             container_size: Size(defaults.container_bytes_max),
             open_containers: defaults.open_containers,
             stale_after: span(defaults.stale_silence_ms),
@@ -467,7 +461,6 @@ impl Default for Scm {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Datanode {
-    pub dirs: Vec<PathBuf>,
     pub reserve: Size,
     pub growth_step: Size,
     pub heartbeat_interval: Span,
@@ -477,7 +470,6 @@ pub struct Datanode {
 impl Default for Datanode {
     fn default() -> Self {
         Self {
-            dirs: Vec::new(),
             reserve: Size(256 << 20),
             growth_step: Size(64 << 20),
             heartbeat_interval: Span(Duration::from_secs(1)),
@@ -539,21 +531,8 @@ impl Config {
         given.unwrap_or_else(|| credentials_file(&self.data_dir))
     }
 
-    /// Returns the directory of OM's state.
-    pub fn om_dir(&self) -> PathBuf {
-        self.om.dir.clone().unwrap_or_else(|| self.data_dir.join("om"))
-    }
-
-    /// Returns the directory of SCM's state.
-    pub fn scm_dir(&self) -> PathBuf {
-        self.scm.dir.clone().unwrap_or_else(|| self.data_dir.join("scm"))
-    }
-
-    /// Returns the directories of the datanode, one per disk.
-    pub fn disk_dirs(&self) -> Vec<PathBuf> {
-        match self.datanode.dirs.as_slice() {
-            [] => vec![self.data_dir.join("disk1")],
-            dirs => dirs.to_vec(),
-        }
+    /// Returns the directory of the first replica of a group in the data directory.
+    pub fn replica_dir(&self, group: Group) -> PathBuf {
+        self.data_dir.join(group.name())
     }
 }

@@ -257,7 +257,7 @@ impl Config {
         }
 
         if !self.is_cluster() {
-            if matches!(self.om.replication, Replicas::Three) && self.disks.is_empty() {
+            if matches!(self.om.replication, Replicas::Three) && self.disks.len() < 2 {
                 bail!(
                     "om.replication is three, but a single server has one datanode and could \
                      store nothing; remove the setting, name three disks, or make a cluster with \

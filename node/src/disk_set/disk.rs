@@ -1,4 +1,4 @@
-//! One disk of a set while the server runs: its datanode, and whether it still works.
+//! One disk of a node while the server runs: its datanode, and whether it still works.
 //!
 //! Invariant: a disk that is out of service stays so until the server restarts or the disk is
 //! replaced.
@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use async_trait::async_trait;
 use client::failover::ScmClient;
-use client::service::{ChunkStream, DatanodeService, Datanodes, ReplicaStream};
+use client::service::{ChunkStream, DatanodeService, ReplicaStream};
 use datanode::{Datanode, DatanodeConfig};
 use parking_lot::Mutex;
 use platform::bulkhead::{Bulkhead, run_detached};
@@ -23,14 +23,15 @@ use tokio_util::task::AbortOnDropHandle;
 use uuid::Uuid;
 use wire::chunk::ChunkRun;
 use wire::datanode::{BlockReceipt, FetchReplica, Ping, PingReply, ReadBlock, WriteBlock};
+use wire::domain::NodeHardware;
 use wire::group::Member;
 use wire::host::HostPort;
 use wire::status::{Failure, Status};
 
-use super::CLOSE_TIMEOUT;
-use super::list::{LIST_NAME, ListFile};
+use super::list::{LIST_NAME, ListFile, member_on};
 use super::survey::AdoptedDisk;
-use crate::config::Config;
+use super::{CLOSE_TIMEOUT, DiskSetLinks};
+use crate::config::{Config, DATANODE_NAME};
 use crate::worker_report::WorkerReport;
 
 /// Number of threads for the tasks of one datanode. Its long work runs on blocking threads.
@@ -42,14 +43,15 @@ const LIST_BYTES_MAX: usize = 1 << 18;
 pub(super) struct Disk {
     pub(super) id: Uuid,
     pub(super) path: PathBuf,
-    /// Whether it is one of `metadata_dirs`, and so has no datanode.
+    /// Whether it has no datanode, like those in `metadata_dirs`.
     pub(super) is_for_metadata: bool,
     /// The device of its file system.
     pub(super) device: u64,
     /// The workers of its datanode and its replicas.
     pub(super) workers: Arc<Workers>,
     name: String,
-    io: Arc<Directory>,
+    /// Holds its lock. `None` if it is the node's only directory, which has no list to probe.
+    io: Option<Arc<Directory>>,
     bulkhead: Arc<Bulkhead>,
     datanode: OnceLock<Datanode>,
     /// Why it is out of service.
@@ -66,7 +68,14 @@ impl Disk {
         let AdoptedDisk { id, findings, io, device } = adopted;
         let name = name_of(config, &findings.path);
         let workers = Workers::supervised();
-        let report = WorkerReport { workers: workers.clone(), node: name.clone(), address: None };
+        let report = WorkerReport {
+            workers: workers.clone(),
+            node: name.clone(),
+            address: None,
+            hardware: Box::new(NodeHardware::default),
+        };
+        let bulkhead =
+            Bulkhead::start("datanode", &findings.path.to_string_lossy(), DATANODE_THREADS);
         Ok(Arc::new(Self {
             id,
             name,
@@ -75,13 +84,36 @@ impl Disk {
             device,
             report: Mutex::new(Some(AbortOnDropHandle::new(workers.start(scm, report)))),
             workers,
-            io,
-            bulkhead: Bulkhead::start("datanode", DATANODE_THREADS)
-                .context("start threads")?
-                .into(),
+            io: Some(io),
+            bulkhead: bulkhead.context("start threads")?.into(),
             datanode: OnceLock::new(),
             fault: OnceLock::new(),
         }))
+    }
+
+    /// Returns the only directory of a node. It shares the node's name, workers and threads.
+    pub(super) fn only(config: &Config, workers: &Arc<Workers>) -> Arc<Self> {
+        Arc::new(Self {
+            id: Uuid::nil(),
+            name: config.node.name.clone(),
+            is_for_metadata: config.data_disk_count() == 0,
+            path: config.data_dir.clone(),
+            device: 0,
+            report: Mutex::new(None),
+            workers: workers.clone(),
+            io: None,
+            bulkhead: Bulkhead::inline().into(),
+            datanode: OnceLock::new(),
+            fault: OnceLock::new(),
+        })
+    }
+
+    /// Starts the bulkhead of a replica on this disk.
+    pub(super) fn start_bulkhead(&self, name: &str, threads: usize) -> anyhow::Result<Bulkhead> {
+        if self.bulkhead.is_inline() {
+            return Ok(Bulkhead::inline());
+        }
+        Bulkhead::start(name, &self.path.to_string_lossy(), threads).context("start threads")
     }
 
     /// Returns the name of its datanode and of its replicas' node.
@@ -89,15 +121,9 @@ impl Disk {
         self.name.clone()
     }
 
-    /// Returns the identity of a replica on this disk. The first one has that of a plain server's.
+    /// Returns the identity of a replica on this disk.
     pub(super) fn member(&self, raft_id: u64, address: Option<HostPort>) -> Member {
-        let mixed = Uuid::from_u128(self.id.as_u128() ^ u128::from(raft_id));
-        Member {
-            raft_id,
-            incarnation: if raft_id == 1 { Uuid::nil() } else { mixed },
-            node: self.name(),
-            address: address.unwrap_or_else(Member::no_address),
-        }
+        member_on(self.id, raft_id, self.name(), address)
     }
 
     /// Returns its datanode, once that is open.
@@ -119,19 +145,26 @@ impl Disk {
     pub(super) async fn start_datanode(
         self: &Arc<Self>,
         config: DatanodeConfig,
-        scm: Arc<ScmClient>,
-        datanodes: Arc<Datanodes>,
+        links: DiskSetLinks,
     ) -> anyhow::Result<()> {
-        let disk = self.clone();
+        let (disk, dir) = (self.clone(), self.path.join(DATANODE_NAME));
+        let config = DatanodeConfig { node: self.name(), workers: self.workers.clone(), ..config };
+        let open = move || {
+            let io = Directory::open_own(&dir).with_context(|| {
+                format!("cannot open {}: check that it is mounted and writable", dir.display())
+            })?;
+            anyhow::Ok(Datanode::open(config, Arc::new(io))?)
+        };
+
         let start = async move {
-            let opened = task::spawn_blocking(move || Datanode::open(config)).await??;
+            let opened = task::spawn_blocking(open).await??;
             let datanode = disk.datanode.get_or_init(|| opened).clone();
             let service = IsolatedDatanode { disk, datanode: datanode.clone() };
-            datanodes.insert(datanode.id(), Arc::new(service));
-            datanode.start(scm, datanodes);
+            links.local_datanodes.insert(datanode.id(), Arc::new(service));
+            datanode.start(links.scm, links.datanodes);
             anyhow::Ok(())
         };
-        self.bulkhead.run(start).await.context("it stopped")?.context("start its datanode")
+        self.bulkhead.run(start).await.context("it stopped")?.context("start the datanode")
     }
 
     /// Checks that the disk answers within `limit`, and that it is still the same and works.
@@ -144,7 +177,7 @@ impl Disk {
         }
 
         // The file is opened for writing, which fails if the disk has become read-only.
-        let io = self.io.clone();
+        let Some(io) = self.io.clone() else { return Ok(()) };
         let read = move || {
             let file = io.open(LIST_NAME, OpenMode::Existing)?;
             file.drop_cached(u64::MAX)?;
@@ -167,7 +200,7 @@ impl Disk {
         }
         tracing::error!(disk = %self.name(), why, "a disk was taken out of service");
         if let Some(datanode) = self.datanode() {
-            datanode.fail_disks(why);
+            datanode.fail_disk(why);
         }
         // This answers the callers that wait for the disk.
         self.bulkhead.stop(why);

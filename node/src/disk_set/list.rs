@@ -10,7 +10,8 @@
 //!   DIR/restoring           a restore on this disk has not finished
 //! ```
 //!
-//! So the data directory of a plain server is the first disk of a set as it is.
+//! A node with one directory has no list. Apart from that its directory is the same, so it can become
+//! the first of several disks as it is.
 //!
 //! Everything here blocks, for ever if the disk hangs.
 //!
@@ -21,12 +22,15 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
+use datanode::identity::IDENTITY_NAME;
 use platform::disk::{Directory, DiskIo, LOST_AND_FOUND};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
+use wire::group::Member;
+use wire::host::HostPort;
 use wire::ids::ClusterId;
 
-use crate::config::Group;
+use crate::config::{DATANODE_NAME, Group, SEVERAL_DISKS_ADVICE, STORE_NAMES};
 use crate::files::{read_json, write_json, write_unless_disk_full};
 
 /// The name of the list.
@@ -35,11 +39,11 @@ pub(super) const LIST_NAME: &str = "disks.json";
 pub(super) const REPLACE_NAME: &str = "replace";
 /// The name of the mark of a restore that has not finished.
 pub(super) const RESTORING_NAME: &str = "restoring";
-/// The name of the datanode's directory.
-pub(super) const DATANODE_NAME: &str = "disk1";
+/// The length in bytes of the file `members` of 0.3.0, if its datanode has had only one disk.
+const ONE_MEMBER_BYTES: u64 = 40;
 
 /// The contents of `disks.json`, apart from the id of the disk that holds it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct DiskList {
     pub(super) cluster: ClusterId,
     /// The epoch of the last restore. Replicas on a disk with a lower one are from before that restore.
@@ -48,6 +52,9 @@ pub(super) struct DiskList {
     pub(super) epoch: u64,
     /// Where each disk was last seen.
     pub(super) paths: BTreeMap<Uuid, PathBuf>,
+    /// The disks that were last seen in `metadata_dirs`.
+    #[serde(default)]
+    pub(super) for_metadata: BTreeSet<Uuid>,
     /// Whether what was stored with one replica, before there were several disks, has been raised
     /// to three.
     pub(super) is_raised: bool,
@@ -57,6 +64,19 @@ impl DiskList {
     /// Raises the epoch. Disks that were apart are ordered by the time.
     pub(super) fn advance(&mut self) {
         self.epoch = wire::clock::now_ms().max(self.epoch + 1);
+    }
+
+    /// Returns the server's `disks` and its `metadata_dirs`, each sorted.
+    fn directories(&self) -> [Vec<PathBuf>; 2] {
+        // A list of 0.3.0 does not say which disks are for metadata. They have no datanode.
+        let is_for_metadata = |(id, path): &(&Uuid, &PathBuf)| {
+            self.for_metadata.contains(id)
+                || (path.join(LIST_NAME).exists() && !path.join(DATANODE_NAME).exists())
+        };
+        [false, true].map(|wanted| {
+            let paths = self.paths.iter().filter(|disk| is_for_metadata(disk) == wanted);
+            Vec::from_iter(BTreeSet::from_iter(paths.map(|(_, path)| path.clone())))
+        })
     }
 }
 
@@ -132,21 +152,82 @@ pub(super) fn set_aside(dir: &Path, replicas: &[(Group, u64)]) -> anyhow::Result
 ///
 /// # Errors
 /// If the directory is such a disk. The message names the others.
-pub fn refuse_member(dir: &Path) -> anyhow::Result<()> {
+pub(super) fn refuse_member(dir: &Path) -> anyhow::Result<()> {
     // Whoever opens a directory that cannot be read reports that better.
     if !dir.join(LIST_NAME).exists() {
         return Ok(());
     }
     let Some(ListFile { list, .. }) = ListFile::read(dir)? else { return Ok(()) };
-    let mut paths: Vec<String> =
-        list.paths.values().map(|path| path.display().to_string()).collect();
-    paths.sort();
+    let [disks, metadata_dirs] = list
+        .directories()
+        .map(|paths| Vec::from_iter(paths.iter().map(|path| path.display().to_string())).join(" "));
+    let setting = match metadata_dirs.is_empty() {
+        true => String::new(),
+        false => format!(", and with {metadata_dirs} in metadata_dirs"),
+    };
     bail!(
         "{} is one of several disks of a server, and cannot be used alone. Start it with all of \
-         them: ferrozone server {}",
+         them: ferrozone server {disks}{setting}",
         dir.display(),
-        paths.join(" ")
     )
+}
+
+/// Refuses a directory in which the setting `datanode.dirs` of 0.3.0 has left a layout that this
+/// program cannot serve.
+pub(super) fn refuse_old_layout(dir: &Path) -> anyhow::Result<()> {
+    let members = dir.join(DATANODE_NAME).join("members");
+    if members.metadata().is_ok_and(|file| file.len() > ONE_MEMBER_BYTES) {
+        bail!("{} cannot be used, and nothing was changed. {SEVERAL_DISKS_ADVICE}", dir.display());
+    }
+
+    let has_identity = |dir: &Path| dir.join(IDENTITY_NAME).is_file();
+    if has_identity(dir) && !STORE_NAMES.iter().any(|name| has_identity(&dir.join(name))) {
+        bail!(
+            "{} holds only a part of a store, and nothing was changed. If om.dir, scm.dir or \
+             datanode.dirs named it, start with that setting. The server then says how to move it",
+            dir.display()
+        );
+    }
+    Ok(())
+}
+
+/// Returns the directory and the identity of the only replica of a group on a disk, unless it is the
+/// server's first. That is so after it has moved to a directory for metadata.
+///
+/// # Errors
+/// If the server keeps several replicas, or its replica is on another disk.
+pub(crate) fn moved_replica(dir: &Path, group: Group) -> anyhow::Result<Option<(PathBuf, Member)>> {
+    let Some(ListFile { disk, list }) = ListFile::read(dir)? else { return Ok(None) };
+    let [disks, metadata_dirs] = list.directories();
+    let ([_], [metadata_dir]) = (&disks[..], &metadata_dirs[..]) else {
+        bail!("a server with several disks replaces damaged metadata by itself");
+    };
+
+    let replicas = replicas_in(dir)?.into_iter().filter(|(of, _)| *of == group);
+    match replicas.map(|(_, raft_id)| raft_id).max() {
+        None => bail!("{} has no metadata: name {}", dir.display(), metadata_dir.display()),
+        Some(1) => Ok(None),
+        Some(raft_id) => {
+            let member = member_on(disk, raft_id, dir.display().to_string(), None);
+            Ok(Some((replica_dir(dir, group, raft_id), member)))
+        }
+    }
+}
+
+/// Returns the identity of a replica on a disk. The first has that of a server with one directory.
+pub(super) fn member_on(
+    disk: Uuid,
+    raft_id: u64,
+    node: String,
+    address: Option<HostPort>,
+) -> Member {
+    let mixed = Uuid::from_u128(disk.as_u128() ^ u128::from(raft_id));
+    Member {
+        raft_id,
+        incarnation: if raft_id == 1 { Uuid::nil() } else { mixed },
+        node,
+        address: address.unwrap_or_else(Member::no_address),
+    }
 }
 
 /// Returns the `disks` and the `metadata_dirs` of the server that a directory belongs to, or `None`
@@ -154,12 +235,8 @@ pub fn refuse_member(dir: &Path) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If its list cannot be read.
-pub fn directories_of(dir: &Path) -> anyhow::Result<Option<(Vec<PathBuf>, Vec<PathBuf>)>> {
-    let Some(ListFile { list, .. }) = ListFile::read(dir)? else { return Ok(None) };
-    let paths: BTreeSet<PathBuf> = list.paths.into_values().collect();
-    let has_data =
-        |path: &PathBuf| path.join(DATANODE_NAME).exists() || !path.join(LIST_NAME).exists();
-    Ok(Some(paths.into_iter().partition(has_data)))
+pub fn directories_of(dir: &Path) -> anyhow::Result<Option<[Vec<PathBuf>; 2]>> {
+    Ok(ListFile::read(dir)?.map(|file| file.list.directories()))
 }
 
 /// Returns whether a directory with this name in it still counts as empty. A format that failed

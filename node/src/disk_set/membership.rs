@@ -5,7 +5,8 @@
 //! work or are not needed. Each step follows from what the leader says and from what runs here, so a
 //! crash between two steps needs no recovery.
 //!
-//! A server that has all voters wants three, or five if it has five disks for them. Once another
+//! A server that has all voters wants three, or five if it has five disks for them. With one data
+//! disk and one directory for metadata it wants one. Once another
 //! node of a cluster has a voter, the server keeps only as many as the group needs to have three,
 //! but at least one. It changes only its own members, and operators add and remove nodes.
 //!
@@ -80,6 +81,8 @@ pub(super) struct DiskCounts {
     named: usize,
     /// The number of disks of both kinds that are in service.
     working: usize,
+    /// Whether the server keeps only one voter, see [`Config::has_one_voter`].
+    has_one_voter: bool,
 }
 
 impl DiskCounts {
@@ -88,6 +91,9 @@ impl DiskCounts {
     /// A group of five stays so while four disks work, because the fifth may come back. With three
     /// disks it shrinks, because three voters survive another loss and three of five do not.
     pub(super) fn voters_wanted(self, current: usize) -> usize {
+        if self.has_one_voter {
+            return 1;
+        }
         let needed = if current >= VOTERS_MAX { VOTERS_MAX - 1 } else { VOTERS_MAX };
         if self.named >= VOTERS_MAX && self.working >= needed { VOTERS_MAX } else { VOTERS }
     }
@@ -140,6 +146,7 @@ fn next_step(
 
     let share = match all_voters().count() - voters.len() {
         0 => disks.voters_wanted(voters.len()),
+        _ if disks.has_one_voter => 1,
         elsewhere => VOTERS.saturating_sub(elsewhere).max(1),
     };
 
@@ -282,7 +289,7 @@ impl VoterKeeper {
         // The directory comes last, so that no two ever have the same raft id.
         self.last_raft_id += 1;
         let learner =
-            MembershipChange::AddLearner(disk.member(self.last_raft_id, set.address.clone()));
+            MembershipChange::AddLearner(disk.member(self.last_raft_id, set.links.address.clone()));
         if let Err(error) = set.change_members(self.voters.group, learner).await {
             // That is not the disk's fault. The raft id may be that of a former member.
             self.paused_until.remove(&disk.id);
@@ -348,7 +355,8 @@ impl DiskSet {
     pub(super) fn disk_counts(&self) -> DiskCounts {
         let Config { disks, metadata_dirs, .. } = &self.config;
         let named = if metadata_dirs.is_empty() { disks } else { metadata_dirs };
-        DiskCounts { named: named.len(), working: self.working_disks().len() }
+        let (working, has_one_voter) = (self.working_disks().len(), self.config.has_one_voter());
+        DiskCounts { named: named.len(), working, has_one_voter }
     }
 
     /// Returns the group as its leader sees it. Without a leader it may be another replica's view.
@@ -359,14 +367,14 @@ impl DiskSet {
         {
             return own;
         }
-        timeout(CALL_TIMEOUT, leader_info(&*self.om, &*self.scm, group)).await.ok()?
+        timeout(CALL_TIMEOUT, leader_info(&*self.links.om, &*self.links.scm, group)).await.ok()?
     }
 
     async fn change_members(&self, group: Group, change: MembershipChange) -> anyhow::Result<()> {
         let described = format!("{change:?}");
         match group {
-            Group::Om => timeout(CALL_TIMEOUT, call_om(&*self.om, change)).await??,
-            Group::Scm => timeout(CALL_TIMEOUT, call_scm(&*self.scm, change)).await??,
+            Group::Om => timeout(CALL_TIMEOUT, call_om(&*self.links.om, change)).await??,
+            Group::Scm => timeout(CALL_TIMEOUT, call_scm(&*self.links.scm, change)).await??,
         }
         tracing::info!(group = group.name(), change = described, "changed the members");
         Ok(())
@@ -380,7 +388,7 @@ mod tests {
 
     /// Returns the next step on a server with four disks.
     fn step(voters: &[u64], learners: &[u64], here: &[(u64, ReplicaState)]) -> Option<Step> {
-        step_on(DiskCounts { named: 4, working: 4 }, voters, learners, here)
+        step_on(DiskCounts { named: 4, working: 4, has_one_voter: false }, voters, learners, here)
     }
 
     /// Returns the next step on a server with `named` disks, of which `working` are in service. All
@@ -388,7 +396,7 @@ mod tests {
     fn step_with(named: usize, working: usize, voters: &[u64], lost: &[u64]) -> Option<Step> {
         let running = voters.iter().filter(|raft_id| **raft_id < 100 && !lost.contains(raft_id));
         let here: Vec<_> = running.map(|raft_id| (*raft_id, Running)).collect();
-        step_on(DiskCounts { named, working }, voters, &[], &here)
+        step_on(DiskCounts { named, working, has_one_voter: false }, voters, &[], &here)
     }
 
     /// Returns the next step of a group whose leader is replica 1. Members that run are active.
@@ -529,6 +537,16 @@ mod tests {
         let here = [(1, RunningBesideData), (2, Running), (3, Running), (4, Running)];
         assert_eq!(step(&[1, 2, 3], &[], &here[..3]), Some(Step::MoveToMetadataDir));
         assert_eq!(step(&[1, 2, 3, 4], &[], &here), removal(1));
+    }
+
+    #[test]
+    fn one_data_disk_gives_its_voter_to_one_directory_for_metadata() {
+        let disks = DiskCounts { named: 1, working: 2, has_one_voter: true };
+        let here = [(1, RunningBesideData), (2, Running)];
+        assert_eq!(step_on(disks, &[1], &[], &here[..1]), Some(Step::MoveToMetadataDir));
+        assert_eq!(step_on(disks, &[1, 2], &[], &here), removal(1));
+        assert_eq!(step_on(disks, &[1], &[], &[(1, Running)]), None);
+        assert_eq!(step_on(disks, &[1, 100], &[], &[(1, Running)]), None);
     }
 
     #[test]

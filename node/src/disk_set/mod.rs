@@ -1,4 +1,4 @@
-//! A *disk set*: one server on several disks, which survives the loss of any one.
+//! A node's *disk set*: its directories, and the replicas and datanodes that run on them.
 //!
 //! ```text
 //!                       gateway, admin API
@@ -8,7 +8,8 @@
 //!      OM   SCM          OM   SCM       OM   SCM
 //! ```
 //!
-//! It is a cluster in one process. Each disk is a datanode, so placement, repair and the balancer
+//! With several disks, a server is a cluster in one process, and survives the loss of any one.
+//! Each disk is a datanode, so placement, repair and the balancer
 //! treat it as a cluster treats a machine. Three disks each hold a voter of OM and of SCM, or five
 //! if there are that many. Every datanode and replica runs in a bulkhead (`platform::bulkhead`), so
 //! an error or a hang of its disk stops nothing else.
@@ -16,8 +17,12 @@
 //! Such a server can also be a node of a cluster. Its datanodes then share its address, and its
 //! voters give way to those of other nodes.
 //!
+//! A node with one directory cannot go on without it. So its bulkheads are inline, an error of its
+//! disk ends the start, and nothing watches the disk or moves its voters.
+//!
 //! Code map:
 //! * `list`: the files on each disk. `survey`: which directories are used at a start.
+//! * `only_copy`: refuses to start empty on a disk that is not mounted.
 //! * `disk`: a disk and its datanode. `voters`: the replicas of a group, and calls to them.
 //! * `membership`: adds and replaces voters.
 //! * here: the start, the watch over each disk, replacing one, and the shutdown.
@@ -27,6 +32,7 @@
 mod disk;
 mod list;
 mod membership;
+mod only_copy;
 mod survey;
 mod voters;
 
@@ -37,22 +43,23 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use admin::{DiskSetStatus, Readiness, UnusedDisk};
-use anyhow::bail;
+use admin::Readiness;
+use anyhow::{Context, bail};
 use client::failover::{OmClient, ScmClient};
 use client::service::{Datanodes, call_om, call_scm};
 use consensus::{OpenError, ReplicaConfig};
-use datanode::DatanodeConfig;
 use futures_util::future::join_all;
 use meta::{OmConfig, SharedClock};
 use parking_lot::Mutex;
 use platform::task;
 use platform::worker::{self, Workers};
 use scm::ScmConfig;
+use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 use wire::block::Replication;
+use wire::domain::{DiskSetStatus, UnusedDisk};
 use wire::group::{Member, MemberRole};
 use wire::host::HostPort;
 use wire::ids::ContainerId;
@@ -61,16 +68,18 @@ use wire::operator::{
 };
 
 use self::disk::Disk;
-use self::list::{DATANODE_NAME, DiskList, ListFile, REPLACE_NAME, replica_dir};
-pub use self::list::{RestoreTarget, allow_replacement, directories_of, refuse_member};
+pub(crate) use self::list::moved_replica;
+use self::list::{DiskList, LIST_NAME, ListFile, REPLACE_NAME, replica_dir};
+pub use self::list::{RestoreTarget, allow_replacement, directories_of};
 use self::membership::{VOTERS, VoterKeeper};
+pub(crate) use self::only_copy::is_empty;
 use self::survey::{AdoptedDisk, Findings, is_ready_for_format, on_disk};
 pub(crate) use self::survey::{Survey, survey};
-use self::voters::Service;
 pub(crate) use self::voters::Voters;
-use crate::config::{Config, Group, Replicas};
+use self::voters::{Replica, Service};
+use crate::config::{Config, Group};
 use crate::endpoints::Endpoints;
-use crate::files::{read_json, write_json};
+use crate::files::{check_private, read_json, write_json, write_unless_disk_full};
 use crate::identity::ClusterIdentity;
 use crate::role_config;
 
@@ -89,13 +98,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const HANGS_MAX: usize = 64;
 
 /// How the roles on the disks reach one another, and other nodes.
+#[derive(Clone)]
 pub(crate) struct DiskSetLinks {
     pub(crate) om_voters: Arc<Voters>,
     pub(crate) scm_voters: Arc<Voters>,
     pub(crate) om: Arc<OmClient>,
     pub(crate) scm: Arc<ScmClient>,
     pub(crate) datanodes: Arc<Datanodes>,
-    /// The address of this node, if it is in a cluster.
+    /// Where the datanodes of this node are entered when they are open.
+    pub(crate) local_datanodes: Arc<Datanodes>,
+    /// The address of this node, if it listens for others.
     pub(crate) address: Option<HostPort>,
 }
 
@@ -103,12 +115,7 @@ pub(crate) struct DiskSetLinks {
 pub(crate) struct DiskSet {
     config: Config,
     cluster: ClusterIdentity,
-    om_voters: Arc<Voters>,
-    scm_voters: Arc<Voters>,
-    om: Arc<OmClient>,
-    scm: Arc<ScmClient>,
-    datanodes: Arc<Datanodes>,
-    address: Option<HostPort>,
+    links: DiskSetLinks,
     clock: SharedClock,
     /// The disk in each directory, or why the directory was left out.
     disks: Mutex<BTreeMap<PathBuf, Result<Arc<Disk>, String>>>,
@@ -123,16 +130,19 @@ pub(crate) struct DiskSet {
     is_new: bool,
     /// Whether both groups have had a leader. A node of a cluster never waits for that.
     has_started: AtomicBool,
+    /// Carries the errors that end the start. The receiver is dropped when the start is complete.
+    refusals: (mpsc::Sender<anyhow::Error>, Mutex<Option<mpsc::Receiver<anyhow::Error>>>),
 }
 
 impl DiskSet {
-    /// Starts everything on the surveyed disks, and waits for none of them.
+    /// Starts everything on the surveyed disks. It waits for a disk only if that is the only one.
     pub(crate) async fn start(
         config: &Config,
         cluster: &ClusterIdentity,
         survey: Survey,
         links: DiskSetLinks,
-        workers: &Workers,
+        workers: &Arc<Workers>,
+        readiness: &Readiness,
     ) -> anyhow::Result<Arc<Self>> {
         let Survey { list, disks, left_out, to_found, continuation } = survey;
         let (survivor, to_continue) = continuation.map(|it| (it.survivor, it.groups)).unzip();
@@ -145,16 +155,11 @@ impl DiskSet {
             bail!("a new store needs all its disks, and {} cannot be used: {why}", path.display());
         }
 
-        let DiskSetLinks { om_voters, scm_voters, om, scm, datanodes, address } = links;
+        let (refuse, refusals) = mpsc::channel(1);
         let set = Arc::new(Self {
             config: config.clone(),
             cluster: cluster.clone(),
-            om_voters,
-            scm_voters,
-            om,
-            scm,
-            datanodes,
-            address,
+            links,
             clock: SharedClock::default(),
             disks: Mutex::new(left_out.into_iter().map(|(path, why)| (path, Err(why))).collect()),
             list: list.into(),
@@ -163,12 +168,17 @@ impl DiskSet {
             survivor,
             is_new: !to_found.is_empty(),
             has_started: AtomicBool::new(config.is_cluster()),
+            refusals: (refuse, Mutex::new(Some(refusals))),
         });
+        if config.has_one_directory() {
+            set.open_only_disk(Disk::only(config, workers), readiness).await?;
+            return Ok(set);
+        }
 
         for adopted in disks {
             let Findings { mut replicas, mut complete, is_replacement, .. } =
                 adopted.findings.clone();
-            let disk = Disk::new(adopted, config, &set.scm)?;
+            let disk = Disk::new(adopted, config, &set.links.scm)?;
             replicas
                 .retain(|replica| !complete.contains(replica) && !to_found.contains(&replica.0));
             if disk.path == config.data_dir {
@@ -200,18 +210,66 @@ impl DiskSet {
         Ok(set)
     }
 
-    /// Waits until the set can take writes that survive the loss of a disk.
+    /// Opens the roles of a node with one directory. The datanode proves that the store exists, so it
+    /// comes last.
+    async fn open_only_disk(
+        self: &Arc<Self>,
+        disk: Arc<Disk>,
+        readiness: &Readiness,
+    ) -> anyhow::Result<()> {
+        self.disks.lock().insert(disk.path.clone(), Ok(disk.clone()));
+        self.links.scm_voters.grants_leases.send_replace(true);
+        for group in self.config.groups() {
+            let (title, name) = match group {
+                Group::Om => ("the ozone manager", "OM"),
+                Group::Scm => ("the storage container manager", "SCM"),
+            };
+            readiness.wait_for(title);
+            let opening = self.open_replica(self.voters(group), &disk, 1, false)?;
+            opening.await.map_err(|(_, error)| error).with_context(|| format!("start {name}"))?;
+        }
+
+        readiness.wait_for("the datanode");
+        self.start_datanode(&disk).await
+    }
+
+    /// Waits until the node can take writes, and until they survive the loss of a disk if it has
+    /// several.
     pub(crate) async fn wait_ready(self: &Arc<Self>, readiness: &Readiness) -> anyhow::Result<()> {
-        if self.config.is_cluster() {
-            readiness.wait_for("the registration of the datanodes with SCM");
-            self.wait_for_datanodes().await;
-            while !self.working_disks().iter().any(|disk| disk.is_registered()) {
-                sleep(POLL_INTERVAL).await;
+        let mut refusals = self.refusals.1.lock().take().context("the node was started twice")?;
+        tokio::select! {
+            biased;
+            Some(refusal) = refusals.recv() => return Err(refusal),
+            ready = self.wait_for_roles(readiness) => ready?,
+        }
+        refusals.close();
+        if let Ok(refusal) = refusals.try_recv() {
+            return Err(refusal);
+        }
+
+        // Another disk has a copy of what a missing one lacks, unless there is only one.
+        if !self.config.is_cluster() && self.config.data_disk_count() <= 1 {
+            let dir = self.config.disks.first().unwrap_or(&self.config.data_dir).clone();
+            task::spawn_blocking(move || only_copy::note_first_start(&dir)).await??;
+        }
+        Ok(())
+    }
+
+    async fn wait_for_roles(self: &Arc<Self>, readiness: &Readiness) -> anyhow::Result<()> {
+        if self.config.has_one_directory() {
+            readiness.wait_for("the datanode's registration with SCM");
+            if let Some(datanode) = self.working_disks().first().and_then(|disk| disk.datanode()) {
+                datanode.wait_registered().await;
             }
             return Ok(());
         }
+        if self.config.is_cluster() {
+            readiness.wait_for("the registration of the datanodes with SCM");
+            self.wait_for_datanodes().await;
+            return self.wait_for_any_datanode().await;
+        }
 
-        for voters in [&self.scm_voters, &self.om_voters] {
+        for voters in [&self.links.scm_voters, &self.links.om_voters] {
             readiness.wait_for("a majority of the disks with metadata");
             while timeout(DATANODES_TIMEOUT, voters.wait_for_leader()).await.is_err() {
                 self.refuse_without_majority(voters).await?;
@@ -221,7 +279,9 @@ impl DiskSet {
             readiness.wait_for("copies of the metadata on other disks");
             let wanted = || match self.is_new {
                 true => self.disk_counts().voters_wanted(0).min(self.working_disks().len()),
-                false => VOTERS.min(self.working_disks().len()),
+                false => {
+                    VOTERS.min(self.disk_counts().voters_wanted(0)).min(self.working_disks().len())
+                }
             };
             let deadline = Instant::now() + VOTERS_TIMEOUT;
             while voter_count(voters).await < wanted() && Instant::now() < deadline {
@@ -235,6 +295,9 @@ impl DiskSet {
 
         readiness.wait_for("the datanodes");
         self.wait_for_datanodes().await;
+        if self.config.data_disk_count() <= 1 {
+            return self.wait_for_any_datanode().await;
+        }
 
         if let Err(error) = self.raise_replication().await {
             tracing::warn!(%error, "the replication is not raised to three yet");
@@ -282,7 +345,32 @@ impl DiskSet {
         while self.working_disks().iter().any(is_awaited) && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
         }
-        self.scm_voters.grants_leases.send_replace(true);
+        self.links.scm_voters.grants_leases.send_replace(true);
+    }
+
+    /// Waits until a datanode has registered, as long as a data disk works. Without one, a single
+    /// server fails, and a node of a cluster serves from the others.
+    async fn wait_for_any_datanode(&self) -> anyhow::Result<()> {
+        loop {
+            let disks = self.working_disks();
+            if disks.iter().any(|disk| disk.is_registered()) {
+                return Ok(());
+            }
+            if disks.iter().all(|disk| disk.is_for_metadata) {
+                break;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+
+        if !self.config.is_cluster() && self.config.data_disk_count() > 0 {
+            bail!("the disk with the objects cannot be used. {}", self.unused_text().join("; "));
+        }
+        Ok(())
+    }
+
+    /// Returns a line for each directory that is not in use, with the reason.
+    fn unused_text(&self) -> Vec<String> {
+        self.status().unused.iter().map(|disk| format!("{}: {}", disk.path, disk.why)).collect()
     }
 
     /// Fails if a group has no leader because too few of its voters are here.
@@ -296,10 +384,9 @@ impl DiskSet {
         let stopped = replicas.values().filter_map(|replica| {
             Some(format!("{}: {}", replica.disk.name(), replica.bulkhead.stop_reason()?))
         });
-        let unused =
-            self.status().unused.into_iter().map(|disk| format!("{}: {}", disk.path, disk.why));
+        let unused = self.unused_text().into_iter();
         let advice = match self.list.lock().await.paths.len() {
-            2 if alive > 0 => {
+            2 if alive > 0 && !self.config.has_one_voter() => {
                 "Mount the other disk. If it is lost, nothing else is: put an empty directory in its \
                  place, run `ferrozone disk replace DIR`, and start again"
             }
@@ -333,10 +420,11 @@ impl DiskSet {
         }
 
         let default = SetDefaultReplication { bucket: None, replication: Some(Replication::Three) };
-        call_om(&*self.om, default).await?;
+        call_om(&*self.links.om, default).await?;
         let mut next = Some(ContainerId(0));
         while let Some(after) = next {
-            next = call_scm(&*self.scm, RaiseReplication { after, max: PAGE_MAX }).await?.next;
+            next =
+                call_scm(&*self.links.scm, RaiseReplication { after, max: PAGE_MAX }).await?.next;
         }
 
         list.is_raised = true;
@@ -359,17 +447,27 @@ impl DiskSet {
     /// Tells commands on every disk with a replica where the server listens, and brings the other
     /// shared files there up to date.
     pub(crate) async fn publish(&self, endpoints: &Endpoints) -> anyhow::Result<()> {
+        if self.config.has_one_directory() {
+            return write_unless_disk_full(&Endpoints::file(&self.config.data_dir), endpoints);
+        }
+
         // Commands must find the credentials on their own disk, because any other may fail.
         let credentials_file = self.config.cluster.credentials_file.clone();
         let credentials_file = credentials_file.and(endpoints.credentials_file.clone());
         let endpoints = Endpoints { credentials_file, ..endpoints.clone() };
         self.shared_files.lock().await.insert("endpoints.json", serde_json::to_value(endpoints)?);
-        let replicas =
-            self.om_voters.all().into_values().chain(self.scm_voters.all().into_values());
+        let replicas = self
+            .links
+            .om_voters
+            .all()
+            .into_values()
+            .chain(self.links.scm_voters.all().into_values());
         let mut disks: BTreeMap<Uuid, Arc<Disk>> =
             replicas.map(|replica| (replica.disk.id, replica.disk.clone())).collect();
-        // A node of a cluster keeps its keys elsewhere, and may have no replica.
-        if self.config.is_cluster() && self.config.cluster.key_file.is_some() {
+        // A node of a cluster keeps its keys elsewhere, and may have no replica. An only data disk
+        // needs the key, because its objects and a backup are of no use without it.
+        let has_keys_elsewhere = self.config.is_cluster() && self.config.cluster.key_file.is_some();
+        if has_keys_elsewhere || self.config.data_disk_count() == 1 {
             disks.extend(self.working_disks().into_iter().map(|disk| (disk.id, disk)));
         }
         for disk in disks.values().filter(|disk| disk.fault().is_none()) {
@@ -386,6 +484,8 @@ impl DiskSet {
         let locked = self.shared_files.lock().await;
         let (files, dir) = (locked.clone(), disk.path.clone());
         on_disk(move || {
+            // Some file systems show every file to all users.
+            check_private(&dir.join(LIST_NAME)).context("the disk cannot keep the store's keys")?;
             for (name, value) in files {
                 let file = dir.join(name);
                 if read_json(&file).unwrap_or_default().as_ref() != Some(&value) {
@@ -422,17 +522,17 @@ impl DiskSet {
         let tasks = std::mem::take(&mut *self.tasks.lock());
         worker::stop(tasks).await;
 
-        self.om_voters.close().await;
+        self.links.om_voters.close().await;
         let disks: Vec<Arc<Disk>> = self.disks.lock().values().flatten().cloned().collect();
         join_all(disks.iter().map(|disk| disk.close())).await;
-        self.scm_voters.close().await;
+        self.links.scm_voters.close().await;
     }
 
     /// Returns the replicas of a group.
     pub(crate) fn voters(&self, group: Group) -> &Arc<Voters> {
         match group {
-            Group::Om => &self.om_voters,
-            Group::Scm => &self.scm_voters,
+            Group::Om => &self.links.om_voters,
+            Group::Scm => &self.links.scm_voters,
         }
     }
 
@@ -453,11 +553,11 @@ impl DiskSet {
     /// Returns the identity of the replica whose directory has this number.
     fn member(&self, group: Group, disk: &Disk, number: u64) -> anyhow::Result<Member> {
         let configured = self.config.membership(group)?.filter(|_| number == 1);
-        Ok(configured.map_or_else(|| disk.member(number, self.address.clone()), |own| own.member))
+        Ok(configured
+            .map_or_else(|| disk.member(number, self.links.address.clone()), |own| own.member))
     }
 
-    /// Begins to open a replica, or to create it. The server's first one (number 1) founds or joins
-    /// its group as the configuration says, and any other waits to be added.
+    /// Opens a replica in the background. If that fails, only this replica stops.
     fn start_replica(
         self: &Arc<Self>,
         voters: &Arc<Voters>,
@@ -465,75 +565,105 @@ impl DiskSet {
         number: u64,
         continues_alone: bool,
     ) -> anyhow::Result<()> {
-        let (group, member) = (voters.group, self.member(voters.group, disk, number)?);
-        let with_peers = role_config::with_peers(&self.config);
-        let config = match number {
-            1 => ReplicaConfig {
-                log_first_segment_bytes: with_peers.log_first_segment_bytes,
-                ..role_config::replica_config(&self.config, group)?
-            },
-            _ => ReplicaConfig { join: true, ..with_peers },
-        };
-        let config = ReplicaConfig {
-            transport: Some(voters.transport(member.raft_id)),
-            member: Some(member.clone()),
-            continues_alone,
-            stops_with_peers: !self.config.is_cluster(),
-            ..config
-        };
-
-        let replica = voters.add(member, disk, replica_dir(&disk.path, group, number))?;
-        let open = self.clone().open_replica(group, disk.clone(), replica.dir.clone(), config);
-        let (voters, opening) = (voters.clone(), replica);
+        let opening = self.open_replica(voters, disk, number, continues_alone)?;
+        let (group, refuse) = (voters.group.name(), self.refusals.0.clone());
         task::spawn(async move {
-            match opening.bulkhead.run(open).await {
-                Some(Ok(service)) => voters.serve(&opening, service).await,
-                Some(Err(error)) => {
-                    let (group, why) = (voters.group.name(), format!("{error:#}"));
-                    tracing::error!(group, disk = %opening.disk.name(), why, "a replica did not open");
-                    if needs_newer_program(&error) {
-                        // The disk is not at fault, so its voter must not be replaced.
-                        platform::abort::abort(&why);
-                    }
-                    opening.bulkhead.stop(&why);
-                }
-                None => opening.bulkhead.stop("it did not open"),
+            let Err((replica, error)) = opening.await else { return };
+            let why = format!("{error:#}");
+            tracing::error!(group, disk = %replica.disk.name(), why, "a replica did not open");
+
+            // If the disk is not at fault, its voter must not be replaced.
+            if !needs_other_program(&error) {
+                replica.bulkhead.stop(&why);
+            } else if let Err(mpsc::error::TrySendError::Closed(_)) = refuse.try_send(error) {
+                platform::abort::abort(&why);
             }
         });
         Ok(())
     }
 
-    /// Opens a replica. It blocks, so it must run in the replica's bulkhead.
-    async fn open_replica(
+    /// Adds a replica, and returns the future that opens or creates it.
+    fn open_replica(
+        self: &Arc<Self>,
+        voters: &Arc<Voters>,
+        disk: &Arc<Disk>,
+        number: u64,
+        continues_alone: bool,
+    ) -> anyhow::Result<impl Future<Output = Result<(), (Arc<Replica>, anyhow::Error)>> + use<>>
+    {
+        let (group, member) = (voters.group, self.member(voters.group, disk, number)?);
+        let config =
+            ReplicaConfig { continues_alone, ..self.replica_config(voters, &member, number)? };
+        let replica = voters.add(member, disk, replica_dir(&disk.path, group, number))?;
+
+        let (voters, open) =
+            (voters.clone(), self.clone().open_service(group, replica.clone(), config));
+        Ok(async move {
+            let opened = replica.bulkhead.run(open).await.context("it stopped while it opened");
+            let service = opened.flatten().map_err(|error| (replica.clone(), error))?;
+            voters.serve(replica, service);
+            Ok(())
+        })
+    }
+
+    /// Returns the settings of a replica. The server's first one (number 1) founds or joins its group
+    /// as the configuration says, and any other waits to be added.
+    fn replica_config(
+        &self,
+        voters: &Arc<Voters>,
+        member: &Member,
+        number: u64,
+    ) -> anyhow::Result<ReplicaConfig> {
+        if self.config.has_one_directory() && !self.config.is_cluster() {
+            return Ok(role_config::sole_voter(&self.config));
+        }
+
+        let with_peers = role_config::with_peers(&self.config);
+        let config = match number {
+            1 => ReplicaConfig {
+                log_first_segment_bytes: with_peers.log_first_segment_bytes,
+                ..role_config::replica_config(&self.config, voters.group)?
+            },
+            _ => ReplicaConfig { join: true, ..with_peers },
+        };
+        Ok(ReplicaConfig {
+            transport: Some(voters.transport(member.raft_id)),
+            member: Some(member.clone()),
+            stops_with_peers: !self.config.is_cluster(),
+            ..config
+        })
+    }
+
+    /// Opens OM or SCM. It blocks, so it must run in the replica's bulkhead.
+    async fn open_service(
         self: Arc<Self>,
         group: Group,
-        disk: Arc<Disk>,
-        dir: PathBuf,
+        at: Arc<Replica>,
         replica: ReplicaConfig,
     ) -> anyhow::Result<Service> {
-        let (mut config, cluster) = (self.config.clone(), &self.cluster);
-        let workers = disk.workers.clone();
+        let (config, cluster, workers) = (&self.config, &self.cluster, at.disk.workers.clone());
         match group {
             Group::Om => {
-                config.om.dir = Some(dir);
-                if !config.is_cluster() {
-                    config.om.replication = Replicas::Three;
-                }
-                let config = OmConfig {
-                    replica,
-                    workers,
-                    shared_clock: Some(self.clock.clone()),
-                    ..role_config::om_config(&config, cluster, cluster.key()?)?
-                };
-                Ok(Service::Om(meta::Om::open(config, self.scm.clone()).await?))
+                let shared_clock = (!config.has_one_directory()).then(|| self.clock.clone());
+                let config = role_config::om_config(config, cluster, &at.dir)?;
+                let config = OmConfig { replica, workers, shared_clock, ..config };
+                Ok(Service::Om(meta::Om::open(config, self.links.scm.clone()).await?))
             }
             Group::Scm => {
-                config.scm.dir = Some(dir);
-                let config =
-                    ScmConfig { replica, workers, ..role_config::scm_config(&config, cluster) };
-                Ok(Service::Scm(scm::Scm::open(config).await?))
+                let config = role_config::scm_config(config, cluster, at.dir.clone());
+                Ok(Service::Scm(scm::Scm::open(ScmConfig { replica, workers, ..config }).await?))
             }
         }
+    }
+
+    /// Opens and starts the datanode of a disk, if it has one.
+    async fn start_datanode(&self, disk: &Arc<Disk>) -> anyhow::Result<()> {
+        if disk.is_for_metadata {
+            return Ok(());
+        }
+        let config =
+            role_config::datanode_config(&self.config, &self.cluster, self.links.address.clone());
+        disk.start_datanode(config, self.links.clone()).await
     }
 
     /// Runs a disk's datanode, and watches the disk until it fails.
@@ -541,13 +671,10 @@ impl DiskSet {
         let serve = async {
             // A datanode proves that the store exists, so it comes after both groups.
             if is_founding && !self.config.is_cluster() {
-                self.scm_voters.wait_for_leader().await;
-                self.om_voters.wait_for_leader().await;
+                self.links.scm_voters.wait_for_leader().await;
+                self.links.om_voters.wait_for_leader().await;
             }
-            let (config, scm) = (self.datanode_config(&disk), self.scm.clone());
-            if !disk.is_for_metadata
-                && let Err(error) = disk.start_datanode(config, scm, self.datanodes.clone()).await
-            {
+            if let Err(error) = self.start_datanode(&disk).await {
                 return error;
             }
 
@@ -574,24 +701,16 @@ impl DiskSet {
 
         let why = format!("{error:#}");
         disk.take_out(&why);
-        let replicas =
-            self.om_voters.all().into_values().chain(self.scm_voters.all().into_values());
+        let replicas = self
+            .links
+            .om_voters
+            .all()
+            .into_values()
+            .chain(self.links.scm_voters.all().into_values());
         replicas
             .filter(|replica| replica.disk.id == disk.id)
             .for_each(|replica| replica.bulkhead.stop(&why));
         self.spawn(self.clone().await_replacement(disk.path.clone()));
-    }
-
-    fn datanode_config(&self, disk: &Disk) -> DatanodeConfig {
-        let config =
-            role_config::datanode_config(&self.config, &self.cluster, self.address.clone());
-        DatanodeConfig {
-            disks: vec![disk.path.join(DATANODE_NAME)],
-            node: disk.name(),
-            open_files_max: config.open_files_max.div_ceil(self.config.disks.len()),
-            workers: disk.workers.clone(),
-            ..config
-        }
     }
 
     /// Waits until an operator has put an empty disk into an unused directory, and takes it into
@@ -635,7 +754,8 @@ impl DiskSet {
         let (dir, known) = (path.to_owned(), list.clone());
         let adopted = on_disk(move || AdoptedDisk::adopt(Findings::of(&dir)?, &known)).await?;
         list.place(&adopted);
-        let disk = Disk::new(adopted, &self.config, &self.scm)?;
+        list.note_roles(&self.config);
+        let disk = Disk::new(adopted, &self.config, &self.links.scm)?;
         self.disks.lock().insert(path.to_owned(), Ok(disk.clone()));
         self.save_list(&mut list).await;
 
@@ -651,13 +771,16 @@ impl DiskSet {
             .iter()
             .filter_map(|disk| disk.datanode().map(datanode::Datanode::id))
             .collect();
-        for known in call_scm(&*self.scm, ListDatanodes {}).await? {
+        // The only data disk of a single server had the only copy. It must be able to come back.
+        let has_other_copies = self.config.is_cluster() || self.config.data_disk_count() > 1;
+        let datanodes = call_scm(&*self.links.scm, ListDatanodes {}).await?;
+        for known in datanodes.into_iter().filter(|_| has_other_copies) {
             let datanode = known.datanode.id;
             // It may have failed before the server became a node of a cluster.
             let had_path = known.datanode.address.is_none() && disk.path == Path::new(&known.node);
             if (known.node == disk.name() || had_path) && !running.contains(&datanode) {
                 let forget = SetDatanode { datanode, change: DatanodeChange::Forget, force: true };
-                call_scm(&*self.scm, forget).await?;
+                call_scm(&*self.links.scm, forget).await?;
             }
         }
 
@@ -686,11 +809,12 @@ fn shared_files(config: &Config) -> anyhow::Result<BTreeMap<&'static str, serde_
     Ok(files)
 }
 
-/// Returns whether a replica did not open because its group was upgraded beyond this program.
-fn needs_newer_program(error: &anyhow::Error) -> bool {
+/// Returns whether a replica did not open because its format is too new or too old for this program.
+fn needs_other_program(error: &anyhow::Error) -> bool {
     let cause = match (error.downcast_ref(), error.downcast_ref()) {
         (Some(meta::OmError::Open(cause)), _) | (_, Some(scm::ScmError::Open(cause))) => cause,
         _ => return false,
     };
     matches!(cause, OpenError::Format { found, known, .. } if found > known)
+        || matches!(cause, OpenError::TooOld { .. })
 }

@@ -1,4 +1,4 @@
-//! Looks at the directories of a set before a start, and decides which of them are used.
+//! Looks at the directories of a node before a start, and decides which of them are used.
 //!
 //! A disk is known by the id in its list, not by its path, so the order and the mount points may
 //! change. A directory that cannot be used is *left out*, and the server starts without it. A
@@ -27,11 +27,12 @@ use rustix::fs::{major, makedev, minor};
 use uuid::Uuid;
 use wire::ids::ClusterId;
 
-use super::list::{self, DATANODE_NAME, DiskList, ListFile, REPLACE_NAME, RESTORING_NAME};
-use crate::config::{Config, Group};
+use super::list::{self, DiskList, ListFile, REPLACE_NAME, RESTORING_NAME};
+use super::only_copy::refuse_missing_part;
+use crate::config::{Config, DATANODE_NAME, Group};
 use crate::files::{read_json, write_json};
 use crate::identity::{ClusterIdentity, Credentials, cluster_of_data};
-use crate::{data_dir, foreign_data, mount_check, role_config};
+use crate::{data_dir, foreign_data, role_config};
 
 /// How long a disk may take for one step. A hard disk that was asleep needs up to ten seconds.
 const DISK_TIMEOUT: Duration = Duration::from_secs(15);
@@ -67,7 +68,7 @@ pub(super) struct Findings {
     pub(super) complete: Vec<(Group, u64)>,
     /// Whether the operator has allowed it to be formatted.
     pub(super) is_replacement: bool,
-    /// Why no server with several disks can use it.
+    /// Why this program cannot use it.
     foreign: Option<String>,
 }
 
@@ -80,7 +81,8 @@ pub(super) struct AdoptedDisk {
     pub(super) device: u64,
 }
 
-/// The outcome of the survey.
+/// The outcome of the survey. It is empty for a node with one directory, which has nothing to choose.
+#[derive(Default)]
 pub(crate) struct Survey {
     pub(super) list: DiskList,
     pub(super) disks: Vec<AdoptedDisk>,
@@ -117,10 +119,7 @@ impl Findings {
         let cluster = of_list.or(of_key).or_else(|| cluster_of_data(&config));
         let key = read_json(&config.cluster_file()).unwrap_or_default();
         let credentials = read_json::<Credentials>(&config.credentials_file());
-        let usable = match &list {
-            Some(_) => foreign_data::check(&config),
-            None => foreign_data::check(&config).and_then(|()| check_self_contained(&config)),
-        };
+        let usable = foreign_data::check(&config).and_then(|()| list::refuse_old_layout(path));
         Ok(Self {
             path: path.to_owned(),
             real_path: path.canonicalize().unwrap_or_else(|_| path.to_owned()),
@@ -151,22 +150,19 @@ impl Findings {
     }
 }
 
-/// Refuses a plain server's directory that holds only a part of its store. Blocking.
-fn check_self_contained(config: &Config) -> anyhow::Result<()> {
-    let is_datanode_dir = config.data_dir.join(IDENTITY_NAME).exists();
-    if is_datanode_dir || !mount_check::is_all_in_data_dir(config) {
-        bail!(
-            "{} holds a part of a server that has used om.dir, scm.dir or datanode.dirs, and such \
-             a server cannot get several disks yet. Start it as before. Nothing was changed",
-            config.data_dir.display()
-        );
-    }
-    Ok(())
-}
-
 /// Examines and locks the disks of `config`, and formats the new ones. Points `config.data_dir` to
 /// a disk with the cluster's key.
 pub(crate) async fn survey(config: &mut Config) -> anyhow::Result<Survey> {
+    if config.has_one_directory() {
+        list::refuse_member(&config.data_dir)?;
+        list::refuse_old_layout(&config.data_dir)?;
+        data_dir::prepare(config)?;
+        if !config.is_cluster() {
+            refuse_missing_part(config, &config.data_dir)?;
+        }
+        return Ok(Survey::default());
+    }
+
     let mut left_out = BTreeMap::new();
     let examine = |path: PathBuf| (path.clone(), move || Findings::of(&path));
     let mut found = on_each(config.all_disks().cloned().map(examine), &mut left_out).await;
@@ -219,6 +215,14 @@ pub(crate) async fn survey(config: &mut Config) -> anyhow::Result<Survey> {
         );
     }
 
+    // With one data disk, new objects would get one replica, and the metadata one voter.
+    if config.data_disk_count() == 1 && newest.as_ref().is_some_and(|file| file.list.is_raised) {
+        bail!("this store has several data disks, but only one is named. Nothing was changed");
+    }
+    if !config.is_cluster() {
+        refuse_missing_objects(config, &found, &left_out).await?;
+    }
+
     config.data_dir = key_directory(config, &found, newest.is_some())?;
     data_dir::prepare(config)?;
     let cluster = ClusterIdentity::establish(config)?.id;
@@ -229,21 +233,44 @@ pub(crate) async fn survey(config: &mut Config) -> anyhow::Result<Survey> {
 
     let list = newest.map(|file| file.list).unwrap_or_else(|| DiskList {
         cluster,
-        generation: 0,
-        epoch: 0,
-        paths: BTreeMap::new(),
-        is_raised: to_found.contains(&Group::Om),
+        is_raised: to_found.contains(&Group::Om) && config.data_disk_count() > 1,
+        ..DiskList::default()
     });
-    let continuation = continuation(&list, &found).filter(|_| !config.is_cluster());
+    let has_two_voters = !config.is_cluster() && !config.has_one_voter();
+    let continuation = continuation(&list, &found).filter(|_| has_two_voters);
 
     drop(locks);
     let mut survey = Survey { list, disks: Vec::new(), left_out, to_found, continuation };
-    survey.adopt_all(found).await;
+    survey.adopt_all(config, found).await;
     let note = config.marker_dir().join(LIVED_NAME);
     if config.is_cluster() && !note.exists() {
         write_json(&note, &LIVED_TEXT)?;
     }
     Ok(survey)
+}
+
+/// Refuses to start a single server without any of its data disks, or without a part of its only
+/// one. It would answer as if the objects were lost.
+async fn refuse_missing_objects(
+    config: &Config,
+    found: &[Findings],
+    left_out: &BTreeMap<PathBuf, String>,
+) -> anyhow::Result<()> {
+    let data_disks = || found.iter().filter(|at| config.disks.contains(&at.path));
+    if config.data_disk_count() > 0 && data_disks().next().is_none() {
+        bail!(
+            "no disk with objects can be used, and nothing was changed. Mount it. If it is lost, \
+             put an empty directory in its place and run `ferrozone disk replace DIR`. {}",
+            reasons(left_out)
+        );
+    }
+
+    // A disk without a list has been a server's only one until now.
+    for at in data_disks().filter(|at| config.data_disk_count() == 1 || at.list.is_none()) {
+        let (config, path) = (config.clone(), at.path.clone());
+        on_disk(move || refuse_missing_part(&config, &path)).await?;
+    }
+    Ok(())
 }
 
 /// Refuses directories that do not fit what the configuration says about them.
@@ -300,7 +327,7 @@ fn continuation(list: &DiskList, found: &[Findings]) -> Option<Continuation> {
 
 impl Survey {
     /// Takes in the disks, and gives each the new list.
-    async fn adopt_all(&mut self, found: Vec<Findings>) {
+    async fn adopt_all(&mut self, config: &Config, found: Vec<Findings>) {
         // A new disk is named in the others' lists only when it has its own. Otherwise it would look
         // unmounted after a crash. Disks with data come first for the same reason.
         let (empty, with_data): (Vec<_>, Vec<_>) = found.into_iter().partition(Findings::is_empty);
@@ -315,6 +342,7 @@ impl Survey {
         for disk in &self.disks {
             self.list.place(disk);
         }
+        self.list.note_roles(config);
         self.list.advance();
         let update = |disk: AdoptedDisk| {
             let file = ListFile { disk: disk.id, list: self.list.clone() };
@@ -332,6 +360,15 @@ impl DiskList {
             self.paths.retain(|_, path| *path != disk.findings.path);
         }
         self.paths.insert(disk.id, disk.findings.path.clone());
+    }
+
+    /// Records which disks are in `metadata_dirs`. One that is not named any more keeps its role.
+    pub(super) fn note_roles(&mut self, config: &Config) {
+        let is_for_metadata = |(id, path): &(&Uuid, &PathBuf)| {
+            config.metadata_dirs.contains(path)
+                || (self.for_metadata.contains(id) && !config.disks.contains(path))
+        };
+        self.for_metadata = self.paths.iter().filter(is_for_metadata).map(|(id, _)| *id).collect();
     }
 }
 
@@ -364,9 +401,10 @@ impl AdoptedDisk {
     }
 }
 
-/// Returns the number of the device that holds a directory. For a partition it is its drive's.
+/// Returns the number of the device that holds a disk's objects, which may be linked. For a partition
+/// it is its drive's.
 fn drive_of(path: &Path) -> anyhow::Result<u64> {
-    let device = path.metadata()?.dev();
+    let device = path.join(DATANODE_NAME).metadata().or_else(|_| path.metadata())?.dev();
     let entry = PathBuf::from(format!("/sys/dev/block/{}:{}", major(device), minor(device)));
     let drive = || {
         let number = std::fs::read_to_string(entry.join("../dev")).ok()?;

@@ -14,7 +14,6 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use anyhow::Context;
 use async_trait::async_trait;
 use bytes::Bytes;
 use client::service::{CallError, OmService, ScmService};
@@ -154,7 +153,7 @@ impl Voters {
             member,
             dir,
             disk: disk.clone(),
-            bulkhead: Bulkhead::start(self.group.name(), threads).context("start threads")?.into(),
+            bulkhead: disk.start_bulkhead(self.group.name(), threads)?.into(),
             open: OnceLock::new(),
         });
         self.replicas.write().insert(replica.member.raft_id, replica.clone());
@@ -171,8 +170,8 @@ impl Voters {
         Arc::new(ReplicaTransport { voters: Arc::downgrade(self), from: raft_id })
     }
 
-    /// Lets an opened replica take part. Returns when it has stopped.
-    pub(super) async fn serve(&self, replica: &Replica, service: Service) {
+    /// Lets an opened replica take part, until it stops.
+    pub(super) fn serve(self: Arc<Self>, replica: Arc<Replica>, service: Service) {
         let (endpoint, mut leadership) = match &service {
             Service::Om(om) => (om.peer_endpoint(), om.leadership()),
             Service::Scm(scm) => (scm.peer_endpoint(), scm.leadership()),
@@ -182,18 +181,20 @@ impl Voters {
             endpoint,
             leadership: leadership.clone(),
         });
-
-        let follow = async {
-            self.find_leader();
-            while leadership.changed().await.is_ok() {
-                self.find_leader();
-            }
-        };
-        tokio::select! {
-            () = follow => {}
-            () = replica.bulkhead.stopped() => {}
-        }
         self.find_leader();
+
+        task::spawn(async move {
+            let follow = async {
+                while leadership.changed().await.is_ok() {
+                    self.find_leader();
+                }
+            };
+            tokio::select! {
+                () = follow => {}
+                () = replica.bulkhead.stopped() => {}
+            }
+            self.find_leader();
+        });
     }
 
     /// Publishes which replica leads. One whose disk hangs may believe so still, in an older term.
@@ -217,9 +218,11 @@ impl Voters {
         let _ = self.leader.subscribe().wait_for(Option::is_some).await;
     }
 
-    /// Returns the leader's replica, or any that runs if `or_any`.
+    /// Returns the leader's replica, or any that runs if `or_any`. A node's only replica answers for
+    /// itself.
     fn choose(&self, or_any: bool) -> Option<(Arc<Replica>, Service)> {
-        let any = || self.all().into_values().find(|replica| or_any && replica.is_running());
+        let fits = |at: &&Arc<Replica>| (or_any || at.bulkhead.is_inline()) && at.is_running();
+        let any = || self.replicas.read().values().find(fits).cloned();
         let leader = self.leader.borrow().clone();
         let replica = leader.or_else(any)?;
         let service = replica.running()?.service.clone();
@@ -262,6 +265,11 @@ impl Voters {
             };
             return Err(Failure::new(Status::Retry, message));
         };
+
+        // No other replica here could answer while this one hangs.
+        if replica.bulkhead.is_inline() {
+            return Ok(call(service).await);
+        }
 
         let given_up = async {
             let _ = leader.changed().await;

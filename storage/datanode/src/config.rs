@@ -1,6 +1,5 @@
 //! The settings of a datanode, with the reason for each default.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use platform::worker::Workers;
@@ -9,9 +8,7 @@ use wire::ids::ClusterId;
 /// The settings that a datanode is opened with.
 #[derive(Debug, Clone)]
 pub struct DatanodeConfig {
-    /// One directory per disk. Missing directories are created.
-    pub disks: Vec<PathBuf>,
-    /// The cluster. Disks of another cluster are refused.
+    /// The cluster. A disk of another cluster is refused.
     pub cluster: ClusterId,
     /// Address of the internal listener, as SCM learns it. None if the datanode serves only its own
     /// process.
@@ -26,21 +23,21 @@ pub struct DatanodeConfig {
     /// Number of bytes by which container files grow. 64 MiB keeps metadata writes rare. At most
     /// 1/256 of a small disk.
     pub growth_step: u64,
-    /// Number of bytes left free on each disk. They are for the index, so that deletion works on a
+    /// Number of bytes left free on the disk. They are for the index, so that deletion works on a
     /// full disk. At most 1/16 of a small disk.
     pub reserve_bytes: u64,
     /// Whether the reserve also has room for shards, because erasure coding needs space before it
     /// frees any. Off, because a single disk is never coded.
     pub keeps_room_for_shard: bool,
-    /// Size of each disk's ballast in bytes. 16 MiB is enough for hundreds of deletion
+    /// Size of the ballast in bytes. 16 MiB is enough for hundreds of deletion
     /// transactions. At most 1/64 of a small disk.
     pub ballast_bytes: u64,
-    /// Number of bytes that each disk's index may use for its cache.
+    /// Number of bytes that the index may use for its cache.
     pub index_cache_bytes: usize,
-    /// Maximum number of open files of sealed containers, over all disks.
+    /// Maximum number of open files of sealed containers.
     pub open_files_max: usize,
-    /// Maximum number of replicas copied from other datanodes at once, for each disk. SCM orders as
-    /// many by default.
+    /// Maximum number of replicas copied from other datanodes at once. SCM orders as many by
+    /// default.
     pub copies_max: usize,
     /// How long, in milliseconds, a block may still be arriving after its container began to close.
     /// Then it is broken off, so that one slow client does not keep other clients' blocks from
@@ -60,10 +57,9 @@ pub struct DatanodeConfig {
 }
 
 impl DatanodeConfig {
-    /// Returns the default settings for `disks` of `cluster`.
-    pub fn new(disks: Vec<PathBuf>, cluster: ClusterId) -> Self {
+    /// Returns the default settings for a datanode of `cluster`.
+    pub fn new(cluster: ClusterId) -> Self {
         Self {
-            disks,
             cluster,
             address: None,
             node: String::new(),

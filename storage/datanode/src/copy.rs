@@ -465,7 +465,7 @@ impl CopyFile {
             .and_then(|extra| extra.checked_add(head.used_bytes + head.used_bytes / (16 << 10)))
             .and_then(|bytes| bytes.checked_add(layout.first_extent()))
             .ok_or(BlockError::Invalid("a replica is not as large as that"))?;
-        let disk = node.emptiest_disk()?;
+        let disk = node.working_disk()?;
         let has_space = match &order.source {
             // Coding frees more than it takes, so it may use the space that is kept for it.
             CopySource::Shard(_, sources) if sources.coded.is_none() => {
@@ -793,13 +793,11 @@ impl CopyFile {
         Ok(())
     }
 
-    /// Gives the file its final name. If the `older` replica is on the same disk, this replaces its
-    /// file.
+    /// Gives the file its final name. This replaces the file of the `older` replica.
     fn rename(&self, older: Option<&Arc<Container>>) -> Result<(), BlockError> {
         let (id, disk) = (self.id(), &self.disk);
-        let replaced = older.filter(|older| Arc::ptr_eq(&older.disk, disk));
         let mark = |is_dropped| {
-            if let Some(older) = replaced {
+            if let Some(older) = older {
                 older.state.lock().is_dropped = is_dropped;
             }
         };
@@ -831,7 +829,7 @@ impl CopyFile {
             disk.io
                 .sync_names()
                 .map_err(failed)
-                .map(|()| node.drop_older(&self.header, older.as_ref(), &disk))
+                .map(|()| node.forget_older(&self.header, older.as_ref()))
         };
         wire::failpoint::hit("datanode_copy_named");
 

@@ -116,8 +116,7 @@ struct DiskInboxes {
     preparer: mpsc::Receiver<Option<Arc<Container>>>,
 }
 
-/// Containers of all disks with changes that SCM does not know yet. `urgent` makes the next report
-/// come early.
+/// Containers with changes that SCM does not know yet. `urgent` makes the next report come early.
 #[derive(Default)]
 pub(crate) struct ChangedContainers {
     changed: Mutex<BTreeSet<ContainerId>>,

@@ -1,32 +1,19 @@
-//! The crate's errors: why a datanode cannot open its disks, and why a block cannot be written,
+//! The crate's errors: why a datanode cannot open its disk, and why a block cannot be written,
 //! read or deleted.
 //!
 //! Callers outside get a [`wire::status::Failure`]: what to do, and a message without paths or
 //! internals.
 
 use std::io;
-use std::path::PathBuf;
 
 use platform::disk::is_process_error;
 use wire::block::TokenError;
-use wire::ids::{BlockId, ClusterId, ContainerId, DatanodeId};
+use wire::ids::{BlockId, ClusterId, ContainerId};
 use wire::status::{Failure, Status};
 
 /// Why a datanode cannot start. Every message says what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// No disk was named.
-    #[error("no disk is configured: name at least one directory")]
-    NoDisks,
-    /// A directory could not be created or opened.
-    #[error("cannot open the disk at {}: check that it is mounted and writable", path.display())]
-    Unreachable {
-        /// The disk.
-        path: PathBuf,
-        /// Why.
-        #[source]
-        source: io::Error,
-    },
     /// Reading or writing the disk failed while it was opened.
     #[error("opening the disk {disk} failed")]
     Io {
@@ -80,19 +67,6 @@ pub enum OpenError {
         /// The cluster of this datanode.
         expected: ClusterId,
     },
-    /// The disks belong to two datanodes.
-    #[error(
-        "the disk {disk} belongs to datanode {found}, others here to {expected}: one process \
-         serves one datanode"
-    )]
-    WrongDatanode {
-        /// The disk.
-        disk: String,
-        /// The datanode on this disk.
-        found: DatanodeId,
-        /// The datanode on the first disk.
-        expected: DatanodeId,
-    },
     /// There are container files but no identity file.
     #[error(
         "the disk {disk} holds container files but no identity file: restore the identity file \
@@ -101,15 +75,6 @@ pub enum OpenError {
     IdentityMissing {
         /// The disk.
         disk: String,
-    },
-    /// The same container is on two disks.
-    #[error(
-        "container {container} is on two disks of this datanode: remove the copy that was put \
-         there by hand"
-    )]
-    Duplicate {
-        /// The container.
-        container: ContainerId,
     },
     /// There is too little space to open the index.
     #[error("the disk {disk} is full: its index cannot be opened; make room and start again")]
@@ -127,23 +92,6 @@ pub enum OpenError {
     },
 }
 
-impl OpenError {
-    /// Returns whether this is a problem of one disk, so that the datanode can start with its
-    /// others. Mistakes of a person (another cluster's disk, a disk in use) and a process that can
-    /// open no more files make the start fail.
-    pub(crate) fn affects_one_disk(&self) -> bool {
-        if let Self::Unreachable { source, .. } | Self::Io { source, .. } = self
-            && is_process_error(source)
-        {
-            return false;
-        }
-        matches!(
-            self,
-            Self::Unreachable { .. } | Self::Io { .. } | Self::Full { .. } | Self::Index { .. }
-        )
-    }
-}
-
 /// Why a block operation was not done.
 #[derive(Debug, thiserror::Error)]
 pub enum BlockError {
@@ -153,8 +101,8 @@ pub enum BlockError {
     /// The disk has no free space beyond its reserve.
     #[error("the disk is full")]
     DiskFull,
-    /// No healthy disk is left.
-    #[error("no healthy disk is left on this datanode")]
+    /// The disk is out of service, so it takes no new replica.
+    #[error("the disk of this datanode is out of service")]
     NoDisk,
     /// An input or output error. The disk leaves service.
     #[error("disk input or output failed")]

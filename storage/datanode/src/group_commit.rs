@@ -311,24 +311,18 @@ mod tests {
     use crate::disk::ChangedContainers;
     use crate::extent::{ContainerHeader, Salt};
     use crate::layout::LAYOUT_CURRENT;
-    use crate::open::{ExcludedDisks, create_container, open_disks};
+    use crate::open::{create_container, open_disk};
     use crate::turns::Stretch;
     use platform::disk::{DiskIo, OpenMode};
     use platform::simulated::{DiskFaults, SimulatedDisk};
 
     /// Opens a disk without its loops, so that the test runs the commits.
     fn disk_and_container(simulated: &SimulatedDisk) -> (Arc<Disk>, Arc<Container>) {
-        let mut config = DatanodeConfig::new(Vec::new(), ClusterId::default());
+        let mut config = DatanodeConfig::new(ClusterId::default());
         config.reserve_bytes = 0;
         config.closing_timeout_ms = 0;
-        let opened = open_disks(
-            &config,
-            vec![Arc::new(simulated.clone())],
-            ExcludedDisks::default(),
-            &Arc::new(ChangedContainers::default()),
-            0,
-        )
-        .unwrap();
+        let changes = Arc::new(ChangedContainers::default());
+        let opened = open_disk(&config, Arc::new(simulated.clone()), &changes, 0).unwrap();
 
         let header = ContainerHeader {
             layout: LAYOUT_CURRENT,
@@ -340,8 +334,8 @@ mod tests {
             cluster: ClusterId::default(),
             salt: Salt([1; 16]),
         };
-        let container = create_container(&opened.disks[0], header).unwrap();
-        (opened.disks[0].clone(), container)
+        let container = create_container(&opened.disk, header).unwrap();
+        (opened.disk, container)
     }
 
     type CommitReceiver = oneshot::Receiver<Result<(), BlockError>>;

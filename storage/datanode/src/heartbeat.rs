@@ -7,10 +7,9 @@
 //!
 //! SCM repeats a command until it is answered, even if the replica is not here. If the replica was
 //! to be dropped, the answer is *dropped*. If it was certainly never created, an empty one is
-//! created: this takes a datanode that has all its disks, or a container that was opened since it
-//! registered. Otherwise the answer is *lost*.
+//! created. Otherwise the answer is *lost*.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -120,8 +119,8 @@ impl Worker for Heartbeats {
 struct ReportHistory {
     /// Time of the last full report, on the steady clock.
     full_at_ns: u64,
-    /// Disks whose replicas were reported as lost, by their index in the node's list.
-    failed: BTreeSet<usize>,
+    /// Whether the replicas were reported as lost because the disk has failed.
+    is_failure_reported: bool,
     /// Number of reports sent since the start.
     sequence: u64,
 }
@@ -140,8 +139,8 @@ async fn register(
     interval_ms: &mut u64,
     history: &mut ReportHistory,
 ) -> Result<bool, Failure> {
-    // Disks come first: a scrub must not be reported as complete before the damage that it found.
-    let disks = node.disk_reports();
+    // The disk comes first, so that a scrub is not reported before the damage that it found.
+    let disks = vec![node.disk_report()];
 
     // This report is complete, so it covers all changes so far. Later changes are collected anew.
     let changed = node.changes.take();
@@ -165,9 +164,6 @@ async fn register(
     *interval_ms =
         response.heartbeat_interval_ms.clamp(*INTERVAL_MS_RANGE.start(), *INTERVAL_MS_RANGE.end());
     history.full_at_ns = wire::clock::steady_ns();
-
-    // This must come before the keys, because writes begin with those.
-    node.learn_newest(response.newest_container);
     *node.keys.write() = Arc::new(response.token_keys);
     node.is_registered.send_replace(true);
     tracing::info!(datanode = %node.id, "registered with SCM");
@@ -185,17 +181,11 @@ async fn send_heartbeat(
     let now_ns = wire::clock::steady_ns();
     let is_full = now_ns.saturating_sub(history.full_at_ns) > FULL_REPORT_MS * 1_000_000;
 
-    // Disks come first: if one is found to have failed now, this report must list its replicas as
-    // lost.
-    let disks = node.disk_reports();
-    let failed: BTreeSet<usize> =
-        (0..node.disks.len()).filter(|number| node.disks[*number].is_failed()).collect();
-    for number in failed.difference(&history.failed) {
-        let containers = node.containers.read();
-        let lost = containers
-            .values()
-            .filter(|container| Arc::ptr_eq(&container.disk, &node.disks[*number]));
-        lost.for_each(|container| node.changes.add(container.id()));
+    // The disk comes first. If it has failed, this report must list its replicas as lost.
+    let disks = vec![node.disk_report()];
+    let has_failed = node.disk.is_failed();
+    if has_failed && !history.is_failure_reported {
+        node.containers.read().keys().for_each(|id| node.changes.add(*id));
     }
 
     let changed = node.changes.take();
@@ -218,7 +208,7 @@ async fn send_heartbeat(
 
     let response = call_scm(scm, request).await.inspect_err(|_| node.changes.add_all(&changed))?;
     node.remove_delivered(&absence_reports);
-    history.failed = failed;
+    history.is_failure_reported = has_failed;
     if is_full {
         history.full_at_ns = now_ns;
     }
@@ -438,7 +428,7 @@ fn replica_for_command(
         node.report_absence(id, generation, ReplicaCondition::Dropped);
     } else if node.lost.lock().contains_key(&id) || node.copies.report(id).is_some() {
         // The report on the lost replica or the copy is the answer.
-    } else if generation == FIRST_GENERATION && node.never_had(id) {
+    } else if generation == FIRST_GENERATION && !node.disk.is_failed() {
         // SCM has logged this replica as a member, and no writer has ever come here. So the replica
         // is empty, and it lacks no acknowledged block. A copy (a later generation) must have
         // existed here before it counted.
@@ -474,7 +464,7 @@ fn drop_replica(
 
     let is_lost = node.lost.lock().get(&id).is_some_and(|lost| lost.generation <= generation);
     if is_lost {
-        node.drop_lost(id, generation, None)?;
+        node.drop_lost(id, generation)?;
     }
 
     node.add_tombstone(id, generation);

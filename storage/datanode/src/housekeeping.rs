@@ -1,4 +1,4 @@
-//! The workers that look after a datanode's disks and containers.
+//! The workers that look after a datanode's disk and containers.
 //!
 //! Not here: the worker that reports to SCM (`heartbeat`).
 
@@ -11,7 +11,6 @@ use wire::clock;
 use wire::ids::ContainerId;
 use wire::status::{Failure, Status};
 
-use crate::container::Container;
 use crate::deletion;
 use crate::error::BlockError;
 use crate::node::DatanodeInner;
@@ -23,7 +22,7 @@ const PROBE_MS: u64 = 10_000;
 /// deleted blocks.
 const HOUSEKEEPING_MS: u64 = 1000;
 
-/// Wakes the index loop of each disk that has work for it, so that idle disks' threads sleep.
+/// Wakes the index loop if there is work for it, so that an idle disk's threads sleep.
 pub(crate) struct IndexFlush;
 
 impl Worker for IndexFlush {
@@ -39,11 +38,11 @@ impl Worker for IndexFlush {
     }
 
     async fn turn(&mut self, node: &Arc<DatanodeInner>) -> Result<Progress, Failure> {
-        Ok(Progress::done(node.disks.iter().map(|disk| u64::from(disk.wake_index())).sum()))
+        Ok(Progress::done(node.disk.wake_index().into()))
     }
 }
 
-/// Seals closing containers, punches deleted blocks that have no readers left, and probes disks.
+/// Seals closing containers, punches deleted blocks that have no readers left, and probes the disk.
 pub(crate) struct Housekeeping {
     probed_at_ns: u64,
 }
@@ -81,15 +80,12 @@ impl Worker for Housekeeping {
 
 /// Runs one round of housekeeping.
 fn run_round(node: &DatanodeInner, is_probe_due: bool) {
-    for disk in &node.disks {
-        if is_probe_due {
-            disk.probe();
-        }
-        disk.restore_ballast();
+    if is_probe_due {
+        node.disk.probe();
     }
+    node.disk.restore_ballast();
 
-    let containers: Vec<Arc<Container>> = node.containers.read().values().cloned().collect();
-    for container in containers {
+    for container in node.all_containers() {
         let (is_open, is_closing, has_punches) = {
             let state = container.state.lock();
             let is_open = !state.is_sealed && !state.is_dropped;

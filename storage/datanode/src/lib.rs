@@ -1,4 +1,4 @@
-//! Stores blocks inside containers on disks.
+//! Stores blocks inside containers on one disk.
 //!
 //! Code map, from the caller inwards:
 //! * `node`, `service`: the datanode as a whole, and its checks of tokens; see [`Datanode`].
@@ -21,7 +21,6 @@
 //! * `reconcile`: reporting the blocks that OM does not list as live.
 //! * `scrub`, `scrub_ledger`: reading all blocks of a disk regularly; `extent_check`: checking one.
 //! * `rewrite`, `rewrite_recovery`: freeing space without holes, and saving removed files.
-//! * `members`: the list of a datanode's disks, by which a missing disk is noticed.
 //!
 //! Not here: HTTP (`client::http` serves any `DatanodeService`), which blocks should live (OM),
 //! what to copy (SCM).
@@ -43,7 +42,6 @@ pub mod identity;
 mod index;
 pub mod layout;
 mod load;
-pub mod members;
 mod metrics;
 mod node;
 mod open;

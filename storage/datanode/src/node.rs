@@ -1,9 +1,8 @@
-//! The datanode as a whole: its containers on all disks, its token keys, its start and shutdown.
+//! The datanode as a whole: its disk, its containers, its token keys, its start and shutdown.
 //!
 //! Not here: serving callers (`service`), reporting to SCM (`heartbeat`), the list of workers
 //! (`workers`).
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -24,11 +23,11 @@ use crate::error::{BlockError, OpenError};
 use crate::extent::{ContainerHeader, Salt};
 use crate::fetch::FETCHES_MAX;
 use crate::layout::LAYOUT_CURRENT;
-use crate::open::{ExcludedDisks, create_container, open_disks};
+use crate::open::{create_container, open_disk};
 use crate::repair::RepairQueue;
 use crate::verify::ReadBackQueue;
 use platform::actor::ActorExit;
-use platform::disk::{Directory, DiskIo};
+use platform::disk::DiskIo;
 use platform::{task, worker};
 
 /// Maximum number of dropped replicas remembered. With so many newer ones, the tokens of the oldest
@@ -46,17 +45,10 @@ pub(crate) struct DatanodeInner {
     pub(crate) id: DatanodeId,
     /// Drawn at each start. SCM uses it to ignore late messages from before a restart.
     pub(crate) incarnation: u64,
-    pub(crate) disks: Vec<Arc<Disk>>,
+    pub(crate) disk: Arc<Disk>,
     pub(crate) containers: RwLock<BTreeMap<ContainerId, Arc<Container>>>,
-    /// Disks that were left out at the start.
-    failed_disks: Vec<DiskReport>,
     /// Replicas that were here and cannot be read at all.
     pub(crate) lost: Mutex<BTreeMap<ContainerId, ReplicaReport>>,
-    /// Whether all disks this datanode ever had were here at the start.
-    has_all_disks: bool,
-    /// The newest container that existed when this process first registered; the highest id until
-    /// then. Newer containers cannot have been on a disk that was missing at the start.
-    newest_at_start: AtomicU64,
     tombstones: Mutex<BTreeMap<ContainerId, Generation>>,
     /// Held while a replica is created or dropped.
     pub(crate) creating: Mutex<()>,
@@ -85,69 +77,34 @@ pub(crate) struct DatanodeInner {
 }
 
 impl Datanode {
-    /// Opens the disks, recovering them if the last shutdown was not orderly. Blocking: call it
-    /// outside the reactor's threads, but inside a runtime.
-    pub fn open(config: DatanodeConfig) -> Result<Self, OpenError> {
-        let mut ios: Vec<Arc<dyn DiskIo>> = Vec::new();
-        let mut excluded = ExcludedDisks::default();
-        for path in &config.disks {
-            match Directory::open_own(path) {
-                Ok(directory) => ios.push(Arc::new(directory)),
-                Err(source) => {
-                    let error = OpenError::Unreachable { path: path.clone(), source };
-                    excluded.add(path.display().to_string(), error)?;
-                }
-            }
-        }
-        Self::open_with(config, ios, excluded)
-    }
-
-    /// Opens a datanode on disks that the caller made, for tests and simulators. Ignores
-    /// `config.disks`.
-    pub fn open_on(config: DatanodeConfig, ios: Vec<Arc<dyn DiskIo>>) -> Result<Self, OpenError> {
-        Self::open_with(config, ios, ExcludedDisks::default())
-    }
-
-    fn open_with(
-        config: DatanodeConfig,
-        ios: Vec<Arc<dyn DiskIo>>,
-        excluded: ExcludedDisks,
-    ) -> Result<Self, OpenError> {
+    /// Opens the disk, and recovers it if the last shutdown was not orderly. An empty disk becomes a
+    /// new datanode. Blocking: call it outside the reactor's threads, but inside a runtime.
+    ///
+    /// # Errors
+    /// If the disk fails, is in use, or belongs to another cluster or a newer program.
+    pub fn open(config: DatanodeConfig, io: Arc<dyn DiskIo>) -> Result<Self, OpenError> {
         let changes = Arc::new(ChangedContainers::default());
-        let opened = open_disks(&config, ios, excluded, &changes, wire::clock::now_ms())?;
-        let disk_count = opened.disks.len().max(1);
-        let copies_max = config.copies_max * disk_count;
+        let opened = open_disk(&config, io, &changes, wire::clock::now_ms())?;
+        let disk = opened.disk;
+        let loops =
+            disk.start().map_err(|source| OpenError::Io { disk: disk.io.name(), source })?;
 
-        let mut loops = Vec::new();
-        for disk in &opened.disks {
-            let started =
-                disk.start().map_err(|source| OpenError::Io { disk: disk.io.name(), source })?;
-            loops.extend(started);
-        }
-
-        tracing::info!(
-            datanode = %opened.datanode,
-            disks = opened.disks.len(),
-            containers = opened.containers.len(),
-            "datanode opened"
-        );
+        let containers = opened.containers.len();
+        tracing::info!(datanode = %opened.datanode, containers, "datanode opened");
         Ok(Self {
             node: Arc::new(DatanodeInner {
+                copies: CopyRegistry::new(config.copies_max),
                 config,
                 id: opened.datanode,
                 incarnation: wire::random::u64(),
-                disks: opened.disks,
+                disk,
                 containers: RwLock::new(opened.containers),
-                failed_disks: opened.failed,
                 lost: Mutex::new(opened.lost),
-                has_all_disks: opened.has_all_disks,
-                newest_at_start: AtomicU64::new(u64::MAX),
                 tombstones: Mutex::new(opened.tombstones),
                 creating: Mutex::new(()),
-                copies: CopyRegistry::new(copies_max),
                 read_backs: ReadBackQueue::new(),
                 repairs: Arc::new(RepairQueue::new()),
-                fetches: Arc::new(Semaphore::new(FETCHES_MAX * disk_count)),
+                fetches: Arc::new(Semaphore::new(FETCHES_MAX)),
                 absence_reports: Mutex::default(),
                 keys: RwLock::default(),
                 is_registered: platform::watch::Sender::default(),
@@ -184,14 +141,14 @@ impl Datanode {
         *self.node.is_registered.borrow()
     }
 
-    /// Returns whether all its disks are out of service.
+    /// Returns whether its disk is out of service.
     pub fn has_failed(&self) -> bool {
-        self.node.disks.iter().all(|disk| disk.is_failed())
+        self.node.disk.is_failed()
     }
 
-    /// Takes all its disks out of service, without touching them.
-    pub fn fail_disks(&self, why: &str) {
-        self.node.disks.iter().for_each(|disk| disk.fail("watch the disk", &why));
+    /// Takes its disk out of service, without touching it.
+    pub fn fail_disk(&self, why: &str) {
+        self.node.disk.fail("watch the disk", &why);
     }
 
     /// Shuts down in order: writes under way finish or fail, and the index is durable. The next
@@ -204,9 +161,7 @@ impl Datanode {
 
         let tasks = std::mem::take(&mut *node.tasks.lock());
         worker::stop(tasks).await;
-        for disk in &node.disks {
-            disk.stop();
-        }
+        node.disk.stop();
 
         let loops = std::mem::take(&mut *node.loops.lock());
         for ended in loops {
@@ -220,34 +175,26 @@ impl Datanode {
         }
     }
 
-    /// Returns the current reports on disks and replicas, as sent to SCM.
-    pub fn report(&self) -> (Vec<DiskReport>, Vec<ReplicaReport>) {
-        (self.node.disk_reports(), self.node.replica_reports())
+    /// Returns the current reports on the disk and the replicas, as sent to SCM.
+    pub fn report(&self) -> (DiskReport, Vec<ReplicaReport>) {
+        (self.node.disk_report(), self.node.replica_reports())
     }
 }
 
 impl DatanodeInner {
     fn finish(&self) {
-        for disk in &self.disks {
-            // A write that was cut off punches its extent when it is dropped. If writers of an open
-            // container still live, its state would be recorded half-way; such a disk is recovered
-            // at the next start instead.
-            let is_idle = self
-                .containers
-                .read()
-                .values()
-                .filter(|container| Arc::ptr_eq(&container.disk, disk))
-                .all(|container| container.state.lock().in_flight.is_empty());
-            if disk.is_failed() || !is_idle {
-                continue;
-            }
-            if let Err(error) = disk.finish() {
-                tracing::error!(
-                    disk = %disk.io.name(),
-                    %error,
-                    "cannot mark the orderly end: the next start recovers"
-                );
-            }
+        // A write that was cut off punches its extent when it is dropped. If writers of an open
+        // container still live, its state would be recorded half-way. The next start recovers it.
+        let is_idle = |container: &Arc<Container>| container.state.lock().in_flight.is_empty();
+        if self.disk.is_failed() || !self.containers.read().values().all(is_idle) {
+            return;
+        }
+        if let Err(error) = self.disk.finish() {
+            tracing::error!(
+                disk = %self.disk.io.name(),
+                %error,
+                "cannot mark the orderly end: the next start recovers"
+            );
         }
     }
 
@@ -258,26 +205,16 @@ impl DatanodeInner {
     /// Returns the container that a reader asks for.
     pub(crate) fn container(&self, id: ContainerId) -> Result<Arc<Container>, BlockError> {
         let found = self.containers.read().get(&id).cloned();
-        // It may be on a disk that is out of service. "Not here" would wrongly say that it does not
-        // exist.
-        let absent = || {
-            if self.never_had(id) {
-                BlockError::NoContainer(id)
-            } else {
-                BlockError::DiskFailed(id)
-            }
-        };
-        found.ok_or_else(absent)
+        // A disk that is out of service cannot say that a container does not exist.
+        found.ok_or_else(|| match self.disk.is_failed() {
+            true => BlockError::DiskFailed(id),
+            false => BlockError::NoContainer(id),
+        })
     }
 
-    /// Returns the replicas on a disk, in the order of their ids.
-    pub(crate) fn containers_on(&self, disk: &Arc<Disk>) -> Vec<Arc<Container>> {
-        let containers = self.containers.read();
-        containers
-            .values()
-            .filter(|container| Arc::ptr_eq(&container.disk, disk))
-            .cloned()
-            .collect()
+    /// Returns all replicas, in the order of their ids.
+    pub(crate) fn all_containers(&self) -> Vec<Arc<Container>> {
+        self.containers.read().values().cloned().collect()
     }
 
     /// Returns the container named by a writer's verified claim, if it is here. Its generation must
@@ -316,14 +253,6 @@ impl DatanodeInner {
         if self.copies.is_running(claim.container) {
             return Err(BlockError::Refused(claim.container, "its replica here is being copied"));
         }
-        if !self.may_create(claim.container) {
-            // A new, empty one would be taken for a replica that has all blocks.
-            self.report_absence(claim.container, claim.generation, ReplicaCondition::Lost);
-            return Err(BlockError::Refused(
-                claim.container,
-                "its replica may be on a disk that is missing",
-            ));
-        }
 
         self.create(claim.container, claim.generation, claim.replication, shard)
     }
@@ -336,7 +265,7 @@ impl DatanodeInner {
         replication: Replication,
         shard: Option<Shard>,
     ) -> Result<Arc<Container>, BlockError> {
-        let disk = self.disk_for_writes()?;
+        let disk = self.working_disk()?;
         let header = ContainerHeader {
             layout: LAYOUT_CURRENT,
             container: id,
@@ -354,57 +283,14 @@ impl DatanodeInner {
         Ok(container)
     }
 
-    /// Returns the disk for a new open replica: of those with room for it, the emptiest one among
-    /// those with the fewest open replicas.
-    fn disk_for_writes(&self) -> Result<Arc<Disk>, BlockError> {
-        let emptiest = self.emptiest_disk()?;
-        if self.disks.len() == 1 {
-            return Ok(emptiest);
-        }
-
-        let open_replicas = |disk: &Arc<Disk>| {
-            let containers = self.containers_on(disk);
-            containers.iter().filter(|found| found.state.lock().refusal().is_none()).count()
-        };
-        let needed = self.config.container_bytes_max.min(emptiest.available_for_blocks() / 2);
-        let with_room = self.disks.iter().filter(|disk| disk.available_for_blocks() > needed);
-        let best = with_room
-            .max_by_key(|disk| (Reverse(open_replicas(disk)), disk.available_for_blocks()));
-        Ok(best.cloned().unwrap_or(emptiest))
-    }
-
-    pub(crate) fn emptiest_disk(&self) -> Result<Arc<Disk>, BlockError> {
-        let healthy = self.disks.iter().filter(|disk| !disk.is_failed());
-        let with_space = healthy.filter_map(|disk| Some((disk.space().ok()?.available, disk)));
-        with_space
-            .max_by_key(|(available, _)| *available)
-            .map(|(_, disk)| disk.clone())
-            .ok_or(BlockError::NoDisk)
+    /// Returns the disk for a new replica, unless it is out of service.
+    pub(crate) fn working_disk(&self) -> Result<Arc<Disk>, BlockError> {
+        (!self.disk.is_failed()).then(|| self.disk.clone()).ok_or(BlockError::NoDisk)
     }
 
     /// Returns whether a replica of this or a later generation was dropped here.
     pub(crate) fn has_tombstone(&self, container: ContainerId, generation: Generation) -> bool {
         self.tombstones.lock().get(&container).is_some_and(|dead| *dead >= generation)
-    }
-
-    /// Returns whether a replica that is not found was never created: no missing or failed disk can
-    /// have had it.
-    pub(crate) fn never_had(&self, id: ContainerId) -> bool {
-        self.may_create(id) && self.disks.iter().all(|disk| !disk.is_failed())
-    }
-
-    /// Returns whether a replica that is on no known disk may be created: it was not on a disk
-    /// missing at the start.
-    fn may_create(&self, id: ContainerId) -> bool {
-        self.has_all_disks || id.0 > self.newest_at_start.load(Ordering::SeqCst)
-    }
-
-    /// Stores the newest container's id that SCM sent. Only the first one counts: later containers
-    /// may be created here.
-    pub(crate) fn learn_newest(&self, newest: ContainerId) {
-        let order = Ordering::SeqCst;
-        // An error means that it is already known.
-        let _ = self.newest_at_start.compare_exchange(u64::MAX, newest.0, order, order);
     }
 
     /// Returns the replica if its generation is lower; refuses if it is not. The caller holds
@@ -434,53 +320,31 @@ impl DatanodeInner {
         Ok(())
     }
 
-    /// Drops the replicas that a copy on `disk` replaces: the `older` one in service and a lost
-    /// one. On `disk` itself, the copy's file has taken the place of theirs already. The caller
-    /// holds `creating`.
-    pub(crate) fn drop_older(
-        &self,
-        copy: &ContainerHeader,
-        older: Option<&Arc<Container>>,
-        disk: &Arc<Disk>,
-    ) {
+    /// Forgets the replicas whose file a copy has replaced: the `older` one in service and a lost
+    /// one. The caller holds `creating`.
+    pub(crate) fn forget_older(&self, copy: &ContainerHeader, older: Option<&Arc<Container>>) {
         let id = copy.container;
-        let mut dropped = Ok(());
         if let Some(older) = older {
-            if Arc::ptr_eq(&older.disk, disk) {
-                self.add_tombstone(id, older.header.generation);
-                self.containers.write().remove(&id);
-            } else {
-                dropped = self.drop_replica(older);
-            }
+            self.add_tombstone(id, older.header.generation);
+            self.containers.write().remove(&id);
         }
 
         let lost = self.lost.lock().get(&id).map(|lost| lost.generation);
         if let Some(lost) = lost.filter(|lost| *lost < copy.generation) {
-            dropped = dropped.and(self.drop_lost(id, lost, Some(disk)));
-        }
-
-        // Another disk may be full or failing, which must not make the copy fail.
-        if let Err(error) = dropped {
-            tracing::warn!(
-                container = %id,
-                %error,
-                "what is left of an older replica stays until the next start"
-            );
+            self.lost.lock().remove(&id);
+            self.add_tombstone(id, lost);
         }
     }
 
     /// Drops what is left of a lost replica: rows without a file, a file that is unreadable or not
-    /// in the index, or both. Leaves the disk `kept` alone. The caller holds `creating`, and no
-    /// replica of this container may be in service on another disk.
+    /// in the index, or both. The caller holds `creating`.
     pub(crate) fn drop_lost(
         &self,
         id: ContainerId,
         generation: Generation,
-        kept: Option<&Arc<Disk>>,
     ) -> Result<(), BlockError> {
-        let is_kept = |disk: &Arc<Disk>| kept.is_some_and(|kept| Arc::ptr_eq(kept, disk));
-        for disk in self.disks.iter().filter(|disk| !disk.is_failed() && !is_kept(disk)) {
-            deletion::drop_leftovers(disk, id, generation, wire::clock::now_ms())?;
+        if !self.disk.is_failed() {
+            deletion::drop_leftovers(&self.disk, id, generation, wire::clock::now_ms())?;
         }
         self.lost.lock().remove(&id);
         self.add_tombstone(id, generation);
@@ -532,31 +396,26 @@ impl DatanodeInner {
         self.changes.urgent.notify_one();
     }
 
-    pub(crate) fn disk_reports(&self) -> Vec<DiskReport> {
-        self.disks
-            .iter()
-            .map(|disk| {
-                let space = disk.space().ok();
-                DiskReport {
-                    path: disk.io.name(),
-                    capacity_bytes: space.map_or(0, |space| space.capacity),
-                    available_bytes: disk.available_for_blocks(),
-                    is_failed: disk.is_failed(),
-                    scrub: disk.scrub.report(self.config.scrub_period_ms),
-                    unreclaimed_bytes: self.unreclaimed_bytes(disk),
-                    write_rate: disk.load.written.rate(),
-                    read_rate: disk.load.read.rate(),
-                    file_system: disk.io.file_system(),
-                }
-            })
-            .chain(self.failed_disks.iter().cloned())
-            .collect()
+    pub(crate) fn disk_report(&self) -> DiskReport {
+        let disk = &self.disk;
+        let space = disk.space().ok();
+        DiskReport {
+            path: disk.io.name(),
+            capacity_bytes: space.map_or(0, |space| space.capacity),
+            available_bytes: disk.available_for_blocks(),
+            is_failed: disk.is_failed(),
+            scrub: disk.scrub.report(self.config.scrub_period_ms),
+            unreclaimed_bytes: self.unreclaimed_bytes(),
+            write_rate: disk.load.written.rate(),
+            read_rate: disk.load.read.rate(),
+            file_system: disk.io.file_system(),
+        }
     }
 
-    /// Returns about how many bytes deleted blocks take on a disk, or None if it punches holes.
-    fn unreclaimed_bytes(&self, disk: &Arc<Disk>) -> Option<u64> {
+    /// Returns about how many bytes deleted blocks take on the disk, or None if it punches holes.
+    fn unreclaimed_bytes(&self) -> Option<u64> {
         let dead = |container: &Arc<Container>| container.state.lock().dead_bytes();
-        (!disk.can_punch).then(|| self.containers_on(disk).iter().map(dead).sum())
+        (!self.disk.can_punch).then(|| self.all_containers().iter().map(dead).sum())
     }
 
     pub(crate) fn replica_reports(&self) -> Vec<ReplicaReport> {

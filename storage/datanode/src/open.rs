@@ -1,30 +1,25 @@
-//! Opens the disks of a datanode: formats empty ones, refuses those of others, recovers after a
-//! crash.
+//! Opens the disk of a datanode: formats an empty one, refuses that of another cluster, and recovers
+//! after a crash.
 //!
 //! After an orderly shutdown the index is complete and open containers stay open. After any other
 //! end, containers that are not sealed are scanned beyond the last checkpoint (`recovery`). The
 //! blocks found are indexed durably, and the containers are sealed, since a container that a crash
 //! interrupted takes no further blocks. A damaged index is rebuilt from the files.
 //!
-//! A disk that does not work is left out if another one works: its replicas exist elsewhere too,
-//! and the other disks' replicas are here. An unreadable sector makes one container unhealthy; it
-//! does not exclude the disk.
+//! An unreadable sector makes one container unhealthy. The disk stays in service.
 //!
 //! Open deletion intents are resumed afterwards, by the datanode's housekeeping.
 //!
-//! Invariants:
-//! * An index is rebuilt only if its bytes can be read and are wrong: only the index knows
-//!   tombstones and deletions.
-//! * An empty disk is formatted only once it is known which datanode it will belong to.
+//! Invariant: an index is rebuilt only if its bytes can be read and are wrong, because only the
+//! index knows tombstones and deletions.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::io;
 use std::sync::Arc;
 
-use uuid::Uuid;
 use wire::block::Replication;
 use wire::ids::{ContainerId, DatanodeId, Generation, LocalId};
-use wire::scm::{DiskReport, GENERATION_UNKNOWN, RepairReport, ReplicaCondition, ReplicaReport};
+use wire::scm::{GENERATION_UNKNOWN, RepairReport, ReplicaCondition, ReplicaReport};
 
 use crate::config::DatanodeConfig;
 use crate::container::{Container, ContainerInner, container_of, file_name};
@@ -37,7 +32,6 @@ use crate::file_cache::FileCache;
 use crate::identity::{self, Identity};
 use crate::index::{ContainerRow, Index, IndexBatch, IndexError};
 use crate::layout::{LAYOUT_CURRENT, layout};
-use crate::members;
 use crate::metrics;
 use crate::recovery::{ContainerScan, scan};
 use crate::rewrite_recovery;
@@ -48,244 +42,41 @@ const INDEX_DAMAGED_NAME: &str = "index.damaged";
 /// How long a tombstone is kept: one day. Block tokens expire after half an hour.
 const TOMBSTONE_LIFE_MS: u64 = 24 * 60 * 60 * 1000;
 
-/// What was found on the disks of a datanode.
-#[derive(Default)]
-pub(crate) struct OpenedDisks {
+/// What was found on the disk of a datanode.
+pub(crate) struct OpenedDisk {
     pub(crate) datanode: DatanodeId,
-    pub(crate) disks: Vec<Arc<Disk>>,
-    /// Disks that were left out of the start.
-    pub(crate) failed: Vec<DiskReport>,
+    pub(crate) disk: Arc<Disk>,
     pub(crate) containers: BTreeMap<ContainerId, Arc<Container>>,
     pub(crate) tombstones: BTreeMap<ContainerId, Generation>,
-    /// Replicas that were on these disks and cannot be read at all.
+    /// Replicas that were on this disk and cannot be read at all.
     pub(crate) lost: BTreeMap<ContainerId, ReplicaReport>,
-    /// Whether all disks this datanode ever had are here. If so, a container that is not found was
-    /// never created.
-    pub(crate) has_all_disks: bool,
 }
 
-/// Disks that are left out of the start, each with the reason.
-#[derive(Default)]
-pub(crate) struct ExcludedDisks(Vec<(String, OpenError)>);
-
-impl ExcludedDisks {
-    /// Leaves a disk out. Returns the error instead if it is not a problem of this one disk; then
-    /// the start must fail.
-    pub(crate) fn add(&mut self, disk: String, error: OpenError) -> Result<(), OpenError> {
-        if !error.affects_one_disk() {
-            return Err(error);
-        }
-        let cause = std::error::Error::source(&error).map(ToString::to_string).unwrap_or_default();
-        tracing::error!(%disk, %error, cause, "a disk is left out");
-        self.0.push((disk, error));
-        Ok(())
-    }
-
-    /// Returns the error to report when no disk could be opened.
-    fn into_error(self) -> OpenError {
-        self.0.into_iter().next().map_or(OpenError::NoDisks, |(_, error)| error)
-    }
-}
-
-/// Opens all disks that work.
-pub(crate) fn open_disks(
-    config: &DatanodeConfig,
-    ios: Vec<Arc<dyn DiskIo>>,
-    mut excluded: ExcludedDisks,
-    changes: &Arc<ChangedContainers>,
-    now_ms: u64,
-) -> Result<OpenedDisks, OpenError> {
-    let count = ios.len() + excluded.0.len();
-    let identified = identify(config, ios, &mut excluded)?;
-
-    let files = Arc::new(FileCache::new(config.open_files_max));
-    let mut opened = OpenedDisks { datanode: identified.datanode, ..OpenedDisks::default() };
-    for (io, identity) in identified.disks {
-        let name = io.name();
-        match open_disk(config, io, &identity, &files, changes, now_ms) {
-            Ok(disk) => merge(&mut opened, disk, now_ms)?,
-            Err(error) => excluded.add(name, error)?,
-        }
-    }
-    if opened.disks.is_empty() {
-        return Err(excluded.into_error());
-    }
-
-    opened.has_all_disks = identified.has_all_disks && opened.disks.len() == count;
-    let failed = excluded.0.into_iter();
-    opened.failed = failed
-        .map(|(path, _)| DiskReport { path, is_failed: true, ..DiskReport::default() })
-        .collect();
-    Ok(opened)
-}
-
-fn merge(opened: &mut OpenedDisks, disk: OpenedDisks, now_ms: u64) -> Result<(), OpenError> {
-    opened.disks.extend(disk.disks);
-    for (id, recovered) in disk.containers {
-        let Some(other) = opened.containers.get(&id) else {
-            opened.containers.insert(id, recovered);
-            continue;
-        };
-        let (ours, theirs) = (recovered.header.generation, other.header.generation);
-        if ours == theirs {
-            return Err(OpenError::Duplicate { container: id });
-        }
-        // A newer copy was made here while the disk with its predecessor was out of service.
-        let stale =
-            if ours > theirs { opened.containers.insert(id, recovered) } else { Some(recovered) };
-        let dropped = stale.map(|stale| deletion::drop_replica(&stale, now_ms));
-        if let Some(Err(error)) = dropped {
-            tracing::warn!(
-                container = %id,
-                %error,
-                "a replica that was copied anew is kept, and not served"
-            );
-        }
-    }
-
-    for (container, generation) in disk.tombstones {
-        let dead = opened.tombstones.entry(container).or_insert(generation);
-        *dead = generation.max(*dead);
-    }
-
-    opened.lost.extend(disk.lost);
-    // A replica that was copied again to another disk is not lost.
-    let containers = &opened.containers;
-    opened.lost.retain(|container, _| !containers.contains_key(container));
-    Ok(())
-}
-
-struct IdentifiedDisks {
-    datanode: DatanodeId,
-    disks: Vec<(Arc<dyn DiskIo>, Identity)>,
-    has_all_disks: bool,
-}
-
-/// Locks every disk, checks which datanode it belongs to, and formats the empty ones.
-fn identify(
-    config: &DatanodeConfig,
-    ios: Vec<Arc<dyn DiskIo>>,
-    excluded: &mut ExcludedDisks,
-) -> Result<IdentifiedDisks, OpenError> {
-    let (mut present, mut empty) = (Vec::new(), Vec::new());
-    let mut known = BTreeSet::new();
-    let mut is_list_right = true;
-    for io in ios {
-        let name = io.name();
-        match read_membership(config, &*io) {
-            Ok(None) => empty.push(io),
-            Ok(Some((identity, members))) => {
-                is_list_right &= members.is_some();
-                known.extend(members.into_iter().flatten());
-                known.insert(identity.disk);
-                present.push((io, identity));
-            }
-            Err(error) => excluded.add(name, error)?,
-        }
-    }
-
-    // All formatted disks must belong to the same datanode.
-    let datanode = match present.first() {
-        Some((_, first)) => first.datanode,
-        // An unreadable disk may hold the id of this datanode.
-        None if !excluded.0.is_empty() || empty.is_empty() => {
-            return Err(std::mem::take(excluded).into_error());
-        }
-        None => DatanodeId::random(),
-    };
-    if let Some((io, other)) = present.iter().find(|(_, identity)| identity.datanode != datanode) {
-        return Err(OpenError::WrongDatanode {
-            disk: io.name(),
-            found: other.datanode,
-            expected: datanode,
-        });
-    }
-
-    // Give each empty disk an id.
-    let mut named: BTreeSet<Uuid> = present.iter().map(|(_, identity)| identity.disk).collect();
-    let mut fresh = Vec::new();
-    for io in empty {
-        let drawn = uuid::Builder::from_random_bytes(wire::random::array()).into_uuid();
-        let disk = members::interrupted_format_id(&*io, &named).unwrap_or(drawn);
-        named.insert(disk);
-        known.insert(disk);
-        fresh.push((io, Identity { cluster: config.cluster, datanode, disk }));
-    }
-
-    let mut disks = Vec::new();
-    // Lists go to new disks first: if formatting is interrupted, the next start finds a new disk by
-    // the id that the others list. A disk whose list cannot be written must not appear on the lists
-    // of the others.
-    let mut to_format = Vec::new();
-    for (io, identity) in fresh {
-        match update_members(&*io, &known) {
-            Ok(()) => to_format.push((io, identity)),
-            Err(source) => {
-                known.remove(&identity.disk);
-                excluded.add(io.name(), OpenError::Io { disk: io.name(), source })?;
-            }
-        }
-    }
-    for (io, identity) in present {
-        match update_members(&*io, &known) {
-            Ok(()) => disks.push((io, identity)),
-            Err(source) => excluded.add(io.name(), OpenError::Io { disk: io.name(), source })?,
-        }
-    }
-
-    for (io, identity) in to_format {
-        let formatted = update_members(&*io, &known)
-            .map_err(|source| OpenError::Io { disk: io.name(), source })
-            .and_then(|()| identity::write(&*io, &identity));
-        match formatted {
-            Ok(()) => {
-                tracing::info!(disk = %io.name(), %datanode, "disk formatted");
-                disks.push((io, identity));
-            }
-            Err(error) => excluded.add(io.name(), error)?,
-        }
-    }
-
-    let here: BTreeSet<Uuid> = disks.iter().map(|(_, identity)| identity.disk).collect();
-    let has_all_disks = is_list_right && known.is_subset(&here);
-    if !has_all_disks {
-        tracing::warn!(
-            %datanode,
-            known = known.len(),
-            here = here.len(),
-            "disks of this datanode are missing"
-        );
-    }
-    Ok(IdentifiedDisks { datanode, disks, has_all_disks })
-}
-
-type DiskMembership = (Identity, Option<BTreeSet<Uuid>>);
-
-/// Reads a disk's identity and its list of disks. Returns None if the disk is empty.
-fn read_membership(
-    config: &DatanodeConfig,
-    io: &dyn DiskIo,
-) -> Result<Option<DiskMembership>, OpenError> {
-    let failed = |source: io::Error| OpenError::Io { disk: io.name(), source };
-    if !io.lock().map_err(failed)? {
+/// Locks the disk and returns its identity. An empty disk is formatted as a new datanode.
+fn identify(config: &DatanodeConfig, io: &dyn DiskIo) -> Result<Identity, OpenError> {
+    if !io.lock().map_err(|source| OpenError::Io { disk: io.name(), source })? {
         return Err(OpenError::Locked { disk: io.name() });
     }
-    let Some(identity) = identity::read(io, config.cluster)? else { return Ok(None) };
-    Ok(Some((identity, members::read(io).map_err(failed)?)))
+    if let Some(identity) = identity::read(io, config.cluster)? {
+        return Ok(identity);
+    }
+
+    let datanode = DatanodeId::random();
+    let disk = uuid::Builder::from_random_bytes(wire::random::array()).into_uuid();
+    let identity = Identity { cluster: config.cluster, datanode, disk };
+    identity::write(io, &identity)?;
+    tracing::info!(disk = %io.name(), %datanode, "disk formatted");
+    Ok(identity)
 }
 
-fn update_members(io: &dyn DiskIo, known: &BTreeSet<Uuid>) -> io::Result<()> {
-    if members::read(io)?.as_ref() == Some(known) { Ok(()) } else { members::write(io, known) }
-}
-
-fn open_disk(
+/// Opens the disk and recovers its containers.
+pub(crate) fn open_disk(
     config: &DatanodeConfig,
     io: Arc<dyn DiskIo>,
-    identity: &Identity,
-    files: &Arc<FileCache>,
     changes: &Arc<ChangedContainers>,
     now_ms: u64,
-) -> Result<OpenedDisks, OpenError> {
+) -> Result<OpenedDisk, OpenError> {
+    let identity = identify(config, &*io)?;
     let failed = |source: io::Error| OpenError::Io { disk: io.name(), source };
     let mut names: BTreeSet<String> = io.list().map_err(failed)?.into_iter().collect();
     let was_clean = names.contains(CLEAN_NAME);
@@ -303,15 +94,21 @@ fn open_disk(
     rewrite_recovery::recover(&*io, &index, &mut names, index_failed)?;
     let space = io.space().map_err(failed)?;
     let tombstones = index.tombstones().map_err(index_failed)?;
-    let disk =
-        Disk::new(io.clone(), index, files.clone(), changes.clone(), config, space, identity);
+    let files = Arc::new(FileCache::new(config.open_files_max));
+    let disk = Disk::new(io.clone(), index, files, changes.clone(), config, space, &identity);
     if let Err(error) = disk.check_index_space() {
         tracing::warn!(disk = %disk.io.name(), %error, "opening a disk without room for its index");
     }
 
     // Load the tombstones, and remove those that have expired.
     let mut batch = IndexBatch::default();
-    let mut opened = OpenedDisks::default();
+    let mut opened = OpenedDisk {
+        datanode: identity.datanode,
+        disk: disk.clone(),
+        containers: BTreeMap::new(),
+        tombstones: BTreeMap::new(),
+        lost: BTreeMap::new(),
+    };
     for (container, generation, at_ms) in tombstones {
         if now_ms.saturating_sub(at_ms) > TOMBSTONE_LIFE_MS
             && !names.contains(&file_name(container))
@@ -372,7 +169,6 @@ fn open_disk(
         })?;
     }
 
-    opened.disks.push(disk);
     Ok(opened)
 }
 

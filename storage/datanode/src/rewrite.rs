@@ -149,27 +149,28 @@ fn find_removed(node: &DatanodeInner) -> Option<Arc<Container>> {
 /// Has open replicas closed where that is due. Returns the sealed one whose rewrite frees the most,
 /// among those for which there is room.
 fn survey(node: &DatanodeInner) -> Option<Arc<Container>> {
-    let mut best = None;
-    let mut best_bytes = 0;
-    for disk in node.disks.iter().filter(|disk| !disk.can_punch && !disk.is_failed()) {
-        let (Ok(space), Ok(room)) = (disk.space(), disk.available_for_rewrite()) else { continue };
+    let disk = &node.disk;
+    if disk.can_punch || disk.is_failed() {
+        return None;
+    }
+    let (space, room) = (disk.space().ok()?, disk.available_for_rewrite().ok()?);
 
-        for container in node.containers_on(disk) {
-            let mut state = container.state.lock();
-            // Half of this size fits into the part of the reserve that a rewrite may use.
-            let is_to_close = state.next_offset >= space.capacity / CONTAINERS_PER_DISK_MIN
-                || is_mostly_dead(&state, CLOSE_BYTES_MIN);
-            if is_to_close && !state.is_sealed && !std::mem::replace(&mut state.is_full, true) {
-                disk.changed(container.id());
-            }
+    let (mut best, mut best_bytes) = (None, 0);
+    for container in node.all_containers() {
+        let mut state = container.state.lock();
+        // Half of this size fits into the part of the reserve that a rewrite may use.
+        let is_to_close = state.next_offset >= space.capacity / CONTAINERS_PER_DISK_MIN
+            || is_mostly_dead(&state, CLOSE_BYTES_MIN);
+        if is_to_close && !state.is_sealed && !std::mem::replace(&mut state.is_full, true) {
+            disk.changed(container.id());
+        }
 
-            let is_candidate = is_rewritable(&state)
-                && state.fetches == 0
-                && is_mostly_dead(&state, FREED_BYTES_MIN)
-                && room_needed(&state) <= room;
-            if is_candidate && state.dead_bytes() > best_bytes {
-                (best, best_bytes) = (Some(container.clone()), state.dead_bytes());
-            }
+        let is_candidate = is_rewritable(&state)
+            && state.fetches == 0
+            && is_mostly_dead(&state, FREED_BYTES_MIN)
+            && room_needed(&state) <= room;
+        if is_candidate && state.dead_bytes() > best_bytes {
+            (best, best_bytes) = (Some(container.clone()), state.dead_bytes());
         }
     }
     best

@@ -70,16 +70,16 @@ const SAVE_NS: u64 = 10 * SECOND_NS;
 /// listed several times.
 const LISTED_MAX: usize = 65_536;
 
-/// The worker that scrubs all disks of a datanode at the same time.
+/// The worker that scrubs the disk of a datanode.
 pub(crate) struct Scrub {
-    disks: Vec<Arc<Mutex<DiskScrub>>>,
+    state: Arc<Mutex<DiskScrub>>,
     rest: Duration,
 }
 
 impl Scrub {
     pub(crate) fn new(node: &DatanodeInner) -> Self {
-        let disks = node.disks.iter().map(|disk| Arc::new(Mutex::new(DiskScrub::new(disk))));
-        Self { disks: disks.collect(), rest: Duration::from_nanos(REST_NS_MAX) }
+        let state = Arc::new(Mutex::new(DiskScrub::new(&node.disk)));
+        Self { state, rest: Duration::from_nanos(REST_NS_MAX) }
     }
 }
 
@@ -91,32 +91,21 @@ impl Worker for Scrub {
     }
 
     async fn turn(&mut self, node: &Arc<DatanodeInner>) -> Result<Progress, Failure> {
-        let mut turns = Vec::new();
-        for scrub in self.disks.iter().filter(|scrub| scrub.lock().has_work(node)) {
-            let (scrub, node) = (scrub.clone(), node.clone());
-            turns.push(task::spawn_blocking(move || scrub.lock().turn(&node)));
+        let mut outcome = Ok(0);
+        if self.state.lock().has_work(node) {
+            let (scrub, node) = (self.state.clone(), node.clone());
+            outcome = match task::spawn_blocking(move || scrub.lock().turn(&node)).await {
+                Ok(bytes) => bytes.map_err(Failure::from),
+                Err(_) => Err(Failure::new(Status::Internal, "a scrub panicked")),
+            };
         }
 
-        // The error of one disk is shown, but it must not slow down the others.
-        let (mut done, mut failure) = (0, None);
-        for turn in turns {
-            match turn.await {
-                Ok(Ok(bytes)) => done += bytes,
-                Ok(Err(error)) => failure = Some(Failure::from(error)),
-                Err(_) => failure = Some(Failure::new(Status::Internal, "a scrub panicked")),
-            }
-        }
-
-        let (mut backlog, mut rest_ns) = (0, REST_NS_MAX);
-        for scrub in &self.disks {
-            let mut scrub = scrub.lock();
-            if let Some(pass) = scrub.record.running.filter(|_| !scrub.disk.is_failed()) {
-                backlog += pass.total_bytes.saturating_sub(pass.checked_bytes);
-                rest_ns = rest_ns.min(scrub.wait_ns());
-            }
-        }
+        let mut scrub = self.state.lock();
+        let pass = scrub.record.running.filter(|_| !scrub.disk.is_failed());
+        let backlog = pass.map_or(0, |pass| pass.total_bytes.saturating_sub(pass.checked_bytes));
+        let rest_ns = pass.map_or(REST_NS_MAX, |_| scrub.wait_ns().min(REST_NS_MAX));
         self.rest = Duration::from_nanos(rest_ns);
-        failure.map_or(Ok(Progress { backlog: Some(backlog), ..Progress::done(done) }), Err)
+        Ok(Progress { backlog: Some(backlog), ..Progress::done(outcome?) })
     }
 }
 
@@ -255,7 +244,7 @@ impl DiskScrub {
             request => request,
         };
         let started_ms = clock::now_ms();
-        let containers = node.containers_on(&self.disk);
+        let containers = node.all_containers();
         let total_bytes = containers.iter().map(|found| found.state.lock().used_bytes).sum();
 
         self.record.running =
@@ -268,7 +257,7 @@ impl DiskScrub {
 
     /// Returns the bytes per second at which a pass over the disk keeps the period.
     fn minimum_rate(&self, node: &DatanodeInner) -> u64 {
-        let containers = node.containers_on(&self.disk);
+        let containers = node.all_containers();
         let to_read = containers.iter().map(|container| {
             let state = container.state.lock();
             state.used_bytes + (state.block_count + 2) * PAGE_BYTES
@@ -336,10 +325,7 @@ impl DiskScrub {
         let next = {
             let containers = node.containers.read();
             let mut rest = containers.range(id..).map(|(_, container)| container);
-            let is_here = |container: &&Arc<Container>| {
-                Arc::ptr_eq(&container.disk, &self.disk) && !container.state.lock().is_dropped
-            };
-            rest.find(is_here).cloned()
+            rest.find(|container| !container.state.lock().is_dropped).cloned()
         };
         let Some(container) = next.filter(|next| next.id() <= self.record.last_container) else {
             self.end_pass();

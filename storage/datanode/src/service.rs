@@ -58,9 +58,8 @@ impl DatanodeService for Datanode {
             return Ok(container.disk.load.ping(request.block));
         }
 
-        // The first write of a container waits while its replica is created, on any of the disks.
-        let disks = self.node.disks.iter().filter(|_| self.node.creating.is_locked());
-        let inactive_ms = disks.map(|disk| disk.load.inactive_ms()).min();
+        // The first write of a container waits while its replica is created.
+        let inactive_ms = self.node.creating.is_locked().then(|| self.node.disk.load.inactive_ms());
         Ok(PingReply { inactive_ms, ..PingReply::default() })
     }
 

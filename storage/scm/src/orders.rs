@@ -168,11 +168,9 @@ impl<R: Rows> OrderWriter<'_, R> {
         slots: &DiskSlots<'_>,
     ) -> Result<Option<DatanodeAction>, StoreError> {
         let Some(key) = self.key else { return Ok(None) };
-        let per_disk =
-            |datanode| slots.transfers(datanode).div_ceil(self.cluster.disk_count(datanode));
-        let at_source = replica.source.map_or(0, |(source, _)| per_disk(source));
+        let at_source = replica.source.map_or(0, |(source, _)| slots.transfers(source));
         let bytes_per_second =
-            self.bandwidth_share(at_source.max(per_disk(replica.datanode)) as u64);
+            self.bandwidth_share(at_source.max(slots.transfers(replica.datanode)) as u64);
         if row.is_coded() {
             return self.build_action(id, row, replica, key, bytes_per_second);
         }

@@ -3,6 +3,7 @@
 //! A scrape has two parts. *Recorded* metrics are those that the roles count while they work.
 //! *Collected* metrics are read when somebody asks: the cluster's status (`cluster`), the usage of
 //! buckets (`buckets`), and the process (`process`). `text` gives both their prefix and help texts.
+//! `by_disk` keeps the recorded metrics of several disks apart.
 //!
 //! Invariants:
 //! * One collection runs at a time, and the next begins at least [`CACHE_TIME`] after its end,
@@ -11,6 +12,7 @@
 //! * Only `buckets` puts names that users chose into labels.
 
 mod buckets;
+mod by_disk;
 mod cluster;
 mod process;
 mod text;
@@ -77,10 +79,14 @@ impl Metrics {
         settings: MetricsSettings,
         workers: &Workers,
     ) -> Result<Arc<Self>, MetricsError> {
-        let recorded = PrometheusBuilder::new()
+        let recorder = PrometheusBuilder::new()
             .set_buckets_for_metric(Matcher::Suffix("_seconds".to_owned()), &SECONDS_BUCKETS)
-            .and_then(PrometheusBuilder::install_recorder)
+            .map_err(|error| MetricsError(error.to_string()))?
+            .build_recorder();
+        let recorded = recorder.handle();
+        ::metrics::set_global_recorder(by_disk::ByDisk(recorder))
             .map_err(|error| MetricsError(error.to_string()))?;
+
         let metrics = Self::new(settings, recorded);
         workers.start(&metrics, Upkeep);
         Ok(metrics)

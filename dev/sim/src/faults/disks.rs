@@ -87,7 +87,7 @@ async fn give_up(run: &Rc<Run>, datanode: NodeIndex, pause: Duration, rng: &mut 
         cluster.end_alone(voters, CrashKind::PowerLost, rng.random());
     }
     if let Some(service) = cluster.datanode(datanode) {
-        node::enter(Some(datanode), || service.fail_disks("its probe failed"));
+        node::enter(Some(datanode), || service.fail_disk("its probe failed"));
     }
 
     tokio::time::sleep(pause).await;

@@ -7,7 +7,6 @@ use crate::harness::{TestDatanode, pattern, simulated, simulated_with};
 use async_trait::async_trait;
 use bytes::Bytes;
 use client::service::{ChunkStream, DatanodeService, ReplicaStream};
-use datanode::Datanode;
 use futures_util::StreamExt;
 use parking_lot::Mutex;
 use platform::disk::DiskIo;
@@ -108,7 +107,7 @@ async fn fails(target: &TestDatanode) {
     target.scm.command(vec![copy_command(target, COPY, 0)]);
     condition(target, ReplicaCondition::CopyFailed).await;
     assert!(leftovers(target).is_empty(), "{:?}", leftovers(target));
-    assert!(!target.datanode.report().0[0].is_failed);
+    assert!(!target.datanode.report().0.is_failed);
 
     let (entry, run) =
         (target.write_request(CONTAINER, 5000, 1), ChunkRun::new(Bytes::from_static(b"x")));
@@ -181,32 +180,6 @@ fn a_copy_equals_its_source_also_after_restarts() {
         third.scm.command(vec![order]);
         condition(&third, ReplicaCondition::CopyVerified).await;
         holds_all(&third, &blocks).await;
-    });
-}
-
-#[test]
-fn a_copy_replaces_an_older_replica_on_another_disk() {
-    simulated(13, async {
-        let (source, blocks) = source().await;
-        let mut target = target_of(&service(&source)).await;
-        target.write(CONTAINER, 5000, b"of an older life").await.unwrap();
-        target.datanode.shutdown().await;
-        target.disk.kill();
-
-        // The new disk is the emptier one, so the copy goes there.
-        let emptier = SimulatedDisk::new(1 << 28);
-        let disks: Vec<Arc<dyn DiskIo>> =
-            vec![Arc::new(target.disk.clone()), Arc::new(emptier.clone())];
-        target.datanode = Datanode::open_on(target.config.clone(), disks).unwrap();
-        target.datanode.start(target.scm.clone(), target.datanodes.clone());
-        target.datanode.wait_registered().await;
-
-        assert_eq!(leftovers(&target), ["0000000000000001.container"]);
-        copy(&target).await;
-        assert!(leftovers(&target).is_empty());
-        assert!(emptier.contents("0000000000000001.container").is_some());
-        assert_eq!(target.datanode.report().1.len(), 1);
-        holds_all(&target, &blocks).await;
     });
 }
 
@@ -310,7 +283,7 @@ fn a_crash_at_any_operation_of_dropping_a_replica_leaves_it_whole_or_gone() {
             source.command(CONTAINER, DatanodeAction::DeleteReplica).await;
             source
                 .until(|node| {
-                    node.datanode.report().0[0].is_failed || node.report_of(CONTAINER).is_none()
+                    node.datanode.report().0.is_failed || node.report_of(CONTAINER).is_none()
                 })
                 .await;
             if source.disk.cancel_crash() {
@@ -533,7 +506,7 @@ fn a_full_disk_fails_the_copy_and_nothing_else() {
         target.scm.command(vec![copy_command(&target, COPY, 0)]);
         condition(&target, ReplicaCondition::CopyFailed).await;
         assert!(leftovers(&target).is_empty());
-        assert!(!target.datanode.report().0[0].is_failed);
+        assert!(!target.datanode.report().0.is_failed);
 
         target.disk.set_capacity(space.capacity);
         // An order that comes right away is ignored, since SCM may not know yet that the first one
@@ -578,7 +551,7 @@ fn a_copy_that_could_not_be_entered_into_the_index_leaves_nothing_when_it_is_dro
         target.scm.command(vec![drop]);
         target.until(|node| reported_conditions(node).contains(&ReplicaCondition::Dropped)).await;
         assert!(leftovers(&target).is_empty(), "{:?}", leftovers(&target));
-        assert!(!target.datanode.report().0[0].is_failed);
+        assert!(!target.datanode.report().0.is_failed);
 
         // The failed copy is remembered for a while, so that it is reported to SCM.
         tokio::time::sleep(std::time::Duration::from_secs(10)).await;
@@ -807,7 +780,7 @@ mod slow {
                 target.disk.crash_after(step, step * 31);
                 target.scm.command(vec![copy_command(&target, COPY, 0)]);
                 let is_over = |node: &TestDatanode| {
-                    node.datanode.report().0[0].is_failed
+                    node.datanode.report().0.is_failed
                         || node.report_of(CONTAINER).is_some_and(|report| {
                             matches!(
                                 report.condition,
@@ -865,10 +838,10 @@ mod slow {
                 target.disk.crash_after(step, step * 31);
                 target.scm.command(vec![copy_command(&target, COPY, 0)]);
                 let is_over = |node: &TestDatanode| {
-                    let (disks, replicas) = node.datanode.report();
+                    let (disk, replicas) = node.datanode.report();
                     let is_copied =
                         |report: &ReplicaReport| report.condition == ReplicaCondition::CopyVerified;
-                    disks[0].is_failed || replicas.iter().any(is_copied)
+                    disk.is_failed || replicas.iter().any(is_copied)
                 };
                 target.until(is_over).await;
                 if target.disk.cancel_crash() {

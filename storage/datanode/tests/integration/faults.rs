@@ -4,12 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::harness::{FakeScm, NEWEST, TestDatanode, pattern, simulated};
+use crate::harness::{FakeScm, TestDatanode, pattern, simulated};
 use bytes::Bytes;
 use client::service::{DatanodeService, Datanodes};
 use datanode::{Datanode, DatanodeConfig, OpenError};
 use futures_util::StreamExt;
-use platform::disk::DiskIo;
+use platform::disk::{Directory, DiskIo};
 use platform::simulated::{DiskFaults, SimulatedDisk};
 use wire::chunk::ChunkRun;
 use wire::ids::{ClusterId, ContainerId, Generation, LocalId};
@@ -22,21 +22,9 @@ fn names(disk: &SimulatedDisk) -> Vec<String> {
     disk.list().unwrap()
 }
 
-/// Starts a datanode with two disks. The node's own disk is the first.
-async fn two_disks() -> (TestDatanode, SimulatedDisk) {
-    let (one, two) = (SimulatedDisk::new(1 << 28), SimulatedDisk::new(1 << 28));
-    let mut node = TestDatanode::on(one, |config| config.growth_step = 256 << 10).await;
-    node.datanode.shutdown().await;
-    node.disk.kill();
-    reopen(&mut node, &[&two]).await.unwrap();
-    (node, two)
-}
-
-/// Opens the datanode on the node's disk and `others`.
-async fn reopen(node: &mut TestDatanode, others: &[&SimulatedDisk]) -> Result<(), OpenError> {
-    let mut ios: Vec<Arc<dyn DiskIo>> = vec![Arc::new(node.disk.clone())];
-    ios.extend(others.iter().map(|disk| Arc::new((*disk).clone()) as Arc<dyn DiskIo>));
-    node.datanode = Datanode::open_on(node.config.clone(), ios)?;
+/// Opens the datanode again on its disk.
+async fn reopen(node: &mut TestDatanode) -> Result<(), OpenError> {
+    node.datanode = Datanode::open(node.config.clone(), Arc::new(node.disk.clone()))?;
     node.datanode.start(node.scm.clone(), node.datanodes.clone());
     node.datanode.wait_registered().await;
     Ok(())
@@ -57,22 +45,6 @@ async fn wait_for_report(node: &TestDatanode, container: u64, condition: Replica
         reports_sent(node, container).iter().any(|report| report.condition == condition)
     })
     .await;
-}
-
-/// Writes containers until both disks have one. Returns the id of one on the node's disk and of one
-/// on `two`.
-async fn spread(node: &TestDatanode, two: &SimulatedDisk) -> (u64, u64) {
-    for container in 1.. {
-        node.write(container, 1, &pattern(container, 300_000)).await.unwrap();
-        let on = |disk: &SimulatedDisk| {
-            names(disk).into_iter().find(|name| name.ends_with(".container"))
-        };
-        if let (Some(first), Some(second)) = (on(&node.disk), on(two)) {
-            let id = |name: String| u64::from_str_radix(&name[..16], 16).unwrap();
-            return (id(first), id(second));
-        }
-    }
-    unreachable!("containers go to the emptier disk")
 }
 
 #[test]
@@ -131,7 +103,7 @@ fn an_index_that_cannot_be_read_is_not_made_again() {
         node.datanode.shutdown().await;
         node.disk.kill();
         node.disk.make_unreadable("index.redb", 0, 4096);
-        let refused = reopen(&mut node, &[]).await.unwrap_err();
+        let refused = reopen(&mut node).await.unwrap_err();
         assert!(matches!(refused, OpenError::Index { .. }), "{refused}");
         assert!(!names(&node.disk).contains(&"index.damaged".to_owned()));
         node.disk.kill();
@@ -139,7 +111,7 @@ fn an_index_that_cannot_be_read_is_not_made_again() {
 
         // A full disk is not damage either, and the message says what to do.
         node.disk.set_faults(DiskFaults { has_no_space: true, ..DiskFaults::default() });
-        let refused = reopen(&mut node, &[]).await.unwrap_err();
+        let refused = reopen(&mut node).await.unwrap_err();
         assert!(matches!(refused, OpenError::Full { .. }), "{refused}");
         assert!(!names(&node.disk).contains(&"index.damaged".to_owned()));
         node.disk.kill();
@@ -251,125 +223,80 @@ fn deletions_out_of_turn_and_without_room_change_nothing() {
 }
 
 #[test]
-fn a_disk_that_does_not_work_is_left_out_of_the_start() {
+fn a_disk_that_cannot_be_read_is_not_formatted() {
     simulated(3, async {
-        let (mut node, two) = two_disks().await;
-        let (one_id, two_id) = spread(&node, &two).await;
-
+        let mut node = TestDatanode::new().await;
+        let (id, kept) = (node.datanode.id(), node.write(1, 1, b"kept").await.unwrap());
         node.datanode.shutdown().await;
         node.disk.kill();
-        two.kill();
-        two.set_faults(DiskFaults { reads_fail: true, ..DiskFaults::default() });
-        let id = node.datanode.id();
-        reopen(&mut node, &[&two]).await.unwrap();
-        assert_eq!(node.datanode.id(), id);
-        assert!(node.report_of(one_id).is_some());
-        assert!(node.report_of(two_id).is_none());
-        let failed: Vec<bool> =
-            node.datanode.report().0.iter().map(|disk| disk.is_failed).collect();
-        assert_eq!(failed, [false, true]);
 
-        // The missing container may have been on the failed disk.
-        node.command(two_id, DatanodeAction::Close).await;
-        wait_for_report(&node, two_id, ReplicaCondition::Lost).await;
-        assert!(node.report_of(two_id).is_none());
-
-        // The same holds if the disk is not even configured.
-        node.datanode.shutdown().await;
-        node.disk.kill();
-        two.kill();
-        node.scm.requests.lock().clear();
-        reopen(&mut node, &[]).await.unwrap();
-        node.command(two_id, DatanodeAction::Close).await;
-        wait_for_report(&node, two_id, ReplicaCondition::Lost).await;
-
-        // Without any working disk the start is refused, and the error gives the reason.
-        node.datanode.shutdown().await;
-        node.disk.kill();
         node.disk.set_faults(DiskFaults { reads_fail: true, ..DiskFaults::default() });
-        let refused = reopen(&mut node, &[&two]).await.unwrap_err();
+        let refused = reopen(&mut node).await.unwrap_err();
         assert!(matches!(refused, OpenError::Io { .. }), "{refused}");
-        node.disk.kill();
-        two.kill();
-
-        // An empty disk beside an unreadable one is not formatted.
-        let empty = SimulatedDisk::new(1 << 28);
-        let refused = reopen(&mut node, &[&empty]).await.unwrap_err();
-        assert!(matches!(refused, OpenError::Io { .. }), "{refused}");
-        assert!(names(&empty).is_empty());
 
         node.disk.kill();
         node.disk.set_faults(DiskFaults::default());
-        two.set_faults(DiskFaults::default());
-        reopen(&mut node, &[&two]).await.unwrap();
-        assert!(node.report_of(one_id).is_some() && node.report_of(two_id).is_some());
+        reopen(&mut node).await.unwrap();
+        assert_eq!(node.datanode.id(), id);
+        assert_eq!(node.read(&kept, 0, 4).await.unwrap(), b"kept");
     });
 }
 
 #[test]
-fn a_disk_whose_formatting_was_cut_off_is_not_missed_and_one_that_was_emptied_is() {
+fn an_emptied_disk_is_another_datanode_even_if_its_formatting_is_cut_off() {
     for step in 1..40 {
         simulated(step, async {
             let mut node = TestDatanode::on(SimulatedDisk::new(1 << 28), |_| {}).await;
+            let former = node.datanode.id();
             node.datanode.shutdown().await;
-            node.disk.kill();
-            let two = SimulatedDisk::new(1 << 28);
-            // The machine crashes while the second disk is formatted.
-            two.crash_after(step, step);
-            let opened = reopen(&mut node, &[&two]).await;
-            if !two.cancel_crash() {
-                two.crash(step);
-            }
-            if opened.is_ok() {
-                node.datanode.shutdown().await;
+
+            // The machine crashes while the new disk is formatted.
+            node.disk = SimulatedDisk::new(1 << 28);
+            node.disk.crash_after(step, step);
+            let opened = Datanode::open(node.config.clone(), Arc::new(node.disk.clone()));
+            node.disk.cancel_crash();
+            if let Ok(opened) = opened {
+                opened.shutdown().await;
             }
             node.disk.crash(step);
-            reopen(&mut node, &[&two]).await.unwrap();
-            node.command(9, DatanodeAction::Close).await;
-            node.until(|node| node.report_of(9).is_some_and(|report| report.is_sealed)).await;
 
-            node.datanode.shutdown().await;
-            node.disk.kill();
-            let wiped = SimulatedDisk::new(1 << 28);
-            reopen(&mut node, &[&wiped]).await.unwrap();
-            node.command(8, DatanodeAction::Close).await;
-            wait_for_report(&node, 8, ReplicaCondition::Lost).await;
+            // Under the former id, an empty replica would be taken for one with all its blocks.
+            reopen(&mut node).await.unwrap();
+            assert_ne!(node.datanode.id(), former);
+            node.write(1, 1, b"new").await.unwrap();
         });
     }
 }
 
 #[test]
-fn replicas_of_a_disk_that_fails_are_reported_lost_and_others_go_on() {
+fn replicas_of_a_disk_that_fails_are_reported_lost() {
     simulated(4, async {
         for fault in ["sync", "gone", "reads"] {
-            let (node, two) = two_disks().await;
-            let (one_id, two_id) = spread(&node, &two).await;
-            let data = pattern(one_id, 300_000);
-            let kept =
-                node.write(one_id, 1, &data).await.expect("the repeat of a write is answered");
-            let lost = node.write(two_id, 1, &pattern(two_id, 300_000)).await.unwrap();
+            let node = TestDatanode::new().await;
+            let lost = node.write(1, 1, &pattern(1, 300_000)).await.unwrap();
 
             match fault {
                 "sync" => {
-                    two.set_faults(DiskFaults { next_sync_fails: true, ..DiskFaults::default() });
-                    assert!(node.write(two_id, 2, b"never acknowledged").await.is_err());
+                    let faults = DiskFaults { next_sync_fails: true, ..DiskFaults::default() };
+                    node.disk.set_faults(faults);
+                    assert!(node.write(1, 2, b"never acknowledged").await.is_err());
                 }
-                "gone" => two.set_gone(true),
+                "gone" => node.disk.set_gone(true),
                 _ => {
-                    two.set_faults(DiskFaults { reads_fail: true, ..DiskFaults::default() });
+                    node.disk.set_faults(DiskFaults { reads_fail: true, ..DiskFaults::default() });
                     assert!(node.read(&lost, 0, 1).await.is_err());
                 }
             }
 
-            wait_for_report(&node, two_id, ReplicaCondition::Lost).await;
-            let report = reports_sent(&node, two_id).pop().unwrap();
-            assert_eq!(report.generation, Generation(1));
-            assert_eq!(node.read(&kept, 0, 300_000).await.unwrap(), data, "{fault}");
+            wait_for_report(&node, 1, ReplicaCondition::Lost).await;
+            assert_eq!(reports_sent(&node, 1).pop().unwrap().generation, Generation(1));
             assert!(node.read(&lost, 0, 1).await.is_err());
-            let failed: Vec<bool> =
-                node.datanode.report().0.iter().map(|disk| disk.is_failed).collect();
-            assert_eq!(failed, [false, true], "{fault}");
-            node.write(100, 1, b"elsewhere").await.unwrap();
+            assert!(node.datanode.report().0.is_failed, "{fault}");
+
+            // It takes no new replica, neither from a writer nor for a command.
+            assert!(node.write(2, 1, b"new").await.is_err());
+            node.command(3, DatanodeAction::Close).await;
+            wait_for_report(&node, 3, ReplicaCondition::Lost).await;
         }
     });
 }
@@ -381,7 +308,7 @@ fn an_idle_disk_that_vanishes_is_noticed() {
         let node = TestDatanode::new().await;
         node.disk.damage("identity", 30, &[1, 2, 3]);
         tokio::time::sleep(Duration::from_secs(12)).await;
-        assert!(node.datanode.report().0[0].is_failed);
+        assert!(node.datanode.report().0.is_failed);
     });
 }
 
@@ -408,14 +335,13 @@ fn a_process_without_open_files_keeps_its_disks_and_replicas() {
         node.disk.set_faults(DiskFaults::default());
         assert_eq!(node.read(&kept, 0, 9000).await.unwrap(), data);
         node.write(3, 1, b"new").await.unwrap();
-        assert!(!node.datanode.report().0[0].is_failed && !node.report_of(1).unwrap().is_unhealthy);
+        assert!(!node.datanode.report().0.is_failed && !node.report_of(1).unwrap().is_unhealthy);
 
-        // At the start it is not a disk's fault either, so the datanode must not start without this
-        // disk.
+        // The start fails too, and changes nothing.
         node.datanode.shutdown().await;
         node.disk.kill();
         node.disk.set_faults(DiskFaults { has_no_files: true, ..DiskFaults::default() });
-        let refused = reopen(&mut node, &[&SimulatedDisk::new(1 << 28)]).await.unwrap_err();
+        let refused = reopen(&mut node).await.unwrap_err();
         assert!(matches!(refused, OpenError::Io { .. }), "{refused}");
     });
 }
@@ -478,7 +404,7 @@ fn an_unreadable_sector_costs_one_container_its_health() {
         node.disk.make_unreadable(NAME, 8192 + 4096 + 70_000, 10);
         assert_eq!(node.read(&large, 0, 200_000).await.unwrap_err().status, Status::Corrupt);
         assert!(node.report_of(1).unwrap().is_unhealthy);
-        assert!(!node.datanode.report().0[0].is_failed);
+        assert!(!node.datanode.report().0.is_failed);
         assert!(node.read(&small, 0, 3000).await.unwrap() == pattern(1, 3000));
 
         // If recovery finds the damage, the container is sealed and its readable blocks are served.
@@ -497,7 +423,7 @@ fn an_unreadable_sector_costs_one_container_its_health() {
             );
             assert!(node.read(&small, 0, 3000).await.unwrap() == pattern(1, 3000));
             assert!(node.read(&other, 0, 3000).await.unwrap() == pattern(3, 3000));
-            assert!(!node.datanode.report().0[0].is_failed);
+            assert!(!node.datanode.report().0.is_failed);
         }
     });
 }
@@ -537,53 +463,6 @@ fn a_file_that_is_gone_is_a_lost_replica_until_it_is_dropped() {
 }
 
 #[test]
-fn a_replica_copied_anew_beats_the_one_on_a_disk_that_comes_back() {
-    simulated(9, async {
-        let (mut node, two) = two_disks().await;
-        let (_, two_id) = spread(&node, &two).await;
-        let data = pattern(two_id, 300_000);
-        let source = TestDatanode::new().await;
-        let entry = source.write(two_id, 1, &data).await.unwrap();
-        source.command(two_id, DatanodeAction::Close).await;
-        source.until(|node| node.report_of(two_id).unwrap().is_sealed).await;
-
-        two.set_faults(DiskFaults { next_sync_fails: true, ..DiskFaults::default() });
-        assert!(node.write(two_id, 2, b"never acknowledged").await.is_err());
-        wait_for_report(&node, two_id, ReplicaCondition::Lost).await;
-
-        let address = wire::block::DatanodeAddress { id: source.datanode.id(), address: None };
-        node.datanodes.insert(address.id, Arc::new(source.datanode.clone()));
-        let mut order = node.make_command(
-            two_id,
-            DatanodeAction::CopyReplica {
-                source: address,
-                source_generation: Generation(1),
-                token: node.token(wire::block::BlockOperation::CopyReplica, two_id),
-                bytes_per_second: 0,
-            },
-        );
-        order.generation = Generation(2);
-        node.scm.command(vec![order]);
-        wait_for_report(&node, two_id, ReplicaCondition::CopyVerified).await;
-        assert_eq!(node.read(&entry, 0, 300_000).await.unwrap(), data);
-
-        for _ in 0..2 {
-            node.datanode.shutdown().await;
-            node.disk.kill();
-            two.kill();
-            two.set_faults(DiskFaults::default());
-            reopen(&mut node, &[&two]).await.unwrap();
-            let reports: Vec<_> = node.datanode.report().1;
-            let of_it: Vec<_> =
-                reports.iter().filter(|report| report.container == ContainerId(two_id)).collect();
-            assert_eq!(of_it.len(), 1);
-            assert_eq!(of_it[0].generation, Generation(2));
-            assert_eq!(node.read(&entry, 0, 300_000).await.unwrap(), data);
-        }
-    });
-}
-
-#[test]
 fn commands_for_what_was_never_here_end() {
     simulated(8, async {
         let mut node = TestDatanode::new().await;
@@ -619,76 +498,20 @@ fn commands_for_what_was_never_here_end() {
     });
 }
 
-#[test]
-fn what_may_be_on_a_missing_disk_does_not_begin_anew() {
-    simulated(9, async {
-        let (mut node, two) = two_disks().await;
-        let (one_id, two_id) = spread(&node, &two).await;
-        node.datanode.shutdown().await;
-        node.disk.kill();
-        two.kill();
-        reopen(&mut node, &[]).await.unwrap();
-
-        node.write(one_id, 7, b"more").await.unwrap();
-        // An empty replica would be taken for one that has the blocks acknowledged before.
-        assert_eq!(node.write(two_id, 7, b"more").await.unwrap_err().status, Status::Refused);
-        wait_for_report(&node, two_id, ReplicaCondition::Lost).await;
-
-        // A container opened after the registration cannot have been on the missing disk.
-        node.write(NEWEST + 1, 1, b"new").await.unwrap();
-        node.command(NEWEST + 2, DatanodeAction::Close).await;
-        node.until(|node| node.report_of(NEWEST + 2).is_some_and(|report| report.is_sealed)).await;
-
-        // A second registration gives a newer number. It is ignored, since these containers were
-        // opened in between.
-        node.scm.newest.store(NEWEST + 50, std::sync::atomic::Ordering::SeqCst);
-        node.scm.has_forgotten.store(true, std::sync::atomic::Ordering::SeqCst);
-        let registrations = |node: &TestDatanode| {
-            let requests = node.scm.requests.lock();
-            requests
-                .iter()
-                .filter(|request| matches!(request, ScmRequest::RegisterDatanode(_)))
-                .count()
-        };
-        let before = registrations(&node);
-        node.until(|node| registrations(node) > before).await;
-        node.write(NEWEST + 3, 1, b"new").await.unwrap();
-    });
-}
-
 #[tokio::test]
-async fn a_directory_that_cannot_be_made_is_left_out_if_another_can() {
+async fn a_directory_that_disappears_is_a_failed_disk() {
     let dir = tempfile::tempdir().unwrap();
-    std::fs::write(dir.path().join("file"), b"in the way").unwrap();
-    let (good, bad) = (dir.path().join("good"), dir.path().join("file/disk"));
-    let config = |disks| DatanodeConfig::new(disks, ClusterId(crate::harness::uuid_of(1)));
-    let open = |disks| {
-        let config = config(disks);
-        tokio::task::spawn_blocking(move || Datanode::open(config))
-    };
-
-    let refused = open(vec![bad.clone()]).await.unwrap().err().unwrap();
-    assert!(matches!(refused, OpenError::Unreachable { .. }), "{refused}");
-
-    // The bad directory may hold the datanode's identity, so the empty one beside it is not
-    // formatted.
-    let refused = open(vec![bad.clone(), good.clone()]).await.unwrap().err().unwrap();
-    assert!(matches!(refused, OpenError::Unreachable { .. }), "{refused}");
-
-    let first = open(vec![good.clone()]).await.unwrap().unwrap();
-    first.shutdown().await;
-    drop(first);
-
-    let datanode = open(vec![bad, good.clone()]).await.unwrap().unwrap();
-    let scm = Arc::new(FakeScm::default());
-    datanode.start(scm, Arc::new(Datanodes::local_only()));
+    let io = Arc::new(Directory::open_own(&dir.path().join("disk")).unwrap());
+    let config = DatanodeConfig::new(ClusterId(crate::harness::uuid_of(1)));
+    let opened = tokio::task::spawn_blocking(move || Datanode::open(config, io));
+    let datanode = opened.await.unwrap().unwrap();
+    datanode.start(Arc::new(FakeScm::default()), Arc::new(Datanodes::local_only()));
     datanode.wait_registered().await;
-    assert_eq!(datanode.report().0.iter().filter(|disk| disk.is_failed).count(), 1);
+    assert!(!datanode.has_failed());
 
-    // The directory disappears while the process runs.
-    std::fs::rename(&good, dir.path().join("away")).unwrap();
+    std::fs::rename(dir.path().join("disk"), dir.path().join("away")).unwrap();
     let is_failed = async {
-        while !datanode.report().0.iter().all(|disk| disk.is_failed) {
+        while !datanode.has_failed() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };

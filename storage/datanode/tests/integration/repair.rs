@@ -328,8 +328,8 @@ mod slow {
                 replicas.nodes[0].disk.crash_after(step, step * 31);
                 replicas.order(1, 0).await;
                 let is_over = |node: &TestDatanode| {
-                    let (disks, replicas) = node.datanode.report();
-                    disks[0].is_failed || replicas[0].repair.finished_ticket == 1
+                    let (disk, replicas) = node.datanode.report();
+                    disk.is_failed || replicas[0].repair.finished_ticket == 1
                 };
                 replicas.nodes[0].until(is_over).await;
                 if replicas.nodes[0].disk.cancel_crash() {

@@ -77,7 +77,7 @@ fn a_reader_finishes_in_the_old_file_and_the_new_one_needs_no_index() {
         let mut read = runs.next().await.unwrap().unwrap().data.to_vec();
 
         delete(&node, 1, 0).await;
-        assert!(node.datanode.report().0[0].unreclaimed_bytes.unwrap() > 3 * MIB as u64);
+        assert!(node.datanode.report().0.unreclaimed_bytes.unwrap() > 3 * MIB as u64);
         node.until(|node| file_bytes(node) < 4 * MIB).await;
         // Another container makes the cache close all files that it can.
         node.write(2, 1, b"other").await.unwrap();
@@ -124,7 +124,7 @@ fn a_block_that_is_deleted_during_the_rewrite_is_erased_in_the_new_file() {
         assert!(node.read(&live[0], 0, 1).await.is_err());
 
         node.scm.scrub_request.store(1, Ordering::SeqCst);
-        node.until(|node| node.datanode.report().0[0].scrub.completed.unwrap().request == 1).await;
+        node.until(|node| node.datanode.report().0.scrub.completed.unwrap().request == 1).await;
         assert_intact(&node, &live[1..]).await;
     });
 }
@@ -185,8 +185,7 @@ mod slow {
                 node.disk.crash_after(operations, operations);
                 let is_rewritten =
                     |node: &TestDatanode| node.report_of(1).unwrap().written_bytes < MIB as u64;
-                node.until(|node| is_rewritten(node) || node.datanode.report().0[0].is_failed)
-                    .await;
+                node.until(|node| is_rewritten(node) || node.datanode.report().0.is_failed).await;
                 let has_crashed = !node.disk.cancel_crash();
 
                 node.restart(false).await;

@@ -14,7 +14,7 @@ const FILE: &str = "0000000000000001.container";
 const MIB: usize = 1 << 20;
 
 fn report(node: &TestDatanode) -> ScrubReport {
-    node.datanode.report().0[0].scrub
+    node.datanode.report().0.scrub
 }
 
 /// Requests a scrub and returns its pass.
@@ -99,7 +99,7 @@ fn bad_sectors_cost_only_their_blocks_however_often_they_are_met() {
             assert_eq!(scrub(&node).await.damaged_blocks, 100);
         }
         assert_eq!(damaged(&node), (1..200).step_by(2).collect::<Vec<_>>());
-        assert!(!node.datanode.report().0[0].is_failed);
+        assert!(!node.datanode.report().0.is_failed);
     });
 }
 
@@ -209,7 +209,7 @@ fn removed_files_are_reported_whether_or_not_they_are_open() {
 
         node.command(1, DatanodeAction::DeleteReplica).await;
         node.until(|node| node.report_of(1).is_none_or(|it| it.block_count == 0)).await;
-        assert!(!node.datanode.report().0[0].is_failed);
+        assert!(!node.datanode.report().0.is_failed);
 
         // The open file is written back, and survives a power cut.
         node.config.workers.report().set_paused(&Default::default());

@@ -559,7 +559,7 @@ async fn a_failed_sync_takes_the_disk_out_before_anyone_is_answered() {
     });
 
     assert_eq!(node.write(1, 2, b"lost").await.unwrap_err().status, Status::Internal);
-    assert!(node.datanode.report().0[0].is_failed);
+    assert!(node.datanode.report().0.is_failed);
     let syncs = node.disk.sync_count();
     assert_eq!(node.write(1, 3, b"more").await.unwrap_err().status, Status::Internal);
     assert_eq!(node.read(&entry, 0, 1).await.unwrap_err().status, Status::Internal);
@@ -587,7 +587,7 @@ async fn a_full_disk_refuses_writes_and_goes_on_reading_and_deleting() {
     node.command(1, DatanodeAction::DeleteBlocks { transaction: 1, blocks, purged: 0 }).await;
     let next = entries.len() as u64 + 1;
     node.until_async(async |node| node.write(1, next, b"room again").await.is_ok()).await;
-    assert!(!node.datanode.report().0[0].is_failed);
+    assert!(!node.datanode.report().0.is_failed);
 }
 
 #[test]

@@ -88,8 +88,8 @@ pub(crate) fn grant(
         .collect();
 
     // Place a new container.
-    let disks: usize = candidates.iter().map(|candidate| cluster.disk_count(candidate.id)).sum();
-    let candidates = with_open_containers(candidates, &open, &fitting, |id| cluster.disk_count(id));
+    let disks = candidates.len();
+    let candidates = with_open_containers(candidates, &open, &fitting);
     let is_extra = !request.held.is_empty();
     let placed =
         if request.replication.code().is_some_and(|code| cluster_code(cluster) != Some(code)) {
@@ -97,7 +97,7 @@ pub(crate) fn grant(
         } else if is_full {
             // A new container would take the remaining space and then refuse every block.
             Err("the disks of the datanodes are full".to_owned())
-        } else if is_extra && !adds_disks(&candidates, request.replication, fitting.len(), disks) {
+        } else if is_extra && !adds_disks(&candidates, request.replication, fitting.len()) {
             Err("all disks are in use".to_owned())
         } else if width < request.replication.width() && awaits_datanode(cluster, request) {
             Err("a datanode is about to register".to_owned())
@@ -309,30 +309,25 @@ fn with_open_containers(
     mut candidates: Vec<PlacementCandidate>,
     open: &[(ContainerId, ContainerRow)],
     counted: &[ContainerId],
-    disk_count: impl Fn(DatanodeId) -> usize,
 ) -> Vec<PlacementCandidate> {
     let mut replicas: BTreeMap<DatanodeId, usize> = BTreeMap::new();
     for (_, row) in open.iter().filter(|(id, _)| counted.contains(id)) {
         row.valid().for_each(|replica| *replicas.entry(replica.datanode).or_default() += 1);
     }
     for candidate in &mut candidates {
-        candidate.write_load = replicas.get(&candidate.id).unwrap_or(&0) / disk_count(candidate.id);
+        candidate.write_load = replicas.get(&candidate.id).copied().unwrap_or(0);
     }
     candidates
 }
 
 /// Whether one more open container would spread writes more evenly over the disks. Four disks need
 /// four containers of three replicas for that, and six disks need two.
-fn adds_disks(
-    candidates: &[PlacementCandidate],
-    replication: Replication,
-    open: usize,
-    disks: usize,
-) -> bool {
+fn adds_disks(candidates: &[PlacementCandidate], replication: Replication, open: usize) -> bool {
     let loads = candidates.iter().map(|candidate| candidate.write_load);
     let (least, most) = (loads.clone().min(), loads.max());
     let is_uneven = least == Some(0) || least < most;
-    is_uneven && candidates.len() >= replication.width() && open < disks.min(SPREAD_CONTAINERS_MAX)
+    let disks = candidates.len();
+    is_uneven && disks >= replication.width() && open < disks.min(SPREAD_CONTAINERS_MAX)
 }
 
 /// Splits the return of leases into commands of bounded size.

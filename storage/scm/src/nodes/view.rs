@@ -97,19 +97,6 @@ impl<'a> ClusterView<'a> {
         !self.nodes.contains_key(&node)
     }
 
-    /// Whether a datanode has a disk that is out of service, and another one that can take copies.
-    pub(crate) fn has_failed_disk(&self, datanode: DatanodeId) -> bool {
-        self.fleet.node(datanode).is_some_and(|node| {
-            node.disks.iter().any(|disk| disk.is_failed)
-                && node.disks.iter().any(|disk| !disk.is_failed)
-        })
-    }
-
-    /// Returns the number of working disks of a datanode, but at least 1.
-    pub(crate) fn disk_count(&self, id: DatanodeId) -> usize {
-        self.fleet.node(id).map_or(0, |node| node.working_disks().count()).max(1)
-    }
-
     /// Returns the free space of a datanode. `None` if it has not reported, or no disk works.
     pub(crate) fn available_bytes(&self, id: DatanodeId) -> Option<u64> {
         self.fleet.node(id)?.available_bytes()

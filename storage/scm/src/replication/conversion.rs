@@ -131,9 +131,7 @@ pub(super) fn standby_command(
     };
     let is_covered = id < serving.id || (standby.replicas.iter().all(is_known) && ours <= theirs);
     let is_empty = |replica: &Replica<'_>| {
-        is_known(replica)
-            && !cluster.has_failed_disk(replica.datanode)
-            && replica.stored.is_none_or(|report| report.block_count == 0)
+        is_known(replica) && replica.stored.is_none_or(|report| report.block_count == 0)
     };
     let has_nothing = id < serving.id && is_served && standby.replicas.iter().all(is_empty);
     (has_nothing || (is_covered && is_whole(serving))).then_some(Command::DiscardStandby(id))

@@ -142,7 +142,7 @@ fn copy_replica(
     }
 
     // A copy does not wait for a read-back, so it takes the replica that looks most complete.
-    let load = |datanode| slots.transfers(datanode) / cluster.disk_count(datanode);
+    let load = |datanode| slots.transfers(datanode);
     let source = container.readable().min_by_key(|(replica, report)| {
         let lacks = (report.unreadable.len(), report.is_unhealthy, Reverse(report.block_count));
         let lacks = (!wire::planted::missing_block_spreads()).then_some(lacks);
@@ -153,11 +153,10 @@ fn copy_replica(
         return Err(Deferral::Busy);
     }
 
-    // The copy overwrites what its target has of the container, now or when a disk comes back.
+    // The copy overwrites what its target has of the container.
     let mut targets = replica_targets(container, report.written_bytes);
     targets.retain(|target| {
-        let may_overwrite = cluster.fleet.stored(target.id, *id).is_some()
-            || (cluster.has_failed_disk(target.id) && row.kept_on(target.id).is_some());
+        let may_overwrite = cluster.fleet.stored(target.id, *id).is_some();
         !may_overwrite || activity.read_backs.may_give_up(container, target.id, &[source])
     });
 
@@ -263,14 +262,13 @@ fn replica_targets(container: &ContainerView<'_>, bytes: u64) -> Vec<PlacementCa
 fn shard_targets(container: &ContainerView<'_>, index: u8, bytes: u64) -> Vec<PlacementCandidate> {
     let ContainerView { cluster, id, row, .. } = container;
 
-    // A datanode checks itself that the new replica has all that the one which it replaces had. It
-    // cannot if that one is on a disk that has failed.
+    // A datanode checks itself that the new replica has all that the one which it replaces had.
     let may_replace = |there: &Replica<'_>| {
         let is_invalid = there.state == ReplicaState::Invalid;
         let is_lost =
             is_invalid || matches!(there.health, ReplicaHealth::Gone | ReplicaHealth::Broken);
         let is_empty = is_invalid && there.stored.is_none();
-        is_lost && (there.index == index || is_empty) && !cluster.has_failed_disk(there.datanode)
+        is_lost && (there.index == index || is_empty)
     };
     let mut targets = cluster.candidates();
     targets.retain(|target| {

@@ -132,10 +132,10 @@ fn tasks(
 /// Whether a replica of a sealed container is to be dropped, invalidated or overwritten if a
 /// read-back allows it.
 pub(super) fn awaits_read_back(container: &ContainerView<'_>, activity: &Activity) -> bool {
-    let ContainerView { cluster, row, .. } = container;
+    let row = &container.row;
     let is_replaceable = |replica: &Replica<'_>| {
         row.valid_of(replica.index).count() > 0
-            && (replica.stored.is_some() || cluster.has_failed_disk(replica.datanode))
+            && replica.stored.is_some()
             && replica.liveness != Liveness::Dead
     };
 

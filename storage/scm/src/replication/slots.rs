@@ -81,18 +81,18 @@ impl<'a> DiskSlots<'a> {
 
     /// Returns how many more tasks of a kind a datanode may take part in.
     pub(crate) fn free(&self, kind: TaskKind, id: DatanodeId) -> usize {
-        let (load, disks) = (self.of(id), self.cluster.disk_count(id));
+        let load = self.of(id);
         let copies_max = self.cluster.config.repair_copies_max;
 
         let (limit, taken) = match kind {
-            TaskKind::Replicate | TaskKind::Spread => (copies_max * disks, load.transfers),
+            TaskKind::Replicate | TaskKind::Spread => (copies_max, load.transfers),
             TaskKind::RepairBlocks => (DATANODE_TASKS_MAX, load.repairs),
             TaskKind::ReadBack => (DATANODE_READ_BACKS_MAX, load.read_backs),
             TaskKind::Convert if load.is_replicating => return 0,
-            TaskKind::Convert => (DISK_CONVERSIONS_MAX * disks, load.transfers),
+            TaskKind::Convert => (DISK_CONVERSIONS_MAX, load.transfers),
             // Any other transfer changes how full the disks are, and may read what would be moved.
             TaskKind::Rebalance if self.has_other_transfers => return 0,
-            TaskKind::Rebalance => (DISK_MOVES_MAX.min(copies_max) * disks, load.moves),
+            TaskKind::Rebalance => (DISK_MOVES_MAX.min(copies_max), load.moves),
         };
         limit.min(DATANODE_TASKS_MAX).saturating_sub(taken)
     }

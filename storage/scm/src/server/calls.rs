@@ -20,8 +20,8 @@ use wire::scm::{
     RegistrationReply, RetireContainer, ScmReply, ScmRequest, SyncLeases,
 };
 use wire::status::{Failure, Status};
-use wire::upgrade::{ProgramVersion, ReportProcess};
-use wire::worker::{PauseWorker, ReportWorkers};
+use wire::upgrade::ReportProcess;
+use wire::worker::PauseWorker;
 
 use super::Scm;
 use super::coding::write_coding;
@@ -234,8 +234,6 @@ impl Scm {
         let view = self.read().await?;
         let known: Option<DatanodeRow> =
             load(&*view, DATANODE, id.0.as_bytes()).map_err(store_failure)?;
-        let newest: Option<u64> =
-            load(&*view, META, meta::LAST_CONTAINER).map_err(store_failure)?;
         drop(view);
         let is_logged = known.is_some_and(|row| {
             row.incarnation == request.incarnation
@@ -274,7 +272,6 @@ impl Scm {
             token_keys: self.checking_keys(leader).await?,
             heartbeat_interval_ms: self.config.heartbeat_interval_ms,
             commands: self.orders(leader, id)?,
-            newest_container: ContainerId(newest.unwrap_or(0)),
         })
     }
 
@@ -388,11 +385,10 @@ impl Scm {
     async fn report_workers(
         &self,
         leader: &ScmLeader,
-        report: ReportWorkers,
-        program: ProgramVersion,
+        report: ReportProcess,
     ) -> Result<BTreeSet<String>, Failure> {
         let paused = self.paused_workers().await?;
-        leader.worker_reports.lock().insert(report, program, &paused, self.clock.steady_ns());
+        leader.worker_reports.lock().insert(report, &paused, self.clock.steady_ns());
         Ok(paused)
     }
 
@@ -531,8 +527,8 @@ impl ScmService for Scm {
                     .record_result(reply, self.clock.steady_ns());
                 Ok(A::BlocksReadBack(()))
             }
-            Q::ReportProcess(ReportProcess { workers, program }) => {
-                self.report_workers(leader, workers, program).await.map(A::ReportProcess)
+            Q::ReportProcess(report) => {
+                self.report_workers(leader, report).await.map(A::ReportProcess)
             }
             Q::ListProcesses(_) => {
                 Ok(A::ListProcesses(leader.worker_reports.lock().processes(self.clock.steady_ns())))

@@ -4,9 +4,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use wire::domain::NodeHardware;
 use wire::host::HostPort;
 use wire::status::{Failure, Status};
-use wire::upgrade::{ProcessInfo, ProgramVersion};
+use wire::upgrade::{ProcessInfo, ProgramVersion, ReportProcess};
 use wire::worker::{
     LIFECYCLE_WORKER, NodeWorkers, PauseWorker, REPORT_STALE_MS, ReportWorkers, WorkerActivity,
     WorkerStatus,
@@ -32,6 +33,7 @@ struct ProcessReport {
     received_ns: u64,
     workers: Vec<WorkerStatus>,
     program: ProgramVersion,
+    hardware: NodeHardware,
 }
 
 impl WorkerReports {
@@ -40,14 +42,9 @@ impl WorkerReports {
     }
 
     /// Keeps a report that is answered with the names in `paused`.
-    pub(crate) fn insert(
-        &mut self,
-        report: ReportWorkers,
-        program: ProgramVersion,
-        paused: &BTreeSet<String>,
-        now_ns: u64,
-    ) {
-        let ReportWorkers { node, address, mut workers } = report;
+    pub(crate) fn insert(&mut self, report: ReportProcess, paused: &BTreeSet<String>, now_ns: u64) {
+        let ReportProcess { workers, program, hardware } = report;
+        let ReportWorkers { node, address, mut workers } = workers;
         workers.truncate(WORKERS_MAX);
 
         // The answer resumes these workers, so this report must not confirm a later pause.
@@ -61,7 +58,8 @@ impl WorkerReports {
         let process = (node, address);
         self.latest.retain(|_, report| age_ms(report.received_ns, now_ns) < FORGET_MS);
         if self.latest.len() < PROCESSES_MAX || self.latest.contains_key(&process) {
-            self.latest.insert(process, ProcessReport { received_ns: now_ns, workers, program });
+            let report = ProcessReport { received_ns: now_ns, workers, program, hardware };
+            self.latest.insert(process, report);
         }
     }
 
@@ -83,6 +81,7 @@ impl WorkerReports {
             node: node.clone(),
             address: address.clone(),
             program: report.program.clone(),
+            hardware: report.hardware.clone(),
         });
         processes.collect()
     }
@@ -119,19 +118,20 @@ fn age_ms(then_ns: u64, now_ns: u64) -> u64 {
 mod tests {
     use super::*;
 
-    fn paused_repair(node: usize) -> ReportWorkers {
+    fn paused_repair(node: usize) -> ReportProcess {
         let (name, activity) = ("repair".to_owned(), WorkerActivity::Paused);
         let workers = vec![WorkerStatus { name, activity, ..WorkerStatus::default() }];
-        ReportWorkers { node: node.to_string(), address: None, workers }
+        let workers = ReportWorkers { node: node.to_string(), address: None, workers };
+        ReportProcess { workers, program: ProgramVersion::own(), hardware: NodeHardware::default() }
     }
 
     #[test]
     fn a_worker_that_is_told_to_resume_no_longer_counts_as_paused() {
         let mut reports = WorkerReports::new(0);
-        reports.insert(paused_repair(1), ProgramVersion::own(), &["repair".to_owned()].into(), 0);
+        reports.insert(paused_repair(1), &["repair".to_owned()].into(), 0);
         assert_eq!(reports.list(0)[0].workers[0].activity, WorkerActivity::Paused);
 
-        reports.insert(paused_repair(1), ProgramVersion::own(), &BTreeSet::new(), 0);
+        reports.insert(paused_repair(1), &BTreeSet::new(), 0);
         assert_eq!(reports.list(0)[0].workers[0].activity, WorkerActivity::Idle);
     }
 
@@ -141,7 +141,8 @@ mod tests {
         for program in ["0.3.0", "1.0.0"]
             .map(|version| ProgramVersion { version: version.to_owned(), ..ProgramVersion::own() })
         {
-            reports.insert(paused_repair(1), program.clone(), &BTreeSet::new(), 0);
+            let report = ReportProcess { program: program.clone(), ..paused_repair(1) };
+            reports.insert(report, &BTreeSet::new(), 0);
             assert_eq!(reports.processes(0)[0].program, program);
         }
         assert!(reports.processes(REPORT_STALE_MS * 1_000_000).is_empty());
@@ -151,12 +152,12 @@ mod tests {
     fn reports_are_bounded_and_forgotten() {
         let mut reports = WorkerReports::new(0);
         for node in 0..=PROCESSES_MAX {
-            reports.insert(paused_repair(node), ProgramVersion::own(), &BTreeSet::new(), 0);
+            reports.insert(paused_repair(node), &BTreeSet::new(), 0);
         }
         assert_eq!(reports.list(0).len(), PROCESSES_MAX);
 
         let later_ns = FORGET_MS * 1_000_000;
-        reports.insert(paused_repair(0), ProgramVersion::own(), &BTreeSet::new(), later_ns);
+        reports.insert(paused_repair(0), &BTreeSet::new(), later_ns);
         assert_eq!(reports.list(later_ns).len(), 1);
     }
 

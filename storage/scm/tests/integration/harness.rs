@@ -233,7 +233,7 @@ pub(crate) struct TestFleet {
     pub(crate) cluster: TestScm,
     pub(crate) held: HeldReplicas,
     pub(crate) silent: Vec<u128>,
-    /// Datanodes that report a second disk, which is out of service.
+    /// Datanodes that report their disk as out of service.
     pub(crate) with_failed_disk: Vec<u128>,
     pub(crate) count: u128,
     /// If set, each disk has this size and is as full as its replicas make it.
@@ -302,9 +302,7 @@ impl TestFleet {
                 disks[0].capacity_bytes = capacity_bytes;
                 disks[0].available_bytes = capacity_bytes - self.used_bytes(number);
             }
-            if self.with_failed_disk.contains(&number) {
-                disks.push(DiskReport { path: "disk1".to_owned(), is_failed: true, ..disk() });
-            }
+            disks[0].is_failed = self.with_failed_disk.contains(&number);
             let mut reply =
                 self.cluster.heartbeat_with_disks(number, 1, reports.clone(), disks).await;
             if reply.register_again {

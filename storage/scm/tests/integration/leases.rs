@@ -660,17 +660,6 @@ async fn load_opens_containers_until_all_disks_are_equally_busy() {
 }
 
 #[tokio::test]
-async fn a_datanode_gets_an_open_container_for_each_of_its_disks() {
-    let dir = tempfile::tempdir().unwrap();
-    let cluster = TestScm::open(dir.path()).await;
-    let mut with_six = registration(CLUSTER, 1, 1);
-    with_six.disks = vec![with_six.disks[0].clone(); 6];
-    call_scm(&*cluster.scm, with_six).await.unwrap();
-    assert_eq!(spread(&cluster, Replication::One, 1).await, [6]);
-    cluster.scm.shutdown().await;
-}
-
-#[tokio::test]
 async fn a_container_closes_at_a_part_of_its_disk() {
     let dir = tempfile::tempdir().unwrap();
     let mut large = config(dir.path());

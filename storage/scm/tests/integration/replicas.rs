@@ -576,8 +576,7 @@ async fn no_copy_replaces_the_last_copy_of_a_block_on_a_disk_that_is_out_of_serv
         fleet.held.get_mut(&(other, container.0)).unwrap().unreadable = vec![LocalId(1)];
     }
 
-    // A copy to the node's other disk would have a newer generation, and so replace the file that
-    // comes back.
+    // A copy to that node would have a newer generation, and so replace the file that comes back.
     fleet.until(container, |details| valid_on(details) == [2, 3]).await;
     for _ in 0..100 {
         fleet.beat().await;

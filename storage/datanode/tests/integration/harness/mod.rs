@@ -25,17 +25,12 @@ use wire::scm::{
 use wire::status::{Failure, Status};
 use wire::world::World;
 
-/// The newest container when the datanode registers. All up to this id were opened before.
-pub(crate) const NEWEST: u64 = 1000;
-
 /// An SCM that gives out a token key and the commands of the test.
 #[derive(Default)]
 pub(crate) struct FakeScm {
     commands: Mutex<Vec<DatanodeCommand>>,
     /// The heartbeat interval it asks for; 0 for a short one.
     pub interval_ms: AtomicU64,
-    /// The newest container that it reports to a datanode that registers; 0 for `NEWEST`.
-    pub newest: AtomicU64,
     /// Whether the next heartbeat is answered with a request to register again.
     pub has_forgotten: AtomicBool,
     /// The number of the latest request for a scrub.
@@ -67,10 +62,6 @@ impl ScmService for FakeScm {
                 token_keys: vec![key()],
                 heartbeat_interval_ms: self.interval_ms.load(Ordering::SeqCst).max(10),
                 commands: take_commands(),
-                newest_container: ContainerId(match self.newest.load(Ordering::SeqCst) {
-                    0 => NEWEST,
-                    newest => newest,
-                }),
             })),
             ScmRequest::Heartbeat(_) => Ok(ScmReply::Heartbeat(HeartbeatReply {
                 register_again: self.has_forgotten.swap(false, Ordering::SeqCst),
@@ -184,7 +175,7 @@ impl TestDatanode {
     }
 
     pub(crate) async fn on(disk: SimulatedDisk, set: impl FnOnce(&mut DatanodeConfig)) -> Self {
-        let mut config = DatanodeConfig::new(Vec::new(), ClusterId(uuid_of(1)));
+        let mut config = DatanodeConfig::new(ClusterId(uuid_of(1)));
         config.growth_step = 1 << 20;
         config.reserve_bytes = 1 << 20;
         config.index_flush_ms = 5;
@@ -404,6 +395,6 @@ pub(crate) fn uuid_of(byte: u8) -> uuid::Uuid {
 
 async fn open(config: &DatanodeConfig, disk: &SimulatedDisk) -> Datanode {
     let (config, io) = (config.clone(), Arc::new(disk.clone()) as Arc<dyn DiskIo>);
-    let opened = platform::task::spawn_blocking(move || Datanode::open_on(config, vec![io])).await;
+    let opened = platform::task::spawn_blocking(move || Datanode::open(config, io)).await;
     opened.expect("opening does not panic").expect("the disk opens")
 }

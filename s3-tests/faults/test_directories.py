@@ -1,0 +1,256 @@
+"""One data disk with metadata elsewhere, nodes without a data disk, and stores of 0.3.0 whose parts
+lay in several directories.
+"""
+
+import json
+import os
+import pathlib
+import shutil
+import subprocess
+import tempfile
+import types
+
+import pytest
+
+from faults.test_disk_set import fill
+from harness.admin import admin, problems
+from harness.clients import client_of, pattern
+from harness.disk_set import DEADLINE_S, QUICK_REPAIR, check, ferrozone, unmounted
+from harness.metrics import scrape, values
+from harness.ports import free_ports
+from harness.server import SMALL_SIZES, merged, to_toml
+from harness.waiting import wait_until
+
+
+def with_metadata_dir(make_disk_server, tmp_path):
+    ssd, disk = tmp_path / "ssd", tmp_path / "disk"
+    config = merged(QUICK_REPAIR, {"metadata_dirs": [str(ssd)]})
+    return make_disk_server([disk], "fast", config), ssd, disk
+
+
+def test_one_disk_keeps_its_metadata_on_another(make_disk_server, tmp_path):
+    server, ssd, disk = with_metadata_dir(make_disk_server, tmp_path)
+    bodies = fill(server.start(), ServerSideEncryption="AES256")
+    assert server.voters() == [{str(ssd)}] * 2 and not (ssd / "disk1").exists()
+    assert server.status()["summary"].startswith("No disk may fail")
+    assert {problem["code"] for problem in problems(server)} <= {
+        "shared_device",
+        "disk_nearly_full",
+    }
+    assert ferrozone("ls", "s3://box", "--data-dir", disk).returncode == 0
+    server.stop()
+
+    # Nothing begins anew in place of a disk that is not mounted.
+    for missing, message in [
+        (disk, "no disk with objects"),
+        (ssd, "has the store's metadata"),
+        (disk / "disk1", "is missing or empty"),
+    ]:
+        with unmounted([missing]):
+            assert message in server.refusal()
+            assert not list(missing.iterdir())
+    assert str(ssd) in make_disk_server([disk], "alone").refusal()
+
+    # The list knows the roles, also of a disk that is away.
+    with unmounted([ssd]):
+        words = ["--from-server", disk, "--hosts", "127.0.0.1", "--out", tmp_path / "cluster"]
+        assert ferrozone("cluster", "init", *words).returncode == 0
+    assert f'metadata_dirs = ["{ssd}"]' in (tmp_path / "cluster/127.0.0.1/node.toml").read_text()
+    check(server.start(), bodies)
+
+
+@pytest.mark.slow
+def test_the_metadata_of_one_disk_moves_is_salvaged_restored_and_grows(make_disk_server, tmp_path):
+    server, ssd, disk = with_metadata_dir(make_disk_server, tmp_path)
+    plain = make_disk_server([disk]).start()
+    bodies = fill(plain, ServerSideEncryption="AES256")
+    plain.stop()
+
+    def wait_for_the_move():
+        has_moved = lambda: server.voters() == [{str(ssd)}] * 2 and not list(disk.glob("[os][mc]*"))
+        wait_until("the voters' move", has_moved, DEADLINE_S)
+
+    server.start()
+    wait_for_the_move()
+    bodies |= fill(server)
+
+    # After a checkpoint, the only voter is salvaged as that of any other server with one disk.
+    server.stop()
+    server.start()
+    for key in ("hurt", "later"):
+        client_of(server).put_object(Bucket="box", Key=key, Body=b"")
+    server.kill()
+    (log,) = [file for file in ssd.glob("om.*/log.*") if b"hurt" in file.read_bytes()]
+    log.write_bytes(log.read_bytes().replace(b"hurt", b"HURT"))
+    assert "ferrozone cluster salvage" in server.refusal()
+    assert str(ssd) in ferrozone("cluster", "salvage", disk, "--yes").stderr
+    assert ferrozone("cluster", "salvage", ssd, "--yes").returncode == 0
+    check(server.start(), bodies)
+
+    # The data disk and a backup are enough.
+    admin(server, "backup", str(tmp_path / "backup"))
+    server.stop()
+    shutil.rmtree(ssd)
+    ssd.mkdir()
+    assert ferrozone("disk", "replace", ssd).returncode == 0
+    assert "restore a backup" in server.refusal()
+    restored = ferrozone("cluster", "restore", tmp_path / "backup", "--data-dir", disk, "--replace")
+    assert restored.returncode == 0, restored.stderr
+    check(server.start(), bodies)
+    wait_for_the_move()
+    admin(server, "confirm-restore")
+    server.stop()
+
+    server.disks += [tmp_path / "second", tmp_path / "third"]
+    server.start()
+    is_whole = lambda: server.status()["summary"].startswith(("Any one", "Some directories"))
+    wait_until("three replicas of everything", is_whole, DEADLINE_S)
+    server.stop()
+    with unmounted([disk]):
+        check(server.start(), bodies)
+        server.stop()
+
+    del server.disks[1:]
+    assert "only one is named" in server.refusal()
+
+
+@pytest.mark.slow
+def test_an_only_data_disk_that_was_replaced_can_come_back(make_disk_server, tmp_path):
+    server, _, disk = with_metadata_dir(make_disk_server, tmp_path)
+    bodies = fill(server.start())
+    server.stop()
+
+    old = disk.rename(tmp_path / "old")
+    disk.mkdir()
+    assert ferrozone("disk", "replace", disk).returncode == 0
+    check(server.start(), new := fill(server))
+    wait_until("the end of the replacement", lambda: not (disk / "replace").exists(), DEADLINE_S)
+    assert len(server.status()["datanodes"]) == 2
+    server.stop()
+
+    server.disks.append(old)
+    check(server.start(), bodies | new)
+
+
+def start_cluster(nodes, *words, settings=""):
+    """Starts three nodes, and returns the first of each one's ports."""
+    ports = free_ports(3)
+    hosts = ",".join(f"127.0.0.1:{port + 2}" for port in ports)
+    assert (
+        ferrozone("cluster", "init", "--hosts", hosts, *words, "--out", nodes.out).returncode == 0
+    )
+    names = [f"127.0.0.1-{port + 2}" for port in ports]
+    for file in map(nodes.file, names):
+        file.write_text(settings + file.read_text())
+    nodes.start(*names)
+    return ports
+
+
+@pytest.mark.slow
+def test_a_node_reads_its_own_replica(nodes):
+    ports = start_cluster(nodes)
+    nodes.wait_for_one_voter_each()
+    gateways = [types.SimpleNamespace(endpoint=f"http://127.0.0.1:{port}") for port in ports]
+    bodies = fill(gateways[0]) | {"long": pattern(9 << 20)}
+    client_of(gateways[0]).put_object(Bucket="box", Key="long", Body=bodies["long"])
+
+    def read_bytes():
+        texts = [scrape(f"http://127.0.0.1:{port + 1}") for port in ports]
+        return [sum(values(text, "ferrozone_datanode_block_read_bytes_total")) for text in texts]
+
+    expected = read_bytes()
+    for at, gateway in enumerate(gateways):
+        check(gateway, bodies)
+        expected[at] += sum(map(len, bodies.values()))
+        assert read_bytes() == expected
+
+
+@pytest.mark.slow
+def test_a_node_without_a_data_disk_replaces_its_voter(nodes):
+    (datanode,) = free_ports(1)
+    words = ["--datanodes", f"127.0.0.1:{datanode + 2}"]
+    start_cluster(nodes, *words, settings='metadata_dirs = ["ssd1", "ssd2"]\n')
+    home = nodes.out / nodes.asked
+    assert (home / "ssd1/om").exists() and not list(home.glob("*/disk1"))
+
+    shutil.rmtree((home / "ssd1").rename(home / "gone"))
+
+    def has_new_voters():
+        groups = [nodes.status()[name] or {"members": []} for name in ("om_group", "scm_group")]
+        active = [[m["is_active"] and m["role"] for m in group["members"]] for group in groups]
+        return len(list(home.glob("ssd2/[os][mc]*"))) == 2 and active == [["voter"] * 3] * 2
+
+    wait_until("the new voters", has_new_voters, DEADLINE_S)
+
+    # It does not leave its voters behind for another directory.
+    voter = next(nodes.out.glob("*/ssd1/om"))
+    text = nodes.file(nodes.asked).read_text().replace('["ssd1", "ssd2"]', '["new"]')
+    (home / "other.toml").write_text(text.replace('"data"', f'"{voter.parent}"'))
+    refused = ferrozone("server", "--config", home / "other.toml")
+    assert refused.returncode == 78 and "holds this node's metadata" in refused.stderr
+
+
+def tree(directory):
+    files = (file for file in directory.rglob("*") if file.is_file())
+    return {file: file.stat().st_mtime_ns for file in files}
+
+
+@pytest.mark.parametrize("is_on_other_disk", [False, True])
+def test_the_refusal_of_old_directories_says_how_to_move_them(
+    make_server, tmp_path, is_on_other_disk
+):
+    server = make_server(SMALL_SIZES).start()
+    bodies = fill(server, ServerSideEncryption="AES256")
+    server.stop()
+
+    def refusal():
+        server.log_path.unlink()
+        assert not server.try_start() and server.process.returncode == 78
+        return server.log()
+
+    # Version 0.3.0 kept the same files in the directories that its settings named.
+    with tempfile.TemporaryDirectory(dir="/dev/shm" if is_on_other_disk else tmp_path) as disk:
+        om, scm, objects = (pathlib.Path(disk, name) for name in ("meta", "meta/scm", "Bob's data"))
+        for part, place in [("om", om), ("scm", scm), ("disk1", objects)]:
+            shutil.move(server.data / part, place)
+        (server.data / "disk1").mkdir()
+        assert "is missing or empty" in refusal()
+
+        right = server.config_path.read_text()
+        relative = os.path.relpath(om, server.directory)
+        old = {"om": {"dir": relative}, "scm": {"dir": str(scm)}}
+        server.config_path.write_text(to_toml(old | {"datanode": {"dirs": [str(objects)]}}))
+        before = tree(server.data), tree(pathlib.Path(disk))
+        _, commands, _ = refusal().split("\n\n")
+        assert (tree(server.data), tree(pathlib.Path(disk))) == before
+
+        with unmounted([objects]):
+            assert subprocess.run(["sh", "-c", commands]).returncode != 0
+        subprocess.run(["sh", "-c", commands], check=True)
+        assert objects.exists() == is_on_other_disk
+        assert "Remove them" in refusal()
+
+        server.config_path.write_text(right)
+        check(server.start(), bodies)
+        server.stop()
+        with unmounted([objects if is_on_other_disk else server.data / "disk1"]):
+            assert "mount that disk" in refusal()
+
+
+def test_a_datanode_that_had_several_disks_is_refused(make_server, tmp_path):
+    server = make_server(SMALL_SIZES).start()
+    server.stop()
+
+    def refusal(environment=None):
+        server.log_path.unlink()
+        assert not server.try_start(environment) and server.process.returncode == 78
+        return server.log()
+
+    said = refusal({"FERROZONE_DATANODE__DIRS": json.dumps([f"{server.data}/disk1", "/other"])})
+    assert "decommission" in said and "`ferrozone mirror`. That does not copy users" in said
+
+    # It is refused also if the setting was only removed. These are the lists of 0.3.0 by length.
+    (server.data / "disk1/members").write_bytes(bytes(24 + 2 * 16))
+    assert "has had several" in refusal()
+    (server.data / "disk1/members").write_bytes(bytes(24 + 16))
+    server.start().stop()

@@ -226,7 +226,10 @@ impl<R: Rows> OrderWriter<'_, R> {
     fn repair_orders(&mut self) -> Result<(), StoreError> {
         let Some(key) = self.key else { return Ok(()) };
         let Some(repairs) = self.activity.repairs.get(&self.datanode) else { return Ok(()) };
-        let under_way = repairs.len().min(self.cluster.config.repair_copies_max) as u64;
+
+        // All repairs of the cluster may read from the same disk.
+        let total: usize = self.activity.repairs.values().map(Vec::len).sum();
+        let under_way = total.min(self.cluster.config.repair_copies_max) as u64;
 
         for id in repairs.iter().copied() {
             let Some(row) = container(self.rows, id)? else { continue };

@@ -36,7 +36,7 @@ impl CodingGoal {
         let (policy, code) = (cluster.coding?, cluster_code(cluster)?);
         let delay_ms = if cluster.is_space_short() { 0 } else { cluster.config.coding_delay_ms };
         let closed_until_ms = cluster.now_ms.saturating_sub(delay_ms).max(policy.set_ms);
-        let (recodes, chosen_ms) = (policy.code == Some(code), policy.set_ms);
+        let (recodes, chosen_ms) = (policy.code == Some(code), chosen_ms(cluster));
         Some(Self { code, recodes, closed_until_ms, chosen_ms })
     }
 
@@ -69,6 +69,12 @@ impl CodingGoal {
             }
         }
     }
+}
+
+/// Returns when the operator chose the code. It is 0 if the clock has been set back since, because
+/// every new container would count as older.
+fn chosen_ms(cluster: &ClusterView<'_>) -> u64 {
+    cluster.coding.map(|policy| policy.set_ms).filter(|ms| *ms <= cluster.now_ms).unwrap_or(0)
 }
 
 /// The data in a container.
@@ -105,7 +111,7 @@ pub(super) fn must_close_for_conversion(container: &ContainerView<'_>) -> bool {
 
     let (cluster, contents) = (container.cluster, Contents::of(container));
     let mut free = container.valid().filter_map(|it| cluster.available_bytes(it.datanode));
-    let is_older = cluster.coding.is_some_and(|policy| container.row.created_ms < policy.set_ms);
+    let is_older = container.row.created_ms < chosen_ms(cluster);
     (is_older || free.any(|bytes| bytes < contents.bytes))
         && cluster_code(cluster).is_some_and(|code| {
             let writable = cluster.candidates().into_iter().map(|candidate| candidate.id);

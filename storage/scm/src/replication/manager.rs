@@ -206,17 +206,23 @@ impl ReplicationManager {
         // Find the containers that have no other copy on STANDBY, and whose disks repair does not
         // use.
         let mut slots = DiskSlots::load(cluster, rows, &self.activity)?;
-        let mut found = Vec::new();
+        let (mut found, mut waits_for_repair) = (Vec::new(), false);
         self.offer(cluster, rows, &(kind..=kind), next, |_, container| {
             if has_standby(rows, container) {
                 return Err(Deferral::Blocked);
             }
             if container.valid().any(|replica| slots.is_replicating(replica.datanode)) {
+                waits_for_repair = true;
                 return Err(Deferral::Busy);
             }
             found.push((container.id, container.row.clone()));
             Ok(())
         })?;
+
+        // Other conversions could use up the reserve that the waiting ones need to free space.
+        if waits_for_repair && cluster.is_space_short() {
+            return Ok(commands);
+        }
 
         // The fullest disks come first. Replicas that are about to be deleted count as free space.
         let freeing = bytes_being_freed(cluster, rows)?;
@@ -236,6 +242,10 @@ impl ReplicationManager {
             let container = ContainerView::new(cluster, id, &row);
             let Some(members) = choose_members(&container, goal.code, &slots, random.next_u64())
             else {
+                // Only shards need space by their size, so only then may another container fit.
+                if row.is_coded() {
+                    continue;
+                }
                 break;
             };
 

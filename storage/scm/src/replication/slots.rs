@@ -31,7 +31,9 @@ const DISK_MOVES_MAX: usize = 2;
 struct DatanodeLoad {
     /// Transfers, as source or as target. A shard that is computed counts only at its target.
     transfers: usize,
-    /// Whether one of them is for an under-replicated or mis-replicated container.
+    /// Those of them that read a replica for a move. They do not hold up a conversion.
+    move_reads: usize,
+    /// Whether it sends or receives data for an under-replicated or mis-replicated container.
     is_replicating: bool,
     /// Moves. Each counts until its source is dropped, so that copies do not outrun the read-backs.
     moves: usize,
@@ -68,8 +70,18 @@ impl<'a> DiskSlots<'a> {
                     copy.source.map(|(source, _)| source).into_iter().chain([copy.datanode]);
                 if activity.moves.contains_key(&id) {
                     datanodes.for_each(|id| slots.loads.entry(id).or_default().transfers += 1);
+                    if let Some((source, _)) = copy.source {
+                        slots.loads.entry(source).or_default().move_reads += 1;
+                    }
                 } else {
                     slots.take(kind, datanodes);
+                }
+
+                // A reconstruction reads from the other shards.
+                if kind == TaskKind::Replicate && copy.source.is_none() {
+                    for shard in row.valid() {
+                        slots.loads.entry(shard.datanode).or_default().is_replicating = true;
+                    }
                 }
             }
         }
@@ -89,7 +101,7 @@ impl<'a> DiskSlots<'a> {
             TaskKind::RepairBlocks => (DATANODE_TASKS_MAX, load.repairs),
             TaskKind::ReadBack => (DATANODE_READ_BACKS_MAX, load.read_backs),
             TaskKind::Convert if load.is_replicating => return 0,
-            TaskKind::Convert => (DISK_CONVERSIONS_MAX, load.transfers),
+            TaskKind::Convert => (DISK_CONVERSIONS_MAX, load.transfers - load.move_reads),
             // Any other transfer changes how full the disks are, and may read what would be moved.
             TaskKind::Rebalance if self.has_other_transfers => return 0,
             TaskKind::Rebalance => (DISK_MOVES_MAX.min(copies_max), load.moves),

@@ -1,5 +1,7 @@
 //! Lists the Markdown files under docs/, so that the console's server contains all of them.
 
+#![expect(clippy::disallowed_methods, reason = "this is no part of a node")]
+
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};

@@ -27,6 +27,7 @@ use node::config::{Config, Group};
 use node::disk_set::RestoreTarget;
 use node::identity::ClusterIdentity;
 use node::offline::StoppedReplica;
+use platform::disk::block_file;
 use wire::clock;
 
 use crate::show::time;
@@ -69,12 +70,14 @@ pub(crate) fn restore(args: &RestoreArgs) -> anyhow::Result<String> {
 
     // Check the whole backup.
     let paths = [&args.file, &args.om, &args.scm].into_iter().flatten();
-    let files: Vec<File> = paths
-        .map(|path| File::open(path).with_context(|| format!("open {}", path.display())))
+    let files: Vec<_> = paths
+        .map(|path| {
+            File::open(path).map(block_file).with_context(|| format!("open {}", path.display()))
+        })
         .collect::<Result<_, _>>()?;
     let pair = match files.as_slice() {
-        [both] => BackupPair::in_file(both),
-        [om, scm] => BackupPair::in_files(om, scm),
+        [both] => BackupPair::in_file(&**both),
+        [om, scm] => BackupPair::in_files(&**om, &**scm),
         _ => bail!("name one backup, or one each of OM and SCM"),
     };
     let verified = pair.and_then(|pair| Ok((pair, pair.verify()?)));

@@ -18,6 +18,7 @@ use clap::Args;
 use node::config::{Config, Role};
 use node::identity::CredentialsOrigin;
 use node::{Certificates, Endpoints, Node, SetupError, systemd};
+use platform::machine::Machine;
 use platform::open_files;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use wire::names::BucketName;
@@ -175,7 +176,7 @@ async fn serve(config: Config, args: &ServerArgs) -> anyhow::Result<()> {
     let mut stop = StopSignals::listen()?;
     let hangup = signal(SignalKind::hangup()).context("listen for signals")?;
 
-    let mut node = Node::start(config).await?;
+    let mut node = Node::start(config, Machine::REAL).await?;
     tokio::spawn(reload_on(hangup, node.certificates()));
 
     let provision = async |node: &Node| match &args.provision {

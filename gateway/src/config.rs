@@ -87,6 +87,9 @@ pub struct GatewayConfig {
     /// again, and so may documents such as XML bodies and listings. Under 64 large uploads the
     /// whole process may take 256 MiB.
     pub body_memory_bytes: usize,
+    /// Minimum length in bytes of a body that is erasure-coded as it is written. A shorter one would
+    /// take more syncs and seeks than its replicas, and save little.
+    pub coded_body_bytes_min: u64,
     /// Where every request is written down. None: nowhere.
     pub access_log: Option<AccessLog>,
     /// How often the access logs of buckets are written. Each time each logged bucket gets an
@@ -153,7 +156,8 @@ impl Default for GatewayConfig {
             reserved_buckets: Vec::new(),
             domains: vec!["localhost".to_owned()],
             website_domains: vec!["s3-website.localhost".to_owned()],
-            connections_max: 8192,
+            // Each connection takes one open file. This is half of the usual hard limits or less.
+            connections_max: 4096,
             trusted_proxies: TrustedProxies::default(),
             throttle: Arc::default(),
             workers: Arc::default(),
@@ -163,6 +167,7 @@ impl Default for GatewayConfig {
             body_rate_window: Duration::from_secs(30),
             shutdown_deadline: Duration::from_secs(25),
             body_memory_bytes: 96 << 20,
+            coded_body_bytes_min: 1 << 20,
             access_log: None,
             bucket_log_interval: Duration::from_secs(300),
             witness: false,

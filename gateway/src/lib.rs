@@ -29,6 +29,8 @@
 //!
 //! Not here: signatures and permission (auth), blocks (client), what a commit means (meta).
 
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use the real machine"))]
+
 mod access;
 mod body;
 mod bucket;

@@ -1,6 +1,7 @@
 //! Holds docs/error-codes.md against the codes in the source: each must have a section, and no
 //! section may be left over.
 
+#![allow(clippy::disallowed_methods, reason = "tests use the real machine")]
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should stop")]
 
 use std::collections::BTreeSet;

@@ -11,8 +11,7 @@ use wire::lifecycle::Day;
 use wire::limits::{BLOCK_BYTES_MAX, SESSION_SILENCE_MS};
 use wire::om::StorageClass;
 
-/// The default of [`OmConfig::delete_grace_ms`].
-pub(crate) const DELETE_GRACE_DEFAULT_MS: u64 = 60 * 60 * 1000;
+const HOUR_MS: u64 = 60 * 60 * 1000;
 
 /// The settings of an OM.
 #[derive(Clone)]
@@ -75,24 +74,35 @@ pub struct OmConfig {
 }
 
 impl OmConfig {
+    /// The default of `cache_bytes`. Memory is taken only as it is used, and the kernel's page cache
+    /// holds the rest.
+    pub const CACHE_BYTES: usize = 64 << 20;
+    /// The default of `delete_grace_ms`.
+    pub const DELETE_GRACE_MS: u64 = wire::limits::DELETE_GRACE_DEFAULT_MS;
+    /// The default of `open_key_expire_after_ms`.
+    pub const OPEN_KEY_EXPIRE_AFTER_MS: u64 = 7 * 24 * HOUR_MS;
+    /// The default of `open_key_scan_interval_ms`.
+    pub const OPEN_KEY_SCAN_INTERVAL_MS: u64 = 300 * 1000;
+    /// The default of `deletion_interval_ms`.
+    pub const DELETION_INTERVAL_MS: u64 = 10 * 1000;
+    /// The default of `journal_changes_max`.
+    pub const JOURNAL_CHANGES_MAX: u64 = 1_000_000;
+
     /// The defaults.
     pub fn new(disk: Arc<dyn DiskIo>, cluster_id: ClusterId, cluster_key: [u8; 32]) -> Self {
-        const HOUR_MS: u64 = 60 * 60 * 1000;
         Self {
             disk,
             replica: consensus::ReplicaConfig::default(),
             cluster_id,
             cluster_key,
-            // Small, so that an idle OM uses little memory. The page cache of the machine holds the
-            // rest.
-            cache_bytes: 32 << 20,
-            log_segment_bytes: 64 << 20,
-            delete_grace_ms: DELETE_GRACE_DEFAULT_MS,
-            open_key_expire_after_ms: 7 * 24 * HOUR_MS,
-            open_key_scan_interval_ms: 300 * 1000,
+            cache_bytes: Self::CACHE_BYTES,
+            log_segment_bytes: consensus::GroupConfig::LOG_SEGMENT_BYTES,
+            delete_grace_ms: Self::DELETE_GRACE_MS,
+            open_key_expire_after_ms: Self::OPEN_KEY_EXPIRE_AFTER_MS,
+            open_key_scan_interval_ms: Self::OPEN_KEY_SCAN_INTERVAL_MS,
             session_silence_ms: SESSION_SILENCE_MS,
             completed_upload_keep_ms: 7 * 24 * HOUR_MS,
-            deletion_interval_ms: 1000,
+            deletion_interval_ms: Self::DELETION_INTERVAL_MS,
             // The space of an aborted upload should be freed soon, but an idle OM should sleep.
             work_interval_ms: 500,
             // OM should soon stop lending ids of a container that has left OPEN.
@@ -100,7 +110,7 @@ impl OmConfig {
             // An empty container costs little, because the space of its blocks is already freed.
             retire_interval_ms: 30_000,
             reconciliation_interval_ms: 24 * HOUR_MS,
-            journal_changes_max: 1_000_000,
+            journal_changes_max: Self::JOURNAL_CHANGES_MAX,
             lifecycle_day: Day::REAL,
             single_replica_classes: vec![StorageClass::ReducedRedundancy],
             default_replication: Replication::One,

@@ -29,6 +29,8 @@
 //! Not here: the S3 protocol (gateway), the bytes of keys (datanodes), permissions (gateways decide
 //! them; OM refuses decisions that are based on outdated configuration).
 
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use the real machine"))]
+
 mod calls;
 mod claims;
 mod config;

@@ -33,7 +33,7 @@ use wire::status::{Failure, Status};
 use wire::worker::{OM_STATE_WORKER, WorkerStatus};
 
 use crate::claims::ChangeSignals;
-use crate::config::{DELETE_GRACE_DEFAULT_MS, OmConfig};
+use crate::config::OmConfig;
 use crate::error::{self, OmError};
 use crate::leader;
 use crate::leader_memory::LeaderMemory;
@@ -278,7 +278,7 @@ impl Om {
     /// How long freed blocks are kept for readers that still hold their list. While space is short,
     /// the default is shortened to the time for which a read token can still be valid.
     pub(crate) fn delete_grace_ms(&self) -> u64 {
-        let is_default = self.config.delete_grace_ms == DELETE_GRACE_DEFAULT_MS;
+        let is_default = self.config.delete_grace_ms == OmConfig::DELETE_GRACE_MS;
         if is_default && self.memory.read().is_space_short() {
             DELETE_GRACE_SHORT_MS
         } else {

@@ -12,6 +12,7 @@ use axum::response::{IntoResponse, Response};
 use client::http::ClientOrigin;
 use gateway::TrustedProxies;
 use http::StatusCode;
+use platform::fs;
 use platform::worker::Workers;
 use tower::ServiceExt;
 
@@ -66,7 +67,7 @@ fn metrics_token(admin: &Admin) -> anyhow::Result<Option<String>> {
         }
         (Some(token), None) => ("admin.metrics_token", token.0.clone()),
         (None, Some(file)) => {
-            let text = std::fs::read_to_string(file)
+            let text = fs::read_to_string(file)
                 .with_context(|| format!("read {} (admin.metrics_token_file)", file.display()))?;
             ("admin.metrics_token_file", text)
         }

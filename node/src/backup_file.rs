@@ -9,14 +9,11 @@
 //!
 //! Not here: the format of the two parts (`consensus`), naming the file (its writers).
 
-use std::fs::File;
 use std::io::{self, BufReader, Read};
-use std::os::unix::fs::FileExt;
 
 use anyhow::{Context, bail};
 use consensus::BackupInfo;
-use platform::disk::LOST_AND_FOUND;
-use rustix::fs::{Advice, fadvise};
+use platform::disk::{BlockFile, LOST_AND_FOUND};
 
 const MAGIC: &[u8; 8] = b"FZBKBOTH";
 /// The version of the file.
@@ -40,17 +37,23 @@ pub fn trailer(om_bytes: u64) -> Vec<u8> {
 /// A range of a file that holds the backup of one group.
 #[derive(Debug, Clone, Copy)]
 struct Part<'a> {
-    file: &'a File,
+    file: &'a dyn BlockFile,
     offset: u64,
     end: u64,
+}
+
+impl<'a> Part<'a> {
+    fn whole(file: &'a dyn BlockFile) -> io::Result<Self> {
+        Ok(Self { file, offset: 0, end: file.length()? })
+    }
 }
 
 impl Read for Part<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let wanted = (self.end - self.offset).min(buffer.len() as u64) as usize;
-        let count = self.file.read_at(&mut buffer[..wanted], self.offset)?;
-        self.offset += count as u64;
-        Ok(count)
+        self.file.read_into(self.offset, &mut buffer[..wanted])?;
+        self.offset += wanted as u64;
+        Ok(wanted)
     }
 }
 
@@ -63,12 +66,12 @@ pub struct BackupPair<'a> {
 
 impl<'a> BackupPair<'a> {
     /// Finds both backups in one file.
-    pub fn in_file(file: &'a File) -> anyhow::Result<Self> {
-        let length = file.metadata()?.len();
+    pub fn in_file(file: &'a dyn BlockFile) -> anyhow::Result<Self> {
+        let length = file.length()?;
         let end = length.saturating_sub(TRAILER_BYTES as u64);
         let mut found = [0; TRAILER_BYTES];
         if end > 0 {
-            file.read_exact_at(&mut found, end)?;
+            file.read_into(end, &mut found)?;
         }
         if !found.ends_with(MAGIC) {
             bail!(
@@ -88,10 +91,8 @@ impl<'a> BackupPair<'a> {
     }
 
     /// Takes two files that each hold the backup of one group.
-    pub fn in_files(om: &'a File, scm: &'a File) -> anyhow::Result<Self> {
-        let whole =
-            |file: &'a File| anyhow::Ok(Part { file, offset: 0, end: file.metadata()?.len() });
-        Ok(Self { om: whole(om)?, scm: whole(scm)? })
+    pub fn in_files(om: &'a dyn BlockFile, scm: &'a dyn BlockFile) -> anyhow::Result<Self> {
+        Ok(Self { om: Part::whole(om)?, scm: Part::whole(scm)? })
     }
 
     /// Returns a reader of OM's backup.
@@ -116,8 +117,15 @@ impl<'a> BackupPair<'a> {
 }
 
 /// Makes a new file durable, then reads it back from the disk and checks it. Blocking.
-pub fn sync_and_verify(file: &File) -> anyhow::Result<[BackupInfo; 2]> {
+pub fn sync_and_verify(file: &dyn BlockFile) -> anyhow::Result<[BackupInfo; 2]> {
     file.sync_all().context("sync the backup")?;
-    fadvise(file, 0, None, Advice::DontNeed).context("drop the backup from the page cache")?;
+    file.drop_cached(u64::MAX).context("drop the backup from the page cache")?;
     BackupPair::in_file(file).and_then(|pair| pair.verify()).context("verify the backup")
+}
+
+/// Makes a new file with the backup of one group durable, and checks it. Blocking.
+pub(crate) fn sync_and_verify_group(group: &str, file: &dyn BlockFile) -> anyhow::Result<()> {
+    file.sync_all()?;
+    consensus::verify_backup(group, &mut BufReader::new(Part::whole(file)?))?;
+    Ok(())
 }

@@ -11,9 +11,6 @@
 //!
 //! Not here: the file's format (`backup_file`), warnings (the admin API reads the worker's status).
 
-use std::fs::{self, File};
-use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,9 +21,9 @@ use futures_util::StreamExt;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
-use platform::disk::make_private;
-use platform::task;
+use platform::disk::BlockFile;
 use platform::worker::{Progress, Spec, Worker};
+use platform::{fs, task};
 use wire::clock::{self, UnixMs};
 use wire::ids::ClusterId;
 use wire::reconcile::{GetReconciliation, GetRestoreUnconfirmed, OrphanHold};
@@ -62,14 +59,12 @@ impl BackupDir {
             if self
                 .path
                 .parent()
-                .is_none_or(|parent| parent.as_os_str().is_empty() || parent.is_dir())
+                .is_none_or(|parent| parent.as_os_str().is_empty() || fs::is_dir(parent))
             {
-                make_private(&self.path)?;
+                fs::current().create_dir(&self.path)?;
             }
-            let mut times = Vec::new();
-            for entry in fs::read_dir(&self.path)? {
-                times.extend(entry?.file_name().to_str().and_then(|name| self.time_of(name)));
-            }
+            let names = fs::current().list(&self.path)?;
+            let mut times: Vec<_> = names.iter().filter_map(|name| self.time_of(name)).collect();
             times.sort_unstable_by(|a, b| b.cmp(a));
             anyhow::Ok(times)
         };
@@ -93,17 +88,19 @@ impl BackupDir {
     }
 
     /// Verifies and names the written file. Then deletes all but the `keep` newest backups.
-    fn commit(&self, part: &File, time_ms: UnixMs, keep: usize) -> anyhow::Result<()> {
+    fn commit(&self, part: &dyn BlockFile, time_ms: UnixMs, keep: usize) -> anyhow::Result<()> {
         sync_and_verify(part)?;
         let file = self.file(time_ms);
-        fs::rename(self.part(), &file).with_context(|| format!("name {}", file.display()))?;
-        File::open(&self.path).and_then(|dir| dir.sync_all()).context("sync the directory")?;
+        fs::current()
+            .rename(&self.part(), &file)
+            .with_context(|| format!("name {}", file.display()))?;
+        fs::current().sync_dir(&self.path).context("sync the directory")?;
         tracing::info!(file = %file.display(), "made a backup");
 
         // Backups from a clock that was ahead do not count, or they would push the real ones out.
         let older = self.list()?.into_iter().filter(|other_ms| *other_ms <= time_ms);
         for old in older.skip(keep.max(1)).map(|other_ms| self.file(other_ms)) {
-            fs::remove_file(&old).with_context(|| format!("delete {}", old.display()))?;
+            fs::current().remove_file(&old).with_context(|| format!("delete {}", old.display()))?;
         }
         Ok(())
     }
@@ -158,7 +155,7 @@ impl BackupSchedule {
         if written.is_err() {
             // The file may have filled the disk. If it stays, the next attempt removes it.
             let part = self.dir.part();
-            let _ = task::spawn_blocking(move || fs::remove_file(part)).await;
+            let _ = task::spawn_blocking(move || fs::current().remove_file(&part)).await;
         }
         written.with_context(|| match newest_ms {
             Some(newest_ms) => format!("the last good backup is from {}", time_text(newest_ms)),
@@ -172,19 +169,17 @@ impl BackupSchedule {
         let created = task::spawn_blocking(move || {
             // The backup holds encrypted secrets and the names of all users and keys.
             // Others may write to the directory, so no file or link with this name is reused.
-            let _ = fs::remove_file(&part);
-            let mut options = File::options();
-            let opened = options.read(true).write(true).create_new(true).mode(0o600);
-            opened.open(&part).with_context(|| format!("create {}", part.display()))
+            let _ = fs::current().remove_file(&part);
+            fs::current().create_new(&part).with_context(|| format!("create {}", part.display()))
         });
-        let file = Arc::new(created.await??);
+        let file = created.await??;
 
         let om_bytes = append_backup(&file, backups, Group::Om).await?;
         append_backup(&file, backups, Group::Scm).await?;
         append(&file, trailer(om_bytes)).await?;
 
         let (dir, keep) = (self.dir.clone(), self.keep);
-        task::spawn_blocking(move || dir.commit(&file, now_ms, keep)).await?
+        task::spawn_blocking(move || dir.commit(&*file, now_ms, keep)).await?
     }
 }
 
@@ -208,7 +203,7 @@ impl Worker for BackupSchedule {
 
 /// Appends the backup of a group to a file, and returns its length.
 pub(crate) async fn append_backup(
-    file: &Arc<File>,
+    file: &Arc<dyn BlockFile>,
     backups: &LocalBackups,
     group: Group,
 ) -> anyhow::Result<u64> {
@@ -223,29 +218,37 @@ pub(crate) async fn append_backup(
     Ok(length)
 }
 
-async fn append(file: &Arc<File>, bytes: impl AsRef<[u8]> + Send + 'static) -> anyhow::Result<()> {
+async fn append(
+    file: &Arc<dyn BlockFile>,
+    bytes: impl AsRef<[u8]> + Send + 'static,
+) -> anyhow::Result<()> {
     let file = file.clone();
-    let written = task::spawn_blocking(move || (&*file).write_all(bytes.as_ref())).await?;
+    let written =
+        task::spawn_blocking(move || file.write_at(file.length()?, &[bytes.as_ref()])).await?;
     written.context("write the backup")
 }
 
 #[cfg(test)]
 mod tests {
+    use platform::disk::block_file;
+
     use super::*;
 
     #[test]
     fn a_backup_that_does_not_verify_gets_no_name_and_deletes_no_other() {
         let temporary = tempfile::tempdir().unwrap();
         let dir = BackupDir { path: temporary.path().to_owned(), prefix: "a-".to_owned() };
-        fs::write(dir.file(1000), "old").unwrap();
-        fs::write(dir.file(2000), "old").unwrap();
+        std::fs::write(dir.file(1000), "old").unwrap();
+        std::fs::write(dir.file(2000), "old").unwrap();
         for foreign in ["a-b-19700101T000003Z.backup", "a-19700101T000004Z.backup.gz", "a-x.backup"]
         {
-            fs::write(dir.path.join(foreign), "").unwrap();
+            std::fs::write(dir.path.join(foreign), "").unwrap();
         }
 
-        fs::write(dir.part(), [b"damaged".as_slice(), &trailer(3)].concat()).unwrap();
-        assert!(dir.commit(&File::open(dir.part()).unwrap(), 5000, 1).is_err());
+        std::fs::write(dir.part(), [b"damaged".as_slice(), &trailer(3)].concat()).unwrap();
+        assert!(
+            dir.commit(&*block_file(std::fs::File::open(dir.part()).unwrap()), 5000, 1).is_err()
+        );
         assert_eq!(dir.list().unwrap(), [2000, 1000]);
     }
 }

@@ -3,7 +3,8 @@
 use std::path::Path;
 
 use anyhow::Context;
-use platform::disk::{LOST_AND_FOUND, close_to_others, make_private};
+use platform::disk::LOST_AND_FOUND;
+use platform::fs;
 
 use crate::config::Config;
 use crate::foreign_data;
@@ -12,8 +13,8 @@ use crate::foreign_data;
 pub(crate) fn prepare(config: &Config) -> anyhow::Result<()> {
     foreign_data::check(config)?;
 
-    let made =
-        make_private(&config.data_dir).and_then(|()| close_to_others(&config.data_dir, is_ours));
+    let (files, dir) = (fs::current(), &config.data_dir);
+    let made = files.create_dir(dir).and_then(|()| files.close_to_others(dir, &is_ours));
     made.with_context(|| {
         format!(
             "create data directory {}; the server runs as uid {}, which must be allowed to write \
@@ -27,11 +28,10 @@ pub(crate) fn prepare(config: &Config) -> anyhow::Result<()> {
 /// Returns whether a server creates an entry of this name in its data directory. A directory that
 /// holds anything else, such as a home directory, is not closed to other users; only what the
 /// server creates in it is.
-fn is_ours(entry: &std::fs::DirEntry) -> bool {
+fn is_ours(name: &str) -> bool {
     const DIRECTORIES: &[&str] = &["om", "scm", "disk1", "before-upgrade", LOST_AND_FOUND];
     const FILES: &[&str] = &["cluster", "credentials", "contacts", "endpoints", "lived", "replace"];
-    let name = entry.file_name();
-    let path = Path::new(&name);
+    let path = Path::new(name);
     let is_file = |stem: &&str| path.file_stem() == Some(stem.as_ref());
-    DIRECTORIES.iter().any(|known| name == *known) || FILES.iter().any(is_file)
+    DIRECTORIES.contains(&name) || FILES.iter().any(is_file)
 }

@@ -1,13 +1,9 @@
 //! Reads and writes the small JSON files of a node, which may hold secrets.
 
-use std::fs;
-use std::io::Write;
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
-use rustix::fs::Access;
-use rustix::io::Errno;
+use platform::fs;
 use serde::{Deserialize, Serialize};
 
 /// Returns the path of the root credentials.
@@ -17,7 +13,7 @@ pub(crate) fn credentials_file(data_dir: &Path) -> PathBuf {
 
 /// Reads a JSON file. `None` if it does not exist.
 pub fn read_json<T: for<'de> Deserialize<'de>>(file: &Path) -> anyhow::Result<Option<T>> {
-    match fs::read(file) {
+    match fs::current().read(file) {
         Ok(bytes) => serde_json::from_slice(&bytes)
             .map(Some)
             .with_context(|| format!("{} is damaged", file.display())),
@@ -28,8 +24,9 @@ pub fn read_json<T: for<'de> Deserialize<'de>>(file: &Path) -> anyhow::Result<Op
 
 /// Refuses a secret that every user of the machine can read.
 pub(crate) fn check_private(file: &Path) -> anyhow::Result<()> {
-    let metadata = fs::metadata(file).with_context(|| format!("look at {}", file.display()))?;
-    if metadata.permissions().mode() & 0o007 != 0 {
+    let metadata =
+        fs::current().metadata(file).with_context(|| format!("look at {}", file.display()))?;
+    if metadata.mode & 0o007 != 0 {
         bail!("{0} can be read by every user of this machine: chmod 600 {0}", file.display());
     }
     Ok(())
@@ -38,22 +35,18 @@ pub(crate) fn check_private(file: &Path) -> anyhow::Result<()> {
 /// Returns whether a file's directory exists, and this process may not create files in it.
 pub(crate) fn is_in_read_only_directory(file: &Path) -> bool {
     let dir = file.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new("."));
-    matches!(rustix::fs::access(dir, Access::WRITE_OK), Err(Errno::ROFS | Errno::ACCESS))
+    fs::current().is_read_only(dir)
 }
 
 /// Writes a JSON file completely or not at all, durably, and readable only by this user.
 pub fn write_json(file: &Path, value: &impl Serialize) -> anyhow::Result<()> {
     let write = || -> anyhow::Result<()> {
-        let fresh = file.with_extension("new");
-        let mut options = fs::OpenOptions::new();
-        let mut handle =
-            options.write(true).create(true).truncate(true).mode(0o600).open(&fresh)?;
-        handle.write_all(&serde_json::to_vec_pretty(value)?)?;
+        let (files, fresh) = (fs::current(), file.with_extension("new"));
+        let handle = files.create(&fresh)?;
+        handle.write_at(0, &[&serde_json::to_vec_pretty(value)?])?;
         handle.sync_all()?;
-
-        fs::rename(&fresh, file)?;
-        let dir = file.parent().context("the file has no directory")?;
-        fs::File::open(dir)?.sync_all()?;
+        files.rename(&fresh, file)?;
+        files.sync_dir(file.parent().context("the file has no directory")?)?;
         Ok(())
     };
     write().with_context(|| format!("write {}", file.display()))

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::bail;
 use datanode::identity::IDENTITY_NAME;
+use platform::fs;
 
 use crate::config::{Config, STORE_NAMES};
 use crate::endpoints::Endpoints;
@@ -35,11 +36,11 @@ pub(crate) fn check(config: &Config) -> anyhow::Result<()> {
     let has_data = |dir: &PathBuf| {
         [dir.join(IDENTITY_NAME), dir.join(consensus::IDENTITY), Endpoints::file(dir)]
             .iter()
-            .any(|file| file.is_file())
+            .any(|file| fs::is_file(file))
     };
 
     for dir in &dirs {
-        if is_range_of_drives(dir) && !dir.exists() {
+        if is_range_of_drives(dir) && !fs::exists(dir) {
             bail!(
                 "{0} is a range of disks, which only the arguments of `ferrozone server` and the \
                  key `disks` may have: ferrozone server '{0}'",
@@ -70,11 +71,11 @@ pub(crate) fn check(config: &Config) -> anyhow::Result<()> {
 /// for each drive.
 fn find_marker(dir: &Path) -> Option<(PathBuf, &'static str)> {
     // Whoever opens an unreadable directory reports that better.
-    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten().take(ENTRIES_MAX);
+    let names = fs::current().list_at_most(dir, ENTRIES_MAX).unwrap_or_default().into_iter();
     std::iter::once(dir.to_owned())
-        .chain(entries.map(|entry| entry.path()).filter(|path| path.is_dir()))
+        .chain(names.map(|name| dir.join(name)).filter(|path| fs::is_dir(path)))
         .flat_map(|dir| MARKERS.map(|(name, store)| (dir.join(name), store)))
-        .find(|(marker, _)| marker.symlink_metadata().is_ok())
+        .find(|(marker, _)| fs::current().has_entry(marker))
 }
 
 /// Returns whether a path is written like `/data{1...4}`.

@@ -8,10 +8,10 @@
 //! Not here: other users (IAM); secrets stored by OM (`meta` encrypts them with the
 //! cluster key).
 
-use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, bail};
+use platform::fs;
 use serde::{Deserialize, Serialize};
 use wire::ids::ClusterId;
 
@@ -113,7 +113,7 @@ pub(crate) fn cluster_of_data(config: &Config) -> Option<ClusterId> {
     let dirs = [Group::Om, Group::Scm]
         .map(|group| config.replica_dir(group))
         .into_iter()
-        .filter(|dir| dir.join(consensus::IDENTITY).is_file());
+        .filter(|dir| fs::is_file(&dir.join(consensus::IDENTITY)));
     dirs.filter_map(|dir| consensus::cluster_of(&*consensus::directory(&dir).ok()?))
         .map(ClusterId)
         .next()
@@ -211,8 +211,8 @@ fn from_environment(
             return Ok(Some(value));
         }
         if let Some(file) = environment(&format!("{name}_FILE")) {
-            let value =
-                fs::read_to_string(&file).with_context(|| format!("read {name}_FILE {file}"))?;
+            let value = fs::read_to_string(file.as_ref())
+                .with_context(|| format!("read {name}_FILE {file}"))?;
             return Ok(Some(value.trim_end_matches(['\r', '\n']).to_owned()));
         }
     }
@@ -248,7 +248,7 @@ mod tests {
 
         let (kept, origin) = Credentials::establish(&file, |_| None).unwrap();
         assert!(kept == generated && origin == CredentialsOrigin::Kept);
-        let mode = fs::metadata(file).unwrap().permissions().mode();
+        let mode = std::fs::metadata(file).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
     }
 
@@ -272,7 +272,7 @@ mod tests {
     #[test]
     fn damaged_identity_is_refused() {
         let dir = tempfile::tempdir().unwrap();
-        fs::write(dir.path().join("cluster.json"), "{").unwrap();
+        std::fs::write(dir.path().join("cluster.json"), "{").unwrap();
         let error = ClusterIdentity::establish(&config(dir.path())).map(|_| ()).unwrap_err();
         assert!(format!("{error:#}").contains("cluster.json is damaged"));
     }
@@ -292,8 +292,11 @@ mod tests {
         let error = ClusterIdentity::establish(&config).map(|_| ()).unwrap_err();
         assert!(format!("{error:#}").contains("cluster init"), "{error:#}");
 
-        fs::set_permissions(dir.path().join("cluster.json"), fs::Permissions::from_mode(0o644))
-            .unwrap();
+        std::fs::set_permissions(
+            dir.path().join("cluster.json"),
+            std::fs::Permissions::from_mode(0o644),
+        )
+        .unwrap();
         (config.cluster.key_file, config.cluster.id) = (None, None);
         let error = ClusterIdentity::establish(&config).map(|_| ()).unwrap_err();
         assert!(format!("{error:#}").contains("chmod 600"), "{error:#}");

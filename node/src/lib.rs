@@ -1,6 +1,6 @@
 //! One node of Ferrozone: its configuration, its identity, its ports, and the roles that it runs.
 //!
-//! [`Node::start`] opens a node, [`Node::ready`] joins the cluster and serves S3, and
+//! [`Node::start`] opens a node on a machine, [`Node::ready`] joins the cluster and serves S3, and
 //! [`Node::shutdown`] stops it. A server with all roles is a cluster of one.
 //!
 //! A sole voter that finds its state file damaged ends the process, and the next start rebuilds the
@@ -14,12 +14,15 @@
 //!   their links to other nodes;
 //! * [`disk_set`]: the node's directories, and the replicas and datanodes that run on them;
 //! * [`backup_file`], `backup_schedule`: the file of a backup, and making one regularly;
+//! * [`hooks`]: where the simulator looks into a node;
 //! * `web_identity`: the OpenID Connect issuers of STS and the console;
 //! * `worker_report`: tells SCM about the background workers, and pauses those that it names;
 //! * `listeners`, `s3`, `vault`, `admin_port`, `backup`, `console`: the ports and what they serve.
 //!
 //! Not here: what the roles do, and what belongs to the whole process, such as arguments, signals,
 //! the log's output and the runtime (`ferrozone server`).
+
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use the real machine"))]
 
 mod admin_port;
 mod backup;
@@ -34,6 +37,7 @@ mod endpoints;
 mod error;
 pub mod files;
 mod foreign_data;
+pub mod hooks;
 pub mod identity;
 mod listeners;
 mod network;

@@ -8,8 +8,8 @@ use anyhow::Context;
 use client::http::tls::{Tls, TlsFiles};
 use futures_util::future::join_all;
 use gateway::ConsoleLocation;
+use platform::net::Listener;
 use platform::worker::Workers;
-use tokio::net::TcpListener;
 use x509_parser::parse_x509_certificate;
 
 use crate::config::{Config, MINIO_ADMIN_PORT, Role};
@@ -92,9 +92,9 @@ fn open_tls(
 
 /// The ports for users and operators. The port for other nodes belongs to `roles`.
 pub(crate) struct Listeners {
-    pub(crate) s3: Option<TcpListener>,
-    pub(crate) admin: TcpListener,
-    pub(crate) console: Option<TcpListener>,
+    pub(crate) s3: Option<Listener>,
+    pub(crate) admin: Listener,
+    pub(crate) console: Option<Listener>,
 }
 
 impl Listeners {
@@ -121,7 +121,7 @@ impl Listeners {
         certificates: &Certificates,
     ) -> anyhow::Result<Option<ConsoleLocation>> {
         let scheme = scheme(&certificates.console);
-        let address = self.console.as_ref().map(TcpListener::local_addr).transpose()?;
+        let address = self.console.as_ref().map(Listener::local_addr).transpose()?;
         let port = address.map(|address| ConsoleLocation::Port { scheme, address });
         Ok(config.console.url.clone().map(ConsoleLocation::Url).or(port))
     }
@@ -131,7 +131,7 @@ impl Listeners {
         config: &Config,
         certificates: &Certificates,
     ) -> anyhow::Result<Endpoints> {
-        let url = |listener: &TcpListener, tls| {
+        let url = |listener: &Listener, tls| {
             listener.local_addr().map(|address| format!("{}://{address}", scheme(tls)))
         };
         let s3 = self.s3.as_ref().map(|listener| url(listener, &certificates.s3));
@@ -158,8 +158,8 @@ pub(crate) fn scheme(tls: &Option<Arc<Tls>>) -> &'static str {
     if tls.is_some() { "https" } else { "http" }
 }
 
-pub(crate) async fn bind(key: &str, address: SocketAddr) -> anyhow::Result<TcpListener> {
-    TcpListener::bind(address)
+pub(crate) async fn bind(key: &str, address: SocketAddr) -> anyhow::Result<Listener> {
+    Listener::bind(address)
         .await
         .with_context(|| format!("listen on {address} ({key}); is another server running there?"))
         .context(SetupError)
@@ -167,7 +167,7 @@ pub(crate) async fn bind(key: &str, address: SocketAddr) -> anyhow::Result<TcpLi
 
 /// Opens the console's port. None if this process has no gateway, or is a cluster's and has no
 /// `console.address`.
-async fn bind_console(config: &Config) -> anyhow::Result<Option<TcpListener>> {
+async fn bind_console(config: &Config) -> anyhow::Result<Option<Listener>> {
     const KEY: &str = "console.address";
     if !config.has_role(Role::Gateway) {
         return Ok(None);
@@ -186,8 +186,8 @@ async fn bind_console(config: &Config) -> anyhow::Result<Option<TcpListener>> {
 }
 
 /// Binds a port that nobody has asked for. If it is taken, the server starts on a free one.
-async fn bind_or_any(key: &str, address: SocketAddr) -> anyhow::Result<TcpListener> {
-    match TcpListener::bind(address).await {
+async fn bind_or_any(key: &str, address: SocketAddr) -> anyhow::Result<Listener> {
+    match Listener::bind(address).await {
         Ok(listener) => Ok(listener),
         Err(_) => bind(key, SocketAddr::new(address.ip(), 0)).await,
     }

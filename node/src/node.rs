@@ -16,9 +16,10 @@ use admin::Readiness;
 use anyhow::Context;
 use client::http::{Throttle, serve_operators};
 use gateway::{ConsoleLocation, GatewayConfig};
-use platform::memory;
+use platform::machine::Machine;
+use platform::net::Listener;
 use platform::worker::{self, Workers};
-use tokio::net::TcpListener;
+use platform::{memory, task};
 use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::AbortOnDropHandle;
@@ -43,8 +44,9 @@ type ServerTask = JoinHandle<io::Result<()>>;
 
 /// A running node. Dropping it closes its ports, but only [`Node::shutdown`] stops it in order.
 ///
-/// A process can start only one node, because the node installs the global recorder of metrics.
+/// A machine can run only one node, because the node installs its recorder of metrics.
 pub struct Node {
+    machine: Machine,
     config: Config,
     cluster: ClusterIdentity,
     root: Credentials,
@@ -58,7 +60,7 @@ pub struct Node {
     roles: Roles,
     gateway: Arc<LocalGateway>,
     /// The S3 port, until the gateway takes it.
-    s3_listener: Option<TcpListener>,
+    s3_listener: Option<Listener>,
     s3_task: Option<ServerTask>,
     console_task: Option<ServerTask>,
     console_location: Option<ConsoleLocation>,
@@ -76,11 +78,16 @@ pub struct Node {
 
 impl Node {
     /// Binds the ports and opens the roles. It does not wait for other nodes; [`Node::ready`] does.
+    /// The node takes its disks, connections, threads and metrics from `machine`.
     ///
     /// # Errors
     ///
     /// The error contains [`SetupError`] if the configuration or a directory is at fault.
-    pub async fn start(mut config: Config) -> anyhow::Result<Self> {
+    pub async fn start(config: Config, machine: Machine) -> anyhow::Result<Self> {
+        machine.run(Self::open(config)).await
+    }
+
+    async fn open(mut config: Config) -> anyhow::Result<Self> {
         config.check_files().context(SetupError)?;
         let survey = disk_set::survey(&mut config).await.context(SetupError)?;
         config.buckets.extend(config.directory_buckets());
@@ -110,7 +117,7 @@ impl Node {
         // Recovery may take long, so the operators' port and the console answer before it.
         let readiness = Readiness::waiting("the roles of this process");
         let api = AdminApi::default();
-        let admin_task = tokio::spawn(serve_operators(
+        let admin_task = task::spawn(serve_operators(
             listeners.admin,
             certificates.admin.clone(),
             admin_port::router(
@@ -125,7 +132,7 @@ impl Node {
 
         let gateway = Arc::new(LocalGateway::default());
         let proxies = config.trusted_proxies()?;
-        let s3_address = listeners.s3.as_ref().map(TcpListener::local_addr).transpose()?;
+        let s3_address = listeners.s3.as_ref().map(Listener::local_addr).transpose()?;
         let console_task = s3_address.zip(listeners.console).map(|(s3_address, listener)| {
             let settings = web_console::ConsoleSettings {
                 region: config.s3.region.clone(),
@@ -138,7 +145,7 @@ impl Node {
 
             let router = console::router(settings, gateway.clone(), api.clone(), proxies);
             let closed = draining.clone().cancelled_owned();
-            tokio::spawn(serve_operators(listener, certificates.console.clone(), router, closed))
+            task::spawn(serve_operators(listener, certificates.console.clone(), router, closed))
         });
 
         let tls = certificates.internal.clone();
@@ -147,6 +154,7 @@ impl Node {
         let roles = Roles::start(context, survey, gateway.clone(), &stopping).await?;
 
         let node = Self {
+            machine: Machine::current(),
             config,
             cluster,
             root,
@@ -191,12 +199,15 @@ impl Node {
         &mut self,
         last_step: impl AsyncFnOnce(&Self) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        self.open_s3().await?;
-        last_step(self).await?;
-
-        self.roles.disk_set.publish(&self.endpoints).await?;
-        self.readiness.set_ready();
-        Ok(())
+        let machine = self.machine.clone();
+        let steps = async {
+            self.open_s3().await?;
+            last_step(self).await?;
+            self.roles.disk_set.publish(&self.endpoints).await?;
+            self.readiness.set_ready();
+            Ok(())
+        };
+        machine.run(steps).await
     }
 
     async fn open_s3(&mut self) -> anyhow::Result<()> {
@@ -216,11 +227,11 @@ impl Node {
             self.space_history = Some(roles.workers.start(&self.gateway, history));
 
             let tls = self.certificates.s3.clone();
-            let serve = |listener| tokio::spawn(gateway.serve(listener, tls, draining.clone()));
+            let serve = |listener| task::spawn(gateway.serve(listener, tls, draining.clone()));
             self.s3_task = self.s3_listener.take().map(serve);
         } else if config.groups().count() > 0 {
             let upgrade = Upgrade::new(config, roles.backups()).run();
-            self.upgrade = Some(AbortOnDropHandle::new(tokio::spawn(upgrade)));
+            self.upgrade = Some(AbortOnDropHandle::new(task::spawn(upgrade)));
         }
 
         let schedule = BackupSchedule::of(config, cluster.id);
@@ -256,6 +267,10 @@ impl Node {
 
     /// Finishes open requests, flushes and stops the roles, and closes the ports.
     pub async fn shutdown(self) -> anyhow::Result<()> {
+        self.machine.clone().run(self.stop()).await
+    }
+
+    async fn stop(self) -> anyhow::Result<()> {
         self.readiness.wait_for("nothing: the server is stopping");
         self.draining.cancel();
         drop(self.upgrade);

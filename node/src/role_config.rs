@@ -2,15 +2,13 @@
 //!
 //! Not here: starting them (`disk_set`).
 
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use anyhow::Context;
 use consensus::{ReplicaConfig, ReplicaMarkers};
 use datanode::DatanodeConfig;
 use meta::OmConfig;
-use platform::disk::Directory;
+use platform::fs;
 use platform::open_files::share;
 use scm::ScmConfig;
 use wire::host::HostPort;
@@ -31,8 +29,8 @@ const BLOCKS_PER_CONTAINER_MIN: u64 = 4;
 /// Returns a text that changes with an upgrade. Builds between two releases have the same version,
 /// so it includes the length and the time of the program's file.
 fn program_identity() -> String {
-    let file = std::fs::metadata("/proc/self/exe");
-    let (length, time) = file.map_or((0, 0), |file| (file.len(), file.mtime()));
+    let file = fs::current().metadata("/proc/self/exe".as_ref());
+    let (length, time) = file.map_or((0, 0), |file| (file.length, file.modified_s));
     format!("{} {length} {time}", env!("CARGO_PKG_VERSION"))
 }
 
@@ -55,16 +53,16 @@ pub(crate) fn markers(config: &Config) -> anyhow::Result<ReplicaMarkers> {
         dir.clone_from(&config.data_dir);
     }
 
-    // Not `open_own`, because the directory also holds configuration that other users may have to
+    // Not `open_own_dir`, because the directory also holds configuration that other users may have to
     // read.
-    let opened = Directory::open(&dir).with_context(|| {
+    let opened = fs::current().open_dir(&dir).with_context(|| {
         format!(
             "open {} for writing. This node records there that it has run. Make the directory \
              writable, or set cluster.marker_dir to one that is not lost with the data",
             dir.display()
         )
     });
-    Ok(ReplicaMarkers::new(Arc::new(opened.context(SetupError)?)))
+    Ok(ReplicaMarkers::new(opened.context(SetupError)?))
 }
 
 /// Returns whether the markers must lie in the data directory, because the node's own directory is
@@ -78,10 +76,12 @@ pub(crate) fn has_no_place_for_markers(config: &Config) -> bool {
 /// Copies the markers that were written before their directory became read-only.
 fn copy_markers(from: &Path, to: &Path) -> anyhow::Result<()> {
     let copy = || -> std::io::Result<()> {
-        for entry in std::fs::read_dir(Path::new(".").join(from))? {
-            let name = PathBuf::from(entry?.file_name());
-            if name.extension() == Some("lived".as_ref()) && !to.join(&name).exists() {
-                std::fs::copy(from.join(&name), to.join(&name))?;
+        let files = fs::current();
+        for name in files.list(&Path::new(".").join(from))? {
+            let name = PathBuf::from(name);
+            if name.extension() == Some("lived".as_ref()) && !fs::exists(&to.join(&name)) {
+                let marker = files.read(&from.join(&name))?;
+                files.create(&to.join(&name))?.write_at(0, &[&marker])?;
             }
         }
         Ok(())
@@ -150,7 +150,7 @@ pub(crate) fn om_config(
     cluster: &ClusterIdentity,
     dir: &Path,
 ) -> anyhow::Result<OmConfig> {
-    let disk = Directory::open_own(dir)
+    let disk = fs::open_own_dir(dir)
         .with_context(|| format!("open {}", dir.display()))
         .context(SetupError)?;
 
@@ -177,7 +177,7 @@ pub(crate) fn om_config(
         single_replica_classes: config.single_replica_classes()?,
         block_bytes_max: block_bytes_max(config),
         default_replication: replication.into(),
-        ..OmConfig::new(Arc::new(disk), cluster.id, cluster.key()?)
+        ..OmConfig::new(disk, cluster.id, cluster.key()?)
     })
 }
 

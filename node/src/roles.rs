@@ -21,8 +21,8 @@ use client::http::tls::Tls;
 use client::http::{self, GatewayStub, OmStub, ScmStub, Transport as Stubs, TransportConfig};
 use client::service::{Datanodes, GatewayService, call_om, call_scm};
 use futures_util::future::join_all;
+use platform::net::Listener;
 use platform::worker::Workers;
-use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use wire::cluster_key::ClusterKey;
@@ -93,7 +93,7 @@ impl Roles {
             Transport::InProcess if !config.is_cluster() => None,
             _ => Some(bind("internal.address", config.internal.address).await?),
         };
-        let bound = listener.as_ref().map(TcpListener::local_addr).transpose()?;
+        let bound = listener.as_ref().map(Listener::local_addr).transpose()?;
         let network = Network::new(config, cluster_key.clone(), tls.clone(), bound)?;
         let address = network.advertised.clone().filter(|_| network.stubs.is_some());
         if config.is_cluster() && config.groups().count() > 0 && has_no_place_for_markers(config) {
@@ -134,7 +134,7 @@ impl Roles {
             let gateway = config.has_role(Role::Gateway).then_some(gateway);
             let router = network.router(served, gateway, cluster_key);
             let stopped = stopping.clone().cancelled_owned();
-            tokio::spawn(http::serve(listener, network.tls.clone(), router, stopped));
+            platform::task::spawn(http::serve(listener, network.tls.clone(), router, stopped));
         }
         Ok(Self {
             disk_set,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use admin::Readiness;
 use anyhow::{Context, bail};
-use client::service::CallError;
+use client::service::{CallError, OmService};
 use client::session::Session;
 use gateway::{AccessLog, Gateway, GatewayConfig, KeyService, MinioMode};
 use platform::open_files;
@@ -57,7 +57,7 @@ pub(crate) async fn open_gateway(
     drop(session);
 
     readiness.wait_for("the gateway");
-    let settings = GatewayConfig {
+    let mut settings = GatewayConfig {
         minio: config.is_minio().then(|| MinioMode {
             root_access_key: root.access_key.clone(),
             root_secret_key: Secret(root.secret_key.clone()),
@@ -67,7 +67,9 @@ pub(crate) async fn open_gateway(
         workers: roles.workers.clone(),
         ..gateway_config(config, roles, shared)?
     };
-    let gateway = Gateway::new(settings, roles.om.clone(), roles.datanodes.clone());
+    let mut om: Arc<dyn OmService> = roles.om.clone();
+    config.hooks.0.configure_gateway(&mut settings, &mut om);
+    let gateway = Gateway::new(settings, om, roles.datanodes.clone());
     gateway.await.context("start the gateway")
 }
 

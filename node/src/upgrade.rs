@@ -9,21 +9,17 @@
 //!
 //! Not here: refusing older nodes (`network`), later upgrades (docs/design/0041).
 
-use std::fs::{self, File};
-use std::io::{BufReader, Seek};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
 use client::service::{call_om, call_scm};
-use platform::disk::make_private;
-use platform::task;
+use platform::{fs, task};
 use wire::clock;
 use wire::upgrade::{FeatureLevel, GetFeatureLevel, RaiseFeatureLevel};
 
 use crate::backup::LocalBackups;
+use crate::backup_file::sync_and_verify_group;
 use crate::backup_schedule::{append_backup, time_text};
 use crate::config::{Config, Group};
 
@@ -111,7 +107,7 @@ impl Upgrade {
                 Err(error) => Err(error.context(format!("write {}", part.display()))),
             };
             if !matches!(is_kept, Ok(true)) {
-                let _ = task::spawn_blocking(move || fs::remove_file(part)).await;
+                let _ = task::spawn_blocking(move || fs::current().remove_file(&part)).await;
                 is_kept?;
                 continue;
             }
@@ -124,10 +120,10 @@ impl Upgrade {
         let dir = self.dir.clone();
         let name = move || {
             for (part, file) in &named {
-                fs::rename(part, file)?;
+                fs::current().rename(part, file)?;
                 tracing::info!(file = %file.display(), "made a backup before the upgrade");
             }
-            dir.ancestors().take(2).try_for_each(|dir| File::open(dir)?.sync_all())
+            dir.ancestors().take(2).try_for_each(|dir| fs::current().sync_dir(dir))
         };
         task::spawn_blocking(name).await?.context("name the backups")
     }
@@ -135,20 +131,14 @@ impl Upgrade {
     async fn write_backup(&self, group: Group, path: PathBuf) -> anyhow::Result<()> {
         let dir = self.dir.clone();
         let create = move || {
-            make_private(&dir)?;
-            let _ = fs::remove_file(&path);
-            File::options().read(true).write(true).create_new(true).mode(0o600).open(path)
+            let files = fs::current();
+            files.create_dir(&dir)?;
+            let _ = files.remove_file(&path);
+            files.create_new(&path)
         };
-        let file = Arc::new(task::spawn_blocking(create).await??);
+        let file = task::spawn_blocking(create).await??;
         append_backup(&file, &self.backups, group).await?;
-
-        let verify = move || {
-            file.sync_all()?;
-            (&*file).rewind()?;
-            consensus::verify_backup(group.name(), &mut BufReader::new(&*file))?;
-            Ok(())
-        };
-        task::spawn_blocking(verify).await?
+        task::spawn_blocking(move || sync_and_verify_group(group.name(), &*file)).await?
     }
 
     async fn is_old(&self, group: Group) -> anyhow::Result<bool> {

@@ -17,6 +17,7 @@ use client::service::CallError;
 use gateway::KeyService;
 use http::{HeaderValue, Request, StatusCode};
 use http_client::{Client, Endpoint, TrustStore, system_authorities};
+use platform::{fs, task};
 use serde_bytes::ByteBuf;
 use serde_json::{Value, json};
 use tokio::time::timeout;
@@ -77,7 +78,9 @@ impl Vault {
             Failure::new(Status::Internal, format!("Vault cannot {verb} with the key {key}: {why}"))
         };
         // Read each time, because agents renew it.
-        let token = tokio::fs::read_to_string(&self.token_file).await;
+        let file = self.token_file.clone();
+        let token = task::spawn_blocking(move || fs::read_to_string(&file)).await;
+        let token = token.unwrap_or_else(|error| Err(error.into()));
         let token = token
             .map_err(|error| failed(format!("read {}: {error}", self.token_file.display())))?;
         let token = HeaderValue::from_str(token.trim())

@@ -8,6 +8,7 @@ use anyhow::{Context, anyhow};
 use async_trait::async_trait;
 use gateway::{WebToken, WebTokenError, WebTokenVerifier};
 use oidc::{ClientSettings, IssuerSettings, RelyingParty, Token, Verifier};
+use platform::fs;
 use web_console::SingleSignOn;
 
 use crate::config::{Config, Console};
@@ -38,7 +39,7 @@ impl WebIdentity {
             return Ok(None);
         };
         if let Some(file) = &console.oidc_client_secret_file {
-            std::fs::read_to_string(file)
+            fs::read_to_string(file)
                 .with_context(|| format!("console.oidc_client_secret_file: {}", file.display()))?;
         }
 

@@ -1,11 +1,14 @@
 //! Starts a node in the test's own process, uses it and stops it.
 
+#![allow(clippy::disallowed_methods, reason = "tests use the real machine")]
+
 use std::net::SocketAddr;
 use std::path::Path;
 
 use node::config::Config;
 use node::identity::CredentialsOrigin;
 use node::{Node, SetupError};
+use platform::machine::Machine;
 use s3_client::{Credentials, Payload, S3Client};
 
 fn config(data_dir: &Path) -> Config {
@@ -21,7 +24,7 @@ fn config(data_dir: &Path) -> Config {
 #[tokio::test(flavor = "multi_thread")]
 async fn node_serves_s3_until_it_is_shut_down() {
     let dir = tempfile::tempdir().unwrap();
-    let mut node = Node::start(config(dir.path())).await.unwrap();
+    let mut node = Node::start(config(dir.path()), Machine::REAL).await.unwrap();
     node.ready().await.unwrap();
 
     let (root, origin) = node.root_credentials();
@@ -46,7 +49,7 @@ async fn port_that_is_taken_makes_the_configuration_unusable() {
     let mut config = config(dir.path());
     config.s3.address = taken.local_addr().unwrap();
 
-    let error = Node::start(config).await.err().unwrap();
+    let error = Node::start(config, Machine::REAL).await.err().unwrap();
 
     assert!(error.is::<SetupError>() && format!("{error:#}").contains("s3.address"), "{error:#}");
 }

@@ -185,7 +185,7 @@ pub(crate) fn download(console: Arc<Console>, call: &SessionRequest) -> HandlerR
     let disposition = format!("attachment; filename*=UTF-8''{file_name}.zip");
 
     let (sender, receiver) = mpsc::channel(2);
-    let task = tokio::spawn(async move {
+    let task = platform::task::spawn(async move {
         let outcome =
             reader.while_it_has_its_place(send_archive(&reader, &selection, names, &sender)).await;
         if let Err(error) = &outcome {
@@ -318,6 +318,7 @@ impl ArchiveReader {
         work: impl Future<Output = Result<T, ConsoleError>>,
     ) -> Result<T, ConsoleError> {
         tokio::select! {
+            biased;
             outcome = work => outcome,
             () = self.lost.notified() => Err(ConsoleError::TooManyArchives),
         }

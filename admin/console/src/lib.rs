@@ -29,6 +29,8 @@
 //! Not here: the listener (the caller serves the router), S3 and the admin API ([`Backend`] leads
 //! there).
 
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use the real machine"))]
+
 mod archive;
 mod docs;
 mod error;

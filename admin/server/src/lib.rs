@@ -31,6 +31,8 @@
 //! Not here: the listener (the caller serves the routers), the meaning of the metrics
 //! (`docs/metrics.md`).
 
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use the real machine"))]
+
 mod access;
 mod activity;
 mod api;

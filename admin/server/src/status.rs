@@ -19,6 +19,7 @@ use wire::block::Replication;
 use wire::clock::{self, UnixMs};
 use wire::erasure::GetCoding;
 use wire::group::{GroupInfo, MemberRole};
+use wire::limits::DELETE_GRACE_DEFAULT_MS;
 use wire::om::ListTargets;
 use wire::operator::{
     DamagedRow, DatanodeInfo, GetLifecyclePaused, GetOmOverview, GetRepair, GetScmOverview,
@@ -46,8 +47,6 @@ use crate::wording::{critical, size, warning};
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Freed blocks are reported if they wait this much longer than their grace.
 const DELETION_LATE_MS: u64 = 2 * 3600 * 1000;
-/// The grace assumed if OM does not report one. This is the default of `om.delete_grace`.
-const DELETE_GRACE_DEFAULT_MS: u64 = 3600 * 1000;
 /// Maximum number of keys that a problem names.
 const KEYS_NAMED_MAX: usize = 10;
 /// Name of OM's table of keys.

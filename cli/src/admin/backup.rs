@@ -10,6 +10,7 @@ use std::path::Path;
 use admin_api::{Client, GetBackup, GetGroup, Service};
 use anyhow::Context;
 use node::backup_file::{sync_and_verify, trailer};
+use platform::disk::block_file;
 use serde_json::json;
 
 use super::CliContext;
@@ -34,7 +35,7 @@ pub(super) async fn save_both(context: &CliContext, file: &Path) -> anyhow::Resu
     download(&context.api, Service::Scm, &mut out).await?;
     out.write(&trailer(om_bytes))?;
 
-    let [om, _] = sync_and_verify(out.as_file())?;
+    let [om, _] = sync_and_verify(&*block_file(out.as_file().try_clone()?))?;
     let bytes = out.as_file().metadata().context("look at the backup")?.len();
     out.commit()?;
 

@@ -31,21 +31,15 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use bytes::Bytes;
 use checker::{
-    Condition, History, KeyIndex, ListingPage, OpId, OpRequest, OpResponse, ReadVersions, Version,
-    body_of,
+    BODY_BYTES_MIN, Condition, KeyIndex, OpId, OpRequest, OpResponse, Recorder, RequestOptions,
 };
 use clap::Args;
 use harness::{Cluster, Role, Stopwatch, Topology, wait_until_every};
-use http::{HeaderMap, HeaderValue};
-use md5::{Digest, Md5};
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{RngCore, SeedableRng};
-use s3_client::{Error, ListRequest, Payload, S3Client};
+use s3_client::S3Client;
 use tokio::runtime::Runtime;
-use wire::checksum::Etag;
-use wire::om::VersionName;
 use wire::version_id::VersionIdKey;
 use xtask::workspace::{Profile, Workspace};
 
@@ -71,16 +65,10 @@ const HEALTHY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Number of clients for each gateway. Each client uses all gateways.
 const CLIENTS_PER_GATEWAY: usize = 4;
 const KEYS: usize = 24;
-const BUCKET: &str = "chaos";
-/// Number of keys per page. Small, so that listings have several pages.
-const PAGE_KEYS: u32 = 7;
+const BUCKET: &str = checker::BUCKETS[0];
 /// Small bodies fit one block and one write to the datanodes; large ones are streamed.
 const SMALL_BYTES_MAX: u64 = 40_000;
 const LARGE_BYTES_MAX: u64 = 9 << 20;
-/// Header with a Raft index: the one of a write, or the one as of which a read was answered.
-const WITNESS: &str = "x-ferrozone-witness";
-/// Header with the Raft index at which the version that was read was written.
-const VERSION: &str = "x-ferrozone-version";
 /// Size of the disk that is filled on a meta node.
 const SMALL_META_DISK: &str = "size=1500m";
 /// Size of the disk that is filled on a datanode. Overwritten data stays for the grace, so a
@@ -591,7 +579,7 @@ struct FailedRequest {
 }
 
 struct LoadState {
-    history: Mutex<History>,
+    recorder: Recorder,
     gateways: Vec<(String, S3Client)>,
     /// The gateway that a fault has taken away, if any.
     avoided: Mutex<Option<String>>,
@@ -599,11 +587,8 @@ struct LoadState {
     failures: Mutex<Vec<FailedRequest>>,
     /// Number of rounds begun.
     round: AtomicU64,
-    violations: Mutex<Vec<String>>,
     is_over: AtomicBool,
     unanswered: AtomicU64,
-    /// The key of the version ids. The checker needs the Raft indexes in them.
-    id_key: VersionIdKey,
     /// A request that takes longer counts as failed.
     request_limit: Duration,
 }
@@ -617,17 +602,17 @@ impl ChaosLoad {
         request_limit: Duration,
     ) -> Result<Self> {
         runtime.block_on(gateways[0].1.create_bucket(BUCKET, None)).context("create the bucket")?;
+        let recorder = Recorder::default();
+        recorder.set_id_key(versions::BUCKET, id_key);
 
         let shared = Arc::new(LoadState {
-            history: Mutex::default(),
+            recorder,
             gateways,
             avoided: Mutex::default(),
             failures: Mutex::default(),
             round: AtomicU64::new(0),
-            violations: Mutex::default(),
             is_over: AtomicBool::new(false),
             unanswered: AtomicU64::new(0),
-            id_key,
             request_limit,
         });
 
@@ -692,8 +677,8 @@ impl ChaosLoad {
             anyhow::Ok(())
         })?;
 
-        let history = lock(&self.shared.history);
-        let mut violations = std::mem::take(&mut *lock(&self.shared.violations));
+        let history = self.shared.recorder.history.lock();
+        let mut violations = self.shared.recorder.take_violations();
         violations.extend(checker::check(&history));
         Ok((violations, history.ops.len(), self.shared.unanswered.load(Ordering::Relaxed)))
     }
@@ -740,230 +725,46 @@ fn draw_request(rng: &mut ChaosRng, seen: &[Option<OpId>]) -> OpRequest {
                 (1, Some(op)) => Condition::IfMatch(op),
                 _ => Condition::None,
             };
-            let bytes = if roll == 99 { rng.below(LARGE_BYTES_MAX) } else { draw_small(rng) };
+            let bytes = if roll == 99 {
+                BODY_BYTES_MIN + rng.below(LARGE_BYTES_MAX)
+            } else {
+                draw_small(rng)
+            };
             OpRequest::Put { key, condition, bytes, by_upload: false }
         }
     }
 }
 
 fn draw_small(rng: &mut ChaosRng) -> u64 {
-    1 + rng.below(SMALL_BYTES_MAX)
+    BODY_BYTES_MIN + rng.below(SMALL_BYTES_MAX)
 }
 
 /// Sends a request to a gateway. Records the answer and whether it came in time.
 async fn perform(shared: &LoadState, at: usize, request: OpRequest) -> OpResponse {
-    let id = lock(&shared.history).begin(request.clone());
     let sent_in_round = shared.round.load(Ordering::Acquire);
     let failure = |what| lock(&shared.failures).push(FailedRequest { sent_in_round, what });
     let watch = Stopwatch::start();
     let (name, gateway) = &shared.gateways[at];
 
-    let outcome = match &request {
-        OpRequest::Put { key, condition, bytes, .. } => {
-            put(shared, gateway, id, *key, *condition, *bytes).await
-        }
-        OpRequest::Delete { key } => delete(shared, gateway, *key).await,
-        OpRequest::Get { key } | OpRequest::ReadVersions { key, kind: ReadVersions::Get } => {
-            get(shared, gateway, *key, None).await
-        }
-        OpRequest::ReadVersions { key, kind: ReadVersions::GetVersion(name) } => {
-            get(shared, gateway, *key, Some(*name)).await
-        }
-        OpRequest::ReadVersions { key, kind: ReadVersions::List } => {
-            versions::list_key(shared, gateway, *key).await
-        }
-        OpRequest::ReadVersions { key, kind: ReadVersions::ListVersions } => {
-            versions::list(shared, gateway, *key).await
-        }
-        OpRequest::Restore { key, version } => {
-            versions::restore(shared, gateway, *key, *version).await
-        }
-        OpRequest::Remove { key, version } => {
-            versions::remove(shared, gateway, *key, *version).await
-        }
-        OpRequest::List => list(shared, gateway).await,
-        OpRequest::Copy { .. } | OpRequest::LockChange { .. } => {
-            unreachable!("no client draws this")
-        }
-    };
+    let outcome =
+        shared.recorder.perform(gateway, request.clone(), RequestOptions::default()).await;
 
     let took = watch.elapsed();
     let is_avoided = lock(&shared.avoided).as_ref() == Some(name);
     let response = outcome.unwrap_or_else(|error| {
         if !is_avoided {
-            failure(format!("op {id} {request:?} of {name} after {took:?}: {error}"));
+            failure(format!("{request:?} of {name} after {took:?}: {error}"));
         }
         OpResponse::Unknown
     });
     if took > shared.request_limit && !is_avoided {
-        failure(format!("op {id} {request:?} of {name} took {took:?}"));
+        failure(format!("{request:?} of {name} took {took:?}"));
     }
 
     if response == OpResponse::Unknown {
         shared.unanswered.fetch_add(1, Ordering::Relaxed);
     }
-    lock(&shared.history).end(id, response.clone());
     response
-}
-
-fn bucket_of(key: KeyIndex) -> &'static str {
-    if key < versions::FIRST_KEY { BUCKET } else { versions::BUCKET }
-}
-
-fn key_name(key: KeyIndex) -> String {
-    format!("key-{key:04}")
-}
-
-fn number(headers: &HeaderMap, name: &str) -> Result<u64, Error> {
-    let value =
-        headers.get(name).and_then(|value| value.to_str().ok()).and_then(|text| text.parse().ok());
-    value.ok_or_else(|| Error::Response(format!("no {name} in the answer")))
-}
-
-async fn put(
-    shared: &LoadState,
-    gateway: &S3Client,
-    id: OpId,
-    key: KeyIndex,
-    condition: Condition,
-    bytes: u64,
-) -> Result<OpResponse, Error> {
-    let body = body_of(id, bytes);
-    lock(&shared.history).name_content(Etag::whole(Md5::digest(&body).into()), id);
-
-    let mut headers = HeaderMap::new();
-    match condition {
-        Condition::None => {}
-        Condition::IfAbsent => {
-            headers.insert("if-none-match", HeaderValue::from_static("*"));
-        }
-        Condition::IfMatch(op) => {
-            let length = lock(&shared.history).bytes_of(op).unwrap_or(0);
-            let etag = Etag::whole(Md5::digest(body_of(op, length)).into());
-            let value =
-                HeaderValue::from_str(&format!("\"{etag}\"")).expect("an ETag fits a header");
-            headers.insert("if-match", value);
-        }
-    }
-
-    match gateway
-        .put_object_with(bucket_of(key), &key_name(key), Payload::from(body), headers)
-        .await
-    {
-        Ok(put) => written(shared, key, &put.headers, Some(id)),
-        Err(error)
-            if matches!(error.s3().map(|error| error.status.as_u16()), Some(404 | 409 | 412)) =>
-        {
-            Ok(OpResponse::Refused { current: None })
-        }
-        Err(error) => Err(error),
-    }
-}
-
-/// Returns the answer to a write of `content`, or to a deletion if there is none. In the bucket
-/// with versions, both add a version.
-fn written(
-    shared: &LoadState,
-    key: KeyIndex,
-    headers: &HeaderMap,
-    content: Option<OpId>,
-) -> Result<OpResponse, Error> {
-    let index = number(headers, WITNESS)?;
-    Ok(match (versions::name(shared, key, headers)?, content) {
-        (Some(name), content) => OpResponse::Added { index, version: Version { name, content } },
-        (None, Some(content)) => OpResponse::Written { index, content },
-        (None, None) => OpResponse::Deleted { index },
-    })
-}
-
-async fn delete(
-    shared: &LoadState,
-    gateway: &S3Client,
-    key: KeyIndex,
-) -> Result<OpResponse, Error> {
-    let headers = gateway.delete_object(bucket_of(key), &key_name(key)).await?;
-    written(shared, key, &headers, None)
-}
-
-async fn get(
-    shared: &LoadState,
-    gateway: &S3Client,
-    key: KeyIndex,
-    version: Option<VersionName>,
-) -> Result<OpResponse, Error> {
-    let (bucket, name) = (bucket_of(key), key_name(key));
-    let found = match version {
-        None => gateway.get_object(bucket, &name).await,
-        Some(version) => gateway.get_version(bucket, &name, &versions::id(shared, version)).await,
-    };
-    let object = match found {
-        Ok(object) => object,
-        Err(error) if error.is_not_found() || versions::is_marker(&error) => {
-            return Ok(OpResponse::Absent);
-        }
-        Err(error) => return Err(error),
-    };
-
-    let (as_of, written) =
-        (number(&object.head.headers, WITNESS)?, number(&object.head.headers, VERSION)?);
-    let shown = versions::name(shared, key, &object.head.headers)?;
-    let etag = object.head.etag().and_then(Etag::parse);
-    let body: Bytes = object.bytes(LARGE_BYTES_MAX as usize + 1).await?;
-
-    let history = lock(&shared.history);
-    let content = etag.and_then(|etag| history.content_of(&etag));
-    let Some(content) = content else {
-        lock(&shared.violations).push(format!("key {key} has an ETag that nobody wrote: {etag:?}"));
-        return Ok(OpResponse::Unknown);
-    };
-    if body != body_of(content, history.bytes_of(content).unwrap_or(0)) {
-        lock(&shared.violations)
-            .push(format!("key {key}: wrong bytes under the ETag of op {content}"));
-    }
-
-    Ok(match shown {
-        None => OpResponse::Found { content, version: written, as_of },
-        Some(name) => {
-            OpResponse::Shown { versions: vec![Version { name, content: Some(content) }], as_of }
-        }
-    })
-}
-
-async fn list(shared: &LoadState, gateway: &S3Client) -> Result<OpResponse, Error> {
-    let mut pages = Vec::new();
-    let mut after: Option<KeyIndex> = None;
-    loop {
-        let begun = lock(&shared.history).tick();
-        let request = ListRequest {
-            prefix: "key-".to_owned(),
-            start_after: after.map(key_name),
-            // The cold keys come in one page.
-            max_keys: after.is_none_or(|key| key < KEYS).then_some(PAGE_KEYS),
-            ..ListRequest::default()
-        };
-        let page = gateway.list_objects_v2(BUCKET, &request).await?;
-        let as_of = number(&page.headers, WITNESS)?;
-
-        let mut history = lock(&shared.history);
-        let ended = history.tick();
-        let mut keys = Vec::new();
-        for entry in &page.objects {
-            let key = entry.key.strip_prefix("key-").and_then(|number| number.parse().ok());
-            let content = Etag::parse(&entry.etag).and_then(|etag| history.content_of(&etag));
-            match (key, content) {
-                (Some(key), Some(content)) => keys.push((key, content)),
-                _ => lock(&shared.violations)
-                    .push(format!("a listing shows {entry:?}, which nobody wrote")),
-            }
-        }
-
-        let until = page.next_continuation_token.as_ref().and(keys.last().map(|(key, _)| *key));
-        pages.push(ListingPage { after, until, keys, as_of, begun, ended });
-        match until {
-            Some(key) => after = Some(key),
-            None => return Ok(OpResponse::Listed { pages }),
-        }
-    }
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {

@@ -1,7 +1,7 @@
 //! What clients asked, what they were answered, and when. The checker uses nothing else.
 //!
 //! Order is a count of events. One operation comes before another in real time if it was answered
-//! before the other one began. Bodies and ETags are computed from the operation's number, so they
+//! before the other one began. Bodies are computed from the operation's number, so their ETags
 //! identify their writer.
 //!
 //! Not here: whether it makes sense (`checker`).
@@ -9,7 +9,6 @@
 use std::collections::BTreeMap;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use md5::{Digest, Md5};
 use wire::checksum::Etag;
 use wire::om::VersionName;
 
@@ -310,18 +309,4 @@ pub fn body_of(id: OpId, bytes: u64) -> Bytes {
     }
     body.truncate(bytes as usize);
     body.freeze()
-}
-
-/// Returns the ETag of an operation, which identifies the writer.
-pub fn etag_of(id: OpId) -> Etag {
-    Etag::whole((u128::from(id) | 1 << 120).to_be_bytes())
-}
-
-/// Returns the ETag of a multipart object whose parts all carry [`etag_of`] `id`.
-pub fn upload_etag_of(id: OpId, parts: u32) -> Etag {
-    let mut digest = Md5::new();
-    for _ in 0..parts {
-        digest.update(etag_of(id).md5);
-    }
-    Etag { md5: digest.finalize().into(), parts }
 }

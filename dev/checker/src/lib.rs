@@ -6,6 +6,7 @@
 //! | file | what |
 //! | --- | --- |
 //! | `history` | requests and responses, in order of events; bodies that identify their writer |
+//! | `recorder` | carries operations out as S3 requests |
 //! | `check` | linearizability of keys, conditional writes and listings, by Raft index |
 //! | `check/versions` | the same for keys of versioned buckets, and object lock |
 //!
@@ -13,9 +14,13 @@
 
 mod check;
 mod history;
+mod recorder;
 
 pub use check::check;
 pub use history::{
     Condition, History, KeyIndex, ListingPage, LockChange, Op, OpId, OpRequest, OpResponse,
-    ReadVersions, Version, body_of, etag_of, upload_etag_of,
+    ReadVersions, Version, body_of,
+};
+pub use recorder::{
+    BODY_BYTES_MIN, BUCKETS, LOCKED_KEYS, Recorder, RequestOptions, VERSIONED_KEYS, key_name,
 };

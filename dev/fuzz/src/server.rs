@@ -15,6 +15,7 @@ use node::Node;
 use node::config::Config;
 use node::files::write_json;
 use node::identity::{ClusterIdentity, Credentials};
+use platform::machine::Machine;
 use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
 use uuid::Uuid;
@@ -61,7 +62,7 @@ impl Server {
             .thread_stack_size(STACK_BYTES)
             .enable_all()
             .build()?;
-        let mut node = runtime.block_on(Node::start(config))?;
+        let mut node = runtime.block_on(Node::start(config, Machine::REAL))?;
         runtime.block_on(node.ready())?;
         let client = Client::new(node.endpoints().s3.parse()?, http_client::Config::default());
         let server = Self { node: Some(node), client, runtime, _directory: directory };

@@ -3,7 +3,9 @@
 //! ```text
 //!   serves      every gateway accepts a write within the promised time, without human help
 //!   reads       every key and the listing are read, and the checker judges the answers
-//!   converged   all members are there, with equal state hashes at equal applied indexes (R1)
+//!   converged   all voters are there, each on a disk of its own and at the newest feature level,
+//!               with equal state hashes at equal applied indexes (R1)
+//!   events      every acknowledged write has reached the target; lifecycle rules have acted
 //!   redundancy  every container has all its replicas, whole (G2)
 //!   space       a key or upload owns every block in the block table; datanodes hold exactly these
 //!               blocks, and no files of containers that SCM does not count there (G1)
@@ -27,32 +29,36 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use checker::{Condition, OpRequest, OpResponse, ReadVersions};
+use admin_api::FinalizeUpgrade;
+use checker::{Condition, OpRequest, OpResponse, ReadVersions, RequestOptions};
 use client::service::{call_om, call_scm};
 use client::stripe::Stripe;
-use platform::node::{self, NodeIndex};
-use wire::group::{GroupInfo, MemberRole};
+use tokio::time::{Instant, sleep};
+use wire::group::MemberRole;
 use wire::ids::{BlockId, ContainerId, DatanodeId, Generation, LocalId};
+use wire::om::EndSession;
 use wire::operator::{
-    ContainerDetails, ContainerHealth, GetGroup, ListContainerKeys, ListContainers, PAGE_MAX,
+    ContainerDetails, ContainerHealth, ListContainerKeys, ListContainers, ListDatanodes, PAGE_MAX,
     ReplicaInfo,
 };
 use wire::scm::ContainerState;
 
-use crate::gateway::RequestOptions;
+use crate::registry::GROUPS;
 use crate::rot;
 use crate::run::Run;
 use crate::stale_commands::LackingBlocks;
-use crate::workload::perform;
+use crate::workload::{events, lifecycle, try_perform};
 
 /// How soon after the last fault gateways must serve again (A1; elections, sessions,
 /// registrations).
 const SERVING_TIMEOUT: Duration = Duration::from_secs(30);
 /// How soon all state machines must be at the same index.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How soon redundancy and space must be restored, after deaths, delays, copies, expired loans and
+/// How soon a meta node or a disk that was replaced must take part.
+const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(120);
+/// How soon redundancy and space must be restored, after deaths, delays, copies, ended sessions and
 /// grace.
-const REPAIR_TIMEOUT: Duration = Duration::from_secs(40 * 60);
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// How often a condition is checked.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -61,34 +67,49 @@ const TERM_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Audits a cluster after its faults.
 pub(crate) async fn audit(run: &Rc<Run>) {
-    check_stale_commands(run);
+    within(run, "a replacement has not ended", REPLACEMENT_TIMEOUT, replaced).await;
     serves(run).await;
     within(run, "rot is not healed", REPAIR_TIMEOUT, rot::healed).await;
     reads(run).await;
     within(run, "state machines differ", CONVERGENCE_TIMEOUT, converged).await;
+    within(run, "the upgrade is not finalized", CONVERGENCE_TIMEOUT, finalized).await;
+    if run.plan.has_events {
+        within(run, "events are not delivered", REPAIR_TIMEOUT, events::delivered).await;
+    }
+    if run.plan.has_lifecycle {
+        within(run, "keys have not expired", REPAIR_TIMEOUT, lifecycle::expired).await;
+    }
+
     within(run, "redundancy is not restored", REPAIR_TIMEOUT, redundancy).await;
-    if run.mode.coding {
+    within(run, "sessions do not end", CONVERGENCE_TIMEOUT, end_sessions).await;
+    if run.is_coded {
+        if run.cluster.disks.was_any_broken() {
+            tokio::task::spawn_local(coding::reconcile(run.clone()));
+        }
         within(run, "conversions have not ended", REPAIR_TIMEOUT, coding::converted).await;
         coding::decommission(run).await;
     }
-    if run.cluster.machines().is_some() {
+    if run.cluster.shape.has_disk_sets() {
         within(run, "replicas share a failure domain", REPAIR_TIMEOUT, domains::spread).await;
     }
     within(run, "replicas are not whole", REPAIR_TIMEOUT, intact).await;
     within(run, "space is not reclaimed", REPAIR_TIMEOUT, space).await;
-    if run.mode.coding {
+    if run.is_coded {
         within(run, "conversions have not ended", REPAIR_TIMEOUT, coding::converted).await;
         within(run, "shards do not match their code", REPAIR_TIMEOUT, coding::encoded).await;
     }
     reads(run).await;
-    check_stale_commands(run);
     run.trace.line("audited".to_owned());
 }
 
 /// Repeats `check` until it finds nothing wrong. If that takes longer than `limit`, it is a
 /// violation.
-async fn within<F>(run: &Rc<Run>, what: &str, limit: Duration, check: impl Fn(Rc<Run>) -> F)
-where
+pub(crate) async fn within<F>(
+    run: &Rc<Run>,
+    what: &str,
+    limit: Duration,
+    check: impl Fn(Rc<Run>) -> F,
+) where
     F: Future<Output = Result<(), String>>,
 {
     let begun_ms = run.world.elapsed_ms();
@@ -104,41 +125,48 @@ where
                 run.violation(format!("{what} after {} s of peace: {why}", limit.as_secs()));
                 return;
             }
-            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
+            Err(_) => sleep(POLL_INTERVAL).await,
         }
     }
 }
 
+/// Checks that no meta node waits to be added, and that the datanodes that SCM knows are those on the
+/// present disks.
+async fn replaced(run: Rc<Run>) -> Result<(), String> {
+    if run.is_replacing.get() {
+        return Err("a meta node is not in its groups".to_owned());
+    }
+    let registry = run.cluster.registry();
+    let known = call_scm(registry, ListDatanodes {}).await.map_err(|error| error.to_string())?;
+    let mut homes: Vec<_> = known.iter().map(|info| registry.home_of(info.datanode.id)).collect();
+    homes.sort();
+    let present = run.cluster.shape.data_disks().into_iter().map(Some);
+    if present.eq(homes.clone()) { Ok(()) } else { Err(format!("SCM knows {homes:?}")) }
+}
+
 /// Checks that every gateway accepts a write.
-async fn serves(run: &Rc<Run>) {
-    let key = run.plan.audit_key();
-    let begun_ms = run.world.elapsed_ms();
-    for (index, gateway) in run.cluster.gateways() {
-        loop {
-            let request =
-                OpRequest::Put { key, condition: Condition::None, bytes: 100, by_upload: false };
-            let response =
-                perform(run, index, gateway.clone(), request, RequestOptions::default()).await;
-            if matches!(response, OpResponse::Written { .. }) {
-                break;
-            }
-            if run.world.elapsed_ms() - begun_ms > SERVING_TIMEOUT.as_millis() as u64 {
-                run.violation(format!(
-                    "gateway {index} takes no write {SERVING_TIMEOUT:?} after the last fault: \
-                     {response:?}"
+pub(crate) async fn serves(run: &Run) {
+    let (key, begun) = (run.plan.audit_key(), Instant::now());
+    let put = OpRequest::Put { key, condition: Condition::None, bytes: 100, by_upload: false };
+    run.reconnect();
+    for gateway in run.cluster.gateways() {
+        while let Err(error) =
+            try_perform(run, gateway, put.clone(), RequestOptions::default()).await
+        {
+            if begun.elapsed() > SERVING_TIMEOUT {
+                return run.violation(format!(
+                    "gateway {gateway} takes no write {SERVING_TIMEOUT:?} after the last fault: {error}"
                 ));
-                break;
             }
+            sleep(Duration::from_millis(200)).await;
         }
     }
 }
 
 /// Reads every key, the listing and every version. The checker judges the answers.
-async fn reads(run: &Rc<Run>) {
-    if run.has_failed() {
-        return;
-    }
-    let keys = (0..run.plan.keys + run.cold()).chain([run.plan.audit_key()]);
+pub(crate) async fn reads(run: &Run) {
+    run.reconnect();
+    let keys = (0..run.plan.keys + run.cold.get()).chain([run.plan.audit_key()]);
     for request in keys.map(|key| OpRequest::Get { key }).chain([OpRequest::List]) {
         read(run, request).await;
     }
@@ -160,83 +188,67 @@ async fn reads(run: &Rc<Run>) {
 }
 
 /// Reads through the gateways in turn.
-async fn read(run: &Rc<Run>, request: OpRequest) -> OpResponse {
+async fn read(run: &Run, request: OpRequest) -> OpResponse {
     let gateways = run.cluster.gateways();
-    let turn = run.history.lock().ops.len() % gateways.len().max(1);
-    let Some((index, gateway)) = gateways.get(turn).cloned() else { return OpResponse::Unknown };
-
-    let mut response =
-        perform(run, index, gateway.clone(), request.clone(), RequestOptions::default()).await;
-    if response == OpResponse::Failed {
-        // The gateway learnt only now that the bucket's versioning has changed.
-        response = perform(run, index, gateway, request.clone(), RequestOptions::default()).await;
-    }
-
-    if matches!(response, OpResponse::Unknown | OpResponse::Failed) {
-        run.violation(format!("{request:?} in peace has no answer"));
-    }
-    response
+    let gateway = gateways[run.recorder.history.lock().ops.len() % gateways.len()];
+    let response = try_perform(run, gateway, request.clone(), RequestOptions::default()).await;
+    response.unwrap_or_else(|error| {
+        run.violation(format!("{request:?} in peace has no answer: {error}"));
+        OpResponse::Unknown
+    })
 }
 
-/// Checks that all replicas of a group have the same members, applied index and state hash.
+/// Checks that each group has its voters on different disks, and that all of them have the same
+/// members, applied index and state hash.
 async fn converged(run: Rc<Run>) -> Result<(), String> {
-    for group in ["om", "scm"] {
-        let mut infos: Vec<GroupInfo> = Vec::new();
-        for link in run.cluster.meta_links() {
-            let info = match group {
-                "om" => call_om(&link, GetGroup {}).await.map_err(|error| error.to_string()),
-                _ => call_scm(&link, GetGroup {}).await.map_err(|error| error.to_string()),
-            };
-            infos.push(info?);
+    let (registry, wanted) = (run.cluster.registry(), run.cluster.shape.voters());
+    for group in GROUPS {
+        let name = group.name();
+        let (_, leader) = registry.leader(group).await.ok_or(format!("{name} has no leader"))?;
+        let members = |info: &wire::group::GroupInfo| -> Vec<_> {
+            info.members.iter().map(|known| (known.member.raft_id, known.role)).collect()
+        };
+        let mut voters = registry.replicas(group).await;
+        voters.retain(|(_, info)| members(&leader).contains(&(info.raft_id, MemberRole::Voter)));
+        let disks: BTreeSet<_> = voters.iter().map(|(replica, _)| replica.disk).collect();
+        if [leader.members.len(), voters.len(), disks.len()] != [wanted; 3] {
+            return Err(format!(
+                "{name} has {:?} on {disks:?}, not {wanted} voters",
+                members(&leader)
+            ));
         }
 
-        let metas = run.cluster.metas();
-        let expected: Vec<Option<u64>> = metas
-            .into_iter()
-            .map(|index| run.cluster.member(index).map(|member| member.raft_id))
-            .collect();
-        for info in &infos {
-            let is_voter = |raft_id: &Option<u64>| {
-                info.members.iter().any(|known| {
-                    known.role == MemberRole::Voter && Some(known.member.raft_id) == *raft_id
-                })
-            };
-            if info.members.len() != expected.len() || !expected.iter().all(is_voter) {
-                return Err(format!(
-                    "{group} has other members than {expected:?}: {:?}",
-                    info.members
-                ));
+        for (_, info) in &voters {
+            if info.applied_index != leader.applied_index || members(info) != members(&leader) {
+                return Err(format!("{name}: {info:?} is not like {leader:?}"));
             }
-        }
-
-        let Some(first) = infos.first() else { continue };
-        for info in &infos {
-            if info.applied_index != first.applied_index {
-                let (ours, theirs) = (first.applied_index, info.applied_index);
-                return Err(format!("{group}: applied {ours} and {theirs}"));
-            }
-            if info.state_hash != first.state_hash {
+            if info.state_hash != leader.state_hash {
                 // This does not pass with time.
-                run.violation(format!("{group}: two state hashes at index {}", info.applied_index));
-                return Ok(());
+                run.violation(format!("{name}: two state hashes at index {}", info.applied_index));
             }
         }
     }
     Ok(())
 }
 
+/// Checks that the operator can finalize the upgrade.
+async fn finalized(run: Rc<Run>) -> Result<(), String> {
+    let status = run.cluster.admin(FinalizeUpgrade {}).await.map_err(|error| error.to_string())?;
+    if status.is_finalized() { Ok(()) } else { Err(format!("{:?}", status.obstacles)) }
+}
+
 /// Returns all containers.
 pub(crate) async fn containers(run: &Run) -> Result<Vec<ContainerDetails>, String> {
-    let scm = run.cluster.scm();
+    let scm = run.cluster.registry();
     let mut all: Vec<ContainerDetails> = Vec::new();
     loop {
         let after = all.last().map_or(ContainerId(0), |last| last.container);
         let request =
             ListContainers { after, max: PAGE_MAX, state: None, datanode: None, health: None };
-        let page = call_scm(&*scm, request).await.map_err(|error| error.to_string())?;
+        let page = call_scm(scm, request).await.map_err(|error| error.to_string())?;
         let is_last = page.len() < PAGE_MAX as usize;
         for coded in page.iter().filter_map(|container| container.stored_as) {
-            run.cluster.registry.coding.note_serving(coded);
+            run.cluster.log.coding.note_serving(coded);
         }
         all.extend(page);
         if is_last {
@@ -267,7 +279,7 @@ async fn is_valid(
 }
 
 /// Checks that every container is healthy.
-async fn redundancy(run: Rc<Run>) -> Result<(), String> {
+pub(crate) async fn redundancy(run: Rc<Run>) -> Result<(), String> {
     for container in containers(&run).await? {
         let is_fine = match container.state {
             ContainerState::Open | ContainerState::Closed => {
@@ -291,12 +303,12 @@ async fn redundancy(run: Rc<Run>) -> Result<(), String> {
 /// Returns the blocks of a container in the block table, and one that no key or upload names, if
 /// there is one.
 pub(crate) async fn owned(run: &Run, container: ContainerId) -> Result<OwnedBlocks, String> {
-    let om = run.cluster.om();
+    let om = run.cluster.registry();
     let mut owned = OwnedBlocks::default();
     let mut after = LocalId(0);
     loop {
         let request = ListContainerKeys { container, after, max: PAGE_MAX };
-        let page = call_om(&*om, request).await.map_err(|error| error.to_string())?;
+        let page = call_om(om, request).await.map_err(|error| error.to_string())?;
         for block in &page.blocks {
             after = block.local;
             if !block.is_freed {
@@ -320,6 +332,17 @@ pub(crate) struct OwnedBlocks {
     orphan: Option<LocalId>,
 }
 
+/// Ends the sessions of all gateways. Blocks that one could not release would otherwise stay until
+/// their loan expires, which takes far longer than a run. They also hold a conversion up.
+async fn end_sessions(run: Rc<Run>) -> Result<(), String> {
+    let sessions = run.cluster.log.sessions.lock().clone();
+    for session in sessions {
+        let ended = call_om(run.cluster.registry(), EndSession { session }).await;
+        ended.map_err(|error| error.to_string())?;
+    }
+    Ok(())
+}
+
 /// Checks that every replica holds as many blocks as the block table names, that every block
 /// belongs to a key or upload, and that datanodes have no files of other containers.
 async fn space(run: Rc<Run>) -> Result<(), String> {
@@ -340,8 +363,7 @@ async fn space(run: Rc<Run>) -> Result<(), String> {
         for replica in &container.replicas {
             if replica.state == "valid" && replica.block_count != owned.len() as u64 {
                 return Err(format!(
-                    "container {} holds {} blocks on {}, the block table names {}",
-                    container.container,
+                    "{} blocks are on {}, but the block table names {}: {container:?}",
                     replica.block_count,
                     replica.datanode,
                     owned.len()
@@ -351,15 +373,12 @@ async fn space(run: Rc<Run>) -> Result<(), String> {
     }
 
     // No datanode may keep the file of a replica that SCM does not count.
-    for index in run.cluster.datanodes() {
-        let Some(datanode) = run.cluster.datanode(index).map(|datanode| datanode.id()) else {
-            continue;
-        };
-        for container in run.cluster.container_files(index) {
-            if !counted.contains(&(datanode, container)) {
-                return Err(format!(
-                    "node {index} has a file of container {container}, which is not counted there"
-                ));
+    for disk in run.cluster.shape.data_disks() {
+        let Some(datanode) = run.cluster.registry().datanode(disk) else { continue };
+        for name in run.cluster.disks.datanode_files(disk, ".container") {
+            let id = u64::from_str_radix(name.trim_end_matches(".container"), 16).unwrap_or(0);
+            if !counted.contains(&(datanode.id(), ContainerId(id))) {
+                return Err(format!("disk {disk} has the file {name}, which is not counted there"));
             }
         }
     }
@@ -370,13 +389,7 @@ async fn space(run: Rc<Run>) -> Result<(), String> {
 /// is reported when it is read, and must be repaired in time. Any other damage is a violation at
 /// once.
 async fn intact(run: Rc<Run>) -> Result<(), String> {
-    let nodes: BTreeMap<DatanodeId, NodeIndex> = run
-        .cluster
-        .datanodes()
-        .into_iter()
-        .filter_map(|index| Some((run.cluster.datanode(index)?.id(), index)))
-        .collect();
-
+    let registry = run.cluster.registry();
     let mut waiting = Ok(());
     for container in containers(&run).await? {
         if !matches!(container.state, ContainerState::Open | ContainerState::Closed) {
@@ -385,25 +398,23 @@ async fn intact(run: Rc<Run>) -> Result<(), String> {
 
         let OwnedBlocks { blocks: owned, .. } = owned(&run, container.container).await?;
         for replica in valid(&container) {
-            let Some(index) = nodes.get(&replica.datanode).copied() else { continue };
-            let Some(datanode) = run.cluster.datanode(index) else { continue };
+            let Some(disk) = registry.home_of(replica.datanode) else { continue };
+            let running = registry.datanode(disk).zip(run.cluster.machine(disk.node));
+            let Some((datanode, machine)) = running else { continue };
             for (local, length) in &owned {
                 let block = BlockId { container: stored_id(&container), local: *local };
                 let length = stored_bytes(&container, replica, *local, *length);
-                let read =
-                    node::enter(Some(index), || datanode.read_back(block, replica.generation));
+                let read = machine.enter(|| datanode.read_back(block, replica.generation));
                 let wrong = match read {
                     Ok(read) if read == length => continue,
                     Ok(read) => format!("it has {read} bytes, not {length}"),
                     Err(failure) => failure.to_string(),
                 };
 
-                let what = format!(
-                    "block {block} on node {index}, life {:?}: {wrong}",
-                    replica.generation
-                );
+                let what =
+                    format!("block {block} on disk {disk}, life {:?}: {wrong}", replica.generation);
                 // The container may have been converted since it was listed.
-                if run.cluster.is_rotten(container.container)
+                if run.is_rotten(container.container)
                     || !is_valid(&run, block.container, (replica.datanode, replica.generation))
                         .await?
                 {
@@ -440,12 +451,12 @@ fn stored_bytes(
 /// incomplete, so [`intact`] would come too late to see it.
 pub(crate) async fn watch_read_backs(run: Rc<Run>) {
     while !run.has_failed() {
-        tokio::time::sleep(TERM_INTERVAL).await;
-        for lacking in run.cluster.take_lacking() {
+        sleep(TERM_INTERVAL).await;
+        for lacking in run.cluster.log.stale_commands.take_lacking() {
             if let Some(local) = lost_block(&run, &lacking).await {
-                let (block, node) = (BlockId { container: lacking.container, local }, lacking.node);
+                let (block, disk) = (BlockId { container: lacking.container, local }, lacking.disk);
                 run.violation(format!(
-                    "a VALID replica lacks what it promised: block {block} on node {node}"
+                    "a VALID replica lacks what it promised: block {block} on disk {disk}"
                 ));
             }
         }
@@ -454,22 +465,16 @@ pub(crate) async fn watch_read_backs(run: Rc<Run>) {
 
 /// Returns a block that a VALID replica lacked although it is still live and nobody damaged it.
 async fn lost_block(run: &Run, lacking: &LackingBlocks) -> Option<LocalId> {
-    let origin = run.cluster.registry.coding.origin_of(lacking.container);
-    if run.cluster.is_rotten(origin) {
+    let origin = run.cluster.log.coding.origin_of(lacking.container);
+    if run.is_rotten(origin) {
         return None;
     }
     // OM is asked first, because a replica is left out before a block that it lacks is committed.
     let live = owned(run, origin).await.ok()?.blocks;
     let local = lacking.blocks.iter().copied().find(|local| live.contains_key(local))?;
 
-    let replica = (run.cluster.datanode(lacking.node)?.id(), lacking.generation);
+    let replica = (run.cluster.registry().datanode(lacking.disk)?.id(), lacking.generation);
     is_valid(run, lacking.container, replica).await.ok()?.then_some(local)
-}
-
-fn check_stale_commands(run: &Run) {
-    for wrong in run.cluster.executed_stale_commands() {
-        run.violation(wrong);
-    }
 }
 
 /// What a replica of a group last reported of itself.
@@ -486,17 +491,17 @@ pub(crate) async fn watch_terms(run: Rc<Run>) {
     let mut last_seen: BTreeMap<(&str, u64), TermAndVote> = BTreeMap::new();
     let mut leaders: BTreeMap<(&str, u64), u64> = BTreeMap::new();
     while !run.has_failed() {
-        tokio::time::sleep(TERM_INTERVAL).await;
-        for group in ["om", "scm"] {
-            for index in run.cluster.metas() {
-                let Some(info) = run.cluster.group_of(group, index).await else { continue };
+        sleep(TERM_INTERVAL).await;
+        for group in GROUPS {
+            for (replica, info) in run.cluster.registry().replicas(group).await {
+                let (group, disk) = (group.name(), replica.disk);
                 let now = TermAndVote { term: info.term, vote: info.vote };
                 if let Some(before) = last_seen.insert((group, info.raft_id), now) {
                     let is_changed =
                         now.term == before.term && before.vote != 0 && now.vote != before.vote;
                     if now.term < before.term || is_changed {
                         run.violation(format!(
-                            "{group} of node {index} was in term {} and had voted for {}, and is \
+                            "{group} on {disk} was in term {} and had voted for {}, and is \
                              in term {} and has voted for {}",
                             before.term, before.vote, now.term, now.vote
                         ));
@@ -509,8 +514,8 @@ pub(crate) async fn watch_terms(run: Rc<Run>) {
                 let leader = *leaders.entry((group, info.term)).or_insert(info.raft_id);
                 if leader != info.raft_id {
                     run.violation(format!(
-                        "{group} has two leaders in term {}: {leader} and {index}",
-                        info.term
+                        "{group} has two leaders in term {}: {leader} and {}",
+                        info.term, info.raft_id
                     ));
                 }
             }
@@ -520,8 +525,8 @@ pub(crate) async fn watch_terms(run: Rc<Run>) {
 
 /// Watches that no replica is left out although no node has failed. For gentle runs.
 pub(crate) async fn watch_gently(run: Rc<Run>) {
-    while !run.is_load_over() {
-        tokio::time::sleep(POLL_INTERVAL).await;
+    while !run.is_load_over.get() {
+        sleep(POLL_INTERVAL).await;
         // Without an answer there is nothing to check.
         let Ok(all) = containers(&run).await else { continue };
         for container in all {

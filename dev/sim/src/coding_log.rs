@@ -8,11 +8,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::Mutex;
-use platform::node::NodeIndex;
 use wire::block::{BlockEntry, BlockToken};
 use wire::erasure::Shard;
 use wire::ids::{BlockId, ContainerId, Generation, LocalId};
 use wire::scm::{DatanodeAction, DatanodeCommand, ReplicaCondition, ReplicaReport};
+
+use crate::shape::DiskSlot;
 
 /// How much was coded in a run.
 #[derive(Debug, Default, Clone, Copy)]
@@ -42,7 +43,7 @@ struct Records {
     /// Whether each rebuild that was ordered has been verified.
     rebuilds: BTreeMap<(ContainerId, Generation), bool>,
     /// The tokens of the orders to build shards, by their container and expiry.
-    build_tokens: BTreeSet<(NodeIndex, ContainerId, u64)>,
+    build_tokens: BTreeSet<(DiskSlot, ContainerId, u64)>,
     /// Committed blocks that an order to read back did not list.
     unlisted: BTreeSet<BlockId>,
     violations: Vec<String>,
@@ -85,7 +86,7 @@ impl CodingLog {
     /// Records a datanode's reports, and the commands with which SCM has answered them.
     pub(crate) fn note_heartbeat(
         &self,
-        node: NodeIndex,
+        disk: DiskSlot,
         reports: &[ReplicaReport],
         commands: &[DatanodeCommand],
     ) {
@@ -99,7 +100,7 @@ impl CodingLog {
             match action {
                 DatanodeAction::BuildShard(order) => {
                     let (claim, origin) = (&order.token.claim, order.sources.container);
-                    records.build_tokens.insert((node, claim.container, claim.expires_ms));
+                    records.build_tokens.insert((disk, claim.container, claim.expires_ms));
                     if claim.container == *id {
                         records.rebuilds.entry((*id, *generation)).or_default();
                     } else {
@@ -128,8 +129,8 @@ impl CodingLog {
     }
 
     /// Whether a datanode has got this token in order to build a shard.
-    pub(crate) fn is_build_token(&self, node: NodeIndex, token: &BlockToken) -> bool {
-        self.0.lock().build_tokens.contains(&(node, token.claim.container, token.claim.expires_ms))
+    pub(crate) fn is_build_token(&self, disk: DiskSlot, token: &BlockToken) -> bool {
+        self.0.lock().build_tokens.contains(&(disk, token.claim.container, token.claim.expires_ms))
     }
 
     /// Returns the id under which OM knows the blocks of a container.

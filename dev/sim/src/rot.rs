@@ -23,7 +23,6 @@ use client::service::call_scm;
 use datanode::extent::{ContainerHeader, ExtentHeader, HEADER_BYTES, PAGE_BYTES};
 use datanode::layout::layout;
 use platform::disk::{DiskIo, OpenMode};
-use platform::node::NodeIndex;
 use platform::simulated::SimulatedDisk;
 use rand::Rng;
 use rand::seq::{IndexedRandom, SliceRandom};
@@ -38,14 +37,17 @@ use wire::scm::ContainerState;
 use crate::audit::coding::shard_files;
 use crate::audit::{containers, owned};
 use crate::cluster::CrashKind;
-use crate::network::index_of;
 use crate::run::Run;
+use crate::shape::DiskSlot;
 
 const PAGE: usize = PAGE_BYTES as usize;
 /// How often the disks are searched for the chunks of rotten blocks.
 const WATCH_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum number of blocks that one fault damages.
 const BLOCKS_MAX: usize = 8;
+/// Number of bytes damaged at once in a copy. With this many, some belong to blocks that exist
+/// until the end.
+const COPY_ROTS: usize = 30;
 /// Minimum length of a damaged block in bytes. Shorter data could be found elsewhere by chance.
 const BLOCK_BYTES_MIN: u64 = 32;
 
@@ -54,7 +56,7 @@ pub(crate) type RottenBlocks = BTreeMap<BlockId, Vec<u8>>;
 
 /// The file of a replica as it is now.
 pub(crate) struct ReplicaFile {
-    pub(crate) node: NodeIndex,
+    pub(crate) slot: DiskSlot,
     disk: SimulatedDisk,
     name: String,
     bytes: Vec<u8>,
@@ -70,12 +72,11 @@ impl ReplicaFile {
     /// Returns the files of a container on all datanodes, up or not.
     pub(crate) fn all(run: &Run, container: ContainerId) -> Vec<Self> {
         let name = format!("{:016x}.container", container.0);
-        let disks = run.cluster.data_disks().into_iter();
-        disks
-            .filter_map(|(node, disk)| {
-                Some(Self { node, bytes: disk.contents(&name)?, disk, name: name.clone() })
-            })
-            .collect()
+        let file_on = |slot| {
+            let disk = run.cluster.disks.datanode_dir(slot);
+            Some(Self { slot, bytes: disk.contents(&name)?, disk, name: name.clone() })
+        };
+        run.cluster.shape.data_disks().into_iter().filter_map(file_on).collect()
     }
 
     fn is_readable(&self, range: &Range<usize>) -> bool {
@@ -134,7 +135,7 @@ impl ReplicaFile {
         if !pages.is_empty() && rng.random_ratio(1, 3) {
             let at = rng.random_range(pages) * PAGE;
             self.disk.make_unreadable(&self.name, at as u64, 1);
-            return format!("a bad sector at {at} on {}", self.node);
+            return format!("a bad sector at {at} on {}", self.slot);
         }
 
         // The ends of an extent are small, and would hardly ever be hit.
@@ -144,19 +145,19 @@ impl ReplicaFile {
             _ => rng.random_range(range),
         };
         self.disk.damage(&self.name, at as u64, &[self.bytes[at] ^ 0x41]);
-        format!("a flipped byte at {at} on {}", self.node)
+        format!("a flipped byte at {at} on {}", self.slot)
     }
 }
 
 /// Damages blocks of one closed container. Returns the datanodes of its VALID replicas, or nothing
 /// if no container was fit.
-pub(crate) async fn inject(run: &Rc<Run>, rng: &mut ChaCha8Rng) -> Vec<(DatanodeId, NodeIndex)> {
+pub(crate) async fn inject(run: &Rc<Run>, rng: &mut ChaCha8Rng) -> Vec<(DatanodeId, DiskSlot)> {
     let is_fit = |replication| replication == Replication::Three;
     let Some((details, blocks)) = choose_blocks(run, is_fit, rng).await else { return Vec::new() };
     let container = details.container;
     let Some(replicas) = settled_replicas(run, container).await else { return Vec::new() };
     let mut files = ReplicaFile::all(run, container);
-    files.retain(|file| replicas.iter().any(|(_, node)| *node == file.node));
+    files.retain(|file| replicas.iter().any(|(_, slot)| *slot == file.slot));
     if files.len() != replicas.len() {
         return Vec::new();
     }
@@ -168,7 +169,7 @@ pub(crate) async fn inject(run: &Rc<Run>, rng: &mut ChaCha8Rng) -> Vec<(Datanode
         let Some(extents) = extents else { continue };
         let (block, data) = (BlockId { container, local }, extents[0].data.clone());
         run.rotten_blocks.borrow_mut().insert(block, files[0].bytes[data.clone()].to_vec());
-        run.cluster.note_rot(container);
+        run.rotten.borrow_mut().insert(container);
 
         let mut done = Vec::new();
         if data.len() > CHUNK_BYTES && rng.random_ratio(3, 4) {
@@ -188,8 +189,8 @@ pub(crate) async fn inject(run: &Rc<Run>, rng: &mut ChaCha8Rng) -> Vec<(Datanode
                     0 => {}
                     1..=2 => {
                         file.disk.damage(&file.name, extent.start as u64, &vec![0; extent.len()]);
-                        without_index.insert(file.node, file.disk.clone());
-                        done.push(format!("lost on {}", file.node));
+                        without_index.insert(file.slot, file.disk.clone());
+                        done.push(format!("lost on {}", file.slot));
                     }
                     _ => done.push(file.damage(extent, rng)),
                 }
@@ -198,13 +199,13 @@ pub(crate) async fn inject(run: &Rc<Run>, rng: &mut ChaCha8Rng) -> Vec<(Datanode
         run.trace.line(format!("rot in block {block}: {}", done.join(", ")));
     }
 
-    remove_indexes(run, &without_index, rng).await;
+    remove_indexes(run, &without_index);
     replicas
 }
 
 /// Returns in how many shards a block may rot. Where disks are lost, one shard is left for that.
 pub(crate) fn rotten_shards_max(run: &Run, code: ErasureCode) -> usize {
-    usize::from(code.parity()) - usize::from(run.mode.disks)
+    usize::from(code.parity()) - usize::from(run.swarm.loses_disks())
 }
 
 /// Damages pieces in one closed coded container whose shards are all there.
@@ -226,38 +227,72 @@ pub(crate) async fn inject_in_shards(run: &Rc<Run>, rng: &mut ChaCha8Rng) {
         if !run.rotten_coded_blocks.borrow_mut().insert(block) {
             continue;
         }
-        run.cluster.note_rot(details.container);
+        run.rotten.borrow_mut().insert(details.container);
 
         let mut done = Vec::new();
         let pieces = files.iter().zip(extents).take(rotten_shards_max(run, code));
         for ((_, file), WholeExtent { extent, .. }) in pieces {
             if rng.random_ratio(1, 8) {
                 file.disk.damage(&file.name, extent.start as u64, &vec![0; extent.len()]);
-                without_index.insert(file.node, file.disk.clone());
-                done.push(format!("lost on {}", file.node));
+                without_index.insert(file.slot, file.disk.clone());
+                done.push(format!("lost on {}", file.slot));
             } else {
                 done.push(file.damage(extent, rng));
             }
         }
         run.trace.line(format!("rot in the pieces of block {block}: {}", done.join(", ")));
     }
-    remove_indexes(run, &without_index, rng).await;
+    remove_indexes(run, &without_index);
 }
 
 /// Restarts datanodes without the index of a disk. They then do not know that they ever had the
 /// blocks that were removed.
-async fn remove_indexes(
-    run: &Rc<Run>,
-    without_index: &BTreeMap<NodeIndex, SimulatedDisk>,
-    rng: &mut ChaCha8Rng,
-) {
-    for (node, disk) in without_index {
-        run.cluster.end(*node, CrashKind::Killed, rng.random());
+fn remove_indexes(run: &Run, without_index: &BTreeMap<DiskSlot, SimulatedDisk>) {
+    for (slot, disk) in without_index {
+        run.cluster.end(slot.node, CrashKind::Killed);
         let _ = disk.remove("index.redb").and_then(|()| disk.sync_names());
     }
-    for node in without_index.keys() {
-        run.cluster.start(run, *node).await;
+    without_index.keys().for_each(|slot| run.cluster.start(slot.node));
+}
+
+/// Flips bits in a container file. Only on the first disk, so that no container has two damaged
+/// replicas. Containers with a single replica are spared.
+pub(crate) fn flip_on_first_disk(run: &Run, rng: &mut ChaCha8Rng) {
+    let (disks, slot) = (&run.cluster.disks, run.cluster.shape.data_disks()[0]);
+    let Some(name) = disks.datanode_files(slot, ".container").choose(rng).cloned() else { return };
+    let disk = disks.datanode_dir(slot);
+    let contents = disk.contents(&name).unwrap_or_default();
+    let header = contents.get(..PAGE).and_then(ContainerHeader::decode);
+    let is_fit =
+        |it: &ContainerHeader| it.replication == Replication::Three && contents.len() > 2 * PAGE;
+    let Some(header) = header.filter(is_fit) else { return };
+
+    let offset = rng.random_range(2 * PAGE..contents.len());
+    let flip = if rng.random() { SimulatedDisk::rot } else { SimulatedDisk::damage };
+    flip(&disk, &name, offset as u64, &[contents[offset] ^ 0x41]);
+    run.rotten.borrow_mut().insert(header.container);
+    run.trace.line(format!("rot at byte {offset} of {name}"));
+}
+
+/// Flips bits in the files of copies that datanodes are receiving. Returns whether there were any.
+pub(crate) fn flip_in_copies(run: &Run, rng: &mut ChaCha8Rng) -> bool {
+    let (disks, mut has_rotted) = (&run.cluster.disks, false);
+    for slot in run.cluster.shape.data_disks() {
+        for name in disks.datanode_files(slot, ".copy") {
+            let disk = disks.datanode_dir(slot);
+            let contents = disk.contents(&name).unwrap_or_default();
+            let written: Vec<usize> =
+                (2 * PAGE..contents.len()).step_by(509).filter(|at| contents[*at] != 0).collect();
+            for offset in (0..COPY_ROTS).filter_map(|_| written.choose(rng)) {
+                disk.damage(&name, *offset as u64, &[contents[*offset] ^ 0x41]);
+            }
+            if !written.is_empty() {
+                run.trace.line(format!("rot in {name} on {slot}"));
+                has_rotted = true;
+            }
+        }
     }
+    has_rotted
 }
 
 /// Chooses a closed container and live blocks in it, the longest one among them.
@@ -283,22 +318,22 @@ async fn choose_blocks(
 async fn settled_replicas(
     run: &Run,
     container: ContainerId,
-) -> Option<Vec<(DatanodeId, NodeIndex)>> {
-    let nodes = call_scm(&*run.cluster.scm(), ListDatanodes {}).await.ok()?;
+) -> Option<Vec<(DatanodeId, DiskSlot)>> {
+    let nodes = call_scm(run.cluster.registry(), ListDatanodes {}).await.ok()?;
     let all = containers(run).await.ok()?;
     let details = all.iter().find(|details| details.container == container)?;
 
     let mut replicas = Vec::new();
     for replica in details.replicas.iter().filter(|replica| replica.state == "valid") {
         let info = nodes.iter().find(|info| info.datanode.id == replica.datanode)?;
-        let node = index_of(info.datanode.address.as_ref()?);
-        let reports = run.cluster.datanode(node)?.report().1;
+        let slot = run.cluster.registry().home_of(replica.datanode)?;
+        let reports = run.cluster.registry().datanode(slot)?.report().1;
         let report = reports.iter().find(|report| report.container == container)?;
         if report.repair.needs_replacement || report.generation != replica.generation {
             return None;
         }
         if info.operational == OperationalInfo::InService {
-            replicas.push((replica.datanode, node));
+            replicas.push((replica.datanode, slot));
         }
     }
     (2..=3).contains(&replicas.len()).then_some(replicas)
@@ -311,7 +346,7 @@ async fn rotten_containers(run: &Run) -> Result<BTreeSet<ContainerId>, String> {
     for container in all() as BTreeSet<ContainerId> {
         let mut live = owned(run, container).await?.blocks;
         let is_coded = |it: &ContainerDetails| it.container == container && it.stored_as.is_some();
-        if run.cluster.registry.coding.has_conversion(container)
+        if run.cluster.log.coding.has_conversion(container)
             && containers(run).await?.iter().any(is_coded)
         {
             live.clear();
@@ -359,7 +394,7 @@ pub(crate) async fn healed(run: Rc<Run>) -> Result<(), String> {
     let is_rotten = |details: &ContainerDetails| rotten.contains(&details.container);
     for details in containers(&run).await?.into_iter().filter(is_rotten) {
         for file in ReplicaFile::all(&run, details.container) {
-            let id = run.cluster.datanode(file.node).map(|datanode| datanode.id());
+            let id = run.cluster.registry().datanode(file.slot).map(|datanode| datanode.id());
             let mut valid = details.replicas.iter().filter(|replica| replica.state == "valid");
             if id.is_some() && !valid.any(|replica| Some(replica.datanode) == id) {
                 continue;
@@ -370,7 +405,7 @@ pub(crate) async fn healed(run: Rc<Run>) -> Result<(), String> {
             if let Some(block) =
                 here.find(|block| file.extents(block.local).iter().all(Option::is_none))
             {
-                return Err(format!("block {block} is not whole on node {}", file.node));
+                return Err(format!("block {block} is not whole on disk {}", file.slot));
             }
         }
     }

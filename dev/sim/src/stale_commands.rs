@@ -12,11 +12,10 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use platform::node::NodeIndex;
 use wire::ids::{ContainerId, Generation, LocalId};
-use wire::scm::{
-    BlocksReadBack, DatanodeAction, DatanodeCommand, ReplicaCondition, ReplicaReport, ScmReply,
-};
+use wire::scm::{BlocksReadBack, DatanodeAction, DatanodeCommand, ReplicaCondition, ReplicaReport};
+
+use crate::shape::DiskSlot;
 
 /// Records deletion commands, and changes them while it is on.
 #[derive(Default)]
@@ -27,17 +26,17 @@ pub(crate) struct StaleCommands {
 
 #[derive(Default)]
 struct DeletionTracker {
-    replicas: BTreeMap<(NodeIndex, ContainerId, Generation), ReplicaDeletions>,
+    replicas: BTreeMap<(DiskSlot, ContainerId, Generation), ReplicaDeletions>,
     violations: Vec<String>,
     /// What read-backs and repairs found lacking, until the audit has judged it.
     lacking: Vec<LackingBlocks>,
     /// The generations of the replicas that were ordered to repair themselves.
-    repairing: BTreeMap<(NodeIndex, ContainerId), Generation>,
+    repairing: BTreeMap<(DiskSlot, ContainerId), Generation>,
 }
 
 /// Blocks that a replica could not read back, or that it fetched for a repair.
 pub(crate) struct LackingBlocks {
-    pub(crate) node: NodeIndex,
+    pub(crate) disk: DiskSlot,
     pub(crate) container: ContainerId,
     pub(crate) generation: Generation,
     pub(crate) blocks: Vec<LocalId>,
@@ -62,20 +61,20 @@ impl StaleCommands {
         std::mem::take(&mut self.shared.lock().violations)
     }
 
-    /// Records the answer of `node` to a read-back.
-    pub(crate) fn note_read_back(&self, node: NodeIndex, response: &BlocksReadBack) {
+    /// Records the answer of `disk` to a read-back.
+    pub(crate) fn note_read_back(&self, disk: DiskSlot, response: &BlocksReadBack) {
         let BlocksReadBack { container, generation, .. } = *response;
         if !response.unreadable.is_empty() {
             let blocks = response.unreadable.clone();
-            self.shared.lock().lacking.push(LackingBlocks { node, container, generation, blocks });
+            self.shared.lock().lacking.push(LackingBlocks { disk, container, generation, blocks });
         }
     }
 
-    /// Records that `node` fetches a block for a repair.
-    pub(crate) fn note_repair(&self, node: NodeIndex, container: ContainerId, local: LocalId) {
+    /// Records that `disk` fetches a block for a repair.
+    pub(crate) fn note_repair(&self, disk: DiskSlot, container: ContainerId, local: LocalId) {
         let mut shared = self.shared.lock();
-        if let Some(generation) = shared.repairing.get(&(node, container)).copied() {
-            shared.lacking.push(LackingBlocks { node, container, generation, blocks: vec![local] });
+        if let Some(generation) = shared.repairing.get(&(disk, container)).copied() {
+            shared.lacking.push(LackingBlocks { disk, container, generation, blocks: vec![local] });
         }
     }
 
@@ -84,21 +83,21 @@ impl StaleCommands {
         std::mem::take(&mut self.shared.lock().lacking)
     }
 
-    /// Handles SCM's answer to a report of `node`, on its way back.
-    pub(crate) fn pass(&self, node: NodeIndex, reports: &[ReplicaReport], reply: &mut ScmReply) {
+    /// Handles SCM's answer to a report of `disk`, on its way back.
+    pub(crate) fn pass(
+        &self,
+        disk: DiskSlot,
+        reports: &[ReplicaReport],
+        commands: &mut [DatanodeCommand],
+    ) {
         let mut shared = self.shared.lock();
         for report in reports {
-            shared.check(node, report);
+            shared.check(disk, report);
         }
 
-        let commands = match reply {
-            ScmReply::Heartbeat(heartbeat) => &mut heartbeat.commands,
-            ScmReply::RegisterDatanode(registered) => &mut registered.commands,
-            _ => return,
-        };
         for command in commands {
             if matches!(command.action, DatanodeAction::RepairReplica(_)) {
-                shared.repairing.insert((node, command.container), command.generation);
+                shared.repairing.insert((disk, command.container), command.generation);
             }
             let DatanodeAction::DeleteBlocks { transaction, .. } = &command.action else {
                 continue;
@@ -107,7 +106,7 @@ impl StaleCommands {
             // A replica that is still being copied gets deletions from its source, without a
             // command.
             let Some(deletions) =
-                shared.replicas.get_mut(&(node, command.container, command.generation))
+                shared.replicas.get_mut(&(disk, command.container, command.generation))
             else {
                 continue;
             };
@@ -124,8 +123,8 @@ impl StaleCommands {
 }
 
 impl DeletionTracker {
-    fn check(&mut self, node: NodeIndex, report: &ReplicaReport) {
-        let replica = (node, report.container, report.generation);
+    fn check(&mut self, disk: DiskSlot, report: &ReplicaReport) {
+        let replica = (disk, report.container, report.generation);
         if report.condition != ReplicaCondition::Whole {
             return;
         }
@@ -135,7 +134,7 @@ impl DeletionTracker {
         if let Some(stale) = deletions.stale.filter(|stale| report.deletion_done >= *stale) {
             deletions.stale = None;
             self.violations.push(format!(
-                "datanode {node} did deletion {stale} of container {} in life {:?}, which was \
+                "datanode {disk} did deletion {stale} of container {} in life {:?}, which was \
                  ordered of another life",
                 report.container, report.generation
             ));

@@ -1,6 +1,6 @@
 //! What happened in a run, as lines and as one hash. Equal seeds must give equal traces.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::rc::Rc;
 
 use xxhash_rust::xxh3::Xxh3Default;
@@ -8,14 +8,16 @@ use xxhash_rust::xxh3::Xxh3Default;
 use crate::world::SimulatedWorld;
 
 /// Number of lines kept for the report of a failed run.
-const LINES_KEPT: usize = 4000;
+const LINES_KEPT: usize = 60;
+/// Maximum number of violations reported for a run.
+const VIOLATIONS_MAX: usize = 20;
 
 /// The record of a run.
 pub(crate) struct Trace {
     world: Rc<SimulatedWorld>,
     hash: RefCell<Xxh3Default>,
-    events: Cell<u64>,
     lines: RefCell<std::collections::VecDeque<String>>,
+    violations: RefCell<Vec<String>>,
     is_verbose: bool,
 }
 
@@ -24,8 +26,8 @@ impl Trace {
         Rc::new(Self {
             world,
             hash: RefCell::new(Xxh3Default::new()),
-            events: Cell::new(0),
             lines: RefCell::default(),
+            violations: RefCell::default(),
             is_verbose,
         })
     }
@@ -44,9 +46,16 @@ impl Trace {
         lines.push_back(line);
     }
 
+    /// Records a frequent event in the hash, and prints it in a verbose run.
+    pub(crate) fn note(&self, text: String) {
+        if self.is_verbose {
+            println!("{:>10.3} {text}", self.world.elapsed_ms() as f64 / 1000.0);
+        }
+        self.mark(&text);
+    }
+
     /// Records an event in the hash only.
     pub(crate) fn mark(&self, text: &str) {
-        self.events.set(self.events.get() + 1);
         let mut hash = self.hash.borrow_mut();
         hash.update(&self.world.elapsed_ms().to_le_bytes());
         hash.update(text.as_bytes());
@@ -57,14 +66,22 @@ impl Trace {
         self.hash.borrow().digest()
     }
 
-    /// Returns the number of events so far.
-    pub(crate) fn events(&self) -> u64 {
-        self.events.get()
+    /// Records that the program did what it must not.
+    pub(crate) fn violation(&self, what: String) {
+        self.line(format!("VIOLATION {what}"));
+        let mut violations = self.violations.borrow_mut();
+        if violations.len() < VIOLATIONS_MAX {
+            violations.push(what);
+        }
+    }
+
+    /// Returns the violations so far.
+    pub(crate) fn violations(&self) -> Vec<String> {
+        self.violations.borrow().clone()
     }
 
     /// Returns the newest lines.
-    pub(crate) fn tail(&self, count: usize) -> Vec<String> {
-        let lines = self.lines.borrow();
-        lines.iter().skip(lines.len().saturating_sub(count)).cloned().collect()
+    pub(crate) fn tail(&self) -> Vec<String> {
+        self.lines.borrow().iter().cloned().collect()
     }
 }

@@ -1,34 +1,44 @@
 //! The clients of a run. Each sends one request after another to random gateways, for a few hot
 //! keys.
 //!
-//! A client belongs to no node. If the gateway dies during a request, the request has no answer.
+//! Clients sign their requests, and send them over the simulated network. If the gateway dies during
+//! a request, the request has no answer.
 //!
-//! Not here: how an operation is carried out (`gateway`), clients of versioned buckets
-//! (`versions`).
+//! Not here: how an operation is carried out (the crate `checker`), the other clients (`versions`,
+//! `lifecycle`, `revocations`), the target of events (`events`).
 
-pub(crate) mod versions;
+pub(crate) mod events;
+pub(crate) mod lifecycle;
+mod revocations;
+mod versions;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
-use platform::node::{self, NodeIndex};
-use platform::task;
+use checker::{
+    BODY_BYTES_MIN, BUCKETS, Condition, KeyIndex, LOCKED_KEYS, OpId, OpRequest, OpResponse,
+    RequestOptions, VERSIONED_KEYS, key_name,
+};
+use client::service::call_om;
+use http::{HeaderMap, HeaderValue, Method};
+use node::config::Role;
 use rand::Rng;
 use rand::seq::IndexedRandom;
 use rand_chacha::ChaCha8Rng;
-use wire::block::Replication;
+use s3_client::{Error, Payload};
+use tokio::task::{JoinHandle, spawn_local};
+use tokio::time::Instant;
+use wire::names::BucketName;
+use wire::om::{Authority, GetBucket};
 
-use crate::gateway::{ClientPauses, LOCKED_KEYS, RequestOptions, SimulatedGateway, VERSIONED_KEYS};
 use crate::run::Run;
-use crate::seed;
-use checker::{Condition, KeyIndex, OpId, OpRequest, OpResponse};
+use crate::shape::NodeIndex;
+use crate::{logs, seed};
 
-/// How long a client waits for an answer. Longer than any deadline inside the cluster.
-const CLIENT_TIMEOUT: Duration = Duration::from_secs(120);
-
+/// How a gateway says that every datanode which may hold a block denies having it.
+const MISSING_BLOCK: &str = "missing on every datanode";
 /// Maximum number of keys that are written only once.
 const COLD_MAX: usize = 150;
 
@@ -73,6 +83,12 @@ pub(crate) struct WorkloadPlan {
     pub(crate) version_clients: usize,
     /// Number of keys in each versioned bucket.
     pub(crate) version_keys: usize,
+    /// Whether the bucket without versions sends events.
+    pub(crate) has_events: bool,
+    /// Whether a client writes keys that a lifecycle rule removes.
+    pub(crate) has_lifecycle: bool,
+    /// Whether a client gets access keys and loses them.
+    has_revocations: bool,
 }
 
 impl WorkloadPlan {
@@ -103,16 +119,11 @@ impl WorkloadPlan {
             slow: few(rng, 25),
             large: few(rng, 10),
             cold: rng.random_range(1..=8),
-            version_clients: 0,
-            version_keys: 0,
-        }
-    }
-
-    /// Draws the clients of versioned buckets, which half of all seeds have.
-    pub(crate) fn draw_versions(&mut self, rng: &mut ChaCha8Rng) {
-        if rng.random() {
-            self.version_clients = rng.random_range(1..=3);
-            self.version_keys = rng.random_range(1..=4);
+            version_clients: seed::pick(rng, [0, 0, 0, 1, 2, 3]),
+            version_keys: rng.random_range(1..=4),
+            has_events: rng.random(),
+            has_lifecycle: rng.random_ratio(1, 3),
+            has_revocations: rng.random_ratio(1, 3),
         }
     }
 
@@ -132,7 +143,7 @@ impl WorkloadPlan {
 
     /// Draws the length of a short body.
     pub(crate) fn draw_bytes(&self, rng: &mut ChaCha8Rng) -> u64 {
-        rng.random_range(0..=self.bytes_max)
+        rng.random_range(BODY_BYTES_MIN..=self.bytes_max)
     }
 
     /// Returns the key that only the audit writes.
@@ -140,8 +151,8 @@ impl WorkloadPlan {
         self.keys + COLD_MAX
     }
 
-    /// Returns the key that is written again and again to make logs grow.
-    pub(crate) fn flood_key(&self) -> KeyIndex {
+    /// Returns the key that only faults write.
+    pub(crate) fn spare_key(&self) -> KeyIndex {
         self.audit_key() + 1
     }
 
@@ -162,14 +173,61 @@ impl WorkloadPlan {
         self.slow = self.slow.clamp(5, 15);
     }
 
-    /// Draws the replication of a write.
-    pub(crate) fn replication(&self, rng: &mut ChaCha8Rng) -> Replication {
-        if rng.random_range(0..100) < self.single { Replication::One } else { Replication::Three }
+    /// Draws whether a write asks for only one replica.
+    pub(crate) fn draw_single(&self, rng: &mut ChaCha8Rng) -> bool {
+        rng.random_ratio(self.single, 100)
     }
 }
 
+/// Creates the buckets and their rules, as far as they do not exist yet.
+pub(crate) async fn set_up(run: Rc<Run>) -> Result<(), String> {
+    let gateway = run.cluster.ready(Role::Gateway).pop().ok_or("no gateway is ready")?;
+    let s3 = run.s3(gateway);
+    let steps = async {
+        for bucket in BUCKETS.into_iter().chain([lifecycle::BUCKET]) {
+            let mut headers = HeaderMap::new();
+            if bucket == BUCKETS[2] {
+                headers
+                    .insert("x-amz-bucket-object-lock-enabled", HeaderValue::from_static("true"));
+            }
+            match s3.request(Method::PUT, (bucket, ""), &[], headers, Payload::empty()).await {
+                Err(error) if error.kind() != "BucketAlreadyOwnedByYou" => return Err(error.into()),
+                _ => {
+                    s3.put_document(bucket, "", &[("lifecycle", "")], lifecycle::rules(bucket))
+                        .await?
+                }
+            }
+        }
+        s3.set_versioning(BUCKETS[1], true).await?;
+        s3.put_object(lifecycle::BUCKET, revocations::KEY, Payload::empty()).await?;
+
+        // The checker needs the Raft indexes inside version ids.
+        for bucket in &BUCKETS[1..] {
+            let get = GetBucket { name: BucketName::new(bucket)?, authority: Authority::default() };
+            let versioning = call_om(run.cluster.registry(), get).await?.settings.versioning;
+            run.recorder.set_id_key(bucket, versioning.expect("it was just enabled").id_key);
+        }
+        if run.plan.has_events {
+            events::subscribe(&run, &s3).await?;
+        }
+        anyhow::Ok(())
+    };
+    run.cluster.outside.run(steps).await.map_err(|error| format!("{error:#}"))
+}
+
+/// Starts all clients. They end when the load does.
+pub(crate) fn start_clients(run: &Rc<Run>) -> Vec<JoinHandle<()>> {
+    let (plan, mut tasks) = (&run.plan, Vec::new());
+    tasks.extend((0..plan.clients).map(|number| spawn_local(client(run.clone(), number))));
+    tasks
+        .extend((0..plan.version_clients).map(|at| spawn_local(versions::client(run.clone(), at))));
+    tasks.extend(plan.has_lifecycle.then(|| spawn_local(lifecycle::client(run.clone()))));
+    tasks.extend(plan.has_revocations.then(|| spawn_local(revocations::client(run.clone()))));
+    tasks
+}
+
 /// Runs one client until the load ends.
-pub(crate) async fn client(run: Rc<Run>, number: usize) {
+async fn client(run: Rc<Run>, number: usize) {
     let mut rng = seed::stream(run.seed, &format!("client {number}"));
     // A separate stream, so that draws for long bodies do not shift any others.
     let mut long_rng = seed::stream(run.seed, &format!("long bodies {number}"));
@@ -179,103 +237,119 @@ pub(crate) async fn client(run: Rc<Run>, number: usize) {
     let mut usual: Option<NodeIndex> = None;
     let is_sticky = rng.random_bool(0.5);
 
-    while !run.is_load_over() {
+    while !run.is_load_over.get() {
         run.pause(&mut rng).await;
         let (request, mid_body) =
             lengthen(&run, draw_request(&run, &mut rng, &seen), &mut long_rng);
-        let up = run.cluster.gateways();
-        let known = up.iter().find(|(index, _)| is_sticky && usual == Some(*index));
-        let Some((index, gateway)) = known.or_else(|| up.choose(&mut rng)).cloned() else {
-            continue;
-        };
-        usual = Some(index);
+        let up = run.cluster.ready(Role::Gateway);
+        let known = usual.filter(|usual| is_sticky && up.contains(usual));
+        let Some(gateway) = known.or_else(|| up.choose(&mut rng).copied()) else { continue };
+        usual = Some(gateway);
 
-        let replication = run.plan.replication(&mut rng);
-        let hold = run.draw_hold(&mut rng);
-        let pauses =
-            ClientPauses { mid_body, end: if mid_body.is_zero() { hold } else { Duration::ZERO } };
-        let is_aborted = rng.random_ratio(1, 5);
-        let mut options = RequestOptions { replication, pauses, is_aborted, is_coded: false };
-        if run.mode.coding {
-            vary_for_coding(&request, &mut options, &mut rng);
-        }
+        let (is_single, is_aborted) = (run.plan.draw_single(&mut rng), rng.random_ratio(1, 5));
+        let mut options = RequestOptions { is_single, mid_body, is_aborted };
+        let held = hold(&run, gateway, &request, &mut options, &mut rng);
+        let response = perform(&run, gateway, request.clone(), options).await;
+        held.inspect(|held| _ = run.cluster.log.holds.lock().remove(held));
 
-        let response = perform(&run, index, gateway, request.clone(), options).await;
         match (&request, &response) {
             (OpRequest::Put { key, .. }, OpResponse::Written { content, .. })
             | (OpRequest::Get { key }, OpResponse::Found { content, .. }) => {
                 seen.insert(*key, *content);
-            }
-            (OpRequest::Put { key, .. }, OpResponse::Refused { current: Some(current) }) => {
-                seen.insert(*key, *current);
             }
             _ => {}
         }
     }
 }
 
-/// Lets some bodies be coded as they are written, some commits come late, and some readers pause in
-/// the middle of a body.
-fn vary_for_coding(request: &OpRequest, options: &mut RequestOptions, rng: &mut ChaCha8Rng) {
-    let ClientPauses { mid_body, end } = &mut options.pauses;
-    options.is_coded = rng.random_bool(0.4);
-    match request {
-        OpRequest::Put { .. } => *end *= LATE_COMMIT_FACTOR,
-        _ if rng.random() => std::mem::swap(mid_body, end),
-        _ => {}
+/// Sometimes lets a request lose time: a write before its commit, and a read after its look-up or in
+/// the middle of its body. Returns the entry that it has made in the holds of the gateways.
+fn hold(
+    run: &Run,
+    gateway: NodeIndex,
+    request: &OpRequest,
+    options: &mut RequestOptions,
+    rng: &mut ChaCha8Rng,
+) -> Option<(NodeIndex, String)> {
+    let pause = run.cluster.settings().readable().mul_f64(rng.random_range(0.0..0.5));
+    if !rng.random_ratio(run.plan.slow, 100) || !options.mid_body.is_zero() {
+        return None;
     }
+    let (key, pause) = match request {
+        OpRequest::Put { key, .. } if run.is_coded => (key, pause * LATE_COMMIT_FACTOR),
+        OpRequest::Get { .. } if rng.random_ratio(1, 4) => {
+            options.mid_body = pause;
+            return None;
+        }
+        OpRequest::Put { key, .. } | OpRequest::Get { key } => (key, pause),
+        _ => return None,
+    };
+    run.cluster.log.holds.lock().insert((gateway, key_name(*key)), pause);
+    Some((gateway, key_name(*key)))
 }
 
-/// Sends a request to a gateway and records the answer.
+/// Sends a request to a gateway and records the answer. After an error it returns `Unknown`.
 pub(crate) async fn perform(
     run: &Run,
-    index: NodeIndex,
-    gateway: Arc<SimulatedGateway>,
+    gateway: NodeIndex,
     request: OpRequest,
     options: RequestOptions,
 ) -> OpResponse {
-    let id = run.history.lock().begin(request.clone());
-    run.trace.mark(&format!("op {id} {request:?} at {index}"));
-    let work = request.clone();
-    let handle = node::enter(Some(index), || {
-        task::spawn(async move { gateway.perform(id, work, options).await })
-    });
+    try_perform(run, gateway, request, options).await.unwrap_or(OpResponse::Unknown)
+}
 
-    let response = match tokio::time::timeout(CLIENT_TIMEOUT, handle).await {
-        Ok(Ok(Ok(response))) => response,
-        Ok(Ok(Err(wrong))) => {
-            run.violation(format!("op {id} {request:?}: {wrong}"));
-            OpResponse::Unknown
-        }
-        // The gateway died, or we stopped waiting.
-        Ok(Err(_)) | Err(_) => OpResponse::Unknown,
+/// Like [`perform`], but returns the error. One that no fault excuses is also a violation.
+pub(crate) async fn try_perform(
+    run: &Run,
+    gateway: NodeIndex,
+    request: OpRequest,
+    options: RequestOptions,
+) -> Result<OpResponse, Error> {
+    let (s3, begun) = (run.s3(gateway), Instant::now());
+    let outcome =
+        run.cluster.outside.run(run.recorder.perform(&s3, request.clone(), options)).await;
+    let Err(error) = &outcome else {
+        run.trace.mark(&format!("{request:?} at {gateway}: {outcome:?}"));
+        return outcome;
     };
 
-    run.trace.mark(&format!("op {id} {response:?}"));
-    run.count(&response);
-    run.history.lock().end(id, response.clone());
-    response
+    run.unanswered.set(run.unanswered.get() + 1);
+    let what = format!("{request:?} at {gateway} after {:?}: {error}", begun.elapsed());
+    let is_in_grace = begun.elapsed() < run.cluster.settings().readable();
+    let is_read = matches!(request, OpRequest::Get { .. } | OpRequest::ReadVersions { .. });
+    let is_wrong = match error {
+        Error::S3(error) if error.message.contains(MISSING_BLOCK) => is_in_grace,
+        Error::Transport(_) if is_read && logs::take_missing_block(gateway, begun) => is_in_grace,
+        Error::S3(error) => error.status.is_client_error() && error.code != "RequestTimeout",
+        Error::Request(_) | Error::Response(_) | Error::TooLarge { .. } => true,
+        Error::Connect { .. } | Error::Transport(_) | Error::Timeout(_) => false,
+    };
+    if is_wrong {
+        run.violation(what)
+    } else {
+        run.trace.note(what)
+    }
+    outcome
 }
 
 impl Run {
     /// Waits as a client does between two operations.
     pub(crate) async fn pause(&self, rng: &mut ChaCha8Rng) {
         let pause = self.plan.pause.mul_f64(rng.random());
-        tokio::time::sleep(if self.is_busy() { pause / BUSY } else { pause }).await;
+        tokio::time::sleep(if self.is_busy.get() { pause / BUSY } else { pause }).await;
     }
 
-    /// Draws how long a client pauses in the middle of an operation.
-    fn draw_hold(&self, rng: &mut ChaCha8Rng) -> Duration {
-        let longest_ms = self.cluster.knobs().readable_ms() / 2;
-        let hold = Duration::from_millis(rng.random_range(0..longest_ms));
-        if rng.random_range(0..100) < self.plan.slow { hold } else { Duration::ZERO }
+    /// Returns a key that no client has written yet, unless all of them have been used.
+    fn take_cold(&self) -> Option<KeyIndex> {
+        let cold = self.cold.get();
+        (cold < COLD_MAX).then(|| self.plan.keys + self.cold.replace(cold + 1))
     }
 }
 
 /// Turns some operations into writes of long bodies, while these are on. Also returns the pause in
 /// their middle.
 fn lengthen(run: &Run, request: OpRequest, rng: &mut ChaCha8Rng) -> (OpRequest, Duration) {
-    if !run.has_long_bodies() || rng.random_bool(0.4) {
+    if !run.has_long_bodies.get() || rng.random_bool(0.4) {
         return (request, Duration::ZERO);
     }
 
@@ -286,7 +360,7 @@ fn lengthen(run: &Run, request: OpRequest, rng: &mut ChaCha8Rng) -> (OpRequest, 
     };
 
     // A key that is never overwritten shows at the end whether its content is where it must be.
-    let cold = if rng.random_bool(0.6) { run.take_cold(COLD_MAX) } else { None };
+    let cold = if rng.random_bool(0.6) { run.take_cold() } else { None };
     let (key, condition) = cold.map_or((key, condition), |key| (key, Condition::None));
     let lengths = if rng.random_ratio(1, 4) { LONGEST_BYTES } else { LONG_BYTES };
     let bytes = rng.random_range(lengths);
@@ -297,7 +371,7 @@ fn lengthen(run: &Run, request: OpRequest, rng: &mut ChaCha8Rng) -> (OpRequest, 
 fn draw_request(run: &Run, rng: &mut ChaCha8Rng, seen: &BTreeMap<KeyIndex, OpId>) -> OpRequest {
     let plan = &run.plan;
     let key = rng.random_range(0..plan.keys);
-    if run.is_read_heavy() && rng.random_ratio(3, 4) {
+    if run.is_read_heavy.get() && rng.random_ratio(3, 4) {
         return if rng.random() { OpRequest::List } else { OpRequest::Get { key } };
     }
 
@@ -324,16 +398,16 @@ fn draw_request(run: &Run, rng: &mut ChaCha8Rng, seen: &BTreeMap<KeyIndex, OpId>
     }
     let by_upload = hits(plan.uploads);
     if hits(plan.cold)
-        && let Some(key) = run.take_cold(COLD_MAX)
+        && let Some(key) = run.take_cold()
     {
-        let bytes = rng.random_range(1..=plan.bytes_max);
+        let bytes = plan.draw_bytes(rng);
         return OpRequest::Put { key, condition: Condition::None, bytes, by_upload };
     }
 
     let is_large = rng.random_range(0..1000) < plan.large;
     if !by_upload && !is_large && rng.random_bool(0.45) {
-        let is_cold = run.cold() > 0 && rng.random_ratio(1, 8);
-        let cold = |rng: &mut ChaCha8Rng| plan.keys + rng.random_range(0..run.cold());
+        let is_cold = run.cold.get() > 0 && rng.random_ratio(1, 8);
+        let cold = |rng: &mut ChaCha8Rng| plan.keys + rng.random_range(0..run.cold.get());
         return OpRequest::Get { key: if is_cold { cold(rng) } else { key } };
     }
 
@@ -343,12 +417,6 @@ fn draw_request(run: &Run, rng: &mut ChaCha8Rng, seen: &BTreeMap<KeyIndex, OpId>
         _ => seen.get(&key).copied().map_or(Condition::IfAbsent, Condition::IfMatch),
     };
 
-    let bytes = if is_large {
-        rng.random_range(1 << 20..6 << 20)
-    } else if rng.random_ratio(1, 20) {
-        0
-    } else {
-        rng.random_range(1..=plan.bytes_max)
-    };
+    let bytes = if is_large { rng.random_range(1 << 20..6 << 20) } else { plan.draw_bytes(rng) };
     OpRequest::Put { key, condition, bytes, by_upload }
 }

@@ -8,7 +8,8 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use platform::node::{self, NodeIndex};
+use platform::disk_time;
+use platform::machine::Machine;
 use rand::{Rng, RngCore};
 use rand_chacha::ChaCha8Rng;
 use tokio::time::Instant;
@@ -16,6 +17,7 @@ use wire::clock::UnixMs;
 use wire::world::World;
 
 use crate::seed;
+use crate::shape::NodeIndex;
 
 /// The time at which every run begins: 2026-01-01T00:00:00Z.
 const EPOCH_MS: UnixMs = 1_767_225_600_000;
@@ -73,18 +75,19 @@ impl SimulatedWorld {
 
 impl World for SimulatedWorld {
     fn now_ms(&self) -> UnixMs {
-        let skew_ms = node::current()
+        let skew_ms = Machine::current()
+            .number()
             .and_then(|node| self.skews_ms.borrow().get(&node).copied())
             .unwrap_or(0);
         (EPOCH_MS + self.elapsed_ms()).saturating_add_signed(skew_ms)
     }
 
     fn steady_ns(&self) -> u64 {
-        self.started.elapsed().as_nanos() as u64
+        (disk_time::now() - self.started).as_nanos() as u64
     }
 
     fn fill(&self, bytes: &mut [u8]) {
-        let node = node::current();
+        let node = Machine::current().number();
         let mut streams = self.streams.borrow_mut();
         let stream = streams
             .entry(node)
@@ -94,20 +97,20 @@ impl World for SimulatedWorld {
 
     fn step(&self, name: &'static str) {
         if let Some((_, others)) = self.named_death.get().filter(|(wanted, _)| *wanted == name)
-            && node::current().is_some()
+            && Machine::current().number().is_some()
         {
             self.named_death.set((others > 0).then(|| (name, others.saturating_sub(1))));
             if others == 0 {
-                platform::abort::abort(&format!("the simulator ended it at {name}"));
+                platform::abort::crash(&format!("the simulator ended it at {name}"));
             }
         }
 
         let one_in = self.step_death.get();
         if one_in > 0
-            && node::current().is_some()
+            && Machine::current().number().is_some()
             && self.steps.borrow_mut().random_ratio(1, one_in)
         {
-            platform::abort::abort(&format!("the simulator ended it at {name}"));
+            platform::abort::crash(&format!("the simulator ended it at {name}"));
         }
     }
 }

@@ -127,6 +127,8 @@ fn simulator(program: &Path, arguments: &str) -> Result<Counts> {
             line.ends_with(", passed")
         } else if line.starts_with("bug ") {
             line.contains(": caught at ")
+        } else if line.starts_with("scenario ") {
+            !line.contains(": FAILED")
         } else {
             return;
         };

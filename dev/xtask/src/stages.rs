@@ -73,19 +73,15 @@ const fn release(name: &'static str, work: Work) -> Stage {
 }
 
 /// The seeds are fixed, so that a failure comes from the change.
-const QUICK_SEEDS: &[&str] = &[
-    "--seeds 1..11 --minutes 1",
-    "--seeds 61..62 --minutes 1 --disks",
-    "--seeds 1..2 --minutes 1 --coding",
-];
+const QUICK_SEEDS: &[&str] = &["--seeds 1..9 --seconds 30"];
 const FULL_SEEDS: &[&str] = &[
-    "--seeds 1..41 --minutes 1",
-    "--seeds 41..61 --minutes 2 --rot",
-    "--seeds 61..71 --minutes 1 --disks",
-    "--seeds 1..11 --minutes 1 --coding",
-    "--seeds 101..111 --minutes 1 --coding --disks",
-    // Power, networks and disks fail in these. Two runs of a seed must give the same result.
-    "--seeds 201..205 --minutes 2 --twice",
+    "--seeds 1..41",
+    "--seeds 1..11 --coding",
+    // Two runs of a seed must give the same result.
+    "--seeds 201..211 --twice",
+    // These differ in every run. The simulator prints them.
+    "--fresh 40",
+    "--scenarios",
 ];
 
 const QUICK_TESTS: &[&str] = &["-m", "not clients and not slow"];

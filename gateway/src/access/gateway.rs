@@ -27,10 +27,6 @@ use crate::logs::bucket_log::BucketLogs;
 use crate::metrics::RequestMetrics;
 use crate::protocol::response::RequestId;
 
-/// Minimum length in bytes of a body that is erasure-coded as it is written. A shorter one would
-/// take more syncs and seeks than its replicas, and save little.
-const CODED_BODY_BYTES_MIN: u64 = 1 << 20;
-
 /// Maximum number of slow downloads that hold a piece at once. This also limits the calls to
 /// datanodes and the share of the processor that thousands of them get.
 const SLOW_READS_MAX: usize = 64;
@@ -81,7 +77,7 @@ impl Gateway {
     ) -> Result<Arc<Self>, CallError> {
         let session = Session::of_gateway(om, config.address.clone(), &config.workers).await?;
         let limits = CodingLimits {
-            body_bytes_min: CODED_BODY_BYTES_MIN,
+            body_bytes_min: config.coded_body_bytes_min,
             memory_bytes: config.body_memory_bytes,
         };
         let writer = KeyWriter::new(session.clone(), datanodes.clone()).with_coding(limits);

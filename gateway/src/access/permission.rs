@@ -511,7 +511,10 @@ impl RequestContext {
         }
 
         // This comes first, so that the call never names newer policies than those that decided.
-        let mut reference = info.reference(self.caller.authority());
+        let mut reference = match wire::planted::revoked_key_cached() {
+            false => info.reference(self.caller.authority()),
+            true => info.reference(Authority::default()),
+        };
         if !self.parts.method.is_safe() && info.settings.has_journal() {
             reference.changed_by = Some(Box::new(self.change_source()));
         }

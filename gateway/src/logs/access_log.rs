@@ -11,6 +11,8 @@
 //!
 //! Not here: the access logs that users have written into a bucket (see `bucket_log`).
 
+#![expect(clippy::disallowed_methods, reason = "a thread of the real machine writes this log")]
+
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Write};

@@ -103,6 +103,7 @@ impl HttpBody for ResponseBody {
                 Poll::Ready(Some(Err(failure))) => {
                     tracing::error!(
                         %failure,
+                        status = ?failure.status,
                         "an object could not be read to its end; breaking the connection"
                     );
                     Poll::Ready(Some(Err(failure)))

@@ -36,8 +36,8 @@ use futures_util::future::BoxFuture;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use platform::net::{Connection, Listener, socket_of};
 use socket2::SockRef;
-use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -88,7 +88,7 @@ impl Gateway {
     /// open requests finish within the shutdown deadline and ends the session.
     pub fn serve(
         self: Arc<Self>,
-        listener: TcpListener,
+        listener: Listener,
         tls: Option<Arc<Tls>>,
         shutdown: CancellationToken,
     ) -> Pin<Box<dyn Future<Output = io::Result<()>> + Send>> {
@@ -162,11 +162,13 @@ impl Gateway {
 /// deadline.
 async fn serve(
     gateway: Arc<Gateway>,
-    listener: TcpListener,
+    listener: Listener,
     tls: Option<Arc<Tls>>,
     shutdown: CancellationToken,
 ) -> io::Result<()> {
-    SockRef::from(&listener).listen(BACKLOG)?;
+    if let Some(socket) = listener.socket() {
+        SockRef::from(socket).listen(BACKLOG)?;
+    }
     let connections_max = gateway.config.connections_max;
     let all = Arc::new(Semaphore::new(connections_max + CLOSING_MAX));
     let charged = Budget::new(connections_max - connections_max / UNCHARGED_PART);
@@ -180,6 +182,7 @@ async fn serve(
 
     loop {
         let accepted = tokio::select! {
+            biased;
             () = shutdown.cancelled() => break,
             accepted = listener.accept() => accepted,
         };
@@ -195,10 +198,11 @@ async fn serve(
         if all.available_permits() <= CLOSING_MAX && !pending.evict_one() {
             metrics::connection_refused();
             // Send this if the socket accepts it at once. Do not wait for the client.
-            drop(SockRef::from(&stream).send(TOO_MANY));
+            drop(socket_of(&stream).map(|socket| SockRef::from(socket).send(TOO_MANY)));
             continue;
         }
         let permit = tokio::select! {
+            biased;
             () = shutdown.cancelled() => break,
             permit = all.clone().acquire_owned() => permit.expect("the semaphore is never closed"),
         };
@@ -227,16 +231,17 @@ async fn serve(
         ));
 
         let abort = abort.clone();
-        tasks.spawn(async move {
+        platform::task::spawn(tasks.track_future(async move {
             let _held = permit;
             metrics::connections_changed(1.0);
             tokio::select! {
+                biased;
                 () = connection => {}
                 () = abort.cancelled() => {}
                 () = evicted(pending_slot) => metrics::connection_refused(),
             }
             metrics::connections_changed(-1.0);
-        });
+        }));
     }
 
     // Stop accepting, and give open requests time to finish.
@@ -264,16 +269,11 @@ async fn evicted(pending_slot: Option<PendingSlot>) {
 async fn serve_connection(
     gateway: Arc<Gateway>,
     service: impl HttpService,
-    stream: TcpStream,
+    stream: Connection,
     tls: Option<Arc<Tls>>,
     shutdown: CancellationToken,
     mut info: ConnectionInfo,
 ) {
-    if let Err(error) = stream.set_nodelay(true) {
-        tracing::debug!(%error, "a connection ended before it began");
-        return;
-    }
-
     let stream = match tls {
         None => MaybeTlsStream::Plain(stream),
         Some(tls) => match tls.accept(stream).await {
@@ -308,6 +308,7 @@ async fn serve_connection(
 
     let mut connection = pin!(builder.serve_connection(io, service));
     let outcome = tokio::select! {
+        biased;
         outcome = connection.as_mut() => outcome,
         () = shutdown.cancelled() => {
             connection.as_mut().graceful_shutdown();

@@ -18,7 +18,6 @@ use std::time::Duration;
 use client::http::tls::MaybeTlsStream;
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep};
 
 use crate::config::GatewayConfig;
@@ -251,11 +250,13 @@ impl AsyncWrite for TimeoutStream {
 /// Sets how many bytes may wait in a socket to be sent.
 #[cfg(target_os = "linux")]
 fn limit_unsent(stream: &MaybeTlsStream, bytes: u32) {
-    let socket: &TcpStream = match stream {
-        MaybeTlsStream::Plain(socket) => socket,
+    let connection = match stream {
+        MaybeTlsStream::Plain(connection) => connection,
         MaybeTlsStream::Secure(stream) => stream.get_ref().0,
     };
-    if let Err(error) = SockRef::from(socket).set_tcp_notsent_lowat(bytes) {
+    if let Some(socket) = platform::net::socket_of(connection)
+        && let Err(error) = SockRef::from(socket).set_tcp_notsent_lowat(bytes)
+    {
         tracing::debug!(%error, "the unsent bytes of a connection could not be limited");
     }
 }

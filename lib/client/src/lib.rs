@@ -16,6 +16,8 @@
 //!
 //! Not here: what the services do (meta, scm, datanode), S3 (gateway).
 
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use the real machine"))]
+
 mod admission;
 pub mod block_cursor;
 mod block_write;

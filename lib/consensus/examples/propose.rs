@@ -4,6 +4,8 @@
 //! by default. Each waits for its reply before it proposes again. A command of 200 bytes puts three
 //! rows. Prints one line per run.
 
+#![expect(clippy::disallowed_methods, reason = "this is no part of a node")]
+
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

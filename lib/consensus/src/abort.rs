@@ -28,7 +28,7 @@ pub(crate) fn fatal(group: &str, what: &str, error: &dyn std::error::Error) -> !
     let causes = format!(": {}", with_causes(error));
     tracing::error!(group, "{what}{causes}; aborting, the next start replays");
     // The reason must be visible even where no subscriber was set.
-    if !tracing::dispatcher::has_been_set() && platform::node::current().is_none() {
+    if !tracing::dispatcher::has_been_set() && !platform::machine::is_simulated() {
         eprintln!("ferrozone: {group}: {what}{causes}; aborting, the next start replays");
     }
     platform::abort::abort(&format!("{group}: {what}{causes}"))

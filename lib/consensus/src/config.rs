@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use platform::disk::{Directory, DiskIo};
+use platform::disk::DiskIo;
 use platform::worker::Workers;
 use uuid::Uuid;
 use wire::group::Member;
@@ -120,6 +120,11 @@ impl std::fmt::Debug for GroupConfig {
 }
 
 impl GroupConfig {
+    /// The default of `log_segment_bytes`.
+    pub const LOG_SEGMENT_BYTES: u64 = 64 << 20;
+    /// The default of `scrub_interval`.
+    pub const SCRUB_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+
     /// Returns the defaults for a sole voter on `disk`.
     pub fn new(name: &str, disk: Arc<dyn DiskIo>, cluster_id: Uuid) -> Self {
         GroupConfig {
@@ -127,7 +132,7 @@ impl GroupConfig {
             disk,
             cluster_id,
             raft_id: 1,
-            log_segment_bytes: 64 << 20,
+            log_segment_bytes: Self::LOG_SEGMENT_BYTES,
             log_first_segment_bytes: SMALL_SEGMENT_BYTES,
             cache_bytes: 32 << 20,
             proposals_max: 4096,
@@ -149,7 +154,7 @@ impl GroupConfig {
             log_keep_entries: LOG_KEEP_ENTRIES,
             program: env!("CARGO_PKG_VERSION").to_owned(),
             first_level: FeatureLevel::BASELINE,
-            scrub_interval: Duration::from_secs(24 * 3600),
+            scrub_interval: Self::SCRUB_INTERVAL,
             workers: Arc::default(),
             worker_name: "state",
         }
@@ -230,12 +235,11 @@ impl GroupConfig {
     }
 }
 
-/// Opens a directory of the operating system as a group's disk. Creates it if it is absent.
+/// Opens a directory as a group's disk. Creates it if it is absent.
 ///
 /// # Errors
 /// If it cannot be made or opened.
 pub fn directory(path: &Path) -> Result<Arc<dyn DiskIo>, OpenError> {
-    let opened = Directory::open_own(path);
     let failed = |source| OpenError::Io { action: "make", path: path.to_owned(), source };
-    Ok(Arc::new(opened.map_err(failed)?))
+    platform::fs::open_own_dir(path).map_err(failed)
 }

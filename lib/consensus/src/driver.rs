@@ -44,10 +44,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use platform::task::Spawner;
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChangeV2, Entry, EntryType, Message, MessageType};
 use raft::{GetEntriesContext, RawNode, Ready, StateRole};
-use tokio::runtime::Handle;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::mpsc::{Sender, WeakSender};
 use uuid::Uuid;
@@ -114,7 +114,7 @@ pub(crate) struct DriverConfig {
     pub(crate) cluster_id: Uuid,
     pub(crate) transport: Option<Arc<dyn PeerTransport>>,
     /// Where tasks run. This thread does not belong to the runtime.
-    pub(crate) runtime: Handle,
+    pub(crate) spawner: Spawner,
     /// The minimum number of ticks before an election. The longest wait is less than twice as long.
     pub(crate) election_ticks: usize,
     /// Entries kept in the log for peers that are behind, beyond the durable checkpoint.

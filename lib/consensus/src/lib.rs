@@ -44,6 +44,8 @@
 //! stream. The stream becomes a new state file, which replaces the replica's (`driver::snapshots`,
 //! `incoming`, `driver::install`).
 
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use the real machine"))]
+
 mod abort;
 mod apply;
 mod backup;

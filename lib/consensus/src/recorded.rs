@@ -5,6 +5,8 @@
 //! [`RecordedLogs::check`] then keeps a few of these logs that cover every *case*: each kind of
 //! command with each of its outcomes. CONTRIBUTING.md has the steps.
 
+#![expect(clippy::disallowed_methods, reason = "only tests record logs")]
+
 use std::collections::BTreeSet;
 use std::path::Path;
 

@@ -3,6 +3,8 @@
 //! An event counts as delivered only when the broker has said that it stores it. After any error
 //! the connection is opened anew, so the libraries' own retries are not needed.
 
+#![expect(clippy::disallowed_methods, reason = "the libraries of brokers need real sockets")]
+
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;

@@ -493,6 +493,7 @@ impl Follower {
                     };
                     match sent {
                         Ok(is_sent) => (done, has_success) = (done + 1, has_success | is_sent),
+                        Err(_) if wire::planted::failed_event_dropped() => done += 1,
                         Err(failure) => {
                             error = Some(failure);
                             break;

@@ -10,7 +10,7 @@ use http::uri::PathAndQuery;
 use http::{HeaderValue, Uri};
 
 /// Default port of HTTP.
-const HTTP_PORT: u16 = 80;
+pub(crate) const HTTP_PORT: u16 = 80;
 /// Default port of HTTPS.
 const HTTPS_PORT: u16 = 443;
 

@@ -12,12 +12,15 @@ use http::uri::Scheme;
 use http::{Request, Uri};
 use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
 use hyper_util::client::legacy::{self, ResponseFuture};
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use platform::machine::Machine;
+use platform::net;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream};
 use tokio::time::timeout;
 use tower::Service;
 
 use crate::Body;
+use crate::endpoint::HTTP_PORT;
 use crate::error::io_cause;
 use crate::resolver::Resolver;
 use crate::tls::{self, ClientTls};
@@ -74,7 +77,7 @@ impl Pool {
             tcp.set_keepalive_retries(Some(KEEPALIVE_RETRIES));
         }
 
-        let client = legacy::Client::builder(TokioExecutor::new())
+        let client = legacy::Client::builder(MachineExecutor)
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(config.idle_timeout)
             .pool_max_idle_per_host(config.idle_per_host_max)
@@ -83,6 +86,7 @@ impl Pool {
                 dial,
                 tls: config.tls,
                 connect_timeout: config.connect_timeout,
+                tcp_timeout: config.tcp_timeout,
             });
         Self(client)
     }
@@ -90,6 +94,16 @@ impl Pool {
     /// Sends a request with an absolute URL, and waits for the head of the response.
     pub fn send(&self, request: Request<Body>) -> ResponseFuture {
         self.0.request(request)
+    }
+}
+
+/// Runs the tasks of connections on the machine of the caller.
+#[derive(Clone)]
+struct MachineExecutor;
+
+impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for MachineExecutor {
+    fn execute(&self, task: F) {
+        platform::task::spawn(task);
     }
 }
 
@@ -110,6 +124,7 @@ struct Connector {
     dial: Option<Arc<dyn Dial>>,
     tls: Option<Arc<dyn ClientTls>>,
     connect_timeout: Duration,
+    tcp_timeout: Option<Duration>,
 }
 
 impl Connector {
@@ -117,14 +132,23 @@ impl Connector {
         if let Some(dial) = &self.dial {
             return Ok(TokioIo::new(Box::new(dial.dial()?)));
         }
-        let stream = timeout(self.connect_timeout, self.tcp.call(uri.clone())).await?;
-        let stream = stream.map_err(|error| io_cause(&error))?.into_inner();
+        let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+        let stream = match Machine::current().hardware() {
+            None => {
+                let stream = timeout(self.connect_timeout, self.tcp.call(uri.clone())).await?;
+                net::Connection::Left(stream.map_err(|error| io_cause(&error))?.into_inner())
+            }
+            Some(hardware) => {
+                let port = uri.port_u16().unwrap_or(HTTP_PORT);
+                let stream = hardware.connect(host, port, self.tcp_timeout);
+                net::Connection::Right(timeout(self.connect_timeout, stream).await??)
+            }
+        };
         if uri.scheme() != Some(&Scheme::HTTPS) {
             return Ok(TokioIo::new(Box::new(stream)));
         }
 
         let tls = self.tls.ok_or_else(|| io::Error::other("TLS needs a trusted authority"))?;
-        let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
         let stream = tls::handshake(&*tls, host, stream).await?;
         Ok(TokioIo::new(Box::new(stream)))
     }

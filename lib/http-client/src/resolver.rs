@@ -4,6 +4,8 @@
 //! dead host may block a thread for ten seconds, and otherwise every call would start another
 //! look-up.
 
+#![expect(clippy::disallowed_methods, reason = "only the real machine has a name server")]
+
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
@@ -78,7 +80,7 @@ impl Service<Name> for Resolver {
 
             // This needs its own task, which holds the lock. If a caller gave up, another look-up
             // would start otherwise.
-            let looked_up = tokio::spawn(async move {
+            let looked_up = platform::task::spawn(async move {
                 match tokio::net::lookup_host((name.as_str(), 0)).await {
                     Ok(addresses) => lookup.addresses = addresses.collect(),
                     // A failure is remembered too. Otherwise the callers that wait would all ask

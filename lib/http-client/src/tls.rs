@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
-use tokio::net::TcpStream;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -26,7 +26,7 @@ const SYSTEM_AUTHORITIES: &[&str] = &[
 
 /// Returns the file with the authorities that the machine trusts.
 pub fn system_authorities() -> Option<PathBuf> {
-    SYSTEM_AUTHORITIES.iter().map(PathBuf::from).find(|file| file.is_file())
+    SYSTEM_AUTHORITIES.iter().map(PathBuf::from).find(|file| platform::fs::is_file(file))
 }
 
 /// The source of TLS settings. It is asked for each connection, so certificates can be replaced.
@@ -46,11 +46,11 @@ pub trait ClientTls: fmt::Debug + Send + Sync {
 }
 
 /// Begins TLS on a connection to `host`.
-pub async fn handshake(
+pub async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
     tls: &dyn ClientTls,
     host: &str,
-    stream: TcpStream,
-) -> io::Result<TlsStream<TcpStream>> {
+    stream: S,
+) -> io::Result<TlsStream<S>> {
     let name = tls.server_name().unwrap_or(host);
     let server_name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
     let handshake = TlsConnector::from(tls.config()?).connect(server_name, stream);

@@ -315,6 +315,7 @@ impl KeyReplication<'_> {
             };
             let to = Location { bucket: self.target.name, key: self.key };
             current = tokio::select! {
+                biased;
                 added = copier.add(version, to, current.as_deref()) => added?,
                 () = transfer.stalled(STALL_TIMEOUT) => {
                     bail!("a copy made no progress for {STALL_TIMEOUT:?}")

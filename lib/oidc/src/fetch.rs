@@ -3,6 +3,8 @@
 //! A name is looked up once, and the connection goes to an address that was checked. So a name
 //! server cannot answer with a public address for the check and an internal one for the call.
 
+#![expect(clippy::disallowed_methods, reason = "issuers are not simulated")]
+
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::{Arc, LazyLock};

@@ -4,6 +4,8 @@
 //! share its result, and the next one begins after [`FETCH_INTERVAL`] at the earliest. A token
 //! whose key is known and fresh never waits.
 
+#![expect(clippy::disallowed_methods, reason = "issuers are not simulated")]
+
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;

@@ -8,6 +8,8 @@
 //! appears in a URL. The state, the nonce and the PKCE verifier are HMACs of it under a key of this
 //! process. So a code is useless in any browser but the one that began the flow.
 
+#![expect(clippy::disallowed_methods, reason = "issuers are not simulated")]
+
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;

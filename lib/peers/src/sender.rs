@@ -16,8 +16,7 @@ use consensus::{PeerTransport, SnapshotStream};
 use futures_util::{StreamExt, stream};
 use http::Method;
 use parking_lot::Mutex;
-use platform::task;
-use tokio::runtime::Handle;
+use platform::task::Spawner;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
@@ -51,7 +50,7 @@ const INSTALL_TIMEOUT: Duration = Duration::from_secs(300);
 pub struct HttpPeers {
     transport: Arc<Transport>,
     /// Needed because `send` is called by threads outside of the runtime.
-    runtime: Handle,
+    spawner: Spawner,
     queues: Mutex<BTreeMap<(String, u64), PeerQueue>>,
 }
 
@@ -66,7 +65,7 @@ impl HttpPeers {
     /// Creates the sender. It needs a runtime, and a transport of its own, so that other calls
     /// never use up its connections.
     pub fn new(transport: Arc<Transport>) -> Arc<Self> {
-        Arc::new(Self { transport, runtime: Handle::current(), queues: Mutex::default() })
+        Arc::new(Self { transport, spawner: Spawner::current(), queues: Mutex::default() })
     }
 
     fn open_queue(&self, group: &str, to: &Member) -> PeerQueue {
@@ -83,8 +82,7 @@ impl HttpPeers {
             backoff: backoff(),
         };
 
-        let _inside = self.runtime.enter();
-        task::spawn(delivery.run());
+        self.spawner.spawn(delivery.run());
         PeerQueue {
             address: to.address.clone(),
             incarnation: to.incarnation,

@@ -10,11 +10,14 @@
 
 use std::io;
 use std::ops::ControlFlow;
+use std::panic::{self, AssertUnwindSafe};
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
 
-use crate::{bulkhead, node, task};
+use crate::machine::{Aborted, is_simulated};
+use crate::task::Spawner;
+use crate::{disk_time, scope, task};
 
 /// Maximum number of inputs handed over together.
 const INPUTS_MAX: usize = 4096;
@@ -34,24 +37,17 @@ pub fn start<T: Send + 'static>(
 ) -> io::Result<ActorExit> {
     let (ended, receiver) = oneshot::channel();
 
-    if node::current().is_some() {
-        task::spawn(async move {
-            let mut inputs = Vec::new();
-            while inbox.recv_many(&mut inputs, INPUTS_MAX).await > 0 {
-                if step(&mut inputs).is_break() {
-                    break;
-                }
-                inputs.clear();
-            }
-            drop(step);
+    if is_simulated() {
+        Spawner::current().spawn_as_thread(Box::pin(async move {
+            run_simulated(inbox, step).await;
             let _ = ended.send(());
-        });
+        }));
         return Ok(receiver);
     }
 
-    let bulkhead = bulkhead::current();
+    let bulkhead = scope::current();
     std::thread::Builder::new().name(name.to_owned()).spawn(move || {
-        bulkhead::join(bulkhead);
+        scope::join(bulkhead);
         let mut inputs = Vec::new();
         while inbox.blocking_recv_many(&mut inputs, INPUTS_MAX) > 0 {
             if step(&mut inputs).is_break() {
@@ -63,6 +59,31 @@ pub fn start<T: Send + 'static>(
         let _ = ended.send(());
     })?;
     Ok(receiver)
+}
+
+/// Runs a loop as a task of a simulated machine.
+async fn run_simulated<T>(
+    mut inbox: mpsc::Receiver<T>,
+    mut step: impl FnMut(&mut Vec<T>) -> ControlFlow<()>,
+) {
+    let (mut inputs, mut disks) = (Vec::new(), Vec::new());
+    while inbox.recv_many(&mut inputs, INPUTS_MAX).await > 0 {
+        let has_waited = !disks.is_empty();
+        disk_time::wait_in_advance(disks).await;
+        match panic::catch_unwind(AssertUnwindSafe(|| step(&mut inputs))) {
+            Ok(ControlFlow::Continue(())) => inputs.clear(),
+            Ok(ControlFlow::Break(())) => return,
+            // A thread that has aborted keeps its state and its inbox.
+            Err(panic) if panic.is::<Aborted>() => std::future::pending().await,
+            Err(panic) => panic::resume_unwind(panic),
+        }
+
+        // The task's clock is set right between two polls.
+        disks = disk_time::used_disks();
+        if has_waited || !disks.is_empty() {
+            tokio::task::yield_now().await;
+        }
+    }
 }
 
 /// Sends `tick()` to a loop at every `interval`, until the loop has ended. Skips ticks while the
@@ -93,6 +114,7 @@ mod tests {
     use std::sync::atomic::{AtomicU32, Ordering};
 
     use super::*;
+    use crate::machine::Machine;
 
     async fn adds_up_and_ends() {
         let (sender, inbox) = mpsc::channel(16);
@@ -123,7 +145,7 @@ mod tests {
 
     #[tokio::test]
     async fn as_a_task_of_a_simulated_node() {
-        node::scope(Some(1), adds_up_and_ends()).await;
+        Machine::simulated(1, None).run(adds_up_and_ends()).await;
     }
 
     #[tokio::test(start_paused = true)]
@@ -146,17 +168,19 @@ mod tests {
         let (sender, inbox) = mpsc::channel::<()>(16);
         let steps = Arc::new(AtomicU32::new(0));
         let counted = Arc::clone(&steps);
-        node::enter(Some(2), || {
-            ticks(sender.downgrade(), Duration::from_secs(1), || ());
-            start("count", inbox, move |_| {
-                counted.fetch_add(1, Ordering::SeqCst);
-                ControlFlow::Continue(())
+        let machine = Machine::simulated(2, None);
+        machine
+            .enter(|| {
+                ticks(sender.downgrade(), Duration::from_secs(1), || ());
+                start("count", inbox, move |_| {
+                    counted.fetch_add(1, Ordering::SeqCst);
+                    ControlFlow::Continue(())
+                })
             })
-        })
-        .unwrap();
+            .unwrap();
 
         tokio::time::sleep(Duration::from_millis(2500)).await;
-        node::kill(2);
+        machine.kill("the test");
         tokio::time::sleep(Duration::from_secs(10)).await;
         assert_eq!(steps.load(Ordering::SeqCst), 2);
     }

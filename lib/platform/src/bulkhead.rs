@@ -11,94 +11,42 @@
 //! A node with one directory has nothing to protect from its disk. Its bulkheads are
 //! [inline](Bulkhead::inline), which saves two changes of thread in every call.
 //!
+//! On a simulated machine a bulkhead is a group of tasks.
+//!
 //! Not here: a panic in a vital task, which still ends the process, because it shows a bug.
 
-use std::cell::RefCell;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream, StreamExt};
 use parking_lot::Mutex;
-use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-use crate::watch;
+use crate::machine::{Machine, is_simulated};
+use crate::scope::{self, Scope};
+use crate::task::Spawner;
 
 /// Maximum number of threads for blocking work in one bulkhead. A disk gains nothing from more.
 const BLOCKING_THREADS_MAX: usize = 64;
 
-/// What the threads of a bulkhead know about it.
-pub(crate) struct Scope {
-    /// The directory of the disk that they work on.
-    disk: Arc<str>,
-    /// Why the bulkhead has stopped, once it has.
-    stop_reason: watch::Sender<Option<String>>,
-}
-
-impl Scope {
-    fn new(disk: &str) -> Arc<Self> {
-        Arc::new(Self { disk: disk.into(), stop_reason: watch::Sender::new(None) })
-    }
-
-    fn stop(&self, why: &str) {
-        let set = |reason: &mut Option<_>| reason.is_none() && reason.replace(why.into()).is_none();
-        self.stop_reason.send_if_modified(set);
-    }
-
-    fn is_stopped(&self) -> bool {
-        self.stop_reason.borrow().is_some()
-    }
-}
-
-thread_local! {
-    static CURRENT: RefCell<Option<Arc<Scope>>> = const { RefCell::new(None) };
-}
-
-/// Returns the scope of the bulkhead that this thread belongs to.
-pub(crate) fn current() -> Option<Arc<Scope>> {
-    CURRENT.with_borrow(Clone::clone)
-}
-
 /// Returns the disk of the bulkhead that this thread belongs to.
 pub fn current_disk() -> Option<Arc<str>> {
-    // Metrics ask for this, and a destructor may record one while its thread ends.
-    CURRENT.try_with(|scope| Some(scope.borrow().as_ref()?.disk.clone())).ok()?
+    scope::current().map(|scope| scope.disk.clone())
 }
 
 /// Returns whether this thread belongs to a bulkhead. Such a thread cannot use sockets, because a
 /// disk that hangs would block connections that others share.
 pub fn is_inside() -> bool {
-    CURRENT.with_borrow(Option::is_some)
-}
-
-/// Makes this thread a part of a bulkhead, or of none.
-pub(crate) fn join(scope: Option<Arc<Scope>>) {
-    CURRENT.set(scope);
-}
-
-/// Stops this thread's bulkhead and parks the thread for ever. Returns if it belongs to none.
-pub(crate) fn stop_current(why: &str) {
-    let Some(scope) = current() else { return };
-    scope.stop(why);
-    loop {
-        std::thread::park();
-    }
-}
-
-/// Fails if this thread's bulkhead has stopped. Its paths may lead to another disk by now.
-pub(crate) fn check_fence() -> io::Result<()> {
-    match CURRENT.with_borrow(|scope| scope.as_deref().is_some_and(Scope::is_stopped)) {
-        true => Err(io::Error::other("the disk is out of service")),
-        false => Ok(()),
-    }
+    scope::current().is_some()
 }
 
 /// A group of threads. Dropping it ends its tasks, but waits for none of them.
 pub struct Bulkhead {
     /// `None` if the bulkhead is inline.
-    handle: Option<Handle>,
+    spawner: Option<Spawner>,
     runtime: Mutex<Option<Runtime>>,
     scope: Arc<Scope>,
 }
@@ -110,27 +58,33 @@ impl Bulkhead {
     /// If the system cannot start threads.
     pub fn start(name: &str, disk: &str, threads: usize) -> io::Result<Self> {
         let scope = Scope::new(disk);
+        if is_simulated() {
+            let spawner = Some(Spawner { scope: Some(scope.clone()), ..Spawner::current() });
+            return Ok(Self { spawner, runtime: Mutex::new(None), scope });
+        }
+
         let of_threads = scope.clone();
         let runtime = Builder::new_multi_thread()
             .enable_time()
             .worker_threads(threads)
             .max_blocking_threads(BLOCKING_THREADS_MAX)
             .thread_name(name)
-            .on_thread_start(move || join(Some(of_threads.clone())))
+            .on_thread_start(move || drop(scope::join(Some(of_threads.clone()))))
             .build()?;
-        let handle = Some(runtime.handle().clone());
-        Ok(Self { handle, runtime: Mutex::new(Some(runtime)), scope })
+        let handle = runtime.handle().clone();
+        let spawner = Some(Spawner { runtime: handle, machine: Machine::REAL, scope: None });
+        Ok(Self { spawner, runtime: Mutex::new(Some(runtime)), scope })
     }
 
     /// Returns a bulkhead without threads. Work runs in the caller's task, so an abort ends the
     /// process, and nothing is left behind if it hangs.
     pub fn inline() -> Self {
-        Self { handle: None, runtime: Mutex::new(None), scope: Scope::new("") }
+        Self { spawner: None, runtime: Mutex::new(None), scope: Scope::new("") }
     }
 
     /// Returns whether it has no threads of its own.
     pub fn is_inline(&self) -> bool {
-        self.handle.is_none()
+        self.spawner.is_none()
     }
 
     /// Runs `work` in the bulkhead. Returns `None` if the bulkhead stops first. Dropping the future
@@ -142,8 +96,8 @@ impl Bulkhead {
         if self.is_stopped() {
             return None;
         }
-        let Some(handle) = &self.handle else { return Some(work.await) };
-        let mut task = CancelOnDrop(handle.spawn(work));
+        let Some(spawner) = &self.spawner else { return Some(work.await) };
+        let mut task = CancelOnDrop(spawner.spawn(work));
         tokio::select! {
             biased;
             done = &mut task.0 => done.ok(),
@@ -198,9 +152,9 @@ impl Bulkhead {
         limit: Duration,
         last_work: impl Future<Output = ()> + Send + 'static,
     ) {
-        match &self.handle {
+        match &self.spawner {
             // Work that hangs is left behind.
-            Some(handle) => drop(tokio::time::timeout(limit, handle.spawn(last_work)).await),
+            Some(spawner) => drop(tokio::time::timeout(limit, spawner.spawn(last_work)).await),
             None => last_work.await,
         }
         self.stop("it was closed");
@@ -208,6 +162,7 @@ impl Bulkhead {
     }
 
     fn end_tasks(&self) {
+        self.scope.tasks.end();
         if let Some(runtime) = self.runtime.lock().take() {
             runtime.shutdown_background();
         }
@@ -236,9 +191,14 @@ pub async fn run_detached<T: Send + 'static>(
 ) -> io::Result<T> {
     const SLICE: Duration = Duration::from_millis(250);
     let (done, mut outcome) = oneshot::channel();
-    std::thread::Builder::new()
-        .name("detached".to_owned())
-        .spawn(move || drop(done.send(work())))?;
+    if is_simulated() {
+        let thread = Spawner { scope: None, ..Spawner::current() };
+        let work = thread.spawn(async move { work() });
+        thread.spawn(async move { drop(work.await.map(|outcome| done.send(outcome))) });
+    } else {
+        let thread = std::thread::Builder::new().name("detached".to_owned());
+        thread.spawn(move || drop(done.send(work())))?;
+    }
 
     for _ in 0..limit.as_millis().div_ceil(SLICE.as_millis()) {
         if let Ok(outcome) = tokio::time::timeout(SLICE, &mut outcome).await {
@@ -260,6 +220,11 @@ mod tests {
 
     #[tokio::test]
     async fn an_abort_stops_only_its_bulkhead_and_runs_no_destructor() {
+        abort_in_one_bulkhead().await;
+        Machine::simulated(1, None).run(abort_in_one_bulkhead()).await;
+    }
+
+    async fn abort_in_one_bulkhead() {
         let [failing, other] = ["/d1", "/d2"].map(|disk| Bulkhead::start("a", disk, 1).unwrap());
         let (witness, mut dropped) = oneshot::channel::<()>();
         let outcome = failing.run(async move {

@@ -12,7 +12,7 @@
 //! Not here: which files exist and what they contain.
 
 use std::fmt::Debug;
-use std::fs::{DirBuilder, DirEntry, File, OpenOptions, Permissions};
+use std::fs::{DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, IoSlice, IoSliceMut};
 use std::ops::Range;
 use std::os::fd::AsRawFd;
@@ -23,7 +23,7 @@ use std::sync::{Arc, LazyLock};
 use rustix::fs::{Advice, FallocateFlags, FlockOperation, Mode, OFlags, SeekFrom, fallocate, seek};
 use rustix::io::{Errno, ReadWriteFlags, retry_on_intr};
 
-use crate::bulkhead::check_fence;
+use crate::scope::check_fence;
 
 /// Size and free space of a disk, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -196,7 +196,7 @@ pub fn is_process_error(error: &io::Error) -> bool {
 const DIRECTORY_MODE: u32 = 0o700;
 
 /// Permissions of files. They protect a file even if its directory must stay open to others.
-const FILE_MODE: u32 = 0o600;
+pub(crate) const FILE_MODE: u32 = 0o600;
 
 /// The permission bits that give access to other users.
 const OTHERS: u32 = 0o077;
@@ -208,12 +208,12 @@ pub fn make_private(path: &Path) -> io::Result<()> {
 
 /// Closes an existing directory to other users if `is_ours` holds for everything in it. Otherwise
 /// somebody else may need the directory open, and it stays as it is.
-pub fn close_to_others(path: &Path, is_ours: impl Fn(&DirEntry) -> bool) -> io::Result<()> {
+pub(crate) fn close_to_others(path: &Path, is_ours: &dyn Fn(&str) -> bool) -> io::Result<()> {
     if std::fs::metadata(path)?.permissions().mode() & OTHERS == 0 {
         return Ok(());
     }
     for entry in std::fs::read_dir(path)? {
-        if !is_ours(&entry?) {
+        if !is_ours(&entry?.file_name().to_string_lossy()) {
             return Ok(());
         }
     }
@@ -244,17 +244,6 @@ impl Directory {
         let lock = open_private(&options, &path.join("lock"))?;
         let device = handle.metadata()?.dev();
         Ok(Self { path: path.to_owned(), handle, lock, device })
-    }
-
-    /// Like [`Self::open`], for a directory that holds only the files of a daemon: closes it to
-    /// other users. A directory with subdirectories has another purpose too, and stays as it is.
-    pub fn open_own(path: &Path) -> io::Result<Self> {
-        let directory = Self::open(path)?;
-        close_to_others(path, |entry| {
-            entry.file_name() == LOST_AND_FOUND
-                || entry.file_type().is_ok_and(|kind| kind.is_file())
-        })?;
-        Ok(directory)
     }
 }
 
@@ -364,6 +353,11 @@ fn space_of(blocks: u64, free: u64, available: u64, block_bytes: u64) -> DiskSpa
 /// Bytes that one hint asks the system to read. Linux cuts a longer one to the device's read-ahead,
 /// which is this long by default.
 const HINT_BYTES: u64 = 128 << 10;
+
+/// Returns a file of the operating system as one that is used at offsets.
+pub fn block_file(file: File) -> Arc<dyn BlockFile> {
+    Arc::new(SystemFile { file })
+}
 
 #[derive(Debug)]
 struct SystemFile {
@@ -666,7 +660,7 @@ mod tests {
     fn other_users_read_nothing_also_of_what_was_there() {
         let dir = tempfile::tempdir().unwrap();
         let made = dir.path().join("above/made");
-        let disk = Directory::open_own(&made).unwrap();
+        let disk = crate::fs::open_own_dir(&made).unwrap();
         disk.open("file", OpenMode::Fresh).unwrap();
         assert_eq!([mode(&dir.path().join("above")), mode(&made)], [0o700; 2]);
         let files = ["file", "lock"].map(|name| made.join(name));
@@ -679,7 +673,7 @@ mod tests {
             }
         };
         open_to_all();
-        let disk = Directory::open_own(&made).unwrap();
+        let disk = crate::fs::open_own_dir(&made).unwrap();
         disk.open("file", OpenMode::Existing).unwrap();
         assert_eq!((mode(&made), files.each_ref().map(|file| mode(file))), (0o700, [0o600; 2]));
 
@@ -687,7 +681,7 @@ mod tests {
         // directory is not.
         open_to_all();
         std::fs::create_dir(made.join("theirs")).unwrap();
-        let disk = Directory::open_own(&made).unwrap();
+        let disk = crate::fs::open_own_dir(&made).unwrap();
         disk.open("file", OpenMode::Existing).unwrap();
         assert_eq!((mode(&made), files.each_ref().map(|file| mode(file))), (0o755, [0o600; 2]));
     }

@@ -1,40 +1,44 @@
-//! The daemons' access to the machine: disks, tasks, threads. The simulator replaces them with its
-//! own.
+//! The daemons' access to the machine: disks, connections, tasks and threads.
 //!
-//! Daemons spawn tasks, run blocking work, own threads and open files only through this crate. So
-//! the same program runs in production, on the operating system, and in the simulator. There every
-//! node lives in one thread, on a clock that jumps and on disks in memory, and can be killed
-//! between any two steps.
+//! Daemons use these only through this crate, which clippy checks. So the same program runs in
+//! production, on the operating system, and in the simulator. There every node lives in one thread,
+//! on a clock that jumps and on disks in memory, and can be killed between any two steps.
 //!
 //! | file | what |
 //! | --- | --- |
-//! | `disk` | files and directories as traits; the operating system's |
+//! | `machine`, `hardware` | the real or simulated machine on which a task runs, and what it offers |
+//! | `fs`, `net` | the paths, ports and connections of that machine |
+//! | `disk` | a daemon's directory and its files as traits; the operating system's |
 //! | `memory` | gives freed memory back to the system |
 //! | `open_files` | how many files the process may open, and who gets them |
-//! | `simulated` | a disk in memory that forgets what was not synced |
+//! | `simulated`, `disk_time` | a disk in memory that takes time and forgets what was not synced |
 //! | `task` | tasks and blocking work |
 //! | `actor` | a loop that owns its state and takes inputs from a queue: a thread or a task |
 //! | `worker` | periodic jobs that operators can see and pause |
 //! | `watch` | one value that many tasks wait for, and wake in the order in which they came |
-//! | `abort` | the end of the process, of a bulkhead, or of a simulated node |
-//! | `bulkhead` | threads that may hang or end without taking the process with them |
-//! | `node` | which simulated node is running, and how it is paused and ended |
+//! | `abort` | the end of the process, of a bulkhead, or of a simulated machine |
+//! | `bulkhead`, `scope` | threads that may hang or end without taking the process with them |
 //! | `pages` | checks the pages of a redb file as they are read |
 //! | `read_ahead` | reads a redb file into the page cache after a start |
 //!
 //! Time and randomness are `wire::clock` and `wire::random`, which the simulator replaces likewise.
 //!
-//! Not here: what is in the files, the network (see `client`).
+//! Not here: what is in the files, HTTP (see `client`).
 
 pub mod abort;
 pub mod actor;
 pub mod bulkhead;
 pub mod disk;
+pub mod disk_time;
+pub mod fs;
+pub mod hardware;
+pub mod machine;
 pub mod memory;
-pub mod node;
+pub mod net;
 pub mod open_files;
 pub mod pages;
 pub mod read_ahead;
+mod scope;
 pub mod simulated;
 pub mod task;
 pub mod watch;

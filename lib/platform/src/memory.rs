@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use wire::status::Failure;
 
+use crate::machine::is_simulated;
 use crate::task;
 use crate::worker::{Progress, Spec, Worker, Workers};
 
@@ -62,6 +63,9 @@ impl Worker for Trim {
 
 /// Returns the memory that this process uses in bytes, or 0 if the system does not tell.
 fn resident_bytes() -> u64 {
+    if is_simulated() {
+        return 0;
+    }
     let pages =
         || fs::read_to_string("/proc/self/statm").ok()?.split(' ').nth(1)?.parse::<u64>().ok();
     pages().unwrap_or(0) * rustix::param::page_size() as u64

@@ -17,6 +17,8 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+use crate::machine::is_simulated;
+
 /// Raises the limit as far as the process itself may. Returns the limit before and after. The usual
 /// soft limit of 1,024 is meant for programs that use `select`.
 pub fn raise_limit() -> (usize, usize) {
@@ -29,7 +31,7 @@ pub fn raise_limit() -> (usize, usize) {
 
 /// Returns how many files the process may have open.
 pub fn limit() -> usize {
-    number(getrlimit(Resource::Nofile).current)
+    if is_simulated() { usize::MAX } else { number(getrlimit(Resource::Nofile).current) }
 }
 
 /// Returns `wanted`, but at most the limit divided by `parts`, and at least 1.

@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, Weak};
 
 use crate::disk::BlockFile;
-use crate::node;
+use crate::machine::is_simulated;
 
 /// Bytes that are read in one step. A hard disk that also serves requests then spends more time on
 /// reading than on seeking.
@@ -27,8 +27,8 @@ static BUDGET: LazyLock<AtomicU64> =
 
 /// Reads a file into the page cache on a thread of its own, which ends when the file is closed.
 pub fn start(file: &Arc<dyn BlockFile>) {
-    // The simulator has neither threads nor a page cache.
-    if node::current().is_some() {
+    // The simulator has no threads.
+    if is_simulated() {
         return;
     }
 

@@ -7,6 +7,9 @@
 //! reads and writes, unreadable pages, a full or a missing disk. They can also flip bits, even on
 //! the medium below the page cache.
 //!
+//! A disk can have subdirectories, a speed and a page cache, and it can hang. Writes go to its queue
+//! in the background. Syncs, and reads of pages that are not cached, wait for it (see `disk_time`).
+//!
 //! Each crash or kill begins a new *epoch*. A handle belongs to the epoch in which it called
 //! [`DiskIo::lock`], a file to the one in which it was opened. After that both only return errors.
 //! A handle that never locked (a test's own) keeps working.
@@ -15,7 +18,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
@@ -23,6 +26,8 @@ use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 
 use crate::disk::{BlockFile, DiskIo, DiskSpace, OpenMode};
+use crate::disk_time::{DiskQueue, DiskSpeed};
+use crate::scope::check_fence;
 
 /// Bytes that survive or vanish together in a crash.
 const PAGE_BYTES: u64 = 4096;
@@ -39,24 +44,42 @@ fn zero_page() -> Page {
     Arc::clone(ZERO_PAGE.get_or_init(|| Arc::new(ZERO_BYTES)))
 }
 
-/// A disk in memory. Clones share it.
+/// A directory of a disk in memory, at first the top one. Clones share the disk.
 #[derive(Debug)]
 pub struct SimulatedDisk {
     shared: Arc<Mutex<SimulatedDiskState>>,
     /// The epoch in which this handle locked the disk, or [`UNBOUND`] if it has not.
     epoch: AtomicU64,
+    holds_lock: AtomicBool,
+    /// The path of the directory with a slash at its end. Empty for the top one.
+    prefix: String,
 }
 
 const UNBOUND: u64 = u64::MAX;
 
 impl Clone for SimulatedDisk {
     fn clone(&self) -> Self {
-        Self { shared: self.shared.clone(), epoch: AtomicU64::new(UNBOUND) }
+        Self::handle(self.shared.clone(), self.prefix.clone())
     }
 }
 
-#[derive(Debug)]
+impl Drop for SimulatedDisk {
+    fn drop(&mut self) {
+        if self.holds_lock.load(Ordering::Relaxed) {
+            let _ = self.unlock();
+        }
+    }
+}
+
+#[derive(Debug, Clone)]
 struct SimulatedDiskState {
+    /// The name for people to read.
+    label: String,
+    /// The prefixes of all directories. They are durable as soon as they are made.
+    directories: BTreeSet<String>,
+    queue: Arc<DiskQueue>,
+    /// The file and the page after the last read from the medium.
+    head: (u64, u64),
     files: BTreeMap<u64, FileContents>,
     names: BTreeMap<String, u64>,
     durable_names: BTreeMap<String, u64>,
@@ -65,7 +88,8 @@ struct SimulatedDiskState {
     faults: DiskFaults,
     /// The current epoch. Handles of earlier ones only return errors.
     epoch: u64,
-    is_locked: bool,
+    /// The prefixes of the directories that are locked.
+    locks: BTreeSet<String>,
     sync_count: u64,
     operations: u64,
     crash_at: Option<(u64, u64)>,
@@ -105,6 +129,8 @@ struct FileContents {
     dirty: BTreeSet<u64>,
     /// Pages that have space allocated but no data.
     reserved: BTreeSet<u64>,
+    /// Pages that are not in the page cache.
+    cold: BTreeSet<u64>,
 }
 
 impl FileContents {
@@ -127,6 +153,7 @@ impl FileContents {
             }
 
             self.reserved.remove(&number);
+            self.cold.remove(&number);
             self.dirty.insert(number);
             offset += count as u64;
             data = &data[count..];
@@ -187,6 +214,7 @@ impl FileContents {
                 None => pages.remove(number),
             };
         }
+        self.cold.extend(pages.keys().filter(|page| **page < end && !self.dirty.contains(page)));
         self.pages = pages;
     }
 
@@ -213,6 +241,7 @@ impl FileContents {
         let pages = &self.pages;
         self.reserved.retain(|number| *number < end && !pages.contains_key(number));
         self.durable_pages = self.pages.clone();
+        self.cold = self.pages.keys().copied().collect();
     }
 }
 
@@ -243,7 +272,8 @@ impl SimulatedDiskState {
 
         self.names = self.durable_names.clone();
         self.epoch += 1;
-        self.is_locked = false;
+        self.locks.clear();
+        *self.queue.busy_until.lock() = None;
         self.faults = DiskFaults::default();
         self.crash_at = None;
     }
@@ -257,7 +287,8 @@ impl SimulatedDiskState {
             self.crash(seed);
             return Err(crashed());
         }
-        if epoch != self.epoch && epoch != UNBOUND {
+        // An abort unwinds here, but in production no destructor would write.
+        if (epoch != self.epoch && epoch != UNBOUND) || std::thread::panicking() {
             return Err(crashed());
         }
         self.record_trace(trace);
@@ -277,7 +308,24 @@ impl SimulatedDiskState {
         kind: u64,
         name: &str,
     ) -> io::Result<()> {
-        self.begin_operation(handle.epoch.load(Ordering::Relaxed), &[kind, hash(name.as_bytes())])
+        let trace = [kind, hash(name.as_bytes())];
+        self.begin_operation(handle.epoch.load(Ordering::Relaxed), &trace)?;
+        match self.directories.contains(&handle.prefix) {
+            true => Ok(()),
+            false => Err(io::ErrorKind::NotFound.into()),
+        }
+    }
+
+    /// Lets the caller wait for the pages of a range that come from the medium.
+    fn wait_for_read(&mut self, file: u64, offset: u64, length: usize, is_uncached: bool) {
+        let Some(contents) = self.files.get_mut(&file) else { return };
+        let pages = offset / PAGE_BYTES..(offset + length as u64).div_ceil(PAGE_BYTES);
+        let count = pages.clone().filter(|page| is_uncached || contents.cold.remove(page)).count();
+        if count > 0 {
+            let is_seek =
+                std::mem::replace(&mut self.head, (file, pages.end)) != (file, pages.start);
+            self.queue.perform(is_seek.into(), count as u64 * PAGE_BYTES);
+        }
     }
 }
 
@@ -287,21 +335,23 @@ fn crashed() -> io::Error {
 
 /// Hashes bytes for traces. It tells contents apart but is no protection against tampering.
 fn hash(bytes: &[u8]) -> u64 {
-    let word = |part: &[u8]| {
-        let mut word = [0; 8];
-        word[..part.len()].copy_from_slice(part);
-        u64::from_le_bytes(word)
-    };
-    let start = bytes.len() as u64;
-    bytes.chunks(8).fold(start, |sum, part| {
-        (sum.rotate_left(5) ^ word(part)).wrapping_mul(0x9e37_79b9_7f4a_7c15)
-    })
+    xxhash_rust::xxh3::xxh3_64(bytes)
+}
+
+/// Returns the name of a path in the directory with this prefix, if it lies directly in it.
+fn name_in<'a>(prefix: &str, path: &'a str) -> Option<&'a str> {
+    let name = path.strip_prefix(prefix)?.trim_end_matches('/');
+    (!name.is_empty() && !name.contains('/')).then_some(name)
 }
 
 impl SimulatedDisk {
     /// Creates an empty disk of `capacity` bytes.
     pub fn new(capacity: u64) -> Self {
         let shared = SimulatedDiskState {
+            label: "simulated".to_owned(),
+            directories: BTreeSet::from([String::new()]),
+            queue: Arc::default(),
+            head: (u64::MAX, 0),
             files: BTreeMap::new(),
             names: BTreeMap::new(),
             durable_names: BTreeMap::new(),
@@ -309,7 +359,7 @@ impl SimulatedDisk {
             capacity,
             faults: DiskFaults::default(),
             epoch: 0,
-            is_locked: false,
+            locks: BTreeSet::new(),
             sync_count: 0,
             operations: 0,
             crash_at: None,
@@ -318,7 +368,83 @@ impl SimulatedDisk {
             can_punch: true,
             trace: 0,
         };
-        Self { shared: Arc::new(Mutex::new(shared)), epoch: AtomicU64::new(UNBOUND) }
+        Self::handle(Arc::new(Mutex::new(shared)), String::new())
+    }
+
+    fn handle(shared: Arc<Mutex<SimulatedDiskState>>, prefix: String) -> Self {
+        Self { shared, epoch: AtomicU64::new(UNBOUND), holds_lock: AtomicBool::new(false), prefix }
+    }
+
+    fn path(&self, name: &str) -> String {
+        format!("{}{name}", self.prefix)
+    }
+
+    /// Returns the directory at a relative path below this one. It need not exist.
+    pub fn directory(&self, path: &str) -> Self {
+        let slash = if path.is_empty() { "" } else { "/" };
+        Self::handle(self.shared.clone(), self.path(path) + slash)
+    }
+
+    /// Returns whether this directory exists.
+    pub fn exists(&self) -> bool {
+        let shared = self.shared.lock();
+        !shared.is_gone && shared.directories.contains(&self.prefix)
+    }
+
+    /// Creates this directory and its missing parents.
+    ///
+    /// # Errors
+    /// If the disk is gone.
+    pub fn create(&self) -> io::Result<()> {
+        let mut shared = self.shared.lock();
+        shared.begin_operation(UNBOUND, &[6])?;
+        let parents = self.prefix.match_indices('/').map(|(at, _)| self.prefix[..=at].to_owned());
+        shared.directories.extend(parents);
+        Ok(())
+    }
+
+    /// Moves this directory with all that it holds, or removes it if there is no new place.
+    ///
+    /// # Errors
+    /// If it does not exist.
+    pub fn move_to(&self, place: Option<&Self>) -> io::Result<()> {
+        let shared = &mut *self.shared.lock();
+        shared.begin_directory_operation(self, 7, "")?;
+        let moved = |path: String| match path.strip_prefix(&self.prefix) {
+            Some(rest) => place.map(|place| place.path(rest)),
+            None => Some(path),
+        };
+
+        for names in [&mut shared.names, &mut shared.durable_names] {
+            let all = std::mem::take(names).into_iter();
+            *names = all.filter_map(|(path, file)| Some((moved(path)?, file))).collect();
+        }
+        let directories = std::mem::take(&mut shared.directories).into_iter();
+        shared.directories = directories.filter_map(moved).collect();
+        Ok(())
+    }
+
+    /// Returns another disk with what a power cut would leave of this one. `seed` decides which
+    /// unsynced changes it has.
+    pub fn image(&self, seed: u64) -> Self {
+        let mut state = SimulatedDiskState { queue: Arc::default(), ..self.shared.lock().clone() };
+        state.crash(seed);
+        Self::handle(Arc::new(Mutex::new(state)), self.prefix.clone())
+    }
+
+    /// Sets the name of the disk in messages.
+    pub fn set_label(&self, label: &str) {
+        label.clone_into(&mut self.shared.lock().label);
+    }
+
+    /// Sets how long the work takes that the disk gets from now on.
+    pub fn set_speed(&self, speed: DiskSpeed) {
+        *self.shared.lock().queue.speed.lock() = speed;
+    }
+
+    /// Lets the disk hang, or go on.
+    pub fn set_hanging(&self, is_hanging: bool) {
+        self.shared.lock().queue.is_hanging.send_replace(is_hanging);
     }
 
     /// Cuts the power. `seed` decides which unsynced changes survive. Open handles and files then
@@ -345,7 +471,7 @@ impl SimulatedDisk {
     pub fn kill(&self) {
         let mut shared = self.shared.lock();
         shared.epoch += 1;
-        shared.is_locked = false;
+        shared.locks.clear();
     }
 
     /// Sets the faults to inject from now on.
@@ -371,14 +497,14 @@ impl SimulatedDisk {
     /// Returns the bytes of a file as they are now.
     pub fn contents(&self, name: &str) -> Option<Vec<u8>> {
         let shared = self.shared.lock();
-        let contents = &shared.files[shared.names.get(name)?];
+        let contents = &shared.files[shared.names.get(&self.path(name))?];
         Some(contents.read(0, contents.length as usize))
     }
 
     /// Overwrites bytes of a file, in memory and on the medium.
     pub fn damage(&self, name: &str, offset: u64, bytes: &[u8]) {
         let mut shared = self.shared.lock();
-        if let Some(file) = shared.names.get(name).copied()
+        if let Some(file) = shared.names.get(&self.path(name)).copied()
             && let Some(contents) = shared.files.get_mut(&file)
         {
             contents.write(offset, bytes);
@@ -390,7 +516,7 @@ impl SimulatedDisk {
     /// [`BlockFile::drop_cached`] or a crash.
     pub fn rot(&self, name: &str, offset: u64, bytes: &[u8]) {
         let mut shared = self.shared.lock();
-        if let Some(file) = shared.names.get(name).copied()
+        if let Some(file) = shared.names.get(&self.path(name)).copied()
             && let Some(contents) = shared.files.get_mut(&file)
         {
             for (byte, position) in bytes.iter().zip(offset..) {
@@ -404,7 +530,7 @@ impl SimulatedDisk {
     /// Makes reads of these bytes fail until they are written again.
     pub fn make_unreadable(&self, name: &str, offset: u64, length: u64) {
         let mut shared = self.shared.lock();
-        if let Some(file) = shared.names.get(name).copied() {
+        if let Some(file) = shared.names.get(&self.path(name)).copied() {
             let pages = offset / PAGE_BYTES..(offset + length).div_ceil(PAGE_BYTES);
             shared.unreadable.extend(pages.map(|page| (file, page)));
         }
@@ -439,31 +565,35 @@ impl SimulatedDisk {
 
 impl DiskIo for SimulatedDisk {
     fn name(&self) -> String {
-        "simulated".to_owned()
+        format!("{}/{}", self.shared.lock().label, self.prefix).trim_end_matches('/').to_owned()
     }
 
     fn lock(&self) -> io::Result<bool> {
         let mut shared = self.shared.lock();
         self.epoch.store(shared.epoch, Ordering::Relaxed);
-        Ok(!std::mem::replace(&mut shared.is_locked, true))
+        let is_locked = shared.locks.insert(self.prefix.clone());
+        self.holds_lock.fetch_or(is_locked, Ordering::Relaxed);
+        Ok(is_locked)
     }
 
     fn unlock(&self) -> io::Result<()> {
         let mut shared = self.shared.lock();
         if self.epoch.load(Ordering::Relaxed) == shared.epoch {
-            shared.is_locked = false;
+            shared.locks.remove(&self.prefix);
         }
+        self.holds_lock.store(false, Ordering::Relaxed);
         Ok(())
     }
 
     fn open(&self, name: &str, mode: OpenMode) -> io::Result<Arc<dyn BlockFile>> {
+        check_fence()?;
         let mut shared = self.shared.lock();
         shared.begin_directory_operation(self, 1, name)?;
         if shared.faults.has_no_files {
             return Err(rustix::io::Errno::MFILE.into());
         }
 
-        let existing = shared.names.get(name).copied();
+        let existing = shared.names.get(&self.path(name)).copied();
         let file = match (existing, mode) {
             (Some(file), OpenMode::Fresh) => {
                 let contents = shared.files.entry(file).or_default();
@@ -479,7 +609,7 @@ impl DiskIo for SimulatedDisk {
                 let file = shared.next_file;
                 shared.next_file += 1;
                 shared.files.insert(file, FileContents::default());
-                shared.names.insert(name.to_owned(), file);
+                shared.names.insert(self.path(name), file);
                 file
             }
         };
@@ -488,17 +618,19 @@ impl DiskIo for SimulatedDisk {
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        check_fence()?;
         let mut shared = self.shared.lock();
         shared.begin_directory_operation(self, 2, to)?;
-        let file = shared.names.remove(from).ok_or(io::ErrorKind::NotFound)?;
-        shared.names.insert(to.to_owned(), file);
+        let file = shared.names.remove(&self.path(from)).ok_or(io::ErrorKind::NotFound)?;
+        shared.names.insert(self.path(to), file);
         Ok(())
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
+        check_fence()?;
         let mut shared = self.shared.lock();
         shared.begin_directory_operation(self, 3, name)?;
-        let removed = shared.names.remove(name);
+        let removed = shared.names.remove(&self.path(name));
         removed.map(|_| ()).ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
@@ -508,13 +640,20 @@ impl DiskIo for SimulatedDisk {
         if shared.faults.has_no_files {
             return Err(rustix::io::Errno::MFILE.into());
         }
-        Ok(shared.names.keys().cloned().collect())
+        let paths = shared.names.keys().chain(&shared.directories);
+        let names: BTreeSet<&str> = paths.filter_map(|path| name_in(&self.prefix, path)).collect();
+        Ok(names.into_iter().map(str::to_owned).collect())
     }
 
     fn sync_names(&self) -> io::Result<()> {
         let mut shared = self.shared.lock();
         shared.begin_directory_operation(self, 5, "")?;
-        shared.durable_names = shared.names.clone();
+        let is_here = |path: &str| name_in(&self.prefix, path).is_some();
+        let mut here = shared.names.clone();
+        here.retain(|path, _| is_here(path));
+        shared.durable_names.retain(|path, _| !is_here(path));
+        shared.durable_names.append(&mut here);
+        shared.queue.perform(1, 0);
         Ok(())
     }
 
@@ -582,6 +721,7 @@ fn broken() -> io::Error {
 
 impl BlockFile for SimulatedFile {
     fn read_at(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+        self.shared.lock().wait_for_read(self.file, offset, length, false);
         let pages = (self.file, offset / PAGE_BYTES)
             ..(self.file, (offset + length as u64).div_ceil(PAGE_BYTES));
         if self.shared.lock().unreadable.range(pages).next().is_some() {
@@ -603,6 +743,7 @@ impl BlockFile for SimulatedFile {
 
         shared.begin_operation(self.epoch, &[self.file])?;
         shared.record_trace(&[11, offset, out.len() as u64]);
+        shared.wait_for_read(self.file, offset, out.len(), false);
         if shared.faults.has_no_memory {
             return Err(rustix::io::Errno::NOMEM.into());
         }
@@ -622,7 +763,8 @@ impl BlockFile for SimulatedFile {
         let mut bytes = self.read_at(offset, length)?;
 
         // Pages that are synced come from the medium, which may differ from the cache.
-        let shared = self.shared.lock();
+        let mut shared = self.shared.lock();
+        shared.wait_for_read(self.file, offset, bytes.len(), true);
         let Some(contents) = shared.files.get(&self.file) else { return Ok(bytes) };
         let end = offset + bytes.len() as u64;
         for number in offset / PAGE_BYTES..end.div_ceil(PAGE_BYTES) {
@@ -662,6 +804,7 @@ impl BlockFile for SimulatedFile {
         });
 
         let mut shared = self.shared.lock();
+        shared.queue.submit(0, total as u64);
         if written.is_ok() && !shared.unreadable.is_empty() {
             // A disk replaces a bad sector when it is written.
             let pages = offset / PAGE_BYTES..(offset + total as u64).div_ceil(PAGE_BYTES);
@@ -725,7 +868,9 @@ impl BlockFile for SimulatedFile {
             contents.sync();
             Ok(())
         });
-        self.shared.lock().sync_count += u64::from(synced.is_ok());
+        let mut shared = self.shared.lock();
+        shared.sync_count += u64::from(synced.is_ok());
+        shared.queue.perform(1, 0);
         synced
     }
 

@@ -4,17 +4,17 @@
 
 use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use tokio::runtime::Runtime;
+use tokio::runtime::{Handle, Runtime};
 use tokio::task::JoinHandle;
 
-use crate::abort::NodeAborted;
-use crate::node;
+use crate::machine::{Aborted, Machine, is_simulated};
+use crate::scope::{self, Scope};
 
-/// Like `tokio::spawn`. In the simulator, the task is counted to the running node.
+/// Like `tokio::spawn`. The task runs on the machine and in the bulkhead of the caller.
 pub fn spawn<F>(future: F) -> JoinHandle<F::Output>
 where
     F: Future + Send + 'static,
@@ -29,12 +29,63 @@ where
 fn spawn_boxed<T: Send + 'static>(
     future: Pin<Box<dyn Future<Output = T> + Send>>,
 ) -> JoinHandle<T> {
-    let Some(index) = node::current() else { return tokio::spawn(future) };
-    let future: Pin<Box<dyn Future<Output = T> + Send>> =
-        Box::pin(node::scope(Some(index), future));
-    let task = tokio::spawn(future);
-    node::register_task(index, task.abort_handle());
-    task
+    if is_simulated() { Spawner::current().spawn_boxed(future) } else { tokio::spawn(future) }
+}
+
+/// Spawns tasks on the machine and in the bulkhead where it was made. Any thread can use it.
+#[derive(Clone)]
+pub struct Spawner {
+    pub(crate) runtime: Handle,
+    pub(crate) machine: Machine,
+    pub(crate) scope: Option<Arc<Scope>>,
+}
+
+impl Spawner {
+    /// Returns the spawner of the caller.
+    ///
+    /// # Panics
+    /// Outside a runtime.
+    pub fn current() -> Self {
+        Self::try_current().expect("tasks need a runtime")
+    }
+
+    /// Returns the spawner of the caller, or `None` outside a runtime.
+    pub fn try_current() -> Option<Self> {
+        let runtime = Handle::try_current().ok()?;
+        Some(Self { runtime, machine: Machine::current(), scope: scope::current() })
+    }
+
+    /// Spawns a task.
+    pub fn spawn<T: Send + 'static>(
+        &self,
+        future: impl Future<Output = T> + Send + 'static,
+    ) -> JoinHandle<T> {
+        self.spawn_boxed(Box::pin(future))
+    }
+
+    fn spawn_boxed<T: Send + 'static>(
+        &self,
+        future: Pin<Box<dyn Future<Output = T> + Send>>,
+    ) -> JoinHandle<T> {
+        let task = self.spawn_as_thread(future);
+        if let (Some(_), Some(scope)) = (&self.machine.0, &self.scope) {
+            scope.tasks.add(task.abort_handle());
+        }
+        task
+    }
+
+    /// Spawns a task that stands for a thread of a simulated machine, and so outlives its bulkhead.
+    pub(crate) fn spawn_as_thread<T: Send + 'static>(
+        &self,
+        future: Pin<Box<dyn Future<Output = T> + Send>>,
+    ) -> JoinHandle<T> {
+        let Some(process) = &self.machine.0 else { return self.runtime.spawn(future) };
+        let future: Pin<Box<dyn Future<Output = T> + Send>> =
+            Box::pin(self.machine.run_in(self.scope.clone(), future));
+        let task = self.runtime.spawn(future);
+        process.tasks.add(task.abort_handle());
+        task
+    }
 }
 
 /// Like [`spawn`], for a loop without which the process is of no use. A panic in it ends the
@@ -42,7 +93,7 @@ fn spawn_boxed<T: Send + 'static>(
 pub fn spawn_vital(future: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
     spawn(async move {
         if let Err(panic) = AssertUnwindSafe(future).catch_unwind().await {
-            if node::current().is_none() {
+            if !is_simulated() {
                 // The panic hook has reported the panic.
                 std::process::abort();
             }
@@ -58,7 +109,7 @@ pub async fn catch_panic<T>(step: impl Future<Output = T>) -> Option<T> {
     match AssertUnwindSafe(step).catch_unwind().await {
         Ok(outcome) => Some(outcome),
         // The abort of a simulated node unwinds, and the node must not go on.
-        Err(panic) if panic.is::<NodeAborted>() => std::panic::resume_unwind(panic),
+        Err(panic) if panic.is::<Aborted>() => std::panic::resume_unwind(panic),
         Err(_) => None,
     }
 }
@@ -72,9 +123,9 @@ pub fn spawn_blocking<T: Send + 'static>(
 }
 
 fn spawn_boxed_blocking<T: Send + 'static>(work: Box<dyn FnOnce() -> T + Send>) -> JoinHandle<T> {
-    match node::current() {
-        None => tokio::task::spawn_blocking(work),
-        Some(_) => spawn(async move { work() }),
+    match is_simulated() {
+        false => tokio::task::spawn_blocking(work),
+        true => Spawner::current().spawn_as_thread(Box::pin(async move { work() })),
     }
 }
 
@@ -99,8 +150,14 @@ static BULK: LazyLock<Runtime> = LazyLock::new(|| {
         .expect("a runtime without a driver starts")
 });
 
+/// The number of cores of a simulated machine. A seed must give the same run on every host.
+const SIMULATED_CORES: usize = 2;
+
 /// Returns the number of cores that this process may use.
 pub fn cores() -> usize {
+    if is_simulated() {
+        return SIMULATED_CORES;
+    }
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
@@ -108,14 +165,15 @@ pub fn cores() -> usize {
 /// low priority, so that short requests do not wait for it. So it must hold no lock that others
 /// need, which excludes writing to files.
 pub fn spawn_bulk<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
-    match node::current() {
-        None => BULK.spawn_blocking(work),
-        Some(_) => spawn(async move { work() }),
-    }
+    if is_simulated() { spawn_blocking(work) } else { BULK.spawn_blocking(work) }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicU32, Ordering};
+
+    use tokio::time::sleep;
+
     use super::*;
 
     /// Set in the process that is to die.
@@ -147,6 +205,34 @@ mod tests {
         assert_eq!(spawn_bulk(priority).await.expect("it ends"), (usual + BULK_NICE).min(19));
         assert_eq!(spawn_blocking(priority).await.expect("it ends"), usual);
         assert_eq!(priority(), usual);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_paused_machine_goes_on_where_it_stood_and_a_killed_one_does_not() {
+        let (machine, count) = (Machine::simulated(7, None), Arc::new(AtomicU32::new(0)));
+        let counted = Arc::clone(&count);
+        machine.enter(|| {
+            spawn(async move {
+                loop {
+                    sleep(Duration::from_secs(1)).await;
+                    counted.fetch_add(1, Ordering::SeqCst);
+                }
+            })
+        });
+
+        sleep(Duration::from_millis(2500)).await;
+        machine.set_paused(true);
+        sleep(Duration::from_secs(10)).await;
+        assert_eq!(count.load(Ordering::SeqCst), 2);
+
+        // The timer that was due fires at once, and the next a second later.
+        machine.set_paused(false);
+        sleep(Duration::from_millis(1500)).await;
+        assert_eq!(count.load(Ordering::SeqCst), 4);
+
+        machine.kill("the test");
+        sleep(Duration::from_secs(10)).await;
+        assert_eq!((count.load(Ordering::SeqCst), Arc::strong_count(&count)), (4, 2));
     }
 
     #[tokio::test]

@@ -263,6 +263,22 @@ impl S3Client {
         }
     }
 
+    /// Sends any request about an object, or about the bucket if `key` is empty. Returns the headers
+    /// and the body of a successful response.
+    pub async fn request(
+        &self,
+        method: Method,
+        (bucket, key): (&str, &str),
+        query: &[(&str, &str)],
+        headers: HeaderMap,
+        payload: Payload,
+    ) -> Result<(HeaderMap, bytes::Bytes), Error> {
+        let call = S3Call { key, query, headers, payload, ..S3Call::bucket(method, bucket)? };
+        let mut response = self.send(call).await?;
+        let headers = std::mem::take(&mut response.head.headers);
+        Ok((headers, response.collect(xml::DOCUMENT_BYTES_MAX).await?))
+    }
+
     /// Sends a request and returns the whole body of its response.
     pub(crate) async fn call(&self, call: S3Call<'_>) -> Result<bytes::Bytes, Error> {
         Ok(self.send(call).await?.collect(xml::DOCUMENT_BYTES_MAX).await?)

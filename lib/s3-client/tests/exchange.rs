@@ -1,6 +1,7 @@
 //! How the client handles connections, failures and broken responses, tested against a scripted
 //! server on loopback.
 
+#![allow(clippy::disallowed_methods, reason = "tests use the real machine")]
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on panics")]
 
 use std::sync::{Arc, Mutex};

@@ -84,6 +84,9 @@ pub const RPC_BYTES_MAX: usize = 4 << 20;
 /// How long a session may be silent before OM ends it, in milliseconds.
 pub const SESSION_SILENCE_MS: u64 = 10 * 60 * 1000;
 
+/// The default of `om.delete_grace` in milliseconds. It is longer than a read token is valid.
+pub const DELETE_GRACE_DEFAULT_MS: u64 = 60 * 60 * 1000;
+
 /// A container is closed at one part in this many of its smallest disk. A disk then holds enough
 /// containers that many others can share its repair, and that it can be balanced in small steps.
 pub const CONTAINERS_PER_DISK_MIN: u64 = 32;

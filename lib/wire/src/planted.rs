@@ -57,6 +57,9 @@ bugs! {
     shards_from_om_list "shards get only the blocks that are committed when they are built",
     reader_keeps_replicas "a reader does not turn to the shards when its replicas are deleted",
     read_back_of_coded_id "a read-back asks OM for the blocks of a coded container's own id",
+    revoked_key_cached "a gateway does not tell OM which cached permissions it relies on",
+    voters_share_disk "a lost voter is replaced on a disk that has one already",
+    failed_event_dropped "an event that its target has not accepted counts as delivered",
 }
 
 #[cfg(not(debug_assertions))]

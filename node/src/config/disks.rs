@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
+use platform::fs;
 
 use super::sections::{Config, Transport};
 use super::topology::{Group, Role};
@@ -72,9 +73,9 @@ impl Config {
     /// Refuses `metadata_dirs` that would make a node without a datanode forget the voters in its
     /// former data directory.
     pub(super) fn refuse_abandoned(&self, data_dir: &Path) -> anyhow::Result<()> {
-        let real = |dir: &Path| dir.canonicalize().ok();
+        let real = |dir: &Path| fs::current().canonicalize(dir).ok();
         let has_voter =
-            |group: Group| data_dir.join(group.name()).join(consensus::IDENTITY).exists();
+            |group: Group| fs::exists(&data_dir.join(group.name()).join(consensus::IDENTITY));
         if !self.has_role(Role::Datanode)
             && self.groups().any(has_voter)
             && self.all_disks().all(|dir| real(dir) != real(data_dir))

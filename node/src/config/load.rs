@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
+use platform::fs;
 
 use super::keys::{KEYS, check_keys, nearest};
 use super::sections::Config;
@@ -31,7 +32,7 @@ impl Config {
         let mut removed_dirs = removed::DirSettings::default();
         let mut table = match file {
             Some(file) => {
-                let text = std::fs::read_to_string(file)
+                let text = fs::read_to_string(file)
                     .with_context(|| format!("read configuration {}", file.display()))?;
                 let mut table: toml::Table = toml::from_str(&text)
                     .with_context(|| format!("parse configuration {}", file.display()))?;

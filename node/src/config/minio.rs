@@ -12,6 +12,7 @@ use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
+use platform::fs;
 use toml::{Table, Value};
 use wire::names::BucketName;
 
@@ -95,9 +96,13 @@ impl Variables {
         let files = [("certificate", dir.join("public.crt")), ("key", dir.join("private.key"))];
         if is_given {
             // A directory that cannot be read must not mean plain HTTP.
-            files[0].1.try_exists().with_context(|| format!("read {}", dir.display()))?;
+            if let Err(error) = fs::current().metadata(&files[0].1)
+                && error.kind() != std::io::ErrorKind::NotFound
+            {
+                return Err(error).with_context(|| format!("read {}", dir.display()));
+            }
         }
-        if !files.iter().any(|(_, file)| file.exists()) {
+        if !files.iter().any(|(_, file)| fs::exists(file)) {
             return Ok(());
         }
 
@@ -180,7 +185,7 @@ impl Config {
 
         let value = [name, &older].into_iter().filter_map(read).find(|value| !value.is_empty())?;
         let secret = Path::new(SECRETS_DIR).join(&value);
-        let is_secret = name.ends_with("_FILE") && secret.exists();
+        let is_secret = name.ends_with("_FILE") && fs::exists(&secret);
         Some(if is_secret { secret.to_string_lossy().into_owned() } else { value })
     }
 
@@ -194,14 +199,14 @@ impl Config {
         own.extend([&self.s3.certificate, &self.cluster.marker_dir].into_iter().flatten().cloned());
 
         let mut names = Vec::new();
-        for entry in std::fs::read_dir(&self.data_dir).into_iter().flatten().flatten() {
-            let (dir, name) = (entry.path(), entry.file_name().to_string_lossy().into_owned());
+        for name in fs::current().list(&self.data_dir).unwrap_or_default() {
+            let dir = self.data_dir.join(&name);
             let is_own = own.iter().any(|path| path.starts_with(&dir));
             // MinIO reserves its own name. Such a bucket would hide the paths of health checks.
-            if is_own || name == "minio" || !dir.is_dir() || BucketName::new(&name).is_err() {
+            if is_own || name == "minio" || !fs::is_dir(&dir) || BucketName::new(&name).is_err() {
                 continue;
             }
-            if std::fs::read_dir(&dir).is_ok_and(|mut entries| entries.next().is_some()) {
+            if fs::current().list_at_most(&dir, 1).is_ok_and(|names| !names.is_empty()) {
                 tracing::warn!(
                     "the files in {0} are not objects of the bucket {name}. To upload them, run: \
                      ferrozone sync {0} s3://{name}",

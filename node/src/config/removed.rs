@@ -1,5 +1,7 @@
 //! Refuses the settings of 0.3.0 that are gone, and says what takes their place.
 
+#![expect(clippy::disallowed_methods, reason = "this reads the configuration, before a node runs")]
+
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,6 @@
 //! The sections of the configuration with their defaults, and the values derived from them.
+//!
+//! A default that a role needs stands in the settings of that role, and is taken from there.
 
 #![expect(missing_docs, reason = "each field is a key, which `keys` and the manual explain")]
 
@@ -8,17 +10,31 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::anyhow;
-use gateway::TrustedProxies;
+use consensus::GroupConfig;
+use datanode::DatanodeConfig;
+use gateway::{GatewayConfig, TrustedProxies};
+use meta::OmConfig;
+use scm::ScmConfig;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 use wire::block::Replication;
 use wire::host::HostPort;
 use wire::ids::ClusterId;
+use wire::lifecycle::Day;
 use wire::om::StorageClass;
 
 use super::topology::{Group, MetaNode, Role};
 use super::units::{Size, Span};
 use crate::files::credentials_file;
+use crate::hooks::SharedHooks;
+
+fn span(milliseconds: u64) -> Span {
+    Span(Duration::from_millis(milliseconds))
+}
+
+fn scm_defaults() -> ScmConfig {
+    ScmConfig::new(PathBuf::new(), ClusterId::default())
+}
 
 /// The whole configuration, with its defaults.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -49,6 +65,9 @@ pub struct Config {
     /// Not a key. The store ends with its process, so it keeps no reserves for a full disk.
     #[serde(skip)]
     pub is_temporary: bool,
+    /// Not a key. Only the simulator sets it.
+    #[serde(skip)]
+    pub hooks: SharedHooks,
 }
 
 impl Default for Config {
@@ -74,6 +93,7 @@ impl Default for Config {
             oidc_issuers: Vec::new(),
             ignored_variables: Vec::new(),
             is_temporary: false,
+            hooks: SharedHooks::default(),
         }
     }
 }
@@ -178,34 +198,32 @@ pub struct S3 {
 
 impl Default for S3 {
     fn default() -> Self {
+        let defaults = GatewayConfig::default();
+        let classes = defaults.single_replica_classes.iter().map(|class| class.name().to_owned());
         Self {
             // Loopback, so that nothing is served over a network by accident.
             address: SocketAddr::from(([127, 0, 0, 1], 9000)),
-            region: "us-east-1".to_owned(),
-            strict_region: false,
-            sigv2_presign: true,
-            sigv2_header: true,
-            new_buckets_open: false,
-            cors_origins: Vec::new(),
-            single_replica_classes: vec!["REDUCED_REDUNDANCY".to_owned()],
-            customer_keys_without_tls: false,
-            domains: vec!["localhost".to_owned()],
-            // Browsers send all names under localhost to this machine.
-            website_domains: vec!["s3-website.localhost".to_owned()],
-            // Each connection takes one open file. This is half of the usual hard limits or far
-            // less.
-            connections_max: 4096,
+            region: defaults.region,
+            strict_region: defaults.strict_region,
+            sigv2_presign: defaults.sigv2_presign,
+            sigv2_header: defaults.sigv2_header,
+            new_buckets_open: defaults.new_buckets_open,
+            cors_origins: defaults.cors_origins,
+            single_replica_classes: classes.collect(),
+            customer_keys_without_tls: defaults.customer_keys_without_tls,
+            domains: defaults.domains,
+            website_domains: defaults.website_domains,
+            connections_max: defaults.connections_max,
             trusted_proxies: Vec::new(),
-            // Keeps the whole server under 256 MiB of memory with 64 large uploads.
-            body_memory: Size(96 << 20),
-            shutdown_deadline: Span(Duration::from_secs(25)),
+            body_memory: Size(defaults.body_memory_bytes as u64),
+            shutdown_deadline: Span(defaults.shutdown_deadline),
             certificate: None,
             key: None,
             access_log: None,
             access_log_days: 30,
             access_log_size: Size(10 << 30),
-            bucket_log_interval: Span(Duration::from_secs(300)),
-            witness: false,
+            bucket_log_interval: Span(defaults.bucket_log_interval),
+            witness: defaults.witness,
         }
     }
 }
@@ -402,18 +420,16 @@ impl Default for Om {
             join: false,
             incarnation: None,
             replication: Replicas::One,
-            // Memory is taken only as it is used, and the kernel's page cache holds the rest.
-            cache: Size(64 << 20),
-            // Longer than a token is valid: 30 minutes plus clock skew.
-            delete_grace: Span(Duration::from_secs(3600)),
-            open_key_expire_after: Span(Duration::from_secs(7 * 86_400)),
-            open_key_scan_interval: Span(Duration::from_secs(300)),
-            deletion_interval: Span(Duration::from_secs(10)),
-            journal_changes_max: 1_000_000,
-            lifecycle_day: Span(Duration::from_secs(86_400)),
+            cache: Size(OmConfig::CACHE_BYTES as u64),
+            delete_grace: span(OmConfig::DELETE_GRACE_MS),
+            open_key_expire_after: span(OmConfig::OPEN_KEY_EXPIRE_AFTER_MS),
+            open_key_scan_interval: span(OmConfig::OPEN_KEY_SCAN_INTERVAL_MS),
+            deletion_interval: span(OmConfig::DELETION_INTERVAL_MS),
+            journal_changes_max: OmConfig::JOURNAL_CHANGES_MAX,
+            lifecycle_day: span(Day::REAL.ms()),
             lifecycle_day_in_cluster: false,
-            log_segment: Size(64 << 20),
-            state_scrub_interval: Span(Duration::from_secs(86_400)),
+            log_segment: Size(GroupConfig::LOG_SEGMENT_BYTES),
+            state_scrub_interval: Span(GroupConfig::SCRUB_INTERVAL),
         }
     }
 }
@@ -439,8 +455,7 @@ pub struct Scm {
 
 impl Default for Scm {
     fn default() -> Self {
-        let defaults = scm::ScmConfig::new(PathBuf::new(), wire::ids::ClusterId::default());
-        let span = |ms| Span(Duration::from_millis(ms));
+        let defaults = scm_defaults();
         Self {
             raft_id: None,
             join: false,
@@ -469,11 +484,12 @@ pub struct Datanode {
 
 impl Default for Datanode {
     fn default() -> Self {
+        let defaults = DatanodeConfig::new(ClusterId::default());
         Self {
-            reserve: Size(256 << 20),
-            growth_step: Size(64 << 20),
-            heartbeat_interval: Span(Duration::from_secs(1)),
-            scrub_period: Span(Duration::from_secs(14 * 24 * 3600)),
+            reserve: Size(defaults.reserve_bytes),
+            growth_step: Size(defaults.growth_step),
+            heartbeat_interval: span(scm_defaults().heartbeat_interval_ms),
+            scrub_period: span(defaults.scrub_period_ms),
         }
     }
 }

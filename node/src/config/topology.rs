@@ -17,6 +17,7 @@ use std::path::Path;
 
 use anyhow::{Context, bail};
 use clap::ValueEnum;
+use platform::fs;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 use wire::group::Member;
@@ -364,7 +365,7 @@ impl Config {
 }
 
 fn exists(key: &str, file: &Path) -> anyhow::Result<()> {
-    if !file.is_file() {
+    if !fs::is_file(file) {
         bail!(
             "{key} names {}, which does not exist; copy the node's whole directory",
             file.display()

@@ -16,9 +16,9 @@ use client::service::{ChunkStream, DatanodeService, ReplicaStream};
 use datanode::{Datanode, DatanodeConfig};
 use parking_lot::Mutex;
 use platform::bulkhead::{Bulkhead, run_detached};
-use platform::disk::{Directory, DiskIo, OpenMode, is_process_error};
-use platform::task;
+use platform::disk::{DiskIo, OpenMode, is_process_error};
 use platform::worker::Workers;
+use platform::{fs, task};
 use tokio_util::task::AbortOnDropHandle;
 use uuid::Uuid;
 use wire::chunk::ChunkRun;
@@ -32,6 +32,7 @@ use super::list::{LIST_NAME, ListFile, member_on};
 use super::survey::AdoptedDisk;
 use super::{CLOSE_TIMEOUT, DiskSetLinks};
 use crate::config::{Config, DATANODE_NAME};
+use crate::hooks::{DatanodeLinks, Hooks};
 use crate::worker_report::WorkerReport;
 
 /// Number of threads for the tasks of one datanode. Its long work runs on blocking threads.
@@ -51,7 +52,7 @@ pub(super) struct Disk {
     pub(super) workers: Arc<Workers>,
     name: String,
     /// Holds its lock. `None` if it is the node's only directory, which has no list to probe.
-    io: Option<Arc<Directory>>,
+    io: Option<Arc<dyn DiskIo>>,
     bulkhead: Arc<Bulkhead>,
     datanode: OnceLock<Datanode>,
     /// Why it is out of service.
@@ -146,22 +147,28 @@ impl Disk {
         self: &Arc<Self>,
         config: DatanodeConfig,
         links: DiskSetLinks,
+        hooks: Arc<dyn Hooks>,
     ) -> anyhow::Result<()> {
         let (disk, dir) = (self.clone(), self.path.join(DATANODE_NAME));
-        let config = DatanodeConfig { node: self.name(), workers: self.workers.clone(), ..config };
+        let mut config =
+            DatanodeConfig { node: self.name(), workers: self.workers.clone(), ..config };
+        hooks.configure_datanode(&mut config);
         let open = move || {
-            let io = Directory::open_own(&dir).with_context(|| {
+            let io = fs::open_own_dir(&dir).with_context(|| {
                 format!("cannot open {}: check that it is mounted and writable", dir.display())
             })?;
-            anyhow::Ok(Datanode::open(config, Arc::new(io))?)
+            anyhow::Ok(Datanode::open(config, io)?)
         };
 
         let start = async move {
             let opened = task::spawn_blocking(open).await??;
             let datanode = disk.datanode.get_or_init(|| opened).clone();
-            let service = IsolatedDatanode { disk, datanode: datanode.clone() };
-            links.local_datanodes.insert(datanode.id(), Arc::new(service));
-            datanode.start(links.scm, links.datanodes);
+            let dir = disk.path.join(DATANODE_NAME);
+            let service = Arc::new(IsolatedDatanode { disk, datanode: datanode.clone() });
+            let mut own = DatanodeLinks { service, scm: links.scm, peers: links.datanodes };
+            hooks.opened_datanode(&dir, &datanode, &mut own);
+            links.local_datanodes.insert(datanode.id(), own.service);
+            datanode.start(own.scm, own.peers);
             anyhow::Ok(())
         };
         self.bulkhead.run(start).await.context("it stopped")?.context("start the datanode")

@@ -18,12 +18,13 @@
 //! Not here: which directories may be used (`survey`).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use anyhow::{Context, bail};
 use datanode::identity::IDENTITY_NAME;
-use platform::disk::{Directory, DiskIo, LOST_AND_FOUND};
+use platform::disk::{DiskIo, LOST_AND_FOUND};
+use platform::fs;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 use wire::group::Member;
@@ -71,7 +72,7 @@ impl DiskList {
         // A list of 0.3.0 does not say which disks are for metadata. They have no datanode.
         let is_for_metadata = |(id, path): &(&Uuid, &PathBuf)| {
             self.for_metadata.contains(id)
-                || (path.join(LIST_NAME).exists() && !path.join(DATANODE_NAME).exists())
+                || (fs::exists(&path.join(LIST_NAME)) && !fs::exists(&path.join(DATANODE_NAME)))
         };
         [false, true].map(|wanted| {
             let paths = self.paths.iter().filter(|disk| is_for_metadata(disk) == wanted);
@@ -124,10 +125,7 @@ pub(super) fn replicas_in(dir: &Path) -> anyhow::Result<Vec<(Group, u64)>> {
 
 /// Returns the names in a directory, or none if it does not exist.
 pub(super) fn names_in(dir: &Path) -> anyhow::Result<Vec<String>> {
-    let names = fs::read_dir(dir).and_then(|entries| {
-        entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
-    });
-    match names {
+    match fs::current().list(dir) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
         names => names.with_context(|| format!("list {}", dir.display())),
     }
@@ -139,13 +137,15 @@ pub(super) fn set_aside(dir: &Path, replicas: &[(Group, u64)]) -> anyhow::Result
     for (group, raft_id) in replicas {
         let from = replica_dir(dir, *group, *raft_id);
         let to = dir.join(format!("replaced-{now_ms}-{}.{raft_id}", group.name()));
-        fs::rename(&from, &to).with_context(|| format!("move {} aside", from.display()))?;
+        fs::current()
+            .rename(&from, &to)
+            .with_context(|| format!("move {} aside", from.display()))?;
         tracing::warn!(
             dir = %to.display(),
             "metadata from before a restore was moved aside; delete it once the restore is confirmed"
         );
     }
-    Ok(fs::File::open(dir)?.sync_all()?)
+    Ok(fs::current().sync_dir(dir)?)
 }
 
 /// Refuses to treat one of a server's several disks as a whole store.
@@ -154,7 +154,7 @@ pub(super) fn set_aside(dir: &Path, replicas: &[(Group, u64)]) -> anyhow::Result
 /// If the directory is such a disk. The message names the others.
 pub(super) fn refuse_member(dir: &Path) -> anyhow::Result<()> {
     // Whoever opens a directory that cannot be read reports that better.
-    if !dir.join(LIST_NAME).exists() {
+    if !fs::exists(&dir.join(LIST_NAME)) {
         return Ok(());
     }
     let Some(ListFile { list, .. }) = ListFile::read(dir)? else { return Ok(()) };
@@ -176,11 +176,11 @@ pub(super) fn refuse_member(dir: &Path) -> anyhow::Result<()> {
 /// program cannot serve.
 pub(super) fn refuse_old_layout(dir: &Path) -> anyhow::Result<()> {
     let members = dir.join(DATANODE_NAME).join("members");
-    if members.metadata().is_ok_and(|file| file.len() > ONE_MEMBER_BYTES) {
+    if fs::current().metadata(&members).is_ok_and(|file| file.length > ONE_MEMBER_BYTES) {
         bail!("{} cannot be used, and nothing was changed. {SEVERAL_DISKS_ADVICE}", dir.display());
     }
 
-    let has_identity = |dir: &Path| dir.join(IDENTITY_NAME).is_file();
+    let has_identity = |dir: &Path| fs::is_file(&dir.join(IDENTITY_NAME));
     if has_identity(dir) && !STORE_NAMES.iter().any(|name| has_identity(&dir.join(name))) {
         bail!(
             "{} holds only a part of a store, and nothing was changed. If om.dir, scm.dir or \
@@ -250,7 +250,7 @@ pub(super) fn is_harmless(name: &str) -> bool {
 /// # Errors
 /// If the directory is missing or holds anything.
 pub fn allow_replacement(dir: &Path) -> anyhow::Result<()> {
-    if !dir.is_dir() {
+    if !fs::is_dir(dir) {
         bail!("{} does not exist: mount the new disk there first", dir.display());
     }
     if let Some(name) = names_in(dir)?.into_iter().find(|name| !is_harmless(name)) {
@@ -271,7 +271,7 @@ pub struct RestoreTarget {
 struct LockedDisk {
     dir: PathBuf,
     file: ListFile,
-    io: Directory,
+    io: Arc<dyn DiskIo>,
 }
 
 impl RestoreTarget {
@@ -291,7 +291,7 @@ impl RestoreTarget {
                 continue;
             }
 
-            let io = match Directory::open(path) {
+            let io = match fs::current().open_dir(path) {
                 Err(_) if path != dir => continue,
                 io => io?,
             };

@@ -271,7 +271,10 @@ impl VoterKeeper {
         replicas: &BTreeMap<u64, Arc<Replica>>,
     ) -> Option<Arc<Disk>> {
         let working = replicas.values().filter(|replica| !replica.bulkhead.is_stopped());
-        let taken: Vec<&Disk> = working.map(|replica| &*replica.disk).collect();
+        let mut taken: Vec<&Disk> = working.map(|replica| &*replica.disk).collect();
+        if wire::planted::voters_share_disk() && taken.len() < replicas.len() {
+            taken.clear();
+        }
         let is_free = |disk: &Arc<Disk>| {
             taken.iter().all(|other| other.id != disk.id)
                 && self.paused_until.get(&disk.id).is_none_or(|until| *until <= Instant::now())
@@ -307,7 +310,7 @@ impl VoterKeeper {
 
         let dir = replica.dir.clone();
         tracing::info!(dir = %dir.display(), "deleting a replica that its group has replaced");
-        on_disk(move || match std::fs::remove_dir_all(&dir) {
+        on_disk(move || match platform::fs::current().remove_dir_all(&dir) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
             removed => removed.with_context(|| format!("delete {}", dir.display())),
         })

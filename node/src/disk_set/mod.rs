@@ -642,16 +642,24 @@ impl DiskSet {
         replica: ReplicaConfig,
     ) -> anyhow::Result<Service> {
         let (config, cluster, workers) = (&self.config, &self.cluster, at.disk.workers.clone());
+        let hooks = &config.hooks.0;
         match group {
             Group::Om => {
                 let shared_clock = (!config.has_one_directory()).then(|| self.clock.clone());
                 let config = role_config::om_config(config, cluster, &at.dir)?;
-                let config = OmConfig { replica, workers, shared_clock, ..config };
-                Ok(Service::Om(meta::Om::open(config, self.links.scm.clone()).await?))
+                let mut config = OmConfig { replica, workers, shared_clock, ..config };
+                hooks.configure_om(&mut config);
+                let om = meta::Om::open(config, self.links.scm.clone()).await?;
+                hooks.opened_om(&at.dir, om.clone());
+                Ok(Service::Om(om))
             }
             Group::Scm => {
                 let config = role_config::scm_config(config, cluster, at.dir.clone());
-                Ok(Service::Scm(scm::Scm::open(ScmConfig { replica, workers, ..config }).await?))
+                let mut config = ScmConfig { replica, workers, ..config };
+                hooks.configure_scm(&mut config);
+                let scm = scm::Scm::open(config).await?;
+                hooks.opened_scm(&at.dir, scm.clone());
+                Ok(Service::Scm(scm))
             }
         }
     }
@@ -663,7 +671,7 @@ impl DiskSet {
         }
         let config =
             role_config::datanode_config(&self.config, &self.cluster, self.links.address.clone());
-        disk.start_datanode(config, self.links.clone()).await
+        disk.start_datanode(config, self.links.clone(), self.config.hooks.0.clone()).await
     }
 
     /// Runs a disk's datanode, and watches the disk until it fails.
@@ -695,6 +703,7 @@ impl DiskSet {
             }
         };
         let error = tokio::select! {
+            biased;
             error = serve => error,
             error = probe => error,
         };
@@ -785,7 +794,7 @@ impl DiskSet {
         }
 
         let permission = disk.path.join(REPLACE_NAME);
-        on_disk(move || Ok(std::fs::remove_file(permission)?)).await
+        on_disk(move || Ok(platform::fs::current().remove_file(&permission)?)).await
     }
 }
 

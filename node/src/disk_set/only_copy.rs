@@ -11,6 +11,7 @@ use std::path::Path;
 
 use anyhow::{Context, bail};
 use datanode::identity::IDENTITY_NAME;
+use platform::fs;
 
 use super::list::{LIST_NAME, REPLACE_NAME};
 use crate::backup_file::is_beside_metadata;
@@ -24,11 +25,11 @@ const NOTE_TEXT: &str = "This server has kept data here, and must not start with
 
 /// Refuses the data disk `dir` of a single server if a part of the store is missing there. Blocking.
 pub(super) fn refuse_missing_part(config: &Config, dir: &Path) -> anyhow::Result<()> {
-    let has_run = dir.join(NOTE_NAME).exists();
+    let has_run = fs::exists(&dir.join(NOTE_NAME));
     let mut parts = Vec::new();
     // The first start makes the datanode last. With a list, the metadata may be on other disks.
-    let has_datanode = dir.join(DATANODE_NAME).join(IDENTITY_NAME).exists();
-    if (has_run || has_datanode) && !dir.join(LIST_NAME).exists() {
+    let has_datanode = fs::exists(&dir.join(DATANODE_NAME).join(IDENTITY_NAME));
+    if (has_run || has_datanode) && !fs::exists(&dir.join(LIST_NAME)) {
         let lost = "If the data is lost, restore it from a backup (docs/backup.md)";
         parts.extend([Group::Om, Group::Scm].map(|group| (dir.join(group.name()), lost)));
     }
@@ -50,8 +51,8 @@ pub(super) fn refuse_missing_part(config: &Config, dir: &Path) -> anyhow::Result
 
     // A permission counts for one start.
     let permissions = parts.iter().map(|(part, _)| part.join(REPLACE_NAME));
-    for file in permissions.filter(|file| file.exists()) {
-        std::fs::remove_file(&file).with_context(|| format!("remove {}", file.display()))?;
+    for file in permissions.filter(|file| fs::exists(file)) {
+        fs::current().remove_file(&file).with_context(|| format!("remove {}", file.display()))?;
     }
     Ok(())
 }
@@ -59,16 +60,14 @@ pub(super) fn refuse_missing_part(config: &Config, dir: &Path) -> anyhow::Result
 /// Notes that the first start with the data disk `dir` is complete. Blocking.
 pub(super) fn note_first_start(dir: &Path) -> anyhow::Result<()> {
     let note = dir.join(NOTE_NAME);
-    if note.exists() { Ok(()) } else { write_unless_disk_full(&note, &NOTE_TEXT) }
+    if fs::exists(&note) { Ok(()) } else { write_unless_disk_full(&note, &NOTE_TEXT) }
 }
 
 /// Returns whether a directory is missing or holds only what an empty file system, a refused start
 /// or an interrupted restore leaves.
 pub(crate) fn is_empty(dir: &Path) -> bool {
-    match std::fs::read_dir(dir) {
-        Ok(entries) => entries
-            .flatten()
-            .all(|entry| entry.file_name().to_str().is_some_and(is_beside_metadata)),
+    match fs::current().list(dir) {
+        Ok(names) => names.iter().all(|name| is_beside_metadata(name)),
         // Whoever opens the directory reports any other error better.
         Err(error) => error.kind() == std::io::ErrorKind::NotFound,
     }

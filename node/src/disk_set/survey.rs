@@ -13,7 +13,6 @@
 //! Not here: the files (`list`), what runs on the disks (`disk`, `voters`).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,8 +21,8 @@ use anyhow::{Context, anyhow, bail};
 use datanode::identity::IDENTITY_NAME;
 use futures_util::future::join_all;
 use platform::bulkhead::run_detached;
-use platform::disk::{Directory, DiskIo};
-use rustix::fs::{major, makedev, minor};
+use platform::disk::DiskIo;
+use platform::fs;
 use uuid::Uuid;
 use wire::ids::ClusterId;
 
@@ -77,7 +76,7 @@ pub(super) struct AdoptedDisk {
     pub(super) id: Uuid,
     pub(super) findings: Findings,
     /// Holds the lock.
-    pub(super) io: Arc<Directory>,
+    pub(super) io: Arc<dyn DiskIo>,
     pub(super) device: u64,
 }
 
@@ -105,11 +104,11 @@ impl Findings {
     pub(super) fn of(path: &Path) -> anyhow::Result<Self> {
         let config = Config { data_dir: path.to_owned(), ..Config::default() };
         let replicas = list::replicas_in(path)?;
-        if path.join(RESTORING_NAME).exists() {
+        if fs::exists(&path.join(RESTORING_NAME)) {
             bail!("a restore on it has not finished: repeat it, or replace the disk");
         }
         let is_complete = |(group, raft_id): &&(Group, u64)| {
-            list::replica_dir(path, *group, *raft_id).join(consensus::IDENTITY).exists()
+            fs::exists(&list::replica_dir(path, *group, *raft_id).join(consensus::IDENTITY))
         };
         let list = ListFile::read(path)?;
         let key: Option<ClusterIdentity> = read_json(&config.cluster_file()).unwrap_or_default();
@@ -122,12 +121,12 @@ impl Findings {
         let usable = foreign_data::check(&config).and_then(|()| list::refuse_old_layout(path));
         Ok(Self {
             path: path.to_owned(),
-            real_path: path.canonicalize().unwrap_or_else(|_| path.to_owned()),
+            real_path: fs::current().canonicalize(path).unwrap_or_else(|_| path.to_owned()),
             key: key.filter(|_| of_key.is_some() && of_key == cluster),
             has_credentials: credentials.is_ok_and(|credentials| credentials.is_some()),
-            has_datanode: path.join(DATANODE_NAME).join(IDENTITY_NAME).exists(),
+            has_datanode: fs::exists(&path.join(DATANODE_NAME).join(IDENTITY_NAME)),
             complete: replicas.iter().filter(is_complete).copied().collect(),
-            is_replacement: path.join(REPLACE_NAME).exists(),
+            is_replacement: fs::exists(&path.join(REPLACE_NAME)),
             foreign: usable.err().map(|error| error.to_string()),
             list,
             cluster,
@@ -243,7 +242,7 @@ pub(crate) async fn survey(config: &mut Config) -> anyhow::Result<Survey> {
     let mut survey = Survey { list, disks: Vec::new(), left_out, to_found, continuation };
     survey.adopt_all(config, found).await;
     let note = config.marker_dir().join(LIVED_NAME);
-    if config.is_cluster() && !note.exists() {
+    if config.is_cluster() && !fs::exists(&note) {
         write_json(&note, &LIVED_TEXT)?;
     }
     Ok(survey)
@@ -285,7 +284,7 @@ fn refuse_wrong_roles(config: &Config, found: &[Findings]) -> anyhow::Result<()>
 
     let note = config.marker_dir().join(LIVED_NAME);
     let is_unmounted = |at: &Findings| at.is_empty() && !at.is_replacement;
-    if config.is_cluster() && found.iter().all(is_unmounted) && note.exists() {
+    if config.is_cluster() && found.iter().all(is_unmounted) && fs::exists(&note) {
         bail!(
             "all disks of this node are empty, but it has kept data on them ({}). Mount them. If \
              they are lost, make a new node with `ferrozone cluster add-node`. Nothing was changed",
@@ -378,7 +377,7 @@ impl AdoptedDisk {
     pub(super) fn adopt(mut findings: Findings, list: &DiskList) -> anyhow::Result<Self> {
         let path = findings.path.clone();
         data_dir::prepare(&Config { data_dir: path.clone(), ..Config::default() })?;
-        let io = Directory::open(&path)?;
+        let io = fs::current().open_dir(&path)?;
         if !io.lock().with_context(|| format!("lock {}", path.display()))? {
             bail!("another process uses it");
         }
@@ -391,7 +390,7 @@ impl AdoptedDisk {
 
         let drawn = || uuid::Builder::from_random_bytes(wire::random::array()).into_uuid();
         let id = findings.id().unwrap_or_else(drawn);
-        let disk = Self { id, findings, io: Arc::new(io), device: drive_of(&path)? };
+        let disk = Self { id, findings, io, device: drive_of(&path)? };
         if generation != Some(list.generation) {
             let mut file = ListFile { disk: id, list: list.clone() };
             file.list.place(&disk);
@@ -404,14 +403,8 @@ impl AdoptedDisk {
 /// Returns the number of the device that holds a disk's objects, which may be linked. For a partition
 /// it is its drive's.
 fn drive_of(path: &Path) -> anyhow::Result<u64> {
-    let device = path.join(DATANODE_NAME).metadata().or_else(|_| path.metadata())?.dev();
-    let entry = PathBuf::from(format!("/sys/dev/block/{}:{}", major(device), minor(device)));
-    let drive = || {
-        let number = std::fs::read_to_string(entry.join("../dev")).ok()?;
-        let (major, minor) = number.trim().split_once(':')?;
-        Some(makedev(major.parse().ok()?, minor.parse().ok()?))
-    };
-    Ok(entry.join("partition").exists().then(drive).flatten().unwrap_or(device))
+    let files = fs::current();
+    Ok(files.drive(&path.join(DATANODE_NAME)).or_else(|_| files.drive(path))?)
 }
 
 /// Runs work on all disks at once. Returns the outcomes, and leaves out the disks where it fails.
@@ -480,11 +473,12 @@ fn refuse_mistakes(found: &[Findings]) -> anyhow::Result<()> {
 async fn lock_all(
     found: &[Findings],
     left_out: &mut BTreeMap<PathBuf, String>,
-) -> anyhow::Result<Vec<Directory>> {
+) -> anyhow::Result<Vec<Arc<dyn DiskIo>>> {
     let lock = |findings: &Findings| {
         let path = findings.path.clone();
         (path.clone(), move || {
-            let io = Directory::open(&path.join(DATANODE_NAME)).context("open it for writing")?;
+            let io =
+                fs::current().open_dir(&path.join(DATANODE_NAME)).context("open it for writing")?;
             Ok(io.lock()?.then_some(io).ok_or(path))
         })
     };

@@ -190,6 +190,7 @@ impl Voters {
                 }
             };
             tokio::select! {
+                biased;
                 () = follow => {}
                 () = replica.bulkhead.stopped() => {}
             }

@@ -24,6 +24,7 @@ use futures_util::future::OptionFuture;
 use futures_util::join;
 use http::{HeaderMap, header};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
+use platform::machine::Machine;
 use platform::task;
 use platform::worker::{Progress, Spec, Worker, Workers};
 use sha2::{Digest, Sha256};
@@ -74,7 +75,7 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// Installs the global recorder of metrics. Call this once per process.
+    /// Installs the recorder of the current machine's metrics. Call this once per machine.
     pub fn install(
         settings: MetricsSettings,
         workers: &Workers,
@@ -84,8 +85,9 @@ impl Metrics {
             .map_err(|error| MetricsError(error.to_string()))?
             .build_recorder();
         let recorded = recorder.handle();
-        ::metrics::set_global_recorder(by_disk::ByDisk(recorder))
-            .map_err(|error| MetricsError(error.to_string()))?;
+        if !Machine::current().set_recorder(by_disk::ByDisk(recorder)) {
+            return Err(MetricsError("this machine has a recorder already".to_owned()));
+        }
 
         let metrics = Self::new(settings, recorded);
         workers.start(&metrics, Upkeep);

@@ -1,5 +1,7 @@
 //! The metrics of the process that all Prometheus clients have, read from `/proc`.
 
+#![expect(clippy::disallowed_methods, reason = "these are the metrics of the real process")]
+
 use std::fs;
 
 use rustix::param::{clock_ticks_per_second, page_size};

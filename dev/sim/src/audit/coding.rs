@@ -1,4 +1,4 @@
-//! Checks erasure coding, in runs with `--coding`.
+//! Checks erasure coding, in runs that use it.
 //!
 //! * [`watch`]: every committed coded block was acknowledged by all shards, every container has
 //!   enough VALID shards to be read, no read-back leaves out a live block, and SCM never claims
@@ -13,15 +13,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
+use admin_api::{DecommissionDatanode, RecommissionDatanode};
 use client::service::call_scm;
 use client::stripe::{Descriptor, Stripe};
 use rand::seq::IndexedRandom;
 use wire::chunk::ChunkRun;
 use wire::erasure::GetCoding;
 use wire::ids::{BlockId, ContainerId};
-use wire::operator::{
-    ContainerDetails, DatanodeChange, ListDatanodes, OperationalInfo, ReplicaInfo, SetDatanode,
-};
+use wire::operator::{ContainerDetails, ListDatanodes, OperationalInfo, ReplicaInfo};
+use wire::reconcile::StartReconciliation;
 use wire::scm::ContainerState;
 
 use super::{REPAIR_TIMEOUT, containers, owned, stored_id, valid, within};
@@ -37,13 +37,20 @@ const QUIET_WATCH_INTERVAL: Duration = Duration::from_secs(10);
 /// Watches what must hold all the time.
 pub(crate) async fn watch(run: Rc<Run>) {
     while !run.has_failed() {
-        let interval = if run.is_load_over() { QUIET_WATCH_INTERVAL } else { WATCH_INTERVAL };
+        let interval = if run.is_load_over.get() { QUIET_WATCH_INTERVAL } else { WATCH_INTERVAL };
         tokio::time::sleep(interval).await;
-        for wrong in run.cluster.registry.coding.take_violations() {
-            run.violation(wrong);
-        }
+
         check_shard_counts(&run).await;
         check_read_backs(&run).await;
+    }
+}
+
+/// Asks for the daily reconciliation again and again. SCM keeps no deletions for a shard on a disk
+/// that is out of service, so only that makes up for them if the disk returns.
+pub(crate) async fn reconcile(run: Rc<Run>) {
+    while !run.has_failed() {
+        drop(run.cluster.admin(StartReconciliation {}).await);
+        tokio::time::sleep(Duration::from_secs(30)).await;
     }
 }
 
@@ -57,7 +64,7 @@ async fn check_shard_counts(run: &Run) {
         }
     }
 
-    let Ok(info) = call_scm(&*run.cluster.scm(), GetCoding {}).await else { return };
+    let Ok(info) = call_scm(run.cluster.registry(), GetCoding {}).await else { return };
     for stored in info.stored {
         if stored.replication.code().is_some_and(|code| stored.disk_losses > code.parity().into()) {
             run.violation(format!("SCM promises more than the code survives: {stored:?}"));
@@ -67,7 +74,7 @@ async fn check_shard_counts(run: &Run) {
 
 /// Checks that the blocks which read-backs have left out are no longer live.
 async fn check_read_backs(run: &Run) {
-    let unlisted = run.cluster.registry.coding.take_unlisted();
+    let unlisted = run.cluster.log.coding.take_unlisted();
     let origins: BTreeSet<ContainerId> = unlisted.iter().map(|block| block.container).collect();
     for container in origins {
         let live = owned(run, container).await.unwrap_or_default().blocks;
@@ -80,24 +87,29 @@ async fn check_read_backs(run: &Run) {
 
 /// Checks that no conversion is under way, and that none waits although it is possible.
 pub(super) async fn converted(run: Rc<Run>) -> Result<(), String> {
-    let info = call_scm(&*run.cluster.scm(), GetCoding {}).await.map_err(|it| it.to_string())?;
+    let info = call_scm(run.cluster.registry(), GetCoding {}).await.map_err(|it| it.to_string())?;
     let is_waiting = info.waiting_containers > 0 && info.hold.is_none();
-    if is_waiting || info.converting_containers > 0 { Err(format!("{info:?}")) } else { Ok(()) }
+    if !is_waiting && info.converting_containers == 0 {
+        return Ok(());
+    }
+    let mut others = containers(&run).await?;
+    others.retain(|it| it.state == ContainerState::Closed && it.replication.code() != info.code);
+    Err(format!("{info:?}: {others:?}"))
 }
 
 /// Decommissions a datanode if SCM accepts that, and takes it back into service at the end.
 pub(super) async fn decommission(run: &Rc<Run>) {
-    let scm = run.cluster.scm();
-    let all = call_scm(&*scm, ListDatanodes {}).await.unwrap_or_default();
+    let scm = run.cluster.registry();
+    let all = call_scm(scm, ListDatanodes {}).await.unwrap_or_default();
     let chosen = all.choose(&mut seed::stream(run.seed, "last decommission"));
     let Some(datanode) = chosen.map(|info| info.datanode.id) else { return };
-    let set = |change| call_scm(&*scm, SetDatanode { datanode, change, force: false });
-    if set(DatanodeChange::Decommission).await.is_err() {
+    let id = datanode.to_string();
+    if run.cluster.admin(DecommissionDatanode { id: id.clone(), force: false }).await.is_err() {
         return;
     }
 
     within(run, "a decommission has not ended", REPAIR_TIMEOUT, |run| async move {
-        let all = call_scm(&*run.cluster.scm(), ListDatanodes {}).await;
+        let all = call_scm(run.cluster.registry(), ListDatanodes {}).await;
         let all = all.map_err(|error| error.to_string())?;
         let info = all.iter().find(|info| info.datanode.id == datanode);
         if info.is_some_and(|info| info.operational == OperationalInfo::Decommissioned) {
@@ -109,7 +121,7 @@ pub(super) async fn decommission(run: &Rc<Run>) {
     })
     .await;
     // The other checks hold without the datanode too.
-    let _ = set(DatanodeChange::Recommission).await;
+    drop(run.cluster.admin(RecommissionDatanode { id }).await);
 }
 
 /// Checks the files of all VALID shards against pieces that are computed anew. Clients read parity
@@ -149,10 +161,10 @@ pub(super) async fn encoded(run: Rc<Run>) -> Result<(), String> {
 
 /// Returns the files of a container's VALID shards, each with the shard's number.
 pub(crate) fn shard_files(run: &Run, container: &ContainerDetails) -> Vec<(u8, ReplicaFile)> {
-    let shard_on = |node| {
-        let home = |shard: &ReplicaInfo| run.cluster.registry.home_of(shard.datanode);
-        valid(container).find(|shard| home(shard) == Some(node))?.shard
+    let shard_on = |disk| {
+        let home = |shard: &ReplicaInfo| run.cluster.registry().home_of(shard.datanode);
+        valid(container).find(|shard| home(shard) == Some(disk))?.shard
     };
     let files = ReplicaFile::all(run, stored_id(container)).into_iter();
-    files.filter_map(|file| Some((shard_on(file.node)?, file))).collect()
+    files.filter_map(|file| Some((shard_on(file.slot)?, file))).collect()
 }

@@ -1,4 +1,4 @@
-//! Checks that blocks are spread over failure domains, in runs with `--disks`.
+//! Checks that blocks are spread over failure domains, in stores whose machines have several disks.
 //!
 //! The domain is the machine if there are three or more, and the disk otherwise.
 //!
@@ -14,36 +14,34 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use client::service::call_scm;
-use platform::node::NodeIndex;
 use wire::domain::FailureDomain;
 use wire::ids::{BlockId, ContainerId};
 use wire::operator::GetScmOverview;
 
 use super::{containers, owned, valid};
 use crate::run::Run;
+use crate::shape::DiskSlot;
 
 /// How often new blocks are checked. A block that is freed sooner may be missed.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
-/// With this many machines, each is a failure domain.
-const MACHINES_MIN: u32 = 3;
 /// Maximum number of seconds until all machines of a new cluster have registered.
 const START_SECONDS_MAX: u32 = 60;
 /// How long SCM may take to close a misplaced container.
 const CLOSING_TIME: Duration = Duration::from_secs(5);
 
-fn domain_of(run: &Run, datanode: NodeIndex) -> NodeIndex {
-    let is_machine = run.cluster.machines() >= Some(MACHINES_MIN);
-    if is_machine { run.cluster.machine_of(datanode) } else { datanode }
+/// Returns a disk that stands for the domain of `disk`.
+fn domain_of(run: &Run, disk: DiskSlot) -> DiskSlot {
+    if run.cluster.shape.is_cluster() { DiskSlot { number: 0, ..disk } } else { disk }
 }
 
 /// Waits until SCM counts machines as failure domains, if there are enough of them, and has closed
 /// the containers that it opened before.
 pub(crate) async fn wait_until_in_force(run: &Run) {
-    if run.cluster.machines() < Some(MACHINES_MIN) {
+    if !run.cluster.shape.is_cluster() {
         return;
     }
     for _ in 0..START_SECONDS_MAX {
-        let overview = call_scm(&*run.cluster.scm(), GetScmOverview {}).await;
+        let overview = call_scm(run.cluster.registry(), GetScmOverview {}).await;
         if overview.is_ok_and(|overview| overview.failure_domain == FailureDomain::Node) {
             return tokio::time::sleep(CLOSING_TIME).await;
         }
@@ -56,18 +54,20 @@ pub(crate) async fn wait_until_in_force(run: &Run) {
 /// have three replicas or a code.
 pub(crate) async fn watch(run: Rc<Run>) {
     // A commit may come long after the write, so a container is checked as long as the load runs.
-    while !run.has_failed() && !run.is_load_over() {
+    while !run.has_failed() && !run.is_load_over.get() {
         tokio::time::sleep(WATCH_INTERVAL).await;
-        let written: BTreeSet<ContainerId> = run.cluster.registry.written_containers();
+        let written: BTreeSet<ContainerId> =
+            run.cluster.log.receipts.lock().keys().map(|block| block.container).collect();
         for container in written {
             let Ok(owned) = owned(&run, container).await else { break };
             for local in owned.blocks.into_keys() {
                 let block = BlockId { container, local };
-                let nodes = run.cluster.registry.receipts(block);
-                let domains: BTreeSet<_> = nodes.iter().map(|at| domain_of(&run, *at)).collect();
+                let disks =
+                    run.cluster.log.receipts.lock().get(&block).cloned().unwrap_or_default();
+                let domains: BTreeSet<_> = disks.iter().map(|at| domain_of(&run, *at)).collect();
                 if domains.len() < 2 {
                     run.violation(format!(
-                        "block {block} was committed in one failure domain, on the nodes {nodes:?}"
+                        "block {block} was committed in one failure domain, on the disks {disks:?}"
                     ));
                     return;
                 }
@@ -82,15 +82,15 @@ pub(crate) async fn spread(run: Rc<Run>) -> Result<(), String> {
     let all = containers(&run).await?;
     for container in &all {
         let allowed = container.replication.code().map_or(1, |code| usize::from(code.parity()));
-        let mut by_domain: BTreeMap<NodeIndex, Vec<NodeIndex>> = BTreeMap::new();
+        let mut by_domain: BTreeMap<DiskSlot, Vec<DiskSlot>> = BTreeMap::new();
         for replica in valid(container) {
-            let Some(node) = run.cluster.registry.home_of(replica.datanode) else {
+            let Some(disk) = run.cluster.registry().home_of(replica.datanode) else {
                 return Err(format!("a replica is on a disk that was replaced: {container:?}"));
             };
-            let nodes = by_domain.entry(domain_of(&run, node)).or_default();
-            nodes.push(node);
-            if nodes.len() > allowed {
-                return Err(format!("the nodes {nodes:?} of one domain have {container:?}"));
+            let disks = by_domain.entry(domain_of(&run, disk)).or_default();
+            disks.push(disk);
+            if disks.len() > allowed {
+                return Err(format!("the disks {disks:?} of one domain have {container:?}"));
             }
         }
     }

@@ -1,4 +1,4 @@
-//! The operator of runs with `--coding`, who works beside the other faults.
+//! The operator of runs with erasure coding, who works beside the other faults.
 //!
 //! The operator changes the code, closes containers and decommissions datanodes. None of this may
 //! cost data, whatever else goes wrong meanwhile.
@@ -13,7 +13,7 @@ use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 use wire::erasure::{CodeChoice, ErasureCode, GetCoding, SetCoding};
 
-use super::{OPERATOR_TIMEOUT, close_one, decommission_any};
+use super::{close_one, decommission_disk};
 use crate::run::Run;
 use crate::seed;
 
@@ -25,7 +25,7 @@ const PAUSE_MAX_MS: u64 = 10_000;
 /// Chooses a code if the cluster has none by default, and in half of the other runs.
 pub(crate) async fn choose_first_code(run: &Run) {
     let mut rng = seed::stream(run.seed, "first code");
-    let info = call_scm(&*run.cluster.scm(), GetCoding {}).await;
+    let info = call_scm(run.cluster.registry(), GetCoding {}).await;
     if info.is_ok_and(|info| info.code.is_some()) && rng.random() {
         return;
     }
@@ -37,7 +37,7 @@ pub(crate) async fn operate(run: Rc<Run>) {
     let mut rng = seed::stream(run.seed, "operator");
     loop {
         tokio::time::sleep(Duration::from_millis(rng.random_range(0..PAUSE_MAX_MS))).await;
-        if run.is_load_over() {
+        if run.is_load_over.get() {
             return;
         }
         match rng.random_range(0..12) {
@@ -48,7 +48,12 @@ pub(crate) async fn operate(run: Rc<Run>) {
             _ => {
                 let pause = Duration::from_millis(rng.random_range(0..PAUSE_MAX_MS));
                 run.note_fault(&format!("a decommission for twice {pause:?}"));
-                decommission_any(&run, pause, &mut rng).await;
+                decommission_disk(
+                    &run,
+                    seed::pick(&mut rng, run.cluster.shape.data_disks()),
+                    pause,
+                )
+                .await;
             }
         }
     }
@@ -57,10 +62,10 @@ pub(crate) async fn operate(run: Rc<Run>) {
 /// Tries random codes until SCM accepts one.
 async fn choose_code(run: &Run, rng: &mut ChaCha8Rng) {
     for _ in 0..CODES_TRIED_MAX {
-        let shards = rng.random_range(3..=run.cluster.datanodes().len() as u8);
+        let shards = rng.random_range(3..=run.cluster.shape.data_disks().len() as u8);
         let parity = rng.random_range(1..=4).min(shards / 2);
         let code = ErasureCode::new(shards - parity, parity).expect("the numbers are in range");
-        if set_coding(run, CodeChoice::Code(code)).await || run.is_load_over() {
+        if set_coding(run, CodeChoice::Code(code)).await || run.is_load_over.get() {
             return;
         }
     }
@@ -68,9 +73,7 @@ async fn choose_code(run: &Run, rng: &mut ChaCha8Rng) {
 
 /// Returns whether SCM has confirmed the choice.
 async fn set_coding(run: &Run, choice: CodeChoice) -> bool {
-    let scm = run.cluster.scm();
-    let set = tokio::time::timeout(OPERATOR_TIMEOUT, call_scm(&*scm, SetCoding { choice })).await;
-    let is_set = matches!(set, Ok(Ok(())));
+    let is_set = run.cluster.admin(SetCoding { choice }).await.is_ok();
     if is_set {
         run.note_fault(&format!("the operator chose {choice}"));
     }

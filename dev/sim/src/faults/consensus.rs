@@ -19,24 +19,29 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use platform::node::{self, NodeIndex};
+use admin_api::Service;
+use checker::{BODY_BYTES_MIN, BUCKETS, Condition, OpRequest, RequestOptions};
+use node::config::Role;
 use rand::Rng;
-use rand::seq::{IndexedRandom, SliceRandom};
+use rand::seq::SliceRandom;
 use rand_chacha::ChaCha8Rng;
+use s3_client::Payload;
+use tokio::task::spawn_local;
+use tokio::time::{Instant, sleep};
 
-use super::{cut_both, heal_after};
+use super::heal_after;
 use crate::cluster::CrashKind;
-use crate::gateway::RequestOptions;
 use crate::run::Run;
+use crate::seed::{millis, pick};
+use crate::shape::NodeIndex;
 use crate::workload::perform;
-use checker::{Condition, OpRequest};
 
 /// Minimum number of meta nodes for these faults. One of them may then be missing.
 const METAS_MIN: usize = 3;
 /// Number of clients that write nothing but log entries.
 const FLOODERS: usize = 6;
 /// Maximum number of entries that each of them writes.
-const FLOOD_MAX: usize = 400;
+const FLOOD_MAX: usize = 300;
 /// Entries that the logs have not dropped after this long are kept for good.
 const COMPACTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often the logs are checked meanwhile.
@@ -45,39 +50,27 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Cuts the leader off while its last messages are on their way. Its peers hold what it
 /// acknowledged, but do not know that it was committed. So a peer that answers from what it has
 /// applied gives a stale answer. Clients read more than they write.
-pub(super) async fn lose_commit_index(run: &Rc<Run>, rng: &mut ChaCha8Rng) {
+pub(super) async fn lose_commit_index(run: &Run, rng: &mut ChaCha8Rng) {
     let cluster = &run.cluster;
     let Some((leader, peers)) = leader_and_peers(run).await else { return };
-
     delay_meta_links(run, 20..150, rng);
-    run.set_busy(true);
-    tokio::time::sleep(Duration::from_millis(rng.random_range(500..2500))).await;
+    run.is_busy.set(true);
+    sleep(millis(rng, 500..2500)).await;
 
-    run.set_read_heavy(true);
-    for peer in &peers {
-        cluster.network.sever(leader, *peer);
-        cluster.network.sever(*peer, leader);
-    }
-
-    let mut ended = None;
+    run.is_read_heavy.set(true);
+    cluster.network.cut(&[leader], &peers);
     match rng.random_range(0..3) {
-        0 => {
-            cluster.end(leader, CrashKind::Killed, rng.random());
-            ended = Some(leader);
-        }
-        1 => cut_both(run, &cluster.gateway_nodes(), &[leader]),
+        0 => cluster.end(leader, CrashKind::Killed),
+        1 => cluster.network.cut(&cluster.gateways(), &[leader]),
         // Clients go on asking the old leader, which does not know that it was deposed.
         _ => {}
     }
+    heal_after(run, millis(rng, 2500..6000)).await;
 
-    tokio::time::sleep(Duration::from_millis(rng.random_range(2500..6000))).await;
-    heal_after(run, Duration::ZERO).await;
-    if let Some(ended) = ended {
-        cluster.start(run, ended).await;
-    }
-    tokio::time::sleep(Duration::from_millis(500)).await;
-    run.set_read_heavy(false);
-    run.set_busy(false);
+    cluster.start(leader);
+    sleep(Duration::from_millis(500)).await;
+    run.is_read_heavy.set(false);
+    run.is_busy.set(false);
 }
 
 /// Cuts a follower off until the logs of the others have dropped what it lacks. It returns at the
@@ -86,12 +79,9 @@ pub(super) async fn lose_commit_index(run: &Rc<Run>, rng: &mut ChaCha8Rng) {
 pub(super) async fn die_at_snapshot(run: &Rc<Run>, rng: &mut ChaCha8Rng) {
     let cluster = &run.cluster;
     let Some((leader, peers)) = leader_and_peers(run).await else { return };
-    let Some(behind) = peers.choose(rng).copied() else { return };
-    let others: Vec<NodeIndex> =
-        cluster.metas().into_iter().filter(|other| *other != behind).collect();
-
-    cut_both(run, &[behind], &others);
-    let is_compacted = flood_until_compacted(run, behind, &others).await;
+    let behind = pick(rng, peers);
+    cluster.network.cut(&[behind], &cluster.metas());
+    let is_compacted = flood_until_compacted(run, behind).await;
     cluster.network.heal();
     if !is_compacted {
         run.trace.line(format!("the logs still hold what {behind} lacks"));
@@ -99,18 +89,14 @@ pub(super) async fn die_at_snapshot(run: &Rc<Run>, rng: &mut ChaCha8Rng) {
     }
 
     delay_meta_links(run, 40..100, rng);
-    for other in cluster.nodes() {
-        cluster.network.sever(leader, other);
-        cluster.network.sever(other, leader);
-    }
-
+    cluster.network.cut(&[leader], &cluster.nodes());
     let steps = [
         "consensus_snapshot_log_reset",
         "consensus_snapshot_log_reset",
         "consensus_snapshot_renamed",
     ];
-    run.world.die_at(steps.choose(rng).map(|step| (*step, 0)));
-    tokio::time::sleep(Duration::from_millis(rng.random_range(4000..9000))).await;
+    run.world.die_at(Some((pick(rng, steps), 0)));
+    sleep(millis(rng, 4000..9000)).await;
     run.world.die_at(None);
     heal_after(run, Duration::ZERO).await;
 }
@@ -119,84 +105,75 @@ pub(super) async fn die_at_snapshot(run: &Rc<Run>, rng: &mut ChaCha8Rng) {
 /// old leader then reads that key, and the old leader wakes with the read waiting for it.
 pub(super) async fn read_at_old_leader(run: &Rc<Run>, rng: &mut ChaCha8Rng) {
     let Some((leader, peers)) = leader_and_peers(run).await else { return };
-    let mut gateways = run.cluster.gateways();
+    let mut gateways = run.cluster.ready(Role::Gateway);
     gateways.shuffle(rng);
+    // A gateway on the machine of the leader can only be the reader.
+    gateways.sort_by_key(|gateway| *gateway == leader);
     let (Some(reader), Some(writer)) = (gateways.pop(), gateways.pop()) else { return };
+    run.cluster.network.cut(&[leader, reader], &peers);
+    run.cluster.set_paused(leader, true);
 
-    cut_both(run, &[leader, reader.0], &peers);
-    node::pause(leader);
-    let key = run.plan.flood_key();
-    let write = OpRequest::Put { key, condition: Condition::None, bytes: 0, by_upload: false };
-    perform(run, writer.0, writer.1, write, RequestOptions::default()).await;
+    let (key, bytes) = (run.plan.spare_key(), BODY_BYTES_MIN);
+    let write = OpRequest::Put { key, condition: Condition::None, bytes, by_upload: false };
+    perform(run, writer, write, RequestOptions::default()).await;
 
-    let read = perform(run, reader.0, reader.1, OpRequest::Get { key }, RequestOptions::default());
-    let asleep = Duration::from_millis(rng.random_range(0..2000));
+    let read = perform(run, reader, OpRequest::Get { key }, RequestOptions::default());
+    let asleep = millis(rng, 0..2000);
     let wake = async {
-        tokio::time::sleep(asleep).await;
-        node::resume(leader);
+        sleep(asleep).await;
+        run.cluster.set_paused(leader, false);
         heal_after(run, Duration::from_secs(2)).await;
     };
     tokio::join!(read, wake);
 }
 
 async fn leader_and_peers(run: &Run) -> Option<(NodeIndex, Vec<NodeIndex>)> {
-    let metas = run.cluster.metas();
-    if metas.len() < METAS_MIN {
-        return None;
-    }
-    let leader = run.cluster.leader("om").await?;
-    run.trace.line(format!("the leader of om is {leader}"));
-    Some((leader, metas.into_iter().filter(|peer| *peer != leader).collect()))
+    super::leader_and_peers(run, Service::Om)
+        .await
+        .filter(|(_, peers)| peers.len() + 1 >= METAS_MIN)
 }
 
-/// Delays messages between the meta nodes, but not those to and from other nodes.
-fn delay_meta_links(run: &Run, millis: std::ops::Range<u64>, rng: &mut ChaCha8Rng) {
-    let metas = run.cluster.metas();
-    let link_delay = Duration::from_millis(rng.random_range(millis));
-    for (from, to) in metas.iter().flat_map(|from| metas.iter().map(move |to| (*from, *to))) {
-        if from != to {
-            run.cluster.network.delay_link(
-                from,
-                to,
-                link_delay.mul_f64(rng.random_range(0.5..1.0)),
+/// Delays the links between the meta nodes, but not those to other nodes.
+fn delay_meta_links(run: &Run, range_ms: std::ops::Range<u64>, rng: &mut ChaCha8Rng) {
+    let (metas, longest) = (run.cluster.metas(), millis(rng, range_ms));
+    for (at, one) in metas.iter().enumerate() {
+        for other in &metas[..at] {
+            run.cluster.network.delay(
+                &[*one],
+                &[*other],
+                longest.mul_f64(rng.random_range(0.5..1.0)),
             );
         }
     }
 }
 
 /// Writes until no other log holds what `behind` lacks. Returns whether that was reached.
-async fn flood_until_compacted(run: &Rc<Run>, behind: NodeIndex, others: &[NodeIndex]) -> bool {
+async fn flood_until_compacted(run: &Rc<Run>, behind: NodeIndex) -> bool {
     let flooders: Vec<_> =
-        (0..FLOODERS).map(|number| tokio::task::spawn_local(flood(run.clone(), number))).collect();
-
-    let until_ms = run.world.elapsed_ms() + COMPACTION_TIMEOUT.as_millis() as u64;
+        (0..FLOODERS).map(|number| spawn_local(flood(run.clone(), number, behind))).collect();
+    let until = Instant::now() + COMPACTION_TIMEOUT;
     let mut is_compacted = false;
-    while !is_compacted && run.world.elapsed_ms() < until_ms && !run.is_load_over() {
-        tokio::time::sleep(POLL_INTERVAL).await;
-        let Some(lagging) = run.cluster.group_of("om", behind).await else { continue };
-        is_compacted = true;
-        for other in others {
-            let info = run.cluster.group_of("om", *other).await;
-            is_compacted &=
-                info.is_some_and(|info| info.log_first_index > lagging.log_last_index + 1);
-        }
+    while !is_compacted && Instant::now() < until && !run.is_load_over.get() {
+        sleep(POLL_INTERVAL).await;
+        let replicas = run.cluster.registry().replicas(Service::Om).await;
+        let (lagging, others): (Vec<_>, Vec<_>) =
+            replicas.iter().partition(|(replica, _)| replica.disk.node == behind);
+        let Some((_, lagging)) = lagging.last() else { continue };
+        is_compacted = others.iter().all(|(_, it)| it.log_first_index > lagging.log_last_index + 1);
     }
-
-    for flooder in flooders {
-        flooder.abort();
-    }
+    flooders.iter().for_each(|flooder| flooder.abort());
     is_compacted
 }
 
-/// Writes empty objects, which are nothing but log entries.
-async fn flood(run: Rc<Run>, number: usize) {
-    let key = run.plan.flood_key();
+/// Writes empty objects, which are nothing but log entries. The history does not record them.
+async fn flood(run: Rc<Run>, number: usize, avoided: NodeIndex) {
+    let mut gateways = run.cluster.ready(Role::Gateway);
+    gateways.retain(|gateway| *gateway != avoided);
+    let Some(gateway) = gateways.get(number % gateways.len().max(1)) else { return };
+    let client = run.s3(*gateway);
     for _ in 0..FLOOD_MAX {
-        let up = run.cluster.gateways();
-        let Some((index, gateway)) = up.get(number % up.len().max(1)).cloned() else { return };
-        let request =
-            OpRequest::Put { key, condition: Condition::None, bytes: 0, by_upload: false };
-        // If this task is stopped here, the operation stays unanswered.
-        perform(&run, index, gateway, request, RequestOptions::default()).await;
+        drop(
+            run.cluster.outside.run(client.put_object(BUCKETS[0], "flood", Payload::empty())).await,
+        );
     }
 }

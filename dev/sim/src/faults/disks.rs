@@ -1,49 +1,35 @@
-//! Faults of one disk, with its datanode and its voters, while the rest of its machine goes on.
+//! Breaks one disk of a machine that has several. The node must notice that and go on without it.
 //!
 //! ```text
-//!   errors, gone --- next probe ---+                     +-> the machine restarts with the disk
-//!                                  +-> out of service ---+
-//!   hangs ---------- dead_after ---+                     +-> an empty disk replaces it
-//!     +-> goes on, if it is sooner
+//!   errors, gone ---------+-> the disk is mended, and the node restarts
+//!   hangs for good -------+-> an empty disk replaces it, while the node runs
+//!   hangs for a while
 //! ```
 //!
-//! The code that watches real disks needs threads and files (`node::disk_set`), so these faults take
-//! its steps. OM, SCM, the datanodes and the clients must cope with them.
+//! Invariant: a disk is replaced only if every container and both groups survive that.
 //!
-//! Invariants:
-//! * A disk is replaced only when every container survives that: it has two replicas again after
-//!   the last one, or a shard more than it needs beside those that may have rotted.
-//!
-//! Not here: which nodes share a disk or a machine (`cluster::machines`), the checks (`audit`).
+//! Not here: the checks (`audit`).
 
-use std::rc::Rc;
 use std::time::Duration;
 
-use client::service::call_scm;
-use platform::node::{self, NodeIndex};
 use platform::simulated::DiskFaults;
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
-use wire::ids::DatanodeId;
-use wire::operator::{ContainerHealth, DatanodeChange, ListDatanodes, ReplicaInfo, SetDatanode};
+use tokio::time::sleep;
+use wire::group::MemberRole;
+use wire::operator::{ContainerHealth, ReplicaInfo};
 
-use super::{OPERATOR_TIMEOUT, members, restart};
+use super::{disturb_disks, restart};
 use crate::cluster::CrashKind;
+use crate::disks::DiskFault;
+use crate::registry::GROUPS;
 use crate::run::Run;
+use crate::seed::pick;
+use crate::shape::DiskSlot;
 use crate::{audit, rot};
 
-/// Time between two probes of a disk, in milliseconds.
-const PROBE_INTERVAL_MS: u64 = 2000;
-/// Maximum number of attempts to forget a datanode. SCM may have no leader for a while.
-const FORGET_TRIES: usize = 100;
-
-/// Lets reads, writes or syncs of a datanode's disk fail, or lets all its files vanish.
-pub(super) async fn fail(
-    run: &Rc<Run>,
-    datanode: NodeIndex,
-    pause: Duration,
-    rng: &mut ChaCha8Rng,
-) {
+/// Lets reads, writes or syncs of a disk fail, or lets all its files vanish.
+pub(super) async fn fail(run: &Run, pause: Duration, rng: &mut ChaCha8Rng) {
     let kinds = rng.random_range(0..8);
     let faults = DiskFaults {
         reads_fail: kinds & 1 != 0,
@@ -51,103 +37,86 @@ pub(super) async fn fail(
         next_sync_fails: kinds & 4 != 0,
         ..DiskFaults::default()
     };
-    run.trace.line(format!("the disk of {datanode} has {faults:?}, or is gone if it has none"));
-    run.cluster.break_disk(datanode, faults, kinds == 0);
-
-    tokio::time::sleep(Duration::from_millis(rng.random_range(0..PROBE_INTERVAL_MS))).await;
-    give_up(run, datanode, pause, rng).await;
+    let fault = if kinds == 0 { DiskFault::Gone } else { DiskFault::Errors(faults) };
+    break_disk(run, fault, pause, rng).await;
 }
 
-/// Lets the voters of a disk and the calls to its datanode hang. The datanode still answers pings
-/// and sends heartbeats.
-pub(super) async fn hang(
-    run: &Rc<Run>,
-    datanode: NodeIndex,
-    pause: Duration,
-    rng: &mut ChaCha8Rng,
-) {
-    let limit = Duration::from_millis(run.cluster.knobs().dead_silence_ms);
-    let is_for_good = rng.random_ratio(1, 3);
-
-    run.cluster.set_hanging(datanode, true);
-    tokio::time::sleep(if is_for_good { limit } else { pause.min(limit) }).await;
-    run.cluster.set_hanging(datanode, false);
-
-    if is_for_good {
-        run.cluster.break_disk(datanode, DiskFaults::default(), false);
-        give_up(run, datanode, pause, rng).await;
+/// Lets a disk hang, for a while or until its node has given it up.
+pub(super) async fn hang(run: &Run, pause: Duration, rng: &mut ChaCha8Rng) {
+    let limit = Duration::from_millis(run.cluster.settings().dead_silence_ms);
+    if rng.random_ratio(1, 3) {
+        return break_disk(run, DiskFault::Hangs, limit + pause, rng).await;
     }
+    let disk = choose_disk(run, rng);
+    run.trace.line(format!("disk {disk} hangs for a while"));
+    disturb_disks(run, &[disk], DiskFault::Hangs, pause.min(limit)).await;
 }
 
-/// Takes a broken disk out of service. After `pause` it works again or is replaced.
-async fn give_up(run: &Rc<Run>, datanode: NodeIndex, pause: Duration, rng: &mut ChaCha8Rng) {
-    let cluster = &run.cluster;
-    run.trace.line(format!("the disk of {datanode} is out of service"));
-    if let Some(voters) = cluster.voters_beside(datanode) {
-        cluster.end_alone(voters, CrashKind::PowerLost, rng.random());
-    }
-    if let Some(service) = cluster.datanode(datanode) {
-        node::enter(Some(datanode), || service.fail_disk("its probe failed"));
-    }
+/// Draws a disk of a machine that has several.
+fn choose_disk(run: &Run, rng: &mut ChaCha8Rng) -> DiskSlot {
+    let sets = run.cluster.nodes().into_iter().map(|node| run.cluster.shape.disks_of(node));
+    pick(rng, sets.filter(|disks| disks.len() > 1).flatten().collect::<Vec<_>>())
+}
 
-    tokio::time::sleep(pause).await;
-    let may_be_lost = is_repaired(run).await;
+/// Gives a disk a fault. After `pause` it works again or is replaced.
+async fn break_disk(run: &Run, fault: DiskFault, pause: Duration, rng: &mut ChaCha8Rng) {
+    let (cluster, disk) = (&run.cluster, choose_disk(run, rng));
+    run.trace.line(format!("disk {disk} has {fault:?}"));
+    cluster.disks.set_fault(disk, Some(fault));
+    sleep(pause).await;
 
-    cluster.end_alone(datanode, CrashKind::PowerLost, rng.random());
-    cluster.mend_disk(datanode);
-    if may_be_lost && rng.random_ratio(2, 3) {
-        replace(run, datanode, rng).await;
+    if rng.random_ratio(2, 3)
+        && groups_survive(run, disk).await
+        && containers_survive(run, disk).await
+    {
+        run.trace.line(format!("disk {disk} is replaced"));
+        cluster.disks.replace(disk);
+        cluster.registry().remove_disk(disk);
+        let operator = cluster.disks.mounts.machine(disk.node, &cluster.network);
+        let allowed = operator.enter(|| node::disk_set::allow_replacement(&disk.path()));
+        allowed.expect("an empty disk may be formatted");
     } else {
-        restart(run, &[datanode], CrashKind::Killed, Duration::from_secs(2), rng);
+        restart(run, &[disk.node], CrashKind::Killed, Duration::from_secs(2), rng);
+        cluster.disks.set_fault(disk, None);
     }
 }
 
-/// Whether the loss of one more disk is within what the program promises to survive.
-async fn is_repaired(run: &Rc<Run>) -> bool {
-    let lost = run.cluster.lost_datanodes();
-    if run.is_replacing() || lost.is_empty() {
-        return !run.is_replacing();
+/// Returns whether all members on other disks are voters that answer their leader, and a majority.
+async fn groups_survive(run: &Run, lost: DiskSlot) -> bool {
+    let registry = run.cluster.registry();
+    for group in GROUPS {
+        let Some((_, info)) = registry.leader(group).await else { return false };
+        let replicas = registry.replicas(group).await;
+        let survivors = info.members.iter().filter(|member| {
+            let is_elsewhere = replicas
+                .iter()
+                .any(|(replica, own)| own.raft_id == member.member.raft_id && replica.disk != lost);
+            is_elsewhere && member.role == MemberRole::Voter && member.is_active == Some(true)
+        });
+        let count = survivors.count();
+        if count + 1 < info.members.len() || 2 * count <= info.members.len() {
+            return false;
+        }
     }
+    true
+}
 
-    let Ok(Ok(all)) = tokio::time::timeout(OPERATOR_TIMEOUT, audit::containers(run)).await else {
-        return false;
+/// Returns whether every container has as many replicas on other disks as it needs, beside those that
+/// may have rotted.
+async fn containers_survive(run: &Run, lost: DiskSlot) -> bool {
+    let Ok(all) = audit::containers(run).await else { return false };
+    let stays = |replica: &&ReplicaInfo| {
+        run.cluster.registry().home_of(replica.datanode).is_some_and(|disk| disk != lost)
     };
     all.iter().all(|container| {
-        let left = audit::valid(container).filter(|replica| !lost.contains(&replica.datanode));
         let code = container.replication.code();
-        let rotten = code.filter(|_| run.cluster.is_rotten(container.container));
+        let rotten = code.filter(|_| run.is_rotten(container.container));
         let rotten = rotten.map_or(0, |code| rot::rotten_shards_max(run, code));
+        let left = ReplicaInfo::count_distinct(audit::valid(container).filter(stays));
+
         // A shard that was just rebuilt may still lack blocks.
         let is_complete = code.is_none() || !container.health.contains(&ContainerHealth::Unhealthy);
         container.replicas.is_empty()
-            || (is_complete
-                && ReplicaInfo::count_distinct(left) > container.replication.needed() + rotten)
+            || (is_complete && left >= container.replication.needed() + rotten)
     })
-}
-
-/// Puts an empty disk in the place of one that is out of service, while its machine runs.
-async fn replace(run: &Rc<Run>, datanode: NodeIndex, rng: &mut ChaCha8Rng) {
-    run.trace.line(format!("the disk of {datanode} is replaced"));
-    if let Some(voters) = run.cluster.voters_beside(datanode) {
-        members::replace_lost(run, voters, rng.random());
-    }
-    let lost = run.cluster.wipe_datanode(datanode);
-    run.cluster.start(run, datanode).await;
-
-    let Some(lost) = lost else { return };
-    for _ in 0..FORGET_TRIES {
-        if tokio::time::timeout(OPERATOR_TIMEOUT, forget(run, lost)).await == Ok(true) {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(PROBE_INTERVAL_MS)).await;
-    }
-    run.violation(format!("SCM does not forget datanode {lost}, whose disk was replaced"));
-}
-
-/// Returns whether SCM no longer knows the datanode.
-async fn forget(run: &Run, datanode: DatanodeId) -> bool {
-    let scm = run.cluster.scm();
-    let Ok(known) = call_scm(&*scm, ListDatanodes {}).await else { return false };
-    let request = SetDatanode { datanode, change: DatanodeChange::Forget, force: true };
-    known.iter().all(|info| info.datanode.id != datanode) || call_scm(&*scm, request).await.is_ok()
 }

@@ -4,20 +4,22 @@
 //! One bucket has an object lock. The versioning of the other one is suspended and enabled again
 //! all the time.
 //!
-//! Not here: how an operation is carried out (`gateway`).
+//! Not here: how an operation is carried out (the crate `checker`).
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use checker::{Condition, KeyIndex, LockChange, OpRequest, OpResponse, ReadVersions, Version};
+use checker::{
+    BUCKETS, Condition, KeyIndex, LOCKED_KEYS, LockChange, OpRequest, OpResponse, ReadVersions,
+    RequestOptions, VERSIONED_KEYS, Version,
+};
 use futures_util::future;
-use platform::{node, task};
+use node::config::Role;
 use rand::Rng;
 use rand::seq::IndexedRandom;
 use rand_chacha::ChaCha8Rng;
 
 use super::perform;
-use crate::gateway::{LOCKED_KEYS, RequestOptions, VERSIONED_KEYS};
 use crate::run::Run;
 use crate::seed;
 
@@ -27,30 +29,20 @@ const REMOVALS: usize = 5;
 const REMOVALS_MAX: usize = 50;
 
 /// Runs one client until the load ends.
-pub(crate) async fn client(run: Rc<Run>, number: usize) {
+pub(super) async fn client(run: Rc<Run>, number: usize) {
     let mut rng = seed::stream(run.seed, &format!("versions {number}"));
     let keys = run.plan.versioned_keys();
     // The versions of each key as this client last saw them, the newest first.
     let mut seen: BTreeMap<KeyIndex, Vec<Version>> = BTreeMap::new();
-    let mut has_buckets = false;
 
-    while !run.is_load_over() {
+    while !run.is_load_over.get() {
         run.pause(&mut rng).await;
-        let Some((index, gateway)) = run.cluster.gateways().choose(&mut rng).cloned() else {
+        let Some(gateway) = run.cluster.ready(Role::Gateway).choose(&mut rng).copied() else {
             continue;
         };
-
-        if !has_buckets || rng.random_ratio(1, 40) {
-            let is_enabled = rng.random();
-            let set = node::enter(Some(index), || {
-                task::spawn(async move {
-                    if !has_buckets {
-                        gateway.create_versioned_buckets().await?;
-                    }
-                    gateway.set_versioning(is_enabled).await
-                })
-            });
-            has_buckets |= matches!(set.await, Ok(Ok(())));
+        if rng.random_ratio(1, 40) {
+            let s3 = run.s3(gateway);
+            drop(run.cluster.outside.run(s3.set_versioning(BUCKETS[1], rng.random())).await);
             continue;
         }
 
@@ -58,7 +50,7 @@ pub(crate) async fn client(run: Rc<Run>, number: usize) {
         let known = seen.entry(key).or_default();
         let request = draw_request(&run, &mut rng, key, known);
         let options = RequestOptions {
-            replication: run.plan.replication(&mut rng),
+            is_single: run.plan.draw_single(&mut rng),
             ..RequestOptions::default()
         };
 
@@ -69,8 +61,8 @@ pub(crate) async fn client(run: Rc<Run>, number: usize) {
             }
             _ => None,
         };
-        let rival = rival.map(|rival| perform(&run, index, gateway.clone(), rival, options));
-        let response = perform(&run, index, gateway.clone(), request.clone(), options);
+        let rival = rival.map(|rival| perform(&run, gateway, rival, options));
+        let response = perform(&run, gateway, request.clone(), options);
         let (response, _) = future::join(response, future::OptionFuture::from(rival)).await;
 
         match (request, response) {

@@ -68,7 +68,13 @@ fn check_text(shown: &str, text: &str) -> Findings {
     if !text.starts_with("//! ") {
         findings.push(format!("{shown} does not open with `//!`: say what it is, how and why"));
     }
-    for (number, line) in code_only(text).lines().enumerate() {
+    let code = code_only(text);
+    let is_simulated = !shown.starts_with("cli/") && !shown.starts_with("dev/bench/");
+    if is_simulated && code.split("select! {").skip(1).any(|it| !it.trim().starts_with("biased;")) {
+        findings
+            .push(format!("{shown}: begin each `select!` with `biased;`, so that seeds repeat"));
+    }
+    for (number, line) in code.lines().enumerate() {
         if line.contains("unsafe_code") && shown != UNSAFE_FILE {
             findings
                 .push(format!("{shown}:{}: only {UNSAFE_FILE} may hold unsafe code", number + 1));

@@ -69,7 +69,7 @@ pub(crate) async fn serve(
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let shutdown = CancellationToken::new();
-    let serving = gateway.clone().serve(listener, None, shutdown.clone());
+    let serving = gateway.clone().serve(listener.into(), None, shutdown.clone());
     (address, shutdown, tokio::spawn(async move { serving.await.unwrap() }))
 }
 

@@ -13,6 +13,7 @@
 //! Not here: the S3 listener (gateway), who may call (`auth`).
 
 use std::io;
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,10 +26,10 @@ use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use platform::net::{Connection, Listener};
 use platform::open_files::share;
 use platform::task;
 use platform::watch;
-use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
@@ -75,7 +76,7 @@ enum ListenerKind {
 /// it waits for requests in progress, up to a deadline. A connection without an authenticated call
 /// waits in the pending list.
 pub async fn serve(
-    listener: TcpListener,
+    listener: impl Into<Listener>,
     tls: Option<Arc<Tls>>,
     router: Router,
     shutdown: impl Future<Output = ()>,
@@ -83,13 +84,14 @@ pub async fn serve(
     let pending_max = share(PENDING_MAX, 8);
     let slots_max = share(CONNECTIONS_MAX, 8) + pending_max;
     let pending = PendingConnections::new(pending_max, pending_max / 2);
-    accept_loop(listener, tls, router, shutdown, slots_max, pending, ListenerKind::Nodes).await
+    accept_loop(listener.into(), tls, router, shutdown, slots_max, pending, ListenerKind::Nodes)
+        .await
 }
 
 /// Like [`serve`], for the operators' port. Its callers may have credentials other than the cluster
 /// key, or none. Probes and metrics collectors stay in the pending list, without a deadline.
 pub async fn serve_operators(
-    listener: TcpListener,
+    listener: impl Into<Listener>,
     tls: Option<Arc<Tls>>,
     router: Router,
     shutdown: impl Future<Output = ()>,
@@ -102,7 +104,7 @@ pub async fn serve_operators(
     let pending = PendingConnections::new(pending_max, pending_max);
 
     accept_loop(
-        listener,
+        listener.into(),
         tls,
         router,
         shutdown,
@@ -114,7 +116,7 @@ pub async fn serve_operators(
 }
 
 async fn accept_loop(
-    listener: TcpListener,
+    listener: Listener,
     tls: Option<Arc<Tls>>,
     router: Router,
     shutdown: impl Future<Output = ()>,
@@ -150,7 +152,7 @@ async fn accept_loop(
                 let (tls, router, stop) = (tls.clone(), router.clone(), stop.subscribe());
                 task::spawn(async move {
                     let serving = serve_connection(
-                        stream,
+                        (stream, address),
                         tls,
                         router,
                         stop,
@@ -203,16 +205,13 @@ async fn evicted_or_timed_out(pending_slot: PendingSlot, deadline: Option<Durati
 }
 
 async fn serve_connection(
-    stream: TcpStream,
+    (stream, peer): (Connection, SocketAddr),
     tls: Option<Arc<Tls>>,
     router: Router,
     mut stop: watch::Receiver<bool>,
     pending_slot: PendingSlot,
     user_slot: Option<UserSlot>,
 ) {
-    // Small responses must not wait for the peer's delayed acknowledgement.
-    let _ = stream.set_nodelay(true);
-    let Ok(peer) = stream.peer_addr() else { return };
     let stream = match tls {
         None => MaybeTlsStream::Plain(stream),
         Some(tls) => match tls.accept(stream).await {
@@ -250,10 +249,12 @@ async fn serve_connection(
         let _ = stop.wait_for(|stop| *stop).await;
     };
     let ended = tokio::select! {
+        biased;
         ended = connection.as_mut() => ended,
         () = stopped => {
             connection.as_mut().graceful_shutdown();
             tokio::select! {
+                biased;
                 ended = connection.as_mut() => ended,
                 () = sleep(SHUTDOWN_DEADLINE) => Ok(()),
             }

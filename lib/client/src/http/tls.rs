@@ -28,10 +28,10 @@ use std::time::{Duration, SystemTime};
 
 use http_client::ClientTls;
 use parking_lot::{Mutex, RwLock};
+use platform::net::Connection;
 use platform::task;
 use platform::worker::{Progress, Spec, Worker, Workers};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -163,7 +163,7 @@ impl Tls {
     }
 
     /// Makes the TLS handshake with a client.
-    pub async fn accept(&self, stream: TcpStream) -> io::Result<MaybeTlsStream> {
+    pub async fn accept(&self, stream: Connection) -> io::Result<MaybeTlsStream> {
         let acceptor = TlsAcceptor::from(self.current.read().server.clone());
         let stream =
             timeout(HANDSHAKE_DEADLINE, acceptor.accept(stream)).await.map_err(|_| late())??;
@@ -225,6 +225,10 @@ fn late() -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake took too long")
 }
 
+#[expect(
+    clippy::disallowed_methods,
+    reason = "rustls reads the certificates from the real machine"
+)]
 fn stamps(files: &TlsFiles) -> FileStamps {
     let paths = [Some(&files.certificate), Some(&files.key), files.authority.as_ref()];
     let stamp = |path: &PathBuf| {
@@ -289,9 +293,9 @@ fn certificates(path: &PathBuf) -> Result<Vec<CertificateDer<'static>>, TlsError
 #[derive(Debug)]
 pub enum MaybeTlsStream {
     /// Without TLS, as on loopback or within a single host.
-    Plain(TcpStream),
+    Plain(Connection),
     /// With TLS.
-    Secure(Box<TlsStream<TcpStream>>),
+    Secure(Box<TlsStream<Connection>>),
 }
 
 /// What a TLS handshake has agreed on, by the names of OpenSSL.

@@ -24,7 +24,7 @@ use http_client::{ClientTls, Pool, PoolConfig};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use parking_lot::Mutex;
 use platform::disk::is_process_error;
-use tokio::runtime::Handle;
+use platform::task::Spawner;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tokio_rustls::rustls;
@@ -86,8 +86,8 @@ impl TransportConfig {
 /// Makes calls to other processes of the cluster. A process has only one, which all stubs share.
 pub struct Transport {
     pool: Pool,
-    /// The runtime in which it was made. Calls from a bulkhead use their connections there.
-    runtime: Option<Handle>,
+    /// Where it was made. Calls from a bulkhead use their connections there.
+    spawner: Option<Spawner>,
     scheme: Scheme,
     key: ClusterKey,
     node: String,
@@ -122,7 +122,7 @@ impl Transport {
         let node = auth::name_in_header(&config.node);
         Arc::new(Self {
             pool,
-            runtime: Handle::try_current().ok(),
+            spawner: Spawner::try_current(),
             scheme,
             key: config.key,
             node,
@@ -175,11 +175,11 @@ impl Transport {
         request.headers_mut().extend(signature);
 
         let response = self.pool.send(request);
-        let response = match self.runtime.as_ref().filter(|_| platform::bulkhead::is_inside()) {
+        let response = match self.spawner.as_ref().filter(|_| platform::bulkhead::is_inside()) {
             None => response.await,
-            Some(runtime) => {
+            Some(spawner) => {
                 let stopping = |_| Failure::new(Status::Unknown, "this node is stopping");
-                AbortOnDropHandle::new(runtime.spawn(response)).await.map_err(stopping)?
+                AbortOnDropHandle::new(spawner.spawn(response)).await.map_err(stopping)?
             }
         };
         let response = response.map_err(|error| unanswered(peer, &error))?;

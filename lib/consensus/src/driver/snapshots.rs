@@ -157,7 +157,7 @@ impl<R: Send + 'static> Driver<R> {
         let number = self.next_transfer_number();
         let inbox = self.inbox.clone();
 
-        let task = self.spawn(async move {
+        let task = self.config.spawner.spawn(async move {
             let prepared =
                 task::spawn_blocking(move || SnapshotSource::new(&db, tables, cluster_id)).await;
             let Ok(prepared) = prepared else { return };
@@ -187,12 +187,6 @@ impl<R: Send + 'static> Driver<R> {
     fn next_transfer_number(&mut self) -> u64 {
         self.snapshots.last_number += 1;
         self.snapshots.last_number
-    }
-
-    fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
-        // This thread does not belong to the runtime.
-        let _inside = self.config.runtime.enter();
-        task::spawn(work)
     }
 
     pub(super) fn on_snapshot_event(&mut self, to: u64, number: u64, event: SnapshotEvent) {
@@ -260,7 +254,7 @@ impl<R: Send + 'static> Driver<R> {
         let number = self.next_transfer_number();
         let (inbox, group) = (self.inbox.clone(), self.shared.name.clone());
 
-        let task = self.spawn(async move {
+        let task = self.config.spawner.spawn(async move {
             let progress = Arc::new(StreamProgress::default());
             let body = stream_of(group.clone(), source, Arc::clone(&progress));
             let sent = transport.send_snapshot(&group, &member, call, body);

@@ -19,9 +19,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use platform::actor;
+use platform::task::Spawner;
 use raft::RawNode;
 use raft::eraftpb::HardState;
-use tokio::runtime;
 use tokio::sync::mpsc;
 
 use super::keeper::StateKeeper;
@@ -269,7 +269,7 @@ pub(super) fn start<M: StateMachine>(
         me,
         cluster_id: config.cluster_id,
         transport: config.transport.clone(),
-        runtime: runtime::Handle::current(),
+        spawner: Spawner::current(),
         election_ticks: ELECTION_TICKS,
         log_keep_entries: config.log_keep_entries,
         stops_with_peers: config.stops_with_peers,

@@ -44,7 +44,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, sync_channel};
 
 use platform::disk::{BlockFile, DiskIo};
-use platform::{actor, node};
+use platform::{actor, machine};
 use raft::eraftpb::{Entry, HardState};
 
 use super::files::{
@@ -650,8 +650,8 @@ impl SegmentedLog {
             return;
         }
 
-        if node::current().is_some() {
-            // A simulated node has one thread, and a write takes no time there.
+        if machine::is_simulated() {
+            // A simulated machine has one thread, which must not wait for another.
             self.prepared(prepare_spare(&*self.config.disk, self.next_spare_bytes));
             return;
         }

@@ -629,7 +629,8 @@ mod tests {
                     ..DiskFaults::default()
                 });
                 let checkpoint = std::panic::AssertUnwindSafe(|| state.checkpoint());
-                let ended = platform::node::enter(Some(1), || std::panic::catch_unwind(checkpoint));
+                let ended = platform::machine::Machine::simulated(1, None)
+                    .enter(|| std::panic::catch_unwind(checkpoint));
                 assert!(ended.is_err(), "the process ends");
                 std::mem::forget(state);
 
@@ -825,11 +826,12 @@ mod tests {
         };
 
         let life = || std::panic::catch_unwind(std::panic::AssertUnwindSafe(open_and_read));
-        let mut outcomes = [0, 1].map(|_| match platform::node::enter(Some(1), life) {
-            Ok(outcome) => Some(outcome),
-            Err(panic) if panic.is::<platform::abort::NodeAborted>() => None,
-            Err(panic) => std::panic::resume_unwind(panic),
-        });
+        let mut outcomes =
+            [0, 1].map(|_| match platform::machine::Machine::simulated(1, None).enter(life) {
+                Ok(outcome) => Some(outcome),
+                Err(panic) if panic.is::<platform::machine::Aborted>() => None,
+                Err(panic) => std::panic::resume_unwind(panic),
+            });
 
         // A supervisor starts an ended process again. It must not end again and again.
         let last = outcomes[1].take().expect("the second start knows of the damage");

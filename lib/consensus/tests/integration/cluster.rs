@@ -500,11 +500,10 @@ async fn a_replica_that_differs_from_most_ends_for_good() {
     drop(leader);
     net.stop(WRONG).await;
     net.start_wrong(WRONG);
-    platform::abort::take_aborted();
     set_many(&net, &[1, 2]).await;
-    net.until("its end", || platform::abort::has_aborted(WRONG as u32).then_some(())).await;
-    let ended = platform::abort::take_aborted();
-    assert!(ended.iter().all(|(node, _)| u64::from(*node) == WRONG), "{ended:?}");
+    net.until("its end", || net.ended().pop()).await;
+    let ended = net.ended();
+    assert!(ended.iter().all(|(node, _)| *node == WRONG), "{ended:?}");
     assert!(ended[0].1.contains("differ from those of most voters"), "{ended:?}");
 
     // The next start would serve the same wrong rows.
@@ -529,12 +528,11 @@ async fn a_difference_that_no_majority_settles_is_told_by_both() {
     net.leader().await;
     // One of three is away, so it is unknown which of the two is right.
     net.isolate(3);
-    platform::abort::take_aborted();
     set_many(&net, &[1, 2]).await;
     // At entries 20, 40 and 60.
     let counts = || [1, 2].map(|raft_id| net.group(raft_id).status().state_mismatches);
     net.until("the word of both", || counts().iter().all(|count| *count >= 3).then_some(())).await;
     net.ticks(30).await;
     assert_eq!(counts(), [3, 3], "each once");
-    assert_eq!(platform::abort::take_aborted(), []);
+    assert_eq!(net.ended(), []);
 }

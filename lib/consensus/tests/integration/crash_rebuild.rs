@@ -10,8 +10,9 @@ use std::time::Duration;
 use crate::common::{COUNTER, Registers, propose, read};
 use consensus::{Group, GroupConfig, OfflineReplica, OpenError, Rows};
 use platform::disk::{DiskIo, OpenMode};
+use platform::machine::Machine;
 use platform::simulated::SimulatedDisk;
-use platform::{node, task};
+use platform::task;
 use wire::group::{ProtectionInfo, ProtectionState};
 
 const STATE: &str = "state.redb";
@@ -70,9 +71,10 @@ async fn run_before_replay<T: Send + 'static, F: Future<Output = T> + Send>(
         std::mem::forget(group.clone());
         Ok(work(group).await)
     };
-    let outcome = node::enter(Some(1), || task::spawn(process)).await;
-    let has_aborted = !platform::abort::take_aborted().is_empty();
-    node::kill(1);
+    let machine = Machine::simulated(1, None);
+    let outcome = machine.enter(|| task::spawn(process)).await;
+    let has_aborted = machine.end_reason().is_some();
+    machine.kill("the test");
     disk.kill();
 
     assert_eq!(outcome.is_err(), has_aborted, "only an abort may end the process");

@@ -9,7 +9,8 @@ use bytes::Bytes;
 use client::service::{DatanodeService, Datanodes};
 use datanode::{Datanode, DatanodeConfig, OpenError};
 use futures_util::StreamExt;
-use platform::disk::{Directory, DiskIo};
+use platform::disk::DiskIo;
+use platform::machine::Machine;
 use platform::simulated::{DiskFaults, SimulatedDisk};
 use wire::chunk::ChunkRun;
 use wire::ids::{ClusterId, ContainerId, Generation, LocalId};
@@ -501,7 +502,7 @@ fn commands_for_what_was_never_here_end() {
 #[tokio::test]
 async fn a_directory_that_disappears_is_a_failed_disk() {
     let dir = tempfile::tempdir().unwrap();
-    let io = Arc::new(Directory::open_own(&dir.path().join("disk")).unwrap());
+    let io = platform::fs::open_own_dir(&dir.path().join("disk")).unwrap();
     let config = DatanodeConfig::new(ClusterId(crate::harness::uuid_of(1)));
     let opened = tokio::task::spawn_blocking(move || Datanode::open(config, io));
     let datanode = opened.await.unwrap().unwrap();
@@ -521,34 +522,35 @@ async fn a_directory_that_disappears_is_a_failed_disk() {
 
 #[test]
 fn a_killed_node_does_nothing_more_and_its_successor_finds_what_was_acknowledged() {
-    const NODE: platform::node::NodeIndex = 2;
     for seed in 0..8 {
         simulated(seed, async {
             let disk = SimulatedDisk::new(1 << 28);
             let here = disk.clone();
-            let node = platform::node::scope(Some(NODE), async move {
-                let node = TestDatanode::on(here, |_| {}).await;
-                for local in 0..4 {
-                    node.write(1, local, &pattern(local, 20_000)).await.unwrap();
-                }
-                // This block is cut off while it is being streamed.
-                let streaming = node.clone();
-                platform::task::spawn(async move {
-                    let run = ChunkRun::new(Bytes::from(pattern(9, 65_536)));
-                    let body = futures_util::stream::iter(0..30).then(move |_| {
-                        let run = run.clone();
-                        async move {
-                            tokio::time::sleep(Duration::from_millis(1)).await;
-                            Ok(run)
-                        }
+            let machine = Machine::simulated(2, None);
+            let node = machine
+                .run(async move {
+                    let node = TestDatanode::on(here, |_| {}).await;
+                    for local in 0..4 {
+                        node.write(1, local, &pattern(local, 20_000)).await.unwrap();
+                    }
+                    // This block is cut off while it is being streamed.
+                    let streaming = node.clone();
+                    platform::task::spawn(async move {
+                        let run = ChunkRun::new(Bytes::from(pattern(9, 65_536)));
+                        let body = futures_util::stream::iter(0..30).then(move |_| {
+                            let run = run.clone();
+                            async move {
+                                tokio::time::sleep(Duration::from_millis(1)).await;
+                                Ok(run)
+                            }
+                        });
+                        let request = streaming.write_request(1, 100, 30 * 65_536);
+                        streaming.datanode.write_block(request, Box::pin(body)).await.map(|_| ())
                     });
-                    let request = streaming.write_request(1, 100, 30 * 65_536);
-                    streaming.datanode.write_block(request, Box::pin(body)).await.map(|_| ())
-                });
-                tokio::time::sleep(Duration::from_millis(seed * 5)).await;
-                node
-            })
-            .await;
+                    tokio::time::sleep(Duration::from_millis(seed * 5)).await;
+                    node
+                })
+                .await;
             let entry = node
                 .write(1, 3, &pattern(3, 20_000))
                 .await
@@ -558,15 +560,14 @@ fn a_killed_node_does_nothing_more_and_its_successor_finds_what_was_acknowledged
             // more.
             disk.crash(seed);
             let at_the_cut = disk.trace_hash();
-            platform::node::kill(NODE);
+            machine.kill("the test");
             tokio::time::sleep(Duration::from_secs(20)).await;
             assert_eq!(disk.trace_hash(), at_the_cut);
 
             let config = node.config.clone();
             drop(node);
             let again =
-                platform::node::scope(Some(NODE), TestDatanode::on(disk, |set| *set = config))
-                    .await;
+                Machine::simulated(2, None).run(TestDatanode::on(disk, |set| *set = config)).await;
             assert!(again.read(&entry, 0, 20_000).await.unwrap() == pattern(3, 20_000));
             assert!(again.report_of(1).unwrap().is_sealed);
         });

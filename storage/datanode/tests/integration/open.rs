@@ -2,11 +2,9 @@
 
 use std::fs;
 use std::path::Path;
-use std::sync::Arc;
 
 use datanode::identity::Identity;
 use datanode::{Datanode, DatanodeConfig, OpenError};
-use platform::disk::Directory;
 use wire::ids::{ClusterId, DatanodeId};
 
 fn cluster(byte: u8) -> ClusterId {
@@ -14,7 +12,7 @@ fn cluster(byte: u8) -> ClusterId {
 }
 
 async fn open(path: &Path) -> Result<Datanode, OpenError> {
-    let io = Arc::new(Directory::open_own(path).unwrap());
+    let io = platform::fs::open_own_dir(path).unwrap();
     let open = || Datanode::open(DatanodeConfig::new(cluster(1)), io);
     tokio::task::spawn_blocking(open).await.expect("opening does not panic")
 }

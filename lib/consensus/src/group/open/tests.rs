@@ -4,7 +4,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
 use platform::disk::DiskIo;
-use platform::node;
+use platform::machine::Machine;
 use platform::simulated::SimulatedDisk;
 use raft::eraftpb::{ConfState, Entry as RaftEntry};
 use uuid::Uuid;
@@ -149,7 +149,7 @@ fn crash_everywhere(vote: &HardState, as_noted: &HardState) {
         // end the test.
         let handle: Arc<dyn DiskIo> = Arc::new(disk.clone());
         let run = || install_snapshot(handle, &head, &pieces, as_noted);
-        let outcome = catch_unwind(AssertUnwindSafe(|| node::enter(Some(1), run)));
+        let outcome = catch_unwind(AssertUnwindSafe(|| Machine::simulated(1, None).enter(run)));
 
         if disk.cancel_crash() {
             outcome.unwrap();
@@ -185,7 +185,7 @@ fn a_wiped_replica_does_not_begin_anew_under_its_old_id() {
     for operations in 1.. {
         data.crash_after(operations, operations);
         let made = catch_unwind(AssertUnwindSafe(|| {
-            node::enter(Some(1), || recover::<NoopMachine>(&on(&data)))
+            Machine::simulated(1, None).enter(|| recover::<NoopMachine>(&on(&data)))
         }));
         if data.cancel_crash() {
             made.unwrap().unwrap();

@@ -1,7 +1,7 @@
 //! Snapshots from end to end, with damage and crashes.
 
 use platform::disk::DiskIo;
-use platform::node;
+use platform::machine::Machine;
 use platform::simulated::SimulatedDisk;
 
 use super::*;
@@ -218,8 +218,9 @@ fn an_install_that_crashes_anywhere_leaves_the_old_or_the_new() {
         to.crash_after(operations, operations);
         // As a simulated node, its end at a failed sync does not end the test.
         let run = || receive(taken, &head, &pieces).and_then(ReceivedSnapshot::install).map(drop);
-        let installed =
-            std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| node::enter(Some(1), run)));
+        let installed = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+            Machine::simulated(1, None).enter(run)
+        }));
         if to.cancel_crash() {
             installed.unwrap().unwrap();
             break;

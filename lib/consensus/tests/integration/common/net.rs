@@ -12,6 +12,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use consensus::{Group, GroupConfig, PeerEndpoint, PeerTransport, SnapshotStream};
 use futures_util::{StreamExt, stream};
+use platform::machine::Machine;
 use platform::simulated::SimulatedDisk;
 use platform::watch;
 use uuid::Uuid;
@@ -45,6 +46,8 @@ pub(crate) enum SnapshotFault {
 
 #[derive(Default)]
 struct NetworkState {
+    /// The machine of each endpoint.
+    machines: BTreeMap<u64, Machine>,
     endpoints: BTreeMap<u64, Group<Registers>>,
     /// Endpoints whose number is not their raft id, by address.
     elsewhere: BTreeMap<HostPort, u64>,
@@ -105,9 +108,9 @@ impl PeerTransport for MemoryTransport {
             head[at] ^= 1;
         }
 
-        let node = Some(u32::try_from(to.raft_id).unwrap());
+        let machine = self.network.lock().unwrap().machines[&to.raft_id].clone();
         let body = faulty(body, fault, held);
-        platform::node::scope(node, endpoint.receive_snapshot(Bytes::from(head), body)).await
+        machine.run(endpoint.receive_snapshot(Bytes::from(head), body)).await
     }
 }
 
@@ -192,11 +195,24 @@ impl TestCluster {
         net
     }
 
+    /// Returns a new machine for the endpoint with this number.
+    fn boot(&self, number: u64) -> Machine {
+        let machine = Machine::simulated(u32::try_from(number).unwrap(), None);
+        self.network.lock().unwrap().machines.insert(number, machine.clone());
+        machine
+    }
+
+    /// Returns the endpoints whose process has ended, with the reason.
+    pub(crate) fn ended(&self) -> Vec<(u64, String)> {
+        let machines = &self.network.lock().unwrap().machines;
+        machines.iter().filter_map(|(number, it)| Some((*number, it.end_reason()?))).collect()
+    }
+
     /// Opens a replica, in the state in which it was left.
     pub(crate) fn start(&mut self, raft_id: u64) -> Group<Registers> {
         let config = self.config(raft_id);
-        let node = Some(u32::try_from(raft_id).unwrap());
-        let group = platform::node::enter(node, || Group::open(config, Registers::new()).unwrap());
+        let machine = self.boot(raft_id);
+        let group = machine.enter(|| Group::open(config, Registers::new()).unwrap());
         self.network.lock().unwrap().endpoints.insert(raft_id, group.clone());
         group
     }
@@ -204,9 +220,8 @@ impl TestCluster {
     /// Opens a replica whose machine applies commands differently from the others'.
     pub(crate) fn start_wrong(&mut self, raft_id: u64) -> Group<Registers> {
         let config = self.config(raft_id);
-        let node = Some(u32::try_from(raft_id).unwrap());
-        let group =
-            platform::node::enter(node, || Group::open(config, Registers::wrong()).unwrap());
+        let machine = self.boot(raft_id);
+        let group = machine.enter(|| Group::open(config, Registers::wrong()).unwrap());
         self.network.lock().unwrap().endpoints.insert(raft_id, group.clone());
         group
     }
@@ -218,7 +233,7 @@ impl TestCluster {
         let mut config = self.config(raft_id);
         config.disk = consensus::directory(copy.path()).unwrap();
         config.transport = None;
-        platform::node::enter(Some(999), || Group::open(config, Registers::new()).map(drop))
+        self.boot(999).enter(|| Group::open(config, Registers::new()).map(drop))
     }
 
     /// Copies a replica's directory, which no process may have open.
@@ -243,8 +258,8 @@ impl TestCluster {
             Some(Arc::new(MemoryTransport { from: number, network: Arc::clone(&self.network) }));
         self.dirs.insert(number, dir);
 
-        let node = Some(u32::try_from(number).unwrap());
-        let group = platform::node::enter(node, || Group::open(config, Registers::new()).unwrap());
+        let machine = self.boot(number);
+        let group = machine.enter(|| Group::open(config, Registers::new()).unwrap());
         let mut network = self.network.lock().unwrap();
         network.elsewhere.insert(address, number);
         network.endpoints.insert(number, group.clone());
@@ -352,7 +367,7 @@ impl TestCluster {
     /// Ends a replica without notice, as `kill -9` does, and starts it again. Its open files live
     /// on in this process, so it comes back in a copy of its directory.
     pub(crate) fn kill(&mut self, raft_id: u64) -> Group<Registers> {
-        platform::node::kill(u32::try_from(raft_id).unwrap());
+        self.network.lock().unwrap().machines[&raft_id].kill("the test");
         self.network.lock().unwrap().endpoints.remove(&raft_id);
         let copy = tempfile::tempdir().unwrap();
         super::copy_dir(self.dirs[&raft_id].path(), copy.path());

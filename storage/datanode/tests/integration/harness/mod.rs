@@ -13,6 +13,7 @@ use datanode::{Datanode, DatanodeConfig};
 use futures_util::StreamExt;
 use parking_lot::Mutex;
 use platform::disk::DiskIo;
+use platform::machine::Machine;
 use platform::simulated::SimulatedDisk;
 use wire::block::{BlockClaim, BlockEntry, BlockOperation, BlockToken, Replication, TokenKey};
 use wire::chunk::ChunkRun;
@@ -128,7 +129,7 @@ pub(crate) fn simulated_with<F: Future>(
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     let runtime = runtime.expect("a runtime starts");
-    let outcome = runtime.block_on(platform::node::scope(Some(1), async {
+    let outcome = runtime.block_on(Machine::simulated(1, None).run(async {
         let random = Cell::new(seed);
         let origin = tokio::time::Instant::now();
         wire::world::install(Some(Rc::new(TestWorld {

@@ -1,0 +1,329 @@
+//! The simulator's hooks in each node: shorter limits, and taps on the calls between roles.
+//!
+//! The taps record what no client sees. They also delay calls of gateways, and make commands of SCM
+//! stale.
+//!
+//! Not here: what follows from the records (`audit`, `coding_log`, `stale_commands`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use client::service::{
+    CallError, ChunkStream, DatanodeService, Datanodes, OmService, ReplicaStream, ScmService,
+};
+use consensus::ReplicaConfig;
+use datanode::{Datanode, DatanodeConfig};
+use futures_util::StreamExt;
+use gateway::GatewayConfig;
+use meta::OmConfig;
+use node::hooks::{DatanodeLinks, Hooks};
+use parking_lot::Mutex;
+use platform::task::Spawner;
+use scm::ScmConfig;
+use tokio::time::{Instant, sleep};
+use wire::chunk::ChunkRun;
+use wire::datanode::{
+    BlockReceipt, FetchReplica, FetchScope, Ping, PingReply, ReadBlock, ReplicaPiece, WriteBlock,
+};
+use wire::ids::{BlockId, SessionId};
+use wire::names::KeyName;
+use wire::om::{OmReply, OmRequest};
+use wire::scm::{DatanodeAction, DatanodeCommand, ScmReply, ScmRequest};
+use wire::status::Failure;
+use wire::upgrade::FeatureLevel;
+
+use crate::coding_log::CodingLog;
+use crate::registry::{Registry, Replica, ReplicaService};
+use crate::shape::{DiskSlot, NodeIndex, NodeSettings};
+use crate::stale_commands::StaleCommands;
+
+/// Size in bytes of each cache, and of a replica's reserve, which must not be smaller.
+pub(crate) const CACHE_BYTES: u64 = 4 << 20;
+/// Milliseconds for which unfinished blocks may delay the sealing of a closing container.
+const CLOSING_TIMEOUT_MS: u64 = 20_000;
+/// Size of the first segments of a log in bytes. In runs with larger segments, they grow.
+const FIRST_SEGMENT_BYTES: u64 = 64 << 10;
+
+/// What the taps of all nodes have seen.
+#[derive(Default)]
+pub(crate) struct CallLog {
+    pub(crate) registry: Registry,
+    pub(crate) coding: CodingLog,
+    pub(crate) stale_commands: StaleCommands,
+    /// The disks that have acknowledged each block.
+    pub(crate) receipts: Mutex<BTreeMap<BlockId, BTreeSet<DiskSlot>>>,
+    /// How long a gateway loses in its next request for a key: after its look-up, or before its
+    /// commit.
+    pub(crate) holds: Mutex<BTreeMap<(NodeIndex, String), Duration>>,
+    /// The sessions that gateways have opened.
+    pub(crate) sessions: Mutex<Vec<SessionId>>,
+    /// When the last look-up began that returned each block.
+    lookups: Mutex<BTreeMap<BlockId, Instant>>,
+    violations: Mutex<Vec<String>>,
+}
+
+impl CallLog {
+    /// Returns what the taps have found wrong since the last call.
+    pub(crate) fn take_violations(&self) -> Vec<String> {
+        let own = std::mem::take(&mut *self.violations.lock());
+        [own, self.coding.take_violations(), self.stale_commands.take_violations()].concat()
+    }
+}
+
+/// The hooks of one node.
+#[derive(Clone)]
+pub(crate) struct NodeHooks {
+    pub(crate) node: NodeIndex,
+    pub(crate) settings: NodeSettings,
+    pub(crate) log: Arc<CallLog>,
+}
+
+impl fmt::Debug for NodeHooks {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "NodeHooks({})", self.node)
+    }
+}
+
+impl NodeHooks {
+    fn disk_of(&self, dir: &Path) -> DiskSlot {
+        DiskSlot::of(self.node, dir).expect("all directories lie on disks").0
+    }
+
+    fn configure_replica(&self, config: &mut ReplicaConfig) {
+        config.log_keep_entries = Some(self.settings.log_keep_entries);
+        config.reserve_bytes = Some(CACHE_BYTES);
+        // A replica with peers begins with whole segments, because it must take its leader's batches.
+        config.log_first_segment_bytes.get_or_insert(FIRST_SEGMENT_BYTES);
+        if self.settings.is_old {
+            config.first_level = FeatureLevel::BASELINE;
+        }
+    }
+
+    fn add_replica(&self, dir: &Path, service: ReplicaService) {
+        let (disk, spawner) = (self.disk_of(dir), Spawner::current());
+        self.log.registry.add_replica(Replica { disk, service, spawner });
+    }
+}
+
+impl Hooks for NodeHooks {
+    fn configure_om(&self, config: &mut OmConfig) {
+        self.configure_replica(&mut config.replica);
+        config.session_silence_ms = self.settings.session_silence_ms;
+        config.reconciliation_interval_ms = self.settings.check_period_ms;
+    }
+
+    fn configure_scm(&self, config: &mut ScmConfig) {
+        self.configure_replica(&mut config.replica);
+        config.cache_bytes = CACHE_BYTES as usize;
+    }
+
+    fn configure_datanode(&self, config: &mut DatanodeConfig) {
+        config.index_cache_bytes = CACHE_BYTES as usize;
+        config.closing_timeout_ms = CLOSING_TIMEOUT_MS;
+    }
+
+    fn configure_gateway(&self, config: &mut GatewayConfig, om: &mut Arc<dyn OmService>) {
+        config.coded_body_bytes_min = self.settings.coded_body_bytes_min;
+        *om = Arc::new(GatewayTap { hooks: self.clone(), om: om.clone() });
+    }
+
+    fn opened_om(&self, dir: &Path, om: Arc<dyn OmService>) {
+        self.add_replica(dir, ReplicaService::Om(om));
+    }
+
+    fn opened_scm(&self, dir: &Path, scm: Arc<dyn ScmService>) {
+        self.add_replica(dir, ReplicaService::Scm(scm));
+    }
+
+    fn opened_datanode(&self, dir: &Path, datanode: &Datanode, links: &mut DatanodeLinks) {
+        let (hooks, disk) = (self.clone(), self.disk_of(dir));
+        self.log.registry.add_datanode(disk, datanode.clone());
+
+        let tap = move |inner, is_own| -> Arc<dyn DatanodeService> {
+            Arc::new(DatanodeTap { log: hooks.log.clone(), disk, inner, is_own })
+        };
+        links.service = tap(links.service.clone(), true);
+        links.scm = Arc::new(ScmTap { hooks: self.clone(), disk, scm: links.scm.clone() });
+        let peers = links.peers.clone();
+        let connect = move |address: &_| Ok(tap(peers.get(address)?, false));
+        links.peers = Arc::new(Datanodes::new(Box::new(connect)));
+    }
+}
+
+/// A gateway's client of OM.
+struct GatewayTap {
+    hooks: NodeHooks,
+    om: Arc<dyn OmService>,
+}
+
+impl GatewayTap {
+    async fn hold(&self, key: &KeyName) {
+        let hold = self.hooks.log.holds.lock().remove(&(self.hooks.node, key.as_str().to_owned()));
+        if let Some(hold) = hold {
+            sleep(hold).await;
+        }
+    }
+}
+
+#[async_trait]
+impl OmService for GatewayTap {
+    async fn handle(&self, request: OmRequest) -> Result<OmReply, CallError> {
+        let (log, begun) = (&self.hooks.log, Instant::now());
+        let (mut committed, mut looked_up) = (Vec::new(), None);
+        match &request {
+            OmRequest::CommitKey(commit) => {
+                committed.clone_from(&commit.blocks);
+                self.hold(&commit.key).await;
+            }
+            OmRequest::CommitPart(commit) => committed.clone_from(&commit.blocks),
+            OmRequest::LookupKey(lookup) => looked_up = Some(lookup.key.clone()),
+            _ => {}
+        }
+
+        let reply = self.om.handle(request).await?;
+        log.coding.note_commit(&committed);
+        if let OmReply::OpenSession(session) = &reply {
+            log.sessions.lock().push(*session);
+        }
+        if let (OmReply::LookupKey(found), Some(key)) = (&reply, looked_up)
+            && let Some(layout) = &found.layout
+        {
+            log.lookups.lock().extend(layout.entries.iter().map(|entry| (entry.block, begun)));
+            self.hold(&key).await;
+        }
+        Ok(reply)
+    }
+}
+
+/// A datanode's client of SCM.
+struct ScmTap {
+    hooks: NodeHooks,
+    disk: DiskSlot,
+    scm: Arc<dyn ScmService>,
+}
+
+impl ScmTap {
+    /// Checks that no block is deleted that a reader may still need.
+    fn check_grace(&self, commands: &[DatanodeCommand]) {
+        let log = &self.hooks.log;
+        for command in commands {
+            let DatanodeAction::DeleteBlocks { blocks, .. } = &command.action else { continue };
+            let container = log.coding.origin_of(command.container);
+            for block in blocks.iter().map(|local| BlockId { container, local: *local }) {
+                let age = log.lookups.lock().get(&block).map(Instant::elapsed);
+                if let Some(age) = age.filter(|age| *age < self.hooks.settings.readable()) {
+                    log.violations
+                        .lock()
+                        .push(format!("{block} is deleted {age:?} after a look-up"));
+                }
+            }
+        }
+    }
+}
+
+#[async_trait]
+impl ScmService for ScmTap {
+    async fn handle(&self, request: ScmRequest) -> Result<ScmReply, Failure> {
+        let log = &self.hooks.log;
+        let reports = match &request {
+            ScmRequest::Heartbeat(heartbeat) => heartbeat.replicas.clone(),
+            ScmRequest::RegisterDatanode(register) => register.replicas.clone(),
+            ScmRequest::BlocksReadBack(response) => {
+                log.stale_commands.note_read_back(self.disk, response);
+                Vec::new()
+            }
+            _ => Vec::new(),
+        };
+
+        let mut reply = self.scm.handle(request).await?;
+        let commands = match &mut reply {
+            ScmReply::Heartbeat(heartbeat) => &mut heartbeat.commands[..],
+            ScmReply::RegisterDatanode(registered) => &mut registered.commands,
+            _ => &mut [],
+        };
+        log.coding.note_heartbeat(self.disk, &reports, commands);
+        self.check_grace(commands);
+        log.stale_commands.pass(self.disk, &reports, commands);
+        Ok(reply)
+    }
+}
+
+/// The datanode on a disk as others call it, or another one as that datanode calls it.
+struct DatanodeTap {
+    log: Arc<CallLog>,
+    disk: DiskSlot,
+    inner: Arc<dyn DatanodeService>,
+    is_own: bool,
+}
+
+impl DatanodeTap {
+    /// Records a write and its outcome.
+    async fn note_write(
+        &self,
+        WriteBlock { block, shard, .. }: WriteBlock,
+        write: impl Future<Output = Result<BlockReceipt, Failure>>,
+    ) -> Result<BlockReceipt, Failure> {
+        shard.inspect(|shard| self.log.coding.note_piece(block, *shard, false));
+        let receipt = write.await?;
+        shard.inspect(|shard| self.log.coding.note_piece(block, *shard, true));
+        self.log.receipts.lock().entry(block).or_default().insert(self.disk);
+        Ok(receipt)
+    }
+}
+
+#[async_trait]
+impl DatanodeService for DatanodeTap {
+    async fn write_block(
+        &self,
+        request: WriteBlock,
+        body: ChunkStream,
+    ) -> Result<BlockReceipt, Failure> {
+        self.note_write(request.clone(), self.inner.write_block(request, body)).await
+    }
+
+    async fn write_small_block(
+        &self,
+        request: WriteBlock,
+        body: ChunkRun,
+    ) -> Result<BlockReceipt, Failure> {
+        self.note_write(request.clone(), self.inner.write_small_block(request, body)).await
+    }
+
+    async fn read_block(&self, request: ReadBlock) -> Result<ChunkStream, Failure> {
+        self.inner.read_block(request).await
+    }
+
+    async fn ping(&self, request: Ping) -> Result<PingReply, Failure> {
+        self.inner.ping(request).await
+    }
+
+    async fn fetch_replica(&self, request: FetchReplica) -> Result<ReplicaStream, Failure> {
+        if self.is_own {
+            return self.inner.fetch_replica(request).await;
+        }
+        let (coding, container) = (&self.log.coding, request.container);
+        let is_build = coding.is_build_token(self.disk, &request.token);
+        if let FetchScope::Block { local, .. } = request.scope
+            && !is_build
+        {
+            self.log.stale_commands.note_repair(self.disk, container, local);
+        }
+
+        let pieces = self.inner.fetch_replica(request).await?;
+        if !(is_build && wire::planted::shards_from_om_list()) {
+            return Ok(pieces);
+        }
+        // A datanode cannot ask OM, so this planted bug gives it OM's list here.
+        let committed = coding.committed_in(coding.origin_of(container));
+        Ok(Box::pin(pieces.map(move |mut piece| {
+            if let Ok(ReplicaPiece::SkippedBlocks(ids)) = &mut piece {
+                ids.retain(|local| committed.contains(local));
+            }
+            piece
+        })))
+    }
+}

@@ -1,0 +1,66 @@
+//! The logs of the nodes. They are printed on request, and they tell why a download broke off.
+//!
+//! Not here: the simulator's own record of a run (`trace`).
+
+use std::cell::RefCell;
+use std::fmt::{self, Write};
+
+use platform::machine::Machine;
+use tokio::time::Instant;
+use tracing::field::Field;
+use tracing::level_filters::LevelFilter;
+use tracing::{Event, Subscriber};
+use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::layer::{Context, SubscriberExt};
+use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{EnvFilter, Layer};
+use wire::status::Status;
+
+use crate::shape::NodeIndex;
+
+/// How a gateway says that it cannot send the rest of a body.
+const BROKEN_DOWNLOAD: &str = "could not be read to its end";
+
+thread_local! {
+    /// Where and when downloads broke off because no datanode had a block.
+    static MISSING_BLOCKS: RefCell<Vec<(NodeIndex, Instant)>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Begins to read the logs. If `is_printed`, each line that RUST_LOG selects is printed with the
+/// simulated time and the machine.
+pub(crate) fn start(is_printed: bool) {
+    let place: fn(&mut Writer<'_>) -> fmt::Result = |writer| {
+        let seconds = wire::clock::steady_ns() as f64 / 1e9;
+        write!(writer, "{seconds:>10.3} [{}]", Machine::current().number().unwrap_or(0))
+    };
+    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| "warn".into());
+    let printer = tracing_subscriber::fmt::layer().with_ansi(false).with_timer(place);
+    tracing_subscriber::registry()
+        .with(DownloadWatch.with_filter(LevelFilter::ERROR))
+        .with(is_printed.then(|| printer.with_filter(filter)))
+        .init();
+}
+
+/// Returns whether a gateway has broken a download off for a missing block since that time. Each
+/// such download is reported once.
+pub(crate) fn take_missing_block(gateway: NodeIndex, since: Instant) -> bool {
+    MISSING_BLOCKS.with_borrow_mut(|all| {
+        let found = all.iter().position(|(node, at)| *node == gateway && *at >= since);
+        found.map(|at| all.remove(at)).is_some()
+    })
+}
+
+struct DownloadWatch;
+
+impl<S: Subscriber> Layer<S> for DownloadWatch {
+    fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
+        let mut text = String::new();
+        event.record(&mut |_: &Field, value: &dyn fmt::Debug| {
+            write!(text, "{value:?} ").expect("a string takes any text");
+        });
+        if text.contains(BROKEN_DOWNLOAD) && text.contains(&format!("{:?}", Status::NotFound)) {
+            let gateway = Machine::current().number().unwrap_or_default();
+            MISSING_BLOCKS.with_borrow_mut(|all| all.push((gateway, Instant::now())));
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! What a seed draws before its run begins: the store, its clients and the kinds of faults.
+//!
+//! Not here: the run (`run`).
+
+use clap::ValueEnum;
+use rand::Rng;
+
+use crate::faults::{FaultKind, FaultSwarm};
+use crate::seed::{self, pick};
+use crate::shape::{SSD, Shape, StoreKind};
+use crate::workload::WorkloadPlan;
+
+/// The choices that the command line makes in place of the seed.
+#[derive(Debug, Clone, PartialEq, Eq, clap::Args)]
+pub(crate) struct Choices {
+    /// Simulated seconds of load.
+    #[arg(long, default_value_t = 60)]
+    pub(crate) seconds: u64,
+    /// The kind of store.
+    #[arg(long)]
+    store: Option<StoreKind>,
+    /// Uses erasure coding, whose code changes.
+    #[arg(long)]
+    pub(crate) coding: bool,
+    /// Injects only these kinds of faults. Without --coding, nothing is coded then.
+    #[arg(long, value_delimiter = ',')]
+    faults: Vec<FaultKind>,
+}
+
+impl Choices {
+    /// Returns the arguments that make these choices.
+    pub(crate) fn arguments(&self) -> Vec<String> {
+        fn name(value: &impl ValueEnum) -> String {
+            value.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+        }
+        let mut words = vec![format!("--seconds={}", self.seconds)];
+        words.extend(self.store.map(|store| format!("--store={}", name(&store))));
+        words.extend(self.coding.then(|| "--coding".to_owned()));
+        words.extend(self.faults.iter().map(|kind| format!("--faults={}", name(kind))));
+        words
+    }
+}
+
+/// Everything that is fixed before a run begins.
+#[derive(Debug)]
+pub(crate) struct Plan {
+    pub(crate) shape: Shape,
+    pub(crate) workload: WorkloadPlan,
+    pub(crate) swarm: FaultSwarm,
+    /// Whether the store uses erasure coding.
+    pub(crate) is_coded: bool,
+}
+
+impl Plan {
+    /// Draws the plan of a seed.
+    pub(crate) fn draw(seed: u64, choices: &Choices) -> Self {
+        use StoreKind::{Cluster, Disks, Roles, Server};
+
+        // The store.
+        let mut rng = seed::stream(seed, "store");
+        let kinds = [Server, Disks, Disks, Cluster, Cluster, Cluster, Roles, Roles, Roles, Roles];
+        let kind = choices.store.unwrap_or(pick(&mut rng, &kinds[usize::from(choices.coding)..]));
+        let is_drawn = rng.random_ratio(1, 5) && choices.faults.is_empty();
+        let is_coded = kind != Server && (choices.coding || is_drawn);
+        let mut shape = Shape::draw(&mut rng, kind, is_coded);
+
+        // The faults and the clients.
+        let swarm =
+            FaultSwarm::draw(&mut seed::stream(seed, "swarm"), kind, is_coded, &choices.faults);
+        let mut workload = WorkloadPlan::draw(&mut seed::stream(seed, "workload"), swarm.is_gentle);
+
+        // Fit both to the faults.
+        let settings = &mut shape.settings;
+        if swarm.has(FaultKind::RotOfReplicas) {
+            settings.prepare_for_rot(&mut rng);
+            workload.prepare_for_rot();
+        }
+        if swarm.has(FaultKind::RotOfShards) {
+            // Only scrub finds damage in the trailer of an extent.
+            settings.check_period_ms = rng.random_range(60_000..120_000);
+        }
+        if swarm.has(FaultKind::Rot) {
+            // No datanode may be given up while another one has damage.
+            settings.dead_silence_ms = 10 * 60_000;
+        }
+        if swarm.is_gentle {
+            settings.disk_speed = SSD;
+        }
+        if is_coded {
+            workload.prepare_for_coding(&mut rng);
+        }
+        if shape.has_disk_sets() {
+            workload.prepare_for_lost_disks();
+        }
+        Self { shape, workload, swarm, is_coded }
+    }
+}

@@ -1,0 +1,156 @@
+//! The replicas and datanodes that run, for checks that look inside the nodes.
+//!
+//! Calls through the registry bypass the network, and run as tasks of the node that answers.
+//!
+//! Not here: how nodes enter their roles here (`hooks`).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use admin_api::Service;
+use async_trait::async_trait;
+use client::service::{CallError, OmService, ScmService, call_om, call_scm};
+use datanode::Datanode;
+use parking_lot::Mutex;
+use platform::task::Spawner;
+use tokio::time::timeout;
+use wire::group::GroupInfo;
+use wire::ids::DatanodeId;
+use wire::om::{OmReply, OmRequest};
+use wire::operator::GetGroup;
+use wire::scm::{ScmReply, ScmRequest};
+use wire::status::{Failure, Status};
+
+use crate::shape::{DiskSlot, NodeIndex};
+
+/// Both groups, in the order in which operators change them.
+pub(crate) const GROUPS: [Service; 2] = [Service::Scm, Service::Om];
+
+/// How long a replica may take to describe itself. That needs neither its disk nor its peers.
+const STATUS_TIMEOUT: Duration = Duration::from_millis(1);
+/// How long a leader may take for a call.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A replica of either group.
+#[derive(Clone)]
+pub(crate) enum ReplicaService {
+    Om(Arc<dyn OmService>),
+    Scm(Arc<dyn ScmService>),
+}
+
+/// A replica that has opened. It may have stopped since.
+#[derive(Clone)]
+pub(crate) struct Replica {
+    pub(crate) disk: DiskSlot,
+    pub(crate) service: ReplicaService,
+    pub(crate) spawner: Spawner,
+}
+
+/// What has opened in the processes that run.
+#[derive(Default)]
+pub(crate) struct Registry {
+    replicas: Mutex<Vec<Replica>>,
+    datanodes: Mutex<BTreeMap<DiskSlot, Datanode>>,
+    /// The disk of each datanode that has run, unless it was replaced.
+    homes: Mutex<BTreeMap<DatanodeId, DiskSlot>>,
+}
+
+impl Replica {
+    async fn info(self, group: Service) -> Option<(Self, GroupInfo)> {
+        let asked = match (self.service.clone(), group) {
+            (ReplicaService::Om(om), Service::Om) => {
+                self.spawner.spawn(async move { call_om(&*om, GetGroup {}).await.ok() })
+            }
+            (ReplicaService::Scm(scm), Service::Scm) => {
+                self.spawner.spawn(async move { call_scm(&*scm, GetGroup {}).await.ok() })
+            }
+            _ => return None,
+        };
+        let info = timeout(STATUS_TIMEOUT, asked).await.ok()?.ok()??;
+        Some((self, info))
+    }
+
+    async fn run<T: Send + 'static>(
+        &self,
+        call: impl Future<Output = T> + Send + 'static,
+    ) -> Result<T, Failure> {
+        let answer =
+            timeout(CALL_TIMEOUT, self.spawner.spawn(call)).await.ok().and_then(Result::ok);
+        answer.ok_or_else(|| Failure::new(Status::Unknown, "the leader does not answer"))
+    }
+}
+
+fn no_leader() -> Failure {
+    Failure::new(Status::Retry, "the group has no leader")
+}
+
+impl Registry {
+    pub(crate) fn add_replica(&self, replica: Replica) {
+        self.replicas.lock().push(replica);
+    }
+
+    pub(crate) fn add_datanode(&self, disk: DiskSlot, datanode: Datanode) {
+        self.homes.lock().insert(datanode.id(), disk);
+        std::mem::forget(self.datanodes.lock().insert(disk, datanode));
+    }
+
+    /// Forgets the roles of a process that has ended. It runs no destructors either.
+    pub(crate) fn remove_node(&self, node: NodeIndex) {
+        self.remove(|disk| disk.node == node);
+    }
+
+    /// Forgets what was on a disk that is replaced.
+    pub(crate) fn remove_disk(&self, disk: DiskSlot) {
+        self.remove(|other| other == disk);
+        self.homes.lock().retain(|_, home| *home != disk);
+    }
+
+    fn remove(&self, is_gone: impl Fn(DiskSlot) -> bool) {
+        self.replicas.lock().extract_if(.., |it| is_gone(it.disk)).for_each(std::mem::forget);
+        let mut datanodes = self.datanodes.lock();
+        let gone: Vec<DiskSlot> = datanodes.keys().copied().filter(|disk| is_gone(*disk)).collect();
+        gone.iter().for_each(|disk| std::mem::forget(datanodes.remove(disk)));
+    }
+
+    /// Returns the datanode on a disk, if it is open.
+    pub(crate) fn datanode(&self, disk: DiskSlot) -> Option<Datanode> {
+        self.datanodes.lock().get(&disk).cloned()
+    }
+
+    /// Returns the disk of a datanode. None if it was replaced.
+    pub(crate) fn home_of(&self, datanode: DatanodeId) -> Option<DiskSlot> {
+        self.homes.lock().get(&datanode).copied()
+    }
+
+    /// Returns the replicas of a group that answer, each with its view of the group.
+    pub(crate) async fn replicas(&self, group: Service) -> Vec<(Replica, GroupInfo)> {
+        let all = self.replicas.lock().clone();
+        let infos = futures_util::future::join_all(all.into_iter().map(|it| it.info(group))).await;
+        infos.into_iter().flatten().collect()
+    }
+
+    /// Returns the leader of a group. If several claim to lead, the highest term wins.
+    pub(crate) async fn leader(&self, group: Service) -> Option<(Replica, GroupInfo)> {
+        let all = self.replicas(group).await.into_iter();
+        all.filter(|(_, info)| info.leader == Some(info.raft_id)).max_by_key(|(_, info)| info.term)
+    }
+}
+
+#[async_trait]
+impl OmService for Registry {
+    async fn handle(&self, request: OmRequest) -> Result<OmReply, CallError> {
+        let (leader, _) = self.leader(Service::Om).await.ok_or_else(no_leader)?;
+        let ReplicaService::Om(om) = leader.service.clone() else { unreachable!("it leads OM") };
+        leader.run(async move { om.handle(request).await }).await?
+    }
+}
+
+#[async_trait]
+impl ScmService for Registry {
+    async fn handle(&self, request: ScmRequest) -> Result<ScmReply, Failure> {
+        let (leader, _) = self.leader(Service::Scm).await.ok_or_else(no_leader)?;
+        let ReplicaService::Scm(scm) = leader.service.clone() else { unreachable!("it leads SCM") };
+        leader.run(async move { scm.handle(request).await }).await?
+    }
+}

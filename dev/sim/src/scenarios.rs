@@ -1,0 +1,211 @@
+//! Named scenarios: one fault in a store of a fixed shape, and what users expect then.
+//!
+//! A scenario that shows a known limitation is an *expected failure*. It must fail with the violation
+//! that it names. Whoever mends the limitation removes that mark.
+//!
+//! Not here: runs with random faults (`run`).
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use admin_api::CloseContainer;
+use checker::{Condition, OpRequest, RequestOptions};
+use futures_util::future::join_all;
+use platform::disk_time::DiskSpeed;
+use platform::simulated::DiskFaults;
+use tokio::time::{Instant, sleep};
+use wire::scm::ContainerState;
+
+use crate::audit::{self, within};
+use crate::cluster::CrashKind;
+use crate::disks::DiskFault;
+use crate::faults::{FaultSwarm, disturb_disks};
+use crate::plan::Plan;
+use crate::run::{self, Run, RunResult};
+use crate::seed;
+use crate::shape::{SSD, Shape, StoreKind};
+use crate::workload::{WorkloadPlan, try_perform};
+
+/// Length of a long upload in bytes. It is more than a gateway keeps of it.
+const LONG_BYTES: u64 = 16 << 20;
+
+/// A scenario.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Scenario {
+    /// All disks of a server pause for three seconds under long uploads.
+    DisksPause,
+    /// One of three disks becomes very slow under long uploads.
+    SlowDisk,
+    /// The disk that receives a copy answers with errors.
+    CopyOntoFailedDisk,
+    /// The disk that receives a copy stops answering.
+    CopyOntoHungDisk,
+    /// The disk of a datanode is put back to an earlier image.
+    EarlierImage,
+}
+
+impl Scenario {
+    /// Returns words of the violation with which it is expected to fail.
+    pub(crate) fn expected_failure(self) -> Option<&'static str> {
+        match self {
+            Self::DisksPause => Some("a pause of the disks"),
+            Self::SlowDisk => Some("beside a slow disk"),
+            Self::CopyOntoHungDisk => Some("a copy onto a failed disk"),
+            Self::CopyOntoFailedDisk | Self::EarlierImage => None,
+        }
+    }
+
+    /// Runs it.
+    pub(crate) fn run(self, seed: u64, is_verbose: bool) -> RunResult {
+        let (kind, disks, bytes_per_second) = match self {
+            Self::DisksPause => (StoreKind::Disks, 4, 20_000_000),
+            Self::SlowDisk => (StoreKind::Disks, 3, 5_000_000),
+            _ => (StoreKind::Roles, 5, 100_000_000),
+        };
+        let mut rng = seed::stream(seed, "scenario");
+        let mut shape = Shape::with_disks(&mut rng, kind, disks);
+        let settings = &mut shape.settings;
+        settings.disk_speed = DiskSpeed { bytes_per_second, ..SSD };
+        (settings.container_bytes_max, settings.body_memory_bytes) = (256 << 20, 96 << 20);
+        (settings.dead_silence_ms, settings.repair_delay_ms) = (150_000, 1000);
+        settings.is_old = false;
+
+        let mut workload = WorkloadPlan::draw(&mut rng, true);
+        (workload.keys, workload.has_events) = (6, false);
+        let swarm = FaultSwarm::none();
+        let plan = Plan { shape, workload, swarm, is_coded: false };
+        run::run(seed, plan, is_verbose, async |run| {
+            run.found().await;
+            within(run, "the store is not whole", Duration::from_secs(60), audit::redundancy).await;
+            audit::serves(run).await;
+            match self {
+                Self::DisksPause => disks_pause(run).await,
+                Self::SlowDisk => slow_disk(run).await,
+                Self::CopyOntoFailedDisk => {
+                    let faults =
+                        DiskFaults { writes_fail: true, reads_fail: true, ..DiskFaults::default() };
+                    copy_onto_failed_disk(run, DiskFault::Errors(faults)).await;
+                }
+                Self::CopyOntoHungDisk => copy_onto_failed_disk(run, DiskFault::Hangs).await,
+                Self::EarlierImage => earlier_image(run).await,
+            }
+            audit::reads(run).await;
+        })
+    }
+}
+
+/// Writes the first `count` keys at once. Returns the errors.
+async fn upload(run: &Run, count: usize, bytes: u64) -> Vec<String> {
+    let put = async |key| {
+        let request = OpRequest::Put { key, condition: Condition::None, bytes, by_upload: false };
+        try_perform(run, run.cluster.gateways()[0], request, RequestOptions::default()).await
+    };
+    let outcomes = join_all((0..count).map(put)).await.into_iter();
+    outcomes.filter_map(|outcome| Some(outcome.err()?.to_string())).collect()
+}
+
+/// No disk is at fault if all pause. So no upload may fail, and no replica may be excluded.
+async fn disks_pause(run: &Rc<Run>) {
+    let pause = async {
+        sleep(Duration::from_millis(2500)).await;
+        let disks = run.cluster.shape.disks_of(1);
+        disturb_disks(run, &disks, DiskFault::Hangs, Duration::from_secs(3)).await;
+    };
+    let (errors, ()) = tokio::join!(upload(run, 6, LONG_BYTES), pause);
+
+    let containers = audit::containers(run).await.unwrap_or_default();
+    let replicas = containers.iter().flat_map(|container| &container.replicas);
+    let excluded = replicas.filter(|replica| replica.state == "invalid").count();
+    if !errors.is_empty() || excluded > 0 {
+        let failed = errors.len();
+        run.violation(format!(
+            "a pause of the disks failed {failed} of 6 uploads and excluded {excluded} replicas"
+        ));
+    }
+}
+
+/// Two healthy disks are enough, so uploads must keep most of their rate, and none may fail.
+async fn slow_disk(run: &Rc<Run>) {
+    // Returns bytes per second, and the number of uploads that failed.
+    let measure = async |rounds: u64| {
+        let (begun, mut failed) = (Instant::now(), 0);
+        for _ in 0..rounds {
+            failed += upload(run, 2, LONG_BYTES).await.len() as u64;
+        }
+        ((2 * rounds - failed) * LONG_BYTES * 1000 / begun.elapsed().as_millis() as u64, failed)
+    };
+
+    let (healthy, _) = measure(1).await;
+    let (disk, slow) =
+        (run.cluster.shape.data_disks()[2], DiskSpeed { bytes_per_second: 300_000, ..SSD });
+    run.cluster.disks.set_fault(disk, Some(DiskFault::Slow(slow)));
+    let (rate, failed) = measure(5).await;
+    let percent = rate * 100 / healthy;
+    run.cluster.disks.set_fault(disk, None);
+    if percent < 75 || failed > 0 {
+        run.violation(format!(
+            "beside a slow disk, uploads had {percent} % of their rate and {failed} failed"
+        ));
+    }
+}
+
+/// Another disk could take the copy, so the container must soon have its replicas again.
+async fn copy_onto_failed_disk(run: &Rc<Run>, fault: DiskFault) {
+    let cluster = &run.cluster;
+    upload(run, 2, LONG_BYTES).await;
+
+    // Lose a replica of the fullest container.
+    let containers = audit::containers(run).await.unwrap_or_default();
+    let blocks =
+        |it: &&wire::operator::ContainerDetails| audit::valid(it).map(|it| it.used_bytes).max();
+    let fullest = containers.iter().max_by_key(blocks).expect("the uploads have a container");
+    for container in containers.iter().filter(|it| it.state == ContainerState::Open) {
+        drop(cluster.admin(CloseContainer { id: container.container }).await);
+    }
+    sleep(Duration::from_secs(5)).await;
+    let holder = cluster.registry().home_of(fullest.replicas[0].datanode).expect("it has run");
+    cluster.end(holder.node, CrashKind::PowerLost);
+
+    // Break the disk that receives the copy.
+    let copy = format!("{:016x}.copy", fullest.container.0);
+    let receives = |disk: &_| !cluster.disks.datanode_files(*disk, &copy).is_empty();
+    let target = loop {
+        sleep(Duration::from_millis(20)).await;
+        if let Some(disk) = cluster.shape.data_disks().into_iter().find(receives) {
+            break disk;
+        }
+        assert!(run.world.elapsed_ms() < 600_000, "the replica is never copied");
+    };
+    cluster.disks.set_fault(target, Some(fault));
+    run.note_fault(&format!("disk {target} fails"));
+
+    let begun = Instant::now();
+    let is_copied = async |run: Rc<Run>| {
+        let mut all = audit::containers(&run).await?.into_iter();
+        let container = all.find(|it| it.container == fullest.container).ok_or("it is gone")?;
+        let homes = audit::valid(&container).map(|it| cluster.registry().home_of(it.datanode));
+        let sound = homes.flatten().filter(|disk| ![holder, target].contains(disk)).count();
+        if sound == 3 { Ok(()) } else { Err(format!("{container:?}")) }
+    };
+    within(run, "the replica is not copied", Duration::from_secs(600), is_copied).await;
+    if begun.elapsed() > Duration::from_secs(30) {
+        let seconds = begun.elapsed().as_secs();
+        run.violation(format!("a copy onto a failed disk held the repair up for {seconds} s"));
+    }
+}
+
+/// The other replicas have what the disk has forgotten, so every key must still be read.
+async fn earlier_image(run: &Rc<Run>) {
+    let cluster = &run.cluster;
+    upload(run, 6, 100_000).await;
+    let containers = audit::containers(run).await.unwrap_or_default();
+    let fullest = containers.iter().flat_map(audit::valid).max_by_key(|it| it.used_bytes);
+    let disk = fullest.and_then(|it| cluster.registry().home_of(it.datanode)).expect("it has run");
+    let image = cluster.disks.mounts.disk(disk).image(run.seed);
+    upload(run, 6, 100_000).await;
+
+    cluster.end(disk.node, CrashKind::PowerLost);
+    cluster.disks.mount(disk, image);
+    cluster.start(disk.node);
+    audit::serves(run).await;
+}

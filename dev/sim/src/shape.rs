@@ -1,0 +1,262 @@
+//! The shape of a run's store: its machines, their roles and disks, and their settings.
+//!
+//! ```text
+//!   server    one machine with one disk, and perhaps a second for its metadata
+//!   disks     one machine with several disks
+//!   cluster   three machines with all roles and perhaps a fourth; some have several disks
+//!   roles     meta nodes 1 .., datanodes 11 .. and gateways 21 .., each a machine of its own
+//! ```
+//!
+//! Not here: running them (`cluster`).
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use node::config::Role;
+use platform::disk_time::DiskSpeed;
+use rand::Rng;
+use rand_chacha::ChaCha8Rng;
+
+use crate::seed::pick;
+
+/// The number of a machine. It is also the last part of its address.
+pub(crate) type NodeIndex = u32;
+
+/// The machine of the operator, the clients and the target of events.
+pub(crate) const OUTSIDE: NodeIndex = 0;
+
+/// Maximum error of a wall clock, in milliseconds.
+pub(crate) const SKEW_MS_MAX: i64 = 5000;
+
+/// The speed of a solid-state disk.
+pub(crate) const SSD: DiskSpeed =
+    DiskSpeed { bytes_per_second: 500_000_000, seek: Duration::from_micros(200) };
+/// The speed of a hard disk.
+const HARD_DISK: DiskSpeed =
+    DiskSpeed { bytes_per_second: 150_000_000, seek: Duration::from_millis(8) };
+
+/// The place of a disk. Disk 0 of a machine holds its configuration, and never fails.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct DiskSlot {
+    pub(crate) node: NodeIndex,
+    pub(crate) number: u32,
+}
+
+impl DiskSlot {
+    /// Returns the disk that holds a path of a machine, and the path on that disk.
+    pub(crate) fn of(node: NodeIndex, path: &Path) -> Option<(Self, &str)> {
+        let path = path.to_str()?.strip_prefix("/d")?;
+        let (number, rest) = path.split_once('/').unwrap_or((path, ""));
+        Some((Self { node, number: number.parse().ok()? }, rest))
+    }
+
+    /// Returns its mount point.
+    pub(crate) fn path(self) -> PathBuf {
+        format!("/d{}", self.number).into()
+    }
+}
+
+impl fmt::Display for DiskSlot {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:/d{}", self.node, self.number)
+    }
+}
+
+/// How the roles are spread over machines.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum StoreKind {
+    /// One server with one data disk.
+    Server,
+    /// One server with several disks.
+    Disks,
+    /// A cluster whose machines have all roles.
+    Cluster,
+    /// A cluster with a machine for each role.
+    Roles,
+}
+
+/// One machine.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct NodeShape {
+    pub(crate) roles: &'static [Role],
+    /// The number of its `disks`. A node without a datanode has one too, as its data directory.
+    pub(crate) disks: u32,
+    /// The number of its `metadata_dirs`. They have the next numbers.
+    pub(crate) metadata_dirs: u32,
+}
+
+impl NodeShape {
+    fn new(roles: &'static [Role], disks: u32) -> Self {
+        Self { roles, disks, metadata_dirs: 0 }
+    }
+}
+
+/// The machines of a run, and the settings that all of them have.
+#[derive(Debug, Clone)]
+pub(crate) struct Shape {
+    pub(crate) kind: StoreKind,
+    pub(crate) nodes: BTreeMap<NodeIndex, NodeShape>,
+    pub(crate) settings: NodeSettings,
+}
+
+/// Settings of the nodes. Times are short and sizes small, so that repairs, reclaims and ended
+/// sessions happen within a run.
+#[derive(Debug, Clone)]
+pub(crate) struct NodeSettings {
+    pub(crate) disk_speed: DiskSpeed,
+    pub(crate) log_segment_bytes: u64,
+    /// Often low, so that a replica that was away needs a snapshot.
+    pub(crate) log_keep_entries: u64,
+    pub(crate) container_bytes_max: u64,
+    pub(crate) repair_delay_ms: u64,
+    /// A datanode that has been silent for this long is dead.
+    pub(crate) dead_silence_ms: u64,
+    pub(crate) delete_grace_ms: u64,
+    /// A gateway that has been silent for this long has lost its session. Sessions are renewed
+    /// every minute.
+    pub(crate) session_silence_ms: u64,
+    /// The period of scrub and reconciliation. It is longer than a run unless replicas rot, because
+    /// reconciliation would hide blocks that a bug has leaked.
+    pub(crate) check_period_ms: u64,
+    /// Whether the first data disk can punch holes.
+    pub(crate) can_punch: bool,
+    /// How long a closed container keeps its replicas.
+    pub(crate) coding_delay_ms: u64,
+    /// Minimum length of a body that gateways code as they write it.
+    pub(crate) coded_body_bytes_min: u64,
+    pub(crate) body_memory_bytes: u64,
+    /// Whether the store is founded at the feature level of 0.3.0, and so must be upgraded.
+    pub(crate) is_old: bool,
+}
+
+impl NodeSettings {
+    fn draw(rng: &mut ChaCha8Rng) -> Self {
+        Self {
+            disk_speed: pick(rng, [DiskSpeed::default(), SSD, HARD_DISK]),
+            log_segment_bytes: pick(rng, [64 << 10, 256 << 10]),
+            log_keep_entries: pick(rng, [20, 100, 1000, 100_000]),
+            container_bytes_max: pick(rng, [4 << 20, 8 << 20, 16 << 20]),
+            repair_delay_ms: rng.random_range(2000..30_000),
+            dead_silence_ms: rng.random_range(8000..40_000),
+            delete_grace_ms: rng.random_range(30_000..60_000),
+            session_silence_ms: rng.random_range(75_000..150_000),
+            check_period_ms: 24 * 3600 * 1000,
+            can_punch: true,
+            coding_delay_ms: 24 * 3600 * 1000,
+            coded_body_bytes_min: u64::MAX,
+            body_memory_bytes: pick(rng, [16 << 20, 96 << 20]),
+            is_old: rng.random_ratio(1, 6),
+        }
+    }
+
+    /// Lets scrub and reconciliation come round within a run. Sometimes replicas are rewritten too.
+    pub(crate) fn prepare_for_rot(&mut self, rng: &mut ChaCha8Rng) {
+        self.check_period_ms = rng.random_range(60_000..200_000);
+        self.can_punch = rng.random_ratio(3, 4);
+    }
+
+    /// Shortens the delays, so that containers are converted, shards are rebuilt and blocks are
+    /// deleted within the first minute.
+    fn prepare_for_coding(&mut self, rng: &mut ChaCha8Rng) {
+        self.container_bytes_max = self.container_bytes_max.min(8 << 20);
+        self.repair_delay_ms = rng.random_range(1000..8000);
+        self.dead_silence_ms = rng.random_range(8000..16_000);
+        self.delete_grace_ms = rng.random_range(20_000..35_000);
+        self.coding_delay_ms = rng.random_range(0..5000);
+        self.coded_body_bytes_min = pick(rng, [300_000, 600_000, 1 << 20]);
+    }
+
+    /// Returns how long a reader can use a block list and still find every block, whatever the
+    /// error of the clocks.
+    pub(crate) fn readable(&self) -> Duration {
+        Duration::from_millis(self.delete_grace_ms - 2 * SKEW_MS_MAX as u64 - 2000)
+    }
+}
+
+impl Shape {
+    /// Draws a store of a kind. With `is_coded` it has enough disks for an erasure code.
+    pub(crate) fn draw(rng: &mut ChaCha8Rng, kind: StoreKind, is_coded: bool) -> Self {
+        let data_disks = match kind {
+            StoreKind::Server => 1,
+            _ if is_coded => rng.random_range(4..=9),
+            StoreKind::Roles => pick(rng, [3, 3, 3, 4, 4, 5, 6]),
+            _ => rng.random_range(3..=6),
+        };
+        let mut shape = Self::with_disks(rng, kind, data_disks);
+        if is_coded {
+            shape.settings.prepare_for_coding(rng);
+        }
+        shape
+    }
+
+    /// Draws a store with this many data disks. A cluster with all roles may get a few more.
+    pub(crate) fn with_disks(rng: &mut ChaCha8Rng, kind: StoreKind, data_disks: u32) -> Self {
+        let mut nodes = BTreeMap::new();
+        match kind {
+            StoreKind::Server | StoreKind::Disks => {
+                let metadata_dirs = pick(rng, [0, 0, 0, data_disks.min(3)]);
+                nodes.insert(1, NodeShape { roles: &Role::ALL, disks: data_disks, metadata_dirs });
+            }
+            StoreKind::Cluster => {
+                let count = pick(rng, [3, 3, 3, 4]);
+                let data_disks = data_disks.max(count + 1);
+                for index in 1..=count {
+                    let roles: &[Role] =
+                        if index <= 3 { &Role::ALL } else { &[Role::Datanode, Role::Gateway] };
+                    nodes
+                        .insert(index, NodeShape::new(roles, (data_disks + count - index) / count));
+                }
+            }
+            StoreKind::Roles => {
+                let groups: [(_, _, &[Role]); 3] = [
+                    (1, pick(rng, [1, 3, 3, 3, 3, 3, 3, 5]), &[Role::Om, Role::Scm, Role::Admin]),
+                    (11, data_disks, &[Role::Datanode]),
+                    (21, pick(rng, [1, 2, 2, 3]), &[Role::Gateway, Role::Admin]),
+                ];
+                for (first, count, roles) in groups {
+                    nodes.extend((first..first + count).map(|at| (at, NodeShape::new(roles, 1))));
+                }
+            }
+        }
+        Self { kind, nodes, settings: NodeSettings::draw(rng) }
+    }
+
+    /// Returns whether the store has several machines.
+    pub(crate) fn is_cluster(&self) -> bool {
+        matches!(self.kind, StoreKind::Cluster | StoreKind::Roles)
+    }
+
+    /// Returns whether machines have several data disks, of which single ones may be lost.
+    pub(crate) fn has_disk_sets(&self) -> bool {
+        matches!(self.kind, StoreKind::Disks | StoreKind::Cluster)
+    }
+
+    /// Returns the machines with a role.
+    pub(crate) fn with_role(&self, role: Role) -> Vec<NodeIndex> {
+        let nodes = self.nodes.iter().filter(|(_, node)| node.roles.contains(&role));
+        nodes.map(|(index, _)| *index).collect()
+    }
+
+    /// Returns the disks of a machine that its node uses.
+    pub(crate) fn disks_of(&self, node: NodeIndex) -> Vec<DiskSlot> {
+        let NodeShape { disks, metadata_dirs, .. } = self.nodes[&node];
+        (1..=disks + metadata_dirs).map(|number| DiskSlot { node, number }).collect()
+    }
+
+    /// Returns the disks of all datanodes.
+    pub(crate) fn data_disks(&self) -> Vec<DiskSlot> {
+        let of = |node| (1..=self.nodes[&node].disks).map(move |number| DiskSlot { node, number });
+        self.with_role(Role::Datanode).into_iter().flat_map(of).collect()
+    }
+
+    /// Returns how many voters each group has when all is well.
+    pub(crate) fn voters(&self) -> usize {
+        match (self.kind, self.nodes[&1]) {
+            (StoreKind::Disks, NodeShape { disks: 5.., metadata_dirs: 0, .. }) => 5,
+            (StoreKind::Disks, _) => 3,
+            _ => self.with_role(Role::Om).len(),
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! The file system of the current machine.
+//!
+//! Not here: the files inside a daemon's directory (`disk`).
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use rustix::fs::{Access, major, makedev, minor};
+use rustix::io::Errno;
+
+use crate::disk::{self, BlockFile, Directory, DiskIo, FILE_MODE, LOST_AND_FOUND};
+use crate::hardware::{FileSystem, Metadata};
+use crate::machine::Machine;
+
+/// Returns the file system of the machine on which the caller runs.
+pub fn current() -> Arc<dyn FileSystem> {
+    Machine::current().hardware().map_or_else(|| Arc::new(System) as _, |it| it.file_system())
+}
+
+/// Returns whether a path leads to anything. An error counts as no.
+pub fn exists(path: &Path) -> bool {
+    current().metadata(path).is_ok()
+}
+
+/// Returns whether a path leads to a regular file. An error counts as no.
+pub fn is_file(path: &Path) -> bool {
+    current().metadata(path).is_ok_and(|found| found.is_file)
+}
+
+/// Returns whether a path leads to a directory. An error counts as no.
+pub fn is_dir(path: &Path) -> bool {
+    current().metadata(path).is_ok_and(|found| found.is_dir)
+}
+
+/// Returns the text of a file.
+///
+/// # Errors
+/// If it cannot be read or is not UTF-8.
+pub fn read_to_string(file: &Path) -> io::Result<String> {
+    let invalid = |error| io::Error::new(io::ErrorKind::InvalidData, error);
+    String::from_utf8(current().read(file)?).map_err(invalid)
+}
+
+/// Opens a directory that holds only the files of a daemon, and closes it to other users. A
+/// directory with subdirectories has another purpose too, so it stays open to them.
+///
+/// # Errors
+/// If it cannot be created or opened.
+pub fn open_own_dir(dir: &Path) -> io::Result<Arc<dyn DiskIo>> {
+    let files = current();
+    let disk = files.open_dir(dir)?;
+    files.close_to_others(dir, &|name| name == LOST_AND_FOUND || is_file(&dir.join(name)))?;
+    Ok(disk)
+}
+
+/// The file system of the operating system.
+struct System;
+
+impl FileSystem for System {
+    fn metadata(&self, path: &Path) -> io::Result<Metadata> {
+        let found = fs::metadata(path)?;
+        Ok(Metadata {
+            is_file: found.is_file(),
+            is_dir: found.is_dir(),
+            length: found.len(),
+            mode: found.mode(),
+            modified_s: found.mtime(),
+        })
+    }
+
+    fn list_at_most(&self, dir: &Path, count: usize) -> io::Result<Vec<String>> {
+        let entries = fs::read_dir(dir)?.take(count);
+        entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
+    }
+
+    fn has_entry(&self, path: &Path) -> bool {
+        path.symlink_metadata().is_ok()
+    }
+
+    fn read(&self, file: &Path) -> io::Result<Vec<u8>> {
+        fs::read(file)
+    }
+
+    fn create(&self, file: &Path) -> io::Result<Arc<dyn BlockFile>> {
+        let mut options = File::options();
+        options.read(true).write(true).create(true).truncate(true).mode(FILE_MODE);
+        options.open(file).map(disk::block_file)
+    }
+
+    fn create_new(&self, file: &Path) -> io::Result<Arc<dyn BlockFile>> {
+        let mut options = File::options();
+        options.read(true).write(true).create_new(true).mode(FILE_MODE);
+        options.open(file).map(disk::block_file)
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        fs::rename(from, to)
+    }
+
+    fn remove_file(&self, file: &Path) -> io::Result<()> {
+        fs::remove_file(file)
+    }
+
+    fn create_dir(&self, dir: &Path) -> io::Result<()> {
+        disk::make_private(dir)
+    }
+
+    fn remove_dir_all(&self, dir: &Path) -> io::Result<()> {
+        fs::remove_dir_all(dir)
+    }
+
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        File::open(dir)?.sync_all()
+    }
+
+    fn open_dir(&self, dir: &Path) -> io::Result<Arc<dyn DiskIo>> {
+        Ok(Arc::new(Directory::open(dir)?))
+    }
+
+    fn drive(&self, path: &Path) -> io::Result<u64> {
+        let device = path.metadata()?.dev();
+        let entry = PathBuf::from(format!("/sys/dev/block/{}:{}", major(device), minor(device)));
+        let drive = || {
+            let number = fs::read_to_string(entry.join("../dev")).ok()?;
+            let (major, minor) = number.trim().split_once(':')?;
+            Some(makedev(major.parse().ok()?, minor.parse().ok()?))
+        };
+        Ok(entry.join("partition").exists().then(drive).flatten().unwrap_or(device))
+    }
+
+    fn canonicalize(&self, path: &Path) -> io::Result<PathBuf> {
+        path.canonicalize()
+    }
+
+    fn is_read_only(&self, dir: &Path) -> bool {
+        matches!(rustix::fs::access(dir, Access::WRITE_OK), Err(Errno::ROFS | Errno::ACCESS))
+    }
+
+    fn close_to_others(&self, dir: &Path, is_ours: &dyn Fn(&str) -> bool) -> io::Result<()> {
+        disk::close_to_others(dir, is_ours)
+    }
+}

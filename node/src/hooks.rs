@@ -1,0 +1,67 @@
+//! Where the simulator looks into a node.
+//!
+//! It shortens limits that have no key in the configuration, so that rare events happen within a
+//! minute. It also checks calls between the roles, which no client sees. A server has no hooks.
+
+use std::fmt::Debug;
+use std::path::Path;
+use std::sync::Arc;
+
+use client::service::{DatanodeService, Datanodes, OmService, ScmService};
+use datanode::{Datanode, DatanodeConfig};
+use gateway::GatewayConfig;
+use meta::OmConfig;
+use scm::ScmConfig;
+
+/// How a datanode is called, and how it calls others.
+pub struct DatanodeLinks {
+    /// The datanode as its callers see it.
+    pub service: Arc<dyn DatanodeService>,
+    /// Its client of SCM.
+    pub scm: Arc<dyn ScmService>,
+    /// Its clients of other datanodes.
+    pub peers: Arc<Datanodes>,
+}
+
+/// Functions that a node calls as it opens its roles. Those of a replica or a datanode run in its
+/// bulkhead.
+pub trait Hooks: Debug + Send + Sync {
+    /// May change the settings of a replica of OM.
+    fn configure_om(&self, _config: &mut OmConfig) {}
+
+    /// May change the settings of a replica of SCM.
+    fn configure_scm(&self, _config: &mut ScmConfig) {}
+
+    /// May change the settings of a datanode.
+    fn configure_datanode(&self, _config: &mut DatanodeConfig) {}
+
+    /// May change the settings of the gateway, and wrap its client of OM.
+    fn configure_gateway(&self, _config: &mut GatewayConfig, _om: &mut Arc<dyn OmService>) {}
+
+    /// Gets a replica of OM that has opened in `dir`.
+    fn opened_om(&self, _dir: &Path, _om: Arc<dyn OmService>) {}
+
+    /// Gets a replica of SCM that has opened in `dir`.
+    fn opened_scm(&self, _dir: &Path, _scm: Arc<dyn ScmService>) {}
+
+    /// Gets a datanode that has opened in `dir`, and may wrap its links.
+    fn opened_datanode(&self, _dir: &Path, _datanode: &Datanode, _links: &mut DatanodeLinks) {}
+}
+
+/// The hooks of a configuration. They do nothing by default, and do not count in comparisons.
+#[derive(Debug, Clone)]
+pub struct SharedHooks(pub Arc<dyn Hooks>);
+
+impl Hooks for () {}
+
+impl Default for SharedHooks {
+    fn default() -> Self {
+        Self(Arc::new(()))
+    }
+}
+
+impl PartialEq for SharedHooks {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}

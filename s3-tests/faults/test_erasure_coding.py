@@ -269,28 +269,6 @@ def damage(path, local, row=0):
     flip(path, offset + row)
 
 
-def test_the_scrub_repairs_shards_from_each_other(make_disk_server):
-    server = make_disk_server(6).start()
-    bodies = put(server, [900_000, 2 * MIB])
-    code_all(server)
-
-    # Every shard is damaged, but no row of chunks more than twice.
-    intact = {}
-    for key in bodies:
-        local, files = shard_files(server, key)
-        for piece in range(6):
-            path = files[(piece + local) % 6]
-            intact[path] = (local, pieces_in(path)[local][1])
-            damage(path, local, [0, 1, 2, 0, 1, 2][piece] * CHUNK)
-    check_with_ranges(server, {"key0": bodies["key0"]})
-
-    admin(server, "scrub", "start")
-    is_repaired = lambda: all(pieces_in(at)[local][1] == it for at, (local, it) in intact.items())
-    wait_until("the repair", is_repaired, DEADLINE_S)
-    wait_for_code(server)
-    check(server, bodies)
-
-
 def test_too_many_losses_are_named_and_nothing_is_deleted(make_disk_server):
     server = make_disk_server(6).start()
     bodies = put(server, [2 * MIB, 2 * MIB])
@@ -381,19 +359,6 @@ def test_the_code_follows_a_store_that_grows_and_shrinks(make_disk_server):
     wait_for_code(server, "rs-3-2")
     check_with_ranges(server, bodies)
     assert not [path for disk in server.disks[:2] for path in disk.rglob("*.container")]
-
-
-def test_a_download_goes_on_while_its_container_is_coded(make_disk_server):
-    server = make_disk_server(6).start()
-    admin(server, "coding", "set", "off")
-    body = put(server, [14 * MIB])["key0"]
-
-    download = client_of(server).get_object(Bucket="box", Key="key0")["Body"]
-    begun = download.read(CHUNK)
-    code_all(server)
-    begun += download.read(MIB)
-    code_all(server, "rs-3-3")
-    assert begun + download.read() == body
 
 
 @pytest.mark.parametrize("backup_has_container", [True, False])

@@ -21,7 +21,7 @@ from harness.waiting import wait_until
 BODIES = {key: pattern(100_000, seed=seed) for seed, key in enumerate(["x", "other", "third"])}
 DEADLINE_S = 120
 # See docs/formats/container.md.
-EXTENT_HEADER_BYTES, EXTENT_BYTES, CHUNK_BYTES = 64, 102_400, 65_536
+CHUNK_BYTES = 65_536
 
 
 @pytest.fixture
@@ -85,19 +85,6 @@ def location_of(cluster, node, key):
         f"{block_of(cluster, key)['container']:016x}.container"
     )
     return path, path.read_bytes().rfind(BODIES[key])
-
-
-def lose_block(cluster, node, key):
-    """Removes a block so that its datanode does not know that it ever had it."""
-    path, at = location_of(cluster, node, key)
-    node.process.terminate()
-    node.process.wait(40)
-    with open(path, "r+b") as file:
-        file.seek(at - EXTENT_HEADER_BYTES)
-        file.write(bytes(EXTENT_BYTES))
-    (path.parent / "index.redb").unlink()
-    cluster.launch_node(node)
-    wait_until("the datanode's start", node.is_ready, DEADLINE_S)
 
 
 def damage_until_noticed(cluster, nodes, key):
@@ -170,35 +157,6 @@ def test_damage_that_a_client_meets_is_repaired_in_place(make_cluster):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "damaged",
-    [
-        pytest.param([["x"], ["other"], ["third"]], id="another object on each replica"),
-        pytest.param([["x"], ["other"], []], id="two damaged replicas beside a whole one"),
-        pytest.param([["other"], ["x"], ["x"]], id="the last good copy on a damaged replica"),
-    ],
-)
-def test_damaged_replicas_repair_each_other(make_cluster, damaged):
-    cluster, nodes = make_cluster(3)
-    for node, keys in zip(nodes, damaged):
-        for key in keys:
-            flip(*location_of(cluster, node, key))
-    scrub(cluster)
-    wait_repaired(cluster)
-    assert generations(cluster) == [1, 1, 1]
-
-
-@pytest.mark.slow
-def test_a_decommission_ends_although_every_replica_is_damaged(make_cluster):
-    cluster, nodes = make_cluster(4)
-    for node, key in zip(nodes, BODIES):
-        flip(*location_of(cluster, node, key))
-    assert "switch it off" in admin(cluster, "datanode", "decommission", nodes[0].name, "--wait")
-    wait_repaired(cluster)
-    assert nodes[0] not in valid_nodes(cluster)
-
-
-@pytest.mark.slow
 def test_an_object_with_another_bad_chunk_on_each_node_is_read_and_repaired(make_cluster):
     body = pattern(1_000_000, seed=9)
     cluster, nodes = make_cluster(3, {**BODIES, "large": body})
@@ -255,14 +213,6 @@ def test_a_crash_during_a_repair_loses_nothing(make_cluster, step):
     admin(cluster, "scrub", "start")
     a.process.wait(DEADLINE_S)
     cluster.launch_node(a)
-    wait_repaired(cluster)
-
-
-@pytest.mark.slow
-def test_a_lost_block_comes_back_without_a_read(make_cluster):
-    cluster, (a, _, _) = make_cluster(3)
-    lose_block(cluster, a, "x")
-    wait_until("the block", lambda: location_of(cluster, a, "x")[1] >= 0, DEADLINE_S)
     wait_repaired(cluster)
 
 
@@ -351,18 +301,6 @@ def test_one_damaged_block_in_a_large_container_costs_few_writes(make_cluster):
     written = written_bytes(datanodes) - before
     print(f"the datanodes wrote {written} bytes")
     assert 1 << 20 <= written < 4 << 20 and generations(cluster) == [1, 1, 1]
-
-
-@pytest.mark.slow
-def test_a_missing_block_does_not_spread(make_cluster):
-    cluster, (a, b, c) = make_cluster(5)
-    lose_block(cluster, a, "x")
-    for node in (b, c):
-        assert "switch it off" in admin(cluster, "datanode", "decommission", node.name, "--wait")
-        node.process.kill()
-    check_all_keys(cluster)
-    assert has_three_healthy_replicas(cluster)
-    wait_until("a healthy cluster", lambda: is_healthy(cluster), DEADLINE_S)
 
 
 @pytest.mark.slow

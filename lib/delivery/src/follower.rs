@@ -238,6 +238,9 @@ struct Follower {
     probe_due: Instant,
     /// New and resolved failures that OM does not know yet.
     outcomes: Vec<(FailureId, Option<FailedDelivery>)>,
+    /// Maximum number of them in one command. It is halved after an error, because OM refuses a
+    /// command that is too long for the segments of its log.
+    outcomes_per_command: usize,
     saved: AdvanceCursor,
     saved_at: Instant,
 }
@@ -294,6 +297,7 @@ impl Follower {
             found: found.clone(),
             probe_due: Instant::now(),
             outcomes: Vec::new(),
+            outcomes_per_command: CHANGES_PER_PAGE,
             saved: AdvanceCursor {
                 subscription,
                 cursor,
@@ -651,14 +655,16 @@ impl Follower {
 
         // The cursor moves with the last of the failures that it passes.
         loop {
-            let count = self.outcomes.len().min(CHANGES_PER_PAGE);
+            let count = self.outcomes.len().min(self.outcomes_per_command);
             let is_last = count == self.outcomes.len();
             let base = if is_last { &progress } else { &self.saved };
             let command =
                 AdvanceCursor { outcomes: self.outcomes[..count].to_vec(), ..base.clone() };
-            self.context.session.call(command).await?;
+            let saved = self.context.session.call(command).await;
+            saved.inspect_err(|_| self.outcomes_per_command = (count / 2).max(1))?;
             self.outcomes.drain(..count);
             if is_last {
+                self.outcomes_per_command = CHANGES_PER_PAGE;
                 (self.saved, self.saved_at) = (progress, Instant::now());
                 return Ok(());
             }

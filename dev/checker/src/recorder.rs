@@ -275,6 +275,8 @@ impl Recorder {
                 let etag = result.split("ETag>").nth(1).unwrap_or_default().trim_end_matches("</");
                 self.written(to, &headers, Some(self.content_of(etag)?))
             }
+            // The source kept changing.
+            Err(error) if error.kind() == "OperationAborted" => Ok(OpResponse::Failed),
             // The source is gone, or it is a delete marker.
             Err(error) if error.is_not_found() => Ok(OpResponse::Failed),
             Err(error) if version.is_some() && error.kind() == "InvalidRequest" => {

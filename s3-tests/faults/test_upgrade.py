@@ -103,17 +103,19 @@ def test_an_old_directory_is_backed_up_and_upgraded_at_the_start(make_server, re
     assert [key["Key"] for key in keys] == ["copy", "parts", "secret"]
 
 
-def test_a_directory_from_before_the_baseline_is_refused(make_server):
+@pytest.mark.parametrize("new_disks", [0, 2])
+def test_a_directory_from_before_the_baseline_is_refused(make_server, new_disks):
     server = old_server(make_server, "0.2.0")
-    # redb marks a file in its header when it opens it. The harness removes the addresses.
-    is_compared = lambda path: path.is_file() and path.name not in ("state.redb", "endpoints.json")
-    files = lambda: {
-        path: path.read_bytes() for path in server.data.rglob("*") if is_compared(path)
-    }
+    disks = [server.data, *(server.directory / f"new{it}" for it in range(new_disks))]
+    for disk in disks[1:]:
+        disk.mkdir()
+    # A node with several disks locks them while it looks at them.
+    paths = lambda: (path for disk in disks for path in disk.rglob("*") if path.name != "lock")
+    files = lambda: {path: path.is_file() and path.read_bytes() for path in paths()}
     before = files()
 
-    assert not server.try_start() and server.process.returncode == 78
-    assert "Start version 0.3.0 on it" in server.log()
+    done = subprocess.run([binary(), "server", *disks], capture_output=True, text=True, timeout=60)
+    assert done.returncode == 78 and "Start version 0.3.0 on it" in done.stderr
     assert files() == before
 
 

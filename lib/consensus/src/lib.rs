@@ -94,5 +94,6 @@ pub use recorded::{Describe, LogRecorder, RecordedLogs};
 pub use replica::{IDENTITY, cluster_of};
 pub use replica_config::ReplicaConfig;
 pub use salvage::{LostEntries, OfflineReplica, read_log};
+pub use state::check_level;
 pub use store::{MemoryStore, ReadView, Row, RowVisitor, Rows, Table, WriteBatch};
 pub use terms::{LeaderTask, LeaderTerms};

@@ -35,7 +35,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use crate::disk::BlockFile;
 
-pub use scrub::PageScrub;
+pub use scrub::{PageScrub, read_table};
 
 /// Size of the smallest page. Larger ones are powers of two of it.
 const PAGE_BYTES: u64 = 4096;

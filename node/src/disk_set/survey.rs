@@ -69,6 +69,8 @@ pub(super) struct Findings {
     pub(super) is_replacement: bool,
     /// Why this program cannot use it.
     foreign: Option<String>,
+    /// Why one of its replicas needs an older or a newer program.
+    wrong_level: Option<String>,
 }
 
 /// A disk that takes part.
@@ -119,18 +121,20 @@ impl Findings {
         let key = read_json(&config.cluster_file()).unwrap_or_default();
         let credentials = read_json::<Credentials>(&config.credentials_file());
         let usable = foreign_data::check(&config).and_then(|()| list::refuse_old_layout(path));
+        let complete: Vec<_> = replicas.iter().filter(is_complete).copied().collect();
         Ok(Self {
             path: path.to_owned(),
             real_path: fs::current().canonicalize(path).unwrap_or_else(|_| path.to_owned()),
             key: key.filter(|_| of_key.is_some() && of_key == cluster),
             has_credentials: credentials.is_ok_and(|credentials| credentials.is_some()),
             has_datanode: fs::exists(&path.join(DATANODE_NAME).join(IDENTITY_NAME)),
-            complete: replicas.iter().filter(is_complete).copied().collect(),
+            wrong_level: check_levels(path, &complete).err().map(|error| error.to_string()),
             is_replacement: fs::exists(&path.join(REPLACE_NAME)),
             foreign: usable.err().map(|error| error.to_string()),
             list,
             cluster,
             replicas,
+            complete,
         })
     }
 
@@ -149,12 +153,22 @@ impl Findings {
     }
 }
 
+/// Fails if one of these replicas on a disk needs an older or a newer program. Blocking.
+fn check_levels(path: &Path, replicas: &[(Group, u64)]) -> Result<(), consensus::OpenError> {
+    let dirs = replicas.iter().map(|(group, raft_id)| list::replica_dir(path, *group, *raft_id));
+    dirs.filter(|dir| fs::is_file(&dir.join(consensus::IDENTITY)))
+        .filter_map(|dir| fs::current().open_dir(&dir).ok())
+        .try_for_each(|disk| consensus::check_level(&*disk))
+}
+
 /// Examines and locks the disks of `config`, and formats the new ones. Points `config.data_dir` to
 /// a disk with the cluster's key.
 pub(crate) async fn survey(config: &mut Config) -> anyhow::Result<Survey> {
     if config.has_one_directory() {
         list::refuse_member(&config.data_dir)?;
         list::refuse_old_layout(&config.data_dir)?;
+        let replicas: Vec<_> = config.groups().map(|group| (group, 1)).collect();
+        check_levels(&config.data_dir, &replicas)?;
         data_dir::prepare(config)?;
         if !config.is_cluster() {
             refuse_missing_part(config, &config.data_dir)?;
@@ -198,6 +212,9 @@ pub(crate) async fn survey(config: &mut Config) -> anyhow::Result<Survey> {
     let generation = newest.as_ref().map(|newest| newest.list.generation);
     let current =
         found.iter().filter(|at| at.age().map(|(generation, _)| generation) == generation);
+    if let Some(why) = current.clone().find_map(|at| at.wrong_level.as_ref()) {
+        bail!("{why}");
+    }
     let groups: Vec<Group> = current.flat_map(|at| &at.complete).map(|(group, _)| *group).collect();
     let mut to_found: Vec<Group> =
         config.groups().filter(|group| !groups.contains(group)).collect();

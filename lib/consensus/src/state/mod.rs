@@ -36,7 +36,7 @@ use std::sync::atomic::AtomicU64;
 
 use parking_lot::RwLock;
 use platform::disk::{DiskIo, OpenMode};
-use platform::pages::{DamagedPage, PageChecks};
+use platform::pages::{DamagedPage, PageChecks, read_table};
 use raft::eraftpb::ConfState;
 use redb::{
     Database, DatabaseError, Durability, ReadTransaction, ReadableDatabase, ReadableTable,
@@ -221,11 +221,7 @@ impl StateFile {
         let found: IdentityRow =
             state.get_row(IDENTITY).map_err(|error| unusable(config, error))?;
         if found.level > FeatureLevel::NEWEST {
-            return Err(OpenError::Format {
-                path: config.path(),
-                found: found.level.0,
-                known: FeatureLevel::NEWEST.0,
-            });
+            refuse_unsupported(&*config.disk, found.level)?;
         }
         let identity = ReplicaIdentity { cluster_id: found.cluster_id, raft_id: found.raft_id };
         if identity != config.identity {
@@ -237,9 +233,7 @@ impl StateFile {
         }
 
         let progress = get_progress(&state).map_err(|error| unusable(config, error))?;
-        if !progress.level.is_supported() {
-            return Err(OpenError::TooOld { dir: config.dir() });
-        }
+        refuse_unsupported(&*config.disk, progress.level)?;
         if progress.level != found.level {
             let stored = state.write_durably(|txn| state.put_level(txn, progress.level));
             stored.map_err(|error| unusable(config, error))?;
@@ -348,6 +342,33 @@ pub(crate) fn applied_index_of(txn: &ReadTransaction) -> Result<u64, StoreError>
         Err(error) => return Err(error.into()),
     };
     Ok(read_row::<ProgressRow>(&opened, PROGRESS)?.applied_index)
+}
+
+/// Checks the level of the replica in a directory, and writes nothing. A state that cannot be read
+/// passes, because opening it says better what is wrong.
+///
+/// # Errors
+/// [`OpenError::TooOld`] or [`OpenError::Format`] if it needs another program.
+pub fn check_level(disk: &dyn DiskIo) -> Result<(), OpenError> {
+    let read_level = || {
+        let rows = read_table(&*disk.open(STATE, OpenMode::Existing).ok()?, CONSENSUS_NAME).ok()?;
+        let value = |row_key| {
+            let (_, stored) = rows.iter().find(|row| row.0 == row_key)?;
+            unseal_row(CONSENSUS_NAME, row_key, stored)
+        };
+        let IdentityRow { level, .. } = message_pack::decode(value(IDENTITY)?).ok()?;
+        Some(progress_of(message_pack::decode(value(PROGRESS)?).ok()?, level).level)
+    };
+    read_level().map_or(Ok(()), |level| refuse_unsupported(disk, level))
+}
+
+fn refuse_unsupported(disk: &dyn DiskIo, level: FeatureLevel) -> Result<(), OpenError> {
+    let (dir, known) = (PathBuf::from(disk.name()), FeatureLevel::NEWEST);
+    match level {
+        _ if level.is_supported() => Ok(()),
+        _ if level < known => Err(OpenError::TooOld { dir }),
+        _ => Err(OpenError::Format { path: dir.join(STATE), found: level.0, known: known.0 }),
+    }
 }
 
 /// Returns the progress that a read transaction sees.
@@ -685,6 +706,10 @@ mod tests {
             }
             state.write_durably(|txn| state.put_level(txn, FeatureLevel(level))).unwrap();
             drop(state);
+
+            let before = disk.contents(STATE);
+            assert_eq!(check_level(&disk).is_ok(), (level, has_rows) == (1, false));
+            assert!(disk.contents(STATE) == before);
 
             match StateFile::open(&config(&disk, TABLES)) {
                 Ok((state, _)) => {

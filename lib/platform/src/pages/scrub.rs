@@ -5,6 +5,8 @@
 //! last step ended. redb does not overwrite a page of that commit before the header names another
 //! one. So a wrong page is damage if the header is still the same. Otherwise the step is repeated.
 //!
+//! [`read_table`] descends in the same way to the rows of one table.
+//!
 //! Not here: what happens about damage (`consensus`).
 
 use std::io;
@@ -62,13 +64,34 @@ impl PageScrub {
     }
 }
 
+/// Returns the keys and values of a small table as of the newest durable commit. It only reads, while
+/// redb writes to every file that it opens.
+///
+/// # Errors
+/// As [`PageScrub::step`].
+pub fn read_table(file: &dyn BlockFile, name: &str) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
+    let mut step = ScrubStep { file, position: PageScrub::default(), bytes_end: 0 };
+    let mut rows = Vec::new();
+    for catalog in catalogs(&file.read_uncached(0, HEADER_BYTES)?)? {
+        if !catalog.tree.is_internal {
+            for (_, root) in step.tables(catalog)?.iter().filter(|it| it.0 == name.as_bytes()) {
+                rows = step.rows(*root)?;
+            }
+        }
+    }
+    Ok(rows)
+}
+
+fn catalogs(header: &[u8]) -> io::Result<Vec<PageRef>> {
+    roots(header).filter(|_| header.starts_with(MAGIC)).ok_or_else(|| damaged(0))
+}
+
 impl ScrubStep<'_> {
     fn check_commit(&mut self, header: &[u8]) -> io::Result<()> {
-        let catalogs = roots(header).filter(|_| header.starts_with(MAGIC));
         let mut tables = Vec::new();
-        for catalog in catalogs.ok_or_else(|| damaged(0))? {
+        for catalog in catalogs(header)? {
             if !catalog.tree.is_internal {
-                self.list_tables(catalog, &mut tables)?;
+                tables = self.tables(catalog)?;
             } else if self.position.table.is_none() {
                 // redb's own tables are small, so the first step checks all of them.
                 let _ = self.check_tree(catalog)?;
@@ -91,20 +114,30 @@ impl ScrubStep<'_> {
         Ok(())
     }
 
-    /// Appends the names and roots of the tables in a catalog that have rows, ordered by name.
-    fn list_tables(&mut self, at: PageRef, tables: &mut Vec<(Vec<u8>, PageRef)>) -> io::Result<()> {
+    /// Returns the names and roots of the tables in a catalog that have rows, ordered by name.
+    fn tables(&mut self, catalog: PageRef) -> io::Result<Vec<(Vec<u8>, PageRef)>> {
+        let mut tables = Vec::new();
+        for (name, row) in self.rows(catalog)? {
+            let root = table_root(&row, false).ok_or_else(|| damaged(catalog.page * PAGE_BYTES))?;
+            tables.extend(root.map(|root| (name, root)));
+        }
+        Ok(tables)
+    }
+
+    /// Returns all keys and values below a page, ordered by key.
+    fn rows(&mut self, at: PageRef) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
         let page = self.read(at)?;
         let malformed = || damaged(at.page * PAGE_BYTES);
-        if page[0] == BRANCH {
-            let below = children(&page, at.tree).ok_or_else(malformed)?;
-            return below.into_iter().try_for_each(|child| self.list_tables(child, tables));
+        if page[0] != BRANCH {
+            let rows = rows_of(&page, BYTE_TABLE).ok_or_else(malformed)?;
+            return Ok(rows.iter().map(|(key, value)| (key.to_vec(), value.to_vec())).collect());
         }
 
-        for (name, row) in rows_of(&page, BYTE_TABLE).ok_or_else(malformed)? {
-            let root = table_root(row, false).ok_or_else(malformed)?;
-            tables.extend(root.map(|root| (name.to_vec(), root)));
+        let mut rows = Vec::new();
+        for child in children(&page, at.tree).ok_or_else(malformed)? {
+            rows.extend(self.rows(child)?);
         }
-        Ok(())
+        Ok(rows)
     }
 
     /// Checks a page and the unchecked pages below it. Breaks when the step has read enough.

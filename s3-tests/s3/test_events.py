@@ -342,6 +342,20 @@ def test_no_number_of_bad_keys_stops_the_others(s3, bucket, subscribe, status):
     target.wait_for("no failures", lambda state: state["failures"] == 0)
 
 
+def test_failures_that_do_not_fit_into_one_command_are_stored(make_server, make_webhook):
+    # With such segments a command has at most 16 KiB, and these keys have 150 KB.
+    server = make_server({"om": {"log_segment": "64KiB"}}).start()
+    s3, webhook = Caller(server).s3, make_webhook(lambda *_: 400)
+    s3.create_bucket(Bucket="long")
+    target = Target(server, unreachable_url())
+    notify(s3, "long", target.rule())
+    for number in range(150):
+        put(s3, "long", str(number).ljust(1000, "k"), b"")
+
+    target.command("set", webhook.url)
+    target.wait_for("the failures", lambda state: state["failures"] == 150)
+
+
 def test_the_events_of_a_key_wait_behind_one_that_has_failed(s3, bucket, subscribe):
     def refuse_puts(_, record):
         return 400 if (key_of(record), record["eventName"]) == ("k", "ObjectCreated:Put") else 200

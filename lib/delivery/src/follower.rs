@@ -29,6 +29,7 @@ use wire::om::{
     GetSubscription, GetTarget, ListFailures, ReadChanges, Rejection, Subscription,
     SubscriptionRef, SubscriptionRules, TargetKind,
 };
+use wire::status::Status;
 
 use crate::events::{EventTarget, Notifier};
 use crate::replication::{RemoteTarget, Replicator};
@@ -238,8 +239,8 @@ struct Follower {
     probe_due: Instant,
     /// New and resolved failures that OM does not know yet.
     outcomes: Vec<(FailureId, Option<FailedDelivery>)>,
-    /// Maximum number of them in one command. It is halved after an error, because OM refuses a
-    /// command that is too long for the segments of its log.
+    /// Maximum number of them in one command. It is halved when OM refuses a command, because only
+    /// OM knows how long a command may be with its `om.log_segment`.
     outcomes_per_command: usize,
     saved: AdvanceCursor,
     saved_at: Instant,
@@ -660,8 +661,13 @@ impl Follower {
             let base = if is_last { &progress } else { &self.saved };
             let command =
                 AdvanceCursor { outcomes: self.outcomes[..count].to_vec(), ..base.clone() };
-            let saved = self.context.session.call(command).await;
-            saved.inspect_err(|_| self.outcomes_per_command = (count / 2).max(1))?;
+            match self.context.session.call(command).await {
+                Err(CallError::Failed(error)) if error.status == Status::Invalid && count > 1 => {
+                    self.outcomes_per_command = count / 2;
+                    continue;
+                }
+                saved => saved?,
+            }
             self.outcomes.drain(..count);
             if is_last {
                 self.outcomes_per_command = CHANGES_PER_PAGE;

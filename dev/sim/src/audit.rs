@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   serves      every gateway accepts a write within the promised time, without human help
+//!   copies      a copy of a key that nobody else changes succeeds
 //!   reads       every key and the listing are read, and the checker judges the answers
 //!   converged   all voters are there, each on a disk of its own and at the newest feature level,
 //!               with equal state hashes at equal applied indexes (R1)
@@ -70,6 +71,7 @@ pub(crate) async fn audit(run: &Rc<Run>) {
     within(run, "a replacement has not ended", REPLACEMENT_TIMEOUT, replaced).await;
     serves(run).await;
     within(run, "rot is not healed", REPAIR_TIMEOUT, rot::healed).await;
+    copies(run).await;
     reads(run).await;
     within(run, "state machines differ", CONVERGENCE_TIMEOUT, converged).await;
     within(run, "the upgrade is not finalized", CONVERGENCE_TIMEOUT, finalized).await;
@@ -160,6 +162,14 @@ pub(crate) async fn serves(run: &Run) {
             }
             sleep(Duration::from_millis(200)).await;
         }
+    }
+}
+
+/// Checks that a copy succeeds. During the load one may give up, because its source keeps changing.
+async fn copies(run: &Run) {
+    let key = run.plan.audit_key();
+    if read(run, OpRequest::Copy { from: key, to: key }).await == OpResponse::Failed {
+        run.violation("a copy has failed in peace".to_owned());
     }
 }
 

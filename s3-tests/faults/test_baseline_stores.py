@@ -241,3 +241,24 @@ def test_a_store_of_the_baseline_opens(make_store, make_webhook, shape, end):
     assert body_of(Caller(store).s3, "kept", "open") == b"open"
     is_whole = lambda: all(problem["severity"] != "critical" for problem in problems(store))
     wait_until("a status without critical problems", is_whole, DEADLINE_S)
+
+
+def test_the_key_of_a_former_user_works_only_once_it_is_declared(make_store):
+    store, archive = make_store("directory", "stopped"), "0.3.0-directory-stopped.tar.xz"
+    words = ["tar", "-xf", DIRECTORIES / archive, "--no-same-owner", "-C", store.directory]
+    subprocess.run(words, check=True)
+    reads = lambda: Caller(store, ALT_ACCESS_KEY, ALT_SECRET_KEY).reads("of-alt", "k")
+
+    store.start()
+    assert reads() == (403, "InvalidAccessKeyId")
+    store.stop()
+
+    replace_users(store)
+    store.start()
+    assert reads() == OK
+    store.stop()
+
+    # From now on, a start without the file revokes nothing.
+    del store.environment["FERROZONE_PROVISION"]
+    store.start()
+    assert reads() == OK

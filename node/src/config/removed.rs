@@ -62,9 +62,10 @@ pub(super) fn refuse_users(config: &Table) -> anyhow::Result<()> {
 
     bail!(
         "[[users]] is no longer a setting. Nothing was changed. Remove it, put these tables into a \
-         file and each secret_key into its secret_file, and start with --provision FILE. The \
-         accounts keep their buckets. Each needs a name of its own, and a key that you remove from \
-         that file stays valid until `ferrozone provision apply --prune` (docs/provisioning.md).\n{tables}"
+         file and each secret_key into its secret_file, and start every gateway with --provision \
+         FILE. The accounts keep their buckets, and each needs a name of its own. A key that the \
+         file does not declare is revoked at this start. Later, only `ferrozone provision apply \
+         --prune` revokes one that you remove from the file (docs/provisioning.md).\n{tables}"
     )
 }
 

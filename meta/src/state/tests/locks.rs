@@ -301,7 +301,7 @@ fn locked_versions_outlast_every_command() {
     let config = ProptestConfig { source_file: Some(file!()), ..ProptestConfig::with_cases(60) };
     let mut runner = TestRunner::new(config);
 
-    let outcome = runner.run(&attacks, |attacks| {
+    let try_attacks = |attacks: Vec<Attack>| {
         let mut harness = ModelHarness::new();
         harness.step(Op::Versioning { is_enabled: true });
         harness.step(Op::Lock { default: Some((RetentionMode::Governance, 1)) });
@@ -320,8 +320,13 @@ fn locked_versions_outlast_every_command() {
         let history = &harness.workload.core.history;
         tried.borrow_mut().extend(history.iter().map(|(_, command, _)| command.kind()));
         Ok(())
-    });
-    outcome.unwrap_or_else(|error| panic!("{error}"));
+    };
+    runner.run(&attacks, try_attacks).unwrap_or_else(|error| panic!("{error}"));
+
+    // Random attacks may miss one of the other commands, so each is also tried once in turn.
+    let put = Op::Put { key: 0, blocks: 2, tag: 0, retained: None, legal_hold: Some(true) };
+    let others = (0..other_commands(&mut ModelHarness::new()).len()).map(|at| Attack::Other { at });
+    try_attacks(std::iter::once(Attack::Usual(put)).chain(others).collect()).unwrap();
 
     // A new kind of command has to be tried, too.
     assert_eq!(tried.into_inner().into_iter().collect::<Vec<u8>>(), Command::KINDS);

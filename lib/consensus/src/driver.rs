@@ -421,6 +421,7 @@ impl<R: Send + 'static> Driver<R> {
             self.reads.refuse(self.leader_hint());
         }
 
+        self.publish_members();
         self.note_transferred(leader);
     }
 

@@ -361,9 +361,9 @@ def test_a_lock_that_ended_in_a_jump_of_the_clock_holds_until_an_operator_confir
 
     # The server last ran a day ago, or so it seems: the clock was set forward while it was off.
     clock = server.data / "om" / "clock"
-    good_ms, ahead_ms, _ = map(int, clock.read_text().split())
+    good_ms, ahead_ms, reached_ms = map(int, clock.read_text().split())
     assert ahead_ms == 0
-    clock.write_text(f"{good_ms - 24 * 3600 * 1000} 0\n")
+    clock.write_text(f"{good_ms - 24 * 3600 * 1000} 0 {reached_ms}\n")
 
     for end in (server.kill, server.stop):
         server.start()

@@ -190,11 +190,13 @@ def test_a_sick_disk_fails_no_coded_upload(make_cluster, fault):
     admin(cluster, "coding", "set", "rs-4-2")
 
     def is_coded():
-        where = admin(cluster, "where", f"s3://box/{uploads.keys[-1]}", "--json")
+        client_of(cluster).put_object(Bucket="box", Key="probe", Body=BODY)
+        where = admin(cluster, "where", "s3://box/probe", "--json")
         return json.loads(where)["blocks"][0].get("code") == "rs-4-2"
 
+    # An upload that began before the gateway knew the code would not be coded.
+    wait_until("a coded upload", is_coded, 60, pause_s=1)
     with Uploads(cluster, 16) as uploads:
-        wait_until("a coded upload", lambda: uploads.keys and is_coded(), 60, pause_s=1)
         uploads.wait_for_more(16)
 
         began, before = time.monotonic(), len(uploads.keys)

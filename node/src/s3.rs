@@ -45,8 +45,8 @@ pub(crate) async fn open_gateway(
     match put_root_user(cluster, root, &session).await {
         Err(CallError::Failed(failure)) if failure.status == Status::DiskFull => {
             tracing::warn!(
-                "the disk is full: a change of the root user's key takes effect at the next \
-                 start with room"
+                "the disk is full: keys that were changed in the configuration or removed from it \
+                 stay as they were until a start with room"
             );
         }
         outcome => outcome.context("make the root user known")?,

@@ -63,8 +63,8 @@ pub(super) fn refuse_users(config: &Table) -> anyhow::Result<()> {
     bail!(
         "[[users]] is no longer a setting. Nothing was changed. Remove it, put these tables into a \
          file and each secret_key into its secret_file, and start every gateway with --provision \
-         FILE. The accounts keep their buckets, and each needs a name of its own. A key that the \
-         file does not declare is revoked at this start. Later, only `ferrozone provision apply \
+         FILE. The accounts keep their buckets, and each needs a name of its own. A key of \
+         [[users]] that the file does not declare is revoked. Later, only `ferrozone provision apply \
          --prune` revokes one that you remove from the file (docs/provisioning.md).\n{tables}"
     )
 }

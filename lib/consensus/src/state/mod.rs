@@ -344,7 +344,7 @@ pub(crate) fn applied_index_of(txn: &ReadTransaction) -> Result<u64, StoreError>
     Ok(read_row::<ProgressRow>(&opened, PROGRESS)?.applied_index)
 }
 
-/// Checks the level of the replica in a directory, and writes nothing. A state that cannot be read
+/// Checks the level of the replica in a directory, and only reads its state. One that cannot be read
 /// passes, because opening it says better what is wrong.
 ///
 /// # Errors
@@ -357,6 +357,10 @@ pub fn check_level(disk: &dyn DiskIo) -> Result<(), OpenError> {
             unseal_row(CONSENSUS_NAME, row_key, stored)
         };
         let IdentityRow { level, .. } = message_pack::decode(value(IDENTITY)?).ok()?;
+        // A newer program may have changed the other row.
+        if level > FeatureLevel::NEWEST {
+            return Some(level);
+        }
         Some(progress_of(message_pack::decode(value(PROGRESS)?).ok()?, level).level)
     };
     read_level().map_or(Ok(()), |level| refuse_unsupported(disk, level))
